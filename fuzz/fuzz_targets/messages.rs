@@ -41,6 +41,7 @@ fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
         Recall BatchRequest ReserveInodesRequest LeaderChanged RaftFrame SnapshotBegin SnapshotRows SnapshotEnd RegisterServerRequest HeartbeatRequest ChunkReportRequest DeleteChunks CopyChunk
         QuarantineChunks VerifyChunks ListQuarantineRequest RestoreQuarantinedRequest ScrubRequest
         ListDisksRequest SetDiskStateRequest
+        FallocateRequest CheckSpaceRequest MapDataRequest
         DeliverPartRequest
         WriteChunkRequest SyncChunkRequest TruncateChunkRequest ReadChunkRequest ClusterStatusRequest CheckRequest
         AddMasterRequest RemoveMasterRequest TransferLeaderRequest UpgradeRequest FindNamesRequest BalanceStatusRequest RescueChunkRequest

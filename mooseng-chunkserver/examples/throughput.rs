@@ -129,6 +129,7 @@ fn write_all(
         }
         let (chunk, offset) = (base + 1 + at / CHUNK_SIZE, at % CHUNK_SIZE);
         let request = pb::WriteChunkRequest {
+            hole_length: 0,
             token: token(chunk),
             chunk,
             version: 1,

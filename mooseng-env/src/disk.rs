@@ -135,6 +135,11 @@ pub trait DiskFile: Send + Sync + Debug {
     }
     /// Allocates space for `length` bytes at `offset` and extends the file to hold them (`posix_fallocate(3)`).
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()>;
+    /// Makes `length` bytes at `offset` zeros, extending the file where needed, and frees their space if the file
+    /// system can.
+    fn punch_hole(&self, offset: u64, length: usize) -> io::Result<()> {
+        self.write_all_at(&vec![0; length], offset)
+    }
     /// Starts write-back of a range, to shorten a later `sync_data`. Guarantees nothing.
     fn start_writeback(&self, offset: u64, length: u64);
     /// Returns the descriptor, for `sendfile(2)` and similar calls; `None` for a simulated file.

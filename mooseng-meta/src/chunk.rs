@@ -44,6 +44,8 @@ pub struct ChunkRow {
     pub differs: bool,
     /// Set if this chunk is a patch: replicated data that overlays an erasure-coded chunk with later writes.
     pub below: Option<PatchBase>,
+    /// The blocks that are known to hold no data. Those of a committed patch apply to the underlying chunk too.
+    pub holes: ByteRanges,
 }
 
 impl ChunkRow {
@@ -74,7 +76,7 @@ impl ChunkRow {
     }
 
     /// Returns the number of the chunk's bytes before `file_size`.
-    fn inside(&self, file_size: u64) -> u32 {
+    pub(crate) fn inside(&self, file_size: u64) -> u32 {
         let inside = file_size.saturating_sub(self.index.start()).min(CHUNK_SIZE);
         u32::try_from(inside).unwrap_or(FULL_LENGTH)
     }

@@ -104,6 +104,8 @@ mod tag {
     pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
     pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;
     pub(super) const IMPORT_CLASSES: u8 = 110;
+    pub(super) const COMMIT_BLOCKS: u8 = 160;
+    pub(super) const FALLOCATE: u8 = 161;
 }
 
 /// One entry of the log that changes the namespace.

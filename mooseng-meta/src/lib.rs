@@ -61,6 +61,7 @@ pub use key::BASE;
 pub use layout::{Layout, Stripe};
 pub use membership::{Member, Membership};
 pub use names::{Names, names_in_view};
+pub use op::fallocate::Fallocate;
 pub use op::index::INDEX_MAX;
 pub use op::reserve::RESERVED_INODES;
 pub use property::{StoreProperty, base_row, store_property};

@@ -1,11 +1,13 @@
 //! Command implementations. Each validates before it modifies: there is no rollback, so no `?` may follow the first
 //! change.
 
+pub(crate) mod allocation;
 pub(crate) mod attr;
 pub(crate) mod class;
 pub(crate) mod commit;
 pub(crate) mod create;
 pub(crate) mod event;
+pub(crate) mod fallocate;
 pub(crate) mod grant;
 pub(crate) mod index;
 pub(crate) mod inline;

@@ -1,5 +1,6 @@
 //! Read-only queries.
 
+mod allocation;
 mod chunk;
 mod class;
 mod cluster;
@@ -13,6 +14,7 @@ pub use directory::{DirEntry, Listing};
 
 pub use crate::lease_conflict::LeaseConflict;
 
+pub use self::allocation::DataMap;
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]
 pub use crate::compat::LeaseInTheWay;

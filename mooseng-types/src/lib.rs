@@ -5,6 +5,7 @@
 //! the wire (`mooseng-protocol`) and the disk (`mooseng-meta`, `mooseng-chunkserver`) have encodings of their own.
 
 pub mod address;
+pub mod allocation;
 pub mod attr;
 pub mod attr_extra;
 pub mod class;

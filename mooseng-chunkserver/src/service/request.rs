@@ -104,8 +104,10 @@ impl Request {
             Self::Write(it) => {
                 // An empty write only makes the copy adopt the token's version.
                 check_payload(payload_length, &it.checksums)?;
+                check_hole(it.hole_length as usize, payload_length)?;
                 ChangeKind::Write {
                     offset: it.offset.into(),
+                    hole_length: it.hole_length as usize,
                     checksums: it.checksums.clone(),
                     sync: it.sync,
                     dependency: match (it.continues, it.exists) {
@@ -145,6 +147,15 @@ pub(crate) fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
 fn check_payload(length: usize, checksums: &[u32]) -> Result<(), CallError> {
     if length > PAYLOAD_MAX || checksums.len() > CHECKSUMS_MAX {
         let message = format!("a write has at most 1 MiB, not {length} bytes");
+        return Err(CallError::Rejected { message });
+    }
+    Ok(())
+}
+
+fn check_hole(length: usize, payload_length: usize) -> Result<(), CallError> {
+    if length > PAYLOAD_MAX || (length > 0 && payload_length > 0) {
+        let message =
+            format!("a hole has at most 1 MiB and no payload, not {length} and {payload_length} bytes");
         return Err(CallError::Rejected { message });
     }
     Ok(())
@@ -220,7 +231,7 @@ pub(crate) struct Change {
 
 #[derive(Debug)]
 enum ChangeKind {
-    Write { offset: u64, checksums: Vec<u32>, sync: bool, dependency: WriteDependency },
+    Write { offset: u64, hole_length: usize, checksums: Vec<u32>, sync: bool, dependency: WriteDependency },
     Sync,
     Truncate { length: u64 },
     Deliver(DeliveredPiece),
@@ -231,9 +242,11 @@ impl Change {
     pub(crate) fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
         let (chunk, token) = (&self.chunk, &self.token);
         let done = match &self.kind {
-            ChangeKind::Write { offset, checksums, sync, dependency } => chunk
-                .write(now, token, *dependency, *offset, payload, checksums)
-                .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
+            ChangeKind::Write { offset, hole_length, checksums, sync, dependency } => match hole_length {
+                0 => chunk.write(now, token, *dependency, *offset, payload, checksums),
+                _ => chunk.punch(now, token, *dependency, *offset, *hole_length),
+            }
+            .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
             // A shard is written once, so a sync finishes it. Marking it clean keeps a power cut from leaving it in
             // doubt.
             ChangeKind::Sync if !chunk.id().is_full_copy() => {

@@ -110,6 +110,7 @@ pub(crate) fn write_request(
     chain: &[pb::ServerAddress],
 ) -> pb::WriteChunkRequest {
     pb::WriteChunkRequest {
+        hole_length: 0,
         token: token.clone(),
         chunk,
         version: 0,

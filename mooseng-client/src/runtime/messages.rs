@@ -94,6 +94,7 @@ pub fn commit(meta: pb::RequestMeta, inode: InodeId, commit: &Commit) -> pb::Com
         version: chunk.version.raw(),
         release: commit.release,
         written: convert::ranges_to_wire(&chunk.written),
+        blocks: None,
     };
     pb::CommitWriteRequest {
         meta: Some(meta),
@@ -199,6 +200,7 @@ pub fn write_chunk(grant: &Grant, offset: u64, data: &[u8], options: WriteOption
         sync: options.sync,
         continues: options.continues,
         exists: options.exists,
+        hole_length: 0,
         part: WHOLE,
     }
 }
@@ -226,6 +228,7 @@ pub fn write_shard(
         sync: options.sync,
         continues: options.continues,
         exists: options.exists,
+        hole_length: 0,
         part: shard.index().into(),
     }
 }

@@ -185,6 +185,15 @@ impl DiskFile for FsFile {
         Ok(rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, length)?)
     }
 
+    fn punch_hole(&self, offset: u64, length: usize) -> io::Result<()> {
+        let (flags, end) = (FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset + length as u64);
+        match rustix::io::retry_on_intr(|| rustix::fs::fallocate(&self.file, flags, offset, length as u64)) {
+            Ok(()) if self.len()? < end => self.set_len(end),
+            Err(rustix::io::Errno::OPNOTSUPP) => self.write_all_at(&vec![0; length], offset),
+            other => Ok(other?),
+        }
+    }
+
     fn start_writeback(&self, offset: u64, length: u64) {
         super::file_writeback::start(&self.file, offset, length);
     }

@@ -17,6 +17,11 @@ impl Registry {
 }
 
 impl KnownServer {
+    /// Returns the free bytes that these servers last reported for their working disks.
+    pub(crate) fn free_bytes_of(servers: &[&Self]) -> u64 {
+        sum(servers.iter().flat_map(|server| &server.disks).map(|disk| (true, disk))).1
+    }
+
     /// Returns the total and the free bytes of its working disks.
     #[must_use]
     pub fn capacity(&self) -> (u64, u64) {

@@ -50,6 +50,7 @@ impl Cluster {
     fn view(&self) -> ChunkView {
         let row = ChunkRow {
             below: None,
+            holes: mooseng_types::ByteRanges::new(),
             inode: InodeId::from_raw(2),
             index: ChunkIndex::from_raw(0),
             committed: version(self.committed),

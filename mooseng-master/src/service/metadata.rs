@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod changes;
+mod sparse;
 
 use std::time::Duration;
 
@@ -62,6 +63,16 @@ pub(super) fn dispatch(
         | pb::OpenRequest::KIND
         | pb::ReleaseRequest::KIND
         | pb::LocateRequest::KIND => read(service, groups, now, from, conn, kind, body),
+        pb::CheckSpaceRequest::KIND => {
+            let it: pb::CheckSpaceRequest = decode(body)?;
+            sparse::check_space(service, state_of(groups, it.inode, now)?, now.mono, &it)
+        }
+        pb::MapDataRequest::KIND => {
+            let it: pb::MapDataRequest = decode(body)?;
+            let state = state_of(groups, it.inode, now)?;
+            let reply = sparse::map_data(state, &it)?;
+            reply_with_content(service.access(state, from, it.session, now), state, it.inode, &reply)
+        }
         _ => change(service, groups, now.mono, from, conn, kind, body),
     }
 }
@@ -251,10 +262,11 @@ fn change(
         pb::RenameRequest::KIND => read_change::<pb::RenameRequest>(body)?,
         pb::SetXattrRequest::KIND => read_change::<pb::SetXattrRequest>(body)?,
         pb::RemoveXattrRequest::KIND => read_change::<pb::RemoveXattrRequest>(body)?,
-        pb::CommitWriteRequest::KIND => read_change::<pb::CommitWriteRequest>(body)?,
+        pb::CommitWriteRequest::KIND => sparse::commit(groups, decode(body)?)?,
+        pb::FallocateRequest::KIND => sparse::fallocate(groups, &decode(body)?)?,
         pb::WriteInlineRequest::KIND => read_change::<pb::WriteInlineRequest>(body)?,
         pb::ReleaseLeaseRequest::KIND => read_change::<pb::ReleaseLeaseRequest>(body)?,
-        pb::BatchRequest::KIND => read_change::<pb::BatchRequest>(body)?,
+        pb::BatchRequest::KIND => sparse::batch(groups, decode(body)?)?,
         pb::CloseSessionRequest::KIND => read_change::<pb::CloseSessionRequest>(body)?,
         pb::ReserveInodesRequest::KIND => {
             let it: pb::ReserveInodesRequest = decode(body)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{
     CHUNK_SIZE, ChunkId, ClassId, ClassState, FormatVersion, Goal, InodeId, ReplicaId, ServerId, SessionId,
-    StorageClass,
+    StorageClass, Strictness,
 };
 
 use super::Service;
@@ -115,6 +115,30 @@ impl Service {
             let is_away = !is_serving(server) && server.mode != ServerMode::Draining;
             is_away && (none_serves || (may_have_space && !self.is_gone(state, id)))
         }) > 0
+    }
+
+    /// Returns how many bytes of a file fit into the free space of the servers that its class may use. If they are
+    /// too few for its goal, writes continue with fewer copies.
+    pub(super) fn free_bytes_for(&self, state: &MetaState, inode: InodeId) -> u64 {
+        let class = state.class_for(inode);
+        let is_strict = class.as_ref().is_some_and(|class| class.strictness == Strictness::Strict);
+        let is_usable = |id: ServerId, server: &KnownServer| {
+            server.mode != ServerMode::Draining
+                && !self.is_gone(state, id)
+                && (!is_strict || self.placeable(class.as_ref(), |other, _| other == id) > 0)
+        };
+        let usable: Vec<_> = self
+            .registry
+            .iter()
+            .filter(|(id, server)| is_usable(*id, server))
+            .map(|(_, server)| server)
+            .collect();
+        let free = KnownServer::free_bytes_of(&usable);
+        let code = class.as_ref().and_then(|class| class.goal(ClassState::Create).code());
+        match code.filter(|code| usize::from(code.shards()) <= usable.len()) {
+            Some(code) => free / u64::from(code.shards()) * u64::from(code.data()),
+            None => free / goal_of(class.as_ref()).copies().len().min(usable.len()).max(1) as u64,
+        }
     }
 
     /// Whether the full copies that replace an erasure-coded `chunk` and its patch have space, once absent servers

@@ -200,6 +200,7 @@ fn write_to_encoded_chunk_gets_patch() {
 
     let written = vec![pb::ByteRange { from: 3, to: 5 }];
     let chunk = pb::CommittedChunk {
+        blocks: None,
         index: 1,
         chunk: patch.chunk,
         version: patch.version,

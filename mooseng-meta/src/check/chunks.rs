@@ -2,13 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use mooseng_types::allocation::blocks_touching;
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, InodeId, SessionId};
 
 use super::{Findings, each};
 use crate::chunk::{ChunkRow, FULL_LENGTH};
 use crate::codec::v1::row::{Number, decode};
+use crate::inode::InodeRow;
 use crate::key;
 use crate::layout::Layout;
+use crate::op::allocation;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let rows = &findings.state.tables.rows;
@@ -52,6 +55,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         findings.require(held, || format!("{session} is listed with a lease of {chunk} it does not hold"));
     }
     check_replica_index(findings, &chunks);
+    check_allocation(findings, &places);
     for chunk in &dead {
         findings.require(!chunks.contains_key(chunk), || format!("{chunk} is both dead and live"));
     }
@@ -65,6 +69,25 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             .require(chunk.cell() == cell, || format!("{chunk} belongs to {}, not to {cell}", chunk.cell()));
         findings.require(chunk.count() < counters.next_chunk, || format!("{chunk} would be allocated again"));
     }
+}
+
+/// Checks that a sparse file counts all its data. It may count more, because a file from before format version 16
+/// began as fully allocated.
+fn check_allocation(findings: &mut Findings<'_>, places: &BTreeMap<(InodeId, ChunkIndex), ChunkId>) {
+    let (t, first) = (&findings.state.tables, ChunkIndex::from_raw(0));
+    each(findings.state, b"i", |key, value| {
+        let (inode, file) = (InodeId::from_raw(key::number_at(key, 1)), decode::<InodeRow>(key, value));
+        let Some(allocated) = file.allocated else { return };
+        let placed = places.range((inode, first)..=(inode, ChunkIndex::from_raw(u32::MAX)));
+        let rows = placed.filter_map(|(_, chunk)| t.chunk(*chunk));
+        let mut data: u64 = rows.map(|row| allocation::bytes(&allocation::data_of(t, &row, file.size))).sum();
+        if !places.contains_key(&(inode, first)) {
+            data += allocation::bytes(&allocation::inline_data(t, inode, first));
+        }
+        findings.require(file.is_file() && data <= allocated && allocated < file.size, || {
+            format!("{inode} counts {allocated} of {} bytes as allocated, and has {data} of data", file.size)
+        });
+    });
 }
 
 /// Checks that the server-to-chunk index, as far as it is built, matches the chunk rows.
@@ -108,6 +131,8 @@ fn check_row(
     };
     findings.require(!twice, || format!("{chunk} is on one server twice"));
     findings.require(row.valid_length <= FULL_LENGTH, || format!("{chunk} is longer than a chunk"));
+    let is_aligned = row.holes.iter().all(|hole| blocks_touching(hole.clone()) == *hole);
+    findings.require(is_aligned, || format!("{chunk} has a hole that is not made of whole blocks"));
     if let Some(session) = row.lease {
         let listed = leases.contains(&(session, chunk));
         findings.require(listed, || format!("the lease of {chunk} is not listed with {session}"));

@@ -1,6 +1,7 @@
 //! Commands on file content: write leases, commits and inline data.
 
 use bytes::Bytes;
+use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
     ByteRanges, ChunkIndex, FormatVersion, FsError, INLINE_MAX, InodeId, ServerId, SessionId, TimeNs,
 };
@@ -10,6 +11,7 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::Layout;
 use crate::lease_conflict::LeaseConflict;
 use crate::op::commit::CommittedChunk;
+use crate::op::fallocate::Fallocate;
 use crate::op::{commit, grant, inline, lease};
 use crate::response::Response;
 use crate::tables::Tables;
@@ -81,6 +83,8 @@ pub enum ContentCommand {
         /// The chunk indexes.
         indexes: Vec<ChunkIndex>,
     },
+    /// Extends a file or punches a hole.
+    Fallocate(Fallocate),
 }
 
 fn place_of(offset: u32, append: bool) -> inline::At {
@@ -98,6 +102,8 @@ impl ContentCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::GrantParts { .. } => FormatVersion::DIRECT,
+            Self::Fallocate(_) => FormatVersion::POSIX,
+            Self::CommitWrite { chunks, .. } if has_blocks(chunks) => FormatVersion::POSIX,
             Self::CommitWrite { chunks, .. } if has_patches(chunks) => FormatVersion::PATCHES,
             _ => FormatVersion::FIRST,
         }
@@ -112,6 +118,7 @@ impl ContentCommand {
             | Self::GrantWrite { .. }
             | Self::GrantParts { .. }
             | Self::CommitWrite { .. }
+            | Self::Fallocate(_)
             | Self::ReleaseLease { .. } => Ok(()),
         }
     }
@@ -123,6 +130,7 @@ impl ContentCommand {
             Self::GrantWrite { .. }
             | Self::GrantParts { .. }
             | Self::CommitWrite { .. }
+            | Self::Fallocate(_)
             | Self::ReleaseLease { .. } => 0,
         }
     }
@@ -137,6 +145,7 @@ impl ContentCommand {
             Self::WriteInline { inode, offset, append, data } => {
                 inline::lease_conflict(t, *inode, place_of(*offset, *append), data)
             }
+            Self::Fallocate(it) => it.lease_conflict(t),
             Self::CommitWrite { .. } | Self::ReleaseLease { .. } => None,
         }
     }
@@ -148,6 +157,7 @@ impl ContentCommand {
             | Self::GrantParts { inode, .. }
             | Self::CommitWrite { inode, .. }
             | Self::WriteInline { inode, .. }
+            | Self::Fallocate(Fallocate { inode, .. })
             | Self::ReleaseLease { inode, .. } => *inode,
         }
     }
@@ -171,6 +181,7 @@ impl ContentCommand {
                 inline::write(t, stamp, *inode, place_of(*offset, *append), data)
             }
             Self::ReleaseLease { session, inode, indexes } => lease::release(t, *session, *inode, indexes),
+            Self::Fallocate(it) => it.run(t, stamp),
         }
     }
 
@@ -195,21 +206,13 @@ impl ContentCommand {
                 w.layout(layout);
             }
             Self::CommitWrite { session, inode, size_at_least, mtime, chunks } => {
-                let has_patches = has_patches(chunks);
-                w.u8(if has_patches { tag::COMMIT_PATCHES } else { tag::COMMIT_WRITE });
+                let tag = commit_tag(chunks);
+                w.u8(tag);
                 w.session(*session);
                 w.inode(*inode);
                 w.var(*size_at_least);
                 w.option(*mtime, Writer::time);
-                w.each(chunks, |w, committed| {
-                    w.index(committed.index);
-                    w.chunk(committed.chunk);
-                    w.version(committed.version);
-                    w.u8(committed.release.into());
-                    if has_patches {
-                        w.ranges(&committed.written);
-                    }
-                });
+                w.each(chunks, |w, committed| write_committed(w, committed, tag));
             }
             Self::WriteInline { inode, offset, append, data } => {
                 w.u8(tag::WRITE_INLINE);
@@ -223,6 +226,15 @@ impl ContentCommand {
                 w.session(*session);
                 w.inode(*inode);
                 w.list(indexes, Writer::index);
+            }
+            Self::Fallocate(it) => {
+                w.u8(tag::FALLOCATE);
+                w.session(it.session);
+                w.inode(it.inode);
+                w.var(it.offset);
+                w.var(it.length);
+                w.u8(it.keep_size.into());
+                w.u8(it.punch.into());
             }
         }
     }
@@ -246,12 +258,12 @@ impl ContentCommand {
                 index: r.index()?,
                 layout: r.layout()?,
             },
-            tag::COMMIT_WRITE | tag::COMMIT_PATCHES => Self::CommitWrite {
+            tag::COMMIT_WRITE | tag::COMMIT_PATCHES | tag::COMMIT_BLOCKS => Self::CommitWrite {
                 session: r.session()?,
                 inode: r.inode()?,
                 size_at_least: r.var()?,
                 mtime: r.option(Reader::time)?,
-                chunks: r.list(|r| committed(r, tag == tag::COMMIT_PATCHES))?,
+                chunks: r.list(|r| committed(r, tag))?,
             },
             tag::WRITE_INLINE => Self::WriteInline {
                 inode: r.inode()?,
@@ -264,6 +276,14 @@ impl ContentCommand {
                 inode: r.inode()?,
                 indexes: r.list(Reader::index)?,
             },
+            tag::FALLOCATE => Self::Fallocate(Fallocate {
+                session: r.session()?,
+                inode: r.inode()?,
+                offset: r.var()?,
+                length: r.var()?,
+                keep_size: r.bool()?,
+                punch: r.bool()?,
+            }),
             _ => return Ok(None),
         }))
     }
@@ -273,12 +293,45 @@ fn has_patches(chunks: &[CommittedChunk]) -> bool {
     chunks.iter().any(|committed| !committed.written.is_empty())
 }
 
-fn committed(r: &mut Reader<'_>, has_patches: bool) -> Result<CommittedChunk, CodecError> {
+fn has_blocks(chunks: &[CommittedChunk]) -> bool {
+    chunks.iter().any(|committed| committed.blocks.is_some())
+}
+
+/// Returns the tag of the oldest encoding that can represent a commit of these chunks.
+fn commit_tag(chunks: &[CommittedChunk]) -> u8 {
+    match () {
+        () if has_blocks(chunks) => tag::COMMIT_BLOCKS,
+        () if has_patches(chunks) => tag::COMMIT_PATCHES,
+        () => tag::COMMIT_WRITE,
+    }
+}
+
+fn write_committed(w: &mut Writer, committed: &CommittedChunk, tag: u8) {
+    w.index(committed.index);
+    w.chunk(committed.chunk);
+    w.version(committed.version);
+    w.u8(committed.release.into());
+    if tag != tag::COMMIT_WRITE {
+        w.ranges(&committed.written);
+    }
+    if tag == tag::COMMIT_BLOCKS {
+        w.option(committed.blocks.as_ref(), |w, blocks| {
+            w.ranges(&blocks.written);
+            w.ranges(&blocks.punched);
+        });
+    }
+}
+
+fn committed(r: &mut Reader<'_>, tag: u8) -> Result<CommittedChunk, CodecError> {
     Ok(CommittedChunk {
         index: r.index()?,
         chunk: r.chunk()?,
         version: r.version()?,
         release: r.bool()?,
-        written: if has_patches { r.ranges()? } else { ByteRanges::new() },
+        written: if tag == tag::COMMIT_WRITE { ByteRanges::new() } else { r.ranges()? },
+        blocks: match tag {
+            tag::COMMIT_BLOCKS => r.option(|r| Ok(BlockChanges::new(r.ranges()?, r.ranges()?)))?,
+            _ => None,
+        },
     })
 }

@@ -4,6 +4,7 @@ use mooseng_types::{
     ChunkId, ChunkIndex, FILE_SIZE_MAX, FsError, InodeId, SessionId, SetAttr, SetTime, TimeNs,
 };
 
+use super::allocation::Recount;
 use crate::chunk::ChunkRow;
 use crate::key;
 use crate::lease_conflict::LeaseConflict;
@@ -42,6 +43,7 @@ pub(crate) fn set(
     }
 
     if let Some(size) = change.size {
+        let recount = Recount::begin(t, (inode, &row), size, cut.iter().map(|(_, chunk)| chunk.index));
         if size < row.size {
             shorten(t, inode, size, cut);
         }
@@ -49,6 +51,7 @@ pub(crate) fn set(
             row.count_change();
         }
         t.set_size(&mut row, size);
+        Recount::finish(recount, t, &mut row);
         row.mtime = stamp;
     }
     row.mode = change.mode.map_or(row.mode, |mode| mode & MODE_BITS);

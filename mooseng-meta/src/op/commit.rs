@@ -1,9 +1,11 @@
 //! Commits written data to a file.
 
+use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
     ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FsError, InodeId, SessionId, TimeNs,
 };
 
+use super::allocation::{self, Recount};
 use crate::chunk::{ChunkRow, PatchBase};
 use crate::key;
 use crate::response::Response;
@@ -22,6 +24,8 @@ pub struct CommittedChunk {
     pub release: bool,
     /// For a patch, the ranges written since the last commit.
     pub written: ByteRanges,
+    /// The blocks written and punched since the last commit. Without them the chunk has no holes.
+    pub blocks: Option<BlockChanges>,
 }
 
 /// The file's new size and times.
@@ -69,8 +73,10 @@ pub(crate) fn commit(
     }
 
     let size = file.size.max(update.size_at_least);
+    let recount = Recount::begin(t, (inode, &file), size, chunks.iter().map(|committed| committed.index));
     for committed in chunks {
         let Some(mut row) = t.chunk(committed.chunk) else { continue };
+        row.holes = allocation::holes_after(t, &row, committed.blocks.as_ref(), size);
         row.commit(committed.version, size, &committed.written);
         drop_covered(t, &mut row);
         if committed.release {
@@ -86,6 +92,7 @@ pub(crate) fn commit(
         file.count_change();
     }
     t.set_size(&mut file, size);
+    Recount::finish(recount, t, &mut file);
     file.mtime = update.mtime;
     file.ctime = update.stamp;
     t.put_inode(inode, &file);

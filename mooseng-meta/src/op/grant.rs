@@ -254,6 +254,7 @@ fn begin(
         valid_length: FULL_LENGTH,
         differs: false,
         below,
+        holes: ByteRanges::new(),
     };
     t.note_layout(None, &row.layout);
     t.place_chunk(chunk, place.inode, place.index);

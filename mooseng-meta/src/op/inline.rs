@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use mooseng_types::{ChunkIndex, FsError, INLINE_MAX, InodeId, TimeNs};
 
+use super::allocation;
 use crate::inode::InodeRow;
 use crate::key;
 use crate::lease_conflict::LeaseConflict;
@@ -36,8 +37,9 @@ pub(crate) fn write(
 
     let old = t.inline(inode).unwrap_or_default();
     t.rows.put(&key::inline(inode), patched(&old, (end as usize) - data.len(), data));
-    let size = file.size.max(end);
-    t.set_size(&mut file, size);
+    let old_size = file.size;
+    t.set_size(&mut file, old_size.max(end));
+    allocation::inline_grew(t, &mut file, old_size, end.saturating_sub(old.len() as u64));
     file.touch(stamp);
     file.count_change();
     t.put_inode(inode, &file);

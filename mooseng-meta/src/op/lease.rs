@@ -2,6 +2,7 @@
 
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, FsError, InodeId, SessionId};
 
+use super::allocation;
 use crate::chunk::ChunkRow;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -25,6 +26,7 @@ pub(crate) fn end(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: 
 /// bytes.
 pub(crate) fn end_with_session(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
     row.differs |= !row.is_uncommitted();
+    allocation::forget_holes(t, &mut row);
     end(t, chunk, row, file_size);
 }
 
@@ -44,6 +46,9 @@ pub(crate) fn release(
         if let Some((chunk, mut row)) = held {
             let is_uneven = !row.is_uncommitted() && row.committed < row.granted;
             row.differs |= is_uneven && t.format_version >= FormatVersion::ADMINISTRATION;
+            if is_uneven {
+                allocation::forget_holes(t, &mut row);
+            }
             end(t, chunk, row, file_size);
         }
     }

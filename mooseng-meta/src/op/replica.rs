@@ -2,6 +2,7 @@
 
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, ServerId};
 
+use super::allocation;
 use crate::chunk::ChunkRow;
 use crate::layout::Layout;
 use crate::response::Response;
@@ -75,6 +76,8 @@ pub(crate) fn end_reconcile(
 
     row.committed = version;
     row.differs = false;
+    // The chosen copy may be an older one that missed a punch.
+    allocation::forget_holes(t, &mut row);
     t.put_chunk(chunk, &row);
     Ok(Response::Done)
 }
@@ -104,6 +107,7 @@ pub(crate) fn reshape(
     row.committed = version;
     if let Some((patch, over)) = patch {
         row.valid_length = over.valid_length;
+        row.holes.clone_from(&over.holes);
         t.kill_patch(patch, over, chunk);
     }
     t.put_chunk(chunk, &row);

@@ -26,6 +26,8 @@ struct Payload<'a> {
     offset: u64,
     bytes: &'a [u8],
     checksums: &'a [u32],
+    /// The bytes are zeros that take no space.
+    is_hole: bool,
 }
 
 impl Payload<'_> {
@@ -54,8 +56,33 @@ impl Chunk {
         }
         self.disk.ensure_space(bytes.len() as u64);
         let mut state = self.lock_for_write()?;
-        let done =
-            self.write_locked(&mut state, now, token, dependency, Payload { offset, bytes, checksums });
+        let done = self.write_locked(
+            &mut state,
+            now,
+            token,
+            dependency,
+            Payload { offset, bytes, checksums, is_hole: false },
+        );
+        self.handle_error(&mut state, done)
+    }
+
+    /// Like a write of `length` zeros, but frees their space. The caller limits the length.
+    pub(crate) fn punch(
+        self: &Arc<Self>,
+        now: Duration,
+        token: &Token,
+        dependency: WriteDependency,
+        offset: u64,
+        length: usize,
+    ) -> Result<(), StoreError> {
+        if offset + length as u64 > CHUNK_SIZE {
+            return Err(StoreError::Invalid { part: self.id(), what: "the hole reaches beyond the chunk" });
+        }
+        let bytes = &vec![0; length];
+        let checksums = &checksum::of_range(self.id(), offset, bytes);
+        let mut state = self.lock_for_write()?;
+        let hole = Payload { offset, bytes, checksums, is_hole: true };
+        let done = self.write_locked(&mut state, now, token, dependency, hole);
         self.handle_error(&mut state, done)
     }
 
@@ -73,9 +100,9 @@ impl Chunk {
             self.truncate_locked(state, now, token, 0)?;
         }
         let copy = self.opened(state, now)?;
-        let Payload { offset, bytes, checksums } = payload;
+        let Payload { offset, bytes, checksums, is_hole } = payload;
         let end = payload.end();
-        let growth = end.saturating_sub(copy.length);
+        let growth = if is_hole { 0 } else { end.saturating_sub(copy.length) };
         if growth > 0 && self.disk.free_space() < growth {
             return Err(self.disk.no_space(self.id()));
         }
@@ -89,7 +116,9 @@ impl Chunk {
         self.make_dirty(state, token.version)?;
         let copy = self.opened(state, now)?;
         copy.write_running_checksums(&table);
-        let written = if bytes.len() >= BULK_MIN {
+        let written = if is_hole {
+            copy.data.punch_hole(offset, bytes.len())
+        } else if bytes.len() >= BULK_MIN {
             copy.data.write_bulk_at(bytes, offset)
         } else {
             copy.data.write_all_at(bytes, offset)

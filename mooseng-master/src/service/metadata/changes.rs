@@ -10,6 +10,7 @@ use mooseng_protocol::convert::{kind as kind_of, mode, ranges};
 use mooseng_protocol::limits::{COMMIT_MAX, FAILED_MAX, INDEXES_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
+use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
     ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, FileKind, FileName, FormatVersion, FsError, Goal,
     InodeId, ServerId, SessionId, SetAttr, Strictness, TimeNs,
@@ -236,6 +237,7 @@ impl TryFrom<pb::CommitWriteRequest> for ChangeRequest {
                 version: ChunkVersion::from_raw(chunk.version),
                 release: chunk.release,
                 written: ranges(&chunk.written)?,
+                blocks: chunk.blocks.as_ref().map(block_changes).transpose()?,
             })
         };
         let command = ContentCommand::CommitWrite {
@@ -247,6 +249,10 @@ impl TryFrom<pb::CommitWriteRequest> for ChangeRequest {
         };
         Ok(Self::new(it.meta, command, Context::Attr))
     }
+}
+
+fn block_changes(it: &pb::BlockChanges) -> Result<BlockChanges, CallError> {
+    Ok(BlockChanges::new(ranges(&it.written)?, ranges(&it.punched)?))
 }
 
 impl TryFrom<pb::RemoveXattrRequest> for ChangeRequest {

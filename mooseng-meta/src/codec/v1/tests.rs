@@ -66,6 +66,7 @@ fn chunk_row() -> ChunkRow {
         valid_length: 64 << 20,
         differs: true,
         below: None,
+        holes: mooseng_types::ByteRanges::new(),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Encoding of live and dead chunk rows.
 
-use mooseng_types::{FormatVersion, ReplicaId, ServerId};
+use mooseng_types::{ByteRanges, FormatVersion, ReplicaId, ServerId};
 
 use super::{FORMAT, RowValue};
 use crate::chunk::{ChunkRow, PatchBase};
@@ -11,6 +11,8 @@ use crate::layout::{Layout, Stripe};
 const WITH_SHARDS: u8 = 2;
 /// The format of a patch row.
 const PATCH: u8 = 3;
+/// The format of a row with holes.
+const SPARSE: u8 = 4;
 
 /// Layout tags. A tag is never reused.
 mod tag {
@@ -54,12 +56,14 @@ impl ChunkRow {
     /// uses the later format, because the first cannot represent it. Only patches use the patch format.
     pub(crate) fn encode(&self, format_version: FormatVersion) -> Vec<u8> {
         let plain = match &self.layout {
+            _ if !self.holes.is_empty() => None,
             Layout::Copies(servers) if format_version < FormatVersion::IDENTITY && self.below.is_none() => {
                 Some(servers)
             }
             Layout::Copies(_) | Layout::Striped(_) => None,
         };
         let format = match (plain, &self.below) {
+            _ if !self.holes.is_empty() => SPARSE,
             (Some(_), _) => FORMAT,
             (None, None) => WITH_SHARDS,
             (None, Some(_)) => PATCH,
@@ -76,6 +80,10 @@ impl ChunkRow {
         }
         w.var(self.valid_length.into());
         w.u8(self.differs.into());
+        if format == SPARSE {
+            w.ranges(&self.holes);
+            w.u8(self.below.is_some().into());
+        }
         if let Some(PatchBase { chunk, patched }) = &self.below {
             w.chunk(*chunk);
             w.ranges(patched);
@@ -87,7 +95,7 @@ impl ChunkRow {
 impl RowValue for ChunkRow {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let (format, mut r) = Reader::new(bytes)?;
-        if !matches!(format, FORMAT | WITH_SHARDS | PATCH) {
+        if !matches!(format, FORMAT | WITH_SHARDS | PATCH | SPARSE) {
             return Err(CodecError::Format(format));
         }
         let row = Self {
@@ -102,11 +110,15 @@ impl RowValue for ChunkRow {
             },
             valid_length: r.narrow()?,
             differs: r.bool()?,
-            below: match format {
-                PATCH => Some(PatchBase { chunk: r.chunk()?, patched: r.ranges()? }),
-                _ => None,
+            holes: if format == SPARSE { r.ranges()? } else { ByteRanges::new() },
+            below: match format == PATCH || (format == SPARSE && r.bool()?) {
+                true => Some(PatchBase { chunk: r.chunk()?, patched: r.ranges()? }),
+                false => None,
             },
         };
+        if format == SPARSE && row.holes.is_empty() {
+            return Err(CodecError::Value("holes"));
+        }
         r.finish(row)
     }
 }

@@ -152,6 +152,7 @@ fn command_of_level_8() -> Command {
         version,
         release: false,
         written,
+        blocks: None,
     };
     ContentCommand::CommitWrite {
         session: SessionId::from_raw(2),
@@ -274,7 +275,14 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
             inode,
             size_at_least: 4096,
             mtime: Some(TimeNs::from_raw(-1)),
-            chunks: vec![CommittedChunk { index, chunk, version, release: true, written: ByteRanges::new() }],
+            chunks: vec![CommittedChunk {
+                index,
+                chunk,
+                version,
+                release: true,
+                written: ByteRanges::new(),
+                blocks: None,
+            }],
         }
         .into(),
         ContentCommand::WriteInline { inode, offset: 10, append: true, data: bytes("data") }.into(),

@@ -1,6 +1,7 @@
 //! Proptest strategies for every encoded type.
 
 use bytes::Bytes;
+use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
     Attr, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, ClusterId, FileKind,
     FileName, FormatVersion, FsError, Goal, InodeId, Labels, MasterId, ReplicaId, RequestId, ServerId,
@@ -101,18 +102,10 @@ fn layouts() -> impl Strategy<Value = Layout> {
 pub(crate) fn chunk_rows() -> impl Strategy<Value = ChunkRow> {
     let versions = [versions(), versions()];
     let below = option::of((chunks(), ranges()).prop_map(|(chunk, patched)| PatchBase { chunk, patched }));
-    let flags = (any::<u32>(), any::<bool>());
+    let flags = (any::<u32>(), any::<bool>(), ranges());
     (inodes(), indexes(), versions, option::of(sessions()), layouts(), flags, below).prop_map(
-        |(inode, index, [committed, granted], lease, layout, (valid_length, differs), below)| ChunkRow {
-            inode,
-            index,
-            committed,
-            granted,
-            lease,
-            layout,
-            valid_length,
-            differs,
-            below,
+        |(inode, index, [committed, granted], lease, layout, (valid_length, differs, holes), below)| {
+            ChunkRow { inode, index, committed, granted, lease, layout, valid_length, differs, below, holes }
         },
     )
 }
@@ -314,13 +307,16 @@ fn name_commands() -> impl Strategy<Value = Command> {
 
 fn file_commands() -> impl Strategy<Value = Command> {
     let modes = prop_oneof![Just(XattrMode::Any), Just(XattrMode::Create), Just(XattrMode::Replace)];
-    let committed = (indexes(), chunks(), versions(), any::<bool>(), ranges()).prop_map(
-        |(index, chunk, version, release, written)| CommittedChunk {
+    let blocks =
+        option::of((ranges(), ranges()).prop_map(|(written, punched)| BlockChanges::new(written, punched)));
+    let committed = (indexes(), chunks(), versions(), any::<bool>(), ranges(), blocks.boxed()).prop_map(
+        |(index, chunk, version, release, written, blocks)| CommittedChunk {
             index,
             chunk,
             version,
             release,
             written,
+            blocks,
         },
     );
     prop_oneof![

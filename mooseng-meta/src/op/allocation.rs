@@ -1,0 +1,123 @@
+//! Tracks which blocks of a file hold data, and keeps their sum in its inode (docs/design/sparse-files.md).
+//!
+//! Both err only toward data: a program that takes data for a hole would drop it from a copy or a backup.
+
+use mooseng_types::allocation::BlockChanges;
+use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkIndex, FormatVersion, InodeId};
+
+use crate::chunk::ChunkRow;
+use crate::inode::InodeRow;
+use crate::tables::Tables;
+
+/// Returns the ranges of a chunk below `length` that are not holes.
+fn outside_holes(row: &ChunkRow, length: u32) -> ByteRanges {
+    if length == 0 { ByteRanges::new() } else { row.holes.gaps(&(0..length)).collect() }
+}
+
+/// Returns the committed data at a chunk's position in a file of `size` bytes. Until its first commit, a chunk stands
+/// for the one underneath it, or for the inline data.
+pub(crate) fn data_of(t: &Tables, row: &ChunkRow, size: u64) -> ByteRanges {
+    if !row.is_uncommitted() {
+        return outside_holes(row, row.valid_length.min(row.inside(size)));
+    }
+    match row.below.as_ref().and_then(|below| t.chunk(below.chunk)) {
+        Some(base) => outside_holes(&base, base.valid_length.min(base.inside(size))),
+        None => inline_data(t, row.inode, row.index),
+    }
+}
+
+/// Returns the range that inline data occupies at this index.
+pub(crate) fn inline_data(t: &Tables, inode: InodeId, index: ChunkIndex) -> ByteRanges {
+    let inline = (index.raw() == 0).then(|| t.inline(inode)).flatten();
+    inline.filter(|data| !data.is_empty()).map(|data| 0..data.len() as u32).into_iter().collect()
+}
+
+/// Returns the total length of the ranges.
+pub(crate) fn bytes(ranges: &ByteRanges) -> u64 {
+    ranges.iter().map(|range| u64::from(range.end - range.start)).sum()
+}
+
+/// Returns the bytes of data at these distinct indexes of a file of `size` bytes.
+pub(crate) fn measure(t: &Tables, inode: InodeId, indexes: &[ChunkIndex], size: u64) -> u64 {
+    let at = |index: &ChunkIndex| match t.chunk_at(inode, *index) {
+        Some((_, row)) => bytes(&data_of(t, &row, size)),
+        None => bytes(&inline_data(t, inode, *index)),
+    };
+    indexes.iter().map(at).sum()
+}
+
+/// The update of a file's allocated bytes by a command that changes its content or size.
+pub(crate) struct Recount {
+    inode: InodeId,
+    indexes: Vec<ChunkIndex>,
+    /// The allocated bytes at all other indexes.
+    elsewhere: u64,
+}
+
+impl Recount {
+    /// Measures the chunks at `indexes` before they change. The file will have `size` bytes. Returns `None` if no
+    /// count is needed.
+    pub(crate) fn begin(
+        t: &Tables,
+        (inode, file): (InodeId, &InodeRow),
+        size: u64,
+        indexes: impl IntoIterator<Item = ChunkIndex>,
+    ) -> Option<Self> {
+        if t.format_version < FormatVersion::POSIX || size == 0 {
+            return None;
+        }
+        let mut indexes: Vec<_> = indexes.into_iter().collect();
+        // The chunk that holds the lower end changes with the size.
+        let end = file.size.min(size);
+        if size != file.size && !end.is_multiple_of(CHUNK_SIZE) {
+            indexes.extend(ChunkIndex::of_offset(end));
+        }
+        indexes.sort_unstable();
+        indexes.dedup();
+        let here = measure(t, inode, &indexes, file.size);
+        Some(Self { inode, indexes, elsewhere: file.allocated.unwrap_or(file.size).saturating_sub(here) })
+    }
+
+    /// Measures the same chunks again, and updates the file, which has its new size.
+    pub(crate) fn finish(this: Option<Self>, t: &Tables, file: &mut InodeRow) {
+        let total = this.map(|it| it.elsewhere + measure(t, it.inode, &it.indexes, file.size));
+        set_allocated(file, total.unwrap_or(file.size));
+    }
+}
+
+fn set_allocated(file: &mut InodeRow, bytes: u64) {
+    file.allocated = (bytes < file.size).then_some(bytes);
+}
+
+/// Updates the count after the inline data has grown by `growth` bytes, in a file that had `old_size` bytes.
+pub(crate) fn inline_grew(t: &Tables, file: &mut InodeRow, old_size: u64, growth: u64) {
+    if t.format_version >= FormatVersion::POSIX {
+        set_allocated(file, file.allocated.unwrap_or(old_size) + growth);
+    }
+}
+
+/// Returns the holes of a chunk after a commit that leaves the file with `size` bytes. A writer that
+/// reports no changes may have written anywhere.
+pub(crate) fn holes_after(
+    t: &Tables,
+    row: &ChunkRow,
+    changes: Option<&BlockChanges>,
+    size: u64,
+) -> ByteRanges {
+    changes
+        .map_or_else(ByteRanges::new, |changes| changes.holes_after(&data_of(t, row, size), row.inside(size)))
+}
+
+/// Counts a chunk's holes as data, because its copies may hold bytes that no commit has reported. The caller stores
+/// the row.
+pub(crate) fn forget_holes(t: &mut Tables, row: &mut ChunkRow) {
+    if row.holes.is_empty() {
+        return;
+    }
+    let Some(mut file) = t.inode(row.inode) else { return };
+    let before = bytes(&data_of(t, row, file.size));
+    row.holes.clear();
+    let total = file.allocated.unwrap_or(file.size) + bytes(&data_of(t, row, file.size)) - before;
+    set_allocated(&mut file, total);
+    t.put_inode(row.inode, &file);
+}

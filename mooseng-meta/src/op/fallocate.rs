@@ -1,0 +1,116 @@
+//! The masters' share of `fallocate(2)`: extends a file, zeroes inline data, and drops chunks that a hole covers.
+
+use std::ops::Range;
+
+use bytes::BytesMut;
+use mooseng_types::{CHUNK_SIZE, ChunkId, ChunkIndex, FILE_SIZE_MAX, FsError, InodeId, SessionId, TimeNs};
+
+use super::allocation::{self, Recount};
+use super::attr;
+use crate::chunk::ChunkRow;
+use crate::key;
+use crate::lease_conflict::LeaseConflict;
+use crate::response::Response;
+use crate::tables::Tables;
+
+/// A range of a file, and what to do with it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Fallocate {
+    /// The requesting session.
+    pub session: SessionId,
+    /// The file.
+    pub inode: InodeId,
+    /// The start of the range.
+    pub offset: u64,
+    /// Its length in bytes; never 0.
+    pub length: u64,
+    /// Whether the file keeps its size; otherwise it is extended to the end of the range.
+    pub keep_size: bool,
+    /// Whether the range becomes a hole. The session punches the chunks that have data outside it.
+    pub punch: bool,
+}
+
+impl Fallocate {
+    fn range(&self) -> Result<Range<u64>, FsError> {
+        match self.offset.checked_add(self.length) {
+            _ if self.length == 0 => Err(FsError::Invalid),
+            Some(end) if end <= FILE_SIZE_MAX => Ok(self.offset..end),
+            _ => Err(FsError::FileTooLarge),
+        }
+    }
+
+    /// Returns the chunks that the hole overlaps.
+    fn punched_chunks(&self, t: &Tables, range: &Range<u64>) -> Vec<(ChunkId, ChunkRow)> {
+        let Some(first) = ChunkIndex::of_offset(range.start).filter(|_| self.punch) else {
+            return Vec::new();
+        };
+        let count = (range.end - first.start()).div_ceil(CHUNK_SIZE);
+        let places = t.chunks_from(self.inode, first, usize::try_from(count).unwrap_or(usize::MAX));
+        let places = places.into_iter().take_while(|(index, _)| index.start() < range.end);
+        places.filter_map(|(_, chunk)| Some((chunk, t.chunk(chunk)?))).collect()
+    }
+
+    /// Returns another session's lease in the hole, or beyond the end of a file that grows.
+    pub(crate) fn lease_conflict(&self, t: &Tables) -> Option<LeaseConflict> {
+        let (range, file, session) = (self.range().ok()?, t.need_file(self.inode).ok()?, Some(self.session));
+        let in_hole =
+            self.punched_chunks(t, &range).iter().find_map(|(_, row)| LeaseConflict::of(row, session));
+        let grows = !self.keep_size && range.end > file.size;
+        in_hole.or_else(|| grows.then(|| attr::lease_conflict(t, self.inode, range.end, session)).flatten())
+    }
+
+    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+        t.need_session(self.session)?;
+        let (inode, range) = (self.inode, self.range()?);
+        let mut file = t.need_file(inode)?;
+        if self.lease_conflict(t).is_some() {
+            return Err(FsError::LeaseHeld);
+        }
+
+        let size = if self.keep_size { file.size } else { file.size.max(range.end) };
+        let mut dropped = self.punched_chunks(t, &range);
+        dropped.retain(|(_, row)| is_covered(t, row, &range, file.size));
+        let indexes = dropped.iter().map(|(_, row)| row.index).chain([ChunkIndex::from_raw(0)]);
+        let recount = Recount::begin(t, (inode, &file), size, indexes);
+        for (chunk, row) in dropped {
+            t.kill_chunk(chunk, row);
+        }
+        if self.punch {
+            punch_inline(t, inode, &range);
+        }
+        if self.punch || size != file.size {
+            file.count_change();
+        }
+        t.set_size(&mut file, size);
+        Recount::finish(recount, t, &mut file);
+        file.touch(stamp);
+        t.put_inode(inode, &file);
+        Ok(Response::Attr(file.attr(inode)))
+    }
+}
+
+/// Whether a hole covers all data of a chunk. Under a lease, any of its bytes may be data.
+fn is_covered(t: &Tables, row: &ChunkRow, hole: &Range<u64>, size: u64) -> bool {
+    let start = row.index.start();
+    let covers = |from: u64, to: u64| hole.start <= start + from && start + to <= hole.end;
+    match row.lease {
+        Some(_) => covers(0, CHUNK_SIZE),
+        None => {
+            allocation::data_of(t, row, size).iter().all(|data| covers(data.start.into(), data.end.into()))
+        }
+    }
+}
+
+fn punch_inline(t: &mut Tables, inode: InodeId, hole: &Range<u64>) {
+    let Some(old) = t.inline(inode).filter(|old| hole.start < old.len() as u64) else { return };
+    let (key, from) = (key::inline(inode), hole.start as usize);
+    if hole.end < old.len() as u64 {
+        let mut new = BytesMut::from(&old[..]);
+        new[from..hole.end as usize].fill(0);
+        t.rows.put(&key, new.freeze());
+    } else if from > 0 {
+        t.rows.put(&key, old.slice(..from));
+    } else {
+        t.rows.delete(&key);
+    }
+}
