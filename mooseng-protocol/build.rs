@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use prost::Message as _;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["common", "metadata", "chunk", "server", "raft", "join", "admin"]
+    let files = ["common", "metadata", "lock", "chunk", "server", "raft", "join", "admin"]
         .map(|name| format!("mooseng/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);

@@ -2,6 +2,7 @@
 //! or a checked constructor.
 
 mod class;
+mod lock;
 mod region;
 
 pub use class::BadClass;

@@ -16,6 +16,10 @@ pub const INDEXES_MAX: usize = 1024;
 pub const FAILED_MAX: usize = 64;
 /// Inodes of one `ReleaseRequest`.
 pub const RELEASE_MAX: usize = 4096;
+/// Files of one `ReturnLocksRequest`, and of each list in a `LockNotice`.
+pub const LOCK_FILES_MAX: usize = 1024;
+/// Files of one `AcknowledgeRevocationRequest`, and of its reply.
+pub const REVOKED_MAX: usize = 4096;
 /// Files that one session may have open: the list of a `ResumeSessionRequest` is complete.
 pub const OPEN_MAX: usize = 400_000;
 /// Changes of one `BatchRequest`.

@@ -86,9 +86,15 @@ rpcs! {
     0x0140 FallocateRequest [Client] => AttrReply,
     0x0141 CheckSpaceRequest [Client] => Empty,
     0x0142 MapDataRequest [Client] => MapDataReply,
+    0x0130 SetLockRequest [Client] => LockReply,
+    0x0131 QueryLockRequest [Client] => LockReply,
+    0x0132 ReturnLocksRequest [Client] => Empty,
+    0x0133 ReportLocksRequest [Client] => Empty,
+    0x0134 AcknowledgeRevocationRequest [Client] => AcknowledgeRevocationReply,
     0x0180 Recall [Master] => Empty,
     0x0181 LeaderChanged [Master] => Empty,
     0x0182 Forget [Master] => Empty,
+    0x0183 LockNotice [Master] => Empty,
 
     0x0201 RaftFrame [Master] => Empty,
     0x0202 SnapshotBegin [Master] => Empty,
@@ -152,6 +158,8 @@ rpcs! {
     0x05b1 ListJoinTokensRequest [Admin] => ListJoinTokensReply,
     0x05b2 RevokeJoinTokenRequest [Admin] => JoinTokenStatus,
     0x05b8 RestartRequest [Admin] => RestartReply,
+    0x05c0 ListLocksRequest [Admin] => ListLocksReply,
+    0x05c1 BreakLocksRequest [Admin] => Empty,
 }
 
 #[cfg(test)]

@@ -73,6 +73,18 @@ pub enum FsError {
     /// The object is in use.
     #[error("in use")]
     InUse,
+    /// Another owner holds a conflicting file lock.
+    #[error("the file is locked")]
+    WouldBlock,
+    /// Waiting for a file lock would never end.
+    #[error("waiting for the lock would deadlock")]
+    Deadlock,
+    /// A limit on file locks or on their waiters is reached.
+    #[error("too many locks")]
+    NoLocks,
+    /// File locks of the session were revoked, and its client had not acknowledged that when it made the request.
+    #[error("a lock of this client was revoked")]
+    LocksRevoked,
 }
 
 /// Every error with its wire code (never reused) and errno.
@@ -100,6 +112,10 @@ const TABLE: &[(FsError, u32, i32)] = &[
     (FsError::Io, 21, 5),
     (FsError::ReadOnly, 22, 30),
     (FsError::InUse, 23, 16),
+    (FsError::WouldBlock, 40, 11),
+    (FsError::Deadlock, 41, 35),
+    (FsError::NoLocks, 42, 37),
+    (FsError::LocksRevoked, 43, 5),
 ];
 
 impl FsError {

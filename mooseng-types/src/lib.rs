@@ -20,6 +20,7 @@ pub mod geometry;
 pub mod goal;
 pub mod id;
 pub mod label;
+pub mod lock;
 pub mod metrics;
 pub mod name;
 pub mod region;

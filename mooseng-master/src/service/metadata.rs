@@ -354,6 +354,8 @@ pub(super) fn session_reply(
         copies,
         read_lease_ms: None,
         write_back_bytes: None,
+        locks: false,
+        locks_revoked: false,
         regions: None,
     }
 }
@@ -405,6 +407,8 @@ fn resume_session(
     respond(&pb::ResumeSessionReply {
         timeout_ms: timeout_ms(&service.config),
         masters: master_addresses(group),
+        locks: false,
+        locks_revoked: false,
         regions: region_map(groups.root()),
         write_back_bytes: Some(service.reserve(group.state(), id, now)),
         read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),

@@ -114,7 +114,7 @@ fn serve(socket: Arc<Socket>, shared: &Shared) {
                     session: 7,
                     timeout_ms: 10_000,
                     copies: 2,
-                    read_lease_ms: None,
+                    ..Default::default()
                 };
                 writer.send(header, &reply, &[])
             }

@@ -37,6 +37,7 @@ pub(crate) fn create(
         open: open.is_some(),
         open_number: open.unwrap_or(0),
         delegate: open.is_some(),
+        delegate_locks: false,
         delegate_names,
     }
 }
