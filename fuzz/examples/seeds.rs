@@ -306,6 +306,7 @@ fn log_entries() -> Vec<(&'static str, Vec<u8>)> {
         name: name("a"),
         kind: FileKind::File,
         mode: 0o644,
+        umasked: 0,
         uid: 0,
         gid: 0,
         rdev: 0,

@@ -36,6 +36,7 @@ fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
     by_kind!(kind, bytes,
         Hello Proof OpenSessionRequest ResumeSessionRequest CloseSessionRequest LookupRequest GetAttrRequest SetAttrRequest
         CreateRequest LinkRequest UnlinkRequest RmdirRequest RenameRequest ReaddirRequest ReadlinkRequest
+        SetAclRequest SetFlagsRequest
         SetXattrRequest RemoveXattrRequest GetXattrRequest ListXattrRequest StatFsRequest OpenRequest ReleaseRequest
         LocateRequest GrantWriteRequest CommitWriteRequest WriteInlineRequest ReleaseLeaseRequest AcknowledgeRecallRequest AcknowledgeForgetRequest Forget
         Recall BatchRequest ReserveInodesRequest LeaderChanged RaftFrame SnapshotBegin SnapshotRows SnapshotEnd RegisterServerRequest HeartbeatRequest ChunkReportRequest DeleteChunks CopyChunk

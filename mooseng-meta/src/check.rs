@@ -1,5 +1,6 @@
 //! File system check: verifies that the metadata tables are consistent with each other.
 
+mod acls;
 mod chunks;
 mod classes;
 mod names;
@@ -8,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use mooseng_types::{CellId, ClassId, FileKind, InodeId};
+use mooseng_types::{CellId, ClassId, FileKind, InodeFlags, InodeId};
 
 use crate::codec::v1::row::decode;
 use crate::inode::InodeRow;
@@ -43,12 +44,13 @@ struct Object {
     xattr_names: u32,
     class: ClassId,
     kind: FileKind,
+    flags: InodeFlags,
 }
 
 impl Object {
     fn new(row: &InodeRow) -> Self {
         let InodeRow { size, parent, nlink, xattr_names, class, kind, .. } = *row;
-        Self { size, parent, nlink, names: 0, xattr_names, class, kind }
+        Self { size, parent, nlink, names: 0, flags: row.flags, xattr_names, class, kind }
     }
 
     fn is_dir(&self) -> bool {
@@ -122,6 +124,7 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     names::check(&mut findings);
     chunks::check(&mut findings);
     classes::check(&mut findings);
+    acls::check(&mut findings);
     check_totals(&mut findings);
     findings.violations
 }

@@ -104,6 +104,9 @@ mod tag {
     pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
     pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;
     pub(super) const IMPORT_CLASSES: u8 = 110;
+    pub(super) const SET_ACL: u8 = 130;
+    pub(super) const SET_FLAGS: u8 = 131;
+    pub(super) const CREATE_UMASKED: u8 = 132;
     pub(super) const COMMIT_BLOCKS: u8 = 160;
     pub(super) const FALLOCATE: u8 = 161;
 }
@@ -199,7 +202,8 @@ impl Command {
             Self::Cluster(command) => command.format_version(),
             Self::Repair(command) => command.format_version(),
             Self::Content(command) => command.format_version(),
-            Self::Name(_) | Self::Attr(_) => FormatVersion::FIRST,
+            Self::Name(command) => command.format_version(),
+            Self::Attr(command) => command.format_version(),
         }
     }
 

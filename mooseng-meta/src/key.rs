@@ -12,6 +12,7 @@
 //! n  inode                   inline data
 //! t  inode                   symbolic link target
 //! x  inode name              extended attribute
+//! A  inode kind              access ACL (0) or default ACL (1)
 //! s  session                 session           a  session   window of its stored replies
 //! r  session seq             stored reply      l  session chunk   write lease
 //! k  client                  session of a client          q  session   time at which it lapsed
@@ -28,7 +29,8 @@
 //! ```
 
 use mooseng_types::{
-    ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, ReplicaId, ServerId, SessionId, TimeNs,
+    AclKind, ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, ReplicaId, ServerId, SessionId,
+    TimeNs,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -137,6 +139,15 @@ pub(crate) fn xattr(inode: InodeId, name: &[u8]) -> NameKey {
 
 pub(crate) fn xattrs(inode: InodeId) -> [u8; 9] {
     one(b'x', inode.raw())
+}
+
+/// The prefix of all ACLs.
+pub(crate) const ACLS: &[u8] = b"A";
+
+pub(crate) fn acl(inode: InodeId, kind: AclKind) -> [u8; 10] {
+    let mut key = [u8::from(kind == AclKind::Default); 10];
+    key[..9].copy_from_slice(&one(ACLS[0], inode.raw()));
+    key
 }
 
 pub(crate) fn session(session: SessionId) -> [u8; 9] {

@@ -1,6 +1,7 @@
 //! Command implementations. Each validates before it modifies: there is no rollback, so no `?` may follow the first
 //! change.
 
+pub(crate) mod acl;
 pub(crate) mod allocation;
 pub(crate) mod attr;
 pub(crate) mod class;
@@ -22,6 +23,7 @@ pub(crate) mod region;
 pub(crate) mod rename;
 pub(crate) mod replica;
 pub(crate) mod reserve;
+pub(crate) mod restriction;
 pub(crate) mod setting;
 pub(crate) mod trash;
 pub(crate) mod unlink;

@@ -117,6 +117,7 @@ impl World {
             name: Self::name(name),
             kind,
             mode: 0o755,
+            umasked: 0,
             uid: 1,
             gid: 2,
             rdev: 0,

@@ -91,6 +91,8 @@ rpcs! {
     0x0132 ReturnLocksRequest [Client] => Empty,
     0x0133 ReportLocksRequest [Client] => Empty,
     0x0134 AcknowledgeRevocationRequest [Client] => AcknowledgeRevocationReply,
+    0x0130 SetAclRequest [Client] => AttrReply,
+    0x0131 SetFlagsRequest [Client] => AttrReply,
     0x0180 Recall [Master] => Empty,
     0x0181 LeaderChanged [Master] => Empty,
     0x0182 Forget [Master] => Empty,

@@ -85,7 +85,7 @@ pub struct Attr {
     pub btime: TimeNs,
     /// For a file: counts changes of content and length by any client, independently of its timestamps.
     pub content_version: u64,
-    /// Whether the object has no extended attributes; `false` if unknown.
+    /// Whether the object has no extended attributes, apart from ACLs; `false` if unknown.
     pub bare: bool,
 }
 

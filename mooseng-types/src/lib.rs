@@ -4,6 +4,7 @@
 //! Everything here is a value. Nothing reads a clock, a file or a socket, and nothing is serialised from here:
 //! the wire (`mooseng-protocol`) and the disk (`mooseng-meta`, `mooseng-chunkserver`) have encodings of their own.
 
+pub mod acl;
 pub mod address;
 pub mod allocation;
 pub mod attr;
@@ -25,12 +26,14 @@ pub mod metrics;
 pub mod name;
 pub mod region;
 pub mod replica;
+mod restriction;
 pub mod size;
 pub mod switch;
 pub mod time;
 pub mod topology;
 pub mod tuning;
 
+pub use acl::{Accessor, Acl, AclKind};
 pub use attr::{Attr, FileKind, NewObject, SetAttr, SetTime};
 pub use attr_extra::InodeFlags;
 pub use class::{CLASSES_MAX, ClassName, ClassNameError, ClassState, DESCRIPTION_MAX, StorageClass};

@@ -254,7 +254,9 @@ fn change(
     body: Bytes,
 ) -> Result<Action, CallError> {
     let ChangeRequest { meta, command, context } = match kind {
-        pb::CreateRequest::KIND => read_change::<pb::CreateRequest>(body)?,
+        pb::CreateRequest::KIND => changes::create(groups, decode(body)?)?,
+        pb::SetAclRequest::KIND => read_change::<pb::SetAclRequest>(body)?,
+        pb::SetFlagsRequest::KIND => read_change::<pb::SetFlagsRequest>(body)?,
         pb::SetAttrRequest::KIND => read_change::<pb::SetAttrRequest>(body)?,
         pb::LinkRequest::KIND => read_change::<pb::LinkRequest>(body)?,
         pb::UnlinkRequest::KIND => read_change::<pb::UnlinkRequest>(body)?,

@@ -1,13 +1,15 @@
 //! Commands on attributes and extended attributes.
 
 use bytes::Bytes;
-use mooseng_types::{FsError, InodeId, SessionId, SetAttr, SetTime, TimeNs};
+use mooseng_types::{
+    Acl, AclKind, FormatVersion, FsError, InodeFlags, InodeId, SessionId, SetAttr, SetTime, TimeNs,
+};
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::lease_conflict::LeaseConflict;
 use crate::op::xattr::XattrMode;
-use crate::op::{attr, xattr};
+use crate::op::{acl, attr, restriction, xattr};
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -41,6 +43,24 @@ pub enum AttrCommand {
         /// The attribute.
         name: Bytes,
     },
+    /// Sets or removes a POSIX ACL.
+    SetAcl {
+        /// The object.
+        inode: InodeId,
+        /// Which of its ACLs.
+        kind: AclKind,
+        /// The [encoded](Acl::encode) ACL; empty to remove it.
+        value: Bytes,
+        /// Whether an access ACL also clears set-group-ID, because the caller is not in the object's group.
+        clears_set_gid: bool,
+    },
+    /// `chattr(1)`.
+    SetFlags {
+        /// The file or directory.
+        inode: InodeId,
+        /// Its new [restrictions](InodeFlags::RESTRICTIONS); other flags are ignored.
+        flags: InodeFlags,
+    },
 }
 
 impl From<AttrCommand> for Command {
@@ -52,17 +72,25 @@ impl From<AttrCommand> for Command {
 impl AttrCommand {
     pub(super) fn check(&self) -> Result<(), FsError> {
         match self {
-            Self::SetAttr { .. } => Ok(()),
+            Self::SetAttr { .. } | Self::SetFlags { .. } => Ok(()),
+            Self::SetAcl { value, .. } => Acl::parse(value).map(drop),
             Self::SetXattr { name, value, .. } => xattr::check(name, value),
             Self::RemoveXattr { name, .. } => xattr::check(name, &[]),
+        }
+    }
+
+    pub(super) fn format_version(&self) -> FormatVersion {
+        match self {
+            Self::SetAcl { .. } | Self::SetFlags { .. } => FormatVersion::POSIX,
+            Self::SetAttr { .. } | Self::SetXattr { .. } | Self::RemoveXattr { .. } => FormatVersion::FIRST,
         }
     }
 
     /// Returns the size of the variable-length payload in bytes.
     pub(super) fn payload(&self) -> usize {
         match self {
-            Self::SetXattr { value, .. } => value.len(),
-            Self::SetAttr { .. } | Self::RemoveXattr { .. } => 0,
+            Self::SetXattr { value, .. } | Self::SetAcl { value, .. } => value.len(),
+            Self::SetAttr { .. } | Self::RemoveXattr { .. } | Self::SetFlags { .. } => 0,
         }
     }
 
@@ -72,16 +100,19 @@ impl AttrCommand {
             Self::SetAttr { inode, change, session } => {
                 attr::lease_conflict(t, *inode, change.size?, *session)
             }
-            Self::SetXattr { .. } | Self::RemoveXattr { .. } => None,
+            Self::SetFlags { inode, flags } => restriction::lease_conflict(t, *inode, *flags),
+            Self::SetXattr { .. } | Self::RemoveXattr { .. } | Self::SetAcl { .. } => None,
         }
     }
 
     /// Returns the inode that the command changes.
     pub(super) fn inode(&self) -> InodeId {
         match self {
-            Self::SetAttr { inode, .. } | Self::SetXattr { inode, .. } | Self::RemoveXattr { inode, .. } => {
-                *inode
-            }
+            Self::SetAttr { inode, .. }
+            | Self::SetXattr { inode, .. }
+            | Self::RemoveXattr { inode, .. }
+            | Self::SetAcl { inode, .. }
+            | Self::SetFlags { inode, .. } => *inode,
         }
     }
 
@@ -89,7 +120,10 @@ impl AttrCommand {
     pub(super) fn shortened(&self) -> Option<InodeId> {
         match self {
             Self::SetAttr { inode, change, .. } => change.size.map(|_| *inode),
-            Self::SetXattr { .. } | Self::RemoveXattr { .. } => None,
+            Self::SetXattr { .. }
+            | Self::RemoveXattr { .. }
+            | Self::SetAcl { .. }
+            | Self::SetFlags { .. } => None,
         }
     }
 
@@ -100,6 +134,10 @@ impl AttrCommand {
                 xattr::set(t, stamp, *inode, xattr::Value { name, value, mode: *mode })
             }
             Self::RemoveXattr { inode, name } => xattr::remove(t, stamp, *inode, name),
+            Self::SetAcl { inode, kind, value, clears_set_gid } => {
+                acl::set(t, stamp, *inode, (*kind, value), *clears_set_gid).map(Response::Attr)
+            }
+            Self::SetFlags { inode, flags } => restriction::set(t, stamp, *inode, *flags),
         }
     }
 
@@ -123,6 +161,18 @@ impl AttrCommand {
                 w.bytes(value);
                 w.u8(mode.raw());
             }
+            Self::SetAcl { inode, kind, value, clears_set_gid } => {
+                w.u8(tag::SET_ACL);
+                w.inode(*inode);
+                w.u8((*kind == AclKind::Default).into());
+                w.bytes(value);
+                w.u8((*clears_set_gid).into());
+            }
+            Self::SetFlags { inode, flags } => {
+                w.u8(tag::SET_FLAGS);
+                w.inode(*inode);
+                w.u8(flags.raw());
+            }
             Self::RemoveXattr { inode, name } => {
                 w.u8(tag::REMOVE_XATTR);
                 w.inode(*inode);
@@ -144,6 +194,13 @@ impl AttrCommand {
                 mode: XattrMode::from_raw(r.u8()?).ok_or(CodecError::Value("xattr mode"))?,
             },
             tag::REMOVE_XATTR => Self::RemoveXattr { inode: r.inode()?, name: r.bytes()? },
+            tag::SET_ACL => Self::SetAcl {
+                inode: r.inode()?,
+                kind: if r.bool()? { AclKind::Default } else { AclKind::Access },
+                value: r.bytes()?,
+                clears_set_gid: r.bool()?,
+            },
+            tag::SET_FLAGS => Self::SetFlags { inode: r.inode()?, flags: InodeFlags::from_raw(r.u8()?) },
             _ => return Ok(None),
         }))
     }

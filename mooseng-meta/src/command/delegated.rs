@@ -56,7 +56,7 @@ impl DelegatedOp {
     }
 
     pub(super) fn format_version(&self) -> FormatVersion {
-        FormatVersion::DELEGATED_OPS
+        self.change.format_version().max(FormatVersion::DELEGATED_OPS)
     }
 
     pub(super) fn payload(&self) -> usize {

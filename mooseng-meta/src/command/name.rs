@@ -1,7 +1,7 @@
 //! Commands that change directory entries.
 
 use bytes::Bytes;
-use mooseng_types::{FileKind, FileName, FsError, InodeId, NewObject, TimeNs};
+use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
@@ -23,6 +23,8 @@ pub enum NameCommand {
         kind: FileKind,
         /// Permission bits, with the umask already applied.
         mode: u16,
+        /// The bits that the umask has removed from `mode`. They count if the directory has a default ACL.
+        umasked: u16,
         /// Owner.
         uid: u32,
         /// Group, unless it is inherited from the directory.
@@ -84,6 +86,13 @@ impl NameCommand {
         }
     }
 
+    pub(super) fn format_version(&self) -> FormatVersion {
+        match self {
+            Self::Create { umasked: 1.., .. } => FormatVersion::POSIX,
+            _ => FormatVersion::FIRST,
+        }
+    }
+
     pub(super) fn each_object(&self, with: &mut impl FnMut(InodeId)) {
         match self {
             Self::Create { parent, .. } | Self::Unlink { parent, .. } | Self::Rmdir { parent, .. } => {
@@ -128,7 +137,7 @@ impl NameCommand {
         reserved: Option<InodeId>,
     ) -> Result<Response, FsError> {
         match self {
-            Self::Create { parent, name, kind, mode, uid, gid, rdev, target } => {
+            Self::Create { parent, name, kind, mode, umasked, uid, gid, rdev, target } => {
                 let object = NewObject {
                     kind: *kind,
                     mode: *mode,
@@ -142,7 +151,7 @@ impl NameCommand {
                     reserve::reservation_of(t, inode)?;
                 }
                 let parent = lost_found::resolve_or_create(t, stamp, *parent)?;
-                create::create(t, stamp, (parent, name), (&object, target), reserved)
+                create::create(t, stamp, (parent, name), (&object, target, *umasked), reserved)
             }
             Self::Link { inode, new_parent, new_name } => {
                 create::link(t, stamp, *inode, *new_parent, new_name)
@@ -152,7 +161,8 @@ impl NameCommand {
             Self::Rename { parent, name, new_parent, new_name, mode } => {
                 let old = rename::Place { dir: lost_found::resolve(t, *parent), name };
                 if *new_parent == InodeId::LOST_AND_FOUND {
-                    t.dentry(old.dir, name).ok_or(FsError::NotFound)?;
+                    let moved = t.dentry(old.dir, name).ok_or(FsError::NotFound)?;
+                    (t.need(old.dir)?.flags | t.need(moved.inode)?.flags).check_unrestricted()?;
                 }
                 let dir = lost_found::resolve_or_create(t, stamp, *new_parent)?;
                 let new = rename::Place { dir, name: new_name };
@@ -163,8 +173,8 @@ impl NameCommand {
 
     pub(super) fn encode(&self, w: &mut Writer) {
         match self {
-            Self::Create { parent, name, kind, mode, uid, gid, rdev, target } => {
-                w.u8(tag::CREATE);
+            Self::Create { parent, name, kind, mode, umasked, uid, gid, rdev, target } => {
+                w.u8(if *umasked == 0 { tag::CREATE } else { tag::CREATE_UMASKED });
                 w.inode(*parent);
                 w.name(name);
                 w.u8(kind.raw());
@@ -172,6 +182,9 @@ impl NameCommand {
                     w.var(number.into());
                 }
                 w.bytes(target);
+                if *umasked != 0 {
+                    w.var((*umasked).into());
+                }
             }
             Self::Link { inode, new_parent, new_name } => {
                 w.u8(tag::LINK);
@@ -203,7 +216,7 @@ impl NameCommand {
     /// Decodes the command with this tag; `None` if it belongs to another family.
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
         Ok(Some(match tag {
-            tag::CREATE => Self::Create {
+            tag::CREATE | tag::CREATE_UMASKED => Self::Create {
                 parent: r.inode()?,
                 name: r.name()?,
                 kind: r.kind()?,
@@ -212,6 +225,7 @@ impl NameCommand {
                 gid: r.narrow()?,
                 rdev: r.narrow()?,
                 target: r.bytes()?,
+                umasked: if tag == tag::CREATE { 0 } else { umasked(r)? },
             },
             tag::LINK => Self::Link { inode: r.inode()?, new_parent: r.inode()?, new_name: r.name()? },
             tag::UNLINK => Self::Unlink { parent: r.inode()?, name: r.name()? },
@@ -226,6 +240,10 @@ impl NameCommand {
             _ => return Ok(None),
         }))
     }
+}
+
+fn umasked(r: &mut Reader<'_>) -> Result<u16, CodecError> {
+    Some(r.narrow()?).filter(|bits| *bits != 0).ok_or(CodecError::Value("umask"))
 }
 
 impl RenameMode {

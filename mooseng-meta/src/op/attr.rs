@@ -32,6 +32,7 @@ pub(crate) fn set(
         t.need_session(session)?;
     }
     let mut row = t.need(inode)?;
+    row.flags.check_set_attr(change, row.size)?;
     let mut cut = Vec::new();
     if let Some(size) = change.size
         && let Some(end) = resized_at(t, inode, size)?

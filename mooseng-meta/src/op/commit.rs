@@ -55,6 +55,7 @@ pub(crate) fn commit(
 ) -> Result<Response, FsError> {
     t.need_session(session)?;
     let mut file = t.need_file(inode)?;
+    file.flags.check_mutable()?;
     if update.size_at_least > FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge);
     }

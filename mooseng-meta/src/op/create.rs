@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mooseng_types::{Attr, ClassId, FileKind, FileName, FsError, InodeId, NewObject, SYMLINK_MAX, TimeNs};
 
-use super::reserve;
+use super::{acl, reserve};
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::response::Response;
@@ -53,13 +53,14 @@ pub(crate) fn create(
     t: &mut Tables,
     stamp: TimeNs,
     (parent, name): (InodeId, &FileName),
-    (new, target): (&NewObject, &Bytes),
+    (new, target, umasked): (&NewObject, &Bytes, u16),
     reserved: Option<InodeId>,
 ) -> Result<Response, FsError> {
     let mut dir = t.need_live_dir(parent)?;
     if t.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
+    dir.flags.check_mutable()?;
     check(new.kind, target)?;
     let is_dir = new.kind == FileKind::Directory;
     if is_dir && dir.nlink == u32::MAX {
@@ -70,7 +71,7 @@ pub(crate) fn create(
         Some(inode) => reserve::take(t, inode)?,
         None => t.new_inode()?,
     };
-    let attr = new.attr(inode, (dir.mode, dir.gid), stamp);
+    let attr = acl::inherit(t, (parent, &dir), new.attr(inode, (dir.mode, dir.gid), stamp), umasked);
     let row = row_of(&attr, parent, dir.class);
     t.join_class(row.class);
     t.put_inode(inode, &row);
@@ -98,6 +99,8 @@ pub(crate) fn link(
     if t.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
+    dir.flags.check_mutable()?;
+    row.flags.check_unrestricted()?;
     match row.nlink {
         _ if row.is_dir() => return Err(FsError::NotPermitted),
         0 => return Err(FsError::NotFound),

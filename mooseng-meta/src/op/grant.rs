@@ -4,8 +4,8 @@
 //! whose lease ended cannot commit, because the version has advanced.
 
 use mooseng_types::{
-    Attr, ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FormatVersion, FsError, InodeId,
-    ServerId, SessionId,
+    Attr, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FormatVersion, FsError,
+    InodeId, ServerId, SessionId,
 };
 
 use crate::chunk::{ChunkRow, FULL_LENGTH, PatchBase};
@@ -200,7 +200,18 @@ pub(crate) fn lease_conflict(t: &Tables, session: SessionId, place: Place) -> Op
 fn admit(t: &Tables, session: SessionId, place: Place) -> Result<Attr, FsError> {
     t.need_session(session)?;
     let attr = t.need_file(place.inode)?.attr(place.inode);
-    if place.index.start() >= FILE_SIZE_MAX { Err(FsError::FileTooLarge) } else { Ok(attr) }
+    if place.index.start() >= FILE_SIZE_MAX {
+        return Err(FsError::FileTooLarge);
+    }
+    // An appender needs the chunk that holds the end of the file, and keeps it after the end has moved on.
+    match attr.flags().check_write(place.index.start() + (CHUNK_SIZE - 1), attr.size) {
+        Err(error)
+            if t.chunk_at(place.inode, place.index).is_none_or(|(_, row)| row.lease != Some(session)) =>
+        {
+            Err(error)
+        }
+        _ => Ok(attr),
+    }
 }
 
 /// Decides a chunk's servers after some failed to write. The last live copy is never dropped: if no server that is up

@@ -59,6 +59,7 @@ fn admit(t: &Tables, inode: InodeId, at: At, data: &Bytes) -> Result<(InodeRow, 
         At::Offset(offset) => offset.into(),
         At::End => file.size,
     };
+    file.flags.check_write(offset, file.size)?;
     let end = offset.saturating_add(data.len() as u64);
     if data.is_empty() || end > INLINE_MAX { Err(FsError::Invalid) } else { Ok((file, end)) }
 }

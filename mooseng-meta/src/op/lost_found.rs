@@ -34,7 +34,7 @@ pub(crate) fn resolve_or_create(t: &mut Tables, stamp: TimeNs, parent: InodeId) 
     let root = t.cell.root();
     let uid = t.need(root)?.uid;
     let new = NewObject { kind: FileKind::Directory, mode: 0o700, uid, gid: 0, rdev: 0, target_bytes: 0 };
-    match create::create(t, stamp, (root, &FileName::parse(NAME)?), (&new, &Bytes::new()), None)? {
+    match create::create(t, stamp, (root, &FileName::parse(NAME)?), (&new, &Bytes::new(), 0), None)? {
         Response::Attr(attr) => Ok(attr.inode),
         _ => Err(FsError::Io),
     }

@@ -45,6 +45,7 @@ fn reap(t: &mut Tables, inode: InodeId) {
             t.rows.delete(&key);
         }
     }
+    super::acl::delete(t, inode, &row);
     t.rows.delete(&key::inode(inode));
     t.leave_class(row.class);
     // An orphan never regains a name, so this row is written only once.

@@ -1,6 +1,6 @@
 //! Renames and exchanges directory entries.
 
-use mooseng_types::{FileKind, FileName, FsError, InodeId, TimeNs};
+use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, TimeNs};
 
 use super::unlink::drop_name;
 use super::{DirChange, change_dir};
@@ -56,6 +56,12 @@ fn check_move(t: &Tables, moved: Dentry, from: InodeId, to: InodeId) -> Result<(
     Ok(())
 }
 
+/// Whether directories with these flags let an entry move between them.
+fn may_move(from: InodeFlags, to: InodeFlags, replaces: bool) -> bool {
+    let arrival = if replaces { to.check_unrestricted() } else { to.check_mutable() };
+    from.check_unrestricted().and(arrival).is_ok()
+}
+
 /// `renameat2(2)`.
 pub(crate) fn rename(
     t: &mut Tables,
@@ -64,14 +70,14 @@ pub(crate) fn rename(
     new: Place<'_>,
     mode: RenameMode,
 ) -> Result<Response, FsError> {
-    t.need_dir(old.dir)?;
-    t.need_live_dir(new.dir)?;
+    let (from, to) = (t.need_dir(old.dir)?.flags, t.need_live_dir(new.dir)?.flags);
     let moved = t.dentry(old.dir, old.name).ok_or(FsError::NotFound)?;
     match (mode, t.dentry(new.dir, new.name)) {
         (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),
         (RenameMode::Exchange, None) => Err(FsError::NotFound),
         // If both names refer to the same object, rename(2) keeps both.
         (_, Some(existing)) if existing.inode == moved.inode => Ok(Response::Done),
+        (_, existing) if !may_move(from, to, existing.is_some()) => Err(FsError::NotPermitted),
         (RenameMode::Exchange, Some(existing)) => exchange(t, stamp, (old, moved), (new, existing)),
         (_, existing) => replace(t, stamp, (old, moved), new, existing),
     }
@@ -89,6 +95,7 @@ fn replace(
         None => None,
         Some(existing) => {
             let row = t.need(existing.inode)?;
+            row.flags.check_unrestricted()?;
             match (is_dir(moved), row.is_dir()) {
                 (true, false) => return Err(FsError::NotDirectory),
                 (false, true) => return Err(FsError::IsDirectory),
@@ -97,7 +104,7 @@ fn replace(
             }
         }
     };
-    t.need(moved.inode)?;
+    t.need(moved.inode)?.flags.check_unrestricted()?;
 
     let replaced_entries = i64::from(replaced.is_some());
     let replaced_dirs = i32::from(replaced.is_some() && is_dir(moved));
@@ -120,8 +127,8 @@ fn exchange(
 ) -> Result<Response, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
     check_move(t, existing, new.dir, old.dir)?;
-    t.need(moved.inode)?;
-    t.need(existing.inode)?;
+    t.need(moved.inode)?.flags.check_unrestricted()?;
+    t.need(existing.inode)?.flags.check_unrestricted()?;
 
     let subdirs = i32::from(is_dir(existing)) - i32::from(is_dir(moved));
     change_dir(t, stamp, old.dir, DirChange { entries: 0, subdirs });

@@ -36,6 +36,7 @@ pub(crate) fn restore(
     if t.dentry(name.dir, name.name).is_some() {
         return Err(FsError::Exists);
     }
+    dir.flags.check_mutable()?;
     let is_dir = row.is_dir();
     if is_dir && dir.nlink == u32::MAX {
         return Err(FsError::TooManyLinks);

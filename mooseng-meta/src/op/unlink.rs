@@ -8,9 +8,12 @@ use crate::inode::{Dentry, InodeRow};
 use crate::response::Response;
 use crate::tables::Tables;
 
+/// Returns an entry, if its directory permits removing it.
 fn need_dentry(t: &Tables, parent: InodeId, name: &FileName) -> Result<Dentry, FsError> {
-    t.need_dir(parent)?;
-    t.dentry(parent, name).ok_or(FsError::NotFound)
+    let dir = t.need_dir(parent)?;
+    let dentry = t.dentry(parent, name).ok_or(FsError::NotFound)?;
+    dir.flags.check_unrestricted()?;
+    Ok(dentry)
 }
 
 /// Removes a name of anything but a directory.
@@ -25,6 +28,7 @@ pub(crate) fn unlink(
         return Err(FsError::IsDirectory);
     }
     let row = t.need(dentry.inode)?;
+    row.flags.check_unrestricted()?;
 
     t.delete_dentry(parent, name);
     drop_name(t, stamp, dentry.inode, row, Place { dir: parent, name });
@@ -41,6 +45,7 @@ pub(crate) fn rmdir(
 ) -> Result<Response, FsError> {
     let dentry = need_dentry(t, parent, name)?;
     let row = t.need_dir(dentry.inode)?;
+    row.flags.check_unrestricted()?;
     if row.size > 0 {
         return Err(FsError::NotEmpty);
     }

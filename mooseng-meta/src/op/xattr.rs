@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mooseng_types::{FsError, InodeId, NAME_MAX, TimeNs, XATTR_NAMES_MAX, XATTR_VALUE_MAX};
 
+use super::acl;
 use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -49,6 +50,11 @@ pub(crate) fn set(
 ) -> Result<Response, FsError> {
     let mut row = t.need(inode)?;
     check(new.name, new.value)?;
+    if let Some(kind) = acl::kind_of(t, new.name) {
+        // Linux ignores `XATTR_CREATE` and `XATTR_REPLACE` for ACLs.
+        return acl::set(t, stamp, inode, (kind, new.value), false).map(|_| Response::Done);
+    }
+    row.flags.check_unrestricted()?;
     let place = key::xattr(inode, new.name);
     let names = match (new.mode, t.rows.contains(&place)) {
         (XattrMode::Create, true) => return Err(FsError::Exists),
@@ -76,8 +82,10 @@ pub(crate) fn remove(
 ) -> Result<Response, FsError> {
     let mut row = t.need(inode)?;
     let place = key::xattr(inode, name);
+    row.flags.check_unrestricted()?;
     if !t.rows.contains(&place) {
-        return Err(FsError::NoAttribute);
+        let kind = acl::kind_of(t, name).ok_or(FsError::NoAttribute)?;
+        return acl::set(t, stamp, inode, (kind, &[]), false).map(|_| Response::Done);
     }
 
     t.rows.delete(&place);

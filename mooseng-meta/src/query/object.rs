@@ -1,9 +1,10 @@
 //! Queries on a single object.
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, XATTR_NAMES_MAX};
+use mooseng_types::{AclKind, Attr, FileKind, FileName, FsError, InodeId, XATTR_NAMES_MAX};
 
 use crate::key;
+use crate::op::acl;
 use crate::state::MetaState;
 
 impl MetaState {
@@ -35,6 +36,11 @@ impl MetaState {
 
     /// The value of an extended attribute.
     pub fn getxattr(&self, inode: InodeId, name: &[u8]) -> Result<Bytes, FsError> {
+        if let Some(kind) = AclKind::of_attribute(name)
+            && let Some(acl) = acl::get(&self.tables, (inode, &self.tables.need(inode)?), kind)
+        {
+            return Ok(acl.encode().into());
+        }
         match self.tables.rows.get(&key::xattr(inode, name)) {
             Some(value) => Ok(value),
             None => Err(self.tables.need(inode).err().unwrap_or(FsError::NoAttribute)),
@@ -43,10 +49,17 @@ impl MetaState {
 
     /// The names of an object's extended attributes, in byte order.
     pub fn listxattr(&self, inode: InodeId) -> Result<Vec<Bytes>, FsError> {
-        self.tables.need(inode)?;
+        let flags = self.tables.need(inode)?.flags;
         let prefix = key::xattrs(inode);
         let name = |key: &[u8], _: &[u8]| Bytes::copy_from_slice(&key[prefix.len()..]);
-        Ok(self.tables.rows.collect(&prefix, &[], XATTR_NAMES_MAX, name))
+        let mut names = self.tables.rows.collect(&prefix, &[], XATTR_NAMES_MAX, name);
+        for kind in AclKind::ALL.into_iter().filter(|kind| flags.has(kind.flag())) {
+            let name = Bytes::from_static(kind.attribute());
+            if let Err(place) = names.binary_search(&name) {
+                names.insert(place, name);
+            }
+        }
+        Ok(names)
     }
 
     /// Returns a file's inline data, if any. The rest of the file reads as zero.

@@ -56,7 +56,17 @@ fn symlink_target_has_1_to_4095_bytes() {
     let mut world = World::new();
     let with = |kind, target: Vec<u8>| {
         let (parent, name, mode) = (ROOT, World::name("l"), 0o600);
-        NameCommand::Create { parent, name, kind, mode, uid: 0, gid: 0, rdev: 0, target: target.into() }
+        NameCommand::Create {
+            parent,
+            name,
+            kind,
+            mode,
+            umasked: 0,
+            uid: 0,
+            gid: 0,
+            rdev: 0,
+            target: target.into(),
+        }
     };
     world.refused(FsError::Invalid, with(FileKind::Symlink, vec![]));
     world.refused(FsError::Invalid, with(FILE, vec![b'a']));

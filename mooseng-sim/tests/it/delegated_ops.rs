@@ -33,7 +33,7 @@ fn name(which: usize) -> FileName {
 fn create(parent: InodeId, name: &FileName, new: &NewObject) -> Command {
     let NewObject { kind, mode, uid, gid, rdev, .. } = *new;
     let (name, target) = (name.clone(), bytes::Bytes::new());
-    NameCommand::Create { parent, name, kind, mode, uid, gid, rdev, target }.into()
+    NameCommand::Create { parent, name, kind, mode, umasked: 0, uid, gid, rdev, target }.into()
 }
 
 fn new(kind: FileKind, mode: u16) -> NewObject {

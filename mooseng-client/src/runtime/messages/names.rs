@@ -30,6 +30,7 @@ pub(crate) fn create(
         name: bytes(name.as_bytes()),
         kind: node.kind.raw().into(),
         mode: node.mode.into(),
+        umasked: 0,
         uid: node.caller.uid,
         gid: node.caller.gid,
         rdev: node.rdev,

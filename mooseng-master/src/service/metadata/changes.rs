@@ -12,11 +12,12 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
-    ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, FileKind, FileName, FormatVersion, FsError, Goal,
-    InodeId, ServerId, SessionId, SetAttr, Strictness, TimeNs,
+    AclKind, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, FileKind, FileName, FormatVersion,
+    FsError, Goal, InodeFlags, InodeId, ServerId, SessionId, SetAttr, Strictness, TimeNs,
 };
 
 use crate::conn::ConnId;
+use crate::group::Groups;
 use crate::lease::{Creation, EntryChange};
 use crate::multiregion::placement::protection::choose_across;
 use crate::multiregion::placement::{Choice, Place, PlacementRequest, choose};
@@ -60,12 +61,42 @@ impl TryFrom<pb::CreateRequest> for ChangeRequest {
             name: FileName::parse(&it.name)?,
             kind,
             mode: mode(it.mode)?,
+            umasked: mode(it.umasked)?,
             uid: it.uid,
             gid: it.gid,
             rdev: it.rdev,
             target: it.target,
         };
         Ok(Self::new(it.meta, command, Context::Creation(made)))
+    }
+}
+
+/// Converts a create. Clients report the umask's effect at every format version, but older ones cannot log it.
+pub(crate) fn create(groups: &Groups, it: pb::CreateRequest) -> Result<ChangeRequest, CallError> {
+    let group = groups.of_session(session_of(it.meta));
+    let has_acls = group.is_ok_and(|group| group.state().format_version() >= FormatVersion::POSIX);
+    pb::CreateRequest { umasked: if has_acls { it.umasked } else { 0 }, ..it }.try_into()
+}
+
+impl TryFrom<pb::SetAclRequest> for ChangeRequest {
+    type Error = CallError;
+
+    fn try_from(it: pb::SetAclRequest) -> Result<Self, CallError> {
+        let kind = if it.is_default { AclKind::Default } else { AclKind::Access };
+        let (value, clears_set_gid) = (it.value, it.clear_set_gid);
+        let command = AttrCommand::SetAcl { inode: inode(it.inode), kind, value, clears_set_gid };
+        Ok(Self::new(it.meta, command, Context::Attr))
+    }
+}
+
+impl TryFrom<pb::SetFlagsRequest> for ChangeRequest {
+    type Error = CallError;
+
+    fn try_from(it: pb::SetFlagsRequest) -> Result<Self, CallError> {
+        let flags = InodeFlags::NONE
+            .with(InodeFlags::IMMUTABLE, it.immutable)
+            .with(InodeFlags::APPEND, it.append_only);
+        Ok(Self::new(it.meta, AttrCommand::SetFlags { inode: inode(it.inode), flags }, Context::Attr))
     }
 }
 

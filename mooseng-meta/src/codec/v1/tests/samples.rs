@@ -183,8 +183,17 @@ fn commands_of_level_10() -> [Command; 4] {
     let (inode, timestamp) = (InodeId::from_raw(4096), TimeNs::from_raw(1_700_000_000_000_000_001));
     let name = FileName::parse(b"name").unwrap();
     let (parent, kind, target) = (InodeId::ROOT, FileKind::File, Bytes::new());
-    let create =
-        NameCommand::Create { parent, name, kind, mode: 0o644, uid: 1000, gid: 100, rdev: 0, target };
+    let create = NameCommand::Create {
+        parent,
+        name,
+        kind,
+        mode: 0o644,
+        umasked: 0,
+        uid: 1000,
+        gid: 100,
+        rdev: 0,
+        target,
+    };
     let rename = NameCommand::Rename {
         parent,
         name: FileName::parse(b"old").unwrap(),
@@ -233,8 +242,18 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
     let index = ChunkIndex::from_raw(8);
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
     let new = |kind, target| {
-        NameCommand::Create { parent, name: name(), kind, mode: 0o755, uid: 1000, gid: 100, rdev: 0, target }
-            .into()
+        NameCommand::Create {
+            parent,
+            name: name(),
+            kind,
+            mode: 0o755,
+            umasked: 0,
+            uid: 1000,
+            gid: 100,
+            rdev: 0,
+            target,
+        }
+        .into()
     };
     let commands = [
         ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([0xab; 16]), copies: 2 }.into(),

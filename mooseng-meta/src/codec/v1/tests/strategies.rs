@@ -282,6 +282,7 @@ fn name_commands() -> impl Strategy<Value = Command> {
                 name,
                 kind,
                 mode,
+                umasked: 0,
                 uid,
                 gid,
                 rdev,

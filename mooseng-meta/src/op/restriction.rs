@@ -1,0 +1,44 @@
+//! Sets the immutable and append-only flags.
+
+use mooseng_types::{ChunkIndex, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
+
+use crate::lease_conflict::LeaseConflict;
+use crate::response::Response;
+use crate::tables::Tables;
+
+/// Replaces an object's restrictions. A new one waits for all write leases on the file: chunkservers would accept their
+/// holders' writes, and those writers first commit what they have accepted.
+pub(crate) fn set(
+    t: &mut Tables,
+    stamp: TimeNs,
+    inode: InodeId,
+    wanted: InodeFlags,
+) -> Result<Response, FsError> {
+    let mut row = t.need(inode)?;
+    if t.format_version < FormatVersion::POSIX || !(row.is_file() || row.is_dir()) {
+        return Err(FsError::NotSupported);
+    }
+    let wanted = wanted.restrictions();
+    if wanted.has(InodeFlags::IMMUTABLE) && wanted != row.flags.restrictions() {
+        // As on ext4, the other flags of an object that stays immutable cannot change.
+        row.flags.check_mutable()?;
+    }
+    if lease_conflict(t, inode, wanted).is_some() {
+        return Err(FsError::LeaseHeld);
+    }
+
+    row.flags = row.flags.with(InodeFlags::RESTRICTIONS, false) | wanted;
+    row.ctime = stamp;
+    t.put_inode(inode, &row);
+    Ok(Response::Attr(row.attr(inode)))
+}
+
+/// Returns a lease that blocks the change.
+pub(crate) fn lease_conflict(t: &Tables, inode: InodeId, wanted: InodeFlags) -> Option<LeaseConflict> {
+    let added = wanted.restrictions().with(t.inode(inode)?.flags, false);
+    if added.is_empty() {
+        return None;
+    }
+    let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
+    chunks.into_iter().find_map(|(_, chunk)| LeaseConflict::of(&t.chunk(chunk)?, None))
+}
