@@ -43,7 +43,7 @@ fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
         QuarantineChunks VerifyChunks ListQuarantineRequest RestoreQuarantinedRequest ScrubRequest
         ListDisksRequest SetDiskStateRequest
         FallocateRequest CheckSpaceRequest MapDataRequest
-        DeliverPartRequest
+        DeliverPartRequest CopyRangeRequest
         WriteChunkRequest SyncChunkRequest TruncateChunkRequest ReadChunkRequest ClusterStatusRequest CheckRequest
         AddMasterRequest RemoveMasterRequest TransferLeaderRequest UpgradeRequest FindNamesRequest BalanceStatusRequest RescueChunkRequest
         ListTrashRequest RestoreTrashRequest PurgeTrashRequest

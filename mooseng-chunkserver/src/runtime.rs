@@ -3,6 +3,7 @@
 mod cluster_clock;
 pub(crate) mod connection;
 pub(crate) mod connection_table;
+mod copier;
 mod counters;
 pub(crate) mod descriptors;
 pub(crate) mod dispatch;

@@ -2,6 +2,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod completion;
+pub(crate) mod copy;
 pub(crate) mod disk_admin;
 pub(crate) mod request;
 pub(crate) mod short_circuit;

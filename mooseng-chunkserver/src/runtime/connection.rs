@@ -1,5 +1,6 @@
 //! Serves one connection. Its reader receives requests and payloads, forwards them down the chain and queues the work
-//! on the disk's threads. The reader blocks on a full queue, never on disk I/O. Request semantics are in `service/request.rs`.
+//! on the disk's threads. The reader blocks on a full queue and for a server-side copy, never on other disk I/O.
+//! Request semantics are in `service/request.rs`.
 
 use std::io::IoSlice;
 use std::sync::atomic::AtomicU64;
@@ -21,6 +22,7 @@ use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::repair::client_latency::ClientLatency;
 use crate::runtime::cluster_clock::ClusterClock;
+use crate::runtime::copier::{self, Copier};
 use crate::runtime::counters::Counters;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
@@ -48,6 +50,7 @@ pub(crate) struct Service {
     /// In the order of the store's disks.
     pub(crate) pools: Vec<IoPool>,
     pub(crate) chain: WriteChain,
+    pub(crate) copier: Copier,
     pub(crate) round_trip: Arc<RoundTrip>,
     pub(crate) key: TokenKey,
     pub(crate) keys: Keyring,
@@ -175,6 +178,9 @@ impl Connection {
         if frame.header.kind == pb::RestartRequest::KIND {
             return Ok(restart(frame).map(|reply| self.outbox.reply(in_flight, Reply::Restart(reply))));
         }
+        if frame.header.kind == pb::CopyRangeRequest::KIND {
+            return Ok(self.copy(in_flight, frame));
+        }
         if let Some(admin) = Admin::decode(frame.header.kind, &frame.body) {
             return Ok(admin.and_then(|admin| self.administer(in_flight, admin)));
         }
@@ -225,6 +231,12 @@ impl Connection {
                 .forward(&next, &request, slices, move |done| completion.finish_downstream(done));
         }
         Ok(Ok(()))
+    }
+
+    fn copy(&mut self, in_flight: InFlight, frame: &Frame) -> Result<(), CallError> {
+        let reply = copier::copy(&self.service, &mut self.tokens, admin::decode(&frame.body)?)?;
+        self.outbox.reply(in_flight, Reply::Copy(reply));
+        Ok(())
     }
 
     fn administer(&self, in_flight: InFlight, admin: Admin) -> Result<(), CallError> {
@@ -366,6 +378,6 @@ impl PendingReply {
     }
 }
 
-fn stopping() -> CallError {
+pub(crate) fn stopping() -> CallError {
     fault(ChunkCause::Stopping, "the server is stopping")
 }

@@ -53,6 +53,7 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         service.store.report_failed_disks();
         let percent = service.balance_percent.load(Ordering::Relaxed);
         balance.step(&service.store, service.clock.monotonic(), (percent > 0).then_some(percent));
+        service.copier.trim(service.clock.monotonic());
         for pool in &service.pools {
             pool.write_buffers.trim();
             pool.read_buffers.trim();

@@ -20,6 +20,7 @@ mooseng_types::define_metrics! {
     METRICS:
     RECEIVED = Counter "mooseng_chunkserver_received_bytes_total" [] "Chunk data received in requests.";
     SENT = Counter "mooseng_chunkserver_sent_bytes_total" [] "Chunk data sent in replies.";
+    COPIED = Counter "mooseng_chunkserver_copied_bytes_total" [] "Data that this server has copied for `copy_file_range`.";
     ZERO_COPY = Counter "mooseng_chunkserver_zero_copy_bytes_total" [path] "Data sent with `sendfile`, or verified and encoded in place with `mmap`.";
     ERASURE = Counter "mooseng_chunkserver_erasure_bytes_total" [shard] "`parity` computed, and `data` rebuilt from other shards.";
     FETCHED = Counter "mooseng_repair_fetched_bytes_total" [] "Data fetched for repair, rebalancing, draining and encoding.";
@@ -50,6 +51,7 @@ impl Source for Monitor {
         rpc.export(Daemon::Chunkserver.name(), samples);
         samples.set(&RECEIVED, &[], rpc.moved.received);
         samples.set(&SENT, &[], rpc.moved.sent);
+        samples.set(&COPIED, &[], counters.copied_bytes.get());
         samples.set(&ZERO_COPY, &["sendfile"], rpc.moved.shortcut);
         samples.set(&ZERO_COPY, &["mmap"], MAPPED_BYTES.get());
         samples.set(&ERASURE, &["parity"], mooseng_erasure::computed_parity_bytes());

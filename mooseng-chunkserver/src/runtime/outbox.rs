@@ -107,6 +107,8 @@ pub(crate) enum Reply {
     Quarantine(pb::ListQuarantineReply),
     /// To a restart request.
     Restart(pb::RestartReply),
+    /// To a server-side copy.
+    Copy(pb::CopyRangeReply),
     /// To a disk listing.
     Disks(pb::ListDisksReply),
     /// To a request for a short-circuit descriptor.
@@ -331,6 +333,7 @@ impl Outbox {
             Reply::Truncate => self.lock_writer().send(header, &pb::TruncateChunkReply {}, &[]),
             Reply::Done => self.lock_writer().send(header, &pb::Empty {}, &[]),
             Reply::Quarantine(reply) => self.lock_writer().send(header, &reply, &[]),
+            Reply::Copy(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Restart(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Disks(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::ShortCircuit(reply) => self.lock_writer().send(header, &reply, &[]),
@@ -438,6 +441,7 @@ impl Reply {
             | Self::Quarantine(_)
             | Self::Disks(_)
             | Self::Restart(_)
+            | Self::Copy(_)
             | Self::ShortCircuit(_)
             | Self::Read(..)
             | Self::Remainder(..)

@@ -26,6 +26,7 @@ use crate::identity::{ServerUuid, first_start};
 use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::connection::Service;
 use crate::runtime::connection_table::Connections;
+use crate::runtime::copier::Copier;
 use crate::runtime::counters::Counters;
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::dispatch::Dispatcher;
@@ -93,6 +94,7 @@ impl ChunkServer {
             scrubbers,
             pools,
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
+            copier: Copier::new(caller.clone()),
             round_trip,
             key: TokenKey::new(secret.bytes()),
             keys,

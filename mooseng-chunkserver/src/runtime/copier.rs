@@ -1,0 +1,257 @@
+//! Runs server-side copies, each on the thread of the connection that asked for it: a client sends one request per
+//! connection. Reads and writes of this server's own copies go directly to its disks' threads.
+
+use std::io::IoSlice;
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::{Buffer, BufferPool};
+use mooseng_protocol::handshake::Caller;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::transport::FrameStream;
+use mooseng_types::ChunkCause;
+
+use crate::runtime::connection::{Service, stopping};
+use crate::service::completion::{error_chain, fault};
+use crate::service::copy::{RangeCopy, Sources, Write};
+use crate::service::request::{Request, Tokens, Work};
+use crate::store::ReadBytes;
+
+/// Memory for the data of running copies, which limits their number.
+const MEMORY_BYTES: usize = 128 << 20;
+/// The interval at which a copy looks for free memory.
+const MEMORY_POLL: Duration = Duration::from_millis(5);
+/// No read starts later than this after the request. With [`WRITE_TIMEOUT`], it stays below the client's 20 s.
+const READ_WINDOW: Duration = Duration::from_secs(4);
+/// A source that is silent for this long has failed. The next one, or the client, takes over.
+const SOURCE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Above the timeouts of a chain.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a failed source is asked last, and how long an unused connection is kept.
+const REMEMBERED: Duration = Duration::from_secs(10);
+/// Maximum number of failed sources, and of unused connections.
+const PEERS_MAX: usize = 64;
+
+/// The state that all copies share.
+#[derive(Debug)]
+pub(crate) struct Copier {
+    caller: Caller,
+    memory: Arc<BufferPool>,
+    peers: Mutex<Peers>,
+}
+
+/// Other servers by address, each with the time at which it was recorded.
+#[derive(Debug, Default)]
+struct Peers {
+    idle: Vec<(String, Duration, FrameStream)>,
+    failed: Vec<(String, Duration)>,
+}
+
+impl Copier {
+    pub(crate) fn new(caller: Caller) -> Self {
+        Self { caller, memory: BufferPool::new(MEMORY_BYTES), peers: Mutex::default() }
+    }
+
+    /// Frees unused memory and connections, and forgets old failures.
+    pub(crate) fn trim(&self, now: Duration) {
+        self.memory.trim();
+        let mut peers = self.peers();
+        peers.idle.retain(|(_, since, _)| now < *since + REMEMBERED);
+        peers.failed.retain(|(_, since)| now < *since + REMEMBERED);
+    }
+
+    fn peers(&self) -> MutexGuard<'_, Peers> {
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Serves a request. Blocks until all writes have ended.
+pub(crate) fn copy(
+    service: &Arc<Service>,
+    tokens: &mut Tokens,
+    request: pb::CopyRangeRequest,
+) -> Result<pb::CopyRangeReply, CallError> {
+    let copy = RangeCopy::admit(request, tokens, service.now().unix_s)?;
+    let until = service.clock.monotonic() + READ_WINDOW;
+    let mut transfer = Transfer { service, tokens, local: copy.server, until };
+    let read = transfer.reserve(copy.length).and_then(|mut data| {
+        copy.read(&mut transfer, &mut data)?;
+        Ok(Arc::new(data))
+    });
+    let data = match read {
+        Ok(data) => data,
+        Err(error) => return Ok(pb::CopyRangeReply { copied: false, reason: error_chain(&error) }),
+    };
+    let writes = copy.writes(&data, |length| service.copier.memory.take_unbounded(length))?;
+    transfer.write_all(writes, &data)?;
+    service.counters.copied_bytes.add(data.len() as u64);
+    Ok(pb::CopyRangeReply { copied: true, reason: String::new() })
+}
+
+/// One copy in progress.
+struct Transfer<'a> {
+    service: &'a Arc<Service>,
+    tokens: &'a mut Tokens,
+    /// The number of this server.
+    local: u32,
+    /// The end of [`READ_WINDOW`].
+    until: Duration,
+}
+
+type Take<'a> = &'a mut dyn FnMut(&pb::ReadChunkReply, &[u8]) -> Result<(), CallError>;
+type Done = SyncSender<Result<(), CallError>>;
+
+fn late(what: &str) -> CallError {
+    fault(ChunkCause::Busy, format!("timed out waiting for {what}"))
+}
+
+impl Transfer<'_> {
+    fn is_late(&self) -> bool {
+        self.service.clock.monotonic() >= self.until
+    }
+
+    fn reserve(&self, length: usize) -> Result<Buffer, CallError> {
+        while !self.is_late() {
+            match self.service.copier.memory.try_take(length) {
+                Some(buffer) => return Ok(buffer),
+                None => self.service.clock.sleep(MEMORY_POLL),
+            }
+        }
+        Err(late("other copies"))
+    }
+
+    fn admit(&mut self, request: &Request, payload_length: usize) -> Result<Work, CallError> {
+        request.admit(&self.service.store, self.tokens, self.service.now().unix_s, payload_length)
+    }
+
+    fn read_local(&mut self, request: &pb::ReadChunkRequest, take: Take<'_>) -> Result<(), CallError> {
+        let Work::Read(read) = self.admit(&Request::Read(request.clone()), 0)? else {
+            unreachable!("a read request is admitted as a read")
+        };
+        let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
+        let (service, buffers) = (Arc::clone(self.service), Arc::clone(&pool.read_buffers));
+        let (done, result) = sync_channel(1);
+        let job = move || drop(done.send(read.execute(&service.store, service.clock.monotonic(), &buffers)));
+        pool.submit(None, job).map_err(|_| stopping())?;
+        let result = result.recv_timeout(READ_WINDOW).map_err(|_| late("the disk"))??;
+        let reply = pb::ReadChunkReply {
+            version: result.version.raw(),
+            copy_length: result.copy_length as u32,
+            offset: result.offset as u32,
+            checksums: result.checksums,
+        };
+        match &result.bytes {
+            ReadBytes::Memory { buffer, from, length } => take(&reply, &buffer[*from..][..*length]),
+            // A verified read returns no file range.
+            ReadBytes::Nothing | ReadBytes::File(_) => take(&reply, &[]),
+        }
+    }
+
+    fn read_remote(
+        &self,
+        address: &str,
+        request: &pb::ReadChunkRequest,
+        take: Take<'_>,
+    ) -> Result<(), CallError> {
+        let Service { copier, clock, round_trip, rpc_metrics, .. } = &**self.service;
+        let timeout = SOURCE_TIMEOUT + round_trip.get();
+        let exchange = |mut stream: FrameStream| -> Result<_, CallError> {
+            let reply = stream.call(request, &[], timeout)?;
+            let mut payload = copier.memory.take_unbounded(stream.reader().payload_left());
+            stream.reader().read_payload(&mut payload)?;
+            Ok((stream, reply, payload))
+        };
+        let idle = {
+            let idle = &mut copier.peers().idle;
+            idle.iter().rposition(|(other, ..)| other == address).map(|at| idle.swap_remove(at).2)
+        };
+        let (stream, reply, payload) = match idle.map(exchange) {
+            // The other server may have closed an unused connection.
+            None
+            | Some(Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))) => {
+                exchange(FrameStream::connect(address, &copier.caller, timeout)?.0)?
+            }
+            Some(result) => result?,
+        };
+        rpc_metrics.byte_counters().received(payload.len());
+        let mut peers = copier.peers();
+        if peers.idle.len() < PEERS_MAX {
+            peers.idle.push((address.to_owned(), clock.monotonic(), stream));
+        }
+        drop(peers);
+        take(&reply, &payload)
+    }
+
+    /// Starts all writes and waits for them. Returns the first error.
+    fn write_all(&mut self, writes: Vec<Write>, data: &Arc<Buffer>) -> Result<(), CallError> {
+        let until = self.service.clock.monotonic() + WRITE_TIMEOUT;
+        // A write has up to two results: this server's, and that of the rest of its chain.
+        let (done, results) = sync_channel(2 * writes.len());
+        let (mut outcome, mut started) = (Ok(()), 0);
+        for write in writes {
+            outcome = outcome.and_then(|()| self.start(write, data, &done).map(|count| started += count));
+        }
+        for _ in 0..started {
+            let result = results.recv_timeout(until.saturating_sub(self.service.clock.monotonic()));
+            outcome = outcome.and(result.unwrap_or_else(|_| Err(late("a write"))));
+        }
+        outcome
+    }
+
+    /// Starts a write, and returns the number of results that it will send.
+    fn start(&mut self, write: Write, data: &Arc<Buffer>, done: &Done) -> Result<usize, CallError> {
+        let payload = write.shard.map_or_else(|| Arc::clone(data), Arc::new);
+        let (is_local, mut request) = (write.server.server == self.local, Request::Write(write.request));
+        let next = if is_local { request.take_next()? } else { Some(write.server) };
+        if is_local {
+            let Work::Change(change) = self.admit(&request, payload.len())? else {
+                unreachable!("a write request is admitted as a change")
+            };
+            let pool = self.service.pool(&change.chunk).ok_or_else(stopping)?;
+            let (service, bytes, done) = (Arc::clone(self.service), Arc::clone(&payload), done.clone());
+            let id = change.chunk.id();
+            let job =
+                move || drop(done.send(change.execute(&service.store, service.clock.monotonic(), &bytes)));
+            pool.submit(Some(id), job).map_err(|_| stopping())?;
+        }
+        if let Some(next) = &next {
+            let done = done.clone();
+            let report = move |result| drop(done.send(result));
+            self.service.chain.forward(next, &request, &[IoSlice::new(&payload)], report);
+        }
+        Ok(usize::from(is_local) + usize::from(next.is_some()))
+    }
+}
+
+impl Sources for Transfer<'_> {
+    fn read(
+        &mut self,
+        server: &pb::ServerAddress,
+        request: &pb::ReadChunkRequest,
+        take: Take<'_>,
+    ) -> Result<(), CallError> {
+        if self.is_late() {
+            return Err(late("the source"));
+        }
+        if server.server == self.local {
+            return self.read_local(request, take);
+        }
+        let result = self.read_remote(&server.address, request, take);
+        if matches!(result, Err(CallError::Transport(_))) {
+            let failed = &mut self.service.copier.peers().failed;
+            failed.retain(|(address, _)| *address != server.address);
+            if failed.len() < PEERS_MAX {
+                failed.push((server.address.clone(), self.service.clock.monotonic()));
+            }
+        }
+        result
+    }
+
+    fn rank(&self, server: &pb::ServerAddress) -> u8 {
+        let has_failed =
+            self.service.copier.peers().failed.iter().any(|(address, _)| *address == server.address);
+        if server.server == self.local { 0 } else { 1 + u8::from(has_failed) }
+    }
+}
