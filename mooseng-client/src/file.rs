@@ -23,6 +23,7 @@ pub(crate) mod erasure;
 mod event;
 mod open;
 pub(crate) mod read;
+pub(crate) mod seek;
 pub(crate) mod write;
 
 #[cfg(test)]
@@ -48,6 +49,7 @@ pub use self::read::hedge::HedgePolicy;
 pub use self::read::range::{RangeRead, RangeStep};
 pub use self::read::request::{ReadReply, ReadRequest};
 pub use self::read::{Plan, ReadStep, Source, Span};
+pub use self::seek::DataMap;
 pub use self::write::append::{Append, Appended};
 pub use self::write::buffer::Piece;
 use self::write::buffer::{Take, WriteBuffer};
@@ -60,6 +62,7 @@ use self::write::lease::WriteLease;
 pub use self::write::lease::{GrantParams, Prepare};
 use self::write::losses::Losses;
 pub use self::write::losses::{ErrorCursor, KeptLosses, Syscall};
+pub use self::write::punch::{PauseWrites, Punch};
 pub use self::write::release::LeaseRelease;
 use self::write::steps::Progress;
 pub use self::write::truncate::Truncate;
@@ -113,6 +116,8 @@ pub struct File {
     options: FileOptions,
     timers: Timers,
     content: Content,
+    /// The last map of the committed data, which may be outdated.
+    data_map: Option<Arc<DataMap>>,
     /// The file size that local programs see.
     size: u64,
     /// The time of the last uncommitted local write.
@@ -162,6 +167,7 @@ impl File {
             options,
             timers: Timers::default(),
             content: Content::new(seed),
+            data_map: None,
             size: 0,
             mtime: None,
             acked_end: 0,

@@ -13,6 +13,7 @@ mod keepalive;
 mod names;
 mod read;
 mod rescue;
+mod sparse;
 mod sync;
 mod write_back;
 

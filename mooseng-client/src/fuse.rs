@@ -17,6 +17,7 @@ mod privileges;
 mod reply;
 mod root;
 mod short_read;
+mod sparse;
 mod stale;
 mod unreported;
 
@@ -74,6 +75,7 @@ pub(crate) struct FuseFs {
     dirs: Handles<Mutex<OpenDir>>,
     listings: Listings,
     bypass: Mutex<Bypass>,
+    page_writers: sparse::PageWriters,
     attr_timeout: Duration,
     entry_timeout: Duration,
     kernel: Arc<Kernel>,
@@ -111,6 +113,7 @@ impl FuseFs {
             dirs,
             listings,
             bypass: Mutex::default(),
+            page_writers: sparse::PageWriters::default(),
             attr_timeout,
             entry_timeout,
             kernel,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{Attr, ByteRanges, ChunkIndex, SetAttr};
 
 use super::{GrantParams, Piece, Prepare};
@@ -78,6 +79,12 @@ impl WriteJob {
     pub fn offset_in_chunk(&self) -> u64 {
         self.piece.offset - self.lease.index.start()
     }
+
+    /// Whether the piece is zeros that the copies need not store. Writing them like any data is correct too.
+    #[must_use]
+    pub fn is_hole(&self) -> bool {
+        self.piece.is_hole && self.grant.parts.is_none()
+    }
 }
 
 /// A chain to be synced.
@@ -114,6 +121,8 @@ pub struct CommitJob {
     /// The commit to send to the masters.
     pub commit: Commit,
     pub(crate) leases: Vec<(LeaseKey, u64)>,
+    /// The block changes of each chunk of the commit.
+    pub(crate) blocks: Vec<BlockChanges>,
     /// Whether this is the final commit, which includes size and time.
     pub(crate) is_final: bool,
 }

@@ -95,7 +95,7 @@ impl File {
 
     /// Handles the reply to a local change. Attributes received meanwhile that are still newer come from another
     /// client.
-    fn changed(&mut self, outcome: Result<(), ClientError>) -> Result<(), ClientError> {
+    pub(super) fn changed(&mut self, outcome: Result<(), ClientError>) -> Result<(), ClientError> {
         if let Some((attr, request_stamp, reply_stamp)) = self.deferred_reply.take() {
             self.take_attr(attr, request_stamp, reply_stamp, false);
         }
@@ -180,6 +180,11 @@ impl File {
                 // A write that was confirmed meanwhile may have reached the copies after the sync.
                 let is_synced = job.sync && lease.confirmed == job.follows;
                 lease.confirm(granted.version, job.begun);
+                let (offset, length) = (job.offset_in_chunk(), job.piece.data.len() as u64);
+                match job.piece.is_hole {
+                    true => lease.blocks.punch(offset, length, lease.confirmed),
+                    false => lease.blocks.write(offset, length),
+                }
                 if is_synced {
                     lease.adopted(&job.grant, Some((lease.confirmed, &ByteRanges::default())), job.begun);
                 }
@@ -286,6 +291,7 @@ impl File {
                 for ((key, confirmed), chunk) in job.leases.iter().zip(&job.commit.chunks) {
                     if let Some(lease) = self.lease(*key) {
                         lease.committed(*confirmed);
+                        lease.blocks.committed(attr.size.saturating_sub(key.index.start()));
                         lease.patch.iter_mut().for_each(|patch| patch.commit(&chunk.written));
                     }
                     // Drop the old location, which would be used again after the lease ends.
@@ -433,7 +439,13 @@ impl File {
         }
     }
 
-    fn take_attr(&mut self, attr: Attr, request_stamp: u64, reply_stamp: u64, is_local: bool) -> bool {
+    pub(super) fn take_attr(
+        &mut self,
+        attr: Attr,
+        request_stamp: u64,
+        reply_stamp: u64,
+        is_local: bool,
+    ) -> bool {
         let next = self.content.attr().map(|known| known.content_version.wrapping_add(1));
         if self.changing && !is_local && next == Some(attr.content_version) {
             self.deferred_reply = Some((attr, request_stamp, reply_stamp));
@@ -456,7 +468,8 @@ impl File {
     pub fn visible(&self) -> Option<Attr> {
         let mut attr = self.content.attr()?;
         if !self.is_clean() {
-            attr.size = attr.size.max(self.size);
+            let size = attr.size.max(self.size);
+            attr = Attr { size, ..attr }.with_allocated(self.allocated_with_dirty(&attr, size));
             if let Some(mtime) = self.mtime {
                 attr.mtime = mtime;
                 attr.ctime = attr.ctime.max(mtime);

@@ -2,6 +2,7 @@
 //! Pure.
 
 pub(crate) mod append;
+pub(crate) mod block_log;
 pub(crate) mod buffer;
 pub(crate) mod expiry;
 pub(crate) mod failures;
@@ -9,6 +10,7 @@ pub(crate) mod fence;
 pub(crate) mod flush;
 pub(crate) mod lease;
 pub(crate) mod losses;
+pub(crate) mod punch;
 pub(crate) mod release;
 pub(crate) mod steps;
 pub(crate) mod truncate;

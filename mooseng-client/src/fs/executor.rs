@@ -124,7 +124,10 @@ impl Client {
             }
             Action::Write(job) => {
                 let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
-                let done = self.chunks.write(&job.grant, job.offset_in_chunk(), &job.piece.data, how);
+                let done = match job.is_hole() {
+                    true => self.chunks.punch(&job, how),
+                    false => self.chunks.write(&job.grant, job.offset_in_chunk(), &job.piece.data, how),
+                };
                 Event::Wrote(job, done)
             }
             Action::Adopt(job) => {
@@ -201,7 +204,7 @@ impl Client {
     /// Commits data that the chunkservers have. The new content must never be visible with the old attributes.
     fn commit(&self, inode: InodeId, job: &CommitJob) -> Result<Attr> {
         let Some(loaded) = self.loaded_inode(inode) else {
-            return self.masters.commit_write(inode, &job.commit);
+            return self.masters.commit_write(inode, job);
         };
         let together = {
             let mut core = loaded.enter(self);
@@ -211,9 +214,9 @@ impl Client {
         };
         let Some((ctime, change)) = together else {
             self.send_attributes_once(&loaded)?;
-            return self.masters.commit_write(inode, &job.commit);
+            return self.masters.commit_write(inode, job);
         };
-        let done = self.masters.commit_new(inode, &job.commit, ctime, change);
+        let done = self.masters.commit_new(inode, job, ctime, change);
         if change.is_some() {
             loaded.enter(self).attrs.end(done.is_ok());
             loaded.wake();

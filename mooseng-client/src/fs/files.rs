@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FILE_SIZE_MAX, FileKind, FileName, FsError, InodeId, SetAttr};
+use mooseng_types::{Attr, FILE_SIZE_MAX, FileKind, FileName, FsError, InodeId};
 
 use super::Client;
 use super::executor::WaitLimit;
@@ -296,19 +296,5 @@ impl Client {
             return outcome;
         }
         file.report_error(&mut file.inode.enter(self), syscall).and(outcome)
-    }
-
-    /// Reserves nothing, but makes the file at least `offset + length` long, as `posix_fallocate(3)` promises.
-    pub fn fallocate(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<()> {
-        self.writable()?;
-        let end = offset.checked_add(length).filter(|end| *end <= FILE_SIZE_MAX);
-        let end = end.ok_or(FsError::FileTooLarge)?;
-        if end > file.inode.enter(self).file.size() {
-            let attr = self.getattr(file.inode())?;
-            if end > attr.size {
-                self.setattr(file.inode(), SetAttr { size: Some(end), ..SetAttr::default() })?;
-            }
-        }
-        Ok(())
     }
 }

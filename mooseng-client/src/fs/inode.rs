@@ -26,6 +26,8 @@ pub(crate) struct Inode {
     changed: Signal,
     /// The file may have capabilities, which the next write removes.
     pub(crate) may_be_capable: AtomicBool,
+    /// The file has been read, so the kernel may have pages that a mapping can change.
+    pub(crate) was_read: AtomicBool,
 }
 
 /// The state protected by the lock.
@@ -64,6 +66,7 @@ impl Inode {
             core: Mutex::new(core),
             changed: Signal::default(),
             may_be_capable: AtomicBool::new(false),
+            was_read: AtomicBool::new(false),
         })
     }
 

@@ -1,6 +1,7 @@
 //! The read path: executes a read plan against the chunkservers, through the read-ahead cache while the file is clean.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -37,6 +38,7 @@ impl Client {
     /// Reads up to `length` bytes at `offset`; fewer only at the end of the file.
     pub fn read(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
         let inode = &file.inode;
+        inode.was_read.store(true, Ordering::Relaxed);
         self.revalidate(inode);
         // An interrupted revalidation must not count as a completed one.
         interrupt::check()?;

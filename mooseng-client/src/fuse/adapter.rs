@@ -474,16 +474,26 @@ impl Filesystem for Adapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        if mode != 0 {
-            return self.reject(reply, Errno::EOPNOTSUPP);
-        }
         let ids = Ids::of(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
-            let allocated = fs.files.get(fh).and_then(|file| {
-                fs.clear_set_id(fs.id(ino), Cause::Allocate, ids)?;
-                fs.client.fallocate(&file, offset, length)
+            empty(fs.fallocate(fh, (offset, length), mode, ids), call);
+        });
+    }
+
+    fn lseek(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: fuser::ReplyLseek,
+    ) {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            call.finish(fs.lseek(fh, offset, whence), |reply, found| match found {
+                Some(offset) => reply.offset(offset as i64),
+                None => reply.error(Errno::ENXIO),
             });
-            empty(allocated, call);
         });
     }
 

@@ -24,7 +24,7 @@ impl FuseFs {
     /// Records and converts attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attr) -> fuser::FileAttr {
         self.kernel.record_attr(attr, self.client.clock.monotonic());
-        file_attr(attr)
+        fuser::FileAttr { blocks: self.blocks(attr), ..file_attr(attr) }
     }
 
     pub(super) fn now(&self) -> Duration {

@@ -103,9 +103,10 @@ impl FuseFs {
         Ok((attr, self.files.add(file), self.cache_flags(attr.inode, flags)))
     }
 
-    /// Returns whether a new handle bypasses the page cache. An appending handle always does, because only the masters
+    /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle always does, because only the masters
     /// know the end of the file.
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
+        self.add_page_writer(inode, flags.acc_mode());
         if self.writes_back {
             return FopenFlags::empty();
         }
@@ -169,6 +170,7 @@ impl FuseFs {
     pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
         if let Some(file) = self.files.remove(handle) {
             lock(&self.bypass).close(file.inode(), flags.acc_mode());
+            self.remove_page_writer(file.inode(), flags.acc_mode());
             self.unreported.release(handle.0);
             // A cancelled request also releases its handle.
             interrupt::masked(|| self.client.release(&file));

@@ -129,6 +129,11 @@ impl Kernel {
         self.invalidate(inode, InvalidationScope::Everything);
     }
 
+    /// Drops the pages in a range, and waits until those that are dirty have been written here.
+    pub(super) fn invalidate_pages(&self, inode: InodeId, range: std::ops::Range<u64>) {
+        self.invalidate(inode, InvalidationScope::Pages { from: range.start, to: range.end });
+    }
+
     /// Records an invalidation that has to wait. Returns whether the caller must start a thread for it.
     pub(super) fn defer(&self, inode: InodeId) -> bool {
         lock(self.shard(inode)).deferred.insert(inode, true).is_none()

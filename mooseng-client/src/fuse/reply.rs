@@ -60,6 +60,7 @@ replies!(
     DirectoryPlus(ReplyDirectoryPlus),
     Empty(ReplyEmpty),
     Entry(ReplyEntry),
+    Lseek(fuser::ReplyLseek),
     Open(ReplyOpen),
     Sent(Sent),
     Statfs(ReplyStatfs),

@@ -29,7 +29,7 @@ use super::timers::SharedTimers;
 use super::wire::{self, Identity};
 use crate::chunk::{Fault, Grant, Placement};
 use crate::config::ClientConfig;
-use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split};
+use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split, WriteJob};
 use crate::interrupt::POLL_INTERVAL;
 use crate::lock;
 use crate::rpc::Timers;
@@ -158,6 +158,12 @@ impl ChunkClient {
         let request = messages::write_chunk(grant, offset, data, how);
         let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
         self.chain_call(grant, &request, data, timeout)
+    }
+
+    /// Punches a hole on every server of the chain.
+    pub(crate) fn punch(&self, job: &WriteJob, how: WriteOptions) -> Result<(), Fault> {
+        let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
+        self.chain_call(&job.grant, &messages::sparse::punch_chunk(job, how), &[], timeout)
     }
 
     /// Writes the shards. A sync finishes a shard, so it is a separate request.

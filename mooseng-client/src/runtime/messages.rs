@@ -3,6 +3,7 @@
 
 pub mod names;
 mod regions;
+pub mod sparse;
 
 use std::sync::Arc;
 

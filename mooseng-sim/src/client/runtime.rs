@@ -48,7 +48,12 @@ impl Process {
             }
             Action::Write(job) => {
                 let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
-                let done = self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await;
+                let done = if job.is_hole() {
+                    self.chain(&job.grant, Request::Write(messages::sparse::punch_chunk(&job, how)), &[])
+                        .await
+                } else {
+                    self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await
+                };
                 if self.bug == Some(Bug::CloseUnchecked) && done.is_ok() {
                     self.memory().written.insert((job.grant.chunk.chunk, job.grant.chunk.version));
                 }
@@ -71,7 +76,7 @@ impl Process {
                 Event::WroteInline(job, done)
             }
             Action::Commit(job) => {
-                let request = |meta| messages::commit(meta, inode, &job.commit);
+                let request = |meta| messages::sparse::commit(meta, inode, &job);
                 let done = self.for_attr("commit a write", request).await;
                 Event::Committed(job, done)
             }

@@ -9,6 +9,7 @@ mod growing;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -52,6 +53,7 @@ struct InFlight {
     appended: bool,
     /// A request with this extent is in progress.
     sending: bool,
+    is_hole: bool,
 }
 
 /// An extent to be sent.
@@ -63,6 +65,8 @@ pub struct Piece {
     pub data: Bytes,
     /// The buffer epoch that the piece belongs to.
     pub(crate) epoch: u64,
+    /// The data is the zeros of a punched hole.
+    pub(crate) is_hole: bool,
 }
 
 impl fmt::Debug for Piece {
@@ -75,7 +79,7 @@ impl fmt::Debug for Piece {
 impl Piece {
     /// Creates a piece that belongs to no buffer.
     pub(crate) fn loose(offset: u64, data: Bytes) -> Self {
-        Self { offset, data, epoch: u64::MAX }
+        Self { offset, data, epoch: u64::MAX, is_hole: false }
     }
 
     fn end(&self) -> u64 {
@@ -150,6 +154,32 @@ impl WriteBuffer {
         full
     }
 
+    /// Buffers a hole within one piece, unless it overlaps an extent. Like an extent that must be resent, it merges
+    /// with no other and precedes all later writes.
+    pub(crate) fn punch(&mut self, offset: u64, zeros: Bytes) -> bool {
+        let is_free = self.overlay(offset, zeros.len() as u64).is_empty();
+        if is_free {
+            self.writes += 1;
+            self.bytes += zeros.len();
+            let hole =
+                InFlight { data: zeros, since: self.writes, appended: false, sending: false, is_hole: true };
+            self.in_flight.insert(offset, hole);
+        }
+        is_free
+    }
+
+    /// Returns the ranges of all extents but holes, in no order.
+    pub(crate) fn data(&self) -> impl Iterator<Item = Range<u64>> {
+        let sent = self.in_flight.iter().filter(|(_, extent)| !extent.is_hole);
+        let sent = sent.map(|(at, extent)| *at..at + extent.data.len() as u64);
+        sent.chain(self.dirty.iter().map(|(at, extent)| *at..at + extent.data.len() as u64))
+    }
+
+    /// Whether a request with some extent is in progress.
+    pub(crate) fn has_request(&self) -> bool {
+        self.in_flight.values().any(|extent| extent.sending)
+    }
+
     /// Bytes held.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -219,7 +249,12 @@ impl WriteBuffer {
             .find(|(at, extent)| which.allows_again(**at, extent) && usable(**at, extent.data.len(), true));
         if let Some((offset, extent)) = again {
             extent.sending = true;
-            return Some(Piece { offset: *offset, data: extent.data.clone(), epoch: self.epoch });
+            return Some(Piece {
+                offset: *offset,
+                data: extent.data.clone(),
+                epoch: self.epoch,
+                is_hole: extent.is_hole,
+            });
         }
         let start = self
             .dirty
@@ -232,8 +267,9 @@ impl WriteBuffer {
             .map(|(start, _)| *start)?;
         let Dirty { data, since, appended } = self.dirty.remove(&start)?;
         let data = data.into_bytes();
-        self.in_flight.insert(start, InFlight { data: data.clone(), since, appended, sending: true });
-        Some(Piece { offset: start, data, epoch: self.epoch })
+        self.in_flight
+            .insert(start, InFlight { data: data.clone(), since, appended, sending: true, is_hole: false });
+        Some(Piece { offset: start, data, epoch: self.epoch, is_hole: false })
     }
 
     /// Whether `is_such` holds for the offset and length of some extent of the chunk that `which` allows and that is
@@ -344,13 +380,18 @@ impl WriteBuffer {
         let mut found = Vec::new();
         for (start, extent) in self.in_flight.range(from..end) {
             if let Some((offset, range)) = cut(*start, extent.data.len()) {
-                found.push(Piece { offset, data: extent.data.slice(range), epoch: self.epoch });
+                found.push(Piece {
+                    offset,
+                    data: extent.data.slice(range),
+                    epoch: self.epoch,
+                    is_hole: extent.is_hole,
+                });
             }
         }
         for (start, extent) in self.dirty.range(from..end) {
             if let Some((offset, range)) = cut(*start, extent.data.len()) {
                 let data = Bytes::copy_from_slice(&extent.data[range]);
-                found.push(Piece { offset, data, epoch: self.epoch });
+                found.push(Piece { offset, data, epoch: self.epoch, is_hole: false });
             }
         }
         found

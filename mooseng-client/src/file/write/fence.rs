@@ -29,7 +29,7 @@ impl Fence {
     }
 
     pub(crate) fn rescue(&mut self, pieces: impl IntoIterator<Item = Piece>) {
-        self.rescued.extend(pieces);
+        self.rescued.extend(pieces.into_iter().filter(|piece| !piece.is_hole));
     }
 }
 

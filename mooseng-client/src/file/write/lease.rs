@@ -16,6 +16,7 @@ use mooseng_protocol::limits::FAILED_MAX;
 use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkId, ChunkVersion, Code, ServerId};
 
 pub(crate) use self::faults::Verdict;
+use super::block_log::BlockLog;
 use super::failures::FailureHistory;
 use crate::chunk::{Grant, Granted, Placement};
 use crate::file::erasure::patch::Patch;
@@ -123,6 +124,7 @@ pub(crate) struct WriteLease {
     pub(crate) others: u64,
     /// Set if the chunk is a patch.
     pub(crate) patch: Option<Patch>,
+    pub(crate) blocks: BlockLog,
     /// For an erasure-coded chunk, the pieces that all shards have.
     pub(crate) pieces: Pieces,
     /// For an erasure-coded chunk, the failed servers, whose shards are rebuilt after the commit.
@@ -162,6 +164,7 @@ impl WriteLease {
             full: BTreeSet::new(),
             others: 0,
             patch: None,
+            blocks: BlockLog::default(),
             pieces: Pieces::default(),
             given_up: BTreeSet::new(),
             avoided: BTreeMap::new(),
@@ -276,6 +279,7 @@ impl WriteLease {
             (self.adopted, self.prepared, self.pieces) = (None, false, Pieces::default());
             self.interrupted.clear();
             self.given_up.clear();
+            self.blocks.drop_punches();
             GrantEffect::Reset { lost }
         };
         if self.copies == Copies::Ending {
@@ -377,7 +381,10 @@ impl WriteLease {
     pub(crate) fn must_sync_first(&self, durable: bool, release: bool) -> bool {
         let removes_inline = self.fill.is_some() && self.is_unsynced();
         let of_patch = self.awaits_sync() && (release || self.synced <= self.committed);
-        self.code().is_some() || of_patch || (durable && removes_inline)
+        self.code().is_some()
+            || of_patch
+            || self.blocks.awaits_sync(self.synced)
+            || (durable && removes_inline)
     }
 
     /// Whether the commit must wait for all requests in flight under the lease.

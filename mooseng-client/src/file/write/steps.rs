@@ -12,7 +12,7 @@ use crate::chunk::{Commit, CommitChunk, Fault, Grant};
 use crate::file::erasure::pieces::Writable;
 use crate::file::{Action, CommitJob, File, InlineJob, LeaseKey, ReleaseJob, SyncJob, WriteJob};
 
-/// Maximum number of patch ranges per commit. A single chunk may exceed it.
+/// Maximum number of patch and block ranges per commit. A single chunk may exceed it.
 const COMMIT_RANGES_MAX: usize = 8 * PATCH_RANGES_MAX;
 
 /// The result of a step.
@@ -197,6 +197,9 @@ impl File {
         let index = ChunkIndex::of_offset(piece.offset).unwrap_or(ChunkIndex::from_raw(u32::MAX));
         let lease = self.lease_of(index);
         lease.users += 1;
+        if !piece.is_hole {
+            lease.blocks.write(piece.offset - index.start(), piece.data.len() as u64);
+        }
         let grant = lease.grant.clone().unwrap_or_else(|| unreachable!("a lease that is held has a grant"));
         let key = LeaseKey { index, number: lease.number };
         let (continues, exists) = (lease.is_unsynced(), lease.confirmed > 0);
@@ -381,8 +384,12 @@ impl File {
     fn commit_job(&mut self, indexes: &[ChunkIndex], size_at_least: u64, release: bool) -> Action {
         let batch = &indexes[..self.commit_length(indexes)];
         let is_final = batch.len() == indexes.len();
-        let mut job =
-            CommitJob { commit: Commit { release, ..Commit::default() }, leases: Vec::new(), is_final };
+        let mut job = CommitJob {
+            commit: Commit { release, ..Commit::default() },
+            leases: Vec::new(),
+            blocks: Vec::new(),
+            is_final,
+        };
         for index in batch {
             let lease = self.lease_of(*index);
             if let (Some(grant), Some(version)) = (lease.grant.as_ref(), lease.adopted) {
@@ -390,6 +397,7 @@ impl File {
                 let chunk = grant.chunk.chunk;
                 job.commit.chunks.push(CommitChunk { index: *index, chunk, version, written });
                 job.leases.push((LeaseKey { index: *index, number: lease.number }, lease.to_commit()));
+                job.blocks.push(lease.blocks.report(lease.synced));
             }
         }
         // A partial commit extends the file only as far as its own chunks.
@@ -402,7 +410,10 @@ impl File {
     /// Returns how many chunks fit into one commit. The masters limit the size of a log entry, and patches can be
     /// large.
     fn commit_length(&self, indexes: &[ChunkIndex]) -> usize {
-        let ranges = |index| Some(self.leases.get(index)?.patch.as_ref()?.synced().len());
+        let ranges = |index| {
+            let lease = self.leases.get(index)?;
+            Some(lease.blocks.range_count() + lease.patch.as_ref().map_or(0, |patch| patch.synced().len()))
+        };
         let sums = indexes.iter().scan(0, |sum, index| {
             *sum += ranges(index).unwrap_or(0);
             Some(*sum)
@@ -413,11 +424,11 @@ impl File {
 
     /// Sends the dirty data of a file that fits inline, one piece at a time.
     pub(crate) fn inline_step(&mut self, mark: u64) -> Progress {
-        let small = self.is_small() && self.buffer.dirty_end() <= INLINE_MAX;
+        let small = self.is_small() && self.buffer.end() <= INLINE_MAX;
         if !small || self.buffer.is_clean_up_to(mark) {
             return Progress::Ready;
         }
-        if self.changing || self.resizing || self.buffer.is_sending() {
+        if self.changing || self.resizing || self.buffer.has_request() {
             return Progress::Wait(None);
         }
         match self.buffer.take(Take::UpTo(mark), |_, _, _| true) {

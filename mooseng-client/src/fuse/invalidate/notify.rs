@@ -23,6 +23,8 @@ pub(crate) enum InvalidationScope {
     Attributes,
     /// The attributes and the content. Waits for readers.
     Everything,
+    /// The attributes, and the content between two offsets. Waits for readers.
+    Pages { from: u64, to: u64 },
 }
 
 /// Invalidates an inode. Returns `NotFound` if the kernel does not know it.
@@ -53,12 +55,18 @@ fn begin(code: i32, body_bytes: usize) -> Vec<u8> {
 
 /// `struct fuse_notify_inval_inode_out`.
 fn inval_inode_message(inode: INodeNo, scope: InvalidationScope) -> Vec<u8> {
-    let offset: i64 = if scope == InvalidationScope::Attributes { -1 } else { 0 };
+    // A length of 0 means up to the end.
+    let (offset, length): (i64, i64) = match scope {
+        InvalidationScope::Attributes => (-1, 0),
+        InvalidationScope::Everything => (0, 0),
+        InvalidationScope::Pages { from, to } => {
+            (from as i64, i64::try_from(to).map_or(0, |to| to - from as i64))
+        }
+    };
     let mut message = begin(FUSE_NOTIFY_INVAL_INODE, 24);
     message.extend(inode.0.to_ne_bytes());
     message.extend(offset.to_ne_bytes());
-    // A length of 0 means up to the end.
-    message.extend(0_i64.to_ne_bytes());
+    message.extend(length.to_ne_bytes());
     message
 }
 

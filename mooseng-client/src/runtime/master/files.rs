@@ -7,8 +7,8 @@ use mooseng_types::{Attr, ChunkIndex, FsError, InodeId, SetAttr, TimeNs};
 
 use super::{Limits, MasterClient};
 use crate::Result;
-use crate::chunk::{Commit, Granted, Located, Opened};
-use crate::file::{GrantParams, InlineJob, LocateJob};
+use crate::chunk::{Granted, Located, Opened};
+use crate::file::{CommitJob, DataMap, GrantParams, InlineJob, LocateJob};
 use crate::rpc::Kind;
 use crate::runtime::dirty_files::SmallFile;
 use crate::runtime::messages;
@@ -60,8 +60,9 @@ impl MasterClient {
         Ok(messages::granted(reply)?)
     }
 
-    pub(crate) fn commit_write(&self, inode: InodeId, commit: &Commit) -> Result<Attr> {
-        let reply = self.mutate_bound("commit a write", |meta| messages::commit(meta, inode, commit))?;
+    pub(crate) fn commit_write(&self, inode: InodeId, commit: &CommitJob) -> Result<Attr> {
+        let reply =
+            self.mutate_bound("commit a write", |meta| messages::sparse::commit(meta, inode, commit))?;
         Ok(convert::attr(reply.attr)?)
     }
 
@@ -117,7 +118,7 @@ impl MasterClient {
     pub(crate) fn commit_new(
         &self,
         inode: InodeId,
-        commit: &Commit,
+        commit: &CommitJob,
         timestamp: TimeNs,
         change: Option<SetAttr>,
     ) -> Result<Attr> {
@@ -128,7 +129,7 @@ impl MasterClient {
             ..Default::default()
         };
         let reply = self.mutate_bound("commit a new file", |meta| {
-            let commit = Change::CommitWrite(messages::commit(meta, inode, commit));
+            let commit = Change::CommitWrite(messages::sparse::commit(meta, inode, commit));
             let set = change.map(|change| Change::SetAttr(pb::SetAttrRequest::new(meta, inode, change)));
             pb::BatchRequest {
                 meta: Some(meta),
@@ -138,6 +139,23 @@ impl MasterClient {
         let mut results = reply.answers.into_iter();
         let committed = results.next().ok_or(BadMessage { field: "answers" })?;
         combined_result(inode, committed, results.next())
+    }
+
+    /// Fails with `ENOSPC` if the holes in a range of the file exceed the free space of its class.
+    pub(crate) fn check_space(&self, inode: InodeId, offset: u64, length: u64) -> Result<()> {
+        self.query("check free space", |_| pb::CheckSpaceRequest { inode: inode.raw(), offset, length })?;
+        Ok(())
+    }
+
+    pub(crate) fn fallocate(&self, request: pb::FallocateRequest) -> Result<Attr> {
+        let reply = self.mutate("fallocate", |meta| pb::FallocateRequest { meta: Some(meta), ..request })?;
+        Ok(convert::attr(reply.attr)?)
+    }
+
+    pub(crate) fn map_data(&self, inode: InodeId, offset: u64) -> Result<DataMap> {
+        let reply =
+            self.query("map data", |session| pb::MapDataRequest { session, inode: inode.raw(), offset })?;
+        Ok(messages::sparse::data_map(reply, offset)?)
     }
 
     pub(crate) fn release_leases(&self, inode: InodeId, indexes: &[ChunkIndex]) -> Result<()> {

@@ -139,6 +139,7 @@ impl WriteLease {
     /// it may have been lost, and the inline content is rewritten.
     pub(crate) fn give_up_unsynced(&mut self) {
         self.synced = self.confirmed;
+        self.blocks.drop_punches();
         self.patch.iter_mut().for_each(Patch::drop_confirmed);
         self.interrupted.clear();
         self.prepare.extend(self.cut.map(Prepare::Cut));
@@ -162,7 +163,10 @@ impl WriteLease {
         let lost = self.is_uncommitted() || self.is_unsynced();
         let (number, failures) = (self.number, std::mem::take(&mut self.failures));
         let (users, closing, syncing) = (self.users, self.closing, self.syncing);
-        *self = Self { users, closing, syncing, failures, timers: self.timers, ..Self::new(number) };
+        // The copies may still have the written blocks.
+        let mut blocks = std::mem::take(&mut self.blocks);
+        blocks.drop_punches();
+        *self = Self { users, closing, syncing, failures, blocks, timers: self.timers, ..Self::new(number) };
         lost
     }
 }

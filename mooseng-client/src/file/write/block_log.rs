@@ -1,0 +1,89 @@
+//! The blocks that were written and punched under a lease and that no commit has reported yet. Pure.
+//!
+//! A block counts as written as soon as a request may have reached a copy, and as punched only when the zeros are on
+//! the disks of all copies. The masters therefore never take data for a hole.
+
+use std::ops::Range;
+
+use mooseng_types::allocation::{BlockChanges, blocks_touching};
+use mooseng_types::{BLOCK_SIZE, ByteRanges, CHUNK_SIZE};
+
+/// The unreported block changes of one chunk.
+#[derive(Debug, Default)]
+pub(crate) struct BlockLog {
+    written: ByteRanges,
+    /// The written blocks of the last commit, until it succeeds.
+    reported: ByteRanges,
+    punched: ByteRanges,
+    /// The lease's number of the change that punched last.
+    last_punch: u64,
+    /// The same number, if the last commit included the punched ranges.
+    reported_punch: Option<u64>,
+}
+
+fn range(offset: u64, length: u64) -> Range<u32> {
+    offset.min(CHUNK_SIZE) as u32..(offset + length).min(CHUNK_SIZE) as u32
+}
+
+impl BlockLog {
+    /// Records a write into the chunk. Called when it is sent, and again when it is confirmed.
+    pub(crate) fn write(&mut self, offset: u64, length: u64) {
+        let blocks = blocks_touching(range(offset, length));
+        if !blocks.is_empty() {
+            self.punched.remove(blocks.clone());
+            self.written.insert(blocks);
+        }
+    }
+
+    /// Records that every copy has acknowledged a punch, as the lease's change `number`.
+    pub(crate) fn punch(&mut self, offset: u64, length: u64, number: u64) {
+        let end = offset + length;
+        let whole = offset.next_multiple_of(BLOCK_SIZE) as u32..(end - end % BLOCK_SIZE) as u32;
+        if !whole.is_empty() {
+            self.written.remove(whole.clone());
+            self.reported.remove(whole);
+        }
+        self.punched.insert(range(offset, length));
+        self.last_punch = number;
+    }
+
+    /// Whether a punch is not among the changes up to number `synced`.
+    pub(crate) fn awaits_sync(&self, synced: u64) -> bool {
+        !self.punched.is_empty() && self.last_punch > synced
+    }
+
+    /// Drops the punches, which the copies may have lost.
+    pub(crate) fn drop_punches(&mut self) {
+        self.punched.clear();
+        self.reported_punch = None;
+    }
+
+    /// Returns the changes for a commit, when the changes up to number `synced` are on disk.
+    pub(crate) fn report(&mut self, synced: u64) -> BlockChanges {
+        self.reported.extend(std::mem::take(&mut self.written));
+        self.reported_punch = (!self.awaits_sync(synced)).then_some(self.last_punch);
+        let punched = self.reported_punch.map(|_| self.punched.clone()).unwrap_or_default();
+        BlockChanges::new(self.reported.clone(), punched)
+    }
+
+    /// Records that the masters have applied the last report to the first `length` bytes of the chunk. Blocks beyond
+    /// the end of the file are reported again.
+    pub(crate) fn committed(&mut self, length: u64) {
+        if length > 0 {
+            self.reported.remove(blocks_touching(range(0, length)));
+        }
+        if self.reported_punch.take() == Some(self.last_punch) {
+            self.punched.clear();
+        }
+    }
+
+    /// Returns the blocks with data that the masters may not know of. They may overlap.
+    pub(crate) fn unreported(&self) -> impl Iterator<Item = &Range<u32>> {
+        self.written.iter().chain(self.reported.iter())
+    }
+
+    /// Returns an upper bound of the number of ranges in the next report.
+    pub(crate) fn range_count(&self) -> usize {
+        self.written.len() + self.reported.len() + self.punched.len()
+    }
+}

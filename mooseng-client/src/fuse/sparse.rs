@@ -1,0 +1,131 @@
+//! `fallocate` and `lseek`, and the data that only the kernel has yet.
+//!
+//! The kernel writes no dirty pages back before it asks for holes or for `st_blocks`. Such pages come from shared
+//! mappings, and on an exclusive mount from every write.
+
+use std::collections::hash_map::Entry;
+use std::sync::Mutex;
+use std::sync::atomic::Ordering;
+
+use ahash::HashMap;
+use fuser::{FileHandle, OpenAccMode};
+use mooseng_types::{Attr, FileKind, FsError, InodeId};
+
+use super::FuseFs;
+use super::caller::Ids;
+use super::privileges::Cause;
+use crate::fs::inode::OpenFile;
+use crate::{Result, lock};
+
+/// After this many holes that turn out to be dirty pages, a search has the rest of the file written back.
+const FALSE_HOLES_MAX: usize = 64;
+
+/// The number of open handles per file through which the kernel can get dirty pages.
+#[derive(Debug, Default)]
+pub(super) struct PageWriters(Mutex<HashMap<InodeId, usize>>);
+
+impl FuseFs {
+    fn dirties_pages(&self, access: OpenAccMode) -> bool {
+        access == OpenAccMode::O_RDWR || (self.writes_back && access == OpenAccMode::O_WRONLY)
+    }
+
+    /// Registers a new handle.
+    pub(super) fn add_page_writer(&self, inode: InodeId, access: OpenAccMode) {
+        if self.dirties_pages(access) {
+            *lock(&self.page_writers.0).entry(inode).or_default() += 1;
+        }
+    }
+
+    /// Unregisters a released handle.
+    pub(super) fn remove_page_writer(&self, inode: InodeId, access: OpenAccMode) {
+        if self.dirties_pages(access)
+            && let Entry::Occupied(mut handles) = lock(&self.page_writers.0).entry(inode)
+        {
+            *handles.get_mut() -= 1;
+            if *handles.get() == 0 {
+                handles.remove();
+            }
+        }
+    }
+
+    fn has_page_writer(&self, inode: InodeId) -> bool {
+        lock(&self.page_writers.0).contains_key(&inode)
+    }
+
+    /// Returns `st_blocks`. It is not 0 if the kernel may have dirty pages, because `tar` would then read nothing.
+    pub(super) fn blocks(&self, attr: &Attr) -> u64 {
+        let was_read =
+            || self.client.loaded_inode(attr.inode).is_some_and(|it| it.was_read.load(Ordering::Relaxed));
+        let may_be_dirty = attr.blocks() == 0
+            && attr.kind == FileKind::File
+            && (self.writes_back || attr.size > 0)
+            && self.has_page_writer(attr.inode)
+            && (self.writes_back || was_read());
+        attr.blocks().max(may_be_dirty.into())
+    }
+
+    pub(super) fn fallocate(
+        &self,
+        handle: FileHandle,
+        (offset, length): (u64, u64),
+        mode: i32,
+        ids: Ids,
+    ) -> Result<()> {
+        let (kind, keep_size) = (mode & !libc::FALLOC_FL_KEEP_SIZE, mode & libc::FALLOC_FL_KEEP_SIZE != 0);
+        if ![0, libc::FALLOC_FL_PUNCH_HOLE, libc::FALLOC_FL_ZERO_RANGE].contains(&kind) {
+            return Err(FsError::NotSupported.into());
+        }
+        let (client, file) = (&self.client, self.files.get(handle)?);
+        self.clear_set_id(file.inode(), Cause::Allocate, ids)?;
+        if kind == libc::FALLOC_FL_ZERO_RANGE {
+            client.check_space(&file, offset, length)?;
+        }
+        match kind {
+            0 if keep_size => client.check_space(&file, offset, length),
+            0 => client.fallocate(&file, offset, length),
+            _ => client.punch_hole(&file, offset, length, keep_size),
+        }
+    }
+
+    /// Returns the offset of the next data or hole, or `None` for `ENXIO`.
+    pub(super) fn lseek(&self, handle: FileHandle, offset: i64, whence: i32) -> Result<Option<u64>> {
+        let file = self.files.get(handle)?;
+        let Ok(offset) = u64::try_from(offset) else { return Ok(None) };
+        match (whence, self.has_page_writer(file.inode())) {
+            (libc::SEEK_DATA, false) => self.client.seek_data(&file, offset),
+            (libc::SEEK_DATA, true) => self.seek_data_in_pages(&file, offset),
+            (libc::SEEK_HOLE, false) => self.client.seek_hole(&file, offset),
+            (libc::SEEK_HOLE, true) => self.seek_hole_in_pages(&file, offset),
+            _ => Err(FsError::Invalid.into()),
+        }
+    }
+
+    /// Finds data after the kernel has written back the pages in the hole before it.
+    fn seek_data_in_pages(&self, file: &OpenFile, offset: u64) -> Result<Option<u64>> {
+        match self.client.seek_data(file, offset)? {
+            Some(data) if data == offset => Ok(Some(data)),
+            // Only a kernel that caches writes has data beyond the size that is known here.
+            None if !self.writes_back && offset >= self.size(file) => Ok(None),
+            data => {
+                self.kernel.invalidate_pages(file.inode(), offset..data.unwrap_or(u64::MAX));
+                self.client.seek_data(file, offset)
+            }
+        }
+    }
+
+    fn seek_hole_in_pages(&self, file: &OpenFile, offset: u64) -> Result<Option<u64>> {
+        for _ in 0..FALSE_HOLES_MAX {
+            let hole = self.client.seek_hole(file, offset)?;
+            let start = hole.unwrap_or(offset);
+            if self.seek_data_in_pages(file, start)? != Some(start) {
+                return self.client.seek_hole(file, offset);
+            }
+        }
+        self.kernel.invalidate_pages(file.inode(), offset..u64::MAX);
+        self.client.seek_hole(file, offset)
+    }
+
+    fn size(&self, file: &OpenFile) -> u64 {
+        file.inode.enter(&self.client).file.size()
+    }
+}
