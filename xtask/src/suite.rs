@@ -4,6 +4,7 @@ mod bad_start;
 mod bit_rot;
 mod classes;
 mod cli;
+mod copy_range;
 mod counts;
 mod dead_mount;
 mod erasure_coding;
@@ -154,7 +155,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 37] = [
+pub(crate) const SUITES: [Suite; 38] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -169,6 +170,7 @@ pub(crate) const SUITES: [Suite; 37] = [
         killed_mounts::run,
     ),
     suite("smoke", Busy, |_| minutes(8), smoke::run),
+    suite("copy_range", Busy, |_| minutes(10), copy_range::run),
     suite("membership", Busy, |_| minutes(5), membership::run),
     suite("upgrade", Busy, |_| minutes(4), upgrade::run),
     suite("full_disk", Busy, |_| minutes(5), full_disk::run),

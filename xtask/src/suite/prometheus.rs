@@ -13,7 +13,8 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use serde_json::Value;
 
-use self::server::{Prometheus, get};
+use self::server::Prometheus;
+pub(super) use self::server::get;
 use super::erasure_coding::enable_erasure_coding;
 use super::{Context, Outcome, PORTS_PER_CLUSTER};
 use crate::cluster::Cluster;
@@ -49,7 +50,7 @@ const EFFECTS: [&str; 21] = [
 ];
 
 /// The endpoints by daemon name.
-type Targets = BTreeMap<String, String>;
+pub(super) type Targets = BTreeMap<String, String>;
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !shell::has_program("prometheus") || !shell::has_program("promtool") {
@@ -86,7 +87,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 }
 
 /// Returns the cluster's label and its endpoints.
-fn read_targets(path: &Path) -> Result<(String, Targets)> {
+pub(super) fn read_targets(path: &Path) -> Result<(String, Targets)> {
     let groups: Vec<Value> = serde_json::from_slice(&fs::read(path)?)?;
     let text = |value: &Value| value.as_str().map(str::to_owned).context("a malformed targets file");
     let targets =

@@ -15,7 +15,7 @@ use crate::wait;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// Returns the status code and the body of a reply.
-pub(super) fn get(address: &str, path: &str) -> Result<(u16, String)> {
+pub(crate) fn get(address: &str, path: &str) -> Result<(u16, String)> {
     let mut stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
     stream.set_read_timeout(Some(LIMIT))?;
     // A reply to HTTP/1.0 is not chunked.
