@@ -2,6 +2,7 @@
 
 mod attrs;
 mod client;
+mod copy;
 mod dirs;
 mod dirty_files;
 mod executor;

@@ -6,6 +6,7 @@ mod caller;
 mod calls;
 pub(crate) mod control;
 mod convert;
+mod copy;
 mod dir;
 mod dispatch;
 mod entry;

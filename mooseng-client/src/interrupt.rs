@@ -39,6 +39,11 @@ pub(crate) fn within<T>(timeout: Duration, work: impl FnOnce() -> T) -> T {
     Interrupt(Arc::default(), Some(Instant::now() + timeout)).run(work)
 }
 
+/// Returns the token of this thread's call, for threads that help with it.
+pub(crate) fn current() -> Interrupt {
+    CURRENT.with_borrow(Clone::clone).unwrap_or_default()
+}
+
 /// Runs a step that must not stop halfway.
 pub(crate) fn masked<T>(step: impl FnOnce() -> T) -> T {
     with_token(None, step)

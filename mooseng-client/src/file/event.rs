@@ -177,27 +177,7 @@ impl File {
         };
         match result {
             Ok(()) if lease.is_newest(granted.identity()) && !lease.may_be_recreated() => {
-                // A write that was confirmed meanwhile may have reached the copies after the sync.
-                let is_synced = job.sync && lease.confirmed == job.follows;
-                lease.confirm(granted.version, job.begun);
-                let (offset, length) = (job.offset_in_chunk(), job.piece.data.len() as u64);
-                match job.piece.is_hole {
-                    true => lease.blocks.punch(offset, length, lease.confirmed),
-                    false => lease.blocks.write(offset, length),
-                }
-                if is_synced {
-                    lease.adopted(&job.grant, Some((lease.confirmed, &ByteRanges::default())), job.begun);
-                }
-                lease.pieces.add(job.offset_in_chunk());
-                if let Some(patch) = &mut lease.patch {
-                    patch.confirm(job.offset_in_chunk(), job.piece.data.len());
-                }
-                let end = job.piece.offset + job.piece.data.len() as u64;
-                lease.acked_end = lease.acked_end.max(end);
-                self.acked_end = self.acked_end.max(end);
-                if job.lease.index.raw() == 0 {
-                    self.content.set_layout(Layout::Chunks);
-                }
+                self.acknowledged(job, job.piece.data.len());
                 self.buffer.finish(&job.piece);
             }
             // The lease is being or has been replaced, so it is uncertain which copies have the piece.
@@ -210,6 +190,32 @@ impl File {
                     self.lose_all(job.lease, fault.cause);
                 }
             },
+        }
+    }
+
+    /// Records that every copy has `bytes` bytes at the job's offset.
+    pub(super) fn acknowledged(&mut self, job: &WriteJob, bytes: usize) {
+        let Some(lease) = self.lease(job.lease) else { return };
+        // A write that was confirmed meanwhile may have reached the copies after the sync.
+        let is_synced = job.sync && lease.confirmed == job.follows;
+        lease.confirm(job.grant.chunk.version, job.begun);
+        let (offset, length) = (job.offset_in_chunk(), bytes as u64);
+        match job.piece.is_hole {
+            true => lease.blocks.punch(offset, length, lease.confirmed),
+            false => lease.blocks.write(offset, length),
+        }
+        if is_synced {
+            lease.adopted(&job.grant, Some((lease.confirmed, &ByteRanges::default())), job.begun);
+        }
+        lease.pieces.add(job.offset_in_chunk());
+        if let Some(patch) = &mut lease.patch {
+            patch.confirm(job.offset_in_chunk(), bytes);
+        }
+        let end = job.piece.offset + length;
+        lease.acked_end = lease.acked_end.max(end);
+        self.acked_end = self.acked_end.max(end);
+        if job.lease.index.raw() == 0 {
+            self.content.set_layout(Layout::Chunks);
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod append;
 mod cluster;
+mod copy;
 mod encoded;
 mod faults;
 mod regions;

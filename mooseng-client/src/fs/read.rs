@@ -145,6 +145,16 @@ impl Client {
         });
     }
 
+    /// Reads a range without read-ahead.
+    pub(super) fn read_uncached(&self, inode: &Inode, offset: u64, length: u64) -> Result<Bytes> {
+        self.read_range(inode, offset, length, Mode::Demand)
+    }
+
+    /// Finds where a range is stored.
+    pub(super) fn plan_read(&self, inode: &Inode, offset: u64, length: u64) -> Result<Plan> {
+        self.plan(inode, offset, length, Mode::Demand)
+    }
+
     /// Reads a range as the file's core plans it; fewer bytes only at the end of the file.
     fn read_range(&self, inode: &Inode, offset: u64, length: u64, mode: Mode) -> Result<Bytes> {
         'plan: loop {

@@ -20,6 +20,7 @@ use mooseng_types::{FileKind, NAME_MAX, SetAttr};
 use super::caller::Ids;
 use super::calls::{self, Call, Kind};
 use super::convert::{self, file_name, kind_of_mode, set_time, unlabelled};
+use super::copy::CopyRange;
 use super::dir::OpenDir;
 use super::files::Write;
 use super::privileges::Cause;
@@ -494,6 +495,26 @@ impl Filesystem for Adapter {
                 Some(offset) => reply.offset(offset as i64),
                 None => reply.error(Errno::ENXIO),
             });
+        });
+    }
+
+    fn copy_file_range(
+        &self,
+        req: &Request,
+        _ino_in: INodeNo,
+        fh_in: FileHandle,
+        offset_in: u64,
+        ino_out: INodeNo,
+        fh_out: FileHandle,
+        offset_out: u64,
+        length: u64,
+        _flags: fuser::CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        let copy =
+            CopyRange { from: (fh_in, offset_in), to: (fh_out, offset_out), length, ids: Ids::of(req) };
+        self.0.serve(self.on(req, Kind::Change, ino_out), reply, [], move |fs, call, []| {
+            fs.copy_range(call, copy)
         });
     }
 

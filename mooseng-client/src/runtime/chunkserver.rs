@@ -3,6 +3,7 @@
 //! Each running request has its own connection, so eight pieces in flight to one server use eight connections and no
 //! reply passes through another thread.
 
+pub(crate) mod copy;
 pub(crate) mod pool;
 pub(crate) mod read;
 pub(crate) mod short_circuit;

@@ -5,9 +5,10 @@
 //! forms a separate extent that waits for the earlier one to be acknowledged, so overlapping writes apply in order. An
 //! extent whose write failed stays in flight and is resent before any extent that overlaps it.
 
+mod copies;
 mod growing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,6 +30,8 @@ const GROWING: usize = 128 << 10;
 pub(crate) struct WriteBuffer {
     dirty: BTreeMap<u64, Dirty>,
     in_flight: BTreeMap<u64, InFlight>,
+    /// The offsets of whole pieces that chunkservers are copying.
+    copies: BTreeSet<u64>,
     bytes: usize,
     writes: u64,
     /// Incremented when the buffer is cleared, so that pieces then in flight are ignored.
@@ -157,7 +160,8 @@ impl WriteBuffer {
     /// Buffers a hole within one piece, unless it overlaps an extent. Like an extent that must be resent, it merges
     /// with no other and precedes all later writes.
     pub(crate) fn punch(&mut self, offset: u64, zeros: Bytes) -> bool {
-        let is_free = self.overlay(offset, zeros.len() as u64).is_empty();
+        let is_free =
+            self.overlay(offset, zeros.len() as u64).is_empty() && !self.is_in_flight(offset, zeros.len());
         if is_free {
             self.writes += 1;
             self.bytes += zeros.len();
@@ -400,7 +404,8 @@ impl WriteBuffer {
     fn is_in_flight(&self, start: u64, length: usize) -> bool {
         let end = start + length as u64;
         let from = start - start % PIECE_SIZE;
-        self.in_flight.range(from..end).any(|(at, extent)| at + extent.data.len() as u64 > start)
+        self.copies.contains(&from)
+            || self.in_flight.range(from..end).any(|(at, extent)| at + extent.data.len() as u64 > start)
     }
 
     /// Buffers a range within one piece; returns whether its extent is full.

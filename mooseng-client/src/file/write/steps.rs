@@ -100,19 +100,21 @@ impl File {
 
     /// Whether a new chunk is written sequentially from its start, and the file has no inline content.
     fn may_encode(&self, index: ChunkIndex) -> bool {
+        self.is_encodable(index) && self.buffer.begins_with(index.start()) >= self.options.parts_from
+    }
+
+    /// Whether a chunk could be erasure-coded directly if it were written from its start.
+    pub(crate) fn is_encodable(&self, index: ChunkIndex) -> bool {
         let is_new = self.leases.get(&index).is_none_or(|lease| lease.grant.is_none());
         let is_small = self.inline().is_some_and(|content| !content.is_empty());
-        is_new
-            && !is_small
-            && self.streams
-            && self.buffer.begins_with(index.start()) >= self.options.parts_from
+        is_new && !is_small && self.streams
     }
 
     /// Sends a piece that `which` allows, or advances its lease. Returns `Ready` if there is none.
     pub(crate) fn send_step(&mut self, which: Take, closing: bool, now: Duration) -> Progress {
         self.give_up_pieces(now);
         if let Some(piece) = self.take_piece(which, closing, now) {
-            return Progress::Do(self.write_job(piece, now));
+            return Progress::Do(Action::Write(self.write_job(piece, now)));
         }
         let mut wait = None;
         let mut waiting = false;
@@ -130,7 +132,7 @@ impl File {
             }
         }
         match self.take_piece(which, closing, now) {
-            Some(piece) => Progress::Do(self.write_job(piece, now)),
+            Some(piece) => Progress::Do(Action::Write(self.write_job(piece, now))),
             None if waiting => Progress::Wait(wait),
             None => Progress::Ready,
         }
@@ -145,7 +147,7 @@ impl File {
     }
 
     /// Commits an erasure-coded chunk as it is and ends its lease, because an overwrite must go to full copies.
-    fn end_encoded(&mut self, index: ChunkIndex, now: Duration) -> Progress {
+    pub(crate) fn end_encoded(&mut self, index: ChunkIndex, now: Duration) -> Progress {
         match self.commit_step(Some(&[index]), true, now) {
             Progress::Ready => match self.leases.get(&index) {
                 Some(lease) if lease.users > 0 => Progress::Wait(None),
@@ -193,7 +195,8 @@ impl File {
         if self.resizing { None } else { self.buffer.take(which, usable) }
     }
 
-    fn write_job(&mut self, piece: Piece, now: Duration) -> Action {
+    /// Starts a write under a lease that is held.
+    pub(crate) fn write_job(&mut self, piece: Piece, now: Duration) -> WriteJob {
         let index = ChunkIndex::of_offset(piece.offset).unwrap_or(ChunkIndex::from_raw(u32::MAX));
         let lease = self.lease_of(index);
         lease.users += 1;
@@ -204,16 +207,7 @@ impl File {
         let key = LeaseKey { index, number: lease.number };
         let (continues, exists) = (lease.is_unsynced(), lease.confirmed > 0);
         let follows = lease.confirmed;
-        Action::Write(WriteJob {
-            lease: key,
-            grant,
-            piece,
-            continues,
-            exists,
-            sync: false,
-            follows,
-            begun: now,
-        })
+        WriteJob { lease: key, grant, piece, continues, exists, sync: false, follows, begun: now }
     }
 
     /// Whether a write should also sync its chunk, which saves a round trip: it is the last of the writes up to `mark`,

@@ -119,6 +119,17 @@ impl WriteLease {
         }
     }
 
+    /// Raises the version before the next write, so that no request sent under `grant` can overwrite that write.
+    pub(crate) fn fence_writes(&mut self, grant: &Grant) {
+        if !self.is_newest(grant.chunk.identity()) {
+            return;
+        }
+        self.must_fence = true;
+        if self.phase != Phase::Granting {
+            (self.params.renew, self.phase) = (true, Phase::Wanted);
+        }
+    }
+
     pub(crate) fn exclude(&mut self, server: ServerId) {
         if !self.params.failed.contains(&server) {
             self.params.failed.push(server);

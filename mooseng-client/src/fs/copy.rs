@@ -1,0 +1,247 @@
+//! `copy_file_range(2)`: chunkservers copy the whole pieces of the destination, and the client copies the rest.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use bytes::Bytes;
+use mooseng_types::{CHUNK_SIZE, FILE_SIZE_MAX, FsError};
+
+use super::Client;
+use super::inode::{InodeGuard, OpenFile};
+use crate::file::Syscall;
+use crate::file::write::buffer::PIECE_SIZE;
+use crate::file::write::copy::{BeginCopy, CopyJob};
+use crate::runtime::chunkserver::copy::CopyOutcome;
+use crate::{Result, interrupt, lock};
+
+/// Threads that help the callers of all copies in this process. Without one, a caller copies piece by piece.
+const HELPERS_MAX: usize = 128;
+static HELPERS: AtomicUsize = AtomicUsize::new(0);
+
+/// Where a copy has ended early, and why: `Ok` at the end of the source.
+type Stop = (u64, Result<()>);
+
+impl Client {
+    /// Copies `length` bytes between two files, each given with an offset, or between disjoint ranges of one. The result
+    /// is dirty data of `target`, as after [`Client::write`].
+    ///
+    /// Returns the number of bytes copied, which is lower at the end of the source, and if an error follows some
+    /// progress. Later parts of the range may then have been copied too.
+    pub fn copy_range(
+        self: &Arc<Self>,
+        (source, from): (&OpenFile, u64),
+        (target, to): (&OpenFile, u64),
+        length: u64,
+    ) -> Result<u64> {
+        self.writable()?;
+        source.inode.was_read.store(true, Ordering::Relaxed);
+        self.revalidate(&source.inode);
+        interrupt::check()?;
+        let length = length.min(source.inode.enter(self).file.size().saturating_sub(from));
+        let end = to.checked_add(length).filter(|end| *end <= FILE_SIZE_MAX).ok_or(FsError::FileTooLarge)?;
+        if source.inode() == target.inode() && from.abs_diff(to) < length {
+            return Err(FsError::Invalid.into());
+        }
+        match (Transfer { client: self, source, target, shift: from.wrapping_sub(to) }).copy(to..end) {
+            Ok(()) => Ok(length),
+            Err((at, Err(error))) if at == to => Err(error),
+            Err((at, _)) => Ok(at - to),
+        }
+    }
+}
+
+/// One call. Offsets are those of the target.
+struct Transfer<'a> {
+    client: &'a Arc<Client>,
+    source: &'a OpenFile,
+    target: &'a OpenFile,
+    /// Added to an offset, modulo 2^64, it gives the offset in the source.
+    shift: u64,
+}
+
+/// Data that goes into one chunk. Several threads copy its pieces.
+struct Segment {
+    /// The range that no thread has taken, and the first reason to stop.
+    state: Mutex<(Range<u64>, Option<Stop>)>,
+    starts_chunk: bool,
+    /// A server has failed, so the client copies the rest.
+    has_failed: AtomicBool,
+}
+
+impl Segment {
+    fn take_piece(&self) -> Option<Range<u64>> {
+        let (rest, stop) = &mut *lock(&self.state);
+        let piece = rest.start..rest.end.min((rest.start + 1).next_multiple_of(PIECE_SIZE));
+        rest.start = piece.end;
+        Some(piece).filter(|piece| !piece.is_empty() && stop.is_none())
+    }
+
+    fn stop(&self, at: u64, result: Result<()>) {
+        let (_, stop) = &mut *lock(&self.state);
+        if stop.as_ref().is_none_or(|(other, _)| at < *other) {
+            *stop = Some((at, result));
+        }
+    }
+}
+
+impl Transfer<'_> {
+    fn copy(&self, range: Range<u64>) -> std::result::Result<(), Stop> {
+        let mut at = range.start;
+        while at < range.end {
+            let data = self.skip_hole(at..range.end).map_err(|error| (at, Err(error)))?;
+            at = data.start;
+            while at < data.end {
+                let end = data.end.min((at + 1).next_multiple_of(CHUNK_SIZE));
+                self.copy_segment(at..end)?;
+                at = end;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reproduces the hole with which `range` begins, if any. Returns the data after it.
+    fn skip_hole(&self, range: Range<u64>) -> Result<Range<u64>> {
+        let from = range.start.wrapping_add(self.shift);
+        let in_target = |found: Option<u64>| {
+            found.map_or(range.end, |at| range.end.min(range.start + at.saturating_sub(from)))
+        };
+        let start = in_target(self.client.seek_data(self.source, from)?);
+        if start > range.start {
+            self.make_hole(range.start..start, start == range.end)?;
+        }
+        if start == range.end {
+            return Ok(start..start);
+        }
+        let end = in_target(self.client.seek_hole(self.source, start.wrapping_add(self.shift))?);
+        // Another program may have punched the data meanwhile, and the copy must still advance.
+        Ok(start..end.max(start + 1))
+    }
+
+    /// Makes a range of the target read as zeros without storing any. After the last one, no data extends the file.
+    fn make_hole(&self, hole: Range<u64>, is_last: bool) -> Result<()> {
+        let (client, target) = (self.client, self.target);
+        client.revalidate(&target.inode);
+        if client.seek_data(target, hole.start)?.is_some_and(|data| data < hole.end) {
+            return client.punch_hole(target, hole.start, hole.end - hole.start, !is_last);
+        }
+        if is_last { client.fallocate(target, hole.end - 1, 1) } else { Ok(()) }
+    }
+
+    fn copy_segment(&self, range: Range<u64>) -> std::result::Result<(), Stop> {
+        let (client, pieces) = (self.client, ((range.end - range.start) / PIECE_SIZE) as usize);
+        let (starts_chunk, ends_chunk) =
+            (range.start.is_multiple_of(CHUNK_SIZE), range.end.is_multiple_of(CHUNK_SIZE));
+        let segment =
+            Segment { state: Mutex::new((range, None)), starts_chunk, has_failed: AtomicBool::new(false) };
+        let wanted = pieces.min(client.masters.timers().pieces_in_flight()).saturating_sub(1);
+        let helpers = wanted.min(HELPERS_MAX.saturating_sub(HELPERS.fetch_add(wanted, Ordering::Relaxed)));
+        let token = interrupt::current();
+        thread::scope(|scope| {
+            for _ in 0..helpers {
+                let help = || token.run(|| self.copy_pieces(&segment));
+                if let Err(error) = thread::Builder::new().name("copy".into()).spawn_scoped(scope, help) {
+                    tracing::debug!(%error, "failed to start a thread; the copy will be slower");
+                }
+            }
+            self.copy_pieces(&segment);
+        });
+        HELPERS.fetch_sub(wanted, Ordering::Relaxed);
+        if ends_chunk {
+            // This commits a complete erasure-coded chunk.
+            client.flush_in_background(&self.target.inode);
+        }
+        lock(&segment.state).1.take().map_or(Ok(()), Err)
+    }
+
+    fn copy_pieces(&self, segment: &Segment) {
+        while let Some(piece) = segment.take_piece() {
+            match self.copy_piece(segment, piece.clone()) {
+                Ok(end) if end == piece.end => {}
+                Ok(end) => segment.stop(end, Ok(())),
+                Err(error) => segment.stop(piece.start, Err(error)),
+            }
+        }
+    }
+
+    /// Returns the end of the copied range, which is short only at the end of the source.
+    fn copy_piece(&self, segment: &Segment, piece: Range<u64>) -> Result<u64> {
+        interrupt::check()?;
+        let is_whole = piece.end - piece.start == PIECE_SIZE;
+        if is_whole
+            && !segment.has_failed.load(Ordering::Relaxed)
+            && self.copy_on_servers(segment, piece.start)?
+        {
+            return Ok(piece.end);
+        }
+        let data = self.read(piece.clone())?;
+        self.client.write(self.target, piece.start, &data)?;
+        Ok(piece.start + data.len() as u64)
+    }
+
+    fn read(&self, range: Range<u64>) -> Result<Bytes> {
+        let offset = range.start.wrapping_add(self.shift);
+        self.client.read_uncached(&self.source.inode, offset, range.end - range.start)
+    }
+
+    /// Returns `false` if the piece is unchanged, and the client must copy it.
+    fn copy_on_servers(&self, segment: &Segment, offset: u64) -> Result<bool> {
+        let (client, inode) = (self.client, &self.target.inode);
+        let spans =
+            client.plan_read(&self.source.inode, offset.wrapping_add(self.shift), PIECE_SIZE)?.copy_spans();
+        let begin = {
+            let mut core = inode.enter(client);
+            self.target.report_error(&mut core, Syscall::Write)?;
+            core.last_used = client.clock.monotonic();
+            BeginCopy::new(&core.file, offset, segment.starts_chunk, core.last_used)
+        };
+        // The lease is also taken for a piece that the client copies: the first to arrive decides on erasure coding.
+        let Some(job) = client.run(inode, begin)? else { return Ok(false) };
+        let outcome = spans.map(|spans| interrupt::masked(|| client.chunks.copy(&job.write, &spans)));
+        segment.has_failed.fetch_or(outcome.is_some_and(|it| it != CopyOutcome::Copied), Ordering::Relaxed);
+        let mut core = inode.enter(client);
+        let unfinished = match outcome {
+            None | Some(CopyOutcome::Untouched) => {
+                core.file.cancel_copy(job);
+                return Ok(false);
+            }
+            Some(CopyOutcome::Copied) => core.file.copied(job, client.clock.wall(), client.clock.monotonic()),
+            Some(CopyOutcome::Unknown) => Some(job),
+        };
+        self.written(core);
+        unfinished.map_or(Ok(()), |job| self.redo(job))?;
+        Ok(true)
+    }
+
+    /// Writes a piece that only some copies may have. Like a write in flight, this outlasts an interrupt.
+    fn redo(&self, job: CopyJob) -> Result<()> {
+        let (client, offset) = (self.client, job.write.piece.offset);
+        let data = interrupt::masked(|| self.read(offset..offset + PIECE_SIZE));
+        let mut core = self.target.inode.enter(client);
+        let mut data = match data {
+            Ok(data) => Vec::from(data),
+            Err(error) => {
+                core.file.abandon_copy(job);
+                return Err(error);
+            }
+        };
+        // The source may have been truncated meanwhile.
+        data.resize(PIECE_SIZE as usize, 0);
+        core.file.redo_copy(job, data.into(), client.clock.wall(), client.clock.monotonic());
+        self.written(core);
+        client.flush_in_background(&self.target.inode);
+        Ok(())
+    }
+
+    /// Records a change of the target. It may have nothing in the write buffer, which would schedule its write-back.
+    fn written(&self, mut core: InodeGuard<'_>) {
+        let now = self.client.clock.monotonic();
+        self.target.writes();
+        core.attrs.written();
+        core.last_used = now;
+        if !std::mem::replace(&mut core.is_scheduled, true) {
+            self.client.write_back.dirtied(self.target.inode(), core.file.dirty_since().unwrap_or(now));
+        }
+    }
+}

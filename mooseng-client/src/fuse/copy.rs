@@ -1,0 +1,64 @@
+//! The `copy_file_range` request. After `EOPNOTSUPP` the kernel copies that one range itself, with reads and writes.
+
+use fuser::{FileHandle, ReplyWrite};
+use mooseng_types::FsError;
+
+use super::FuseFs;
+use super::caller::Ids;
+use super::calls::Call;
+use super::privileges::Cause;
+use crate::Result;
+use crate::file::Pages;
+use crate::file::write::buffer::PIECE_SIZE;
+use crate::fs::inode::OpenFile;
+use crate::runtime::kernel_leases::KernelCache as _;
+
+/// The reply counts bytes in 32 bits, and the system call ends below 2 GiB anyway.
+const LENGTH_MAX: u64 = 1 << 31;
+
+/// A copy request. Each side is a handle and an offset.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct CopyRange {
+    pub(super) from: (FileHandle, u64),
+    pub(super) to: (FileHandle, u64),
+    pub(super) length: u64,
+    pub(super) ids: Ids,
+}
+
+impl FuseFs {
+    pub(super) fn copy_range(&self, call: &Call<'_, ReplyWrite>, request: CopyRange) {
+        call.finish(self.copy(request), |reply, length| reply.written(length as u32));
+    }
+
+    fn copy(&self, CopyRange { from, to, length, ids }: CopyRange) -> Result<u64> {
+        let (source, target) = (self.files.get(from.0)?, self.files.get(to.0)?);
+        let length = length.min(LENGTH_MAX);
+        if self.suits_kernel(&source, from.1, length) {
+            return Err(FsError::NotSupported.into());
+        }
+        // As for `fallocate`, the kernel does not say whether the caller may keep the bits.
+        self.clear_set_id(target.inode(), Cause::Allocate, ids)?;
+        self.client.drop_capabilities(&target.inode)?;
+        let copied = self.client.copy_range((&source, from.1), (&target, to.1), length);
+        if copied.as_ref().ok() != Some(&length) {
+            // The kernel invalidates only the range that the reply reports.
+            self.kernel.invalidate_attributes(target.inode());
+            self.client.stale_pages.note(target.inode());
+        }
+        copied
+    }
+
+    /// Whether the kernel knows the source better than the client does.
+    fn suits_kernel(&self, source: &OpenFile, offset: u64, length: u64) -> bool {
+        let core = source.inode.enter(&self.client);
+        // A kernel that caches writes has sent only this range, and may know of data after it.
+        if self.writes_back && offset.saturating_add(length) > core.file.size() {
+            return true;
+        }
+        // A small file in the page cache is copied without a read from a chunkserver, but would lose its holes.
+        let may_be_cached = source.as_opened().is_none_or(|(_, pages)| pages == Pages::Right);
+        let is_dense =
+            core.visible().is_some_and(|attr| attr.allocated().is_none_or(|bytes| bytes >= attr.size));
+        length < PIECE_SIZE && may_be_cached && is_dense && !core.file.is_in_memory(offset, length)
+    }
+}
