@@ -7,6 +7,7 @@ mod cli;
 mod copy_range;
 mod counts;
 mod dead_mount;
+mod differential;
 mod erasure_coding;
 mod failover;
 mod fsx;
@@ -37,6 +38,7 @@ mod shared;
 mod signals;
 mod smoke;
 mod soak;
+mod sparse_file;
 mod stream;
 mod syscall;
 pub(crate) mod tools;
@@ -155,7 +157,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 38] = [
+pub(crate) const SUITES: [Suite; 39] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -169,6 +171,7 @@ pub(crate) const SUITES: [Suite; 38] = [
         |context| minutes(2 + 2 * killed_mounts::rounds(context)),
         killed_mounts::run,
     ),
+    suite("differential", Busy, |context| minutes(8 + 2 * differential::rounds(context)), differential::run),
     suite("smoke", Busy, |_| minutes(8), smoke::run),
     suite("copy_range", Busy, |_| minutes(10), copy_range::run),
     suite("membership", Busy, |_| minutes(5), membership::run),

@@ -1,5 +1,9 @@
 //! Runs fsx: random reads, writes, truncations and mapped accesses of one file, each read checked against an in-memory
 //! copy. It also runs on an erasure-coded file, with pauses for encoding, and on a mount whose kernel batches writes.
+//!
+//! The program also punches holes, allocates and copies ranges. [`sparse`] adds the operations that it lacks.
+
+mod sparse;
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -15,11 +19,15 @@ use crate::cluster::{Cluster, Options};
 use crate::extra_mount::{EXCLUSIVE, ExtraMount};
 use crate::{shell, wait};
 
+/// The weights of the operations that fsx omits by default. Reads, writes, their mapped forms and truncations have 10.
+const CONFIGURATION: &str = "[weights]\npunch_hole = 4\nposix_fallocate = 2\ncopy_file_range = 4\n";
 const SEEDS: [u32; 3] = [1, 2, 3];
 const SEED_EXCLUSIVE: u32 = 5;
 /// Four operations in nine wait for disks (those of three masters for a truncation, of two copies for an `msync`): about 1 ms
 /// for each operation on a quiet machine, and several where disks are slow.
 const OPERATIONS: u32 = 10_000;
+/// The directory whose files are erasure-coded.
+const CODED: &str = "coded";
 const SEED_ENCODED: u32 = 4;
 /// A chunk with little data before a hole stays in full copies, which wastes the pause.
 const PAUSES_MAX: u32 = 6;
@@ -34,10 +42,12 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let operations = context.scale(OPERATIONS / 5, OPERATIONS);
     let cluster = Cluster::start(&Options { chunkservers: 6, ..context.options() })?;
     let exclusive = ExtraMount::start(&cluster, "mount-exclusive", EXCLUSIVE)?;
+    let configuration = context.scratch.join("fsx.toml");
+    fs::write(&configuration, CONFIGURATION)?;
     let fsx = |seed: u32, operations: u32, file: &Path| {
         let mut fsx = Command::new(&program);
         fsx.args(["-S", &seed.to_string(), "-N", &operations.to_string(), "-P"]);
-        fsx.arg(&context.scratch).arg(file);
+        fsx.arg(&context.scratch).arg("-f").arg(&configuration).arg(file);
         fsx
     };
     thread::scope(|scope| {
@@ -67,13 +77,31 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         }
         paused.join().map_err(|_| anyhow!("the thread of the erasure-coded fsx run panicked"))?
     })?;
+    run_sparse(context, &cluster, exclusive.point())?;
     Ok(Outcome::Passed)
+}
+
+/// Runs the operations on sparse files. Each coded file starts as shards, so there are several short runs.
+fn run_sparse(context: &Context, cluster: &Cluster, exclusive: &Path) -> Result<()> {
+    let (first_seed, coded) = (context.seed.unwrap_or(1), cluster.mount_point().join(CODED));
+    let (runs, operations) = context.scale((2, 200), (12, 500));
+    let places = [("replicated", cluster.mount_point()), ("exclusive", exclusive), (CODED, coded.as_path())];
+    for (name, directory) in places {
+        for seed in (0..runs).map(|run| first_seed.wrapping_add(run)) {
+            let file = directory.join(format!("sparse-{name}-{seed}"));
+            let is_ready = || Ok(name != CODED || erasure_coding::info(cluster, &file)?.is_encoded());
+            sparse::run(&file, seed, operations, || wait::until(PAUSE_MAX, "a file to be encoded", is_ready))
+                .with_context(|| format!("sparse operations, {name}"))?;
+        }
+        println!("fsx: {runs} times {operations} sparse operations, {name}, clean");
+    }
+    Ok(())
 }
 
 /// Pauses fsx a few times until its file is erasure-coded. Its next operations then read the shards or have the chunk
 /// decoded.
 fn run_encoded(cluster: &Cluster, encodings: u32, fsx: impl Fn(&Path) -> Command) -> Result<()> {
-    let dir = cluster.mount_point().join("coded");
+    let dir = cluster.mount_point().join(CODED);
     fs::create_dir(&dir)?;
     erasure_coding::enable_erasure_coding(cluster, &dir)?;
     let (file, output) = (dir.join("fsx"), cluster.data().with_extension("fsx.log"));

@@ -32,11 +32,16 @@ pub(crate) const PROGRAMS: [Program; 16] = [
         required_by: &["failover", "join", "regions_packets"],
         optional_for: &["release_data"],
     },
-    Program { name: "mkfs.ext4", package: "e2fsprogs", required_by: &["power_cuts"], optional_for: &[] },
+    Program {
+        name: "mkfs.ext4",
+        package: "e2fsprogs",
+        required_by: &["differential", "power_cuts"],
+        optional_for: &[],
+    },
     Program {
         name: "mount",
         package: "mount",
-        required_by: &["failover", "full_disk", "full_masters", "outages", "power_cuts"],
+        required_by: &["differential", "failover", "full_disk", "full_masters", "outages", "power_cuts"],
         optional_for: &[],
     },
     Program { name: "npm", package: "npm", required_by: &["web"], optional_for: &[] },

@@ -1,0 +1,119 @@
+//! The differences from ext4 that a mount may show. `docs/semantics.md` lists each under its name.
+
+use rustix::fs::{Access, IFlags};
+use rustix::io::Errno;
+
+use super::facts::{Difference, Field, Value};
+use super::program::{Call, FileCall, LockOwner, PathCall, Step};
+
+/// A difference and its circumstances.
+pub(super) struct Case<'a> {
+    /// The step that showed it.
+    pub(super) step: Step,
+    /// The program's steps so far.
+    pub(super) history: &'a [Step],
+    pub(super) difference: &'a Difference,
+    /// If the call's result differs, the flags on ext4 of the objects that it changes and of their directories.
+    pub(super) flags: IFlags,
+}
+
+/// What an allowed difference means for the rest of a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    Harmless,
+    /// It must disappear when the step is repeated.
+    Transient,
+    /// The two directories are no longer equal.
+    Diverging,
+}
+
+pub(super) struct Rule {
+    pub(super) name: &'static str,
+    pub(super) effect: Effect,
+    allows: fn(&Case<'_>) -> bool,
+}
+
+const fn harmless(name: &'static str, allows: fn(&Case<'_>) -> bool) -> Rule {
+    Rule { name, effect: Effect::Harmless, allows }
+}
+
+pub(super) const RULES: &[Rule] = &[
+    harmless("directory-size", |case| case.is_number(Field::DirectorySize)),
+    harmless("allocation", allocation),
+    harmless("hole-granularity", |case| {
+        case.difference.field == Field::Offset && case.difference.is_within_bounds()
+    }),
+    harmless("extra-ctime", |case| case.is(Field::Ctime, "unchanged", "changed")),
+    harmless("statx-flags", |case| {
+        case.is_number(Field::StatxFlags) && case.difference.found == Value::Number(0)
+    }),
+    harmless("flags-errno", flags_errno),
+    Rule { name: "append-open", effect: Effect::Diverging, allows: append_open },
+    harmless("ofd-pid", |case| case.is(Field::LockPid, "-1", &std::process::id().to_string())),
+    Rule { name: "late-release", effect: Effect::Transient, allows: late_release },
+];
+
+/// Returns the rule that allows a difference.
+pub(super) fn find(case: &Case<'_>) -> Option<&'static Rule> {
+    RULES.iter().find(|rule| (rule.allows)(case))
+}
+
+impl Case<'_> {
+    fn is(&self, field: Field, expected: &str, found: &str) -> bool {
+        self.difference.field == field
+            && self.difference.expected.is(expected)
+            && self.difference.found.is(found)
+    }
+
+    fn is_number(&self, field: Field) -> bool {
+        let Difference { expected, found, .. } = self.difference;
+        self.difference.field == field && matches!((expected, found), (Value::Number(_), Value::Number(_)))
+    }
+
+    fn has_run(&self, is_wanted: impl Fn(Call) -> bool) -> bool {
+        self.history.iter().any(|step| is_wanted(step.call))
+    }
+}
+
+fn allocation(case: &Case<'_>) -> bool {
+    case.is_number(Field::OtherSectors)
+        || (case.is_number(Field::Sectors) && case.difference.is_within_bounds())
+}
+
+/// The kernel checks permissions without knowing the flags.
+fn flags_errno(case: &Case<'_>) -> bool {
+    let Difference { expected, found, .. } = case.difference;
+    let is_access = matches!(case.step.call, Call::Path(_, PathCall::Access(Access::WRITE_OK)));
+    !case.flags.is_empty()
+        && *expected == Value::Error(Errno::PERM)
+        && (*found == Value::Error(Errno::ACCESS) || (is_access && *found == Value::Number(0)))
+}
+
+/// ext4 checks the append-only flag when a file is opened, and a mount also when it is changed.
+fn append_open(case: &Case<'_>) -> bool {
+    let writes = matches!(case.step.call, Call::File(_, FileCall::Write { .. } | FileCall::Copy { .. }));
+    writes
+        && case.flags == IFlags::APPEND
+        && matches!(case.difference.expected, Value::Number(_))
+        && case.difference.found == Value::Error(Errno::PERM)
+}
+
+/// The kernel reports the last close of a file after `close` has returned.
+fn late_release(case: &Case<'_>) -> bool {
+    let Difference { field, expected, found, .. } = case.difference;
+    let may_linger = case.has_run(|call| match call {
+        Call::File(_, FileCall::Flock(_)) => true,
+        Call::File(_, FileCall::SetLock(lock)) => lock.owner == LockOwner::Ofd,
+        _ => false,
+    });
+    match case.step.call {
+        Call::File(_, FileCall::Flock(_) | FileCall::SetLock(_)) => {
+            may_linger && *found == Value::Error(Errno::AGAIN)
+        }
+        Call::File(_, FileCall::GetLock(_)) => {
+            may_linger && *field == Field::Lock && !found.is("no conflict")
+        }
+        Call::OpenHandle(_) => *expected == Value::Error(Errno::STALE),
+        _ => false,
+    }
+}
