@@ -4,6 +4,7 @@
 //! kernel's cache timeout, counted from the request. No entry is valid if this client has changed the object since the
 //! request, so all programs on the mount see a local change at once.
 
+mod acls;
 mod changes;
 mod delegated;
 mod entry;
@@ -72,6 +73,7 @@ struct Object {
     /// The same for the attributes of a directory.
     attrs_kernel_leased_at: Duration,
     attr: Option<CacheEntry<Attr>>,
+    acls: Option<Box<acls::Acls>>,
     directory: Option<Box<Directory>>,
 }
 

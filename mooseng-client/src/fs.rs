@@ -1,5 +1,6 @@
 //! The file system without FUSE: [`Client`], its operations, and the bodies of its background threads.
 
+mod access;
 mod attrs;
 mod client;
 mod copy;

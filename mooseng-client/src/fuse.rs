@@ -1,5 +1,6 @@
 //! The FUSE file system: shared state and request dispatch.
 
+mod acl;
 mod adapter;
 mod bypass;
 mod caller;
@@ -11,6 +12,7 @@ mod dir;
 mod dispatch;
 mod entry;
 mod files;
+mod flags;
 mod handles;
 mod invalidate;
 mod listings;
@@ -92,6 +94,8 @@ pub(crate) struct FuseFs {
     kernel_leases: bool,
     /// Whether the kernel caches writes. Only it then knows a file's size, so no handle bypasses the page cache.
     writes_back: bool,
+    /// Whether the kernel checks ACLs, and leaves the umask to us.
+    checks_acls: bool,
 }
 
 impl FuseFs {
@@ -124,6 +128,7 @@ impl FuseFs {
             drops_privileges,
             kernel_leases,
             writes_back: false,
+            checks_acls: false,
         }
     }
 
@@ -161,6 +166,8 @@ impl FuseFs {
         }
         self.writes_back = self.client.config().exclusive
             && config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE).is_ok();
+        self.checks_acls = self.client.has_acls
+            && config.add_capabilities(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK).is_ok();
         let Version(major, minor) = config.kernel_abi();
         let can_expire = (major, minor) >= invalidate::notify::EXPIRES_SINCE;
         if !can_expire {

@@ -27,6 +27,14 @@ pub struct NewNode {
     pub caller: Caller,
 }
 
+impl NewNode {
+    /// Applies a umask. Also returns the bits that it has removed.
+    pub(crate) fn masked(&self, umask: u16) -> (Self, u16) {
+        let umasked = self.mode & umask & 0o777;
+        (Self { mode: self.mode & !umasked, ..self.clone() }, umasked)
+    }
+}
+
 /// How a rename treats an existing target name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RenameMode {

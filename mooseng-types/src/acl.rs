@@ -53,6 +53,11 @@ impl AclKind {
     }
 }
 
+impl InodeFlags {
+    /// The flags of both ACLs.
+    pub const ACLS: Self = Self::ACCESS_ACL.with(Self::DEFAULT_ACL, true);
+}
+
 /// Whom an entry concerns. The order is that of the entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u16)]

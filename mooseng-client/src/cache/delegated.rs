@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FileKind, FileName, InodeId, NewObject, SetAttr, TimeNs};
+use mooseng_types::{Attr, FileKind, FileName, InodeFlags, InodeId, NewObject, SetAttr, TimeNs};
 
 use super::{
     AttrReply, CacheEntry, CachedAttr, Listed, LookupResult, MetaCache, RequestStamp, Target, Until,
@@ -62,7 +62,9 @@ impl MetaCache {
         let cached =
             object.attr.filter(|cached| cached.until == Until::LEASE && self.are_leased(when.asked.at))?;
         let is_behind = cached.value.ctime.raw().saturating_sub(when.wall.raw()) > BEHIND_MAX_NS;
-        (cached.value.nlink > 0 && !is_behind).then_some(cached.value)
+        // The masters decide what an immutable or append-only object permits.
+        let is_restricted = cached.value.flags().has(InodeFlags::RESTRICTIONS);
+        (cached.value.nlink > 0 && !is_behind && !is_restricted).then_some(cached.value)
     }
 
     /// Whether the masters may delegate this file's attributes or this directory's names, as far as is known.
@@ -106,6 +108,7 @@ impl MetaCache {
         let LookupResult::Found(known) = self.lookup(place.0, place.1.as_bytes(), now) else { return None };
         let CachedAttr { attr, .. } = known;
         let is_right = known.is_leased()
+            && !attr.flags().has(InodeFlags::RESTRICTIONS)
             && (attr.kind == FileKind::Directory) == is_directory
             && (is_directory || attr.nlink == 1);
         is_right.then_some(attr)
@@ -144,8 +147,19 @@ impl MetaCache {
     /// attributes that the masters will give it.
     pub fn make(
         &mut self,
-        (parent, name): (InodeId, &FileName),
+        place: (InodeId, &FileName),
         new: &NewObject,
+        inode: InodeId,
+        when: OpTime,
+    ) -> Option<Attr> {
+        self.make_masked(place, (new, 0), inode, when)
+    }
+
+    /// Like `make`. A umask has removed the bits `umasked` from the mode; a default ACL takes its place.
+    pub(crate) fn make_masked(
+        &mut self,
+        (parent, name): (InodeId, &FileName),
+        (new, umasked): (&NewObject, u16),
         inode: InodeId,
         when: OpTime,
     ) -> Option<Attr> {
@@ -156,9 +170,12 @@ impl MetaCache {
         }
         let timestamp = when.timestamp(&[parent_attr]);
         let attr = new.attr(inode, (parent_attr.mode, parent_attr.gid), timestamp);
+        let (attr, acls) = self.inherited(&parent_attr, (attr, umasked), when.asked.at)?;
         self.evict_if_full();
         self.put_local_name(parent_attr.with_entry(new.kind, timestamp), name, Target::To(inode), when.asked);
-        self.object(inode).lease.grant_to_creator(when.asked.stamp, when.asked.at);
+        let object = self.object(inode);
+        object.lease.grant_to_creator(when.asked.stamp, when.asked.at);
+        object.acls = acls;
         self.put_changed(attr, when.asked);
         if new.kind == FileKind::Directory {
             self.mark_empty(inode);

@@ -42,7 +42,7 @@ impl MetaCache {
         let is_late = self.changes.is_since(inode, begun, now);
         self.changes.note(inode, stamp, now);
         if let Some(object) = self.objects.get_mut(&inode) {
-            object.attr = None;
+            (object.attr, object.acls) = (None, None);
         }
         // The order of two concurrent changes is unknown.
         if let Some(reply) = reply.filter(|_| !is_late) {

@@ -40,6 +40,8 @@ pub struct ClientOptions {
     pub max_staleness_ms: u64,
     /// The address at which the mount daemon serves `/metrics`, `/livez` and `/readyz`; empty for none.
     pub metrics_listen: String,
+    /// Whether the mount supports POSIX ACLs. Without them its kernel checks only the mode.
+    pub acl: bool,
 }
 
 impl From<ClientConfig> for ClientOptions {
@@ -50,6 +52,7 @@ impl From<ClientConfig> for ClientOptions {
             region: String::new(),
             consistency: Consistency::Strong,
             max_staleness_ms: 5000,
+            acl: true,
             metrics_listen: Daemon::Mount.default_listen().into(),
         }
     }
@@ -196,6 +199,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                 Some(Key::Option(key, unused)) => {
                     match key {
                         OptionKey::DirtyExpire => self.options.dirty_expire_ms = self.map.next_value()?,
+                        OptionKey::Acl => self.options.acl = self.map.next_value()?,
                         OptionKey::Flags => *self.flags = Some(self.map.next_value()?),
                         OptionKey::Region => self.options.region = self.map.next_value()?,
                         OptionKey::Consistency => {
@@ -227,12 +231,14 @@ const OPTION_KEYS: &[(&str, OptionKey)] = &[
     ("consistency", OptionKey::Consistency),
     ("max_staleness_ms", OptionKey::MaxStaleness),
     ("metrics_listen", OptionKey::MetricsListen),
+    ("acl", OptionKey::Acl),
     ("options", OptionKey::Flags),
 ];
 
 #[derive(Clone, Copy)]
 enum OptionKey {
     Flags,
+    Acl,
     DirtyExpire,
     Region,
     Consistency,

@@ -160,8 +160,16 @@ impl File {
             ClientError::Refused(FsError::NoSpace) => Loss::Unwritable(ChunkCause::Full),
             other => loss_of(other),
         };
+        // Another client has made the file immutable or append-only since the data was accepted.
+        let is_forbidden = error.is(FsError::NotPermitted);
+        if is_forbidden {
+            self.fence.rescue(self.buffer.overlay(key.index.start(), mooseng_types::CHUNK_SIZE));
+        }
         if self.buffer.discard_chunk(key.index, false) {
             self.losses.note(loss);
+            if is_forbidden {
+                self.hide_dropped();
+            }
             // The refusal does not affect other chunks, so a flush continues with them.
             if matches!(error, ClientError::Refused(_)) && !at_stake {
                 return Ok(());
@@ -272,9 +280,10 @@ impl File {
                 Ok(())
             }
             Err(error) if job.append.is_some() => Err(error),
-            Err(ClientError::Refused(FsError::Stale)) => {
+            Err(ClientError::Refused(refusal @ (FsError::Stale | FsError::NotPermitted))) => {
                 self.fence.rescue([job.piece.clone()]);
-                self.lose_piece(&job.piece, Loss::Conflict);
+                let loss = if refusal == FsError::Stale { Loss::Conflict } else { Loss::Refused(refusal) };
+                self.lose_piece(&job.piece, loss);
                 self.hide_dropped();
                 Ok(())
             }

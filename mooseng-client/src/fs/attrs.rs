@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FsError, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
+use mooseng_types::{AclKind, Attr, FsError, InodeFlags, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
 
 use super::Client;
 use super::executor::WAIT_MAX;
@@ -230,7 +230,8 @@ impl Client {
     /// The value of an extended attribute.
     pub fn getxattr(&self, inode: InodeId, name: &[u8]) -> Result<Bytes> {
         // The kernel asks for `security.capability` before it writes, and `ls -l` for `security.selinux` of every file.
-        if self.is_bare(inode) {
+        let acl = AclKind::of_attribute(name).map_or(InodeFlags::NONE, AclKind::flag);
+        if self.is_bare(inode, acl) {
             return Err(FsError::NoAttribute.into());
         }
         match self.ask_follower(inode, || self.masters.follower_get_xattr(inode, name))? {
@@ -239,14 +240,16 @@ impl Client {
         }
     }
 
-    /// Whether an object is known to have no extended attributes.
-    fn is_bare(&self, inode: InodeId) -> bool {
-        self.meta_cache.attr(inode, |attr, _| attr).is_some_and(|(attr, _)| attr.bare)
+    /// Whether an object is known to have no ordinary extended attributes, and none of these ACLs.
+    fn is_bare(&self, inode: InodeId, acls: InodeFlags) -> bool {
+        self.meta_cache
+            .attr(inode, |attr, _| attr)
+            .is_some_and(|(attr, _)| attr.bare && !attr.flags().has(acls))
     }
 
     /// The names of all extended attributes.
     pub fn listxattr(&self, inode: InodeId) -> Result<Vec<Bytes>> {
-        if self.is_bare(inode) {
+        if self.is_bare(inode, InodeFlags::ACLS) {
             return Ok(Vec::new());
         }
         match self.ask_follower(inode, || self.masters.follower_list_xattr(inode))? {

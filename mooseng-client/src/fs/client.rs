@@ -88,6 +88,8 @@ pub struct Client {
     mapped: Mutex<BTreeMap<InodeId, Duration>>,
     /// The longest time for which the kernel caches a follower's answer.
     pub(crate) follower_ttl_max: Duration,
+    /// Whether a mount supports ACLs.
+    pub(crate) has_acls: bool,
     /// Closed files are being released in the background.
     is_releasing: AtomicBool,
     /// The caller has asked for extra attributes.
@@ -178,6 +180,7 @@ impl Client {
             remembered: Mutex::default(),
             mapped: Mutex::default(),
             follower_ttl_max: Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 }),
+            has_acls: options.acl,
             is_releasing: AtomicBool::new(false),
             reports_extra: AtomicBool::new(false),
             events,

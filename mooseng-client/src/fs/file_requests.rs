@@ -1,6 +1,6 @@
 //! Relays a [`FileRequest`] to the leader. The masters trust the mount, so the caller's identity is checked here.
 
-use mooseng_types::{FsError, InodeId};
+use mooseng_types::{Accessor, Acl, AclKind, FsError, InodeId};
 
 use super::Client;
 use crate::file_request::{ERROR, FORBIDDEN, FileRequest, REPLY};
@@ -11,10 +11,15 @@ impl Client {
     pub(crate) fn ask_about(
         &self,
         inode: InodeId,
-        uid: Option<u32>,
+        (uid, groups): (Option<u32>, impl FnOnce() -> Vec<u32>),
         request: &FileRequest,
     ) -> Result<Vec<u8>> {
-        match self.relay(inode, uid, request, true) {
+        let is_query =
+            matches!(request, FileRequest::Chunks { .. } | FileRequest::Servers | FileRequest::Class);
+        if !self.is_owner(inode, uid)? && !(is_query && self.is_named_reader(inode, uid, groups)?) {
+            return Err(FsError::NotPermitted.into());
+        }
+        match self.masters.relay(inode, request, true) {
             Ok(reply) => Ok([&[REPLY][..], &reply].concat()),
             // The error keeps only the text of a `CallError`.
             Err(ClientError::Rejected { message, .. }) => Ok(match message.strip_prefix("rejected: ") {
@@ -27,19 +32,28 @@ impl Client {
 
     /// Makes the change that a request names.
     pub(crate) fn apply_to(&self, inode: InodeId, uid: Option<u32>, request: &FileRequest) -> Result<()> {
-        self.relay(inode, uid, request, false).map(drop)
+        if !self.is_owner(inode, uid)? {
+            return Err(FsError::NotPermitted.into());
+        }
+        self.masters.relay(inode, request, false).map(drop)
     }
 
-    fn relay(
+    fn is_owner(&self, inode: InodeId, uid: Option<u32>) -> Result<bool> {
+        Ok(uid == Some(0) || uid == Some(self.getattr_current(inode)?.0.uid))
+    }
+
+    /// Whether the object's ACL names the caller, or one of its groups, and lets it read.
+    fn is_named_reader(
         &self,
         inode: InodeId,
         uid: Option<u32>,
-        request: &FileRequest,
-        dry_run: bool,
-    ) -> Result<Vec<u8>> {
-        if uid != Some(0) && uid != Some(self.getattr_current(inode)?.0.uid) {
-            return Err(FsError::NotPermitted.into());
-        }
-        self.masters.relay(inode, request, dry_run)
+        groups: impl FnOnce() -> Vec<u32>,
+    ) -> Result<bool> {
+        let Some(uid) = uid.filter(|_| self.has_acls) else { return Ok(false) };
+        let attr = self.current_attr(inode)?;
+        Ok(self.acl(&attr, AclKind::Access)?.is_some_and(|acl| {
+            let who = Accessor { uid, groups: &groups() };
+            acl.names(who) && acl.permits(&attr, who, Acl::READ)
+        }))
     }
 }

@@ -31,17 +31,32 @@ impl Client {
         node: &NewNode,
         exclusive: bool,
     ) -> Result<(Attr, Arc<OpenFile>)> {
+        self.create_masked(parent, name, node, exclusive, 0)
+    }
+
+    /// Like `create`, and applies `umask` unless the directory has a default ACL.
+    pub(crate) fn create_masked(
+        self: &Arc<Self>,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        exclusive: bool,
+        umask: u16,
+    ) -> Result<(Attr, Arc<OpenFile>)> {
         self.writable()?;
+        let (node, umasked) = node.masked(umask);
         let mut tries = 0;
         loop {
             let number = self.opens().begin_create();
             let requested_at = self.next_stamp();
-            let created = match self.masters.op_queue().make(parent, name, node, Some(number)) {
-                Some(created) => Ok(created),
-                None => {
-                    self.change_name(parent, name, || self.masters.create(parent, name, node, Some(number)))
-                }
-            };
+            let created = self
+                .make_delegated((parent, name), (&node, umasked), Some(number))
+                .transpose()
+                .unwrap_or_else(|| {
+                    self.change_name(parent, name, || {
+                        self.masters.create(parent, name, &node, Some(number), umasked)
+                    })
+                });
             self.opens().end_create(number, created.as_ref().ok().map(|attr| attr.inode));
             match created {
                 Ok(attr) => return Ok((self.exported(attr), self.opened_by_create(attr, requested_at))),

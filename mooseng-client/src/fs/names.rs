@@ -158,11 +158,24 @@ impl Client {
 
     /// Creates a directory, link, device, pipe, socket, or a regular file without opening it.
     pub fn make(&self, parent: InodeId, name: &FileName, node: &NewNode) -> Result<Attr> {
+        self.make_masked(parent, name, node, 0)
+    }
+
+    /// Like `make`, and applies `umask` unless the directory has a default ACL.
+    pub(crate) fn make_masked(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        umask: u16,
+    ) -> Result<Attr> {
         self.writable()?;
-        if let Some(created) = self.masters.op_queue().make(parent, name, node, None) {
+        let (node, umasked) = node.masked(umask);
+        if let Some(created) = self.make_delegated((parent, name), (&node, umasked), None)? {
             return Ok(self.exported(created));
         }
-        let created = self.change_name(parent, name, || self.masters.create(parent, name, node, None))?;
+        let created =
+            self.change_name(parent, name, || self.masters.create(parent, name, &node, None, umasked))?;
         if created.kind == FileKind::Directory {
             self.meta_cache.enter().mark_empty(created.inode);
         }

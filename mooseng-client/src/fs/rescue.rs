@@ -16,7 +16,7 @@ impl Client {
         let name = format!("inode-{}.{}", inode.raw(), self.clock.wall().raw());
         match self.write_rescued(&name, rescue) {
             Ok(()) => {
-                tracing::error!(%inode, "dirty data conflicts with another client's change, or its session has ended; saved it as /lost+found/{name}")
+                tracing::error!(%inode, "dirty data conflicts with another client's change or the file's flags, or its session has ended; saved it as /lost+found/{name}")
             }
             Err(error) => {
                 self.masters.op_queue().incidents.add(self.clock.monotonic());

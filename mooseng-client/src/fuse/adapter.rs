@@ -10,12 +10,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, KernelConfig, LockOwner, OpenFlags,
-    Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty,
-    ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
+    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner,
+    OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId,
+    TimeOrNow, WriteFlags,
 };
 use mooseng_env::disk::page_size;
-use mooseng_types::{FileKind, NAME_MAX, SetAttr};
+use mooseng_types::{AclKind, FileKind, NAME_MAX, SetAttr};
 
 use super::caller::Ids;
 use super::calls::{self, Call, Kind};
@@ -23,6 +24,7 @@ use super::convert::{self, file_name, kind_of_mode, set_time, unlabelled};
 use super::copy::CopyRange;
 use super::dir::OpenDir;
 use super::files::Write;
+use super::flags::Ioctl;
 use super::privileges::Cause;
 use super::reply::Sent;
 use super::unreported::Scope;
@@ -54,16 +56,32 @@ impl Adapter {
     }
 
     /// Makes a directory entry for a new object that is not opened.
-    fn make(&self, req: &Request, parent: INodeNo, name: &OsStr, node: NewNode, reply: ReplyEntry) {
+    fn make(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        node: NewNode,
+        umask: u32,
+        reply: ReplyEntry,
+    ) {
         self.0.serve(
             self.on(req, Kind::Change, parent),
             reply,
             [name.as_bytes()],
             move |fs, call, [name]| {
-                let created = file_name(name).and_then(|name| fs.client.make(fs.id(parent), &name, &node));
+                let created = file_name(name)
+                    .and_then(|name| fs.client.make_masked(fs.id(parent), &name, &node, umask as u16));
                 fs.entry(parent, name, created, call);
             },
         );
+    }
+
+    fn set_acl(&self, req: &Request, ino: INodeNo, kind: AclKind, value: &[u8], reply: ReplyEmpty) {
+        let ids = Ids::of(req);
+        self.0.serve(self.on(req, Kind::Change, ino), reply, [value], move |fs, call, [value]| {
+            empty(fs.set_acl(fs.id(ino), kind, value, ids), call);
+        });
     }
 
     /// Rejects a request without calling the client.
@@ -102,11 +120,6 @@ fn node(owner: Owner, kind: FileKind, mode: u32) -> NewNode {
         target: Vec::new(),
         caller: Caller { uid: owner.uid, gid: owner.gid },
     }
-}
-
-/// POSIX ACLs are not supported; programs treat that reply as "no ACL".
-fn is_acl(name: &OsStr) -> bool {
-    name.as_bytes().starts_with(b"system.posix_acl_")
 }
 
 fn empty(result: Result<()>, call: &Call<'_, ReplyEmpty>) {
@@ -182,10 +195,13 @@ impl Filesystem for Adapter {
         // A kernel that caches writes also writes back their time.
         let sets_only_mtime =
             mtime.is_some() && change == SetAttr { mtime: change.mtime, ..SetAttr::default() };
-        let kind = if self.0.writes_back && sets_only_mtime { Kind::WriteBack } else { Kind::Change };
+        let is_write_back = self.0.writes_back && sets_only_mtime;
+        let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         let ids = Ids::of(req);
         self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
-            let reduced = cause.map_or(Ok(mode), |cause| fs.reduced_mode(fs.id(ino), cause, ids));
+            let reduced = fs
+                .check_setattr(fs.id(ino), &mut change, is_write_back)
+                .and_then(|()| cause.map_or(Ok(mode), |cause| fs.reduced_mode(fs.id(ino), cause, ids)));
             let result = reduced.and_then(|mode| {
                 change.mode = mode;
                 // An empty change still asks for the attributes.
@@ -213,13 +229,15 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         rdev: u32,
         owner: Owner,
         reply: ReplyEntry,
     ) {
         match kind_of_mode(mode) {
-            Ok(kind) => self.make(req, parent, name, NewNode { rdev, ..node(owner, kind, mode) }, reply),
+            Ok(kind) => {
+                self.make(req, parent, name, NewNode { rdev, ..node(owner, kind, mode) }, umask, reply)
+            }
             Err(error) => self.reject(reply, convert::errno(&error)),
         }
     }
@@ -230,11 +248,11 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.make(req, parent, name, node(owner, FileKind::Directory, mode), reply);
+        self.make(req, parent, name, node(owner, FileKind::Directory, mode), umask, reply);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -273,7 +291,14 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let target = target.as_os_str().as_bytes().to_vec();
-        self.make(req, parent, link_name, NewNode { target, ..node(owner, FileKind::Symlink, 0o777) }, reply);
+        self.make(
+            req,
+            parent,
+            link_name,
+            NewNode { target, ..node(owner, FileKind::Symlink, 0o777) },
+            0,
+            reply,
+        );
     }
 
     fn rename(
@@ -341,7 +366,7 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
         owner: Owner,
@@ -354,7 +379,7 @@ impl Filesystem for Adapter {
             [name.as_bytes()],
             move |fs, call, [name]| {
                 let node = node(owner, FileKind::File, mode);
-                let created = fs.create_file(parent, name, &node, OpenFlags(flags), thread);
+                let created = fs.create_file(parent, name, (&node, umask as u16), OpenFlags(flags), thread);
                 fs.names_changed(parent);
                 let late = call.deliver(created, |reply, (attr, handle, how)| {
                     // The kernel takes one timeout for both.
@@ -605,7 +630,7 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        if is_acl(name) || name == control::STATUS || name == control::SYNC {
+        if name == control::STATUS || name == control::SYNC {
             return self.reject(reply, Errno::EOPNOTSUPP);
         }
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
@@ -613,6 +638,9 @@ impl Filesystem for Adapter {
             return self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
                 empty(fs.client.apply_to(fs.id(ino), uid, &request), call);
             });
+        }
+        if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
+            return self.set_acl(req, ino, kind, value, reply);
         }
         let mode = match flags {
             0 => XattrMode::Any,
@@ -631,13 +659,16 @@ impl Filesystem for Adapter {
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        if is_acl(name) {
-            return self.reject(reply, Errno::EOPNOTSUPP);
+        if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
+            return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+                xattr_bytes(fs.get_acl(fs.id(ino), kind), size, call);
+            });
         }
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
-            let uid = req.uid();
+            let ids = Ids::of(req);
             return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-                xattr_bytes(fs.client.ask_about(fs.id(ino), uid, &request), size, call);
+                let caller = (ids.uid, || ids.credentials().groups);
+                xattr_bytes(fs.client.ask_about(fs.id(ino), caller, &request), size, call);
             });
         }
         if name == control::SYNC {
@@ -660,14 +691,39 @@ impl Filesystem for Adapter {
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let names = fs.client.listxattr(fs.id(ino)).map(|names| {
+            let names = fs.list_xattrs(fs.id(ino)).map(|names| {
                 names.iter().flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<u8>>()
             });
             xattr_bytes(names, size, call);
         });
     }
 
+    fn ioctl(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        cmd: u32,
+        in_data: &[u8],
+        out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        let ioctl = match Ioctl::parse(cmd, in_data, out_size) {
+            Ok(ioctl) => ioctl,
+            Err(error) => return self.reject(reply, error),
+        };
+        let (kind, ids) =
+            (if matches!(ioctl, Ioctl::Set(_)) { Kind::Change } else { Kind::Query }, Ids::of(req));
+        self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
+            call.finish(fs.ioctl(fs.id(ino), ioctl, ids), |reply, output| reply.ioctl(0, &output));
+        });
+    }
+
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
+            return self.set_acl(req, ino, kind, &[], reply);
+        }
         self.0.serve(self.on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
             empty(fs.client.removexattr(fs.id(ino), name), call);
         });

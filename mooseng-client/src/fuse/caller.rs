@@ -4,6 +4,7 @@ use std::fs;
 
 const CAP_FOWNER: u32 = 3;
 const CAP_FSETID: u32 = 4;
+const CAP_LINUX_IMMUTABLE: u32 = 9;
 
 /// The ids that come with a request.
 #[derive(Debug, Clone, Copy)]
@@ -13,7 +14,7 @@ pub(super) struct Ids {
     pub(super) gid: Option<u32>,
 }
 
-/// What a caller may do with the set-user-ID and set-group-ID bits.
+/// What a caller may do with the set-user-ID and set-group-ID bits, and with inode flags.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Credentials {
     pub(super) groups: Vec<u32>,
@@ -21,6 +22,8 @@ pub(super) struct Credentials {
     pub(super) keeps_set_id: bool,
     /// `CAP_FOWNER`.
     pub(super) acts_as_owner: bool,
+    /// `CAP_LINUX_IMMUTABLE`.
+    pub(super) sets_flags: bool,
 }
 
 impl Ids {
@@ -28,7 +31,7 @@ impl Ids {
         Self { thread: request.pid(), uid: request.uid(), gid: request.gid() }
     }
 
-    /// Without `/proc`, root has both capabilities and a caller has only its primary group.
+    /// Without `/proc`, root has all capabilities and a caller has only its primary group.
     pub(super) fn credentials(self) -> Credentials {
         let status = status(self.thread);
         // Capabilities in another user namespace do not count here.
@@ -42,6 +45,7 @@ impl Ids {
             groups: groups.filter_map(|group| group.parse().ok()).chain(self.gid).collect(),
             keeps_set_id: has(CAP_FSETID),
             acts_as_owner: has(CAP_FOWNER),
+            sets_flags: has(CAP_LINUX_IMMUTABLE),
         }
     }
 }
@@ -78,8 +82,14 @@ mod tests {
     #[test]
     fn unknown_thread_falls_back_to_request_ids() {
         let of = |uid| Ids { thread: 0, uid: Some(uid), gid: Some(5) }.credentials();
-        assert_eq!(of(0), Credentials { groups: vec![5], keeps_set_id: true, acts_as_owner: true });
-        assert_eq!(of(1), Credentials { groups: vec![5], keeps_set_id: false, acts_as_owner: false });
+        assert_eq!(
+            of(0),
+            Credentials { groups: vec![5], keeps_set_id: true, acts_as_owner: true, sets_flags: true }
+        );
+        assert_eq!(
+            of(1),
+            Credentials { groups: vec![5], keeps_set_id: false, acts_as_owner: false, sets_flags: false }
+        );
         assert!(!is_killed(0) && !is_faulting(0));
     }
 

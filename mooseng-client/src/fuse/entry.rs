@@ -174,6 +174,7 @@ impl FuseFs {
     ) {
         call.finish(result, |reply, (attr, ttl)| {
             let (of_attributes, of_name) = self.timeouts(&attr, Some((self.id(parent), name)), ttl);
+            let of_attributes = if self.may_cache_old_acl(&attr) { Duration::ZERO } else { of_attributes };
             let file_attr = self.record_attr(&attr);
             let generation = generation(&attr);
             // A cached name would expose these attributes to the next program too.

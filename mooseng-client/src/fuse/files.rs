@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use fuser::{FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyEmpty, ReplyWrite, WriteFlags};
-use mooseng_types::{Attr, FsError, InodeId};
+use mooseng_types::{Attr, FsError, InodeFlags, InodeId};
 
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
 use super::convert::file_name;
+use super::flags::check_open;
 use super::privileges::Cause;
 use super::unreported::Scope;
 use crate::file::Pages;
@@ -49,6 +50,7 @@ impl FuseFs {
     ) -> Result<(FileHandle, FopenFlags)> {
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let file = self.open_current(ino, only_reads, thread)?;
+        self.admit_open(&file, flags)?;
         let mut open_flags = self.cache_flags(self.id(ino), flags);
         if let Some((attr, pages)) = file.as_opened() {
             // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted
@@ -58,7 +60,9 @@ impl FuseFs {
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
             }
-            if (noted || !trusted) && self.direct_maps && !self.writes_back {
+            // A kernel that caches writes would accept any write to an append-only file.
+            let is_checked = self.writes_back && !only_reads && attr.flags().has(InodeFlags::APPEND);
+            if is_checked || (noted || !trusted) && self.direct_maps && !self.writes_back {
                 open_flags |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
@@ -67,6 +71,15 @@ impl FuseFs {
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
         Ok((self.files.add(file), open_flags))
+    }
+
+    /// Closes a file again if its flags forbid the open.
+    fn admit_open(&self, file: &OpenFile, flags: OpenFlags) -> Result<()> {
+        file.as_opened().map_or(Ok(()), |(attr, _)| check_open(&attr, flags)).inspect_err(|_| {
+            // The reply would have been the one to invalidate old pages.
+            self.client.stale_pages.note(file.inode());
+            interrupt::masked(|| self.client.release(file));
+        })
     }
 
     /// Appends. If the end is not where the kernel expected, its cached length and pages are invalidated.
@@ -83,7 +96,7 @@ impl FuseFs {
         &self,
         parent: INodeNo,
         name: &[u8],
-        node: &NewNode,
+        (node, umask): (&NewNode, u16),
         flags: OpenFlags,
         thread: u32,
     ) -> Result<(Attr, FileHandle, FopenFlags)> {
@@ -92,14 +105,20 @@ impl FuseFs {
         // permissions, so it must look again, at the leader.
         let may_retry =
             !exclusive && self.client.masters.has_weak_level() && !self.stale_retries.has(thread, self.now());
-        let (attr, file) =
-            match self.client.create(self.id(parent), &file_name(name)?, node, exclusive || may_retry) {
-                Err(error) if may_retry && error.is(FsError::Exists) => {
-                    self.stale_retries.note(thread, self.now());
-                    return Err(FsError::Stale.into());
-                }
-                created => created?,
-            };
+        let (attr, file) = match self.client.create_masked(
+            self.id(parent),
+            &file_name(name)?,
+            node,
+            exclusive || may_retry,
+            umask,
+        ) {
+            Err(error) if may_retry && error.is(FsError::Exists) => {
+                self.stale_retries.note(thread, self.now());
+                return Err(FsError::Stale.into());
+            }
+            created => created?,
+        };
+        self.admit_open(&file, flags)?;
         Ok((attr, self.files.add(file), self.cache_flags(attr.inode, flags)))
     }
 
@@ -123,6 +142,9 @@ impl FuseFs {
         let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.writes_back;
         let written = self.files.get(write.handle).and_then(|file| {
+            if !is_write_back {
+                self.check_write(&file, (!appends).then_some(write.offset))?;
+            }
             if write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
                 self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, write.ids)?;
             }
@@ -131,7 +153,7 @@ impl FuseFs {
                 if !self.writes_back && self.client.written_by_mapping(file.inode()) {
                     self.kernel.invalidate_own_change(file.inode());
                 }
-                return self.client.write(&file, write.offset, data);
+                return self.write_back(&file, write.offset, data);
             }
             self.client.drop_capabilities(&file.inode)?;
             if appends {

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use mooseng_env::{Clock, waits};
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attr, InodeFlags, InodeId};
 
 use self::notify::InvalidationScope;
 use super::root::Root;
@@ -52,6 +52,9 @@ struct SentAttr {
     content_version: u64,
     size: u64,
     until: Duration,
+    has_acl: bool,
+    /// The object has changed, or may have, since.
+    is_distrusted: bool,
 }
 
 /// The tracked state of the kernel's cache.
@@ -88,8 +91,27 @@ impl Kernel {
             shard.unknown_until = now + self.timeout;
         }
         let until = now + self.timeout;
-        let sent = SentAttr { content_version: attr.content_version, size: attr.size, until };
+        let (content_version, has_acl) = (attr.content_version, attr.flags().has(InodeFlags::ACLS));
+        let sent = SentAttr { content_version, size: attr.size, until, has_acl, is_distrusted: false };
         shard.sent.insert(attr.inode, sent);
+    }
+
+    /// Whether the kernel has just received attributes that show no ACL.
+    pub(super) fn knows_of_no_acl(&self, inode: InodeId, now: Duration) -> bool {
+        let is_without = |sent: &SentAttr| !sent.has_acl && !sent.is_distrusted && now <= sent.until;
+        lock(self.shard(inode)).sent.get(&inode).is_some_and(is_without)
+    }
+
+    /// Whether the last attributes sent to the kernel showed an ACL.
+    pub(super) fn had_acl(&self, inode: InodeId) -> bool {
+        lock(self.shard(inode)).sent.get(&inode).is_some_and(|sent| sent.has_acl)
+    }
+
+    /// Records that the last attributes sent to the kernel may be outdated.
+    pub(super) fn distrust_sent(&self, inode: InodeId) {
+        if let Some(sent) = lock(self.shard(inode)).sent.get_mut(&inode) {
+            sent.is_distrusted = true;
+        }
     }
 
     /// Handles an open with these attributes, invalidating different ones that the kernel may cache. Returns whether
@@ -162,6 +184,7 @@ impl Kernel {
     /// Returns whether the kernel knew the object.
     fn invalidate(&self, inode: InodeId, scope: InvalidationScope) -> bool {
         let Some(device) = self.device.get() else { return false };
+        self.distrust_sent(inode);
         // The kernel may first wait for one of our replies.
         waits::begin();
         self.root.nodes(inode).filter(|node| notify::invalidate(device, *node, scope).is_ok()).count() > 0

@@ -2,7 +2,7 @@
 
 use fuser::{
     Errno, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
 
 /// Converts to and from [`AnyReply`].
@@ -60,6 +60,7 @@ replies!(
     DirectoryPlus(ReplyDirectoryPlus),
     Empty(ReplyEmpty),
     Entry(ReplyEntry),
+    Ioctl(ReplyIoctl),
     Lseek(fuser::ReplyLseek),
     Open(ReplyOpen),
     Sent(Sent),

@@ -65,6 +65,7 @@ impl Options {
             ("atime" | "relatime" | "noatime", None) => {
                 self.flags.push((MountFlag::NoAtime, key == "noatime"))
             }
+            ("noacl", None) => self.set("acl", Some("false"))?,
             ("_netdev", None) => self.is_network_device = true,
             ("config", _) => self.config = Some(required()?.into()),
             ("log_file", _) => self.log_file = Some(required()?.into()),

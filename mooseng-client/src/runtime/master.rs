@@ -5,6 +5,7 @@
 //! number, to the new leader. A frozen leader therefore costs an election, not a timeout. While a reply is overdue, the
 //! caller asks the other masters every 50 ms whether one of them leads.
 
+mod access;
 mod attempts;
 mod delegated;
 mod dial;

@@ -94,7 +94,7 @@ impl SharedOpQueue {
         &self,
         parent: InodeId,
         name: &FileName,
-        node: &NewNode,
+        (node, umasked): (&NewNode, u16),
         open: Option<u64>,
     ) -> Option<Attr> {
         if node.target.len() > TARGET_MAX {
@@ -110,8 +110,10 @@ impl SharedOpQueue {
         };
         self.change(|cache, changes, when| {
             let inode = changes.next_inode(when.asked.at)?;
-            let attr = cache.make((parent, name), &new, inode, when)?;
-            let kind = OpKind::Make { place: (parent, name.clone()), node: node.clone(), open };
+            let attr = cache.make_masked((parent, name), (&new, umasked), inode, when)?;
+            // The masters apply the default ACL again, to the permissions that it has yielded here.
+            let node = NewNode { mode: node.mode & !0o777 | attr.mode & 0o777, ..node.clone() };
+            let kind = OpKind::Make { place: (parent, name.clone()), node, open };
             Some((DelegatedOp { inode, made: attr.ctime, what: kind }, attr))
         })
     }

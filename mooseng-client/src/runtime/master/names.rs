@@ -68,8 +68,10 @@ impl MasterClient {
         name: &FileName,
         node: &NewNode,
         open: Option<u64>,
+        umasked: u16,
     ) -> Result<(AttrReply, Option<PostOpAttrs>)> {
         let request = create(parent, name, node, open, self.op_queue.is_on());
+        let request = pb::CreateRequest { umasked: umasked.into(), ..request };
         let reply =
             self.mutate("create", |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() })?;
         if reply.delegated {
@@ -199,7 +201,7 @@ impl MasterClient {
     }
 }
 
-fn attr_reply(reply: &pb::AttrReply) -> std::result::Result<AttrReply, BadMessage> {
+pub(super) fn attr_reply(reply: &pb::AttrReply) -> std::result::Result<AttrReply, BadMessage> {
     Ok(AttrReply { attr: convert::attr(reply.attr)?, leased: reply.leased, delegated: reply.delegated })
 }
 

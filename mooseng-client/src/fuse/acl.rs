@@ -1,0 +1,57 @@
+//! POSIX ACLs. The kernel reads them as extended attributes, caches them and checks access against them.
+
+use bytes::Bytes;
+use mooseng_types::{AclKind, Attr, FsError, InodeFlags, InodeId};
+
+use super::FuseFs;
+use super::caller::Ids;
+use crate::Result;
+
+impl FuseFs {
+    /// Returns the value of an ACL's attribute.
+    pub(super) fn get_acl(&self, inode: InodeId, kind: AclKind) -> Result<Vec<u8>> {
+        self.need_acls()?;
+        let attr = match self.client.known_attr(inode) {
+            Some(attr) => Ok(attr),
+            // The kernel asks whenever it has refreshed attributes, so for an uncached directory on every access.
+            None if self.kernel.knows_of_no_acl(inode, self.now()) => Err(FsError::NoAttribute.into()),
+            None => self.client.getattr_cached(inode).map(|(attr, _)| attr),
+        };
+        match attr.and_then(|attr| self.client.acl(&attr, kind)) {
+            Ok(acl) => Ok(acl.ok_or(FsError::NoAttribute)?.encode()),
+            // Another client has replaced the object. `ESTALE` makes the kernel look the name up again.
+            Err(error) if error.is(FsError::NotFound) => {
+                Err(if self.kernel.had_acl(inode) { FsError::Stale } else { FsError::NoAttribute }.into())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether the kernel may have cached another ACL than the object has. It drops cached ACLs when it refreshes
+    /// attributes, but not when they arrive with a new name of an inode that it knows.
+    pub(super) fn may_cache_old_acl(&self, attr: &Attr) -> bool {
+        self.checks_acls && (attr.flags().has(InodeFlags::ACLS) || self.kernel.had_acl(attr.inode))
+    }
+
+    /// Sets an ACL, or removes it if `value` is empty. The kernel has checked that the caller may.
+    pub(super) fn set_acl(&self, inode: InodeId, kind: AclKind, value: &[u8], ids: Ids) -> Result<()> {
+        self.need_acls()?;
+        let changed = self.client.set_acl((inode, kind), value, |gid| {
+            let caller = ids.credentials();
+            caller.keeps_set_id || caller.groups.contains(&gid)
+        });
+        self.kernel.distrust_sent(inode);
+        changed
+    }
+
+    /// Returns the names of an object's extended attributes. A mount without ACLs hides those of other mounts.
+    pub(super) fn list_xattrs(&self, inode: InodeId) -> Result<Vec<Bytes>> {
+        let mut names = self.client.listxattr(inode)?;
+        names.retain(|name| self.checks_acls || AclKind::of_attribute(name).is_none());
+        Ok(names)
+    }
+
+    fn need_acls(&self) -> Result<()> {
+        if self.checks_acls { Ok(()) } else { Err(FsError::NotSupported.into()) }
+    }
+}

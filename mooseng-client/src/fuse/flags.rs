@@ -1,0 +1,194 @@
+//! The immutable and append-only flags: the ioctls of `chattr(1)` and `lsattr(1)`, and the checks of requests.
+//!
+//! The kernel does not enforce these flags for FUSE. The masters do, but would refuse buffered changes only after the
+//! program has been told that they succeeded.
+
+use bytes::Bytes;
+use fuser::{Errno, OpenAccMode, OpenFlags};
+use mooseng_types::{Attr, FsError, InodeFlags, InodeId, SetAttr, SetTime};
+
+use super::FuseFs;
+use super::caller::Ids;
+use crate::Result;
+use crate::file::Piece;
+use crate::fs::inode::OpenFile;
+use crate::runtime::flusher::Rescue;
+
+/// The size of `struct fsxattr`.
+const FSXATTR_BYTES: usize = 28;
+
+/// The form in which an ioctl passes the flags (`include/uapi/linux/fs.h`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// `FS_IOC_GETFLAGS` and `FS_IOC_SETFLAGS`: an `int`.
+    Flags,
+    /// `FS_IOC_FSGETXATTR` and `FS_IOC_FSSETXATTR`: a `struct fsxattr`, which begins with them.
+    Fsxattr,
+}
+
+/// An ioctl on the flags.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ioctl {
+    Get(Form),
+    Set(InodeFlags),
+}
+
+impl Form {
+    fn bits(self) -> [(InodeFlags, u32); 2] {
+        match self {
+            Self::Flags => [(InodeFlags::IMMUTABLE, 0x10), (InodeFlags::APPEND, 0x20)],
+            Self::Fsxattr => [(InodeFlags::IMMUTABLE, 0x08), (InodeFlags::APPEND, 0x10)],
+        }
+    }
+
+    fn encode(self, flags: InodeFlags) -> Vec<u8> {
+        let bits: u32 = self.bits().iter().filter(|(flag, _)| flags.has(*flag)).map(|(_, bit)| bit).sum();
+        let mut value = bits.to_ne_bytes().to_vec();
+        if self == Self::Fsxattr {
+            value.resize(FSXATTR_BYTES, 0);
+        }
+        value
+    }
+
+    /// Refuses other flags, extent size hints and project ids.
+    fn decode(self, value: &[u8]) -> std::result::Result<InodeFlags, Errno> {
+        let (words, _) = value.as_chunks::<4>();
+        let mut rest = u32::from_ne_bytes(*words.first().ok_or(Errno::EINVAL)?);
+        let mut flags = InodeFlags::NONE;
+        for (flag, bit) in self.bits() {
+            flags = flags.with(flag, rest & bit != 0);
+            rest &= !bit;
+        }
+        // The third word counts extents, and is ignored.
+        let has_settings =
+            self == Self::Fsxattr && [1, 3, 4].iter().any(|at| words.get(*at) != Some(&[0; 4]));
+        if rest == 0 && !has_settings { Ok(flags) } else { Err(Errno::EOPNOTSUPP) }
+    }
+}
+
+impl Ioctl {
+    /// Decodes a request. The command's size depends on the caller's word size, and its direction bits on the
+    /// architecture, so only type and number are compared.
+    pub(super) fn parse(command: u32, input: &[u8], output_bytes: u32) -> std::result::Result<Self, Errno> {
+        let [number, kind, ..] = command.to_le_bytes();
+        match (kind, number, input.len(), output_bytes as usize) {
+            (b'f', 1, 0, 4 | 8) => Ok(Self::Get(Form::Flags)),
+            (b'f', 2, 4 | 8, 0) => Form::Flags.decode(input).map(Self::Set),
+            (b'X', 31, 0, FSXATTR_BYTES) => Ok(Self::Get(Form::Fsxattr)),
+            (b'X', 32, FSXATTR_BYTES, 0) => Form::Fsxattr.decode(input).map(Self::Set),
+            _ => Err(Errno::ENOTTY),
+        }
+    }
+}
+
+/// Checks an open of a file with these attributes. `O_TRUNC` arrives as a separate request.
+pub(super) fn check_open(attr: &Attr, flags: OpenFlags) -> Result<()> {
+    match flags.acc_mode() {
+        OpenAccMode::O_RDONLY => Ok(()),
+        _ if flags.0 & libc::O_APPEND != 0 => Ok(attr.flags().check_mutable()?),
+        _ => Ok(attr.flags().check_unrestricted()?),
+    }
+}
+
+impl FuseFs {
+    /// Serves an ioctl and returns its output.
+    pub(super) fn ioctl(&self, inode: InodeId, ioctl: Ioctl, ids: Ids) -> Result<Vec<u8>> {
+        let attr = self.client.current_attr(inode)?;
+        let flags = match ioctl {
+            Ioctl::Get(form) => return Ok(form.encode(attr.flags())),
+            Ioctl::Set(flags) if flags == attr.flags().restrictions() => return Ok(Vec::new()),
+            Ioctl::Set(flags) => flags,
+        };
+        // Kernels before Linux 5.13 check nothing, and later ones compare with flags that may have changed since.
+        let caller = ids.credentials();
+        if !caller.sets_flags || (ids.uid != Some(attr.uid) && !caller.acts_as_owner) {
+            return Err(FsError::NotPermitted.into());
+        }
+        if self.client.loaded_inode(inode).is_some() {
+            // This makes the kernel write back its dirty pages.
+            self.kernel.invalidate_content(inode);
+        }
+        self.client.set_flags(inode, flags)?;
+        self.kernel.invalidate_own_change(inode);
+        Ok(Vec::new())
+    }
+
+    /// Checks a change of attributes against the flags, if they are known. A kernel that caches writes also writes back
+    /// their time, possibly after a flag was set; that change is dropped.
+    pub(super) fn check_setattr(
+        &self,
+        inode: InodeId,
+        change: &mut SetAttr,
+        is_write_back: bool,
+    ) -> Result<()> {
+        let flags = self.client.known_attr(inode).map_or(InodeFlags::NONE, |attr| attr.flags());
+        if is_write_back && flags.has(InodeFlags::RESTRICTIONS) {
+            *change = SetAttr::default();
+            return Ok(());
+        }
+        let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..SetAttr::default() };
+        let only_adds = *change == touch || *change == SetAttr::default();
+        Ok(if only_adds { flags.check_mutable() } else { flags.check_unrestricted() }?)
+    }
+
+    /// Checks a program's write at `offset`, or with `None` at the end of the file.
+    pub(super) fn check_write(&self, file: &OpenFile, offset: Option<u64>) -> Result<()> {
+        let attr = self.client.file_attr(file)?;
+        Ok(attr.flags().check_write(offset.unwrap_or(attr.size), attr.size)?)
+    }
+
+    /// Writes pages back. To a restricted file they may only add, and repeat what it has. Other pages may have been
+    /// dirtied before the flag was set, so they go to `lost+found`.
+    pub(super) fn write_back(&self, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
+        let known = file.inode.enter(&self.client).visible();
+        let Some(attr) = known.filter(|attr| attr.flags().has(InodeFlags::RESTRICTIONS)) else {
+            return self.client.write(file, offset, data);
+        };
+        let (existing, added) =
+            data.split_at(attr.size.saturating_sub(offset).min(data.len() as u64) as usize);
+        if (added.is_empty() || attr.flags().check_mutable().is_ok())
+            && self.client.read(file, offset, existing.len() as u64)?[..] == *existing
+        {
+            return self.client.write(file, offset + existing.len() as u64, added);
+        }
+        let pieces = vec![Piece::loose(offset, Bytes::copy_from_slice(data))];
+        self.client.write_back.rescue(Rescue { attr, pieces });
+        self.client.stale_pages.note(attr.inode);
+        Err(FsError::NotPermitted.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GET_FLAGS: u32 = 0x8008_6601;
+    const SET_FLAGS: u32 = 0x4008_6602;
+    const SET_FSXATTR: u32 = 0x401c_5820;
+
+    fn parse(command: u32, input: &[u8], output_bytes: u32) -> std::result::Result<Ioctl, i32> {
+        Ioctl::parse(command, input, output_bytes).map_err(i32::from)
+    }
+
+    #[test]
+    fn flags_round_trip_in_both_forms() {
+        for flags in [InodeFlags::NONE, InodeFlags::IMMUTABLE, InodeFlags::APPEND, InodeFlags::RESTRICTIONS] {
+            for (command, form) in [(SET_FLAGS, Form::Flags), (SET_FSXATTR, Form::Fsxattr)] {
+                let value = form.encode(flags | InodeFlags::ACCESS_ACL);
+                assert_eq!(parse(command, &value, 0), Ok(Ioctl::Set(flags)));
+            }
+        }
+        assert_eq!(parse(GET_FLAGS, &[], 8), Ok(Ioctl::Get(Form::Flags)));
+    }
+
+    #[test]
+    fn other_flags_and_commands_are_refused() {
+        let no_dump = 0x40_u32.to_ne_bytes();
+        assert_eq!(parse(SET_FLAGS, &no_dump, 0), Err(libc::EOPNOTSUPP));
+        let mut with_project = [0; FSXATTR_BYTES];
+        with_project[12] = 1;
+        assert_eq!(parse(SET_FSXATTR, &with_project, 0), Err(libc::EOPNOTSUPP));
+        assert_eq!(parse(SET_FLAGS, &[0], 0), Err(libc::ENOTTY));
+        assert_eq!(parse(libc::TCGETS as u32, &[], 0), Err(libc::ENOTTY));
+    }
+}
