@@ -20,4 +20,5 @@ mod protection;
 mod region;
 mod replica_index;
 mod setting;
+mod sparse;
 mod trash;

@@ -18,6 +18,7 @@ mod script;
 mod shared_data;
 mod shared_metadata;
 mod small_files;
+mod sparse;
 mod unlinked;
 
 use std::cell::RefCell;

@@ -38,6 +38,7 @@ mod shared;
 mod signals;
 mod smoke;
 mod soak;
+mod sparse;
 mod sparse_file;
 mod stream;
 mod syscall;
@@ -157,7 +158,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 39] = [
+pub(crate) const SUITES: [Suite; 40] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -191,6 +192,7 @@ pub(crate) const SUITES: [Suite; 39] = [
     suite("release_data", Idle, |_| minutes(8), release_data::run),
     suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
     suite("web", Idle, |_| minutes(12), web::run),
+    suite("sparse", Idle, |_| minutes(10), sparse::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),
     suite("classes", Idle, |_| minutes(8), classes::run),

@@ -7,6 +7,7 @@ mod encoded;
 mod faults;
 mod regions;
 mod release;
+mod sparse;
 mod write_back;
 
 use mooseng_types::{CHUNK_SIZE, ChunkIndex, Code, FsError, SetAttr, TimeNs};

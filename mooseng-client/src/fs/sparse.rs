@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use mooseng_protocol::pb;
-use mooseng_types::{FILE_SIZE_MAX, FsError, SetAttr};
+use mooseng_types::{FILE_SIZE_MAX, FsError, SetAttr, SetTime};
 
 use super::Client;
 use super::inode::{Inode, OpenFile};
@@ -41,8 +41,30 @@ impl Client {
                 }
                 Ok(())
             }
-            other => other,
+            other => other.and_then(|()| self.touch(file)),
         }
+    }
+
+    /// Implements `fallocate(2)` with `FALLOC_FL_KEEP_SIZE`.
+    pub(crate) fn fallocate_within(
+        self: &Arc<Self>,
+        file: &OpenFile,
+        offset: u64,
+        length: u64,
+    ) -> Result<()> {
+        self.check_space(file, offset, length).and_then(|()| self.touch(file))
+    }
+
+    /// Sets the modification time, as every `fallocate` does. A dirty file sends it with its commit.
+    fn touch(self: &Arc<Self>, file: &OpenFile) -> Result<()> {
+        let mut core = file.inode.enter(self);
+        if !core.file.is_clean() {
+            core.attrs.written();
+            core.file.set_mtime(self.clock.wall());
+            return Ok(());
+        }
+        drop(core);
+        self.setattr(file.inode(), SetAttr { mtime: Some(SetTime::Now), ..SetAttr::default() }).map(drop)
     }
 
     /// Fails with `ENOSPC` if the holes in a range, which may reach beyond the end of the file, exceed the free space

@@ -76,12 +76,14 @@ impl FuseFs {
             return Err(FsError::NotSupported.into());
         }
         let (client, file) = (&self.client, self.files.get(handle)?);
+        let flags = client.file_attr(&file)?.flags();
+        if kind == 0 { flags.check_mutable() } else { flags.check_unrestricted() }?;
         self.clear_set_id(file.inode(), Cause::Allocate, ids)?;
         if kind == libc::FALLOC_FL_ZERO_RANGE {
             client.check_space(&file, offset, length)?;
         }
         match kind {
-            0 if keep_size => client.check_space(&file, offset, length),
+            0 if keep_size => client.fallocate_within(&file, offset, length),
             0 => client.fallocate(&file, offset, length),
             _ => client.punch_hole(&file, offset, length, keep_size),
         }

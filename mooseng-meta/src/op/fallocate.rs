@@ -63,6 +63,7 @@ impl Fallocate {
         t.need_session(self.session)?;
         let (inode, range) = (self.inode, self.range()?);
         let mut file = t.need_file(inode)?;
+        if self.punch { file.flags.check_unrestricted() } else { file.flags.check_mutable() }?;
         if self.lease_conflict(t).is_some() {
             return Err(FsError::LeaseHeld);
         }

@@ -42,6 +42,10 @@ pub(crate) enum Step {
     Truncate(usize),
     /// Reopens and reads it.
     Read,
+    /// Punches these cells of the shared file.
+    Punch(Range<usize>),
+    /// Checks that its holes have no data.
+    CheckHoles,
     /// Releases all write leases.
     ReleaseLeases,
     /// Appends to the journal.
@@ -111,6 +115,14 @@ impl Client {
             Step::Read => {
                 let handle = self.opened(handle).await?;
                 self.read_shared(SHARED, handle).await?;
+            }
+            Step::Punch(cells) => {
+                let handle = self.opened(handle).await?;
+                self.punch_shared(SHARED, handle, cells).await;
+            }
+            Step::CheckHoles => {
+                let handle = self.opened(handle).await?;
+                self.check_holes(handle).await;
             }
             Step::ReleaseLeases => {
                 for inode in self.call.process.known() {

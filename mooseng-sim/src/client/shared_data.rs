@@ -19,7 +19,7 @@ const AT_START: usize = 8;
 impl Process {
     /// Returns a cell's offset. In a stretched cluster, the later cells all lie in the second chunk: a simulated
     /// server fetches one piece per round trip, and would take a minute for a full chunk.
-    fn offset_of(&self, cell: usize) -> u64 {
+    pub(super) fn offset_of(&self, cell: usize) -> u64 {
         let in_first_chunk =
             if self.port.across(Duration::ZERO, 1).is_zero() { 2 * AT_START } else { AT_START };
         let bytes = (cell * CELL) as u64;
@@ -30,8 +30,8 @@ impl Process {
 /// A shared file that this client has open.
 #[derive(Clone, Debug)]
 pub(super) struct SharedHandle {
-    inode: InodeId,
-    errors: ErrorCursor,
+    pub(super) inode: InodeId,
+    pub(super) errors: ErrorCursor,
     lost: u64,
     /// Writes, and how much of the file this process had sent before each.
     written: Vec<(u64, u64)>,

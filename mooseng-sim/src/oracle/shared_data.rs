@@ -115,7 +115,18 @@ impl SharedFiles {
         cell: usize,
         now: Duration,
     ) -> u64 {
-        let number = self.begin(file, incarnation, cell..CELLS, now);
+        self.begin_punch(file, incarnation, cell..CELLS, now)
+    }
+
+    /// Begins a punch, which counts as a truncation of only these cells, and returns its number.
+    pub(crate) fn begin_punch(
+        &mut self,
+        file: usize,
+        incarnation: usize,
+        cells: std::ops::Range<usize>,
+        now: Duration,
+    ) -> u64 {
+        let number = self.begin(file, incarnation, cells, now);
         if let Some(write) = self.shared_files[file].writes.last_mut() {
             write.is_truncation = true;
         }

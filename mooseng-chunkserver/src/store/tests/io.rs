@@ -161,3 +161,50 @@ fn full_disk_at_startup_hides_no_copy() {
     assert_eq!(store.list().len(), 1);
     assert_eq!(get(&store.find(id(1)).unwrap(), 0, 70_000).unwrap(), pattern(70_000, 3));
 }
+
+#[test]
+fn punch_frees_space_and_keeps_checksums_right() {
+    use std::os::unix::fs::MetadataExt as _;
+
+    let dir = tempfile::tempdir().unwrap();
+    let disk: Arc<dyn Disk> = Arc::new(FsDisk);
+    let (store, _) = open(&disk, dir.path());
+    let (chunk, mut model) = (store.find_or_place(id(9)).unwrap(), pattern(1 << 20, 3));
+    put(&chunk, &token(id(9), 1, 1, true), 0, &model).unwrap();
+    let punch = |version, offset, length| {
+        chunk.punch(
+            Duration::ZERO,
+            &token(id(9), 1, version, false),
+            WriteDependency::Nothing,
+            offset,
+            length,
+        )
+    };
+    for (offset, length) in [(1001, 900_000), (1_000_003, 200_000)] {
+        punch(2, offset, length).unwrap();
+        write_model(&mut model, offset, &vec![0; length]);
+    }
+    assert!(matches!(punch(1, 0, 10), Err(StoreError::Fenced { .. })));
+    assert!(matches!(punch(2, 64 << 20, 1), Err(StoreError::Invalid { .. })));
+    chunk.clean_if_idle(Duration::from_secs(200), Duration::ZERO).unwrap();
+    assert!(std::fs::metadata(store.disks()[0].data_path(id(9))).unwrap().blocks() * 512 < 300_000);
+    drop((chunk, store));
+    let (store, _) = open(&disk, dir.path());
+    check_content(&store.find(id(9)).unwrap(), &model);
+}
+
+#[test]
+fn synced_punch_survives_power_cut() {
+    let (memory, disk, store, _) = memory(u64::MAX);
+    let (chunk, token, mut model) =
+        (store.find_or_place(id(1)).unwrap(), token(id(1), 1, 1, true), pattern(200_000, 1));
+    put(&chunk, &token, 0, &model).unwrap();
+    chunk.clean_if_idle(Duration::from_secs(200), Duration::ZERO).unwrap();
+    chunk.punch(Duration::ZERO, &token, WriteDependency::Nothing, 70_001, 100_000).unwrap();
+    chunk.sync(Duration::ZERO, &token).unwrap();
+    model[70_001..170_001].fill(0);
+    drop((chunk, store));
+    memory.power_cut(|| false);
+    let (store, _) = open(&disk, Path::new(ROOT));
+    check_content(&store.find(id(1)).unwrap(), &model);
+}

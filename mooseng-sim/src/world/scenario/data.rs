@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::Scenario;
 use super::driver::{Driver, create};
-use crate::client::Step::{self, Close, Open, Read, Send, Sync, Truncate, Write};
+use crate::client::Step::{self, CheckHoles, Close, Open, Punch, Read, Send, Sync, Truncate, Write};
 use crate::config::SESSION_RECLAIM;
 use crate::net::NodeAddr;
 use crate::world::Shape;
@@ -29,6 +29,10 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario::new("bit-rot-before-restart", Shape::One, bit_rot_before_restart),
     Scenario::new("alternating-clients", Shape::One, alternating_clients),
     Scenario::new("truncate-and-extend", Shape::One, truncate_and_extend),
+    Scenario::new("power-cut-after-punch", Shape::One, |driver| power_cut(driver, &[Punch(17..19)], &[])),
+    Scenario::new("punch-under-other-lease", Shape::One, punch_under_other_lease),
+    Scenario::new("punch-misses-a-copy", Shape::One, punch_misses_a_copy),
+    Scenario::new("writer-dies-in-a-hole", Shape::One, writer_dies_in_a_hole),
     Scenario::new("concurrent-appends", Shape::One, concurrent_appends),
     Scenario::new("frozen-chain-tail", Shape::One, frozen_chain_tail),
     Scenario::new("session-ends-with-dirty-data", Shape::One, session_ends_with_dirty_data),
@@ -107,6 +111,36 @@ fn truncate_and_extend(driver: &mut Driver<'_>) {
     driver.run(1, [Read]);
     driver.run(0, [Write(22..23), Sync]);
     driver.run(1, [Read]);
+}
+
+/// One client punches inline data, part of a chunk and all of it, while the other holds the lease.
+fn punch_under_other_lease(driver: &mut Driver<'_>) {
+    driver.boot(2);
+    for cells in [1..3, 17..19, 16..24] {
+        driver.run(0, [Write(0..4), Close, Write(16..22), Close]);
+        driver.run(1, [Punch(cells), Read, CheckHoles]);
+        driver.run(0, [Read]);
+    }
+}
+
+/// A server is down during a punch, and returns with its old copy.
+fn punch_misses_a_copy(driver: &mut Driver<'_>) {
+    driver.boot(2);
+    driver.run(0, [Write(16..22), Sync]);
+    driver.wait_until_clean();
+    driver.kill_server(0);
+    driver.run(0, [Punch(17..19)]);
+    driver.world.start_server(0);
+    driver.run(1, [Read, CheckHoles]);
+}
+
+/// A writer sends data into a hole of a committed chunk, and its session ends before the commit.
+fn writer_dies_in_a_hole(driver: &mut Driver<'_>) {
+    driver.boot(2);
+    driver.run(0, [Write(0..2), Write(16..18), Sync, Write(8..10), Send]);
+    driver.world.freeze(NodeAddr::Client(0), Duration::from_secs(12));
+    driver.sleep(9000);
+    driver.run(1, [Read, CheckHoles]);
 }
 
 /// Two clients open the journal at the same time and append to it.
