@@ -10,6 +10,7 @@
 //! - [`multiregion`]: the placement of copies.
 //! - [`registry`]: the leader's current view of chunkservers, client sessions and their format versions.
 //! - `lease`: the rights of sessions to cache inodes and to buffer their changes.
+//! - `lock`: the requests that wait for file locks.
 //! - `repair`: assesses chunks and plans their repair.
 //! - `write_lease`: requests that wait for a chunk write lease, and its recall.
 //! - `worker`: the leader's background tasks.
@@ -30,6 +31,7 @@ pub mod daemon;
 mod data_dir;
 pub mod group;
 mod lease;
+mod lock;
 pub mod multiregion;
 pub mod raft;
 pub mod recover;

@@ -4,6 +4,7 @@
 //! - `dispatch`: routes requests; `pending`: the proposals in flight; `events`: their outcome; `reply`: builds the replies.
 //! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
 //! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
+//! - `locks`: file locks.
 //! - `follower_reads`: reads at the weaker consistency levels, which any master answers.
 //! - `join`: join tokens, and the machines that present them.
 //! - `audit`: records administrators' changes as events; `eviction`: ends sessions at their request.
@@ -21,6 +22,7 @@ mod eviction;
 mod follower_reads;
 mod join;
 mod leases;
+mod locks;
 mod metadata;
 mod outbox;
 mod pending;
@@ -62,6 +64,7 @@ use self::tokens::Tokens;
 use crate::conn::ConnId;
 use crate::group::{Acknowledged, Group, Groups, Now, Proposal};
 use crate::lease::{LeaseTable, Reservations, Waiters};
+use crate::lock::{Arbiter, Survey as LockSurvey};
 use crate::multiregion::placement::Place;
 use crate::registry::Registry;
 use crate::registry::lag::CommitHistory;
@@ -138,6 +141,8 @@ pub(crate) struct CellState {
     leases: LeaseTable,
     reservations: Reservations,
     waiters: Waiters,
+    arbiter: Arbiter,
+    survey: LockSurvey,
     workers: Supervisor,
     /// The state of the cell's chunks, while this master leads.
     ledger: Ledger,
@@ -156,6 +161,8 @@ impl CellState {
             leases: LeaseTable::default(),
             reservations: Reservations::default(),
             waiters: Waiters::default(),
+            arbiter: Arbiter::default(),
+            survey: LockSurvey::default(),
             workers,
             ledger: Ledger::default(),
             leads: false,
@@ -222,6 +229,7 @@ impl Service {
             }
         }
         self.poll_evictions(group, now.mono);
+        self.tick_locks(group, now.mono);
         self.recall_for_quiesce(group.state(), now.mono);
         self.poll_parked(group, now.mono);
         self.poll_recalls(group.cell(), now.mono);

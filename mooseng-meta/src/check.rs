@@ -3,6 +3,7 @@
 mod acls;
 mod chunks;
 mod classes;
+mod locks;
 mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -124,6 +125,7 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     names::check(&mut findings);
     chunks::check(&mut findings);
     classes::check(&mut findings);
+    locks::check(&mut findings);
     acls::check(&mut findings);
     check_totals(&mut findings);
     findings.violations

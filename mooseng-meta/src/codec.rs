@@ -5,6 +5,7 @@
 //! and never panic.
 
 mod field;
+mod lock;
 pub(crate) mod v1;
 
 use bytes::Bytes;

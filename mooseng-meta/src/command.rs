@@ -14,6 +14,7 @@ mod deferred;
 mod delegated;
 mod entry;
 mod join_token;
+mod lock;
 mod name;
 mod region;
 mod repair;
@@ -29,6 +30,7 @@ pub use self::content::ContentCommand;
 pub use self::deferred::DeferredChange;
 pub use self::delegated::DelegatedOp;
 pub use self::join_token::TokenCommand;
+pub use self::lock::LockCommand;
 pub use self::name::NameCommand;
 pub use self::region::RegionCommand;
 pub use self::repair::RepairCommand;
@@ -104,6 +106,14 @@ mod tag {
     pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
     pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;
     pub(super) const IMPORT_CLASSES: u8 = 110;
+    pub(super) const LOCK: u8 = 120;
+    pub(super) const UNLOCK: u8 = 121;
+    pub(super) const DENY_LOCK: u8 = 122;
+    pub(super) const DELEGATE_LOCKS: u8 = 123;
+    pub(super) const RETURN_LOCKS: u8 = 124;
+    pub(super) const REVOKE_LOCKS: u8 = 125;
+    pub(super) const ACKNOWLEDGE_REVOCATION: u8 = 126;
+    pub(super) const CREATE_WITH_LOCKS: u8 = 127;
     pub(super) const SET_ACL: u8 = 130;
     pub(super) const SET_FLAGS: u8 = 131;
     pub(super) const CREATE_UMASKED: u8 = 132;
@@ -155,6 +165,8 @@ pub enum Command {
     Late(DeferredChange),
     /// A delegated operation that a client has already performed.
     Own(DelegatedOp),
+    /// File locks.
+    Lock(LockCommand),
 }
 
 /// The files whose write leases may have changed.
@@ -186,6 +198,7 @@ impl Command {
             Self::Late(deferred) => deferred.check(),
             Self::Own(delegated) => delegated.check(),
             Self::Trash(command) => command.check(),
+            Self::Lock(command) => command.check(),
             Self::Repair(_) | Self::Cluster(_) => Ok(()),
         }
     }
@@ -195,6 +208,7 @@ impl Command {
     pub fn format_version(&self) -> FormatVersion {
         match self {
             Self::Class(command) => command.format_version(),
+            Self::Lock(command) => command.format_version(),
             Self::Trash(_) => FormatVersion::ADMINISTRATION,
             Self::Batch(batch) => batch.format_version(),
             Self::Late(deferred) => deferred.format_version(),
@@ -217,6 +231,7 @@ impl Command {
             Self::Cluster(command) => command.run(t, stamp),
             Self::Class(command) => command.run(t, stamp),
             Self::Trash(command) => command.run(t, stamp),
+            Self::Lock(command) => command.run(t, stamp),
             Self::Batch(batch) => batch.run(t, stamp),
             Self::Late(deferred) => deferred.run(t),
             Self::Own(delegated) => delegated.run(t),
@@ -236,6 +251,7 @@ impl Command {
             | Self::Trash(_)
             | Self::Batch(_)
             | Self::Late(_)
+            | Self::Lock(_)
             | Self::Own(_) => None,
         }
     }
@@ -245,6 +261,7 @@ impl Command {
     pub fn is_delegated(&self) -> bool {
         match self {
             Self::Own(_) => true,
+            Self::Lock(command) => command.change().is_some_and(Self::is_delegated),
             Self::Batch(batch) => batch.changes().iter().all(Self::is_delegated),
             _ => false,
         }
@@ -260,6 +277,7 @@ impl Command {
             Self::Batch(batch) => batch.changes().iter().for_each(|change| change.each_object(with)),
             Self::Late(deferred) => deferred.change().each_object(with),
             Self::Own(delegated) => delegated.change().each_object(with),
+            Self::Lock(command) => command.change().into_iter().for_each(|change| change.each_object(with)),
             Self::Trash(TrashCommand::Restore { parent, .. }) => with(*parent),
             Self::Repair(_) | Self::Cluster(_) | Self::Class(_) | Self::Trash(_) => {}
         }
@@ -271,6 +289,7 @@ impl Command {
             Self::Name(command) => command.each_name(with),
             Self::Batch(batch) => batch.changes().iter().for_each(|change| change.each_name(with)),
             Self::Own(delegated) => delegated.change().each_name(with),
+            Self::Lock(command) => command.change().into_iter().for_each(|change| change.each_name(with)),
             Self::Attr(_)
             | Self::Content(_)
             | Self::Repair(_)
@@ -289,6 +308,7 @@ impl Command {
             Self::Attr(command) => command.shortened().map_or(LeaseChanges::None, LeaseChanges::Of),
             Self::Cluster(command) => command.lease_changes(),
             Self::Repair(command) => command.lease_changes(),
+            Self::Lock(command) => command.lease_changes(),
             Self::Batch(batch) => batch.lease_changes(),
             Self::Late(deferred) => deferred.lease_changes(),
             Self::Name(_) | Self::Class(_) | Self::Trash(_) | Self::Own(_) => LeaseChanges::None,
@@ -306,6 +326,7 @@ impl Command {
             Self::Late(deferred) => deferred.payload(),
             Self::Own(delegated) => delegated.payload(),
             Self::Cluster(command) => command.payload(),
+            Self::Lock(command) => command.change().map_or(0, Self::payload),
             Self::Repair(_) | Self::Trash(_) => 0,
         }
     }
@@ -319,6 +340,7 @@ impl Command {
             Self::Cluster(command) => command.encode(w),
             Self::Class(command) => command.encode(w),
             Self::Trash(command) => command.encode(w),
+            Self::Lock(command) => command.encode(w),
             Self::Batch(batch) => batch.encode(w),
             Self::Late(deferred) => deferred.encode(w),
             Self::Own(delegated) => delegated.encode(w),
@@ -327,6 +349,9 @@ impl Command {
 
     pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
         let tag = r.u8()?;
+        if let Some(command) = LockCommand::decode(tag, r)? {
+            return Ok(command.into());
+        }
         match CommandBatch::decode(tag, r)? {
             Some(batch) => Ok(Self::Batch(batch)),
             None => Self::decode_tagged(tag, r),

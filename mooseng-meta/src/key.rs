@@ -26,6 +26,8 @@
 //! je number                  event             jn         number of the latest event
 //! js subject                 last recorded state of a subject of events
 //! p  inode                   range of inode numbers reserved for delegated creates
+//! Lh inode session           locks, or the lock delegation    Lu inode chunk   version of a former holder's write lease
+//! Lr session inode           unacknowledged revocation        Lf session       lowest request number that is not fenced
 //! ```
 
 use mooseng_types::{
@@ -210,6 +212,25 @@ pub(crate) const RESERVATIONS: &[u8] = b"p";
 
 pub(crate) fn reservation(first: InodeId) -> [u8; 9] {
     one(b'p', first.raw())
+}
+
+/// The key prefix of all rows about file locks.
+pub(crate) const LOCKS: &[u8] = b"L";
+
+pub(crate) fn lock_holding(inode: InodeId, session: SessionId) -> Vec<u8> {
+    [LOCKS, &two(b'h', inode.raw(), session.raw())].concat()
+}
+
+pub(crate) fn lock_unfenced(inode: InodeId, chunk: ChunkId) -> Vec<u8> {
+    [LOCKS, &two(b'u', inode.raw(), chunk.raw())].concat()
+}
+
+pub(crate) fn lock_revoked(session: SessionId, inode: InodeId) -> Vec<u8> {
+    [LOCKS, &two(b'r', session.raw(), inode.raw())].concat()
+}
+
+pub(crate) fn lock_fence(session: SessionId) -> Vec<u8> {
+    [LOCKS, &one(b'f', session.raw())].concat()
 }
 
 /// The key prefix of all join tokens.

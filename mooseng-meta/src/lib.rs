@@ -22,6 +22,7 @@ pub mod key;
 pub mod layout;
 mod lease_conflict;
 pub mod legacy;
+pub mod locks;
 pub mod membership;
 #[cfg(test)]
 mod model;
@@ -53,12 +54,13 @@ pub use clock::LogClock;
 pub use codec::CodecError;
 pub use command::{
     AttrCommand, BATCH_MAX, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk,
-    ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, NameCommand, PURGE_MAX, RegionCommand,
-    RenameMode, RepairCommand, Request, SET_CLASS_MAX, TokenCommand, TrashCommand, XattrMode,
+    ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, LockCommand, NameCommand, PURGE_MAX,
+    RegionCommand, RenameMode, RepairCommand, Request, SET_CLASS_MAX, TokenCommand, TrashCommand, XattrMode,
 };
 pub use join_token::{JoinToken, TokenUse};
 pub use key::BASE;
 pub use layout::{Layout, Stripe};
+pub use locks::{FileLocks, LockUsage, Locks};
 pub use membership::{Member, Membership};
 pub use names::{Names, names_in_view};
 pub use op::fallocate::Fallocate;

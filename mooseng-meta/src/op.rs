@@ -15,6 +15,7 @@ pub(crate) mod inline;
 pub(crate) mod join_token;
 pub(crate) mod lapse;
 pub(crate) mod lease;
+pub(crate) mod lock;
 pub(crate) mod lost_found;
 pub(crate) mod member;
 mod protection;

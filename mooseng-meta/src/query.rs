@@ -7,6 +7,7 @@ mod cluster;
 mod directory;
 mod event;
 mod lease;
+mod lock;
 mod object;
 mod replica_index;
 

@@ -22,6 +22,8 @@ pub enum Response {
     Class(ClassId),
     /// How many objects were changed.
     Changed(u32),
+    /// The session has the file's lock delegation.
+    Delegated,
     /// The result of each change in a batch, up to the first refusal. None is itself a batch.
     Batch(Vec<Response>),
     /// The command was refused and changed nothing.

@@ -17,11 +17,13 @@ use crate::clock::LogClock;
 use crate::codec::CodecError;
 use crate::codec::v1;
 use crate::codec::v1::row::{Base, Digest, Number, RowValue};
-use crate::command::{ClusterCommand, Command, Entry, Request};
+use crate::command::{ClusterCommand, Command, Entry, LockCommand, Request};
 use crate::counters::Counters;
 use crate::digest::RollingHash;
 use crate::key;
+use crate::locks::Locks;
 use crate::membership::Membership;
+use crate::op::lock;
 use crate::overlay::Overlay;
 use crate::regions::Regions;
 use crate::response::Response;
@@ -127,6 +129,7 @@ impl MetaState {
                 counters: Counters::default(),
                 windows: BTreeMap::new(),
                 lapsed: BTreeMap::new(),
+                locks: Locks::default(),
                 settings: None,
                 regions: Regions::default(),
                 clock: LogClock::default(),
@@ -169,20 +172,18 @@ impl MetaState {
             })
             .into_iter()
             .collect::<Result<_, _>>()?;
-        let touched = ChangeSet::default();
-        let regions = stored(&rows, &key::REGIONS)?.unwrap_or_default();
-        let clock = stored(&rows, &key::CLOCK)?.unwrap_or_default();
         let tables = Tables {
+            locks: Locks::load(&rows).map_err(|(key, source)| FormatError::Damaged { key, source })?,
+            regions: stored(&rows, &key::REGIONS)?.unwrap_or_default(),
+            clock: stored(&rows, &key::CLOCK)?.unwrap_or_default(),
             rows,
             counters,
             windows,
             lapsed,
             settings,
-            regions,
-            clock,
             cell,
             format_version,
-            touched,
+            touched: ChangeSet::default(),
         };
         Ok(Self { tables, applied_index, frozen_index: applied_index, membership })
     }
@@ -355,7 +356,16 @@ impl MetaState {
             self.tables.touched.again = true;
             return response;
         }
-        let response = self.run(entry);
+        let passes_fence = matches!(
+            entry.command,
+            Command::Lock(LockCommand::Acknowledge { .. })
+                | Command::Cluster(ClusterCommand::CloseSession { .. })
+        );
+        let response = if !passes_fence && lock::is_fenced(&self.tables, id) {
+            Response::Refused(FsError::LocksRevoked)
+        } else {
+            self.run(entry)
+        };
         // The client retries with the same number, so this reply must not be stored.
         if response == Response::Refused(FsError::LeaseHeld) {
             return response;

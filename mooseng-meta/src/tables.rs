@@ -16,6 +16,7 @@ use crate::counters::Counters;
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::layout::Layout;
+use crate::locks::Locks;
 use crate::overlay::Overlay;
 use crate::regions::Regions;
 use crate::row::Row;
@@ -34,6 +35,8 @@ pub(crate) struct Tables {
     pub(crate) windows: BTreeMap<SessionId, Window>,
     /// The lapsed sessions, with the steady time at which each lapsed. Mirrors table `q`.
     pub(crate) lapsed: BTreeMap<SessionId, TimeNs>,
+    /// Mirrors table `L`.
+    pub(crate) locks: Locks,
     pub(crate) settings: Option<Settings>,
     /// Mirrors its row.
     pub(crate) regions: Regions,

@@ -12,6 +12,7 @@ mod format_version;
 mod join_token;
 mod lapse;
 mod lease;
+mod lock;
 mod membership;
 mod model;
 mod names;

@@ -31,6 +31,8 @@ pub(crate) struct Creation {
     pub(crate) is_late: bool,
     /// Whether the session asks for delegations on the parent directory and on the new object.
     pub(crate) wants_entries: bool,
+    /// Whether the session asks for the new file's lock delegation.
+    pub(crate) wants_locks: bool,
 }
 
 /// A change of directory entries.

@@ -49,6 +49,11 @@ mooseng_types::define_metrics! {
     RECALLS = Counter "mooseng_lease_recalls_total" [kind] "Invalidations of an `inode`, and recalls of a `chunk` write lease.";
     RECALLS_PENDING = Gauge "mooseng_lease_recalls_pending" [kind] "On the leader: those that are still outstanding.";
     WAITING = Gauge "mooseng_lease_waiting_requests" [] "On the leader: requests that wait for a recall.";
+    LOCKS = Gauge "mooseng_locks" [state] "On the leader: file locks that are `held` or `waiting`, except those under delegations.";
+    LOCK_DELEGATIONS = Gauge "mooseng_lock_delegations" [] "On the leader: files whose locks a client keeps.";
+    LOCK_RECALLS = Counter "mooseng_lock_recalls_total" [] "Recalls of lock delegations.";
+    LOCK_REVOCATIONS = Counter "mooseng_lock_revocations_total" [] "Files on which a lapsed session lost its locks, or `mooseng lock break` took them.";
+    LOCK_DEADLOCKS = Counter "mooseng_lock_deadlocks_total" [] "Lock requests that the leader refused with `EDEADLK`.";
 }
 
 /// The state that the event loop shares with the monitoring endpoint.
@@ -137,6 +142,7 @@ impl Source for Monitor {
         if let Ok(report) = receiver.recv_timeout(STALL_MAX) {
             export_raft(&report, samples);
             export_leases(&report, samples);
+            export_locks(&report, samples);
             if let Some(status) = decode::<pb::ClusterStatusReply>(report.status.as_deref()) {
                 export_cache(&status.cache, samples);
                 cluster::export(&report, &status, samples);
@@ -177,6 +183,18 @@ fn export_leases(report: &Report, samples: &mut Samples) {
         samples.set(&RECALLS_PENDING, &["inode"], leases.unacknowledged);
         samples.set(&RECALLS_PENDING, &["chunk"], write_recalls_pending);
         samples.set(&WAITING, &[], report.waiting);
+    }
+}
+
+fn export_locks(report: &Report, samples: &mut Samples) {
+    let (usage, waiting, counts) = report.locks;
+    samples.set(&LOCK_RECALLS, &[], counts.recalls);
+    samples.set(&LOCK_REVOCATIONS, &[], counts.revocations);
+    samples.set(&LOCK_DEADLOCKS, &[], counts.deadlocks);
+    if report.leads {
+        samples.set(&LOCKS, &["held"], usage.locks);
+        samples.set(&LOCKS, &["waiting"], waiting);
+        samples.set(&LOCK_DELEGATIONS, &[], usage.delegations);
     }
 }
 

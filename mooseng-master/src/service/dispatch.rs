@@ -16,6 +16,7 @@ use prost::Message;
 
 use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
 use super::join::{self, TokenReply};
+use super::locks::{self, LockAttempt};
 use super::scans::Scan;
 use super::{Service, chunkserver, metadata};
 use crate::conn::ConnId;
@@ -102,6 +103,10 @@ pub(crate) enum Context {
     Recorded(Vec<u8>),
     /// Reserved inode numbers.
     Reserved,
+    /// A lock was requested or released.
+    Lock(LockAttempt),
+    /// The revocations that this session has yet to acknowledge.
+    Revocations(SessionId),
 }
 
 /// Decodes a body.
@@ -203,6 +208,7 @@ pub(super) fn dispatch(
         pb::FollowerReadRequest::KIND => {
             service.follower_read(groups.root(), now.mono, (conn, header), decode(body)?)
         }
+        0x0130..=0x0134 | 0x05c0..=0x05c1 => locks::dispatch(service, groups, now, from, header.kind, body),
         kind if kind & 0xff00 == 0x0100 => metadata::dispatch(service, groups, now, from, conn, kind, body),
         kind => Err(CallError::Rejected {
             message: format!("a master does not serve {} ({kind:#x})", rpc::name(kind)),

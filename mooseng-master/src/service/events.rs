@@ -58,6 +58,7 @@ impl Service {
                 cell.leads = false;
                 cell.ledger = Ledger::default();
                 cell.recalls.end();
+                cell.arbiter.reset();
                 let evictions = std::mem::take(&mut cell.evictions).into_iter().map(|it| it.caller);
                 let waiters = cell.waiters.take_all().into_iter().chain(evictions);
                 for ticket in cell.parked.take_all() {
@@ -119,6 +120,7 @@ impl Service {
                     self.cell(group.cell()).sessions.reclaimed(*session, now.mono);
                 }
             }
+            Command::Lock(command) => self.lock_applied(group, now.mono, command, response),
             // The goals of chunks may have changed.
             Command::Class(_) => self.cell(group.cell()).ledger.sweep_rows(),
             _ => {}
@@ -143,6 +145,8 @@ impl Service {
                     || group.state().chunk(*chunk).is_some_and(|row| row.layout.code().is_some());
                 // Shard reports do not change with the row, and a request is waiting.
                 let is_ready = cell.ledger.is_decode_wanted(*chunk) && is_encoded();
+                // So is the next lock holder, until the chunk is reconciled.
+                let is_ready = is_ready || group.state().is_unfenced(*chunk);
                 cell.ledger.mark(*chunk, if is_ready { now } else { now + report_lag });
                 // A recovery must not end before the chunk's assessment is due.
                 if let Some(rule) = group.state().regions().protection().filter(|rule| !rule.is_protected())

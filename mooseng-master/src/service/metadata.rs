@@ -23,7 +23,7 @@ use prost::Message;
 use self::changes::{ChangeRequest, copies, inode, session};
 use super::dispatch::{Action, Context, at_most, decode, request, require_version, respond};
 use super::reply::{leased_attr_reply, location, master_addresses, region_map};
-use super::{Service, ServiceConfig};
+use super::{Service, ServiceConfig, locks};
 use crate::conn::ConnId;
 use crate::group::{Groups, Now};
 use crate::lease::{Access, Rights, TERM, epoch_at};
@@ -253,7 +253,7 @@ fn change(
     kind: u16,
     body: Bytes,
 ) -> Result<Action, CallError> {
-    let ChangeRequest { meta, command, context } = match kind {
+    let change = match kind {
         pb::CreateRequest::KIND => changes::create(groups, decode(body)?)?,
         pb::SetAclRequest::KIND => read_change::<pb::SetAclRequest>(body)?,
         pb::SetFlagsRequest::KIND => read_change::<pb::SetFlagsRequest>(body)?,
@@ -287,6 +287,17 @@ fn change(
         }
         _ => return Err(unknown(kind)),
     };
+    propose_change(service, groups, now, from, change)
+}
+
+/// Returns the proposal for a numbered request, if its sender may make it now.
+pub(super) fn propose_change(
+    service: &mut Service,
+    groups: &Groups,
+    now: Duration,
+    from: &Principal,
+    ChangeRequest { meta, command, context }: ChangeRequest,
+) -> Result<Action, CallError> {
     let request = request(meta.as_ref())?;
     // A session's requests go to its cell, where files of other cells are not found.
     let group = groups.of_session(request.id.session)?;
@@ -295,6 +306,7 @@ fn change(
     let cell = group.cell();
     service.cell(cell).sessions.touch(request.id.session, now);
     must_acknowledge(group.state(), request)?;
+    let command = locks::with_delegations(group.state(), request.id.session, command, &context);
     Ok(Action::Propose { cell, request: Some(request), command: Box::new(command), context })
 }
 
@@ -356,8 +368,8 @@ pub(super) fn session_reply(
         copies,
         read_lease_ms: None,
         write_back_bytes: None,
-        locks: false,
-        locks_revoked: false,
+        locks: locks::are_supported(state),
+        locks_revoked: state.locks().is_revoked(session),
         regions: None,
     }
 }
@@ -409,8 +421,8 @@ fn resume_session(
     respond(&pb::ResumeSessionReply {
         timeout_ms: timeout_ms(&service.config),
         masters: master_addresses(group),
-        locks: false,
-        locks_revoked: false,
+        locks: locks::are_supported(group.state()),
+        locks_revoked: group.state().locks().is_revoked(id),
         regions: region_map(groups.root()),
         write_back_bytes: Some(service.reserve(group.state(), id, now)),
         read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),

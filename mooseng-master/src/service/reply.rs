@@ -14,7 +14,7 @@ use super::admin::{classes, regions, settings, topology};
 use super::dispatch::Context;
 use super::join;
 use super::metadata::{self, batch};
-use super::{Service, chunkserver};
+use super::{Service, chunkserver, locks};
 use crate::conn::ConnId;
 use crate::group::{Group, Now};
 use crate::lease::{self, Creation, CreatorRights, Rights};
@@ -35,6 +35,9 @@ pub(super) fn complete(
         session.is_some_and(|session| service.cell(cell).leases.grant(session, inode, now.mono))
     };
     apply_side_effects(service, group, now.mono, &context, &response);
+    if let Context::Lock(attempt) = context {
+        return locks::reply(service, group, now.mono, attempt, &response);
+    }
     Ok(match unrefused(context, response)? {
         (Context::Empty | Context::ClosedSession(_), _) => Vec::new(),
         (Context::Attr | Context::Recalling(..) | Context::Resized(..), Response::Attr(attr)) => {
@@ -86,6 +89,7 @@ pub(super) fn complete(
         (Context::Regions(notes), Response::Done) => regions::changed(service, group, now, notes),
         (Context::JoinToken(wanted), Response::Done) => join::reply(service, group, now, &wanted)?,
         (Context::Recorded(body), _) => body,
+        (Context::Revocations(session), _) => locks::revocations(group.state(), session),
         (Context::Upgraded(reply), Response::Done) => reply.encode_to_vec(),
         (Context::Changed(done), Response::Done) => pb::MembershipReply { done }.encode_to_vec(),
         (Context::Registered(request), Response::Server(server)) => {

@@ -1,6 +1,7 @@
 //! A report of this master's state for monitoring. The event loop only copies; another thread interprets it.
 
 use bytes::Bytes;
+use mooseng_meta::LockUsage;
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
@@ -11,6 +12,7 @@ use super::dispatch::{Action, dispatch};
 use crate::conn::ConnId;
 use crate::group::{Groups, Now};
 use crate::lease::LeaseCounts;
+use crate::lock::LockCounts;
 
 /// The state of a master at one moment. Raft and leases are those of the root cell.
 #[derive(Debug, Default)]
@@ -27,6 +29,8 @@ pub(crate) struct Report {
     pub(crate) write_recalls: (usize, u64),
     /// Requests and replies that wait for a recall.
     pub(crate) waiting: usize,
+    /// File locks: what is held, the number of waiters, and the counters.
+    pub(crate) locks: (LockUsage, usize, LockCounts),
     /// The encoded replies to the requests of `mooseng health`. Only a leader that may serve reads has all of them.
     pub(crate) status: Option<Vec<u8>>,
     pub(crate) chunks: Option<Vec<u8>>,
@@ -60,6 +64,7 @@ impl Service {
             applied_index: group.state().applied_index(),
             leases: cell.leases.counts(now.mono),
             write_recalls: cell.recalls.counts(),
+            locks: (group.state().locks().total(), cell.arbiter.waiting(), cell.arbiter.counts),
             waiting: cell.waiters.replies.len() + cell.waiters.requests.len() + cell.parked.requests.len(),
             status,
             chunks,

@@ -27,6 +27,7 @@ fn is_batchable(command: &Command) -> bool {
         | Command::Cluster(_)
         | Command::Class(_)
         | Command::Trash(_)
+        | Command::Lock(_)
         | Command::Batch(_) => false,
     }
 }

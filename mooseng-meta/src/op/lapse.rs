@@ -4,7 +4,7 @@
 
 use mooseng_types::{ChunkIndex, InodeId, SessionId, TimeNs};
 
-use super::lease;
+use super::{lease, lock};
 use crate::codec::v1::row::Number;
 use crate::key;
 use crate::response::Response;
@@ -31,10 +31,10 @@ pub(crate) fn end(t: &mut Tables, session: SessionId) {
 pub(crate) fn revoke(t: &mut Tables, inode: InodeId, index: ChunkIndex) -> Response {
     let Some((chunk, mut row)) = t.chunk_at(inode, index) else { return Response::Done };
     if row.lease.is_some_and(|holder| t.lapsed.contains_key(&holder)) {
-        // A client treats the next version as a renewal of its own lease. Skipping one shows it that the lease was broken.
-        if row.granted.raw() < u32::MAX {
-            row.granted = row.granted.next();
+        if !row.is_uncommitted() && row.lease.is_some_and(|holder| t.locks.holds(holder, inode)) {
+            lock::note_unfenced(t, inode, chunk, row.granted);
         }
+        lease::skip_version(&mut row);
         let file_size = t.inode(inode).map_or(0, |file| file.size);
         lease::end_with_session(t, chunk, row, file_size);
     }

@@ -22,6 +22,14 @@ pub(crate) fn end(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: 
     t.put_chunk(chunk, &row);
 }
 
+/// Prepares the revocation of a lease. A client treats the next version as a renewal of its own lease; skipping one shows
+/// it that the lease was broken.
+pub(crate) fn skip_version(row: &mut ChunkRow) {
+    if row.granted.raw() < u32::MAX {
+        row.granted = row.granted.next();
+    }
+}
+
 /// Ends the lease of a terminated session. It may have died during a write, so the copies may differ in their valid
 /// bytes.
 pub(crate) fn end_with_session(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {

@@ -75,6 +75,7 @@ pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Res
 /// Ends a session with its leases and stored replies. Succeeds if the session is already gone.
 pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Response {
     let Some(record) = t.row::<SessionRecord>(&key::session(session)) else { return Response::Done };
+    super::lock::end_session(t, session);
     let leases = t
         .rows
         .collect(&key::leases(session), &[], usize::MAX, |key, _| ChunkId::from_raw(key::number_at(key, 9)));

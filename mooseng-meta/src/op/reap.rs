@@ -46,6 +46,7 @@ fn reap(t: &mut Tables, inode: InodeId) {
         }
     }
     super::acl::delete(t, inode, &row);
+    super::lock::end_file(t, inode);
     t.rows.delete(&key::inode(inode));
     t.leave_class(row.class);
     // An orphan never regains a name, so this row is written only once.

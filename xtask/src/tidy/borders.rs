@@ -44,6 +44,7 @@ const MASTER: &[(&str, &[&str])] = &[
     ("registry", &["conn", "group", "multiregion"]),
     ("lease", &["conn", "group"]),
     ("repair", &["multiregion", "registry"]),
+    ("lock", &[]),
     ("write_lease", &["conn", "group", "repair"]),
     ("worker", &["group", "multiregion", "registry", "repair"]),
     (
@@ -52,6 +53,7 @@ const MASTER: &[(&str, &[&str])] = &[
             "conn",
             "group",
             "lease",
+            "lock",
             "multiregion",
             "raft",
             "registry",

@@ -55,6 +55,7 @@ impl TryFrom<pb::CreateRequest> for ChangeRequest {
             wants_content: it.delegate && open.is_some(),
             is_late: false,
             wants_entries: it.delegate_names,
+            wants_locks: it.delegate_locks,
         };
         let command = NameCommand::Create {
             parent,

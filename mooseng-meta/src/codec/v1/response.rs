@@ -17,6 +17,7 @@ mod tag {
     pub(super) const CLASS: u8 = 7;
     pub(super) const CHANGED: u8 = 8;
     pub(super) const INODES: u8 = 9;
+    pub(super) const DELEGATED: u8 = 20;
 }
 
 /// Buffer capacity for a reply with attributes.
@@ -34,6 +35,7 @@ impl Response {
     fn put(&self, w: &mut Writer) {
         match self {
             Self::Done => w.u8(tag::DONE),
+            Self::Delegated => w.u8(tag::DELEGATED),
             Self::Attr(attr) => {
                 w.u8(tag::ATTR);
                 put_attr(w, attr);
@@ -98,6 +100,7 @@ impl Response {
     fn read(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
         Ok(match tag {
             tag::DONE => Self::Done,
+            tag::DELEGATED => Self::Delegated,
             tag::ATTR => Self::Attr(attr(r)?),
             tag::SESSION => Self::Session(r.session()?),
             tag::SERVER => Self::Server(r.server()?),

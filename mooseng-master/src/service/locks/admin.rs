@@ -1,0 +1,140 @@
+//! Lists and breaks locks for an administrator.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use mooseng_meta::{FileLocks, LockCommand, MetaState};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::status::CallError;
+use mooseng_types::lock::{LOCKS_MAX, Lock};
+use mooseng_types::{CellId, FormatVersion, InodeId, SessionId};
+
+use super::{locks_of, state_for};
+use crate::group::{Groups, Now};
+use crate::lock::Reported;
+use crate::registry::sessions::display_name;
+use crate::service::dispatch::{Action, Context, rejected, require_version, respond};
+use crate::service::metadata::changes::{inode, session};
+use crate::service::{CellState, Service, audit};
+
+/// The number of locks after which a reply takes no further file.
+const LIST_MAX: usize = 4096;
+/// The most locks and waiters that are kept of one report.
+const REPORTED_MAX: usize = 2 * LOCKS_MAX;
+
+/// Returns the host and mount point of a session.
+pub(super) fn client_name(state: &MetaState, session: SessionId) -> String {
+    let row = state.sessions().into_iter().find(|row| row.session == session);
+    row.map(|row| display_name(&row.name).to_owned()).unwrap_or_default()
+}
+
+/// Returns a file's locks and then its waiters. The lock is missing for a delegation without a report.
+fn entries(
+    cell: &CellState,
+    (inode, file): (InodeId, &FileLocks),
+    survey: u64,
+) -> Vec<(SessionId, Option<Lock>, bool)> {
+    let entry = |lock: Lock, waiting| (lock.owner.session, Some(lock), waiting);
+    let mut all: Vec<_> = file.table.iter().map(|lock| entry(lock, false)).collect();
+    if let Some(delegate) = file.delegate {
+        match cell.survey.report(delegate, survey) {
+            Some(report) => all.extend(report.get(&inode).into_iter().flatten().map(|it| entry(it.0, it.1))),
+            None => all.push((delegate, None, false)),
+        }
+    }
+    all.extend(cell.arbiter.waiters_of(inode).map(|waiter| entry(waiter.lock, true)));
+    all
+}
+
+pub(super) fn list(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    it: &pb::ListLocksRequest,
+) -> Result<Action, CallError> {
+    groups.root().must_serve_reads(now.mono)?;
+    require_version(groups.root().state(), FormatVersion::POSIX, "cluster-wide locks")?;
+    let survey = if it.survey == 0 { service.cell(CellId::ROOT).arbiter.ticket(now.wall) } else { it.survey };
+    let mut reply = pb::ListLocksReply { survey, end: true, ..Default::default() };
+    let mut asked = BTreeSet::new();
+    for group in groups.iter().filter(|group| group.leads()) {
+        let (state, cell) = (group.state(), service.cell(group.cell()));
+        cell.survey.extend(now.mono);
+        let names: BTreeMap<_, _> = state.sessions().into_iter().map(|row| (row.session, row.name)).collect();
+        let files = state.locks().files_after(inode(it.after.max(it.inode.saturating_sub(1))));
+        for (inode, file) in files.take_while(|(inode, _)| it.inode == 0 || inode.raw() == it.inode) {
+            if reply.locks.len() >= LIST_MAX {
+                reply.end = false;
+                break;
+            }
+            let entries = entries(cell, (inode, file), survey).into_iter();
+            for (session, lock, waiting) in
+                entries.filter(|(id, ..)| it.session == 0 || id.raw() == it.session)
+            {
+                let lapsed = !state.session_is_active(session);
+                if lock.is_none() && !lapsed && cell.sessions.conn(session).is_some() {
+                    asked.insert(session);
+                    reply.unreported += 1;
+                }
+                reply.locks.push(pb::LockStatus {
+                    inode: inode.raw(),
+                    session: session.raw(),
+                    client: names.get(&session).map_or("", |name| display_name(name)).into(),
+                    lock: lock.map(Into::into),
+                    waiting,
+                    delegated: file.delegate == Some(session),
+                    lapsed,
+                });
+            }
+        }
+    }
+    asked
+        .into_iter()
+        .for_each(|session| service.notify(session, pb::LockNotice { survey, ..Default::default() }));
+    respond(&reply)
+}
+
+pub(super) fn report(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    from: &Principal,
+    it: &pb::ReportLocksRequest,
+) -> Result<Action, CallError> {
+    let session = session(it.session);
+    let state = state_for(service, groups, now.mono, from, session)?;
+    let (mut reported, mut room) = (Reported::new(), REPORTED_MAX);
+    for file in it.files.iter().filter(|file| state.locks().delegate(inode(file.inode)) == Some(session)) {
+        let held = locks_of(&file.locks, session)?.into_iter().map(|lock| (lock, false));
+        let waiting = locks_of(&file.waiting, session)?.into_iter().map(|lock| (lock, true));
+        let locks: Vec<_> = held.chain(waiting).take(room).collect();
+        room -= locks.len();
+        reported.insert(inode(file.inode), locks);
+    }
+    service.cell(state.cell()).survey.record(session, it.survey, reported);
+    respond(&pb::Empty {})
+}
+
+pub(super) fn break_locks(
+    groups: &Groups,
+    now: Duration,
+    it: &pb::BreakLocksRequest,
+) -> Result<Action, CallError> {
+    let (holder, file) = (session(it.session), inode(it.inode));
+    let group = groups.of_session(holder)?;
+    group.must_serve_reads(now)?;
+    require_version(group.state(), FormatVersion::POSIX, "cluster-wide locks")?;
+    let pb::BreakLocksRequest { inode, session } = *it;
+    if !group.state().locks().holds(holder, file) {
+        return rejected(format!("session {session} holds no lock on inode {inode}: see mooseng lock list"));
+    }
+    let name = client_name(group.state(), holder);
+    let message = format!("the locks of session {session} of {name} on inode {inode} were broken");
+    Ok(Action::Propose {
+        cell: group.cell(),
+        request: None,
+        command: Box::new(LockCommand::Revoke { inode: file, session: holder, force: true }.into()),
+        context: Context::Audited(Box::new((audit::event("session", &name, &message), Context::Empty))),
+    })
+}

@@ -1,0 +1,111 @@
+//! Acts for pending lock requests: wakes waiters, recalls delegations, and revokes the locks of lapsed sessions.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::event::Event;
+use mooseng_meta::{LockCommand, MetaState, Response};
+use mooseng_protocol::limits::LOCK_FILES_MAX;
+use mooseng_protocol::pb;
+use mooseng_types::{CellId, InodeId, SessionId};
+
+use super::admin::client_name;
+use crate::group::{Group, Proposal, Ticket};
+use crate::lock::Signal;
+use crate::service::{Service, audit};
+
+impl Service {
+    /// Pushes a notice to a session, if it is connected.
+    pub(super) fn notify(&mut self, session: SessionId, notice: pb::LockNotice) {
+        if let Some(conn) = self.cells.get(&session.cell()).and_then(|cell| cell.sessions.conn(session)) {
+            self.out.push(conn, &pb::LockNotice { session: session.raw(), ..notice });
+        }
+    }
+
+    /// Sends the notices that are due for these files. With `may_propose`, returns the revocations that are.
+    fn poll_locks(
+        &mut self,
+        state: &MetaState,
+        inodes: impl IntoIterator<Item = InodeId>,
+        may_propose: bool,
+        now: Duration,
+    ) -> Vec<LockCommand> {
+        let (mut notices, mut revocations) = (BTreeMap::<SessionId, pb::LockNotice>::new(), Vec::new());
+        let arbiter = &mut self.cell(state.cell()).arbiter;
+        for inode in inodes {
+            for (session, signal) in arbiter.poll(state, inode, may_propose, now) {
+                let list = match signal {
+                    Signal::Ready => &mut notices.entry(session).or_default().ready,
+                    Signal::Recall => &mut notices.entry(session).or_default().recalled,
+                    Signal::Revoke => {
+                        revocations.push(LockCommand::Revoke { inode, session, force: false });
+                        continue;
+                    }
+                };
+                // Waiters poll and recalls are repeated, so the rest is only delayed.
+                if list.len() < LOCK_FILES_MAX && list.last() != Some(&inode.raw()) {
+                    list.push(inode.raw());
+                }
+            }
+        }
+        notices.into_iter().for_each(|(session, notice)| self.notify(session, notice));
+        revocations
+    }
+
+    /// Sends the notices that are due for a file.
+    pub(super) fn poll_lock(&mut self, state: &MetaState, inode: InodeId, now: Duration) {
+        self.poll_locks(state, [inode], false, now);
+    }
+
+    /// Advances the timers of lock requests.
+    pub(crate) fn tick_locks(&mut self, group: &mut Group, now: Duration) {
+        let cell = self.cell(group.cell());
+        cell.survey.expire(now);
+        let contended = cell.arbiter.sweep(now);
+        for revocation in self.poll_locks(group.state(), contended, true, now) {
+            group.enqueue(Proposal { request: None, command: revocation.into(), ticket: Ticket::UNAWAITED });
+        }
+    }
+
+    /// Handles an applied lock command.
+    pub(crate) fn lock_applied(
+        &mut self,
+        group: &mut Group,
+        now: Duration,
+        command: &LockCommand,
+        response: &Response,
+    ) {
+        if !self.cell(group.cell()).leads {
+            return;
+        }
+        match *command {
+            LockCommand::Return { ref files, .. } => {
+                self.poll_locks(group.state(), files.iter().map(|(inode, _)| *inode), false, now);
+            }
+            LockCommand::Revoke { inode, session, force } if *response == Response::Changed(1) => {
+                tracing::warn!(%session, %inode, "revoked locks; their holder's unpublished changes are discarded");
+                self.cell(group.cell()).arbiter.counts.revocations += 1;
+                self.notify(session, pb::LockNotice { revoked: true, ..Default::default() });
+                self.poll_lock(group.state(), inode, now);
+                if !force {
+                    record_revocation(group, inode, session);
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Records in the event log that a lapsed session has lost locks.
+fn record_revocation(group: &mut Group, inode: InodeId, session: SessionId) {
+    let state = group.state();
+    // Further files of the same absence would flood the event log.
+    if state.cell() != CellId::ROOT || state.locks().revoked(session).nth(1).is_some() {
+        return;
+    }
+    let (name, id, inode) = (client_name(state, session), session.raw(), inode.raw());
+    let message = format!("session {id} of {name} timed out, and its locks on inode {inode} were revoked");
+    if let Some(command) = audit::command(state, Event::new("session", &name, &message)) {
+        group.enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
+    }
+}

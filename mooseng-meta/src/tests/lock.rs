@@ -1,0 +1,179 @@
+//! File locks: conflicts, delegations, limits, revocation and its fence.
+
+use std::sync::Arc;
+
+use mooseng_types::lock::{FILE_LOCKS_MAX, Lock, LockKind, LockMode, LockOwner, LockRange};
+use mooseng_types::{FileKind, FormatVersion, FsError, InodeId, SessionId, TimeNs};
+
+use crate::check::check;
+use crate::command::{
+    ClusterCommand, Command, CommandBatch, Entry, LockCommand, RepairCommand, TrashCommand,
+};
+use crate::key;
+use crate::response::Response;
+use crate::state::MetaState;
+use crate::testing::World;
+
+/// Returns a namespace with a file, and a second session.
+fn world() -> (World, InodeId, SessionId) {
+    let mut world = World::new();
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::POSIX });
+    let (file, other) = (world.make(InodeId::ROOT, "f", FileKind::File), world.open(9));
+    (world, file, other)
+}
+
+fn byte(session: SessionId, at: u64) -> Lock {
+    let owner = LockOwner { session, kind: LockKind::Posix, id: 7 };
+    Lock { owner, mode: LockMode::Exclusive, range: LockRange::new(at, at).unwrap(), pid: 42 }
+}
+
+fn set(inode: InodeId, lock: Lock) -> LockCommand {
+    LockCommand::Set { inode, lock, unlock: false }
+}
+
+/// Asserts that the rows are consistent and give the same locks after a restart.
+fn assert_stored(world: &mut World) {
+    assert_eq!(check(&world.state), []);
+    world.flush();
+    let reopened = MetaState::open(Arc::clone(world.state.store()), world.state.cell()).unwrap();
+    assert_eq!(reopened.locks(), world.state.locks());
+}
+
+fn has_lock_rows(world: &World) -> bool {
+    world.rows().0.keys().any(|key| key.starts_with(key::LOCKS))
+}
+
+#[test]
+fn locks_exclude_until_their_session_ends() {
+    let (mut world, file, other) = world();
+    world.done(set(file, byte(other, 5)));
+    world.refused(FsError::WouldBlock, set(file, byte(world.session, 5)));
+    world.refused(FsError::WouldBlock, LockCommand::Delegate { inode: file, session: world.session });
+    assert_stored(&mut world);
+    world.done(ClusterCommand::CloseSession { session: other });
+    assert!(!has_lock_rows(&world));
+    world.done(set(file, byte(world.session, 5)));
+    world.run(World::unlink(InodeId::ROOT, "f"));
+    world.run(TrashCommand::Purge { inodes: vec![file] });
+    world.done(RepairCommand::ReapOrphans { inodes: vec![file] });
+    assert!(!has_lock_rows(&world));
+    assert_stored(&mut world);
+}
+
+#[test]
+fn delegation_excludes_others_until_it_is_returned() {
+    let (mut world, file, other) = world();
+    assert_eq!(world.run(LockCommand::Delegate { inode: file, session: other }), Response::Delegated);
+    assert_eq!(world.run(set(file, byte(other, 1))), Response::Delegated);
+    world.done(LockCommand::Return { session: world.session, files: vec![(file, Vec::new())] });
+    world.refused(FsError::WouldBlock, set(file, byte(world.session, 9)));
+    assert_stored(&mut world);
+    world.done(LockCommand::Return { session: other, files: vec![(file, vec![byte(other, 1)])] });
+    world.refused(FsError::WouldBlock, set(file, byte(world.session, 1)));
+    world.done(set(file, byte(world.session, 9)));
+    assert_stored(&mut world);
+}
+
+#[test]
+fn create_delegates_only_the_named_files() {
+    let (mut world, _, session) = world();
+    let creates = ["a", "b"].map(|name| World::create(InodeId::ROOT, name, FileKind::File).into());
+    let change = Box::new(CommandBatch::new(creates.into()).unwrap().into());
+    world.run(LockCommand::Create { session, positions: vec![1, 2], change });
+    let delegate = |name| world.state.locks().delegate(world.lookup(InodeId::ROOT, name).unwrap().inode);
+    assert_eq!(["a", "b"].map(delegate), [None, Some(session)]);
+}
+
+#[test]
+fn locks_of_a_session_on_a_file_are_limited() {
+    let (mut world, file, session) = world();
+    let locks = (0..FILE_LOCKS_MAX as u64).map(|at| byte(session, 2 * at)).collect();
+    world.run(LockCommand::Delegate { inode: file, session });
+    world.done(LockCommand::Return { session, files: vec![(file, locks)] });
+    world.refused(FsError::NoLocks, set(file, byte(session, 1 << 20)));
+    world.done(set(file, byte(session, 1)));
+    world.done(set(file, byte(session, 1 << 20)));
+    let split = LockCommand::Set { inode: file, lock: byte(session, 1), unlock: true };
+    world.refused(FsError::NoLocks, split);
+}
+
+#[test]
+fn revocation_refuses_every_request_made_before_its_acknowledgement() {
+    let (mut world, file, _) = world();
+    let (session, create) = (world.session, |name| World::create(InodeId::ROOT, name, FileKind::File));
+    let revoke = LockCommand::Revoke { inode: file, session, force: false };
+    world.done(set(file, byte(session, 0)));
+    assert_eq!(world.run(revoke.clone()), Response::Changed(0), "the session is active");
+    let early = world.numbered(1, 1, create("early"));
+    world.done(ClusterCommand::LapseSession { session });
+    assert_eq!(world.run(revoke), Response::Changed(1));
+    let client = world.state.sessions().into_iter().find(|row| row.session == session).unwrap().client;
+    world.run(ClusterCommand::OpenSession { client, name: String::new() });
+    assert_stored(&mut world);
+
+    let refused = Response::Refused(FsError::LocksRevoked);
+    assert_eq!(world.numbered(1, 1, create("early")), early, "it was applied in time");
+    assert_eq!(world.numbered(9, 1, create("concurrent")), refused);
+    let acknowledge = LockCommand::Acknowledge { session, seq: 5, inodes: vec![file] };
+    assert_eq!(world.numbered(5, 1, acknowledge), Response::Done);
+    assert_stored(&mut world);
+    assert_eq!(world.numbered(4, 1, create("delayed")), refused);
+    assert_eq!(world.numbered(9, 1, create("concurrent")), refused, "the refusal is final");
+    assert!(matches!(world.numbered(6, 1, create("later")), Response::Attr(_)));
+    world.done(ClusterCommand::CloseSession { session });
+    assert!(!has_lock_rows(&world));
+}
+
+#[test]
+fn revocation_ends_write_leases_and_notes_their_chunks_until_a_later_commit() {
+    let (mut world, file, other) = world();
+    let grant = world.grant(file, 0);
+    world.attr(world.commit(file, 10, 0, &grant, false));
+    let (session, before) = (world.session, world.state.getattr(file).unwrap().content_version);
+    world.done(set(file, byte(session, 0)));
+    world.run(LockCommand::Revoke { inode: file, session, force: true });
+    assert_eq!(world.state.chunk(grant.chunk).unwrap().lease, None);
+    assert!(world.state.getattr(file).unwrap().content_version > before);
+    assert!(world.state.has_unfenced_chunks(file) && world.state.is_unfenced(grant.chunk));
+    assert_stored(&mut world);
+    world.session = other;
+    let next = world.grant(file, 0);
+    world.attr(world.commit(file, 10, 0, &next, true));
+    assert!(!world.state.has_unfenced_chunks(file));
+}
+
+#[test]
+fn check_finds_locks_that_conflict_or_have_no_session() {
+    let (mut world, file, other) = world();
+    world.done(set(file, byte(other, 5)));
+    let row = world.state.tables.rows.get(&key::lock_holding(file, other)).unwrap();
+    world.state.tables.rows.put(&key::lock_holding(file, SessionId::from_raw(77)), row);
+    let found = format!("{:?}", check(&world.state));
+    assert!(["conflicting locks", "has ended", "differ from"].iter().all(|it| found.contains(it)), "{found}");
+}
+
+#[test]
+fn commands_round_trip_and_do_not_nest() {
+    let (inode, session) = (InodeId::from_raw(5), SessionId::from_raw(3));
+    let lock = byte(session, 300);
+    let wrap =
+        |change: Command| LockCommand::Create { session, positions: vec![0], change: Box::new(change) };
+    let entry =
+        |command: LockCommand| Entry { stamp: TimeNs::from_raw(0), request: None, command: command.into() };
+    for command in [
+        set(inode, lock),
+        LockCommand::Set { inode, lock, unlock: true },
+        LockCommand::Deny,
+        LockCommand::Delegate { inode, session },
+        LockCommand::Return { session, files: vec![(inode, vec![lock])] },
+        LockCommand::Revoke { inode, session, force: true },
+        LockCommand::Acknowledge { session, seq: 9, inodes: vec![inode] },
+        wrap(World::create(InodeId::ROOT, "a", FileKind::File).into()),
+    ] {
+        let entry = entry(command);
+        assert_eq!(entry.command.format_version(), FormatVersion::POSIX);
+        assert_eq!(Entry::decode(&entry.encode()), Ok(entry));
+    }
+    assert_eq!(entry(set(inode, lock)).encode()[10..], [120, 3, 5, 1, 7, 1, 0xac, 2, 0xac, 2, 42]);
+    assert!(Entry::decode(&entry(wrap(LockCommand::Deny.into())).encode()).is_err());
+}
