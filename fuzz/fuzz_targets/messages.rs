@@ -42,6 +42,7 @@ fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
         Recall BatchRequest ReserveInodesRequest LeaderChanged RaftFrame SnapshotBegin SnapshotRows SnapshotEnd RegisterServerRequest HeartbeatRequest ChunkReportRequest DeleteChunks CopyChunk
         QuarantineChunks VerifyChunks ListQuarantineRequest RestoreQuarantinedRequest ScrubRequest
         ListDisksRequest SetDiskStateRequest
+        CreateUnnamedRequest WhiteoutRequest SetAccessTimesRequest GetParentRequest
         FallocateRequest CheckSpaceRequest MapDataRequest
         DeliverPartRequest CopyRangeRequest
         WriteChunkRequest SyncChunkRequest TruncateChunkRequest ReadChunkRequest ClusterStatusRequest CheckRequest

@@ -106,6 +106,9 @@ mod tag {
     pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
     pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;
     pub(super) const IMPORT_CLASSES: u8 = 110;
+    pub(super) const CREATE_UNNAMED: u8 = 140;
+    pub(super) const WHITEOUT: u8 = 141;
+    pub(super) const SET_ACCESS_TIME: u8 = 142;
     pub(super) const LOCK: u8 = 120;
     pub(super) const UNLOCK: u8 = 121;
     pub(super) const DENY_LOCK: u8 = 122;

@@ -1,6 +1,6 @@
 //! Inode and directory entry rows.
 
-use mooseng_types::{Attr, ClassId, FileKind, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{Attr, ClassId, FileKind, FormatVersion, InodeFlags, InodeId, TimeNs};
 
 /// An inode. See [`Attr`] for the meaning of the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,7 +17,8 @@ pub(crate) struct InodeRow {
     pub(crate) mtime: TimeNs,
     pub(crate) ctime: TimeNs,
     pub(crate) btime: TimeNs,
-    /// The parent of a directory (the root is its own parent); inode 0 for other types.
+    /// The parent of a directory (the root is its own parent). For other types with one link, the directory of that
+    /// link, or inode 0 if it is not recorded.
     pub(crate) parent: InodeId,
     /// Counts the changes of a file's content and length.
     pub(crate) content: u64,
@@ -61,6 +62,12 @@ impl InodeRow {
 
     pub(crate) fn is_file(&self) -> bool {
         self.kind == FileKind::File
+    }
+
+    /// Records that the object has got a name in this directory. `nlink` already counts it.
+    pub(crate) fn place_in(&mut self, directory: InodeId, format_version: FormatVersion) {
+        let is_recorded = self.is_dir() || (self.nlink == 1 && format_version >= FormatVersion::POSIX);
+        self.parent = if is_recorded { directory } else { InodeId::from_raw(0) };
     }
 
     /// Records a change to a directory's entries.

@@ -198,6 +198,14 @@ pub(crate) fn orphan(inode: InodeId) -> [u8; 9] {
     one(b'o', inode.raw())
 }
 
+/// An orphan that may still get a name. The key sorts among the orphans but differs from [`orphan`], which the same
+/// file may need later, so that each is written only once.
+pub(crate) fn linkable(inode: InodeId) -> [u8; 10] {
+    let mut key = [b'l'; 10];
+    key[..9].copy_from_slice(&orphan(inode));
+    key
+}
+
 pub(crate) fn trashed(inode: InodeId) -> [u8; 9] {
     one(b'w', inode.raw())
 }

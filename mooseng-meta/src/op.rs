@@ -28,6 +28,7 @@ pub(crate) mod restriction;
 pub(crate) mod setting;
 pub(crate) mod trash;
 pub(crate) mod unlink;
+pub(crate) mod unnamed;
 pub(crate) mod xattr;
 
 use mooseng_types::{InodeId, TimeNs};

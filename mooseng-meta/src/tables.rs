@@ -303,4 +303,8 @@ impl Tables {
     pub(crate) fn add_orphan(&mut self, inode: InodeId) {
         self.rows.put(&key::orphan(inode), Bytes::from_static(PRESENT));
     }
+
+    pub(crate) fn add_linkable(&mut self, inode: InodeId) {
+        self.rows.put(&key::linkable(inode), Bytes::from_static(PRESENT));
+    }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod changes;
+mod inodes;
 mod sparse;
 
 use std::time::Duration;
@@ -59,6 +60,7 @@ pub(super) fn dispatch(
         | pb::ReadlinkRequest::KIND
         | pb::GetXattrRequest::KIND
         | pb::ListXattrRequest::KIND
+        | pb::GetParentRequest::KIND
         | pb::StatFsRequest::KIND
         | pb::OpenRequest::KIND
         | pb::ReleaseRequest::KIND
@@ -125,6 +127,7 @@ fn read(
             let names = state_of(groups, it.inode, now)?.listxattr(inode(it.inode))?;
             respond(&pb::ListXattrReply { names })
         }
+        pb::GetParentRequest::KIND => get_parent(service, groups, now, from, decode(body)?),
         pb::StatFsRequest::KIND => {
             statfs(&service.registry, state_of(groups, InodeId::ROOT.raw(), now)?, now.mono)
         }
@@ -145,6 +148,23 @@ fn read(
         }
         _ => Err(unknown(kind)),
     }
+}
+
+fn get_parent(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    from: &Principal,
+    it: pb::GetParentRequest,
+) -> Result<Action, CallError> {
+    let state = state_of(groups, it.inode, now)?;
+    let parent = state.directory_of(inode(it.inode))?;
+    let mut access = service.access(state, from, it.session, now);
+    if let Some(parent) = parent {
+        // Another session may have moved the object out of a delegated directory.
+        access.entries(parent);
+    }
+    access.reply(&pb::GetParentReply { parent: parent.map(InodeId::raw) })
 }
 
 fn release(
@@ -268,6 +288,9 @@ fn change(
         pb::FallocateRequest::KIND => sparse::fallocate(groups, &decode(body)?)?,
         pb::WriteInlineRequest::KIND => read_change::<pb::WriteInlineRequest>(body)?,
         pb::ReleaseLeaseRequest::KIND => read_change::<pb::ReleaseLeaseRequest>(body)?,
+        pb::CreateUnnamedRequest::KIND => read_change::<pb::CreateUnnamedRequest>(body)?,
+        pb::WhiteoutRequest::KIND => read_change::<pb::WhiteoutRequest>(body)?,
+        pb::SetAccessTimesRequest::KIND => read_change::<pb::SetAccessTimesRequest>(body)?,
         pb::BatchRequest::KIND => sparse::batch(groups, decode(body)?)?,
         pb::CloseSessionRequest::KIND => read_change::<pb::CloseSessionRequest>(body)?,
         pb::ReserveInodesRequest::KIND => {

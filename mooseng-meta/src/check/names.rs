@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mooseng_types::{FileKind, FileName, INLINE_MAX, InodeId};
+use mooseng_types::{FileKind, FileName, INLINE_MAX, InodeFlags, InodeId};
 
 use super::{Findings, Object, each};
 use crate::codec::v1::row::decode;
@@ -51,6 +51,11 @@ fn check_entries(findings: &mut Findings<'_>) -> Links {
         findings.require(kind == Some(dentry.kind), || {
             format!("{} has type {:?}, but {} is {kind:?}", what(), dentry.kind, dentry.inode)
         });
+        let is_placed = findings.inodes.get(&dentry.inode).is_none_or(|row| {
+            row.is_dir() || row.parent.raw() == 0 || (row.parent == parent && row.nlink == 1)
+        });
+        findings
+            .require(is_placed, || format!("{} leads to an object that records another directory", what()));
         *links.entries.entry(parent).or_default() += 1;
         if dentry.kind == FileKind::Directory {
             *links.subdirs.entry(parent).or_default() += 1;
@@ -68,6 +73,10 @@ fn check_object(findings: &mut Findings<'_>, links: &Links, inode: InodeId, row:
     findings.require(nameless == (row.nlink == 0), || {
         let not = if nameless { "" } else { "not " };
         format!("{inode} has {} links and is {not}an orphan or in the trash", row.nlink)
+    });
+    let is_linkable = is_orphan && findings.state.tables.rows.contains(&key::linkable(inode));
+    findings.require(is_linkable == row.flags.has(InodeFlags::LINKABLE), || {
+        format!("the flags of {inode} and the table of orphans disagree on whether it may be linked")
     });
     if !row.is_dir() {
         findings.require(row.nlink == names, || format!("{inode} has {} links, {names} entries", row.nlink));

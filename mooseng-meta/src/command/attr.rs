@@ -54,6 +54,15 @@ pub enum AttrCommand {
         /// Whether an access ACL also clears set-group-ID, because the caller is not in the object's group.
         clears_set_gid: bool,
     },
+    /// A read on a mount with `relatime`. It is never refused.
+    SetAccessTime {
+        /// The object.
+        inode: InodeId,
+        /// The access time that the reader saw; under any other the command has no effect.
+        previous: TimeNs,
+        /// The time of the read.
+        atime: TimeNs,
+    },
     /// `chattr(1)`.
     SetFlags {
         /// The file or directory.
@@ -72,7 +81,7 @@ impl From<AttrCommand> for Command {
 impl AttrCommand {
     pub(super) fn check(&self) -> Result<(), FsError> {
         match self {
-            Self::SetAttr { .. } | Self::SetFlags { .. } => Ok(()),
+            Self::SetAttr { .. } | Self::SetFlags { .. } | Self::SetAccessTime { .. } => Ok(()),
             Self::SetAcl { value, .. } => Acl::parse(value).map(drop),
             Self::SetXattr { name, value, .. } => xattr::check(name, value),
             Self::RemoveXattr { name, .. } => xattr::check(name, &[]),
@@ -81,7 +90,7 @@ impl AttrCommand {
 
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
-            Self::SetAcl { .. } | Self::SetFlags { .. } => FormatVersion::POSIX,
+            Self::SetAcl { .. } | Self::SetFlags { .. } | Self::SetAccessTime { .. } => FormatVersion::POSIX,
             Self::SetAttr { .. } | Self::SetXattr { .. } | Self::RemoveXattr { .. } => FormatVersion::FIRST,
         }
     }
@@ -90,7 +99,10 @@ impl AttrCommand {
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::SetXattr { value, .. } | Self::SetAcl { value, .. } => value.len(),
-            Self::SetAttr { .. } | Self::RemoveXattr { .. } | Self::SetFlags { .. } => 0,
+            Self::SetAttr { .. }
+            | Self::RemoveXattr { .. }
+            | Self::SetFlags { .. }
+            | Self::SetAccessTime { .. } => 0,
         }
     }
 
@@ -101,7 +113,10 @@ impl AttrCommand {
                 attr::lease_conflict(t, *inode, change.size?, *session)
             }
             Self::SetFlags { inode, flags } => restriction::lease_conflict(t, *inode, *flags),
-            Self::SetXattr { .. } | Self::RemoveXattr { .. } | Self::SetAcl { .. } => None,
+            Self::SetXattr { .. }
+            | Self::RemoveXattr { .. }
+            | Self::SetAcl { .. }
+            | Self::SetAccessTime { .. } => None,
         }
     }
 
@@ -112,6 +127,7 @@ impl AttrCommand {
             | Self::SetXattr { inode, .. }
             | Self::RemoveXattr { inode, .. }
             | Self::SetAcl { inode, .. }
+            | Self::SetAccessTime { inode, .. }
             | Self::SetFlags { inode, .. } => *inode,
         }
     }
@@ -123,6 +139,7 @@ impl AttrCommand {
             Self::SetXattr { .. }
             | Self::RemoveXattr { .. }
             | Self::SetAcl { .. }
+            | Self::SetAccessTime { .. }
             | Self::SetFlags { .. } => None,
         }
     }
@@ -136,6 +153,9 @@ impl AttrCommand {
             Self::RemoveXattr { inode, name } => xattr::remove(t, stamp, *inode, name),
             Self::SetAcl { inode, kind, value, clears_set_gid } => {
                 acl::set(t, stamp, *inode, (*kind, value), *clears_set_gid).map(Response::Attr)
+            }
+            Self::SetAccessTime { inode, previous, atime } => {
+                Ok(attr::set_access_time(t, *inode, *previous, *atime))
             }
             Self::SetFlags { inode, flags } => restriction::set(t, stamp, *inode, *flags),
         }
@@ -167,6 +187,12 @@ impl AttrCommand {
                 w.u8((*kind == AclKind::Default).into());
                 w.bytes(value);
                 w.u8((*clears_set_gid).into());
+            }
+            Self::SetAccessTime { inode, previous, atime } => {
+                w.u8(tag::SET_ACCESS_TIME);
+                w.inode(*inode);
+                w.time(*previous);
+                w.time(*atime);
             }
             Self::SetFlags { inode, flags } => {
                 w.u8(tag::SET_FLAGS);
@@ -201,6 +227,9 @@ impl AttrCommand {
                 clears_set_gid: r.bool()?,
             },
             tag::SET_FLAGS => Self::SetFlags { inode: r.inode()?, flags: InodeFlags::from_raw(r.u8()?) },
+            tag::SET_ACCESS_TIME => {
+                Self::SetAccessTime { inode: r.inode()?, previous: r.time()?, atime: r.time()? }
+            }
             _ => return Ok(None),
         }))
     }

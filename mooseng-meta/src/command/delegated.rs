@@ -25,7 +25,10 @@ pub struct DelegatedOp {
 fn is_delegated(change: &Command) -> bool {
     match change {
         Command::Name(NameCommand::Rename { mode, .. }) => *mode == RenameMode::Replace,
-        Command::Name(change) => !matches!(change, NameCommand::Link { .. }),
+        Command::Name(change) => matches!(
+            change,
+            NameCommand::Create { .. } | NameCommand::Unlink { .. } | NameCommand::Rmdir { .. }
+        ),
         Command::Attr(AttrCommand::SetAttr { change, .. }) => change.size.is_none(),
         _ => false,
     }

@@ -6,7 +6,7 @@ use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId, NewObje
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::rename::RenameMode;
-use crate::op::{create, lost_found, rename, reserve, unlink};
+use crate::op::{create, lost_found, rename, reserve, unlink, unnamed};
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -70,6 +70,38 @@ pub enum NameCommand {
         /// The behavior if the target exists.
         mode: RenameMode,
     },
+    /// `open(2)` with `O_TMPFILE`.
+    CreateUnnamed {
+        /// The directory whose group, default ACL and storage class apply.
+        parent: InodeId,
+        /// Permission bits, with the umask already applied.
+        mode: u16,
+        /// The bits that the umask has removed from `mode`.
+        umasked: u16,
+        /// Owner.
+        uid: u32,
+        /// Group, unless it is inherited from the directory.
+        gid: u32,
+        /// Whether the file may get a name (no `O_EXCL`).
+        is_linkable: bool,
+    },
+    /// `renameat2(2)` with `RENAME_WHITEOUT`.
+    Whiteout {
+        /// The old directory.
+        parent: InodeId,
+        /// The old name, which the whiteout gets.
+        name: FileName,
+        /// The new directory.
+        new_parent: InodeId,
+        /// The new name.
+        new_name: FileName,
+        /// Whether to fail if the target exists.
+        no_replace: bool,
+        /// The whiteout's owner.
+        uid: u32,
+        /// Its group, unless it is inherited from the directory.
+        gid: u32,
+    },
 }
 
 impl From<NameCommand> for Command {
@@ -82,23 +114,33 @@ impl NameCommand {
     pub(super) fn check(&self) -> Result<(), FsError> {
         match self {
             Self::Create { kind, target, .. } => create::check(*kind, target),
-            Self::Link { .. } | Self::Unlink { .. } | Self::Rmdir { .. } | Self::Rename { .. } => Ok(()),
+            Self::Link { .. }
+            | Self::Unlink { .. }
+            | Self::Rmdir { .. }
+            | Self::Rename { .. }
+            | Self::CreateUnnamed { .. }
+            | Self::Whiteout { .. } => Ok(()),
         }
     }
 
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::Create { umasked: 1.., .. } => FormatVersion::POSIX,
+            Self::CreateUnnamed { .. } | Self::Whiteout { .. } => FormatVersion::POSIX,
             _ => FormatVersion::FIRST,
         }
     }
 
     pub(super) fn each_object(&self, with: &mut impl FnMut(InodeId)) {
         match self {
-            Self::Create { parent, .. } | Self::Unlink { parent, .. } | Self::Rmdir { parent, .. } => {
+            Self::Create { parent, .. }
+            | Self::Unlink { parent, .. }
+            | Self::Rmdir { parent, .. }
+            | Self::CreateUnnamed { parent, .. } => {
                 with(*parent);
             }
             Self::Link { inode: one, new_parent: other, .. }
+            | Self::Whiteout { parent: one, new_parent: other, .. }
             | Self::Rename { parent: one, new_parent: other, .. } => {
                 with(*one);
                 with(*other);
@@ -109,11 +151,12 @@ impl NameCommand {
     pub(super) fn each_name(&self, with: &mut impl FnMut(InodeId, &FileName)) {
         match self {
             Self::Unlink { parent, name } | Self::Rmdir { parent, name } => with(*parent, name),
-            Self::Rename { parent, name, new_parent, new_name, .. } => {
+            Self::Rename { parent, name, new_parent, new_name, .. }
+            | Self::Whiteout { parent, name, new_parent, new_name, .. } => {
                 with(*parent, name);
                 with(*new_parent, new_name);
             }
-            Self::Create { .. } | Self::Link { .. } => {}
+            Self::Create { .. } | Self::Link { .. } | Self::CreateUnnamed { .. } => {}
         }
     }
 
@@ -121,7 +164,12 @@ impl NameCommand {
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::Create { name, target, .. } => name.as_bytes().len() + target.len(),
-            Self::Link { .. } | Self::Unlink { .. } | Self::Rmdir { .. } | Self::Rename { .. } => 0,
+            Self::Link { .. }
+            | Self::Unlink { .. }
+            | Self::Rmdir { .. }
+            | Self::Rename { .. }
+            | Self::CreateUnnamed { .. }
+            | Self::Whiteout { .. } => 0,
         }
     }
 
@@ -168,6 +216,17 @@ impl NameCommand {
                 let new = rename::Place { dir, name: new_name };
                 rename::rename(t, stamp, old, new, *mode)
             }
+            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
+                let (kind, mode, uid, gid) = (FileKind::File, *mode, *uid, *gid);
+                let file = NewObject { kind, mode, uid, gid, rdev: 0, target_bytes: 0 };
+                unnamed::create(t, stamp, *parent, (&file, *umasked), *is_linkable)
+            }
+            Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
+                let old = rename::Place { dir: *parent, name };
+                let new = rename::Place { dir: *new_parent, name: new_name };
+                let mode = if *no_replace { RenameMode::NoReplace } else { RenameMode::Replace };
+                rename::leaving_whiteout(t, stamp, (old, new), mode, (*uid, *gid))
+            }
         }
     }
 
@@ -210,6 +269,24 @@ impl NameCommand {
                 w.name(new_name);
                 w.u8(mode.raw());
             }
+            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
+                w.u8(tag::CREATE_UNNAMED);
+                w.inode(*parent);
+                for number in [u32::from(*mode), u32::from(*umasked), *uid, *gid] {
+                    w.var(number.into());
+                }
+                w.u8((*is_linkable).into());
+            }
+            Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
+                w.u8(tag::WHITEOUT);
+                w.inode(*parent);
+                w.name(name);
+                w.inode(*new_parent);
+                w.name(new_name);
+                w.u8((*no_replace).into());
+                w.var((*uid).into());
+                w.var((*gid).into());
+            }
         }
     }
 
@@ -236,6 +313,23 @@ impl NameCommand {
                 new_parent: r.inode()?,
                 new_name: r.name()?,
                 mode: RenameMode::from_raw(r.u8()?).ok_or(CodecError::Value("rename mode"))?,
+            },
+            tag::CREATE_UNNAMED => Self::CreateUnnamed {
+                parent: r.inode()?,
+                mode: r.narrow()?,
+                umasked: r.narrow()?,
+                uid: r.narrow()?,
+                gid: r.narrow()?,
+                is_linkable: r.bool()?,
+            },
+            tag::WHITEOUT => Self::Whiteout {
+                parent: r.inode()?,
+                name: r.name()?,
+                new_parent: r.inode()?,
+                new_name: r.name()?,
+                no_replace: r.bool()?,
+                uid: r.narrow()?,
+                gid: r.narrow()?,
             },
             _ => return Ok(None),
         }))

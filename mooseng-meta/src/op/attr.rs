@@ -65,6 +65,18 @@ pub(crate) fn set(
     Ok(Response::Attr(row.attr(inode)))
 }
 
+/// Records a read. It changes no other time, and yields to any change of the access time since the reader saw `previous`.
+pub(crate) fn set_access_time(t: &mut Tables, inode: InodeId, previous: TimeNs, atime: TimeNs) -> Response {
+    if let Some(mut row) = t.inode(inode)
+        && row.atime == previous
+        && row.flags.check_mutable().is_ok()
+    {
+        row.atime = atime;
+        t.put_inode(inode, &row);
+    }
+    Response::Done
+}
+
 /// Returns the lower of the old and new size, or `None` if the size is unchanged.
 fn resized_at(t: &Tables, inode: InodeId, size: u64) -> Result<Option<u64>, FsError> {
     let old = t.need_file(inode)?.size;

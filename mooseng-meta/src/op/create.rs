@@ -1,9 +1,11 @@
 //! Creates objects and hard links.
 
 use bytes::Bytes;
-use mooseng_types::{Attr, ClassId, FileKind, FileName, FsError, InodeId, NewObject, SYMLINK_MAX, TimeNs};
+use mooseng_types::{
+    Attr, ClassId, FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, SYMLINK_MAX, TimeNs,
+};
 
-use super::{acl, reserve};
+use super::{acl, reserve, unnamed};
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::response::Response;
@@ -25,7 +27,7 @@ pub(crate) fn check(kind: FileKind, target: &Bytes) -> Result<(), FsError> {
 }
 
 /// The new object's row.
-fn row_of(attr: &Attr, parent: InodeId, class: ClassId) -> InodeRow {
+pub(super) fn row_of(attr: &Attr, parent: InodeId, class: ClassId) -> InodeRow {
     let is_dir = attr.kind == FileKind::Directory;
     InodeRow {
         kind: attr.kind,
@@ -72,7 +74,8 @@ pub(crate) fn create(
         None => t.new_inode()?,
     };
     let attr = acl::inherit(t, (parent, &dir), new.attr(inode, (dir.mode, dir.gid), stamp), umasked);
-    let row = row_of(&attr, parent, dir.class);
+    let mut row = row_of(&attr, parent, dir.class);
+    row.place_in(parent, t.format_version);
     t.join_class(row.class);
     t.put_inode(inode, &row);
     if !target.is_empty() {
@@ -103,12 +106,14 @@ pub(crate) fn link(
     row.flags.check_unrestricted()?;
     match row.nlink {
         _ if row.is_dir() => return Err(FsError::NotPermitted),
-        0 => return Err(FsError::NotFound),
+        0 if !row.flags.has(InodeFlags::LINKABLE) => return Err(FsError::NotFound),
         LINKS_MAX.. => return Err(FsError::TooManyLinks),
         _ => {}
     }
 
+    unnamed::end(t, inode, &mut row);
     row.nlink += 1;
+    row.place_in(parent, t.format_version);
     row.ctime = stamp;
     t.put_inode(inode, &row);
     t.put_dentry(parent, name, Dentry { inode, kind: row.kind });

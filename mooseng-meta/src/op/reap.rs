@@ -15,6 +15,9 @@ pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Response {
     for &inode in inodes {
         if t.rows.contains(&key::orphan(inode)) {
             reap(t, inode);
+        } else if t.rows.contains(&key::linkable(inode)) {
+            super::unnamed::abandon(t, inode);
+            reap(t, inode);
         }
     }
     Response::Done
@@ -49,7 +52,7 @@ fn reap(t: &mut Tables, inode: InodeId) {
     super::lock::end_file(t, inode);
     t.rows.delete(&key::inode(inode));
     t.leave_class(row.class);
-    // An orphan never regains a name, so this row is written only once.
+    // An ordinary orphan never regains a name, so this row is written only once.
     t.rows.delete_written_once(&key::orphan(inode));
     t.counters.totals.inodes -= 1;
 }

@@ -1,9 +1,10 @@
 //! Renames and exchanges directory entries.
 
-use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, TimeNs};
+use bytes::Bytes;
+use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
 use super::unlink::drop_name;
-use super::{DirChange, change_dir};
+use super::{DirChange, change_dir, create};
 use crate::inode::Dentry;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -83,6 +84,25 @@ pub(crate) fn rename(
     }
 }
 
+/// `renameat2(2)` with `RENAME_WHITEOUT`: the old name then refers to a new character device with the number 0.
+pub(crate) fn leaving_whiteout(
+    t: &mut Tables,
+    stamp: TimeNs,
+    (old, new): (Place<'_>, Place<'_>),
+    mode: RenameMode,
+    (uid, gid): (u32, u32),
+) -> Result<Response, FsError> {
+    // Once the rename has succeeded, only the lack of an inode number could refuse the whiteout.
+    InodeId::of_cell(t.cell, t.counters.next_inode).ok_or(FsError::NoSpace)?;
+    rename(t, stamp, old, new, mode)?;
+    // Two names of one object both stay.
+    if t.dentry(old.dir, old.name).is_none() {
+        let whiteout = NewObject { kind: FileKind::CharDevice, mode: 0, uid, gid, rdev: 0, target_bytes: 0 };
+        create::create(t, stamp, (old.dir, old.name), (&whiteout, &Bytes::new(), 0), None)?;
+    }
+    Ok(Response::Done)
+}
+
 fn replace(
     t: &mut Tables,
     stamp: TimeNs,
@@ -143,8 +163,6 @@ fn put_moved(t: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
     t.put_dentry(place.dir, place.name, dentry);
     let Some(mut row) = t.inode(dentry.inode) else { return };
     row.ctime = stamp;
-    if row.is_dir() {
-        row.parent = place.dir;
-    }
+    row.place_in(place.dir, t.format_version);
     t.put_inode(dentry.inode, &row);
 }

@@ -1,6 +1,6 @@
 //! Trash operations on deleted objects.
 
-use mooseng_types::{FsError, InodeId, TimeNs};
+use mooseng_types::{FileKind, FormatVersion, FsError, InodeId, TimeNs};
 
 use super::rename::Place;
 use super::{DirChange, change_dir};
@@ -14,7 +14,9 @@ use crate::trash_row::TrashRow;
 /// Moves an object that lost its last name to the trash, if its class has a trash retention.
 pub(super) fn take(t: &mut Tables, stamp: TimeNs, inode: InodeId, row: &InodeRow, name: Place<'_>) -> bool {
     let retention = t.row(&key::class(row.class)).map_or(0, |TrashRetention(seconds)| seconds);
-    if retention == 0 {
+    // Overlayfs creates and removes whiteouts all the time, and they hold nothing.
+    let is_whiteout = row.kind == FileKind::CharDevice && row.rdev == 0;
+    if retention == 0 || (is_whiteout && t.format_version >= FormatVersion::POSIX) {
         return false;
     }
     let end = stamp.plus_ms(u64::from(retention) * 1000);
@@ -45,9 +47,7 @@ pub(crate) fn restore(
     leave(t, inode, &trashed);
     row.nlink = if is_dir { 2 } else { 1 };
     row.ctime = stamp;
-    if is_dir {
-        row.parent = name.dir;
-    }
+    row.place_in(name.dir, t.format_version);
     t.put_inode(inode, &row);
     t.put_dentry(name.dir, name.name, Dentry { inode, kind: row.kind });
     change_dir(t, stamp, name.dir, DirChange { entries: 1, subdirs: i32::from(is_dir) });

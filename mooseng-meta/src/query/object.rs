@@ -26,6 +26,12 @@ impl MetaState {
         self.tables.need_dir(dir).map(|row| row.parent)
     }
 
+    /// Returns the directory that holds an object's only name, or `None` if it has several or this is not recorded.
+    pub fn directory_of(&self, inode: InodeId) -> Result<Option<InodeId>, FsError> {
+        let row = self.tables.need(inode)?;
+        Ok(Some(row.parent).filter(|parent| row.nlink > 0 && parent.raw() != 0))
+    }
+
     /// Returns a symbolic link's target.
     pub fn readlink(&self, inode: InodeId) -> Result<Bytes, FsError> {
         if self.tables.need(inode)?.kind != FileKind::Symlink {
@@ -71,7 +77,7 @@ impl MetaState {
     /// Whether the object is an orphan.
     #[must_use]
     pub fn is_orphan(&self, inode: InodeId) -> bool {
-        self.tables.rows.contains(&key::orphan(inode))
+        self.tables.rows.contains(&key::orphan(inode)) || self.tables.rows.contains(&key::linkable(inode))
     }
 
     /// Returns up to `limit` orphans, oldest first.

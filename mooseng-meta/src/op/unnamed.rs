@@ -1,0 +1,51 @@
+//! Unnamed files (`O_TMPFILE`), which are orphans from their creation until they are linked or reaped.
+
+use mooseng_types::{FsError, InodeFlags, InodeId, NewObject, TimeNs};
+
+use super::acl;
+use super::create::row_of;
+use crate::inode::InodeRow;
+use crate::key;
+use crate::response::Response;
+use crate::tables::Tables;
+
+/// Creates a file that inherits from a directory without an entry in it.
+pub(crate) fn create(
+    t: &mut Tables,
+    stamp: TimeNs,
+    parent: InodeId,
+    (new, umasked): (&NewObject, u16),
+    is_linkable: bool,
+) -> Result<Response, FsError> {
+    let dir = t.need_dir(parent)?;
+    dir.flags.check_mutable()?;
+
+    let inode = t.new_inode()?;
+    let attr = acl::inherit(t, (parent, &dir), new.attr(inode, (dir.mode, dir.gid), stamp), umasked);
+    let flags = attr.flags().with(InodeFlags::LINKABLE, is_linkable);
+    let row = InodeRow { nlink: 0, flags, ..row_of(&attr, parent, dir.class) };
+    t.join_class(row.class);
+    t.put_inode(inode, &row);
+    if is_linkable {
+        t.add_linkable(inode);
+    } else {
+        t.add_orphan(inode);
+    }
+    Ok(Response::Attr(row.attr(inode)))
+}
+
+/// Ends a file's time as a linkable orphan, if it is one. The caller stores the row.
+pub(super) fn end(t: &mut Tables, inode: InodeId, row: &mut InodeRow) {
+    if row.flags.has(InodeFlags::LINKABLE) {
+        row.flags = row.flags.with(InodeFlags::LINKABLE, false);
+        t.rows.delete_written_once(&key::linkable(inode));
+    }
+}
+
+/// Makes a linkable file an ordinary orphan, so that it cannot get a name while it is partly reaped.
+pub(super) fn abandon(t: &mut Tables, inode: InodeId) {
+    let Some(mut row) = t.inode(inode) else { return };
+    end(t, inode, &mut row);
+    t.put_inode(inode, &row);
+    t.add_orphan(inode);
+}
