@@ -1,5 +1,6 @@
 //! The end-to-end suites. Each drives a real, mounted cluster as a user would, within a time limit.
 
+mod acl;
 mod bad_start;
 mod bit_rot;
 mod classes;
@@ -158,7 +159,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 40] = [
+pub(crate) const SUITES: [Suite; 41] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -175,6 +176,7 @@ pub(crate) const SUITES: [Suite; 40] = [
     suite("differential", Busy, |context| minutes(8 + 2 * differential::rounds(context)), differential::run),
     suite("smoke", Busy, |_| minutes(8), smoke::run),
     suite("copy_range", Busy, |_| minutes(10), copy_range::run),
+    suite("acl", Busy, |_| minutes(10), acl::run),
     suite("membership", Busy, |_| minutes(5), membership::run),
     suite("upgrade", Busy, |_| minutes(4), upgrade::run),
     suite("full_disk", Busy, |_| minutes(5), full_disk::run),

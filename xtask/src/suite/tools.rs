@@ -21,7 +21,8 @@ pub(crate) struct Program {
     pub(crate) optional_for: &'static [&'static str],
 }
 
-pub(crate) const PROGRAMS: [Program; 16] = [
+pub(crate) const PROGRAMS: [Program; 20] = [
+    Program { name: "chattr", package: "e2fsprogs", required_by: &["acl"], optional_for: &[] },
     Program { name: "chromium", package: "chromium", required_by: &["web"], optional_for: &[] },
     Program { name: "dpipe", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
     Program { name: "fio", package: "fio", required_by: &[], optional_for: &["smoke"] },
@@ -51,10 +52,18 @@ pub(crate) const PROGRAMS: [Program; 16] = [
         required_by: &["failover", "join", "regions_packets"],
         optional_for: &[],
     },
-    Program { name: "rsync", package: "rsync", required_by: &[], optional_for: &["smoke"] },
+    Program { name: "rsync", package: "rsync", required_by: &["acl"], optional_for: &["smoke"] },
+    Program { name: "setfacl", package: "acl", required_by: &["acl"], optional_for: &[] },
+    Program { name: "setfattr", package: "attr", required_by: &["acl"], optional_for: &[] },
+    Program { name: "setpriv", package: "util-linux", required_by: &["acl"], optional_for: &[] },
     Program { name: "sqlite3", package: "sqlite3", required_by: &["outages"], optional_for: &["smoke"] },
     Program { name: "systemd-analyze", package: "systemd", required_by: &["package"], optional_for: &[] },
-    Program { name: "tar", package: "tar", required_by: &["counts", "release_data"], optional_for: &[] },
+    Program {
+        name: "tar",
+        package: "tar",
+        required_by: &["acl", "counts", "release_data"],
+        optional_for: &[],
+    },
     Program { name: "tmux", package: "tmux", required_by: &["web"], optional_for: &[] },
     Program { name: "vde_plug", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
     Program {
