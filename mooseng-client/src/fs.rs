@@ -1,6 +1,8 @@
 //! The file system without FUSE: [`Client`], its operations, and the bodies of its background threads.
 
 mod access;
+mod access_times;
+mod ancestry;
 mod attrs;
 mod client;
 mod copy;
@@ -17,6 +19,7 @@ mod read;
 mod rescue;
 mod sparse;
 mod sync;
+mod unnamed;
 mod write_back;
 
 pub use self::client::Client;

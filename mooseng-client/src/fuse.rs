@@ -11,6 +11,7 @@ mod copy;
 mod dir;
 mod dispatch;
 mod entry;
+mod export;
 mod files;
 mod flags;
 mod handles;
@@ -56,7 +57,9 @@ pub(crate) const BACKGROUND_MAX: u16 = 512;
 /// With this many of them in progress the kernel skips optional read-ahead and write-back.
 const CONGESTION_THRESHOLD: u16 = 48;
 /// Capabilities requested from the kernel, each if available.
-const CAPABILITIES: [InitFlags; 8] = [
+const CAPABILITIES: [InitFlags; 9] = [
+    // File handles outlive the kernel's cache, and the mount.
+    InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,

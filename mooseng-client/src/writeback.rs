@@ -2,6 +2,7 @@
 //!
 //! [`OpQueue`] orders the changes of entries and attributes. [`DirtyFiles`] has the closed files whose data is dirty.
 
+pub(crate) mod access_times;
 pub(crate) mod deferred_attrs;
 mod dirty_files;
 mod op;

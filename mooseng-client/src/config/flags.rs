@@ -10,6 +10,7 @@ use super::{ClientConfig, MountFlag};
 pub(super) struct Flags {
     set: Vec<MountFlag>,
     allow_other: bool,
+    pub(super) relatime: bool,
 }
 
 impl Flags {
@@ -19,7 +20,10 @@ impl Flags {
             "dev" | "nodev" => (MountFlag::Dev, word == "dev"),
             "suid" | "nosuid" => (MountFlag::Suid, word == "suid"),
             "noexec" | "exec" => (MountFlag::NoExec, word == "noexec"),
-            "noatime" | "atime" | "relatime" => (MountFlag::NoAtime, word == "noatime"),
+            "noatime" | "atime" | "relatime" => {
+                self.relatime = word == "relatime" || (self.relatime && word == "atime");
+                (MountFlag::NoAtime, word == "noatime")
+            }
             "allow_other" => {
                 self.allow_other = true;
                 return Ok(());
@@ -36,7 +40,7 @@ impl Flags {
             | "_netdev" => return Ok(()),
             _ => {
                 return Err(format!(
-                    "{word:.40} is not one of ro, rw, dev, nodev, suid, nosuid, exec, noexec, atime, noatime and allow_other"
+                    "{word:.40} is not one of ro, rw, dev, nodev, suid, nosuid, exec, noexec, atime, relatime, noatime and allow_other"
                 ));
             }
         };

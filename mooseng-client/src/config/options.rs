@@ -42,6 +42,10 @@ pub struct ClientOptions {
     pub metrics_listen: String,
     /// Whether the mount supports POSIX ACLs. Without them its kernel checks only the mode.
     pub acl: bool,
+    /// Whether `statx(2)` reports birth times, for which the kernel sends one more request per object.
+    pub birth_time: bool,
+    /// Whether reads through a mount update access times, by the `relatime` rule of `mount(8)`.
+    pub relatime: bool,
 }
 
 impl From<ClientConfig> for ClientOptions {
@@ -53,6 +57,8 @@ impl From<ClientConfig> for ClientOptions {
             consistency: Consistency::Strong,
             max_staleness_ms: 5000,
             acl: true,
+            birth_time: true,
+            relatime: false,
             metrics_listen: Daemon::Mount.default_listen().into(),
         }
     }
@@ -81,6 +87,9 @@ impl ClientOptions {
     /// Gives addresses and the cluster id their canonical form.
     pub(crate) fn normalize(&mut self) -> Result<(), ConfigError> {
         self.config.masters = config::masters(&self.config.masters)?;
+        if self.relatime {
+            self.config.options.retain(|flag| *flag != MountFlag::NoAtime);
+        }
         self.config.cluster_id = config::cluster_id(&self.config.cluster_id);
         Daemon::Mount.normalize_listen(&mut self.metrics_listen)
     }
@@ -175,6 +184,7 @@ impl<'de> Visitor<'de> for OptionsVisitor {
         let rest = ConfigKeys { map, options: &mut options, flags: &mut flags };
         options.config = ClientConfig::deserialize(MapAccessDeserializer::new(rest))?;
         if let Some(flags) = flags {
+            options.relatime |= flags.relatime;
             flags.apply(&mut options.config);
         }
         Ok(options)
@@ -200,6 +210,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                     match key {
                         OptionKey::DirtyExpire => self.options.dirty_expire_ms = self.map.next_value()?,
                         OptionKey::Acl => self.options.acl = self.map.next_value()?,
+                        OptionKey::BirthTime => self.options.birth_time = self.map.next_value()?,
+                        OptionKey::Relatime => self.options.relatime = self.map.next_value()?,
                         OptionKey::Flags => *self.flags = Some(self.map.next_value()?),
                         OptionKey::Region => self.options.region = self.map.next_value()?,
                         OptionKey::Consistency => {
@@ -232,12 +244,16 @@ const OPTION_KEYS: &[(&str, OptionKey)] = &[
     ("max_staleness_ms", OptionKey::MaxStaleness),
     ("metrics_listen", OptionKey::MetricsListen),
     ("acl", OptionKey::Acl),
+    ("birth_time", OptionKey::BirthTime),
+    ("relatime", OptionKey::Relatime),
     ("options", OptionKey::Flags),
 ];
 
 #[derive(Clone, Copy)]
 enum OptionKey {
     Flags,
+    BirthTime,
+    Relatime,
     Acl,
     DirtyExpire,
     Region,

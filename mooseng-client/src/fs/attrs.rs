@@ -64,6 +64,9 @@ impl Client {
 
     /// Changes attributes. A size change first flushes and commits written data and releases the leases.
     pub fn setattr(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
+        if change.atime.is_some() {
+            self.cancel_read(inode);
+        }
         self.change_attributes(inode, change).map(|attr| self.exported(attr))
     }
 

@@ -10,6 +10,7 @@ use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
 use mooseng_types::{Attr, Consistency, InodeId};
 
+use super::access_times::Relatime;
 use super::inode::Inode;
 use super::keepalive::{self, EventReceiver, Events};
 use super::{dirty_files, write_back};
@@ -90,6 +91,10 @@ pub struct Client {
     pub(crate) follower_ttl_max: Duration,
     /// Whether a mount supports ACLs.
     pub(crate) has_acls: bool,
+    /// Whether a mount reports birth times.
+    pub(crate) has_birth_times: bool,
+    /// Present if reads update access times.
+    pub(super) relatime: Option<Relatime>,
     /// Closed files are being released in the background.
     is_releasing: AtomicBool,
     /// The caller has asked for extra attributes.
@@ -181,6 +186,8 @@ impl Client {
             mapped: Mutex::default(),
             follower_ttl_max: Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 }),
             has_acls: options.acl,
+            has_birth_times: options.birth_time,
+            relatime: (options.relatime && !config.read_only).then(Relatime::default),
             is_releasing: AtomicBool::new(false),
             reports_extra: AtomicBool::new(false),
             events,
@@ -278,6 +285,9 @@ impl Client {
         if let Err(error) = self.masters.flush_ops() {
             tracing::error!(%error, "failed to flush delegated operations at shutdown; they may be lost");
             outcome = outcome.and(Err(error));
+        }
+        if let Err(error) = self.send_access_times() {
+            tracing::warn!(%error, "failed to send access times at shutdown; dropping them");
         }
         outcome = outcome.and(self.report_losses());
         self.masters.begin_closing();

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FILE_SIZE_MAX, FileKind, FileName, FsError, InodeId};
+use mooseng_types::{Attr, FILE_SIZE_MAX, FileKind, FileName, FsError, InodeFlags, InodeId};
 
 use super::Client;
 use super::executor::WaitLimit;
@@ -73,7 +73,7 @@ impl Client {
         }
     }
 
-    fn opened_by_create(&self, attr: Attr, requested_at: u64) -> Arc<OpenFile> {
+    pub(super) fn opened_by_create(&self, attr: Attr, requested_at: u64) -> Arc<OpenFile> {
         let inode = self.load_inode(attr.inode);
         let mut core = inode.enter(self);
         core.file.apply_attr(attr, requested_at, self.next_stamp());
@@ -128,7 +128,7 @@ impl Client {
         let opened = opened?;
         let attr = opened.attr;
         // Use the masters' reply: what other threads have cached meanwhile may be older.
-        if attr.nlink < links_min {
+        if attr.nlink < links_min && !attr.flags().has(InodeFlags::LINKABLE) {
             self.opens().closed(inode);
             return Err(FsError::Stale.into());
         }

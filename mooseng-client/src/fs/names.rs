@@ -9,7 +9,7 @@ use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
 use super::Client;
 use crate::cache::prefetch::Wanted;
 use crate::cache::{AttrReply, Dentry, LookupResult, PostOpAttrs, Target};
-use crate::types::{NewNode, RenameMode};
+use crate::types::{Caller, NewNode, RenameMode};
 use crate::{ClientError, Result};
 
 /// Lookups in a directory within this time count as one series.
@@ -186,6 +186,7 @@ impl Client {
     pub fn link(self: &Arc<Self>, inode: InodeId, parent: InodeId, name: &FileName) -> Result<Attr> {
         self.writable()?;
         self.flush_closed(None);
+        self.complete_unnamed(inode)?;
         let stamp = self.next_stamp();
         let linked = self.change_name(parent, name, || self.masters.link(inode, parent, name))?;
         Ok(self.exported(self.visible(linked, stamp)))
@@ -283,6 +284,17 @@ impl Client {
         to: (InodeId, &FileName),
         mode: RenameMode,
     ) -> Result<()> {
+        self.rename_with(from, to, mode, None)
+    }
+
+    /// Like `rename`. With `whiteout`, the old name then refers to a whiteout of that owner (`RENAME_WHITEOUT`).
+    pub(crate) fn rename_with(
+        self: &Arc<Self>,
+        from: (InodeId, &FileName),
+        to: (InodeId, &FileName),
+        mode: RenameMode,
+        whiteout: Option<Caller>,
+    ) -> Result<()> {
         self.writable()?;
         // A program that renames a finished file into place relies on its content, and the old file is gone.
         self.flush_closed(None);
@@ -291,19 +303,28 @@ impl Client {
         let _removal = self.begin_removal(there)?;
         let may_replace = mode == RenameMode::Replace;
         if mode != RenameMode::Exchange
+            && whiteout.is_none()
             && self.are_cached_as_visible([moved, there])
             && self.masters.op_queue().rename(from, to, may_replace).is_some()
         {
             return Ok(());
         }
         let renamed = self.change_names([from.0, to.0], || {
-            let post_op = self.masters.rename(from, to, mode)?.filter(|post_op| !post_op.others.is_empty());
+            let post_op = match whiteout {
+                Some(owner) => self.masters.whiteout(from, to, mode, owner)?,
+                None => self.masters.rename(from, to, mode)?,
+            };
+            let post_op = post_op.filter(|post_op| !post_op.others.is_empty());
             let target = |to: Option<InodeId>| {
                 let is_right =
                     to.filter(|to| post_op.as_ref().is_some_and(|post_op| post_op.others.contains(to)));
                 is_right.map_or(Target::Somewhere, Target::To)
             };
-            let old = if mode == RenameMode::Exchange { target(there) } else { Target::Nowhere };
+            let old = match mode {
+                RenameMode::Exchange => target(there),
+                _ if whiteout.is_some() => Target::Somewhere,
+                _ => Target::Nowhere,
+            };
             let names = vec![(from.0, bytes(from.1), old), (to.0, bytes(to.1), target(moved))];
             Ok(Changed { names, post_op, created: None })
         });

@@ -17,6 +17,7 @@ impl Client {
         for inode in self.loaded_inodes() {
             outcome = outcome.and(self.flush_and_commit(&inode, true));
         }
+        outcome = outcome.and_then(|()| self.send_access_times());
         // An interrupted call must not consume the error report.
         outcome.and_then(|()| self.report_losses())
     }

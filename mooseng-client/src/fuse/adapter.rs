@@ -164,6 +164,25 @@ impl Filesystem for Adapter {
         });
     }
 
+    fn statx(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        _fh: Option<FileHandle>,
+        _flags: u32,
+        _mask: fuser::StatxMask,
+        reply: fuser::ReplyStatx,
+    ) {
+        if !self.0.client.has_birth_times {
+            // The kernel then answers from its cached attributes, and never asks again.
+            return self.reject(reply, Errno::ENOSYS);
+        }
+        let thread = req.pid();
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            fs.statx(fs.id(ino), thread, call);
+        });
+    }
+
     fn setattr(
         &self,
         req: &Request,
@@ -219,6 +238,7 @@ impl Filesystem for Adapter {
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            fs.client.record_read(fs.id(ino));
             call.finish(fs.client.readlink(fs.id(ino)), |reply, target| reply.data(&target));
         });
     }
@@ -309,10 +329,11 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
-        _owner: Option<Owner>,
+        owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let mode = match flags {
+        let whiteout = owner.map(|owner| Caller { uid: owner.uid, gid: owner.gid });
+        let mode = match flags - RenameFlags::RENAME_WHITEOUT {
             none if none.is_empty() => RenameMode::Replace,
             RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
             RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
@@ -325,7 +346,8 @@ impl Filesystem for Adapter {
             [name.as_bytes(), newname.as_bytes()],
             move |fs, call, [name, newname]| {
                 let result = file_name(name).and_then(|name| {
-                    fs.client.rename((fs.id(parent), &name), (fs.id(newparent), &file_name(newname)?), mode)
+                    let to = (fs.id(newparent), &file_name(newname)?);
+                    fs.client.rename_with((fs.id(parent), &name), to, mode, whiteout)
                 });
                 fs.names_changed(parent);
                 fs.names_changed(newparent);
@@ -401,6 +423,27 @@ impl Filesystem for Adapter {
         );
     }
 
+    fn tmpfile(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        self.0.serve(self.on(req, Kind::Change, parent), reply, [], move |fs, call, []| {
+            fs.create_unnamed(
+                parent,
+                (&node(owner, FileKind::File, mode), umask as u16),
+                OpenFlags(flags),
+                call,
+            );
+        });
+    }
+
     fn read(
         &self,
         req: &Request,
@@ -425,6 +468,9 @@ impl Filesystem for Adapter {
             [],
             move |fs, call, []| {
                 let read = fs.files.get(fh).and_then(|file| fs.client.read(&file, offset, size.into()));
+                if read.is_ok() {
+                    fs.record_read(ino, flags);
+                }
                 // A kernel that caches writes knows the length better than we do.
                 let may_be_stale = lock_owner.is_none() && !fs.writes_back;
                 call.finish(read, |reply, data| {

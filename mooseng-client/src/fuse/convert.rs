@@ -77,7 +77,7 @@ pub(super) fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-fn system_time(time: TimeNs) -> SystemTime {
+pub(super) fn system_time(time: TimeNs) -> SystemTime {
     let ns = Duration::from_nanos(time.raw().unsigned_abs());
     if time.raw() >= 0 { UNIX_EPOCH + ns } else { UNIX_EPOCH - ns }
 }

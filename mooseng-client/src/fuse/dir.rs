@@ -120,6 +120,9 @@ impl FuseFs {
         mut add: impl FnMut(&Listed<'_>) -> bool,
     ) -> Result<()> {
         let (thread, directory, handle) = (at.0, self.id(at.1), at.2);
+        if offset == 0 {
+            self.client.record_read(directory);
+        }
         if !self.kernel_leases {
             return self.list_from(&mut lock(&*self.dirs.get(handle)?), offset, plus, add);
         }

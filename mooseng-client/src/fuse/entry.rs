@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry};
+use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
 use mooseng_types::{Attr, FileKind, FsError, InodeId};
 
 use super::calls::Call;
-use super::convert::{file_attr, file_name, generation};
+use super::convert::{file_attr, file_name, generation, system_time};
 use super::stale::RetryPath;
 use super::{FuseFs, dir};
 use crate::Result;
@@ -24,7 +24,8 @@ impl FuseFs {
     /// Records and converts attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attr) -> fuser::FileAttr {
         self.kernel.record_attr(attr, self.client.clock.monotonic());
-        fuser::FileAttr { blocks: self.blocks(attr), ..file_attr(attr) }
+        let atime = system_time(self.client.access_time(attr));
+        fuser::FileAttr { blocks: self.blocks(attr), atime, ..file_attr(attr) }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -33,6 +34,9 @@ impl FuseFs {
 
     /// Replies to a lookup.
     pub(super) fn lookup(&self, parent: INodeNo, name: &[u8], thread: u32, call: &Call<'_, ReplyEntry>) {
+        if matches!(name, b"." | b"..") {
+            return self.lookup_handle(parent, name == b"..", call);
+        }
         let is_retry = self.stale_retries.has(thread, self.now());
         let from_follower = match is_retry || !self.client.masters.has_weak_level() {
             true => Ok(None),
@@ -67,11 +71,25 @@ impl FuseFs {
 
     /// Replies to a request for attributes.
     pub(super) fn getattr(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyAttr>) {
-        let found = self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
+        call.finish(self.stat(inode, thread), |reply, (attr, ttl)| {
+            reply.attr(&ttl, &self.record_attr(&attr))
+        });
+    }
+
+    /// Like `getattr`, with the birth time, which the kernel then keeps for as long as it knows the object.
+    pub(super) fn statx(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyStatx>) {
+        call.finish(self.stat(inode, thread), |reply, (attr, ttl)| {
+            let attr = self.record_attr(&attr);
+            reply.statx(&ttl, &StatxAttr { btime: Some(attr.crtime), ..attr.into() });
+        });
+    }
+
+    /// Returns an object's attributes and their timeout in the kernel.
+    fn stat(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
+        self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
             let (attr, ttl) = self.attributes(inode, thread)?;
             Ok((attr, self.timeouts(&attr, None, ttl).0))
-        });
-        call.finish(found, |reply, (attr, ttl)| reply.attr(&ttl, &self.record_attr(&attr)));
+        })
     }
 
     /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel

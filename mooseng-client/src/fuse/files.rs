@@ -1,14 +1,17 @@
 //! Requests on open files: open, create, write, sync, release.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use fuser::{FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyEmpty, ReplyWrite, WriteFlags};
+use fuser::{
+    FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyCreate, ReplyEmpty, ReplyWrite, WriteFlags,
+};
 use mooseng_types::{Attr, FsError, InodeFlags, InodeId};
 
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
-use super::convert::file_name;
+use super::convert::{file_name, generation};
 use super::flags::check_open;
 use super::privileges::Cause;
 use super::unreported::Scope;
@@ -59,6 +62,10 @@ impl FuseFs {
             let trusted = self.kernel.opens(&attr, pages, self.client.clock.monotonic());
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
+                // Reads of cached pages cause no request, so the open stands for them.
+                if only_reads && self.record_read(ino, flags) {
+                    self.kernel.invalidate_own_change(attr.inode);
+                }
             }
             // A kernel that caches writes would accept any write to an append-only file.
             let is_checked = self.writes_back && !only_reads && attr.flags().has(InodeFlags::APPEND);
@@ -71,6 +78,31 @@ impl FuseFs {
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
         Ok((self.files.add(file), open_flags))
+    }
+
+    /// Handles a read through a handle with these flags. Returns whether the access time changed.
+    pub(super) fn record_read(&self, ino: INodeNo, flags: OpenFlags) -> bool {
+        flags.0 & libc::O_NOATIME == 0 && self.client.record_read(self.id(ino))
+    }
+
+    /// Implements `O_TMPFILE`.
+    pub(super) fn create_unnamed(
+        &self,
+        parent: INodeNo,
+        node: (&NewNode, u16),
+        flags: OpenFlags,
+        call: &Call<'_, ReplyCreate>,
+    ) {
+        let created = self.client.create_unnamed(self.id(parent), node, flags.0 & libc::O_EXCL == 0);
+        let opened =
+            created.map(|(attr, file)| (attr, self.files.add(file), self.cache_flags(attr.inode, flags)));
+        let late = call.deliver(opened, |reply, (attr, handle, how)| {
+            let ttl = self.timeouts(&attr, None, Duration::MAX).0;
+            reply.created(&ttl, &self.record_attr(&attr), generation(&attr), handle, how);
+        });
+        if let Some(Ok((attr, handle, _))) = late {
+            self.undo_open(attr.inode, handle, flags);
+        }
     }
 
     /// Closes a file again if its flags forbid the open.

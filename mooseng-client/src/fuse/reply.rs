@@ -65,6 +65,7 @@ replies!(
     Open(ReplyOpen),
     Sent(Sent),
     Statfs(ReplyStatfs),
+    Statx(fuser::ReplyStatx),
     Write(ReplyWrite),
     Xattr(ReplyXattr),
 );

@@ -71,6 +71,8 @@ pub struct OpenFiles {
     released_since: bool,
     /// The number of removals in progress.
     removals: u32,
+    /// The number of lists taken so far.
+    lists: u64,
 }
 
 impl OpenFiles {
@@ -264,9 +266,15 @@ impl OpenFiles {
     /// Lists all open files, for a new leader.
     pub fn list(&mut self) -> OpenList {
         self.released_since = false;
+        self.lists += 1;
         self.open.values_mut().for_each(|entry| entry.may_be_reported = true);
         let as_of = self.creating.first().map_or(self.last, |first| first - 1);
         OpenList { as_of, inodes: self.open.keys().copied().collect() }
+    }
+
+    /// Returns how many lists have been taken.
+    pub(crate) fn lists(&self) -> u64 {
+        self.lists
     }
 
     /// Whether a file is open under a read lease alone. The masters keep it for a lapsed session only if they know of

@@ -67,6 +67,7 @@ impl Args {
         let uses_defaults = named.is_none() && self.source.is_some();
         let file = if uses_defaults { default_config() } else { named };
         let mut client = load(file.as_deref(), &options.overrides)?;
+        client.relatime = options.relatime.unwrap_or(client.relatime);
         let config = &mut client.config;
         options.apply_flags(config);
         if let Some(mount_point) = &self.mount_point {

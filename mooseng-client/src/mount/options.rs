@@ -35,6 +35,8 @@ pub(super) struct Options {
     pub(super) log_file: Option<PathBuf>,
     /// Keys of the configuration file, with their values.
     pub(super) overrides: Vec<(String, String)>,
+    /// Set by `relatime` and `noatime`.
+    pub(super) relatime: Option<bool>,
     mount_timeout: Option<Duration>,
     is_network_device: bool,
     is_read_only: bool,
@@ -63,7 +65,8 @@ impl Options {
             ("suid" | "nosuid", None) => self.flags.push((MountFlag::Suid, key == "suid")),
             ("exec" | "noexec", None) => self.flags.push((MountFlag::NoExec, key == "noexec")),
             ("atime" | "relatime" | "noatime", None) => {
-                self.flags.push((MountFlag::NoAtime, key == "noatime"))
+                self.flags.push((MountFlag::NoAtime, key == "noatime"));
+                self.relatime = (key != "atime").then_some(key == "relatime").or(self.relatime);
             }
             ("noacl", None) => self.set("acl", Some("false"))?,
             ("_netdev", None) => self.is_network_device = true,
@@ -114,6 +117,12 @@ mod tests {
         let config = applied("ro,rw,nosuid,suid,dev,nodev,noexec,relatime", ClientConfig::default());
         assert_eq!((config.read_only, config.options), (false, vec![MountFlag::Suid, MountFlag::NoExec]));
         assert!(applied("rw,RO", ClientConfig::default()).read_only);
+    }
+
+    #[test]
+    fn only_relatime_enables_access_times() {
+        let texts = ["rw", "atime", "noatime,relatime,atime", "relatime,noatime"];
+        assert_eq!(texts.map(|text| parse(text).unwrap().relatime), [None, None, Some(true), Some(false)]);
     }
 
     #[test]

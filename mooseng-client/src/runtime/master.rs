@@ -11,6 +11,7 @@ mod delegated;
 mod dial;
 mod files;
 mod followers;
+mod inodes;
 mod names;
 mod relay;
 mod watch;

@@ -125,7 +125,7 @@ impl MasterClient {
         )
     }
 
-    fn post_op_attrs(&self, reply: pb::NamesReply) -> Result<Option<PostOpAttrs>> {
+    pub(super) fn post_op_attrs(&self, reply: pb::NamesReply) -> Result<Option<PostOpAttrs>> {
         if reply.names_delegated {
             self.op_queue.permitted();
         }
