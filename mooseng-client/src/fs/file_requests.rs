@@ -16,7 +16,9 @@ impl Client {
     ) -> Result<Vec<u8>> {
         let is_query =
             matches!(request, FileRequest::Chunks { .. } | FileRequest::Servers | FileRequest::Class);
-        if !self.is_owner(inode, uid)? && !(is_query && self.is_named_reader(inode, uid, groups)?) {
+        let is_permitted =
+            self.is_owner(inode, uid)? || is_query && self.is_named_reader(inode, uid, groups)?;
+        if !is_permitted {
             return Err(FsError::NotPermitted.into());
         }
         match self.masters.relay(inode, request, true) {

@@ -89,7 +89,7 @@ fn default_acl_replaces_umask_and_is_inherited_by_delegated_creates() {
     let direct = world.attr(create("direct", 0o600, 0o066));
     assert_eq!((direct.mode, access_acl(&world, direct.inode)), (0o660, shared_with_mode(0o660)));
 
-    let Response::Reserved { first, .. } = world.run(ClusterCommand::ReserveInodes) else { panic!() };
+    let Response::Inodes(first) = world.run(ClusterCommand::ReserveInodes) else { panic!() };
     let op = DelegatedOp::new(create("late", 0o660, 0).into(), (first, None), TimeNs::from_raw(99)).unwrap();
     let created = world.attr(op.clone());
     assert_eq!((world.attr(op), access_acl(&world, first)), (created, shared_with_mode(0o660)));
