@@ -15,6 +15,7 @@ pub(crate) mod health;
 pub(crate) mod join;
 pub(crate) mod key;
 pub(crate) mod link;
+pub(crate) mod lock;
 pub(crate) mod manual;
 pub(crate) mod mount;
 mod node;

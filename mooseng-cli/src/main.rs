@@ -79,6 +79,9 @@ enum Command {
     /// List the mounted clients, or evict one
     #[command(subcommand)]
     Session(command::session::SessionCommand),
+    /// List the file locks of all mounts, or break those of a file
+    #[command(subcommand)]
+    Lock(command::lock::LockCommand),
     /// Inspect chunks and their copies
     #[command(subcommand)]
     Chunk(command::chunk::ChunkCommand),
@@ -171,6 +174,7 @@ fn main() -> ExitCode {
         Command::Link(command) => command::link::run(&cli.target, &command),
         Command::Health(args) => command::health::run(&cli.target, &args),
         Command::Events(args) => command::events::run(&cli.target, &args),
+        Command::Lock(command) => command::lock::run(&cli.target, &command),
         Command::Session(command) => command::session::run(&cli.target, &command),
         Command::Chunk(command) => command::chunk::run(&cli.target, &command),
         Command::Server(command) => command::server::run(&cli.target, &command),

@@ -1,0 +1,151 @@
+//! `mooseng lock`: lists the file locks of all mounts, and breaks those of a file.
+
+use std::collections::BTreeSet;
+use std::io::IsTerminal as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{anyhow, ensure};
+use clap::{Args, Subcommand, value_parser};
+use mooseng_protocol::pb;
+use serde::Serialize;
+
+use super::file::objects::{Object, choose};
+use crate::Target;
+use crate::admin::{self, Lock};
+use crate::exit::Exit;
+use crate::output;
+
+/// Lock subcommands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum LockCommand {
+    /// Show who holds file locks, and who waits for them
+    List(Selection),
+    /// Take the locks on a file from their holders, which lose their unwritten changes
+    Break(BreakArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Selection {
+    /// Only this file, on any mount
+    path: Option<PathBuf>,
+    /// Only the file with this number
+    #[arg(long, conflicts_with = "path", value_parser = value_parser!(u64).range(1..))]
+    inode: Option<u64>,
+    /// Only the locks of this session
+    #[arg(long, value_parser = value_parser!(u64).range(1..))]
+    session: Option<u64>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("file").args(["path", "inode"]).required(true))]
+pub(crate) struct BreakArgs {
+    #[command(flatten)]
+    selection: Selection,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    yes: bool,
+    /// Show the locks, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    dry_run: Option<bool>,
+    locks: &'a [Lock],
+}
+
+impl Selection {
+    fn locks(&self, masters: &admin::Masters) -> anyhow::Result<Vec<Lock>> {
+        let inode = self.path.as_deref().map(inode_of).transpose()?.or(self.inode);
+        admin::locks(masters, inode, self.session)
+    }
+}
+
+/// Returns the inode that a program would lock under this path, so symbolic links are followed.
+fn inode_of(typed: &Path) -> anyhow::Result<u64> {
+    let path = choose(typed, |path| path.symlink_metadata().is_ok())?;
+    let object = Object::exactly_at(&path.canonicalize().unwrap_or(path))?;
+    Ok(object.stat.ino())
+}
+
+pub(crate) fn run(target: &Target, command: &LockCommand) -> anyhow::Result<ExitCode> {
+    let masters = admin::masters(target)?;
+    match command {
+        LockCommand::List(selection) => match selection.locks(&masters)? {
+            locks if selection.json => output::json(&Listed { dry_run: None, locks: &locks })?,
+            locks if locks.is_empty() => output::line("no locks"),
+            locks => print(&locks),
+        },
+        LockCommand::Break(args) => break_locks(&masters, args)?,
+    }
+    Ok(Exit::Done.into())
+}
+
+fn print(locks: &[Lock]) {
+    let row = |it: &Lock| {
+        let details = it.details.as_ref().map_or_else(
+            || ["-"; 4].map(String::from),
+            |it| {
+                let last = it.last_byte.map_or_else(|| "end".into(), |last| last.to_string());
+                [it.pid.to_string(), it.kind.into(), it.mode.into(), format!("{}-{last}", it.first_byte)]
+            },
+        );
+        let state = [it.state, if it.lapsed { ",lapsed" } else { "" }].concat();
+        let file = it.names.as_ref().map(admin::File::describe).unwrap_or_default();
+        let holder = [it.session.to_string(), output::name(&it.client)];
+        holder.into_iter().chain(details).chain([state, it.inode.to_string(), file]).collect()
+    };
+    let head = ["SESSION", "CLIENT", "PID", "KIND", "MODE", "BYTES", "STATE", "INODE", "FILE"];
+    output::table(&head, &locks.iter().map(row).collect::<Vec<_>>());
+    if locks.iter().any(|it| it.details.is_none()) {
+        output::note(
+            "a client that keeps a file's locks itself has not answered; it may hold any lock on it",
+        );
+    }
+}
+
+fn break_locks(masters: &admin::Masters, args: &BreakArgs) -> anyhow::Result<()> {
+    let mut locks = args.selection.locks(masters)?;
+    locks.retain(|it| it.state != "waiting");
+    ensure!(!locks.is_empty(), "no such lock is held: see mooseng lock list");
+    if !args.selection.json {
+        print(&locks);
+    }
+    let holders: BTreeSet<(u64, u64)> = locks.iter().map(|it| (it.inode, it.session)).collect();
+    if !args.dry_run {
+        if !args.yes {
+            confirm()?;
+        }
+        for &(inode, session) in &holders {
+            admin::call_leader(masters, &pb::BreakLocksRequest { inode, session })?;
+        }
+    }
+    if args.selection.json {
+        return output::json(&Listed { dry_run: Some(args.dry_run), locks: &locks });
+    }
+    output::line(if args.dry_run {
+        "\nthese locks would be broken, and their holders would lose their unwritten changes"
+    } else {
+        "\nthese locks were broken; their holders get an I/O error until they reopen the file"
+    });
+    Ok(())
+}
+
+fn confirm() -> anyhow::Result<()> {
+    if !std::io::stdin().is_terminal() {
+        let error = anyhow!("breaking a lock discards its holder's unwritten changes: confirm with --yes");
+        return Err(Exit::Usage.error(error));
+    }
+    output::note("break these locks? Their holders lose their unwritten changes. [y/N]");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    ensure!(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"), "no lock was broken");
+    Ok(())
+}
