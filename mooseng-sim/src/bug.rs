@@ -137,11 +137,15 @@ pub enum Bug {
     CacheForever,
     /// A client combines a follower's answer with attributes that it cached earlier.
     MergeAttributes,
+    /// A client returns a lock delegation without the locks that it holds.
+    HideLocks,
+    /// A client resends a change that was refused because its lock was revoked.
+    ReplayAfterRevocation,
 }
 
 impl Bug {
     /// All injected bugs.
-    pub const ALL: [Self; 63] = [
+    pub const ALL: [Self; 65] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::TruncateTail,
@@ -205,6 +209,8 @@ impl Bug {
         Self::IgnoreStaleness,
         Self::CacheForever,
         Self::MergeAttributes,
+        Self::HideLocks,
+        Self::ReplayAfterRevocation,
     ];
 
     /// Returns the bug's command-line name.
@@ -274,6 +280,8 @@ impl Bug {
             Self::IgnoreStaleness => "ignore-staleness",
             Self::CacheForever => "cache-forever",
             Self::MergeAttributes => "merge-attributes",
+            Self::HideLocks => "hide-locks",
+            Self::ReplayAfterRevocation => "replay-after-revocation",
         }
     }
 

@@ -9,6 +9,7 @@ mod data;
 mod delegated;
 mod files;
 mod journal;
+mod locks;
 mod names;
 mod process;
 mod recording;
@@ -114,6 +115,7 @@ pub(crate) async fn run(
         Box::pin(program),
         Box::pin(process.clone().keep_alive()),
         Box::pin(process.clone().receive_recalls()),
+        Box::pin(process.clone().serve_lock_recalls()),
     ];
     let of_writers: [std::pin::Pin<Box<dyn Future<Output = ()>>>; 6] = [
         Box::pin(process.clone().serve_recalls()),

@@ -11,6 +11,7 @@ mod heals;
 mod kill_keeps_copies;
 mod leader_completeness;
 mod lease_is_exclusive;
+mod lock_is_exclusive;
 mod log_matching;
 mod no_lost_name;
 mod no_write_hole;
@@ -31,6 +32,7 @@ pub(crate) use heals::{CopiesOnDisk, all_copies_exist, heals, is_expendable, no_
 pub(crate) use kill_keeps_copies::{CopyOnDisk, kill_keeps_copies};
 pub(crate) use leader_completeness::LeaderCompleteness;
 pub(crate) use lease_is_exclusive::lease_is_exclusive;
+pub(crate) use lock_is_exclusive::lock_is_exclusive;
 pub(crate) use log_matching::{Appended, LogMatching};
 pub(crate) use no_lost_name::same_entries;
 pub(crate) use no_write_hole::no_write_hole;

@@ -93,6 +93,10 @@ pub struct Oracle {
     pub(crate) idlers: BTreeSet<usize>,
     /// The idle clients that have sent everything, so that servers hold unsynced data.
     pub(crate) at_risk: BTreeSet<usize>,
+    /// Writes under a lock that the masters accepted.
+    pub(crate) locked_writes: u64,
+    /// Revocations of locks that clients have learnt of.
+    pub(crate) revocations: u64,
     /// Total completed operations.
     pub(crate) completed: u64,
     /// Completed operations by client.

@@ -101,6 +101,11 @@ impl Process {
                 {
                     self.invalidate(master, &forget);
                 }
+                if kind == pb::LockNotice::KIND
+                    && let Ok(notice) = pb::LockNotice::decode(body.clone())
+                {
+                    self.memory().locks.notified(&notice);
+                }
                 if kind == pb::Recall::KIND
                     && let Ok(recall) = pb::Recall::decode(body)
                     && let Ok(recall) = Recall::try_from(recall)

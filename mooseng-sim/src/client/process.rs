@@ -16,6 +16,7 @@ use mooseng_client::{ClientConfig, ClientError};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, ChunkId, ChunkIndex, ChunkVersion, Consistency, InodeId, ServerId};
 
+use super::locks::LockState;
 use super::small_files::{Contact, DirtyFile};
 use crate::bug::Bug;
 use crate::oracle::Oracle;
@@ -52,6 +53,7 @@ pub(super) struct Memory {
     pub(super) opens: OpenFiles,
     pub(super) cache: MetaCache,
     pub(super) recalls: Recalls,
+    pub(super) locks: LockState,
     /// Closed files awaiting write-back, and pending acknowledgements with their masters.
     pub(super) held: DirtyFiles<(u64, pb::AcknowledgeForgetRequest)>,
     /// Unsent delegated operations, and pending acknowledgements with their masters.
@@ -122,6 +124,7 @@ impl Process {
             // Only read leases make cache entries valid.
             cache: MetaCache::new(Duration::ZERO),
             recalls: Recalls::default(),
+            locks: LockState::default(),
             held: DirtyFiles::new(delay()),
             delegated_ops: OpQueue::new(delay()),
             unsaved: BTreeMap::new(),

@@ -72,6 +72,14 @@ pub(crate) enum Step {
     ReadOwnCounter,
     /// Reads the newest counter of another client.
     ReadOtherCounter,
+    /// Waits for an exclusive lock on the locked file.
+    Lock,
+    /// Appends to that file, unless the lock is known to be lost.
+    WriteLocked,
+    /// Releases the lock.
+    Unlock,
+    /// Takes a random lock, uses it and releases it.
+    LockRound,
 }
 
 impl Client {
@@ -144,6 +152,10 @@ impl Client {
             Step::NewDirectory => self.small_file_dir = None,
             Step::WriteSmallFile => self.write_small_file().await?,
             Step::ReadSmallFile => self.read_small_file(true).await?,
+            Step::Lock => self.lock(true).await?,
+            Step::WriteLocked => self.write_locked().await,
+            Step::Unlock => self.unlock().await?,
+            Step::LockRound => self.lock_round().await?,
             Step::Increment => self.increment().await?,
             Step::ReadOwnCounter => self.read_counter(self.incarnation).await,
             Step::ReadOtherCounter => {

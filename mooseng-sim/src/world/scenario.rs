@@ -8,6 +8,7 @@ mod consistency;
 mod data;
 mod driver;
 mod leases;
+mod locks;
 mod masters;
 mod regions;
 mod repair;
@@ -36,7 +37,7 @@ impl Scenario {
 
     /// Returns all scenarios.
     pub fn all() -> impl Iterator<Item = Self> {
-        [masters::ALL, data::ALL, leases::ALL, repair::ALL, regions::ALL, consistency::ALL]
+        [masters::ALL, data::ALL, leases::ALL, locks::ALL, repair::ALL, regions::ALL, consistency::ALL]
             .into_iter()
             .flatten()
             .copied()

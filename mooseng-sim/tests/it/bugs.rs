@@ -97,6 +97,16 @@ detected! {
     ignore_staleness: IgnoreStaleness, "bounded-read-of-stale-master", "staleness_is_bounded";
     cache_forever: CacheForever, "eventual-read-converges", "reads_converge";
     merge_attributes: MergeAttributes, "eventual-read-converges", "state_existed";
+    hide_locks: HideLocks, "lock-recall-after-failover", "lock_is_exclusive";
+    replay_after_revocation: ReplayAfterRevocation, "paused-lock-holder", "lock_is_exclusive";
+}
+
+#[test]
+fn locks_exclude_under_random_faults() {
+    let scenario = Scenario::named("locks-under-random-faults").unwrap();
+    for seed in 1..=if crate::is_full_run() { 50 } else { 2 } {
+        assert_eq!(scenario.run(seed, None, false).violations, [""; 0], "seed {seed}");
+    }
 }
 
 #[test]
