@@ -14,6 +14,7 @@ mod files;
 mod follower_reads;
 pub(crate) mod inode;
 mod keepalive;
+pub(crate) mod locks;
 mod names;
 mod read;
 mod rescue;

@@ -17,6 +17,7 @@ mod flags;
 mod handles;
 mod invalidate;
 mod listings;
+mod locks;
 mod privileges;
 mod reply;
 mod root;
@@ -42,12 +43,14 @@ use self::handles::Handles;
 use self::invalidate::Kernel;
 pub(crate) use self::invalidate::pages;
 use self::listings::Listings;
+use self::locks::LockUsers;
 use self::reply::Reply;
 pub(crate) use self::root::Root;
 use self::stale::StaleRetries;
 pub(crate) use self::unreported::{Scope, Unreported};
 use crate::fs::Client;
 use crate::fs::inode::OpenFile;
+use crate::runtime::revocations::Subject;
 
 /// The largest write and read of one request.
 const REQUEST_MAX: u32 = 1 << 20;
@@ -57,7 +60,9 @@ pub(crate) const BACKGROUND_MAX: u16 = 512;
 /// With this many of them in progress the kernel skips optional read-ahead and write-back.
 const CONGESTION_THRESHOLD: u16 = 48;
 /// Capabilities requested from the kernel, each if available.
-const CAPABILITIES: [InitFlags; 9] = [
+const CAPABILITIES: [InitFlags; 11] = [
+    InitFlags::FUSE_POSIX_LOCKS,
+    InitFlags::FUSE_FLOCK_LOCKS,
     // File handles outlive the kernel's cache, and the mount.
     InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_ASYNC_READ,
@@ -80,6 +85,7 @@ pub(crate) struct FuseFs {
     files: Handles<OpenFile>,
     dirs: Handles<Mutex<OpenDir>>,
     listings: Listings,
+    lock_users: Arc<LockUsers>,
     bypass: Mutex<Bypass>,
     page_writers: sparse::PageWriters,
     attr_timeout: Duration,
@@ -107,7 +113,8 @@ impl FuseFs {
         let entry_timeout = Duration::from_millis(client.config().entry_timeout_ms);
         let longest_ttl = attr_timeout.max(entry::SHORT_TTL).max(client.follower_ttl_max);
         let kernel = Arc::new(Kernel::new(root, longest_ttl, Arc::clone(&client.clock)));
-        let (files, dirs, listings) = (Handles::new(), Handles::new(), Listings::default());
+        let (files, dirs, listings) =
+            (Handles::new(OpenFile::check_fence), Handles::new(|_| Ok(())), Listings::default());
         let polling = Polling::new(Duration::from_micros(client.config().poll_us.into()));
         let (stale_retries, dispatcher) =
             (StaleRetries::default(), Dispatcher::new(polling, dispatch::STUCK));
@@ -115,6 +122,7 @@ impl FuseFs {
         Self {
             calls: Calls::new(client.config().threads, Arc::clone(&client.clock)),
             unreported: Arc::default(),
+            lock_users: LockUsers::new(Arc::clone(&client.locks)),
             client,
             root,
             files,
@@ -153,6 +161,11 @@ impl FuseFs {
     /// The requests in progress.
     pub(crate) fn calls(&self) -> Arc<Calls> {
         Arc::clone(&self.calls)
+    }
+
+    /// The processes and handles that use locks.
+    pub(crate) fn lock_users(&self) -> Arc<LockUsers> {
+        Arc::clone(&self.lock_users)
     }
 
     /// The errors that no program has received.
@@ -209,7 +222,16 @@ impl FuseFs {
 
     fn run<R: Reply>(&self, request: &Request, ticket: &Ticket, handler: impl FnOnce(&Call<'_, R>)) {
         self.calls.run(ticket, |call| {
-            handler(call);
+            if request.kind == Kind::Change {
+                self.client.masters.revocations.scope(Subject::Names, || {
+                    match self.check_process(request.thread) {
+                        Ok(()) => handler(call),
+                        Err(error) => call.finish(Err(error), |_, ()| {}),
+                    }
+                });
+            } else {
+                handler(call);
+            }
             if call.is_abandoned() && request.kind == Kind::Change {
                 // The kernel considers the change failed, and the masters send no invalidation for a client's own
                 // change.

@@ -11,6 +11,7 @@
 //! | [`cache`] | pure: cached attributes, entries and listings, and kernel leases |
 //! | [`writeback`] | pure: buffered operations and closed files that await write-back |
 //! | [`file`](mod@file) | pure: the state machine of one file's data |
+//! | [`locks`] | pure: advisory locks, their delegations and their waiters |
 //! | `runtime` | connections, threads and queues |
 //! | `fs` | [`Client`] and its operations |
 //! | `fuse`, `mount` | the kernel interface and the mount daemon |
@@ -26,6 +27,7 @@ mod fs;
 mod fuse;
 mod interrupt;
 pub mod lease;
+pub mod locks;
 mod mount;
 pub mod rpc;
 mod runtime;

@@ -201,6 +201,8 @@ fn start_session(
     client.report_extra_attributes();
     let fs = FuseFs::new(Arc::clone(client), mounted);
     let (kernel, dispatcher, calls, unreported) = (fs.kernel(), fs.dispatcher(), fs.calls(), fs.unreported());
+    let (lock_users, for_locks) = (fs.lock_users(), Arc::clone(&kernel));
+    threads.spawn("revocations", client.start_locks(Box::new(move |inode| for_locks.is_deferred(inode))))?;
     let mut session = Session::new(Adapter::new(fs), mount_point, &options)
         .map_err(|error| point::explain(mount_point, &error, config.allow_other && !root))?;
     kernel.connect(session.as_fd())?;
@@ -216,7 +218,7 @@ fn start_session(
         pages::run_invalidator(&for_pages.stale_pages, &kernel, &reads, &for_pages.clock)
     })?;
     let monitored = Arc::clone(&calls);
-    threads.spawn("fuse-monitor", move || monitored.monitor())?;
+    threads.spawn("fuse-monitor", move || monitored.monitor(|| lock_users.tick()))?;
     let unmounter = Mutex::new(session.unmount_callable());
     let entry = table::at(mount_point);
     entry.iter().for_each(|entry| point::raise_read_ahead(&entry.device));

@@ -16,6 +16,7 @@ pub(crate) mod meta_cache;
 pub(crate) mod metrics;
 pub(crate) mod op_queue;
 pub(crate) mod recall;
+pub(crate) mod revocations;
 pub(crate) mod stale_pages;
 pub(crate) mod timers;
 pub(crate) mod wire;

@@ -13,6 +13,7 @@ use mooseng_types::{Attr, Consistency, InodeId};
 use super::access_times::Relatime;
 use super::inode::Inode;
 use super::keepalive::{self, EventReceiver, Events};
+use super::locks::LockService;
 use super::{dirty_files, write_back};
 use crate::cache::prefetch::DirPrefetch;
 use crate::config::{ClientConfig, ClientOptions, FsyncMode};
@@ -77,6 +78,7 @@ pub struct Client {
     pub(crate) connectors: Workers,
     pub(crate) stale_pages: Arc<StalePages>,
     pub(crate) meta_cache: Arc<SharedCache>,
+    pub(crate) locks: Arc<LockService>,
     /// Locked after everything else.
     dir_prefetch: Mutex<DirPrefetch>,
     /// Locked before `inodes`, which is locked before a file.
@@ -144,7 +146,7 @@ impl Client {
             (Identity::of(&options, key, &*entropy), RpcMetrics::new(Arc::clone(&clock)));
         let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
         let op_queue = SharedOpQueue::new(config.name_delay(), Arc::clone(&meta_cache), Arc::clone(&clock));
-        let masters = MasterClient::connect(
+        let masters = Arc::new(MasterClient::connect(
             &options,
             identity.clone(),
             START_TIMEOUT,
@@ -152,7 +154,7 @@ impl Client {
             op_queue,
             Arc::clone(&clock),
             entropy,
-        )?;
+        )?);
         meta_cache.begin(masters.session().read_lease, begun);
         let ((events, receiver), timers) = (Events::new(), masters.timers());
         let is_cached = matches!(options.consistency, Consistency::Bounded | Consistency::Eventual);
@@ -192,7 +194,9 @@ impl Client {
             reports_extra: AtomicBool::new(false),
             events,
             threads: Threads::default(),
-            masters: Arc::new(masters),
+            locks: LockService::new(Arc::clone(&masters), Arc::clone(&clock), config.retry_ms)
+                .map_err(no_thread)?,
+            masters,
             config,
             clock,
         });
@@ -291,6 +295,7 @@ impl Client {
         }
         outcome = outcome.and(self.report_losses());
         self.masters.begin_closing();
+        self.locks.close();
         self.masters.op_queue().close();
         self.write_back.close();
         self.flushers.close();

@@ -10,6 +10,7 @@ use super::executor::WaitLimit;
 use super::inode::Inode;
 use crate::file::{Event, EventTime};
 use crate::runtime::dirty_files::{DirtyFileState, SmallFile};
+use crate::runtime::revocations::Subject;
 use crate::{Result, interrupt};
 
 /// Files per request; the masters limit the size of a log entry.
@@ -53,7 +54,8 @@ fn submit(client: &Arc<Client>, shared: &Arc<DirtyFileState>, files: Vec<Arc<Ino
 
 /// Writes back these files and commits them to the masters.
 fn save(client: &Arc<Client>, shared: &DirtyFileState, files: &[Arc<Inode>]) {
-    interrupt::masked(|| client.save_small(files));
+    // The masters refuse the content of a file whose locks they have revoked, because that raises its version.
+    client.masters.revocations.scope(Subject::Unaffected, || interrupt::masked(|| client.save_small(files)));
     let mut saved = Vec::with_capacity(files.len());
     for inode in files {
         // Flush data that is too large to store inline or was written in the meantime.

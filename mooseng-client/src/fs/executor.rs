@@ -15,6 +15,7 @@ use crate::file::{
 };
 use crate::runtime::dirty_files::SmallFile;
 use crate::runtime::messages::WriteOptions;
+use crate::runtime::revocations::Subject;
 use crate::{ClientError, Result, interrupt, lock};
 
 /// Longest wait before the core is polled again, in case a change is not signalled.
@@ -60,6 +61,17 @@ impl Client {
     fn run_watched<O: Operation>(
         &self,
         inode: &Inode,
+        operation: O,
+        time_limit: WaitLimit,
+        watch: impl FnMut(&O, &InodeGuard<'_>),
+    ) -> Result<O::Output> {
+        let run = || self.run_steps(inode, operation, time_limit, watch);
+        self.masters.revocations.scope(Subject::Data(inode.id), run)
+    }
+
+    fn run_steps<O: Operation>(
+        &self,
+        inode: &Inode,
         mut operation: O,
         time_limit: WaitLimit,
         mut watch: impl FnMut(&O, &InodeGuard<'_>),
@@ -69,6 +81,10 @@ impl Client {
         loop {
             let now = self.clock.monotonic();
             let spent = now.saturating_sub(*begun.get_or_insert(now));
+            if let Err(error) = self.masters.revocations.check() {
+                operation.abandon(&mut core.file);
+                return Err(error);
+            }
             match operation.next(&mut core.file, now) {
                 Step::Done(result) => {
                     operation.abandon(&mut core.file);

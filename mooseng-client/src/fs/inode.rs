@@ -2,12 +2,12 @@
 //! lock.
 
 use std::ops::{Deref, DerefMut};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::Signal;
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attr, FsError, InodeId};
 
 use super::Client;
 use crate::file::read::ahead::ReadAhead;
@@ -26,6 +26,10 @@ pub(crate) struct Inode {
     changed: Signal,
     /// The file may have capabilities, which the next write removes.
     pub(crate) may_be_capable: AtomicBool,
+    /// [`File::foreign_changes`] when the masters last granted a lock.
+    pub(crate) changes_at_lock: AtomicU64,
+    /// How often its handles were fenced.
+    fences: AtomicU64,
     /// The file has been read, so the kernel may have pages that a mapping can change.
     pub(crate) was_read: AtomicBool,
 }
@@ -66,6 +70,8 @@ impl Inode {
             core: Mutex::new(core),
             changed: Signal::default(),
             may_be_capable: AtomicBool::new(false),
+            changes_at_lock: AtomicU64::new(0),
+            fences: AtomicU64::new(0),
             was_read: AtomicBool::new(false),
         })
     }
@@ -75,6 +81,11 @@ impl Inode {
         let mut entered = InodeGuard { guard: Some(lock(&self.core)), inode: self, client };
         entered.follow_session();
         entered
+    }
+
+    /// Makes all present handles fail, because the file's locks were revoked. The caller holds the core's lock.
+    pub(crate) fn fence_handles(&self) {
+        self.fences.fetch_add(1, Ordering::AcqRel);
     }
 
     /// Wakes waiters after a change outside the file's core.
@@ -179,12 +190,17 @@ pub struct OpenFile {
     as_opened: Option<(Attr, Pages)>,
     /// Whether this handle has writes that no flush or sync of it has covered.
     wrote: AtomicBool,
+    /// The inode's count of fences at open time.
+    fences: u64,
+    /// The kernel does not report the closes of this handle.
+    pub(crate) skips_flush: AtomicBool,
 }
 
 impl OpenFile {
     pub(crate) fn new(inode: Arc<Inode>, cursor: ErrorCursor, as_opened: Option<(Attr, Pages)>) -> Arc<Self> {
         let (cursor, wrote) = (Mutex::new(cursor), AtomicBool::new(false));
-        Arc::new(Self { inode, read_ahead: Mutex::default(), cursor, as_opened, wrote })
+        let (fences, skips_flush) = (inode.fences.load(Ordering::Acquire), AtomicBool::new(false));
+        Arc::new(Self { inode, fences, skips_flush, read_ahead: Mutex::default(), cursor, as_opened, wrote })
     }
 
     /// Returns the file's inode number.
@@ -210,6 +226,12 @@ impl OpenFile {
 
     /// Reports a write-back error to this handle.
     pub(crate) fn report_error(&self, core: &mut Core, syscall: Syscall) -> Result<()> {
-        core.file.report_error(&mut lock(&self.cursor), syscall)
+        core.file.report_error(&mut lock(&self.cursor), syscall).and(self.check_fence())
+    }
+
+    /// Fails if the file's locks were revoked since it was opened.
+    pub(crate) fn check_fence(&self) -> Result<()> {
+        let is_fenced = self.inode.fences.load(Ordering::Acquire) != self.fences;
+        if is_fenced { Err(FsError::LocksRevoked.into()) } else { Ok(()) }
     }
 }

@@ -15,6 +15,7 @@ use prost::Message as _;
 
 use super::Client;
 use super::executor::WaitLimit;
+use super::locks::LockService;
 use super::write_back::IDLE;
 use crate::cache::MetaCache;
 use crate::lock;
@@ -281,6 +282,12 @@ impl KeepAlive<'_> {
             match result {
                 Ok(reply) => {
                     self.masters.kept_alive();
+                    self.masters.revocations.confirmed(
+                        sent,
+                        session.timeout,
+                        reply.locks,
+                        reply.locks_revoked,
+                    );
                     client.set_timers(Timers::from_wire(reply.regions.as_ref()));
                     self.masters.watch().set_masters(&reply.masters);
                     self.masters.watch().claimed_under(term, &control.address);
@@ -396,8 +403,9 @@ impl Control {
             RecallHandler::new(meta_cache, client.shared_opens(), dirty_files, &masters, channel.clone());
         let write_recalls =
             WriteRecallHandler::new(Arc::clone(client.write_recalls.queue()), channel.clone());
+        let locks = Arc::clone(&client.locks);
         self.connecting = client.connectors.try_submit(move || {
-            let mux = connect(&address, &masters, &events, (recalls, write_recalls), &channel);
+            let mux = connect(&address, &masters, &events, (recalls, write_recalls, locks), &channel);
             events.must_push(Event::Connected(address, mux));
         });
         self.retry_at = now + RECONNECT;
@@ -408,7 +416,7 @@ fn connect(
     address: &str,
     masters: &Arc<MasterClient>,
     events: &Events,
-    (recalls, mut write_recalls): (RecallHandler, WriteRecallHandler),
+    (recalls, mut write_recalls, locks): (RecallHandler, WriteRecallHandler, Arc<LockService>),
     channel: &AckChannel,
 ) -> Option<Arc<Mux>> {
     let (events, watch) = (events.clone(), Arc::clone(masters.watch()));
@@ -416,6 +424,7 @@ fn connect(
         0 => events.push(Event::ConnectionEnded),
         pb::Recall::KIND => write_recalls.handle(body),
         pb::Forget::KIND => recalls.handle(body),
+        pb::LockNotice::KIND => locks.notice(body),
         pb::LeaderChanged::KIND => {
             if let Ok(push) = pb::LeaderChanged::decode(body) {
                 // Wake callers waiting for the old leader at once; the thread then reports the open files to the new

@@ -12,8 +12,8 @@ use std::time::{Duration, SystemTime};
 use fuser::{
     BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner,
     OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId,
-    TimeOrNow, WriteFlags,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    RequestId, TimeOrNow, WriteFlags,
 };
 use mooseng_env::disk::page_size;
 use mooseng_types::{AclKind, FileKind, NAME_MAX, SetAttr};
@@ -25,6 +25,7 @@ use super::copy::CopyRange;
 use super::dir::OpenDir;
 use super::files::Write;
 use super::flags::Ioctl;
+use super::locks::{self, LockRequest};
 use super::privileges::Cause;
 use super::reply::Sent;
 use super::unreported::Scope;
@@ -147,7 +148,8 @@ impl Filesystem for Adapter {
 
     fn interrupt(&self, _req: &Request, request_id: RequestId) -> std::result::Result<(), Errno> {
         // After `EAGAIN` fuser repeats the interrupt for as long as the request is unanswered.
-        if self.0.calls.interrupt(request_id.0) { Ok(()) } else { Err(Errno::EAGAIN) }
+        let is_known = self.0.client.locks.interrupt(request_id.0) || self.0.calls.interrupt(request_id.0);
+        if is_known { Ok(()) } else { Err(Errno::EAGAIN) }
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
@@ -194,7 +196,7 @@ impl Filesystem for Adapter {
         atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
-        _fh: Option<FileHandle>,
+        fh: Option<FileHandle>,
         _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
@@ -202,6 +204,9 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        if let Some(Err(error)) = fh.filter(|_| size.is_some()).map(|fh| self.0.files.get(fh)) {
+            return self.reject(reply, convert::errno(&error));
+        }
         let mode = mode.map(|mode| (mode & 0o7777) as u16);
         let mut change =
             SetAttr { mode, uid, gid, size, atime: atime.map(set_time), mtime: mtime.map(set_time) };
@@ -506,10 +511,12 @@ impl Filesystem for Adapter {
         self.0.serve(request, reply, [data], move |fs, call, [data]| fs.write(call, write, data));
     }
 
-    fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, _owner: LockOwner, reply: ReplyEmpty) {
+    fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        let unlocking = self.0.lock_users.flush(self.0.id(ino), locks::owner(owner, false));
         self.0.serve(self.on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
             // The client itself repeats the error of a close at the handle's next close or sync.
-            let flushed = fs.files.get(fh).and_then(|file| fs.client.flush(&file));
+            let flushed =
+                fs.files.get_unchecked(fh).and_then(|file| fs.client.flush(&file)).and(unlocking.wait());
             empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);
         });
     }
@@ -531,9 +538,56 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        self.0.lock_users.release(self.0.id(ino), fh);
         // No program waits for it, and an unanswered release takes a place in the kernel's background queue.
         reply.ok();
         self.0.serve(self.on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
+    }
+
+    fn getlk(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        self.0.test_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), reply);
+    }
+
+    fn setlk(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.0.set_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), sleep, reply);
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let whole = LockRequest::record(req, fh, owner, (0, u64::MAX), typ, pid);
+        self.0.set_lock(LockRequest { owner: locks::owner(owner, true), ..whole }, sleep, reply);
     }
 
     fn fallocate(

@@ -212,8 +212,8 @@ impl Calls {
         is_known
     }
 
-    /// Cancels interrupted requests and stalled read-ahead, until the mount has stopped.
-    pub(crate) fn monitor(self: &Arc<Self>) {
+    /// Cancels interrupted requests and stalled read-ahead, until the mount has stopped. Calls `on_tick` each time.
+    pub(crate) fn monitor(self: &Arc<Self>, on_tick: impl Fn()) {
         loop {
             let state = lock(&self.state);
             if state.table.phase() == Phase::Stopped {
@@ -235,6 +235,7 @@ impl Calls {
                 }
             }
             self.add_worker();
+            on_tick();
         }
     }
 

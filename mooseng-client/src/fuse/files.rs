@@ -1,6 +1,7 @@
 //! Requests on open files: open, create, write, sync, release.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fuser::{
@@ -73,8 +74,9 @@ impl FuseFs {
                 open_flags |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
-        // A read-only handle has nothing to flush at close.
-        if only_reads {
+        // A read-only handle has nothing to flush at close, but a close also releases locks.
+        if only_reads && !self.lock_users.needs_flush(file.inode()) {
+            file.skips_flush.store(true, Ordering::Relaxed);
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
         Ok((self.files.add(file), open_flags))

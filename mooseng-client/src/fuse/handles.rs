@@ -14,11 +14,13 @@ use crate::{ClientError, Result};
 pub(super) struct Handles<T> {
     open: RwLock<HashMap<u64, Arc<T>>>,
     next: AtomicU64,
+    /// Fails for an object that must not be used any more.
+    check: fn(&T) -> Result<()>,
 }
 
 impl<T> Handles<T> {
-    pub(super) fn new() -> Self {
-        Self { open: RwLock::default(), next: AtomicU64::new(1) }
+    pub(super) fn new(check: fn(&T) -> Result<()>) -> Self {
+        Self { open: RwLock::default(), next: AtomicU64::new(1), check }
     }
 
     pub(super) fn add(&self, thing: Arc<T>) -> FileHandle {
@@ -28,6 +30,10 @@ impl<T> Handles<T> {
     }
 
     pub(super) fn get(&self, handle: FileHandle) -> Result<Arc<T>> {
+        self.get_unchecked(handle).and_then(|thing| (self.check)(&thing).map(|()| thing))
+    }
+
+    pub(super) fn get_unchecked(&self, handle: FileHandle) -> Result<Arc<T>> {
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
         open.get(&handle.0).cloned().ok_or(ClientError::Refused(FsError::Stale))
     }

@@ -161,6 +161,11 @@ impl Kernel {
         lock(self.shard(inode)).deferred.insert(inode, true).is_none()
     }
 
+    /// Whether an invalidation of the file's pages waits for a stalled read.
+    pub(crate) fn is_deferred(&self, inode: InodeId) -> bool {
+        lock(self.shard(inode)).deferred.contains_key(&inode)
+    }
+
     /// Whether a deferred invalidation is due. After `false` the thread must end.
     pub(super) fn take_deferred(&self, inode: InodeId) -> bool {
         let mut shard = lock(self.shard(inode));

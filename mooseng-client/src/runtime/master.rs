@@ -12,6 +12,7 @@ mod dial;
 mod files;
 mod followers;
 mod inodes;
+mod locks;
 mod names;
 mod relay;
 mod watch;
@@ -35,6 +36,7 @@ use self::watch::Connection;
 pub(crate) use self::watch::Watch;
 use super::metrics::RpcMetrics;
 use super::op_queue::SharedOpQueue;
+use super::revocations::Revocations;
 use super::timers::SharedTimers;
 use super::wire::Identity;
 use crate::cache::MetaCache;
@@ -46,6 +48,8 @@ use crate::{ClientError, Result, interrupt, lock};
 /// Maximum number of session expiries during one operation, so that masters that reject every session are not retried
 /// forever.
 const RENEWALS_MAX: u32 = 4;
+/// The same for revocations of locks.
+const REVOCATIONS_MAX: u32 = 16;
 
 /// The session state that requests need.
 #[derive(Debug)]
@@ -89,6 +93,7 @@ pub(crate) struct MasterClient {
     op_queue: Arc<SharedOpQueue>,
     /// File contents that arrived with lookups and listings.
     pub(crate) contents: Mutex<Contents>,
+    pub(crate) revocations: Revocations,
     /// Start times of the pending requests.
     pending_since: Mutex<Vec<Duration>>,
     clock: Arc<dyn Clock>,
@@ -134,6 +139,7 @@ impl MasterClient {
             supports_deferred: AtomicBool::new(false),
             op_queue,
             contents: Mutex::default(),
+            revocations: Revocations::default(),
             pending_since: Mutex::default(),
             clock,
             entropy,
@@ -251,9 +257,11 @@ impl MasterClient {
             cell: 0,
             read_epoch,
         };
+        let sent = self.clock.unsuspended();
         let reply = self.attempts(self.retry.into(), "open a session", || request.clone()).0?;
-        let old = self.session().id;
+        let (old, timeout) = (self.session().id, Duration::from_millis(reply.timeout_ms.max(300).into()));
         if old.raw() == reply.session {
+            self.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
             tracing::info!(session = %old, "reclaimed the session");
             return Ok(());
         }
@@ -261,9 +269,10 @@ impl MasterClient {
             tracing::warn!(session = %old, "the session has ended; its leases and uncommitted data are lost");
             self.sessions_lost.fetch_add(1, Ordering::AcqRel);
         }
+        self.revocations.confirmed(sent, timeout, reply.locks, old.raw() != 0);
         let session = Session {
             id: SessionId::from_raw(reply.session),
-            timeout: Duration::from_millis(reply.timeout_ms.max(300).into()),
+            timeout,
             read_lease: reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into())),
             write_back_bytes: reply.write_back_bytes,
             timers: Timers::from_wire(reply.regions.as_ref()),
@@ -319,8 +328,12 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn(pb::RequestMeta) -> R,
     ) -> Result<R::Reply> {
-        self.request(kind, what, |session| {
-            let number = SequenceNumber::begin(session);
+        let send = |session: &Session| {
+            let number = self.revocations.await_handled(self.retry).map(|()| SequenceNumber::begin(session));
+            let number = match number.and_then(|number| self.revocations.check().map(|()| number)) {
+                Ok(number) => number,
+                Err(error) => return (Err(error), false),
+            };
             let attempts = || self.attempts_in(session, limit, what, || make(number.meta()));
             match attempts() {
                 // A master may still apply it, and only the reply updates this client's cache. The FUSE layer has
@@ -328,7 +341,17 @@ impl MasterClient {
                 (Err(ClientError::Interrupted), true) => (interrupt::masked(attempts).0, true),
                 other => other,
             }
-        })
+        };
+        for _ in 0..REVOCATIONS_MAX {
+            match self.request(kind, what, send) {
+                // It was not executed. It gets a new number unless it is fenced once the revocation is handled.
+                Err(error) if error.is(FsError::LocksRevoked) && self.revocations.check().is_ok() => {
+                    self.revocations.heard();
+                }
+                other => return other,
+            }
+        }
+        Err(FsError::LocksRevoked.into())
     }
 
     /// Tries a request under one session, which is reclaimed if it has lapsed. The request keeps its number, so it

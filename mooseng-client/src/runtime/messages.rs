@@ -1,6 +1,7 @@
 //! Converts chunk operations to wire requests and parses their replies. The mount and the simulator both use these
 //! functions to run the actions of a file's core.
 
+pub mod locks;
 pub mod names;
 mod regions;
 pub mod sparse;

@@ -1,5 +1,6 @@
 //! The write-back queue for delegated operations ([`OpQueue`] behind a lock), and the threads that wait for it.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -235,7 +236,10 @@ impl SharedOpQueue {
         let refused = {
             let mut cache = self.meta_cache.enter();
             let now = self.meta_cache.stamp();
-            lock(&self.state).changes.on_reply(&mut cache, results, begun, now)
+            let changes = &mut lock(&self.state).changes;
+            let refused = changes.on_reply(&mut cache, results, begun, now);
+            changes.drop_fenced(&mut cache, now.at);
+            refused
         };
         if let Some(RejectedOp { change, error, is_lost }) = refused {
             if is_lost {
@@ -250,8 +254,42 @@ impl SharedOpQueue {
 
     /// Records that the masters did not reply.
     pub(crate) fn failed(&self) {
-        lock(&self.state).changes.failed(self.meta_cache.now());
+        self.end_with(|changes, cache, now| {
+            changes.failed(now);
+            changes.drop_fenced(cache, now);
+        });
+    }
+
+    /// Drops the operations that the masters do not have, after a revocation of locks.
+    pub(crate) fn fence(&self) {
+        self.end_with(OpQueue::fence);
+    }
+
+    fn end_with(&self, end: impl FnOnce(&mut OpQueue<Ack>, &mut MetaCache, Duration)) {
+        let mut cache = self.meta_cache.enter();
+        end(&mut lock(&self.state).changes, &mut cache, self.meta_cache.now());
+        drop(cache);
         self.notify_progress();
+    }
+
+    /// Returns the total number of operations so far.
+    pub(crate) fn count(&self) -> u64 {
+        lock(&self.state).changes.count()
+    }
+
+    /// Whether the masters have the first `count` operations.
+    pub(crate) fn is_sent(&self, count: u64) -> bool {
+        lock(&self.state).changes.is_sent(count)
+    }
+
+    /// As [`OpQueue::delegate_locks`].
+    pub(crate) fn delegate_locks(&self, inode: InodeId) -> bool {
+        lock(&self.state).changes.delegate_locks(inode)
+    }
+
+    /// As [`OpQueue::with_locks`].
+    pub(crate) fn with_locks(&self) -> BTreeSet<InodeId> {
+        lock(&self.state).changes.with_locks().clone()
     }
 
     /// Wakes waiters and sends the acknowledgements that are now due.

@@ -3,6 +3,8 @@
 //! The masters delegate a directory to a client while no other client accesses it (docs/design/leases.md). Its
 //! operations are sent in order, in batches, and before any other request of this client.
 
+mod locks;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
@@ -71,6 +73,12 @@ pub struct OpQueue<T> {
     timers: Timers,
     /// Maintained only with large batches.
     backlog: Backlog,
+    /// The operations up to this count have been in a batch.
+    attempted: u64,
+    /// Those up to this count must not be sent any more.
+    fenced: u64,
+    /// The files whose queued creates ask for the lock delegation.
+    with_locks: BTreeSet<InodeId>,
 }
 
 impl<T> OpQueue<T> {
@@ -91,6 +99,9 @@ impl<T> OpQueue<T> {
             synchronous_until: Duration::ZERO,
             timers: Timers::default(),
             backlog: Backlog::default(),
+            attempted: 0,
+            fenced: 0,
+            with_locks: BTreeSet::new(),
         }
     }
 
@@ -254,6 +265,7 @@ impl<T> OpQueue<T> {
             return None;
         }
         self.in_flight = self.batch_len();
+        self.attempted = self.attempted.max(self.sent + self.in_flight as u64);
         Some(self.waiting.iter().take(self.in_flight).cloned().collect())
     }
 
@@ -275,6 +287,7 @@ impl<T> OpQueue<T> {
         if done > 0 {
             self.since = now;
             self.rejections.head_done();
+            self.with_locks.retain(|inode| self.waiting.iter().any(|change| change.inode == *inode));
             self.measure();
         }
         let is_urgent = self.waiting.len() >= BATCH_MAX || self.waiting.iter().any(DelegatedOp::is_urgent);

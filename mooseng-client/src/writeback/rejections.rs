@@ -75,7 +75,7 @@ impl Rejections {
     }
 
     /// Fails the next `fsync` of the object, of its directories, and of what later operations put below it.
-    fn fail(&mut self, change: &DelegatedOp, queue: &VecDeque<DelegatedOp>) {
+    pub(crate) fn fail(&mut self, change: &DelegatedOp, queue: &VecDeque<DelegatedOp>) {
         let mut displaced = BTreeSet::from([change.inode]);
         for later in queue {
             if later.target().is_some_and(|(parent, _)| displaced.contains(parent)) {

@@ -4,7 +4,7 @@
 //! would overwrite newer data, so it is *fenced*: the file reports [`Loss::Conflict`] and hands the data out for
 //! `lost+found`.
 
-use mooseng_types::ChunkIndex;
+use mooseng_types::{ChunkIndex, FsError};
 
 use super::lease::{Phase, WriteLease};
 use crate::Loss;
@@ -63,6 +63,24 @@ impl File {
             // The masters write it only if the file is still empty.
             return;
         }
+        self.drop_uncommitted(Loss::SessionExpired);
+    }
+
+    /// Handles the revocation of the file's locks, which ends its write leases. Uncommitted data is lost and reported.
+    pub fn locks_revoked(&mut self) {
+        self.wakeup = true;
+        self.fence();
+        self.drop_uncommitted(Loss::Refused(FsError::LocksRevoked));
+        self.content.touch();
+    }
+
+    /// Returns how many changes of the content by other clients were observed.
+    #[must_use]
+    pub fn foreign_changes(&self) -> u64 {
+        self.content.others()
+    }
+
+    fn drop_uncommitted(&mut self, loss: Loss) {
         let at_stake = |lease: &WriteLease| lease.is_uncommitted() || lease.is_unsynced();
         self.fence.rescue(self.buffer.overlay(0, self.buffer.end()));
         let lost = self.buffer.clear() | self.leases.values().any(at_stake);
@@ -74,7 +92,7 @@ impl File {
             self.size = attr.size;
         }
         if lost {
-            self.losses.note(Loss::SessionExpired);
+            self.losses.note(loss);
         }
     }
 

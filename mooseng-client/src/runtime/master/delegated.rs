@@ -2,12 +2,14 @@
 
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb;
+use mooseng_protocol::pb::batch_change::Change;
 use mooseng_types::{FsError, InodeId};
 
 use super::MasterClient;
 use crate::rpc::Kind;
 use crate::runtime::messages::names as messages;
 use crate::runtime::op_queue::Task;
+use crate::runtime::revocations::{Revocations, Subject};
 use crate::writeback::{DelegatedOp, OpResult};
 use crate::{ClientError, Result, interrupt};
 
@@ -15,12 +17,21 @@ impl MasterClient {
     /// Flushes all earlier delegated operations to the masters.
     pub(crate) fn flush_ops(&self) -> Result<()> {
         let Some(count) = self.op_queue.unsent() else { return Ok(()) };
-        while let Some((changes, begun)) = self.op_queue.begin(count)? {
+        loop {
+            let since = self.revocations.fences();
+            let Some((changes, begun)) = self.op_queue.begin(count)? else { return Ok(()) };
+            let send = || Revocations::scope_since(Subject::Names, since, || self.send_ops(&changes));
             // A batch that is sent again under a new number could conflict with itself.
-            match interrupt::masked(|| self.send_ops(&changes)) {
+            match interrupt::masked(send) {
                 Ok(results) => self.op_queue.on_reply(&results, begun),
+                // The queue drops what is fenced.
+                Err(error) if error.is(FsError::LocksRevoked) && self.revocations.fences() != since => {
+                    self.op_queue.failed();
+                }
                 // The masters will never accept this operation.
-                Err(ClientError::Refused(error)) if error != FsError::SessionExpired => {
+                Err(ClientError::Refused(error))
+                    if !matches!(error, FsError::SessionExpired | FsError::LocksRevoked) =>
+                {
                     let refused = OpResult { refused: Some(error), delegated: false, names_delegated: false };
                     self.op_queue.on_reply(&[refused], begun);
                 }
@@ -30,7 +41,6 @@ impl MasterClient {
                 }
             }
         }
-        Ok(())
     }
 
     /// The body of the thread that flushes delegated operations when they are due. Runs while the client exists.
@@ -56,10 +66,18 @@ impl MasterClient {
     }
 
     fn send_ops(&self, ops: &[DelegatedOp]) -> Result<Vec<OpResult>> {
+        let with_locks = self.op_queue.with_locks();
+        let convert = |op: &DelegatedOp| {
+            let mut entry = messages::delegated_op(op);
+            if let Some(Change::Create(create)) = &mut entry.change {
+                create.delegate_locks = with_locks.contains(&op.inode);
+            }
+            entry
+        };
         // A retry under another session is safe: each operation is applied once and overwrites nothing newer.
         let reply = self.numbered(Kind::Query, "flush delegated operations", |meta| pb::BatchRequest {
             meta: Some(meta),
-            changes: ops.iter().map(messages::delegated_op).collect(),
+            changes: ops.iter().map(convert).collect(),
         })?;
         if reply.answers.is_empty() {
             return Err(BadMessage { field: "answers" }.into());

@@ -1,0 +1,232 @@
+//! Advisory locks: runs the state machine ([`Locks`]) for the calls of a mount.
+//!
+//! No call blocks its thread. It leaves a function behind that gets the result, and workers make the requests.
+
+mod caches;
+mod revoke;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_env::Clock;
+use mooseng_protocol::pb;
+use mooseng_types::lock::{DELEGATIONS_MAX, Lock};
+use mooseng_types::{FsError, InodeId};
+use prost::Message as _;
+
+use super::Client;
+use crate::locks::{Action, CallKind, Conditions, Effect, Job, Locks};
+use crate::runtime::master::MasterClient;
+use crate::runtime::messages::locks::file_locks;
+use crate::runtime::revocations::{Revocations, Subject};
+use crate::runtime::workers::Workers;
+use crate::{ClientError, Result, lock};
+
+/// Calls that may wait. Further ones fail with `ENOLCK`, unless they release locks.
+const CALLS_MAX: usize = 16_384;
+/// Threads for requests. They start as needed; each works on one file.
+const WORKERS_MAX: usize = 64;
+/// Each file with a call, a lock or a delegation may have a job.
+const JOBS_MAX: usize = CALLS_MAX + mooseng_types::lock::LOCKS_MAX + 2 * DELEGATIONS_MAX;
+/// Delegations without locks that one request returns.
+const RETURNS_MAX: usize = 256;
+
+/// Receives the result of a call.
+pub(crate) type Done = Box<dyn FnOnce(Result<Option<Lock>>) + Send>;
+/// Tells whether the invalidation of a file's pages still waits for a stalled read.
+pub(crate) type IsDeferred = Box<dyn Fn(InodeId) -> bool + Send + Sync>;
+
+#[derive(Default)]
+struct State {
+    locks: Locks,
+    calls: HashMap<u64, (InodeId, Done)>,
+}
+
+/// The locks of a mount.
+pub(crate) struct LockService {
+    state: Mutex<State>,
+    /// Set when the file system is mounted.
+    mount: OnceLock<(Weak<Client>, IsDeferred)>,
+    workers: Workers,
+    jobs: AtomicUsize,
+    has_fenced_processes: AtomicBool,
+    masters: Arc<MasterClient>,
+    clock: Arc<dyn Clock>,
+    patience: Duration,
+}
+
+impl std::fmt::Debug for LockService {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("LockService").finish_non_exhaustive()
+    }
+}
+
+impl LockService {
+    pub(super) fn new(
+        masters: Arc<MasterClient>,
+        clock: Arc<dyn Clock>,
+        retry_ms: u64,
+    ) -> std::io::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            state: Mutex::default(),
+            mount: OnceLock::new(),
+            workers: Workers::start("lock", 0, JOBS_MAX)?,
+            jobs: AtomicUsize::new(0),
+            has_fenced_processes: AtomicBool::new(false),
+            masters,
+            clock,
+            patience: Duration::from_millis(retry_ms),
+        }))
+    }
+
+    /// Starts a call. `id` must differ from that of every call in progress.
+    pub(crate) fn call(self: &Arc<Self>, id: u64, inode: InodeId, kind: CallKind, wanted: Lock, done: Done) {
+        let acquires = matches!(kind, CallKind::Try | CallKind::Wait);
+        let refused = self.update(|state, now| {
+            if state.calls.len() >= CALLS_MAX && !matches!(kind, CallKind::Unlock | CallKind::Close) {
+                return Some(done);
+            }
+            if acquires
+                && state.locks.wants_delegation(inode, now)
+                && self.masters.op_queue().delegate_locks(inode)
+            {
+                state.locks.created(inode, now);
+            }
+            state.calls.insert(id, (inode, done));
+            state.locks.call(id, inode, kind, wanted, now);
+            None
+        });
+        refused.into_iter().for_each(|done| done(Err(FsError::NoLocks.into())));
+    }
+
+    /// Handles a signal to a call's program. Returns `false` if there is no such call.
+    pub(crate) fn interrupt(self: &Arc<Self>, id: u64) -> bool {
+        self.update(|state, now| {
+            let inode = state.calls.get(&id).map(|(inode, _)| *inode);
+            inode.inspect(|inode| state.locks.interrupt(id, *inode, now)).is_some()
+        })
+    }
+
+    /// Repeats pending requests and ends interrupted calls.
+    pub(crate) fn tick(self: &Arc<Self>) {
+        self.update(|state, now| state.locks.tick(now));
+    }
+
+    /// Reads the state.
+    pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Locks) -> T) -> T {
+        read(&lock(&self.state).locks)
+    }
+
+    /// Returns the processes that have lost a lock and not closed its file yet.
+    pub(crate) fn fenced_processes(&self) -> Vec<u32> {
+        match self.has_fenced_processes.load(Ordering::Acquire) {
+            true => self.inspect(|locks| locks.fenced_processes().collect()),
+            false => Vec::new(),
+        }
+    }
+
+    /// Handles a notice that the leader has pushed, without blocking.
+    pub(super) fn notice(self: &Arc<Self>, body: Bytes) {
+        let Ok(notice) = pb::LockNotice::decode(body) else { return };
+        if notice.session != self.masters.session().id.raw() || self.mount.get().is_none() {
+            return;
+        }
+        if notice.revoked {
+            self.masters.revocations.heard();
+        }
+        self.update(|state, now| {
+            notice.ready.iter().for_each(|inode| state.locks.ready(InodeId::from_raw(*inode), now));
+            let recalled = notice.recalled.iter().take(DELEGATIONS_MAX);
+            recalled.for_each(|inode| state.locks.recall(InodeId::from_raw(*inode), now));
+        });
+        // The leader asks again if it gets no answer.
+        if notice.survey != 0 && !self.workers.has_backlog() {
+            self.submit(move |service| service.report(notice.survey));
+        }
+    }
+
+    fn report(&self, survey: u64) {
+        let files: Vec<_> = self.inspect(|locks| {
+            let used = locks.delegated().filter(|(_, held, waiting)| !held.is_empty() || !waiting.is_empty());
+            used.map(|(inode, held, waiting)| file_locks(inode, &held, &waiting)).collect()
+        });
+        if let Err(error) = self.masters.report_locks(survey, &files) {
+            tracing::debug!(%error, "failed to report the locks under delegations");
+        }
+    }
+
+    /// Changes the state, and then performs the effects.
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State, Conditions) -> T) -> T {
+        let mut state = lock(&self.state);
+        let (time, revocations) = (self.clock.unsuspended(), &self.masters.revocations);
+        let now = Conditions {
+            time,
+            is_supported: revocations.is_supported(),
+            is_confirmed: revocations.is_confirmed(time),
+            patience: self.patience,
+            changes: self.masters.op_queue().count(),
+        };
+        let since = revocations.fences();
+        let result = change(&mut state, now);
+        self.has_fenced_processes.store(state.locks.fenced_processes().next().is_some(), Ordering::Release);
+        let (mut replies, mut jobs) = (Vec::new(), Vec::new());
+        for effect in state.locks.take_effects() {
+            match effect {
+                Effect::Reply(id, result) => {
+                    replies.extend(state.calls.remove(&id).map(|(_, done)| (done, result)))
+                }
+                Effect::Run(job) => jobs.push(job),
+            }
+        }
+        drop(state);
+        replies.into_iter().for_each(|(done, result)| done(result));
+        let (idle, others): (Vec<Job>, Vec<Job>) =
+            jobs.into_iter().partition(|job| job.action == Action::Return(Vec::new()));
+        for batch in others.chunks(1).chain(idle.chunks(RETURNS_MAX)) {
+            self.start(batch.to_vec(), since);
+        }
+        result
+    }
+
+    fn start(self: &Arc<Self>, jobs: Vec<Job>, since: u64) {
+        let inodes: Vec<InodeId> = jobs.iter().map(|job| job.inode).collect();
+        let is_started = self.submit(move |service| {
+            let client = service.mount.get().and_then(|(client, _)| client.upgrade());
+            // A return without locks is harmless for the other files of a batch, whatever was revoked.
+            let run = || client.ok_or(ClientError::Closed)?.run_lock_jobs(&jobs);
+            let result = Revocations::scope_since(Subject::Locks(jobs[0].inode), since, run);
+            service.update(|state, now| {
+                jobs.iter().for_each(|job| state.locks.done(job.inode, result.clone(), now))
+            });
+        });
+        if !is_started {
+            self.update(|state, now| {
+                inodes.iter().for_each(|inode| state.locks.done(*inode, Err(ClientError::Closed), now));
+            });
+        }
+    }
+
+    fn submit(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) -> bool {
+        let jobs = self.jobs.fetch_add(1, Ordering::AcqRel) + 1;
+        let service = Arc::clone(self);
+        let is_submitted = self.workers.try_submit(move || {
+            work(&service);
+            service.jobs.fetch_sub(1, Ordering::AcqRel);
+        });
+        if !is_submitted {
+            self.jobs.fetch_sub(1, Ordering::AcqRel);
+        } else if let Err(error) = self.workers.grow_to(jobs.min(WORKERS_MAX)) {
+            tracing::warn!(%error, "failed to start a thread for locks; the request stays queued");
+        }
+        is_submitted
+    }
+
+    /// Ends the threads. The locks end with the session.
+    pub(super) fn close(&self) {
+        self.masters.revocations.serve(false);
+        self.workers.close();
+    }
+}

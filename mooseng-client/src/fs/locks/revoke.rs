@@ -1,0 +1,78 @@
+//! Fences what this client has buffered under locks that it has lost, and acknowledges their revocation.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mooseng_types::InodeId;
+
+use super::IsDeferred;
+use crate::Result;
+use crate::fs::Client;
+use crate::locks::Locks;
+
+/// The pause before a failed acknowledgement is repeated.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+impl Client {
+    /// Enables locks. Returns the body of the thread that handles revocations until the client is closed.
+    pub(crate) fn start_locks(self: &Arc<Self>, is_deferred: IsDeferred) -> impl FnOnce() + Send + use<> {
+        let (weak, masters) = (Arc::downgrade(self), Arc::clone(&self.masters));
+        self.locks.mount.get_or_init(|| (Weak::clone(&weak), is_deferred));
+        masters.revocations.serve(true);
+        let mut sessions_lost = masters.sessions_lost();
+        move || {
+            while let Some((heard, client)) = masters.revocations.next().zip(weak.upgrade()) {
+                match client.handle_revocations(&mut sessions_lost) {
+                    Ok(()) => {
+                        masters.revocations.handled(heard);
+                        client.locks.tick();
+                    }
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to acknowledge a revocation of locks; retrying");
+                        client.clock.sleep(RETRY_PAUSE);
+                    }
+                }
+            }
+        }
+    }
+
+    fn handle_revocations(&self, sessions_lost: &mut u64) -> Result<()> {
+        let lost = self.masters.sessions_lost();
+        if std::mem::replace(sessions_lost, lost) != lost {
+            self.locks.inspect(Locks::of_session).into_iter().for_each(|inode| self.fence(inode));
+        }
+        let mut revoked = Vec::new();
+        loop {
+            revoked = self.masters.acknowledge_revocation(&revoked)?;
+            if revoked.is_empty() {
+                return Ok(());
+            }
+            revoked.iter().for_each(|inode| self.fence(*inode));
+        }
+    }
+
+    /// An idle delegation costs nothing, unless changes that were made under its locks are still here.
+    fn fence(&self, id: InodeId) {
+        let revoked = self.locks.update(|state, now| state.locks.revoke(id, now));
+        let has_lost_data = self.loaded_inode(id).is_some_and(|inode| {
+            let mut core = inode.enter(self);
+            let is_affected = revoked.was_locked || !core.file.is_clean();
+            if is_affected {
+                inode.fence_handles();
+                core.file.locks_revoked();
+            }
+            is_affected
+        });
+        let has_lost_names = revoked.was_locked || !self.masters.op_queue().is_sent(revoked.changes);
+        if has_lost_names {
+            self.masters.op_queue().fence();
+        }
+        self.masters.revocations.fence(id, has_lost_data, has_lost_names);
+        self.meta_cache.invalidate([id]);
+        self.stale_pages.note(id);
+        if has_lost_data || has_lost_names {
+            self.masters.op_queue().incidents.add(self.clock.monotonic());
+            tracing::error!(inode = %id, "the locks of a file were revoked; its descriptors fail until it is opened again");
+        }
+    }
+}

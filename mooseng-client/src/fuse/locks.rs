@@ -1,0 +1,285 @@
+//! The kernel's lock requests, and the release of locks when files are closed.
+//!
+//! The kernel sends no unlock at a close. `FLUSH` names the owner of the closing process's POSIX locks. Locks of an open
+//! file description end with the `RELEASE` of its handle. A read-only handle gets no `FLUSH` unless its file was in use
+//! for locks when it was opened; a POSIX lock through such a handle ends with its descriptor, as `/proc` shows it.
+
+mod descriptor;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Mutex};
+
+use fuser::{FileHandle, ReplyEmpty, ReplyLock};
+use mooseng_types::lock::{Lock, LockKind, LockMode, LockOwner, LockRange};
+use mooseng_types::{FsError, InodeId, SessionId};
+
+use self::descriptor::Descriptor;
+use super::FuseFs;
+use super::convert::errno;
+use crate::fs::inode::OpenFile;
+use crate::fs::locks::{Done, LockService};
+use crate::interrupt::{self, POLL_INTERVAL};
+use crate::locks::CallKind;
+use crate::{ClientError, Result, lock};
+
+/// Ids of the calls that closes make. The kernel's request ids stay below.
+const FIRST_CLOSE_ID: u64 = 1 << 63;
+
+/// A lock request of the kernel.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LockRequest {
+    pub(super) id: u64,
+    pub(super) thread: u32,
+    pub(super) handle: FileHandle,
+    pub(super) owner: LockOwner,
+    pub(super) range: (u64, u64),
+    /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
+    pub(super) typ: i32,
+    pub(super) pid: u32,
+}
+
+/// A handle through which an owner has asked for a lock.
+#[derive(Debug)]
+struct Use {
+    owner: LockOwner,
+    handle: FileHandle,
+    descriptor: Option<Descriptor>,
+}
+
+type Files = BTreeMap<InodeId, Vec<Use>>;
+
+/// The release of a closing process's locks, if it had any.
+#[must_use]
+pub(super) struct Unlocking(Option<Receiver<Result<Option<Lock>>>>);
+
+/// Who has asked for locks on each open file, since its last close there.
+#[derive(Debug)]
+pub(crate) struct LockUsers {
+    files: Mutex<Files>,
+    next_id: AtomicU64,
+    service: Arc<LockService>,
+}
+
+/// Returns the owner of `flock` locks or of record locks. FUSE does not mark those of an open file description.
+pub(super) fn owner(id: fuser::LockOwner, is_flock: bool) -> LockOwner {
+    let kind = if is_flock { LockKind::Flock } else { LockKind::Posix };
+    LockOwner { session: SessionId::from_raw(0), kind, id: id.0 }
+}
+
+impl LockRequest {
+    /// A request about a record lock.
+    pub(super) fn record(
+        request: &fuser::Request,
+        handle: FileHandle,
+        id: fuser::LockOwner,
+        range: (u64, u64),
+        typ: i32,
+        pid: u32,
+    ) -> Self {
+        Self {
+            id: request.request_id().0,
+            thread: request.pid(),
+            handle,
+            owner: owner(id, false),
+            range,
+            typ,
+            pid,
+        }
+    }
+
+    fn lock(&self) -> Result<Lock> {
+        let mode = match self.typ {
+            libc::F_RDLCK | libc::F_UNLCK => LockMode::Shared,
+            libc::F_WRLCK => LockMode::Exclusive,
+            _ => return Err(FsError::Invalid.into()),
+        };
+        let range = LockRange::new(self.range.0, self.range.1).ok_or(FsError::Invalid)?;
+        Ok(Lock { owner: self.owner, mode, range, pid: self.pid })
+    }
+}
+
+impl Unlocking {
+    /// Waits until other mounts can get the locks.
+    pub(super) fn wait(self) -> Result<()> {
+        let Some(receiver) = self.0 else { return Ok(()) };
+        if let Ok(result) = receiver.try_recv() {
+            return result.map(drop);
+        }
+        mooseng_env::waits::begin();
+        loop {
+            match receiver.recv_timeout(POLL_INTERVAL) {
+                Ok(result) => return result.map(drop),
+                Err(RecvTimeoutError::Timeout) => interrupt::check()?,
+                Err(RecvTimeoutError::Disconnected) => return Err(ClientError::Closed),
+            }
+        }
+    }
+}
+
+impl LockUsers {
+    pub(super) fn new(service: Arc<LockService>) -> Arc<Self> {
+        Arc::new(Self { files: Mutex::default(), next_id: AtomicU64::new(FIRST_CLOSE_ID), service })
+    }
+
+    /// Whether a new handle of this file must report its closes.
+    pub(super) fn needs_flush(&self, inode: InodeId) -> bool {
+        let is_used = lock(&self.files).contains_key(&inode);
+        is_used || self.service.inspect(|locks| locks.knows(inode))
+    }
+
+    /// Runs the timers of locks. To be called several times a second.
+    pub(crate) fn tick(&self) {
+        let inodes: Vec<InodeId> = lock(&self.files).keys().copied().collect();
+        inodes.into_iter().for_each(|inode| self.check_descriptors(inode, None));
+        self.service.tick();
+    }
+
+    /// Releases the locks of owners that have closed a watched descriptor. An owner without locks is checked only before
+    /// its next call.
+    fn check_descriptors(&self, inode: InodeId, caller: Option<LockOwner>) {
+        let mut files = lock(&self.files);
+        let matters =
+            |owner| Some(owner) == caller || self.service.inspect(|locks| locks.awaits_close(inode, owner));
+        let is_closed =
+            |it: &&Use| it.descriptor.as_ref().is_some_and(|open| matters(it.owner) && open.is_closed());
+        while let Some(owner) =
+            files.get(&inode).and_then(|uses| uses.iter().find(is_closed)).map(|it| it.owner)
+        {
+            self.close(&mut files, inode, owner, Box::new(drop));
+        }
+    }
+
+    /// Starts a call that sets a lock, and records its handle.
+    fn acquire(&self, file: &OpenFile, request: &LockRequest, kind: CallKind, wanted: Lock, done: Done) {
+        let (inode, LockRequest { owner, handle, .. }) = (file.inode(), *request);
+        let is_known = |files: &Files| {
+            files
+                .get(&inode)
+                .is_some_and(|uses| uses.iter().any(|it| (it.owner, it.handle) == (owner, handle)))
+        };
+        let is_watched = owner.kind == LockKind::Posix && file.skips_flush.load(Ordering::Relaxed);
+        let is_wanted = is_watched && !is_known(&lock(&self.files));
+        let descriptor = is_wanted.then(|| Descriptor::of_call(request.pid, request.thread)).flatten();
+        // The mutex orders the call with the closes of other threads.
+        let mut files = lock(&self.files);
+        if !is_known(&files) {
+            files.entry(inode).or_default().push(Use { owner, handle, descriptor });
+        }
+        self.service.call(request.id, inode, kind, wanted, done);
+    }
+
+    /// Releases the POSIX locks of a process that closes a descriptor.
+    pub(super) fn flush(&self, inode: InodeId, owner: LockOwner) -> Unlocking {
+        let mut files = lock(&self.files);
+        if !files.get(&inode).is_some_and(|uses| uses.iter().any(|it| it.owner == owner)) {
+            return Unlocking(None);
+        }
+        let (sender, receiver) = sync_channel(1);
+        self.close(&mut files, inode, owner, Box::new(move |result| drop(sender.try_send(result))));
+        Unlocking(Some(receiver))
+    }
+
+    fn close(&self, files: &mut Files, inode: InodeId, owner: LockOwner, done: Done) {
+        // Another thread of the process may be about to get a lock, which the next close must release.
+        if self.service.inspect(|locks| locks.may_hold_later(inode, owner)) {
+            let uses = files.get_mut(&inode).into_iter().flatten();
+            uses.filter(|it| it.owner == owner).for_each(|it| it.descriptor = None);
+            return self.unlock(inode, owner, done);
+        }
+        forget(files, inode, |it| it.owner == owner);
+        self.unlock(inode, owner, done);
+    }
+
+    /// Releases the locks of owners that have asked through this handle only, which no process has open any more.
+    pub(super) fn release(&self, inode: InodeId, handle: FileHandle) {
+        let mut files = lock(&self.files);
+        let Some(uses) = files.get(&inode) else { return };
+        let has_other = |owner| uses.iter().any(|it| it.owner == owner && it.handle != handle);
+        // A watched descriptor is one of a process, whose locks end with any close.
+        let ends = |it: &&Use| it.handle == handle && (it.descriptor.is_some() || !has_other(it.owner));
+        let owners: Vec<LockOwner> = uses.iter().filter(ends).map(|it| it.owner).collect();
+        forget(&mut files, inode, |it| it.handle == handle);
+        owners.into_iter().for_each(|owner| self.unlock(inode, owner, Box::new(drop)));
+    }
+
+    fn unlock(&self, inode: InodeId, owner: LockOwner, done: Done) {
+        let all = Lock { owner, mode: LockMode::Shared, range: LockRange::ALL, pid: 0 };
+        self.service.call(self.next_id.fetch_add(1, Ordering::Relaxed), inode, CallKind::Close, all, done);
+    }
+}
+
+fn forget(files: &mut Files, inode: InodeId, is_over: impl Fn(&Use) -> bool) {
+    let uses = files.entry(inode).or_default();
+    uses.retain(|it| !is_over(it));
+    if uses.is_empty() {
+        files.remove(&inode);
+    }
+}
+
+impl FuseFs {
+    /// Sets or removes a lock. The reply may follow later, from another thread.
+    pub(super) fn set_lock(&self, request: LockRequest, waits: bool, reply: ReplyEmpty) {
+        let _guard = self.dispatcher.begin_request();
+        let (file, wanted) = match self.begin_lock_call(&request) {
+            Ok(begun) => begun,
+            Err(error) => return reply.error(errno(&error)),
+        };
+        let kind = match request.typ {
+            libc::F_UNLCK => CallKind::Unlock,
+            _ if waits => CallKind::Wait,
+            _ => CallKind::Try,
+        };
+        let done = move |result: Result<_>| match result {
+            Ok(_) => reply.ok(),
+            Err(error) => reply.error(errno(&error)),
+        };
+        match kind {
+            CallKind::Unlock => {
+                self.client.locks.call(request.id, file.inode(), kind, wanted, Box::new(done))
+            }
+            _ => self.lock_users.acquire(&file, &request, kind, wanted, Box::new(done)),
+        }
+    }
+
+    /// Answers `F_GETLK`. With `F_UNLCK` an open file description asks for its own locks.
+    pub(super) fn test_lock(&self, request: LockRequest, reply: ReplyLock) {
+        let _guard = self.dispatcher.begin_request();
+        let done = move |result: Result<Option<Lock>>| match result {
+            Ok(Some(Lock { mode, range, pid, .. })) => {
+                let typ = if mode == LockMode::Shared { libc::F_RDLCK } else { libc::F_WRLCK };
+                reply.locked(range.first(), range.last(), typ, pid);
+            }
+            Ok(None) => reply.locked(request.range.0, request.range.1, libc::F_UNLCK, 0),
+            Err(error) => reply.error(errno(&error)),
+        };
+        match self.begin_lock_call(&request) {
+            Ok((file, Lock { owner, range, .. })) if request.typ == libc::F_UNLCK => {
+                done(Ok(self.client.locks.inspect(|locks| locks.own_lock(file.inode(), owner, range))));
+            }
+            Ok((file, wanted)) => {
+                self.client.locks.call(request.id, file.inode(), CallKind::Test, wanted, Box::new(done))
+            }
+            Err(error) => done(Err(error)),
+        }
+    }
+
+    fn begin_lock_call(&self, request: &LockRequest) -> Result<(Arc<OpenFile>, Lock)> {
+        let file = self.files.get(request.handle)?;
+        self.lock_users.check_descriptors(file.inode(), Some(request.owner));
+        Ok((file, request.lock()?))
+    }
+
+    /// Fails for a thread of a process that has lost a lock. It would go on changing what the lock protected, such as a
+    /// journal that it finds by name.
+    pub(super) fn check_process(&self, thread: u32) -> Result<()> {
+        self.client.masters.revocations.await_handled(self.client.time_limit())?;
+        let is_caller = |process: &u32| Path::new(&format!("/proc/{process}/task/{thread}")).exists();
+        match self.client.locks.fenced_processes().iter().any(is_caller) {
+            true => Err(FsError::LocksRevoked.into()),
+            false => Ok(()),
+        }
+    }
+}

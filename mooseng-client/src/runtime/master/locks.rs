@@ -1,0 +1,48 @@
+//! Locks: one typed function for each request.
+
+use mooseng_protocol::pb;
+use mooseng_types::InodeId;
+
+use super::MasterClient;
+use crate::Result;
+use crate::locks::{Job, Outcome};
+use crate::rpc::Kind;
+use crate::runtime::messages::locks::{self, LockRequest};
+use crate::runtime::revocations::Subject;
+
+impl MasterClient {
+    /// Sends the requests of jobs: one of any kind, or several that return delegations.
+    pub(crate) fn send_lock_jobs(&self, jobs: &[Job]) -> Result<Outcome> {
+        let mut files = Vec::new();
+        for job in jobs {
+            let reply = match locks::request(job) {
+                LockRequest::Set(request) => self
+                    .mutate_bound("lock a file", |meta| pb::SetLockRequest { meta: Some(meta), ..request })?,
+                LockRequest::Query(request) => {
+                    self.query("ask about a lock", |session| pb::QueryLockRequest { session, ..request })?
+                }
+                LockRequest::Return(file) => {
+                    files.push(file);
+                    continue;
+                }
+            };
+            return Ok(locks::outcome(reply, self.session().id)?);
+        }
+        let request = |meta| pb::ReturnLocksRequest { meta: Some(meta), files: files.clone() };
+        self.mutate_bound("return lock delegations", request).map(|_| Outcome::Granted)
+    }
+
+    pub(crate) fn report_locks(&self, survey: u64, files: &[pb::FileLocks]) -> Result<()> {
+        let request = |session| pb::ReportLocksRequest { session, survey, files: files.to_vec() };
+        self.query_now("report locks", request).map(drop)
+    }
+
+    /// Confirms that these files are fenced. Returns the revoked files that remain.
+    pub(crate) fn acknowledge_revocation(&self, fenced: &[InodeId]) -> Result<Vec<InodeId>> {
+        let inodes: Vec<u64> = fenced.iter().map(|inode| inode.raw()).collect();
+        let request = |meta| pb::AcknowledgeRevocationRequest { meta: Some(meta), inodes: inodes.clone() };
+        let send = || self.numbered(Kind::Bound, "acknowledge a revocation", request);
+        let reply = self.revocations.scope(Subject::Acknowledgement, send)?;
+        Ok(reply.revoked.into_iter().map(InodeId::from_raw).collect())
+    }
+}

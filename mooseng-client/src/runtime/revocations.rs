@@ -1,0 +1,239 @@
+//! Revocations of this client's locks, and the check that keeps fenced changes from the masters.
+//!
+//! After a revocation the masters refuse the session's requests, up to the number of its acknowledgement. A change that
+//! was prepared before the fence must therefore not get a later number. A thread declares what it prepares with
+//! [`Revocations::scope`], and each request is [checked](Revocations::check) once it has its number.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::Signal;
+use mooseng_types::{FsError, InodeId};
+
+use crate::interrupt::{self, POLL_INTERVAL};
+use crate::{Loss, Result, lock};
+
+/// Revoked files that are remembered one by one. Beyond it, every change in progress counts as fenced.
+const FILES_MAX: usize = 1 << 16;
+
+thread_local! {
+    /// What this thread prepares, and the number of fences before it began.
+    static SCOPE: Cell<(Subject, u64)> = const { Cell::new((Subject::Unaffected, 0)) };
+}
+
+/// What a thread's requests are about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Subject {
+    /// Something that is sent again after any revocation.
+    Unaffected,
+    /// Names or attributes.
+    Names,
+    /// The content of a file.
+    Data(InodeId),
+    /// The locks of a file.
+    Locks(InodeId),
+    /// The handling of the revocation itself.
+    Acknowledgement,
+}
+
+/// The numbers of the last fences that hit a file.
+#[derive(Clone, Copy, Debug, Default)]
+struct Fenced {
+    locks: u64,
+    data: u64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// How often the client has heard of a revocation, and how many of these it has handled.
+    heard: u64,
+    handled: u64,
+    /// Whether a thread handles them. A client without a mount takes no locks.
+    is_served: bool,
+    files: BTreeMap<InodeId, Fenced>,
+    names: u64,
+    everything: u64,
+}
+
+/// What the masters have said about the session's locks.
+#[derive(Debug, Default)]
+pub(crate) struct Revocations {
+    state: Mutex<State>,
+    changed: Signal,
+    fences: AtomicU64,
+    is_pending: AtomicBool,
+    is_supported: AtomicBool,
+    /// The session cannot time out before this time, in milliseconds.
+    confirmed_until_ms: AtomicU64,
+}
+
+impl Revocations {
+    /// Records the leader's reply to a request that opened or renewed the session and was sent at `sent`.
+    pub(crate) fn confirmed(&self, sent: Duration, timeout: Duration, is_supported: bool, is_revoked: bool) {
+        if is_revoked {
+            self.heard();
+        }
+        self.is_supported.fetch_or(is_supported, Ordering::AcqRel);
+        // The margin is for clocks that run at different rates.
+        self.confirmed_until_ms.fetch_max((sent + timeout / 10 * 9).as_millis() as u64, Ordering::AcqRel);
+    }
+
+    /// Whether the cluster's format version has locks.
+    pub(crate) fn is_supported(&self) -> bool {
+        self.is_supported.load(Ordering::Acquire)
+    }
+
+    /// Whether the locks are still this client's, unless an administrator has just broken them.
+    pub(crate) fn is_confirmed(&self, now: Duration) -> bool {
+        let until = Duration::from_millis(self.confirmed_until_ms.load(Ordering::Acquire));
+        now < until && !self.is_pending.load(Ordering::Acquire)
+    }
+
+    /// Records that locks were revoked, or have ended with the session. Changes wait until that is handled.
+    pub(crate) fn heard(&self) {
+        let mut state = lock(&self.state);
+        if state.is_served && self.is_supported() {
+            state.heard += 1;
+            self.is_pending.store(true, Ordering::Release);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Starts or ends the handling of revocations.
+    pub(crate) fn serve(&self, is_served: bool) {
+        lock(&self.state).is_served = is_served;
+        self.changed.notify_all();
+    }
+
+    /// Waits for a revocation, and returns the count to pass to [`Revocations::handled`]. `None` at the end.
+    pub(crate) fn next(&self) -> Option<u64> {
+        let is_idle = |state: &mut State| state.is_served && state.heard == state.handled;
+        let state =
+            self.changed.wait_while(lock(&self.state), is_idle).unwrap_or_else(PoisonError::into_inner);
+        state.is_served.then_some(state.heard)
+    }
+
+    pub(crate) fn handled(&self, heard: u64) {
+        let mut state = lock(&self.state);
+        state.handled = heard;
+        self.is_pending.store(state.heard > heard, Ordering::Release);
+        self.changed.notify_all();
+    }
+
+    /// Waits until the revocations heard of so far are handled, for about `limit` at most.
+    pub(crate) fn await_handled(&self, limit: Duration) -> Result<()> {
+        if !self.is_pending.load(Ordering::Acquire) || SCOPE.get().0 == Subject::Acknowledgement {
+            return Ok(());
+        }
+        let mut state = lock(&self.state);
+        let (heard, mut waited) = (state.heard, Duration::ZERO);
+        while state.handled < heard {
+            interrupt::check()?;
+            if waited >= limit || !state.is_served {
+                return Err(Loss::NoAnswer.into());
+            }
+            let (guard, wait) =
+                self.changed.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner);
+            state = guard;
+            waited += if wait.timed_out() { POLL_INTERVAL } else { Duration::ZERO };
+        }
+        Ok(())
+    }
+
+    /// Fences the requests in preparation for the file's locks, and optionally for its data and for all names. What is
+    /// buffered must have been dropped first.
+    pub(crate) fn fence(&self, inode: InodeId, data: bool, names: bool) {
+        let mut state = lock(&self.state);
+        let number = self.fences.fetch_add(1, Ordering::AcqRel) + 1;
+        if state.files.len() >= FILES_MAX {
+            state.files.clear();
+            state.everything = number;
+        }
+        let file = state.files.entry(inode).or_default();
+        *file = Fenced { locks: number, data: if data { number } else { file.data } };
+        state.names = if names { number } else { state.names };
+    }
+
+    /// Returns the number of fences so far.
+    pub(crate) fn fences(&self) -> u64 {
+        self.fences.load(Ordering::Acquire)
+    }
+
+    /// Runs `prepare`, whose requests are about `subject`. Data counts from the start of the call that writes it.
+    pub(crate) fn scope<T>(&self, subject: Subject, prepare: impl FnOnce() -> T) -> T {
+        match (SCOPE.get(), subject) {
+            ((Subject::Names, since), Subject::Data(_)) => Self::scope_since(subject, since, prepare),
+            _ => Self::scope_since(subject, self.fences(), prepare),
+        }
+    }
+
+    /// Like `scope`, for a request that was chosen when there had been `since` fences.
+    pub(crate) fn scope_since<T>(subject: Subject, since: u64, prepare: impl FnOnce() -> T) -> T {
+        let outer = SCOPE.replace((subject, since));
+        let result = prepare();
+        SCOPE.set(outer);
+        result
+    }
+
+    /// Fails if what this thread prepares has been fenced since it began.
+    pub(crate) fn check(&self) -> Result<()> {
+        let (subject, since) = SCOPE.get();
+        if self.fences() == since {
+            return Ok(());
+        }
+        let state = lock(&self.state);
+        let file = |inode| state.files.get(&inode).copied().unwrap_or_default();
+        let last = match subject {
+            Subject::Unaffected | Subject::Acknowledgement => return Ok(()),
+            Subject::Names => state.names,
+            Subject::Data(inode) => file(inode).data,
+            Subject::Locks(inode) => file(inode).locks,
+        };
+        if last.max(state.everything) > since { Err(FsError::LocksRevoked.into()) } else { Ok(()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn fence_hits_only_earlier_changes_of_its_subjects() {
+        let (revocations, [file, other]) = (Revocations::default(), [7, 8].map(InodeId::from_raw));
+        let subjects = [
+            Subject::Locks(file),
+            Subject::Data(file),
+            Subject::Names,
+            Subject::Data(other),
+            Subject::Unaffected,
+        ];
+        let hit = |data, names| {
+            subjects.map(|subject| {
+                revocations.scope(subject, || {
+                    assert!(revocations.check().is_ok(), "an earlier fence does not count");
+                    revocations.fence(file, data, names);
+                    revocations.check().is_err()
+                })
+            })
+        };
+        assert_eq!(hit(true, true), [true, true, true, false, false]);
+        assert_eq!(hit(false, false), [true, false, false, false, false]);
+    }
+
+    #[test]
+    fn delegations_are_unconfirmed_after_silence_and_during_a_revocation() {
+        let revocations = Revocations::default();
+        revocations.serve(true);
+        revocations.confirmed(SECOND, 10 * SECOND, true, false);
+        assert!(revocations.is_confirmed(9 * SECOND) && !revocations.is_confirmed(11 * SECOND));
+        revocations.confirmed(20 * SECOND, 10 * SECOND, true, true);
+        assert!(!revocations.is_confirmed(21 * SECOND) && revocations.await_handled(Duration::ZERO).is_err());
+        revocations.handled(revocations.next().unwrap());
+        assert!(revocations.is_confirmed(21 * SECOND) && revocations.await_handled(Duration::ZERO).is_ok());
+    }
+}
