@@ -44,10 +44,15 @@ impl FuseFs {
         changed
     }
 
-    /// Returns the names of an object's extended attributes. A mount without ACLs hides those of other mounts.
-    pub(super) fn list_xattrs(&self, inode: InodeId) -> Result<Vec<Bytes>> {
+    /// Returns the names of an object's extended attributes. A mount without ACLs hides those of other mounts. The
+    /// kernel guards the values of trusted attributes, but leaves their names to the file system.
+    pub(super) fn list_xattrs(&self, inode: InodeId, ids: Ids) -> Result<Vec<Bytes>> {
         let mut names = self.client.listxattr(inode)?;
         names.retain(|name| self.checks_acls || AclKind::of_attribute(name).is_none());
+        let is_trusted = |name: &Bytes| name.starts_with(b"trusted.");
+        if names.iter().any(is_trusted) && !ids.credentials().sees_trusted {
+            names.retain(|name| !is_trusted(name));
+        }
         Ok(names)
     }
 

@@ -790,8 +790,9 @@ impl Filesystem for Adapter {
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
+        let ids = Ids::of(req);
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let names = fs.list_xattrs(fs.id(ino)).map(|names| {
+            let names = fs.list_xattrs(fs.id(ino), ids).map(|names| {
                 names.iter().flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<u8>>()
             });
             xattr_bytes(names, size, call);

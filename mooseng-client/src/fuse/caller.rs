@@ -5,6 +5,7 @@ use std::fs;
 const CAP_FOWNER: u32 = 3;
 const CAP_FSETID: u32 = 4;
 const CAP_LINUX_IMMUTABLE: u32 = 9;
+const CAP_SYS_ADMIN: u32 = 21;
 
 /// The ids that come with a request.
 #[derive(Debug, Clone, Copy)]
@@ -14,7 +15,7 @@ pub(super) struct Ids {
     pub(super) gid: Option<u32>,
 }
 
-/// What a caller may do with the set-user-ID and set-group-ID bits, and with inode flags.
+/// What a caller may do with the set-user-ID and set-group-ID bits, inode flags and trusted attributes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Credentials {
     pub(super) groups: Vec<u32>,
@@ -24,6 +25,8 @@ pub(super) struct Credentials {
     pub(super) acts_as_owner: bool,
     /// `CAP_LINUX_IMMUTABLE`.
     pub(super) sets_flags: bool,
+    /// `CAP_SYS_ADMIN`.
+    pub(super) sees_trusted: bool,
 }
 
 impl Ids {
@@ -46,6 +49,7 @@ impl Ids {
             keeps_set_id: has(CAP_FSETID),
             acts_as_owner: has(CAP_FOWNER),
             sets_flags: has(CAP_LINUX_IMMUTABLE),
+            sees_trusted: has(CAP_SYS_ADMIN),
         }
     }
 }
@@ -84,11 +88,23 @@ mod tests {
         let of = |uid| Ids { thread: 0, uid: Some(uid), gid: Some(5) }.credentials();
         assert_eq!(
             of(0),
-            Credentials { groups: vec![5], keeps_set_id: true, acts_as_owner: true, sets_flags: true }
+            Credentials {
+                groups: vec![5],
+                keeps_set_id: true,
+                acts_as_owner: true,
+                sets_flags: true,
+                sees_trusted: true
+            }
         );
         assert_eq!(
             of(1),
-            Credentials { groups: vec![5], keeps_set_id: false, acts_as_owner: false, sets_flags: false }
+            Credentials {
+                groups: vec![5],
+                keeps_set_id: false,
+                acts_as_owner: false,
+                sets_flags: false,
+                sees_trusted: false
+            }
         );
         assert!(!is_killed(0) && !is_faulting(0));
     }
