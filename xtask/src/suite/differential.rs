@@ -98,7 +98,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let (mut count, mut failed) = (0, 0);
     for variant in (0..rounds(context)).flat_map(|_| &VARIANTS) {
         ext4.set_atime(variant.atime)?;
-        let bench = Bench { cluster: &cluster, ext4: &ext4, variant, patience: PATIENCE };
+        let bench = Bench { cluster: &cluster, ext4: &ext4, variant, is_shrinking: false };
         let programs: Vec<Program> = (0..variant.programs)
             .map(|_| generate::program(random.next(), STEPS, variant.is_coded))
             .collect();
@@ -141,7 +141,8 @@ struct Bench<'a> {
     cluster: &'a Cluster,
     ext4: &'a Ext4,
     variant: &'a Variant,
-    patience: Duration,
+    /// Whether a failure is being shortened, which needs many quick runs.
+    is_shrinking: bool,
 }
 
 impl Bench<'_> {
@@ -179,7 +180,7 @@ impl Bench<'_> {
 
     /// Shortens a failed program, and describes it and its failure.
     fn report(&self, program: &Program, mut failure: Failure) -> Result<String> {
-        let bench = Bench { patience: SHRINK_PATIENCE, ..*self };
+        let bench = Bench { is_shrinking: true, ..*self };
         let (deadline, wanted) = (Instant::now() + SHRINK_LIMIT, kind(&failure));
         let (mount, directory) = self.mount_as("mount-shrink")?;
         let (steps, on_fresh_mount) = (program.steps[..failure.steps].to_vec(), failure.on_fresh_mount);
@@ -213,7 +214,8 @@ impl Bench<'_> {
     }
 
     fn comparison<'c>(&self, filled: &'c dyn Fn(&Path) -> Result<()>) -> Comparison<'c> {
-        Comparison { ignored: self.variant.ignored, patience: self.patience, filled }
+        let patience = if self.is_shrinking { SHRINK_PATIENCE } else { PATIENCE };
+        Comparison { ignored: self.variant.ignored, patience, filled }
     }
 
     fn mount(&self) -> Result<(ExtraMount, PathBuf)> {
@@ -229,7 +231,7 @@ impl Bench<'_> {
 
     fn wait_until_encoded(&self, path: &Path) -> Result<()> {
         wait::until(ENCODE_LIMIT, "a file to be encoded", || {
-            Ok(erasure_coding::info(self.cluster, path)?.is_encoded())
+            Ok(self.is_shrinking || erasure_coding::info(self.cluster, path)?.is_encoded())
         })
     }
 }

@@ -24,7 +24,10 @@ pub(super) enum Field {
     SameInode,
     Size,
     DirectorySize,
+    /// `st_blocks` of a regular file once the program has closed its files.
     Sectors,
+    /// The same while the program runs.
+    DirtySectors,
     /// `st_blocks` of anything but a regular file.
     OtherSectors,
     Device,

@@ -36,6 +36,8 @@ pub(super) struct Memory {
     models: HashMap<u64, SparseFile>,
     /// The inode number, birth time and `ctime` of each inode when it was last examined.
     seen: HashMap<Handle, (u64, Time, Time)>,
+    /// Whether the program has ended, so that no file is dirty.
+    pub(super) has_ended: bool,
     pub(super) handles: [Option<Handle>; SLOTS],
 }
 
@@ -125,8 +127,13 @@ impl<'a> Observer<'a> {
             add(Field::Atime, time_class(found.stx_atime));
         }
         if file_type(&found) == FileType::RegularFile {
-            let bounds = self.memory.model(found.stx_ino).sector_bounds();
-            self.facts.add_bounded(path, Field::Sectors, found.stx_blocks, bounds);
+            let (low, high) = self.memory.model(found.stx_ino).sector_bounds().into_inner();
+            let (field, bounds) = if self.memory.has_ended {
+                (Field::Sectors, low..=high)
+            } else {
+                (Field::DirtySectors, low.min(1)..=high.max(found.stx_size.div_ceil(512)).max(1))
+            };
+            self.facts.add_bounded(path, field, found.stx_blocks, bounds);
         } else {
             self.facts.add(path, Field::OtherSectors, Value::Number(found.stx_blocks));
         }

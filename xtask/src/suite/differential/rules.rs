@@ -40,9 +40,8 @@ const fn harmless(name: &'static str, allows: fn(&Case<'_>) -> bool) -> Rule {
 pub(super) const RULES: &[Rule] = &[
     harmless("directory-size", |case| case.is_number(Field::DirectorySize)),
     harmless("allocation", allocation),
-    harmless("hole-granularity", |case| {
-        case.difference.field == Field::Offset && case.difference.is_within_bounds()
-    }),
+    harmless("dirty-allocation", |case| case.is_bounded(Field::DirtySectors)),
+    harmless("hole-granularity", |case| case.is_bounded(Field::Offset)),
     harmless("extra-ctime", |case| case.is(Field::Ctime, "unchanged", "changed")),
     harmless("statx-flags", |case| {
         case.is_number(Field::StatxFlags) && case.difference.found == Value::Number(0)
@@ -70,14 +69,17 @@ impl Case<'_> {
         self.difference.field == field && matches!((expected, found), (Value::Number(_), Value::Number(_)))
     }
 
+    fn is_bounded(&self, field: Field) -> bool {
+        self.difference.field == field && self.difference.is_within_bounds()
+    }
+
     fn has_run(&self, is_wanted: impl Fn(Call) -> bool) -> bool {
         self.history.iter().any(|step| is_wanted(step.call))
     }
 }
 
 fn allocation(case: &Case<'_>) -> bool {
-    case.is_number(Field::OtherSectors)
-        || (case.is_number(Field::Sectors) && case.difference.is_within_bounds())
+    case.is_number(Field::OtherSectors) || case.is_bounded(Field::Sectors)
 }
 
 /// The kernel checks permissions without knowing the flags.

@@ -16,7 +16,7 @@ use super::rules::{self, Case, RULES};
 use super::trial::{Comparison, Coverage, Failure, Trial};
 
 /// Two local directories differ in these, depending on clock ticks and write-back.
-const TIMING: [Field; 4] = [Field::Ctime, Field::Sectors, Field::Offset, Field::Extents];
+const TIMING: [Field; 5] = [Field::Ctime, Field::DirtySectors, Field::Sectors, Field::Offset, Field::Extents];
 
 /// Runs a program in two local directories. `plant` may tamper with the second one's filled files.
 fn run(program: &Program, plant: &dyn Fn(&Path) -> Result<()>) -> Option<Failure> {

@@ -89,6 +89,7 @@ impl Trial {
             }
         }
         drop(sides);
+        self.memories.iter().for_each(|memory| wait::lock(memory).has_ended = true);
         self.audit(parents, comparison, coverage)
     }
 

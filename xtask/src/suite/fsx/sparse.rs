@@ -144,6 +144,8 @@ impl Exerciser<'_> {
 
     fn check_all(&self) -> Result<()> {
         let (sectors, bounds) = (self.file.metadata()?.blocks(), self.model.sector_bounds());
+        // An open file without data has one sector, because the kernel might hold dirty pages.
+        let bounds = *bounds.start()..=1.max(*bounds.end());
         ensure!(bounds.contains(&sectors), "st_blocks is {sectors}, which is not in {bounds:?}");
         self.model.check_extents(&self.file).map_err(|error| anyhow!(error))?;
         self.check_content(0, self.model.size())
