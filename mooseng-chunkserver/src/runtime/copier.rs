@@ -15,7 +15,7 @@ use mooseng_types::ChunkCause;
 
 use crate::runtime::connection::{Service, stopping};
 use crate::service::completion::{error_chain, fault};
-use crate::service::copy::{RangeCopy, Sources, Write};
+use crate::service::copy::{RangeCopy, Sources, Take, Write};
 use crate::service::request::{Request, Tokens, Work};
 use crate::store::ReadBytes;
 
@@ -100,7 +100,6 @@ struct Transfer<'a> {
     until: Duration,
 }
 
-type Take<'a> = &'a mut dyn FnMut(&pb::ReadChunkReply, &[u8]) -> Result<(), CallError>;
 type Done = SyncSender<Result<(), CallError>>;
 
 fn late(what: &str) -> CallError {

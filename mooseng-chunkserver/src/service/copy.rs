@@ -17,6 +17,9 @@ const SOURCES_MAX: usize = 16;
 const SERVERS_MAX: usize = 48;
 const BLOCK: usize = BLOCK_SIZE as usize;
 
+/// Receives the reply to a read, and its payload.
+pub(crate) type Take<'a> = &'a mut dyn FnMut(&pb::ReadChunkReply, &[u8]) -> Result<(), CallError>;
+
 /// Reads from chunkservers, including this one.
 pub(crate) trait Sources {
     /// Sends a read request, and passes the reply and its payload to `take`.
@@ -24,7 +27,7 @@ pub(crate) trait Sources {
         &mut self,
         server: &pb::ServerAddress,
         request: &pb::ReadChunkRequest,
-        take: &mut dyn FnMut(&pb::ReadChunkReply, &[u8]) -> Result<(), CallError>,
+        take: Take<'_>,
     ) -> Result<(), CallError>;
 
     /// Ranks a server; lower ranks are asked first.
@@ -260,7 +263,7 @@ mod tests {
             &mut self,
             server: &pb::ServerAddress,
             request: &pb::ReadChunkRequest,
-            take: &mut dyn FnMut(&pb::ReadChunkReply, &[u8]) -> Result<(), CallError>,
+            take: Take<'_>,
         ) -> Result<(), CallError> {
             let (bytes, defect) = &self.0[server.server as usize];
             let end = ((request.offset + request.length) as usize).next_multiple_of(BLOCK).min(bytes.len());
