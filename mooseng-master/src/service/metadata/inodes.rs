@@ -23,6 +23,7 @@ impl TryFrom<pb::CreateUnnamedRequest> for ChangeRequest {
             wants_content: false,
             is_late: false,
             wants_entries: false,
+            wants_locks: false,
         };
         let command = NameCommand::CreateUnnamed {
             parent,
