@@ -10,6 +10,7 @@ mod digest;
 mod event;
 mod exactly_once;
 mod format_version;
+mod inode;
 mod join_token;
 mod lapse;
 mod lease;

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
@@ -41,6 +41,22 @@ impl ExtraMount {
         settings: &str,
         variable: Option<(&str, String)>,
     ) -> Result<ExtraMount> {
+        ExtraMount::launch(cluster, template, name, settings, |command| command.envs(variable))
+    }
+
+    /// Like `start`, for a directory of the file system, given relative to its root.
+    pub(crate) fn start_at(cluster: &Cluster, name: &str, subdirectory: &str) -> Result<ExtraMount> {
+        let source = format!("--source=:/{subdirectory}");
+        ExtraMount::launch(cluster, "mount", name, "", |command| command.arg(source))
+    }
+
+    fn launch(
+        cluster: &Cluster,
+        template: &str,
+        name: &str,
+        settings: &str,
+        adjust: impl FnOnce(&mut Command) -> &mut Command,
+    ) -> Result<ExtraMount> {
         let data = cluster.data();
         let point = cluster.mount_point().with_extension(name);
         fs::create_dir_all(&point)?;
@@ -52,8 +68,7 @@ impl ExtraMount {
         let log =
             File::options().create(true).append(true).open(data.join("log").join(format!("{name}.log")))?;
         let mut command = cluster.daemon("mount", &config);
-        command.envs(variable);
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
+        adjust(&mut command).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
         let child = command.spawn().with_context(|| format!("start {name}"))?;
         // The pid file lets a sweep find the daemon if this process is killed.
         let pid_file = data.join("run").join(format!("{name}.pid"));

@@ -15,6 +15,7 @@ mod fsx;
 mod full_disk;
 mod full_masters;
 mod grpc;
+mod handles;
 mod heal;
 mod health;
 mod input;
@@ -159,7 +160,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 41] = [
+pub(crate) const SUITES: [Suite; 42] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -195,6 +196,7 @@ pub(crate) const SUITES: [Suite; 41] = [
     suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
     suite("web", Idle, |_| minutes(12), web::run),
     suite("sparse", Idle, |_| minutes(10), sparse::run),
+    suite("handles", Idle, |_| minutes(10), handles::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),
     suite("classes", Idle, |_| minutes(8), classes::run),

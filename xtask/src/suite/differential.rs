@@ -27,6 +27,7 @@ use anyhow::{Result, bail, ensure};
 use self::ext4::Ext4;
 use self::facts::Field;
 use self::program::{Program, Step};
+pub(super) use self::syscall::Handle;
 use self::trial::{Comparison, Coverage, Failure, Trial};
 use super::{Context, Outcome, erasure_coding};
 use crate::cluster::{Cluster, Options};

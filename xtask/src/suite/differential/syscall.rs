@@ -15,7 +15,7 @@ const HANDLE_BYTES_MAX: usize = 128;
 /// `struct file_handle`, with space for the largest handle.
 #[repr(C)]
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Handle {
+pub(crate) struct Handle {
     length: u32,
     kind: i32,
     bytes: [u8; HANDLE_BYTES_MAX],
@@ -23,7 +23,7 @@ pub(super) struct Handle {
 
 impl Handle {
     /// Returns the handle of a path, or of `directory` itself if the path is empty. Does not follow a symbolic link.
-    pub(super) fn of(directory: BorrowedFd<'_>, path: &str) -> Result<Handle, Errno> {
+    pub(crate) fn of(directory: BorrowedFd<'_>, path: &str) -> Result<Handle, Errno> {
         let path = CString::new(path).map_err(|_| Errno::INVAL)?;
         let mut handle = Handle { length: HANDLE_BYTES_MAX as u32, kind: 0, bytes: [0; HANDLE_BYTES_MAX] };
         let (mut mount_id, to) = (0, (&raw mut handle).cast());
@@ -41,11 +41,16 @@ impl Handle {
     }
 
     /// Opens the handle for reading, on the file system of the working directory.
-    pub(super) fn open(mut self) -> Result<File, Errno> {
+    pub(super) fn open(self) -> Result<File, Errno> {
+        self.open_on(rustix::fs::CWD)
+    }
+
+    /// Opens the handle for reading, on the file system of `mount`.
+    pub(crate) fn open_on(mut self, mount: BorrowedFd<'_>) -> Result<File, Errno> {
         let flags = libc::O_RDONLY | libc::O_NOATIME | libc::O_CLOEXEC;
         // SAFETY: the handle outlives the call, and the kernel has set its length.
         let descriptor =
-            check(unsafe { libc::open_by_handle_at(libc::AT_FDCWD, (&raw mut self).cast(), flags) })?;
+            check(unsafe { libc::open_by_handle_at(mount.as_raw_fd(), (&raw mut self).cast(), flags) })?;
         // SAFETY: the descriptor is new, so nothing else owns it.
         Ok(unsafe { File::from_raw_fd(descriptor) })
     }

@@ -1,0 +1,113 @@
+//! Tests of unnamed files, whiteouts, access times and the recorded directory of a file.
+
+use mooseng_types::{Attr, FileKind, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
+
+use crate::check::check;
+use crate::command::{AttrCommand, ClusterCommand, Command, NameCommand, RepairCommand};
+use crate::testing::World;
+
+const ROOT: InodeId = InodeId::ROOT;
+
+fn world() -> World {
+    let mut world = World::new();
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::POSIX });
+    world
+}
+
+fn assert_clean(world: &World) {
+    assert_eq!(check(&world.state).violations, []);
+}
+
+fn unnamed(is_linkable: bool) -> NameCommand {
+    NameCommand::CreateUnnamed { parent: ROOT, mode: 0o600, umasked: 0o22, uid: 1, gid: 2, is_linkable }
+}
+
+fn link(inode: InodeId, new_parent: InodeId, name: &str) -> NameCommand {
+    NameCommand::Link { inode, new_parent, new_name: World::name(name) }
+}
+
+fn whiteout(from: &str, (new_parent, to): (InodeId, &str), no_replace: bool) -> NameCommand {
+    let (name, new_name) = (World::name(from), World::name(to));
+    NameCommand::Whiteout { parent: ROOT, name, new_parent, new_name, no_replace, uid: 5, gid: 6 }
+}
+
+#[test]
+fn new_commands_need_format_version_16() {
+    let read =
+        AttrCommand::SetAccessTime { inode: ROOT, previous: TimeNs::default(), atime: TimeNs::default() };
+    for command in [Command::from(unnamed(true)), whiteout("a", (ROOT, "b"), false).into(), read.into()] {
+        assert_eq!(command.format_version(), FormatVersion::POSIX);
+    }
+}
+
+#[test]
+fn unnamed_file_is_linked_at_most_once() {
+    let mut world = world();
+    let root = world.state.getattr(ROOT);
+    let [linkable, exclusive, unused] = [true, false, true].map(|may| world.attr(unnamed(may)).inode);
+    assert_eq!(
+        (world.state.getattr(ROOT), world.state.orphans(9)),
+        (root, vec![linkable, exclusive, unused])
+    );
+    assert_clean(&world);
+    world.refused(FsError::NotFound, link(exclusive, ROOT, "name"));
+    let linked = world.attr(link(linkable, ROOT, "name"));
+    assert_eq!((linked.nlink, linked.mode, linked.flags()), (1, 0o600, InodeFlags::NONE));
+    world.done(RepairCommand::ReapOrphans { inodes: vec![linkable, exclusive, unused] });
+    assert_eq!((world.lookup(ROOT, "name"), world.state.totals().inodes), (Ok(linked), 2));
+    world.done(World::unlink(ROOT, "name"));
+    world.refused(FsError::NotFound, link(linkable, ROOT, "name"));
+    assert_clean(&world);
+}
+
+#[test]
+fn linked_file_leaves_no_orphan_row_in_store() {
+    let mut world = world();
+    let file = world.attr(unnamed(true)).inode;
+    world.flush();
+    world.attr(link(file, ROOT, "name"));
+    world.done(World::unlink(ROOT, "name"));
+    world.done(RepairCommand::ReapOrphans { inodes: vec![file] });
+    assert_eq!(world.state.orphans(9), []);
+    assert_clean(&world);
+}
+
+#[test]
+fn whiteout_appears_only_if_name_moves() {
+    let mut world = world();
+    let [file, _] = ["a", "b"].map(|name| world.make(ROOT, name, FileKind::File));
+    world.refused(FsError::Exists, whiteout("a", (ROOT, "b"), true));
+    world.attr(link(file, ROOT, "same"));
+    world.done(whiteout("a", (ROOT, "same"), false));
+    assert_eq!(world.lookup(ROOT, "a").unwrap().inode, file);
+    world.done(whiteout("a", (ROOT, "b"), false));
+    let Attr { kind, mode, rdev, uid, gid, .. } = world.lookup(ROOT, "a").unwrap();
+    assert_eq!((kind, mode, rdev, uid, gid), (FileKind::CharDevice, 0, 0, 5, 6));
+    assert_eq!(world.lookup(ROOT, "b").unwrap().inode, file);
+    assert_clean(&world);
+}
+
+#[test]
+fn read_changes_only_access_time_that_it_saw() {
+    let mut world = world();
+    let before = world.attr(World::create(ROOT, "file", FileKind::File));
+    for (inode, ns) in [(before.inode, 100), (before.inode, 200), (InodeId::from_raw(99), 300)] {
+        world.done(AttrCommand::SetAccessTime { inode, previous: before.atime, atime: TimeNs::from_raw(ns) });
+    }
+    assert_eq!(world.state.getattr(before.inode), Ok(Attr { atime: TimeNs::from_raw(100), ..before }));
+}
+
+#[test]
+fn file_records_directory_of_its_only_name() {
+    let mut world = World::new();
+    let [old, directory] = [("old", FileKind::File), ("d", FileKind::Directory)]
+        .map(|(name, kind)| world.make(ROOT, name, kind));
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::POSIX });
+    let new = world.make(ROOT, "new", FileKind::File);
+    assert_eq!([old, new].map(|file| world.state.directory_of(file)), [Ok(None), Ok(Some(ROOT))]);
+    world.done(whiteout("old", (directory, "old"), true));
+    world.attr(link(new, directory, "new"));
+    world.done(World::unlink(ROOT, "new"));
+    assert_eq!([old, new].map(|file| world.state.directory_of(file)), [Ok(Some(directory)), Ok(None)]);
+    assert_clean(&world);
+}
