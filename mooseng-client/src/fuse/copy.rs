@@ -36,8 +36,7 @@ impl FuseFs {
         if self.suits_kernel(&source, from.1, length) {
             return Err(FsError::NotSupported.into());
         }
-        let attr = self.client.file_attr(&target)?;
-        attr.flags().check_write(to.1, attr.size)?;
+        self.check_write(&target, Some(to.1))?;
         // As for `fallocate`, the kernel does not say whether the caller may keep the bits.
         self.clear_set_id(target.inode(), Cause::Allocate, ids)?;
         self.client.drop_capabilities(&target.inode)?;
