@@ -127,6 +127,11 @@ impl FuseFs {
             return Ok(());
         }
         let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..SetAttr::default() };
+        // Such a kernel also replaces "now" by its own time for the modification time.
+        let is_touch = change.atime == touch.atime && change.mtime.is_some();
+        if self.writes_back && is_touch && flags.has(InodeFlags::APPEND) {
+            change.mtime = touch.mtime;
+        }
         let only_adds = *change == touch || *change == SetAttr::default();
         Ok(if only_adds { flags.check_mutable() } else { flags.check_unrestricted() }?)
     }
