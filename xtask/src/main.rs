@@ -63,6 +63,9 @@ enum Task {
     /// Run one suite in this process (used by `test`).
     #[command(hide = true)]
     Suite(SuiteArgs),
+    /// Make the lock calls on standard input (used by the suite `locks`).
+    #[command(hide = true)]
+    LockAgent,
 }
 
 #[derive(Args)]
@@ -99,6 +102,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Verify => verify::verify(&root)?,
         Task::Fix => verify::fix(&root)?,
         Task::Tidy => tidy::run(&root)?,
+        Task::LockAgent => suite::locks::agent::serve()?,
         Task::Test(args) => test::run(&root, &args)?,
         Task::Bench(args) => bench::run(&root, &args)?,
         Task::Fuzz(args) => fuzz::run(&root, &args)?,

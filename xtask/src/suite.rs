@@ -25,6 +25,7 @@ mod kill_all;
 mod kill_chunkserver;
 mod killed_mounts;
 mod load;
+pub(crate) mod locks;
 mod membership;
 mod outages;
 mod package;
@@ -160,7 +161,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 42] = [
+pub(crate) const SUITES: [Suite; 43] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -188,6 +189,7 @@ pub(crate) const SUITES: [Suite; 42] = [
     suite("regions", Idle, |context| minutes(context.scale(10, 30)), regions::run),
     suite("regions_packets", Idle, |_| minutes(15), regions::run_with_packets),
     suite("outages", Idle, |_| minutes(10), outages::run),
+    suite("locks", Idle, |context| minutes(context.scale(8, 20) + 2 * locks::rounds(context)), locks::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("health", Idle, |_| minutes(10), health::run),
     suite("restart", Idle, |_| minutes(12), restart::run),

@@ -15,6 +15,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::fs::{FlockOperation, fcntl_lock, flock};
 
 use self::costs::{COMPONENTS, Cost, Costs, Counter};
 use super::metadata::{Load, Operation};
@@ -45,7 +46,7 @@ struct Limit {
     round_trips: f64,
 }
 
-const LIMITS: [Limit; 21] = [
+const LIMITS: [Limit; 23] = [
     limit("mkdir", 2.2, 0.4),
     limit("rmdir", 1.2, 0.4),
     limit("create", 4.2, 0.4),
@@ -67,6 +68,8 @@ const LIMITS: [Limit; 21] = [
     limit("read 1 MiB remote", 1.2, 0.5),
     limit("read 1 MiB cold", 1.2, 0.5),
     limit("read 1 MiB warm", 1.2, 0.5),
+    limit("lock, unlock", 2.0, 0.0),
+    limit("open, lock, close", 4.0, 0.0),
 ];
 
 const fn limit(name: &'static str, fuse: f64, round_trips: f64) -> Limit {
@@ -92,6 +95,7 @@ pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, workload: Workload) -> 
     names(&mut table, cluster, workload.operations)?;
     lists(&mut table, cluster, workload.operations)?;
     tree(&mut table, cluster, &directory, workload.operations)?;
+    locks(&mut table, cluster, workload.operations)?;
     ensure!(table.over.is_empty(), "limits exceeded:\n  {}", table.over.join("\n  "));
     Ok(())
 }
@@ -199,6 +203,24 @@ fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
     table.count("list attributes", cluster, || list(true))?;
     wait::sleep(CACHE_TIMEOUT)?;
     table.count("find again", cluster, || list(true)).map(drop)
+}
+
+/// Locks a file that no other mount uses. The first lock, which obtains the delegation, is part of the count.
+fn locks(table: &mut Table<'_>, cluster: &Cluster, operations: u64) -> Result<()> {
+    let path = cluster.mount_point().join("locked");
+    let file = fs::File::create(&path)?;
+    file.sync_all()?;
+    let (lock, unlock) = (FlockOperation::LockExclusive, FlockOperation::Unlock);
+    table.count("lock, unlock", cluster, || {
+        (0..operations)
+            .try_for_each(|_| [lock, unlock].iter().try_for_each(|step| fcntl_lock(&file, *step)))?;
+        Ok(operations)
+    })?;
+    table.count("open, lock, close", cluster, || {
+        (0..operations).try_for_each(|_| anyhow::Ok(flock(fs::File::open(&path)?, lock)?))?;
+        Ok(operations)
+    })?;
+    Ok(())
 }
 
 /// Measures unpacking a tree of small files with `tar` and removing it with `rm`.

@@ -15,7 +15,7 @@ use crate::status::{Master, Status};
 pub(super) const COMPONENTS: [&str; 4] = ["client", "leader", "followers", "chunkservers"];
 
 /// FUSE requests by their opcodes in `fuse.h`.
-const FUSE: [(u32, &str); 24] = [
+const FUSE: [(u32, &str); 26] = [
     (1, "LOOKUP"),
     (3, "GETATTR"),
     (4, "SETATTR"),
@@ -37,6 +37,8 @@ const FUSE: [(u32, &str); 24] = [
     (27, "OPENDIR"),
     (28, "READDIR"),
     (29, "RELEASEDIR"),
+    (32, "SETLK"),
+    (33, "SETLKW"),
     (35, "CREATE"),
     (44, "READDIRPLUS"),
     (46, "LSEEK"),

@@ -1,0 +1,148 @@
+//! Runs SQLite writers in rollback-journal mode on three mounts, while leaders and mounts are killed and a mount is paused
+//! beyond its session timeout. The database must stay intact and keep every committed row.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
+
+use super::process::{LIMIT, Process};
+use crate::cluster::Cluster;
+use crate::extra_mount::ExtraMount;
+use crate::status::{self, Status};
+use crate::{shell, wait};
+
+const DATABASE: &str = "rows.db";
+const WRITERS: usize = 3;
+/// `total` changes with every row, so a transaction that is half applied or based on a stale page shows.
+const SCHEMA: &str = "create table t(id integer primary key, v); create index by_v on t(v); \
+    create table total(n); insert into total values (0);";
+/// A writer pauses after each commit, because SQLite polls for locks and would otherwise starve the others.
+const THINK: Duration = Duration::from_millis(40);
+
+/// What the writers share.
+#[derive(Default)]
+struct Load {
+    /// Each writer's mount point.
+    points: Mutex<Vec<PathBuf>>,
+    committed: Mutex<Vec<u64>>,
+    commits: [AtomicU64; WRITERS],
+    next: AtomicU64,
+    is_over: AtomicBool,
+}
+
+fn sqlite(mount: &Path) -> Command {
+    let mut command = Command::new("sqlite3");
+    command.args(["-bail", "-init", "/dev/null", "-cmd", ".timeout 60000"]).arg(mount.join(DATABASE));
+    command
+}
+
+impl Load {
+    /// Inserts rows, and starts `sqlite3` again whenever it fails.
+    fn write(&self, writer: usize) {
+        while !self.is_over.load(Ordering::Relaxed) && wait::sleep(THINK).is_ok() {
+            drop(self.write_until_error(writer));
+        }
+    }
+
+    fn write_until_error(&self, writer: usize) -> Result<()> {
+        let point = wait::lock(&self.points)[writer].clone();
+        // Below a mount that is gone, SQLite would create a new database.
+        ensure!(point.join(DATABASE).exists(), "the mount is gone");
+        let mut process = Process::spawn(sqlite(&point).stderr(Stdio::null()))?;
+        process.send("pragma synchronous=extra;")?;
+        while !self.is_over.load(Ordering::Relaxed) {
+            let id = self.next.fetch_add(1, Ordering::Relaxed);
+            let transaction = format!(
+                "begin immediate; insert into t values ({id}, randomblob(900)); \
+                update total set n = n + 1; commit; select {id};"
+            );
+            process.expect(&transaction, &id.to_string())?;
+            wait::lock(&self.committed).push(id);
+            self.commits[writer].fetch_add(1, Ordering::Relaxed);
+            wait::sleep(THINK)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until each of these writers has committed twice more.
+    fn await_commits(&self, writers: std::ops::Range<usize>, when: &str) -> Result<()> {
+        let counts = || self.commits[writers.clone()].iter().map(|count| count.load(Ordering::Relaxed));
+        let before: Vec<u64> = counts().collect();
+        wait::until(LIMIT, &format!("commits {when}"), || {
+            Ok(counts().zip(&before).all(|(now, before)| now >= before + 2))
+        })
+    }
+}
+
+pub(super) fn run(cluster: &mut Cluster, rounds: u32) -> Result<()> {
+    let start = |number| ExtraMount::start(cluster, &format!("mount-sqlite-{number}"), "");
+    let (paused, killed) = (start(1)?, start(2)?);
+    let stable = cluster.mount_point().to_owned();
+    shell::stdout(sqlite(&stable).arg(SCHEMA))?;
+    let points = vec![stable.clone(), killed.point().to_owned(), paused.point().to_owned()];
+    let load = Load { points: Mutex::new(points), ..Load::default() };
+    let last = std::thread::scope(|scope| {
+        for writer in 0..WRITERS {
+            let load = &load;
+            scope.spawn(move || load.write(writer));
+        }
+        let outcome = (0..rounds).try_fold(killed, |killed, _| faults(cluster, &load, killed, &paused));
+        paused.signal(Signal::CONT);
+        load.is_over.store(true, Ordering::Relaxed);
+        outcome
+    });
+    let committed = wait::lock(&load.committed).clone();
+    // A damaged database also stops the writers, and is the better explanation.
+    [&stable, paused.point()].into_iter().try_for_each(|mount| check(mount, &committed))?;
+    check(last?.point(), &committed)?;
+    println!("locks: SQLite kept {} committed rows through {} faults", committed.len(), 3 * rounds);
+    Ok(())
+}
+
+/// One round of faults. Returns the mount that replaces the killed one.
+fn faults(cluster: &mut Cluster, load: &Load, killed: ExtraMount, paused: &ExtraMount) -> Result<ExtraMount> {
+    load.await_commits(0..WRITERS, "without faults")?;
+    let leader = Status::query(cluster.mooseng(&[]))?.leader.context("no leader")?;
+    cluster.kill(&leader)?;
+    load.await_commits(0..WRITERS, "under a new leader")?;
+    cluster.restart(&leader)?;
+    stop_in_transaction(cluster, &killed)?;
+    drop(killed);
+    let replacement = ExtraMount::start(cluster, "mount-sqlite-2", "")?;
+    load.await_commits(0..WRITERS, "after a mount was killed")?;
+    stop_in_transaction(cluster, paused)?;
+    // These commits need the locks of the paused mount, so its session has timed out.
+    load.await_commits(0..WRITERS - 1, "while a mount is paused")?;
+    paused.signal(Signal::CONT);
+    load.await_commits(0..WRITERS, "after the pause")?;
+    status::wait_in_sync(LIMIT, || cluster.mooseng(&[]))?;
+    Ok(replacement)
+}
+
+/// Stops the mount at a moment when it holds an exclusive lock.
+fn stop_in_transaction(cluster: &Cluster, mount: &ExtraMount) -> Result<()> {
+    wait::until(LIMIT, "a mount to be stopped in a transaction", || {
+        mount.signal(Signal::STOP);
+        let is_writing = super::admin::holds_exclusive(cluster, mount)?;
+        if !is_writing {
+            mount.signal(Signal::CONT);
+        }
+        Ok(is_writing)
+    })
+}
+
+fn check(mount: &Path, committed: &[u64]) -> Result<()> {
+    let query = |sql: &str| shell::stdout_within(sqlite(mount).arg(sql), LIMIT);
+    let found = query("pragma integrity_check; select n - (select count(*) from t) from total")?;
+    ensure!(found == "ok\n0\n", "the database is damaged on {}:\n{found}", mount.display());
+    let rows: BTreeSet<u64> = query("select id from t")?.lines().map(str::parse).collect::<Result<_, _>>()?;
+    let lost: Vec<_> = committed.iter().filter(|id| !rows.contains(id)).collect();
+    ensure!(lost.is_empty(), "committed rows are missing on {}: {lost:?}", mount.display());
+    Ok(())
+}
