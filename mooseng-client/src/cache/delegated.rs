@@ -38,9 +38,10 @@ pub struct OpTime {
 }
 
 impl OpTime {
-    /// Returns the timestamp for a change of these objects, never earlier than their last change.
+    /// Returns the timestamp for a change of these objects, never earlier than their last change. That is their
+    /// `ctime`: a program may have set `mtime` to any time in the future.
     fn timestamp(&self, attrs: &[Attr]) -> TimeNs {
-        attrs.iter().fold(self.wall, |timestamp, attr| timestamp.max(attr.ctime).max(attr.mtime))
+        attrs.iter().fold(self.wall, |timestamp, attr| timestamp.max(attr.ctime))
     }
 }
 

@@ -40,6 +40,17 @@ fn name_is_created_once_and_timestamps_never_decrease() {
 }
 
 #[test]
+fn future_mtime_does_not_stamp_later_changes() {
+    let mut test = delegated_directory();
+    let mtime = Some(mooseng_types::SetTime::At(TimeNs::from_raw(1000 * HOUR_NS)));
+    let when = OpTime { asked: test.stamp(), wall: TimeNs::from_raw(HOUR_NS) };
+    test.cache
+        .set_attributes(InodeId::from_raw(DIR), &SetAttr { mtime, ..SetAttr::default() }, when)
+        .unwrap();
+    assert_eq!(make(&mut test, "f", HOUR_NS + 1).unwrap().mtime, TimeNs::from_raw(HOUR_NS + 1));
+}
+
+#[test]
 fn recalled_or_expired_directory_is_not_changed_locally() {
     let mut test = delegated_directory();
     test.invalidate(DIR);
