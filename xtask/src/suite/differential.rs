@@ -40,10 +40,10 @@ const STEPS: usize = 150;
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The same while a failure is shortened, where a mistake only makes the report longer.
 const SHRINK_PATIENCE: Duration = Duration::from_millis(300);
-const SHRINK_LIMIT: Duration = Duration::from_secs(15);
+const SHRINK_LIMIT: Duration = Duration::from_secs(10);
 const ENCODE_LIMIT: Duration = Duration::from_secs(90);
 /// The run ends early after this many kinds of failure.
-const FAILURES_MAX: usize = 8;
+const FAILURES_MAX: usize = 12;
 
 /// A way to mount and to store files.
 struct Variant {

@@ -82,13 +82,19 @@ fn allocation(case: &Case<'_>) -> bool {
     case.is_number(Field::OtherSectors) || case.is_bounded(Field::Sectors)
 }
 
-/// The kernel checks permissions without knowing the flags.
+/// The kernel makes its own checks first, and does not know the flags.
 fn flags_errno(case: &Case<'_>) -> bool {
-    let Difference { expected, found, .. } = case.difference;
-    let is_access = matches!(case.step.call, Call::Path(_, PathCall::Access(Access::WRITE_OK)));
-    !case.flags.is_empty()
-        && *expected == Value::Error(Errno::PERM)
-        && (*found == Value::Error(Errno::ACCESS) || (is_access && *found == Value::Number(0)))
+    let changes_nothing = matches!(
+        case.step.call,
+        Call::Path(_, PathCall::Access(Access::WRITE_OK))
+            | Call::File(_, FileCall::Write { .. } | FileCall::Copy { .. })
+    );
+    let is_kernels_answer = match case.difference.found {
+        Value::Error(errno) => [Errno::ACCESS, Errno::NOTDIR, Errno::ISDIR, Errno::INVAL].contains(&errno),
+        Value::Number(0) => changes_nothing,
+        _ => false,
+    };
+    !case.flags.is_empty() && case.difference.expected == Value::Error(Errno::PERM) && is_kernels_answer
 }
 
 /// ext4 checks the append-only flag when a file is opened, and a mount also when it is changed.
