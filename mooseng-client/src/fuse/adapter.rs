@@ -515,15 +515,19 @@ impl Filesystem for Adapter {
         let unlocking = self.0.lock_users.flush(self.0.id(ino), locks::owner(owner, false));
         self.0.serve(self.on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
             // The client itself repeats the error of a close at the handle's next close or sync.
-            let flushed =
-                fs.files.get_unchecked(fh).and_then(|file| fs.client.flush(&file)).and(unlocking.wait());
+            let flushed = fs
+                .files
+                .get_unchecked(fh)
+                .and_then(|file| fs.client.flush(&file).map(|()| fs.refresh_blocks(&file)))
+                .and(unlocking.wait());
             empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);
         });
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         self.0.serve(self.on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
-            let synced = fs.files.get(fh).and_then(|file| fs.client.fsync(&file));
+            let synced =
+                fs.files.get(fh).and_then(|file| fs.client.fsync(&file).map(|()| fs.refresh_blocks(&file)));
             fs.finish_sync(call, Scope::Handle(fh.0), synced);
         });
     }

@@ -64,6 +64,14 @@ impl FuseFs {
         attr.blocks().max(may_be_dirty.into())
     }
 
+    /// Called after a flush. Invalidates the kernel's `st_blocks` of a sparse file, which may be an estimate.
+    pub(super) fn refresh_blocks(&self, file: &OpenFile) {
+        let attr = file.inode.enter(&self.client).file.visible();
+        if attr.is_some_and(|attr| attr.allocated().is_some()) {
+            self.kernel.invalidate_own_change(file.inode());
+        }
+    }
+
     pub(super) fn fallocate(
         &self,
         handle: FileHandle,

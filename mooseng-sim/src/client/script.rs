@@ -158,14 +158,16 @@ impl Client {
             Step::LockRound => self.lock_round().await?,
             Step::Increment => self.increment().await?,
             Step::ReadOwnCounter => self.read_counter(self.incarnation).await,
-            Step::ReadOtherCounter => {
-                let writers = self.oracle.borrow().counters.newest(2);
-                if let Some(writer) = writers.into_iter().find(|writer| *writer != self.incarnation) {
-                    self.read_counter(writer).await;
-                }
-            }
+            Step::ReadOtherCounter => self.read_other_counter().await,
         }
         Ok(())
+    }
+
+    async fn read_other_counter(&mut self) {
+        let writers = self.oracle.borrow().counters.newest(2);
+        if let Some(writer) = writers.into_iter().find(|writer| *writer != self.incarnation) {
+            self.read_counter(writer).await;
+        }
     }
 
     /// Returns the handle of the shared file, which it opens on first use.
