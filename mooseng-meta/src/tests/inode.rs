@@ -15,7 +15,7 @@ fn world() -> World {
 }
 
 fn assert_clean(world: &World) {
-    assert_eq!(check(&world.state).violations, []);
+    assert_eq!(check(&world.state), []);
 }
 
 fn unnamed(is_linkable: bool) -> NameCommand {
