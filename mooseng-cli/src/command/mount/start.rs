@@ -23,7 +23,7 @@ const UMOUNT_HELPER: &str = "/sbin/umount.fuse.mooseng";
 pub(crate) const OPTIONS_HELP: &str = "\
 Comma-separated mount options
 
-ro, rw, [no]dev, [no]suid, [no]exec, [no]atime: as in mount(8). The default is rw,nodev,nosuid,exec,noatime.
+ro, rw, [no]dev, [no]suid, [no]exec, relatime, noatime: as in mount(8). The default is rw,nodev,nosuid,exec,noatime.
 
 config=FILE: the configuration file. The default is ~/.config/mooseng/mount.toml for a user other than root, else \
 /etc/mooseng/mount.toml, if it exists.
