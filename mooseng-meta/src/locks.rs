@@ -83,10 +83,10 @@ impl Locks {
                 file.unfenced.insert(ChunkId::from_raw(second), ChunkVersion::from_raw(version));
             }
             (Some(b'r'), 18) => {
-                drop(self.revoked.insert((SessionId::from_raw(first), InodeId::from_raw(second))))
+                self.revoked.insert((SessionId::from_raw(first), InodeId::from_raw(second)));
             }
             (Some(b'f'), 10) => {
-                drop(self.fences.insert(SessionId::from_raw(first), Number::decode(value)?.0))
+                self.fences.insert(SessionId::from_raw(first), Number::decode(value)?.0);
             }
             _ => return Err(CodecError::Value("key")),
         }

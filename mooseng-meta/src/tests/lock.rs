@@ -147,6 +147,11 @@ fn check_finds_locks_that_conflict_or_have_no_session() {
     let (mut world, file, other) = world();
     world.done(set(file, byte(other, 5)));
     let row = world.state.tables.rows.get(&key::lock_holding(file, other)).unwrap();
+    assert_eq!(row[..], [1, 1, 1, 7, 1, 5, 5, 42]);
+    assert_eq!(
+        key::lock_holding(file, other),
+        [&b"Lh"[..], &file.raw().to_be_bytes(), &other.raw().to_be_bytes()].concat()
+    );
     world.state.tables.rows.put(&key::lock_holding(file, SessionId::from_raw(77)), row);
     let found = format!("{:?}", check(&world.state));
     assert!(["conflicting locks", "has ended", "differ from"].iter().all(|it| found.contains(it)), "{found}");
@@ -160,6 +165,9 @@ fn commands_round_trip_and_do_not_nest() {
         |change: Command| LockCommand::Create { session, positions: vec![0], change: Box::new(change) };
     let entry =
         |command: LockCommand| Entry { stamp: TimeNs::from_raw(0), request: None, command: command.into() };
+    let (create, bytes) =
+        (World::create(InodeId::ROOT, "a", FileKind::File), [1, 7, 1, 0xac, 2, 0xac, 2, 42]);
+    let mut encoded = Vec::new();
     for command in [
         set(inode, lock),
         LockCommand::Set { inode, lock, unlock: true },
@@ -168,12 +176,18 @@ fn commands_round_trip_and_do_not_nest() {
         LockCommand::Return { session, files: vec![(inode, vec![lock])] },
         LockCommand::Revoke { inode, session, force: true },
         LockCommand::Acknowledge { session, seq: 9, inodes: vec![inode] },
-        wrap(World::create(InodeId::ROOT, "a", FileKind::File).into()),
+        wrap(create.into()),
     ] {
         let entry = entry(command);
         assert_eq!(entry.command.format_version(), FormatVersion::POSIX);
+        encoded.push(entry.encode()[10..].to_vec());
         assert_eq!(Entry::decode(&entry.encode()), Ok(entry));
     }
-    assert_eq!(entry(set(inode, lock)).encode()[10..], [120, 3, 5, 1, 7, 1, 0xac, 2, 0xac, 2, 42]);
+    let with_lock = |start: &[u8]| [start, &bytes].concat();
+    assert_eq!(encoded[..3], [with_lock(&[120, 3, 5]), with_lock(&[121, 3, 5]), vec![122]]);
+    assert_eq!(encoded[3..5], [vec![123, 3, 5], with_lock(&[124, 3, 1, 5, 1])]);
+    assert_eq!(encoded[5..7], [vec![125, 3, 5, 1], vec![126, 3, 9, 1, 5]]);
+    assert_eq!(encoded[7][..5], [127, 3, 1, 0, 5]);
+    assert_eq!(Response::Delegated.encode(), [1, 20]);
     assert!(Entry::decode(&entry(wrap(LockCommand::Deny.into())).encode()).is_err());
 }

@@ -208,7 +208,7 @@ impl Client {
     pub(super) async fn write_locked(&mut self) {
         let process = &self.call.process;
         let seen = process.memory().locks.size;
-        if seen >= INLINE_MAX as u64 {
+        if seen >= INLINE_MAX {
             return;
         }
         let Some(at) = process.with_locks(process.append_locked()).await else { return };
