@@ -198,6 +198,8 @@ impl Transfer<'_> {
         };
         // The lease is also taken for a piece that the client copies: the first to arrive decides on erasure coding.
         let Some(job) = client.run(inode, begin)? else { return Ok(false) };
+        // The file's locks may have been revoked during the wait; the client's write then fails.
+        let spans = spans.filter(|_| self.target.check_fence().is_ok());
         let outcome = spans.map(|spans| interrupt::masked(|| client.chunks.copy(&job.write, &spans)));
         segment.has_failed.fetch_or(outcome.is_some_and(|it| it != CopyOutcome::Copied), Ordering::Relaxed);
         let mut core = inode.enter(client);
@@ -228,7 +230,7 @@ impl Transfer<'_> {
         };
         // The source may have been truncated meanwhile.
         data.resize(PIECE_SIZE as usize, 0);
-        core.file.redo_copy(job, data.into(), client.clock.wall(), client.clock.monotonic());
+        core.file.redo_copy(job, data.into(), client.clock.wall(), client.clock.monotonic())?;
         self.written(core);
         client.flush_in_background(&self.target.inode);
         Ok(())

@@ -46,6 +46,9 @@ impl FuseFs {
             self.kernel.invalidate_attributes(target.inode());
             self.client.stale_pages.note(target.inode());
         }
+        if copied.is_ok() && self.client.record_read(source.inode()) {
+            self.kernel.invalidate_own_change(source.inode());
+        }
         copied
     }
 

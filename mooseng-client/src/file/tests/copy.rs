@@ -73,7 +73,7 @@ fn copy_never_overlaps_a_write_in_flight() {
     assert!(begin(&mut cluster, &mut a, AT).is_none());
     cluster.write(&mut a, AT + 5, b"later");
     assert!(matches!(Flush::new(&a, false, cluster.now).next(&mut a, cluster.now), Step::Wait(_)));
-    a.redo_copy(job, pattern(MIB, 1).into(), MTIME, cluster.now);
+    a.redo_copy(job, pattern(MIB, 1).into(), MTIME, cluster.now).unwrap();
     close(&mut cluster, 1, &mut a).unwrap();
     let mut expected = pattern(MIB, 1);
     expected[5..10].copy_from_slice(b"later");
@@ -88,7 +88,7 @@ fn late_server_is_fenced_after_redo() {
         let job = begin(&mut cluster, &mut a, AT).unwrap();
         let piece = Piece::loose(AT, pattern(MIB, 9).into());
         let late = WriteJob { piece, grant: Arc::clone(&job.write.grant), ..job.write };
-        a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now);
+        a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
         fsync(&mut cluster, 1, &mut a).unwrap();
         let Event::Wrote(_, Err(fault)) = cluster.execute(1, Action::Write(late)) else { panic!("accepted") };
         assert_eq!(fault.cause, ChunkCause::Fenced);
@@ -107,7 +107,7 @@ fn recall_waits_for_copy_and_sends_its_redo() {
     assert!(matches!(recall.next(&mut a, cluster.now), Step::Wait(_)));
     cluster.servers.get_mut(&2).unwrap().down = true;
     assert!(!serve(&mut cluster, &job, &pattern(MIB, 2)));
-    a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now);
+    a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
     cluster.run(1, &mut a, recall).unwrap();
     assert!(!a.holds_anything() && sync_error(&mut a, &mut mark).is_none());
     assert!(read_elsewhere(&mut cluster, AT) == pattern(MIB, 2));
@@ -118,10 +118,20 @@ fn success_under_a_replaced_grant_does_not_count() {
     let (mut cluster, mut a) = opened(None);
     let [failed, succeeded] = [0, AT].map(|offset| begin(&mut cluster, &mut a, offset).unwrap());
     assert!(serve(&mut cluster, &succeeded, &pattern(MIB, 2)));
-    a.redo_copy(failed, pattern(MIB, 1).into(), MTIME, cluster.now);
+    a.redo_copy(failed, pattern(MIB, 1).into(), MTIME, cluster.now).unwrap();
     close(&mut cluster, 1, &mut a).unwrap();
     assert!(a.copied(succeeded, MTIME, cluster.now).is_some());
     assert_eq!(a.size(), AT);
+}
+
+#[test]
+fn copy_is_not_replayed_after_its_locks_are_revoked() {
+    let (mut cluster, mut a) = opened(None);
+    let job = begin(&mut cluster, &mut a, 0).unwrap();
+    a.locks_revoked();
+    let job = a.copied(job, MTIME, cluster.now).unwrap();
+    assert!(a.redo_copy(job, pattern(MIB, 1).into(), MTIME, cluster.now).is_err());
+    assert!(!a.holds_anything() && a.size() == 0);
 }
 
 #[test]

@@ -17,6 +17,7 @@ use mooseng_types::{ChunkCause, ChunkIndex, INLINE_MAX, TimeNs};
 use super::buffer::{self, PIECE_SIZE, Piece};
 use super::lease::Copies;
 use super::steps::Progress;
+use crate::Loss;
 use crate::file::erasure::pieces::Writable;
 use crate::file::{Action, File, GrantParams, Operation, Plan, Source, Span, Step, WriteJob};
 
@@ -176,16 +177,24 @@ impl File {
 
     /// Ends a job that may have written to some copies, by making `data` dirty. The write path then finds the failed
     /// server. A new version fences the chunkserver that may still be copying.
-    pub(crate) fn redo_copy(&mut self, job: CopyJob, data: Bytes, mtime: TimeNs, now: Duration) {
+    ///
+    /// Fails if the lease has ended with the session or the file's locks: such data is never replayed.
+    pub(crate) fn redo_copy(
+        &mut self,
+        job: CopyJob,
+        data: Bytes,
+        mtime: TimeNs,
+        now: Duration,
+    ) -> Result<(), Loss> {
         self.end_copy(&job);
-        if let Some(lease) = self.lease(job.write.lease) {
-            lease.fence_writes(&job.write.grant);
-        }
+        self.content.touch();
+        self.lease(job.write.lease).ok_or(Loss::LeaseTaken)?.fence_writes(&job.write.grant);
         if self.buffer.is_empty() {
             self.fence.dirtied(job.others);
         }
         self.buffer.resend(job.write.piece.offset, data, job.number);
         self.piece_changed(job.write.piece.offset, mtime, now);
+        Ok(())
     }
 
     /// Ends a job that may have written to some copies, and cannot be repeated. Full copies are reconciled when the
