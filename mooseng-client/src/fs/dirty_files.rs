@@ -3,14 +3,14 @@
 
 use std::sync::{Arc, Weak};
 
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attr, FsError, InodeId};
 
 use super::Client;
 use super::executor::WaitLimit;
 use super::inode::Inode;
 use crate::file::{Event, EventTime};
 use crate::runtime::dirty_files::{DirtyFileState, SmallFile};
-use crate::runtime::revocations::Subject;
+use crate::runtime::revocations::{Revocations, Subject};
 use crate::{Result, interrupt};
 
 /// Files per request; the masters limit the size of a log entry.
@@ -54,8 +54,7 @@ fn submit(client: &Arc<Client>, shared: &Arc<DirtyFileState>, files: Vec<Arc<Ino
 
 /// Writes back these files and commits them to the masters.
 fn save(client: &Arc<Client>, shared: &DirtyFileState, files: &[Arc<Inode>]) {
-    // The masters refuse the content of a file whose locks they have revoked, because that raises its version.
-    client.masters.revocations.scope(Subject::Unaffected, || interrupt::masked(|| client.save_small(files)));
+    interrupt::masked(|| client.save_small(files));
     let mut saved = Vec::with_capacity(files.len());
     for inode in files {
         // Flush data that is too large to store inline or was written in the meantime.
@@ -119,16 +118,30 @@ impl Client {
     /// Saves small new files with as few requests as possible. A flush handles the remainder.
     fn save_small(&self, files: &[Arc<Inode>]) {
         let begun = self.meta_cache.stamp();
-        let mut waiting: Vec<(&Arc<Inode>, SmallFile)> =
-            files.iter().filter_map(|inode| Some((inode, self.begin_small(inode)?))).collect();
-        while !waiting.is_empty() {
-            let saved = self.masters.save_small(waiting.iter().map(|(_, file)| file));
-            let results = match saved {
+        let mut waiting: Vec<(&Arc<Inode>, u64, SmallFile)> = files
+            .iter()
+            .filter_map(|inode| Some((inode, inode.fences(), self.begin_small(inode)?)))
+            .collect();
+        loop {
+            let since = self.masters.revocations.fences();
+            for (inode, _, file) in waiting.extract_if(.., |(inode, fences, _)| inode.fences() != *fences) {
+                self.end_small(inode, file, Err(FsError::LocksRevoked.into()), begun.stamp);
+            }
+            if waiting.is_empty() {
+                return;
+            }
+            let save = || self.masters.save_small(waiting.iter().map(|(.., file)| file));
+            let results = match Revocations::scope_since(Subject::Batch, since, save) {
                 Ok(results) => results,
+                Err(error)
+                    if error.is(FsError::LocksRevoked) && self.masters.revocations.fences() != since =>
+                {
+                    continue;
+                }
                 Err(error) => waiting.iter().map(|_| Err(error.clone())).collect(),
             };
             // Files after the first refused one stay in `waiting` for the next request.
-            for ((inode, file), result) in waiting.drain(..results.len()).zip(results) {
+            for ((inode, _, file), result) in waiting.drain(..results.len()).zip(results) {
                 if let Ok(attr) = &result {
                     self.meta_cache.saved(*attr, begun);
                 }

@@ -88,6 +88,11 @@ impl Inode {
         self.fences.fetch_add(1, Ordering::AcqRel);
     }
 
+    /// Returns how often its handles were fenced.
+    pub(crate) fn fences(&self) -> u64 {
+        self.fences.load(Ordering::Acquire)
+    }
+
     /// Wakes waiters after a change outside the file's core.
     pub(crate) fn wake(&self) {
         self.changed.notify_all();
@@ -199,7 +204,7 @@ pub struct OpenFile {
 impl OpenFile {
     pub(crate) fn new(inode: Arc<Inode>, cursor: ErrorCursor, as_opened: Option<(Attr, Pages)>) -> Arc<Self> {
         let (cursor, wrote) = (Mutex::new(cursor), AtomicBool::new(false));
-        let (fences, skips_flush) = (inode.fences.load(Ordering::Acquire), AtomicBool::new(false));
+        let (fences, skips_flush) = (inode.fences(), AtomicBool::new(false));
         Arc::new(Self { inode, fences, skips_flush, read_ahead: Mutex::default(), cursor, as_opened, wrote })
     }
 
@@ -231,7 +236,7 @@ impl OpenFile {
 
     /// Fails if the file's locks were revoked since it was opened.
     pub(crate) fn check_fence(&self) -> Result<()> {
-        let is_fenced = self.inode.fences.load(Ordering::Acquire) != self.fences;
+        let is_fenced = self.inode.fences() != self.fences;
         if is_fenced { Err(FsError::LocksRevoked.into()) } else { Ok(()) }
     }
 }

@@ -281,23 +281,13 @@ impl KeepAlive<'_> {
             let is_leader = *control.address == *leader;
             match result {
                 Ok(reply) => {
-                    self.masters.kept_alive();
-                    self.masters.revocations.confirmed(
-                        sent,
-                        session.timeout,
-                        reply.locks,
-                        reply.locks_revoked,
-                    );
-                    client.set_timers(Timers::from_wire(reply.regions.as_ref()));
-                    self.masters.watch().set_masters(&reply.masters);
+                    apply_reply(client, &reply, sent, session.timeout);
                     self.masters.watch().claimed_under(term, &control.address);
                     let (leader, term) = self.masters.leader();
                     // If the leader has changed meanwhile, the next round reports to the new one.
                     self.reported_for =
                         (*leader == *control.address).then_some((term, session.id, read_epoch));
                     let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
-                    // Set the reservation before extending the read leases, which determine how long it is valid.
-                    client.dirty_files.set_reserved(reply.write_back_bytes);
                     let stamp = client.next_stamp();
                     let is_over = client.meta_cache.enter().renewed(read_epoch, sent, counts_for, stamp);
                     self.last_alive = (!is_over).then_some(now);
@@ -329,6 +319,16 @@ impl KeepAlive<'_> {
         }
         false
     }
+}
+
+/// Applies a keep-alive that was `sent` at that time. The read leases are extended afterwards, because they determine how
+/// long the reservation is valid.
+fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, timeout: Duration) {
+    client.masters.kept_alive();
+    client.masters.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
+    client.set_timers(Timers::from_wire(reply.regions.as_ref()));
+    client.masters.watch().set_masters(&reply.masters);
+    client.dirty_files.set_reserved(reply.write_back_bytes);
 }
 
 /// Sends the request and waits for the reply while `keep_waiting` returns true.

@@ -33,6 +33,8 @@ pub(crate) enum Subject {
     Names,
     /// The content of a file.
     Data(InodeId),
+    /// The content of several files. After any fence the caller must choose them again.
+    Batch,
     /// The locks of a file.
     Locks(InodeId),
     /// The handling of the revocation itself.
@@ -188,6 +190,7 @@ impl Revocations {
         let file = |inode| state.files.get(&inode).copied().unwrap_or_default();
         let last = match subject {
             Subject::Unaffected | Subject::Acknowledgement => return Ok(()),
+            Subject::Batch => self.fences(),
             Subject::Names => state.names,
             Subject::Data(inode) => file(inode).data,
             Subject::Locks(inode) => file(inode).locks,
