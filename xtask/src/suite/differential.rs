@@ -185,7 +185,8 @@ impl Bench<'_> {
         let (deadline, wanted) = (Instant::now() + SHRINK_LIMIT, kind(&failure));
         let (mount, directory) = self.mount_as("mount-shrink")?;
         let (steps, on_fresh_mount) = (program.steps[..failure.steps].to_vec(), failure.on_fresh_mount);
-        let fails = |steps: &[Step]| {
+        let effective = failure.effective.clone();
+        let mut fails = |steps: &[Step]| {
             let program = Program { steps: steps.to_vec(), is_watched: program.is_watched };
             let found = if on_fresh_mount {
                 bench.run_batch(&[program], &mut Coverage::default())?.pop().map(|(_, failure)| failure)
@@ -194,6 +195,7 @@ impl Bench<'_> {
             };
             Ok(found.filter(|found| kind(found) == wanted).map(|found| failure = found).is_some())
         };
+        let steps = if fails(&effective)? { effective } else { steps };
         let steps = shrink::shrink(steps, || Instant::now() > deadline, fails)?;
         mount.stop()?;
         let listing: String = steps.iter().take(failure.steps).map(|step| format!("  {step}\n")).collect();

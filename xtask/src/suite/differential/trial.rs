@@ -13,7 +13,7 @@ use rustix::fs::IFlags;
 use super::facts::{Difference, Field};
 use super::observe::{Memory, PROTECTION_FLAGS};
 use super::process::Processes;
-use super::program::{Call, FileCall, PathCall, Program, ROOT, SLOTS, Step};
+use super::program::{Call, FileCall, OBSERVER, PathCall, Program, ROOT, SLOTS, Step};
 use super::rules::{self, Case, Effect};
 use crate::wait;
 
@@ -22,6 +22,8 @@ use crate::wait;
 pub(super) struct Failure {
     /// The number of the program's steps that had run.
     pub(super) steps: usize,
+    /// Those steps, without earlier ones that failed on ext4 and so had no effect.
+    pub(super) effective: Vec<Step>,
     /// The step that showed the difference, which may be the observer's.
     pub(super) step: Step,
     pub(super) difference: Difference,
@@ -52,6 +54,8 @@ pub(super) struct Trial {
     memories: [Arc<Mutex<Memory>>; 2],
     /// The program's steps that have run.
     history: Vec<Step>,
+    /// Those of them that succeeded on ext4, and the last.
+    effective: Vec<Step>,
     /// Whether an allowed difference has left the directories unequal, which ends the comparison.
     has_diverged: bool,
 }
@@ -63,7 +67,13 @@ impl Trial {
             fs::create_dir(parent.join(&name))?;
             fs::set_permissions(parent.join(&name), Permissions::from_mode(0o777))?;
         }
-        Ok(Trial { name, memories: Default::default(), history: Vec::new(), has_diverged: false })
+        Ok(Trial {
+            name,
+            memories: Default::default(),
+            history: Vec::new(),
+            effective: Vec::new(),
+            has_diverged: false,
+        })
     }
 
     /// Runs the program, and compares everything before and after its files are closed.
@@ -78,6 +88,7 @@ impl Trial {
         for step in &program.steps {
             wait::check_interrupt()?;
             self.history.push(*step);
+            self.effective.push(*step);
             let watch = program.is_watched.then(|| Step::observer(Call::Watch));
             if let Some(failure) =
                 self.compare(&sides, [*step].into_iter().chain(watch), comparison, coverage)?
@@ -139,10 +150,14 @@ impl Trial {
             if let Some((difference, _)) = verdict? {
                 return Ok(Some(Failure {
                     steps: self.history.len(),
+                    effective: self.effective.clone(),
                     step,
                     difference,
                     on_fresh_mount: false,
                 }));
+            }
+            if expected.returned().is_none() && step.process != OBSERVER {
+                self.effective.pop();
             }
         }
         Ok(None)
