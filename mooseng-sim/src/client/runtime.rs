@@ -7,7 +7,7 @@ use mooseng_chunkserver::Request;
 use mooseng_client::chunk::{Fault, Grant, Granted, Located, Opened, Placement};
 use mooseng_client::file::{
     Action, Event, GrantParams, InlineJob, LocateJob, Prepare, RangeRead, RangeStep, ReadReply, ReadRequest,
-    Source, Span, Split, SyncJob,
+    Source, Span, Split, SyncJob, WriteJob,
 };
 use mooseng_client::messages::{self, WriteOptions};
 use mooseng_client::rpc::Kind;
@@ -46,19 +46,7 @@ impl Process {
                 };
                 Event::Prepared(key, grant, done)
             }
-            Action::Write(job) => {
-                let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
-                let done = if job.is_hole() {
-                    self.chain(&job.grant, Request::Write(messages::sparse::punch_chunk(&job, how)), &[])
-                        .await
-                } else {
-                    self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await
-                };
-                if self.bug == Some(Bug::CloseUnchecked) && done.is_ok() {
-                    self.memory().written.insert((job.grant.chunk.chunk, job.grant.chunk.version));
-                }
-                Event::Wrote(job, done)
-            }
+            Action::Write(job) => self.write(job).await,
             Action::Adopt(job) if self.bug == Some(Bug::AdoptNothing) => Event::Synced(job, Ok(())),
             Action::Adopt(job) if self.is_written(&job) => Event::Synced(job, Ok(())),
             Action::Adopt(job) => {
@@ -97,6 +85,19 @@ impl Process {
                 Event::SizeSet(done)
             }
         }
+    }
+
+    async fn write(&self, job: WriteJob) -> Event {
+        let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
+        let done = if job.is_hole() {
+            self.chain(&job.grant, Request::Write(messages::sparse::punch_chunk(&job, how)), &[]).await
+        } else {
+            self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await
+        };
+        if self.bug == Some(Bug::CloseUnchecked) && done.is_ok() {
+            self.memory().written.insert((job.grant.chunk.chunk, job.grant.chunk.version));
+        }
+        Event::Wrote(job, done)
     }
 
     async fn write_inline(&self, inode: InodeId, job: &InlineJob) -> Result<Attr> {
