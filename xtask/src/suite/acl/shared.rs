@@ -164,7 +164,7 @@ fn named_reader_may_ask_about_a_file(mount: &Path, binary: &Path) -> Result<()> 
     };
     ensure!(as_user(60_001, "class asked")?, "a reader named by the ACL was refused");
     ensure!(!as_user(60_002, "class asked")? && !as_user(60_003, "class asked")?, "another user was served");
-    ensure!(!as_user(60_001, "class --set 3CP asked")?, "a user other than the owner changed the class");
-    ensure!(as_user(0, "class --set 3CP asked")?, "root could not change the class");
+    ensure!(!as_user(60_001, "class --set 2CP asked")?, "a user other than the owner changed the class");
+    ensure!(as_user(0, "class --set 2CP asked")?, "root could not change the class");
     Ok(())
 }
