@@ -2,6 +2,8 @@
 //!
 //! The file is long because the trait has one function per request type and its implementation cannot be split.
 
+mod xattr;
+
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -16,11 +18,11 @@ use fuser::{
     RequestId, TimeOrNow, WriteFlags,
 };
 use mooseng_env::disk::page_size;
-use mooseng_types::{AclKind, FileKind, NAME_MAX, SetAttr};
+use mooseng_types::{FileKind, NAME_MAX, SetAttr};
 
 use super::caller::Ids;
 use super::calls::{self, Call, Kind};
-use super::convert::{self, file_name, kind_of_mode, set_time, unlabelled};
+use super::convert::{self, file_name, kind_of_mode, set_time};
 use super::copy::CopyRange;
 use super::dir::OpenDir;
 use super::files::Write;
@@ -29,14 +31,12 @@ use super::locks::{self, LockRequest};
 use super::privileges::Cause;
 use super::reply::Sent;
 use super::unreported::Scope;
-use super::{FuseFs, control, short_read};
-use crate::types::{Caller, NewNode, RenameMode, XattrMode};
-use crate::{FileRequest, Result};
+use super::{FuseFs, short_read};
+use crate::Result;
+use crate::types::{Caller, NewNode, RenameMode};
 
 /// The block size that `statfs(2)` reports.
 const STAT_BLOCK: u64 = 4096;
-/// The object of a request that concerns the whole mount.
-const MOUNT: INodeNo = INodeNo(0);
 
 /// The file system as fuser calls it.
 #[derive(Debug)]
@@ -78,38 +78,10 @@ impl Adapter {
         );
     }
 
-    fn set_acl(&self, req: &Request, ino: INodeNo, kind: AclKind, value: &[u8], reply: ReplyEmpty) {
-        let ids = Ids::of(req);
-        self.0.serve(self.on(req, Kind::Change, ino), reply, [value], move |fs, call, [value]| {
-            empty(fs.set_acl(fs.id(ino), kind, value, ids), call);
-        });
-    }
-
     /// Rejects a request without calling the client.
     fn reject<R: super::Reply>(&self, reply: R, error: Errno) {
         let _guard = self.0.dispatcher.begin_request();
         reply.into_any().error(error);
-    }
-
-    fn sync_mount(&self, req: &Request, size: u32, reply: ReplyXattr) {
-        if size == 0 {
-            return reply.size(control::VALUE_MAX as u32);
-        }
-        if (size as usize) < control::VALUE_MAX {
-            return self.reject(reply, Errno::ERANGE);
-        }
-        self.0.serve(self.on(req, Kind::Sync, MOUNT), reply, [], |fs, call, []| {
-            match (fs.sync_mount(), call.take()) {
-                (Ok(()), Some(reply)) => reply.data(control::SYNCED.as_bytes()),
-                (Err(crate::ClientError::Interrupted), Some(reply)) => reply.error(Errno::EINTR),
-                (Err(error), Some(reply)) => {
-                    let message = error.to_string();
-                    reply.data(&message.as_bytes()[..message.len().min(control::VALUE_MAX)]);
-                }
-                (Err(error), None) => fs.unreported.keep(Scope::Mount, error),
-                (Ok(()), None) => {}
-            }
-        });
     }
 }
 
@@ -125,18 +97,6 @@ fn node(owner: Owner, kind: FileKind, mode: u32) -> NewNode {
 
 fn empty(result: Result<()>, call: &Call<'_, ReplyEmpty>) {
     call.finish(result, |reply, ()| reply.ok());
-}
-
-/// Replies with an attribute's value, or with its length if `size` is 0, as `getxattr(2)` specifies.
-fn xattr_bytes(result: Result<impl AsRef<[u8]>>, size: u32, call: &Call<'_, ReplyXattr>) {
-    call.finish(result, |reply, bytes| {
-        let length = u32::try_from(bytes.as_ref().len()).unwrap_or(u32::MAX);
-        match size {
-            0 => reply.size(length),
-            size if size < length => reply.error(Errno::ERANGE),
-            _ => reply.data(bytes.as_ref()),
-        }
-    });
 }
 
 impl Filesystem for Adapter {
@@ -734,73 +694,15 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        if name == control::STATUS || name == control::SYNC {
-            return self.reject(reply, Errno::EOPNOTSUPP);
-        }
-        if let Some(request) = FileRequest::parse(name.as_bytes()) {
-            let uid = req.uid();
-            return self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
-                empty(fs.client.apply_to(fs.id(ino), uid, &request), call);
-            });
-        }
-        if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
-            return self.set_acl(req, ino, kind, value, reply);
-        }
-        let mode = match flags {
-            0 => XattrMode::Any,
-            libc::XATTR_CREATE => XattrMode::Create,
-            libc::XATTR_REPLACE => XattrMode::Replace,
-            _ => return self.reject(reply, Errno::EINVAL),
-        };
-        self.0.serve(
-            self.on(req, Kind::Change, ino),
-            reply,
-            [name.as_bytes(), value],
-            move |fs, call, [name, value]| {
-                empty(fs.client.setxattr(fs.id(ino), name, value, mode), call);
-            },
-        );
+        self.set_xattr(req, ino, name, value, flags, reply);
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
-            return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-                xattr_bytes(fs.get_acl(fs.id(ino), kind), size, call);
-            });
-        }
-        if let Some(request) = FileRequest::parse(name.as_bytes()) {
-            let ids = Ids::of(req);
-            return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-                let caller = (ids.uid, || ids.credentials().groups);
-                xattr_bytes(fs.client.ask_about(fs.id(ino), caller, &request), size, call);
-            });
-        }
-        if name == control::SYNC {
-            return self.sync_mount(req, size, reply);
-        }
-        if name == control::STATUS {
-            let request = self.on(req, Kind::Query, MOUNT);
-            return self
-                .0
-                .serve(request, reply, [], move |fs, call, []| xattr_bytes(Ok(fs.status()), size, call));
-        }
-        self.0.serve(self.on(req, Kind::Query, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
-            xattr_bytes(
-                fs.client.getxattr(fs.id(ino), name).map_err(|error| unlabelled(name, error)),
-                size,
-                call,
-            );
-        });
+        self.get_xattr(req, ino, name, size, reply);
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let ids = Ids::of(req);
-        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let names = fs.list_xattrs(fs.id(ino), ids).map(|names| {
-                names.iter().flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<u8>>()
-            });
-            xattr_bytes(names, size, call);
-        });
+        self.list_xattr(req, ino, size, reply);
     }
 
     fn ioctl(
@@ -826,11 +728,6 @@ impl Filesystem for Adapter {
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
-            return self.set_acl(req, ino, kind, &[], reply);
-        }
-        self.0.serve(self.on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
-            empty(fs.client.removexattr(fs.id(ino), name), call);
-        });
+        self.remove_xattr(req, ino, name, reply);
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of when a client may make delegated operations.
 
-use mooseng_types::{FileKind, FileName, NewObject, SetAttr, TimeNs};
+use mooseng_types::{Acl, AclKind, FileKind, FileName, InodeFlags, NewObject, SetAttr, TimeNs};
 
 use super::*;
 use crate::cache::OpTime;
@@ -152,4 +152,34 @@ fn hard_linked_file_is_not_changed_locally() {
     let name = FileName::parse(b"f").unwrap();
     let when = OpTime { asked: test.stamp(), wall: TimeNs::from_raw(HOUR_NS) };
     assert_eq!(test.cache.remove_name((directory, &name), false, when), None);
+}
+
+#[test]
+fn create_inherits_only_a_cached_default_acl() {
+    /// `u::rwx,g::rwx,m::rwx,o::---`
+    const ACL: &[u8] =
+        b"\x02\0\0\0\x01\0\x07\0\0\0\0\0\x04\0\x07\0\0\0\0\0\x10\0\x07\0\0\0\0\0\x20\0\0\0\0\0\0\0";
+    let (mut test, dir) = (delegated_directory(), InodeId::from_raw(DIR));
+    let change = |test: &mut Test, flags| {
+        let attr = test.cache.attr(dir, test.now).unwrap().attr.with_flags(flags);
+        let (begun, now) = (test.stamp(), test.stamp());
+        let reply = AttrReply { attr, leased: true, delegated: false };
+        test.cache.changed(dir, Some(&reply), begun, now.stamp, now.at);
+    };
+    let acl = std::sync::Arc::new(Acl::parse(ACL).unwrap().unwrap());
+    let before_change = test.stamp();
+    change(&mut test, InodeFlags::DEFAULT_ACL);
+    test.cache.insert_acl((dir, AclKind::Default), acl.clone(), before_change, test.now);
+    assert_eq!(make(&mut test, "f", HOUR_NS), None, "that reply may have shown an older ACL");
+
+    let requested_at = test.stamp();
+    test.cache.insert_acl((dir, AclKind::Default), acl.clone(), requested_at, test.now);
+    let file = make(&mut test, "f", HOUR_NS).unwrap();
+    assert_eq!((file.mode, test.cache.acl(file.inode, AclKind::Access, test.now)), (0o640, Some(acl)));
+
+    change(&mut test, InodeFlags::IMMUTABLE);
+    assert_eq!(
+        (test.cache.acl(dir, AclKind::Default, test.now), make(&mut test, "g", HOUR_NS)),
+        (None, None)
+    );
 }
