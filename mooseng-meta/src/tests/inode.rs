@@ -3,7 +3,7 @@
 use mooseng_types::{Attr, FileKind, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
 
 use crate::check::check;
-use crate::command::{AttrCommand, ClusterCommand, Command, NameCommand, RepairCommand};
+use crate::command::{AttrCommand, ClusterCommand, Command, Entry, NameCommand, RepairCommand};
 use crate::testing::World;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -32,11 +32,18 @@ fn whiteout(from: &str, (new_parent, to): (InodeId, &str), no_replace: bool) -> 
 }
 
 #[test]
-fn new_commands_need_format_version_16() {
-    let read =
-        AttrCommand::SetAccessTime { inode: ROOT, previous: TimeNs::default(), atime: TimeNs::default() };
-    for command in [Command::from(unnamed(true)), whiteout("a", (ROOT, "b"), false).into(), read.into()] {
+fn commands_need_format_version_16_and_keep_their_bytes() {
+    let [previous, atime] = [3, 4].map(TimeNs::from_raw);
+    let read = AttrCommand::SetAccessTime { inode: ROOT, previous, atime };
+    let samples: [(Command, &[u8]); 3] = [
+        (unnamed(true).into(), &[140, 1, 0x80, 3, 0o22, 1, 2, 1]),
+        (whiteout("a", (ROOT, "b"), true).into(), &[141, 1, 1, b'a', 1, 1, b'b', 1, 5, 6]),
+        (read.into(), &[142, 1, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]),
+    ];
+    for (command, bytes) in samples {
         assert_eq!(command.format_version(), FormatVersion::POSIX);
+        let entry = Entry { stamp: TimeNs::default(), request: None, command };
+        assert_eq!(entry.encode()[10..], *bytes);
     }
 }
 
