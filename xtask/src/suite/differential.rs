@@ -218,7 +218,12 @@ impl Bench<'_> {
 
     fn comparison<'c>(&self, filled: &'c dyn Fn(&Path) -> Result<()>) -> Comparison<'c> {
         let patience = if self.is_shrinking { SHRINK_PATIENCE } else { PATIENCE };
-        Comparison { ignored: self.variant.ignored, patience, filled }
+        Comparison {
+            ignored: self.variant.ignored,
+            is_relatime: self.variant.atime == "relatime",
+            patience,
+            filled,
+        }
     }
 
     fn mount(&self) -> Result<(ExtraMount, PathBuf)> {
@@ -227,7 +232,8 @@ impl Bench<'_> {
 
     /// Starts a mount. Returns it and the variant's directory in it.
     fn mount_as(&self, name: &str) -> Result<(ExtraMount, PathBuf)> {
-        let mount = ExtraMount::start(self.cluster, name, self.variant.settings)?;
+        let settings = format!("birth_time = true\n{}", self.variant.settings);
+        let mount = ExtraMount::start(self.cluster, name, &settings)?;
         let directory = mount.point().join(self.variant.name);
         Ok((mount, directory))
     }

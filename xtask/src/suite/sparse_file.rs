@@ -114,13 +114,10 @@ impl SparseFile {
                 let allocated = self.blocks.range(first..).next().map(|(index, _)| start(*index));
                 (allocated, self.next_nonzero(offset))
             }
-            Whence::Hole => {
-                // A hole extends to the end of a block at least.
-                let ends_in_zero = |index: &u64| self.blocks.get(index).is_none_or(|it| it.ends_with(&[0]));
-                let zeros =
-                    (first..u64::MAX).find(ends_in_zero).map(|index| self.data_end(index).max(offset));
-                (zeros, (first..u64::MAX).find(|index| !self.blocks.contains_key(index)).map(start))
-            }
+            Whence::Hole => (
+                Some(self.next_zeros(offset)),
+                (first..u64::MAX).find(|index| !self.blocks.contains_key(index)).map(start),
+            ),
         };
         let clamp = |bound: Option<u64>| bound.map_or(self.size, |bound| bound.min(self.size));
         clamp(low)..=clamp(high)
@@ -162,10 +159,18 @@ impl SparseFile {
         })
     }
 
-    /// Returns the offset from which a block has only zeros.
-    fn data_end(&self, index: u64) -> u64 {
-        let last = self.blocks.get(&index).and_then(|block| block.iter().rposition(|byte| *byte != 0));
-        index * BLOCK_SIZE + last.map_or(0, |last| last as u64 + 1)
+    /// Returns the first offset from which zeros reach the end of a page, as those of any hole do.
+    fn next_zeros(&self, offset: u64) -> u64 {
+        let mut start = offset;
+        loop {
+            let Some(block) = self.blocks.get(&(start / BLOCK_SIZE)) else { return start };
+            let within = (start % BLOCK_SIZE) as usize;
+            let rest = &block[within..(within + 1).next_multiple_of(PAGE_BYTES)];
+            if rest.ends_with(&[0]) {
+                return start + rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last as u64 + 1);
+            }
+            start += rest.len() as u64;
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::os::fd::{AsFd as _, AsRawFd as _};
 use std::os::unix::fs::FileExt as _;
 
 use rustix::fs::{
-    self, Advice, AtFlags, CWD, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags,
+    self, Advice, AtFlags, CWD, FileType, Gid, IFlags, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags,
 };
 use rustix::io::Errno;
 
@@ -83,7 +83,9 @@ impl Executor {
                 fs::chownat(CWD, path, user, group, AtFlags::SYMLINK_NOFOLLOW)
             }
             PathCall::SetTimes(times) => {
-                fs::utimensat(CWD, path, &timestamps(times), AtFlags::SYMLINK_NOFOLLOW)
+                fs::utimensat(CWD, path, &timestamps(times), AtFlags::SYMLINK_NOFOLLOW)?;
+                observer.memory.cached_reads.remove(&fs::lstat(path)?.st_ino);
+                Ok(())
             }
             PathCall::SetXattr { name, length, flags } => {
                 fs::lsetxattr(path, name, &pattern(length, length), flags)
@@ -95,14 +97,10 @@ impl Executor {
             }
             PathCall::RemoveXattr(name) => fs::lremovexattr(path, name),
             PathCall::ListXattrs => observer.xattr_names(path).map(drop),
-            PathCall::SetFlags(flags) => {
-                let file = fs::open(path, OFlags::RDONLY, Mode::empty())?;
-                let old = fs::ioctl_getflags(&file)?;
-                let new = old.difference(PROTECTION_FLAGS) | flags;
-                if new == old { Ok(()) } else { fs::ioctl_setflags(&file, new) }
-            }
+            PathCall::SetFlags(flags) => set_flags(path, flags, observer.memory),
             PathCall::Access(access) => fs::accessat(CWD, path, access, AtFlags::EACCESS),
             PathCall::Stat => observer.attributes(CWD, path).map(drop),
+            PathCall::Head => head(path, observer),
             PathCall::List => {
                 let directory = fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
                 observer.list(path, &directory.into()).map(drop)
@@ -117,6 +115,9 @@ impl Executor {
     fn file_call(&self, slot: Slot, call: FileCall, observer: &mut Observer<'_>) -> Result<u64, Errno> {
         let open = self.get(slot)?;
         let OpenFile { file, inode, .. } = open;
+        if matches!(call, FileCall::Read { .. } | FileCall::Copy { .. }) {
+            observer.memory.cached_reads.insert(*inode);
+        }
         match call {
             FileCall::Read { offset, length } => {
                 observer.facts.add("", Field::Content, Value::Bytes(observe::read(file, offset, length)?));
@@ -178,8 +179,30 @@ fn open(path: Name, flags: OFlags, bits: Bits, memory: &mut Memory) -> Result<Op
     if found.st_size == 0 {
         memory.model(found.st_ino).truncate(0);
     }
+    if !flags.intersects(OFlags::WRONLY | OFlags::RDWR) {
+        memory.cached_reads.insert(found.st_ino);
+    }
     let is_regular = FileType::from_raw_mode(found.st_mode) == FileType::RegularFile;
     Ok(is_regular.then_some(OpenFile { file, inode: found.st_ino, appends: flags.contains(OFlags::APPEND) }))
+}
+
+fn set_flags(path: Name, flags: IFlags, memory: &mut Memory) -> Result<(), Errno> {
+    let file = fs::open(path, OFlags::RDONLY, Mode::empty())?;
+    memory.cached_reads.insert(fs::fstat(&file)?.st_ino);
+    let old = fs::ioctl_getflags(&file)?;
+    let new = old.difference(PROTECTION_FLAGS) | flags;
+    if new == old { Ok(()) } else { fs::ioctl_setflags(&file, new) }
+}
+
+/// Reads the start of a file. If it has data, a mount with `relatime` must notice that whatever the kernel has cached.
+fn head(path: Name, observer: &mut Observer<'_>) -> Result<(), Errno> {
+    let file = File::from(fs::open(path, OFlags::RDONLY, Mode::empty())?);
+    let bytes = observe::read(&file, 0, 100)?;
+    if bytes.is_empty() {
+        observer.memory.cached_reads.insert(fs::fstat(&file)?.st_ino);
+    }
+    observer.facts.add(path, Field::Content, Value::Bytes(bytes));
+    Ok(())
 }
 
 fn write(open: &OpenFile, offset: u64, bytes: &[u8], memory: &mut Memory) -> Result<u64, Errno> {

@@ -32,6 +32,8 @@ pub(super) enum Field {
     OtherSectors,
     Device,
     Atime,
+    /// `atime` of a file that was opened or read in a way that the kernel's cache can hide from a mount.
+    CachedAtime,
     Mtime,
     /// Whether `ctime` has changed since the inode was last examined.
     Ctime,

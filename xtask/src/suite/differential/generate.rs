@@ -242,6 +242,10 @@ impl Generator {
     }
 
     fn times(&mut self) -> Call {
+        if self.one_in(2) {
+            let call = self.pick(&[PathCall::Head, PathCall::Head, PathCall::List]);
+            return Call::Path(self.any(), call);
+        }
         let times = (!self.one_in(6)).then(|| (self.pick(&TIMES), self.pick(&TIMES)));
         Call::Path(self.any(), PathCall::SetTimes(times))
     }

@@ -2,7 +2,7 @@
 //!
 //! Inode numbers become relations between names. A time is either one that a program has set, or "recent".
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::FileExt as _;
@@ -36,6 +36,8 @@ pub(super) struct Memory {
     models: HashMap<u64, SparseFile>,
     /// The inode number, birth time and `ctime` of each inode when it was last examined.
     seen: HashMap<Handle, (u64, Time, Time)>,
+    /// The inodes whose `atime` is a [`Field::CachedAtime`], until a program sets it.
+    pub(super) cached_reads: HashSet<u64>,
     /// Whether the program has ended, so that no file is dirty.
     pub(super) has_ended: bool,
     pub(super) handles: [Option<Handle>; SLOTS],
@@ -124,7 +126,8 @@ impl<'a> Observer<'a> {
         add(Field::Btime, if has_btime { time_class(found.stx_btime) } else { Value::Absent });
         // Following a symbolic link counts as reading it, so the observer cannot leave that time alone.
         if file_type(&found) != FileType::Symlink {
-            add(Field::Atime, time_class(found.stx_atime));
+            let is_cached = self.memory.cached_reads.contains(&found.stx_ino);
+            add(if is_cached { Field::CachedAtime } else { Field::Atime }, time_class(found.stx_atime));
         }
         if file_type(&found) == FileType::RegularFile {
             let (low, high) = self.memory.model(found.stx_ino).sector_bounds().into_inner();
@@ -190,6 +193,8 @@ impl<'a> Observer<'a> {
 
     fn open_file(&mut self, object: &str, file: &File, attributes: &Statx) -> Result<(), Errno> {
         self.flags(object, file);
+        // The kernel opens the file for reading to get its flags.
+        self.memory.cached_reads.insert(attributes.stx_ino);
         let extents = self.memory.model(attributes.stx_ino).check_extents(file);
         self.facts.add(object, Field::Extents, Value::Text(extents.err().unwrap_or("within bounds".into())));
         let size = attributes.stx_size;

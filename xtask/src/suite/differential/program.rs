@@ -139,6 +139,8 @@ pub(super) enum PathCall {
     SetFlags(IFlags),
     Access(Access),
     Stat,
+    /// Opens a file, reads its start and closes it.
+    Head,
     List,
     SaveHandle(Slot),
 }

@@ -15,6 +15,8 @@ pub(super) struct Case<'a> {
     pub(super) difference: &'a Difference,
     /// If the call's result differs, the flags on ext4 of the objects that it changes and of their directories.
     pub(super) flags: IFlags,
+    /// Whether reads update access times.
+    pub(super) is_relatime: bool,
 }
 
 /// What an allowed difference means for the rest of a program.
@@ -43,10 +45,12 @@ pub(super) const RULES: &[Rule] = &[
     harmless("dirty-allocation", |case| case.is_bounded(Field::DirtySectors)),
     harmless("hole-granularity", |case| case.is_bounded(Field::Offset)),
     harmless("extra-ctime", |case| case.is(Field::Ctime, "unchanged", "changed")),
+    harmless("cached-atime", |case| case.is_relatime && case.difference.field == Field::CachedAtime),
     harmless("statx-flags", |case| {
         case.is_number(Field::StatxFlags) && case.difference.found == Value::Number(0)
     }),
     harmless("flags-errno", flags_errno),
+    harmless("unlinked-flags", unlinked_flags),
     Rule { name: "append-open", effect: Effect::Diverging, allows: append_open },
     harmless("ofd-pid", |case| case.is(Field::LockPid, "-1", &std::process::id().to_string())),
     Rule { name: "late-release", effect: Effect::Transient, allows: late_release },
@@ -86,7 +90,7 @@ fn allocation(case: &Case<'_>) -> bool {
 fn flags_errno(case: &Case<'_>) -> bool {
     let changes_nothing = matches!(
         case.step.call,
-        Call::Path(_, PathCall::Access(Access::WRITE_OK))
+        Call::Path(_, PathCall::Access(Access::WRITE_OK) | PathCall::RemoveXattr("system.posix_acl_default"))
             | Call::File(_, FileCall::Write { .. } | FileCall::Copy { .. })
     );
     let is_kernels_answer = match case.difference.found {
@@ -95,6 +99,14 @@ fn flags_errno(case: &Case<'_>) -> bool {
         _ => false,
     };
     !case.flags.is_empty() && case.difference.expected == Value::Error(Errno::PERM) && is_kernels_answer
+}
+
+/// The kernel opens a file again to get its flags. A mount takes the first open of a deleted file for one through an
+/// outdated name.
+fn unlinked_flags(case: &Case<'_>) -> bool {
+    matches!(case.step.call, Call::OpenHandle(_))
+        && case.difference.field == Field::Flags
+        && case.difference.found == Value::Error(Errno::STALE)
 }
 
 /// ext4 checks the append-only flag when a file is opened, and a mount also when it is changed.

@@ -22,7 +22,12 @@ const TIMING: [Field; 5] = [Field::Ctime, Field::DirtySectors, Field::Sectors, F
 fn run(program: &Program, plant: &dyn Fn(&Path) -> Result<()>) -> Option<Failure> {
     let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
     let parents = [directories[0].path(), directories[1].path()];
-    let comparison = Comparison { ignored: &TIMING, patience: Duration::from_millis(50), filled: plant };
+    let comparison = Comparison {
+        ignored: &TIMING,
+        is_relatime: false,
+        patience: Duration::from_millis(50),
+        filled: plant,
+    };
     let mut trial = Trial::new(parents, "trial".to_owned()).unwrap();
     let failure = trial.run(parents, program, comparison, &mut Coverage::default()).unwrap();
     trial.remove(parents).unwrap();
@@ -89,6 +94,7 @@ fn rules_allow_no_more_than_they_state() {
             history: &[],
             difference: &difference,
             flags: IFlags::empty(),
+            is_relatime: false,
         };
         rules::find(&case).map(|rule| rule.name)
     };
@@ -99,6 +105,7 @@ fn rules_allow_no_more_than_they_state() {
     assert_eq!(rule(Field::Ctime, Value::text("changed"), Value::text("unchanged")), None);
     assert_eq!(rule(Field::Result, Value::Error(Errno::PERM), Value::Number(0)), None);
     assert_eq!(rule(Field::Result, Value::Error(Errno::PERM), Value::Error(Errno::ACCESS)), None);
+    assert_eq!(rule(Field::CachedAtime, Value::text("1.0"), Value::text("recent")), None);
     assert_eq!(rule(Field::Btime, Value::text("recent"), Value::Absent), None);
 }
 

@@ -42,6 +42,7 @@ pub(super) struct Coverage {
 pub(super) struct Comparison<'a> {
     /// Facts that these two file systems cannot agree on, whatever their quality.
     pub(super) ignored: &'a [Field],
+    pub(super) is_relatime: bool,
     /// How long a difference may last that a rule allows only for a moment.
     pub(super) patience: Duration,
     /// Called with each file that a `Fill` step has written in the tested directory.
@@ -143,7 +144,7 @@ impl Trial {
                 verdict = tested.execute(step).and_then(|found| {
                     let mut differences = expected.compare(&found);
                     differences.retain(|difference| !comparison.ignored.contains(&difference.field));
-                    self.judge(step, differences, local, coverage)
+                    self.judge(step, differences, local, comparison.is_relatime, coverage)
                 });
                 !matches!(verdict, Ok(Some((_, Some(Effect::Transient)))))
             });
@@ -169,12 +170,13 @@ impl Trial {
         step: Step,
         differences: Vec<Difference>,
         local: &Processes,
+        is_relatime: bool,
         coverage: &mut Coverage,
     ) -> Result<Option<(Difference, Option<Effect>)>> {
         for difference in differences {
             let flags =
                 if difference.field == Field::Result { protection(local, step)? } else { IFlags::empty() };
-            let case = Case { step, history: &self.history, difference: &difference, flags };
+            let case = Case { step, history: &self.history, difference: &difference, flags, is_relatime };
             let Some(rule) = rules::find(&case) else { return Ok(Some((difference, None))) };
             *coverage.rules.entry(rule.name).or_default() += 1;
             match rule.effect {
