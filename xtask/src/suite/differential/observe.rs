@@ -38,6 +38,8 @@ pub(super) struct Memory {
     seen: HashMap<Handle, (u64, Time, Time)>,
     /// The inodes whose `atime` is a [`Field::CachedAtime`], until a program sets it.
     pub(super) cached_reads: HashSet<u64>,
+    /// The directories that have been listed, so that the kernel may have cached their entries.
+    listed: HashSet<u64>,
     /// Whether the program has ended, so that no file is dirty.
     pub(super) has_ended: bool,
     pub(super) handles: [Option<Handle>; SLOTS],
@@ -164,6 +166,10 @@ impl<'a> Observer<'a> {
 
     /// Lists a directory. Returns the sorted names without `.` and `..`.
     pub(super) fn list(&mut self, object: &str, directory: &File) -> Result<Vec<String>, Errno> {
+        let inode = rustix::fs::fstat(directory)?.st_ino;
+        if !self.memory.listed.insert(inode) {
+            self.memory.cached_reads.insert(inode);
+        }
         let mut entries = Vec::new();
         for entry in Dir::new(rustix::io::dup(directory)?)? {
             let entry = entry?;
