@@ -3,7 +3,6 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use mooseng_protocol::pb;
 use mooseng_types::{FILE_SIZE_MAX, FsError, SetAttr, SetTime};
 
 use super::Client;
@@ -126,11 +125,9 @@ impl Client {
         self.flush_and_commit(inode, false)?;
         let pause = PauseWrites::new(&inode.enter(self).file, self.clock.monotonic());
         self.run(inode, pause)?;
-        let (offset, length) = (range.start, range.end - range.start);
-        let request =
-            pb::FallocateRequest { meta: None, inode: inode.id.raw(), offset, length, keep_size, punch };
         let requested_at = self.next_stamp();
-        let result = interrupt::masked(|| self.masters.fallocate(request)).map_err(unsupported);
+        let result = interrupt::masked(|| self.masters.fallocate(inode.id, &range, keep_size, punch))
+            .map_err(unsupported);
         let at = EventTime::new(self.clock.monotonic(), requested_at, self.next_stamp());
         let outcome = inode.enter(self).file.fallocated(result, if punch { range } else { 0..0 }, at);
         self.meta_cache.invalidate([inode.id]);

@@ -1,5 +1,7 @@
 //! Open files and their chunks: one typed function for each request.
 
+use std::ops::Range;
+
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change;
@@ -147,8 +149,22 @@ impl MasterClient {
         Ok(())
     }
 
-    pub(crate) fn fallocate(&self, request: pb::FallocateRequest) -> Result<Attr> {
-        let reply = self.mutate("fallocate", |meta| pb::FallocateRequest { meta: Some(meta), ..request })?;
+    pub(crate) fn fallocate(
+        &self,
+        inode: InodeId,
+        range: &Range<u64>,
+        keep_size: bool,
+        punch: bool,
+    ) -> Result<Attr> {
+        let (inode, offset, length) = (inode.raw(), range.start, range.end - range.start);
+        let reply = self.mutate("fallocate", |meta| pb::FallocateRequest {
+            meta: Some(meta),
+            inode,
+            offset,
+            length,
+            keep_size,
+            punch,
+        })?;
         Ok(convert::attr(reply.attr)?)
     }
 

@@ -294,14 +294,7 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
             inode,
             size_at_least: 4096,
             mtime: Some(TimeNs::from_raw(-1)),
-            chunks: vec![CommittedChunk {
-                index,
-                chunk,
-                version,
-                release: true,
-                written: ByteRanges::new(),
-                blocks: None,
-            }],
+            chunks: vec![crate::testing::committed(index, chunk, version, true)],
         }
         .into(),
         ContentCommand::WriteInline { inode, offset: 10, append: true, data: bytes("data") }.into(),
