@@ -15,7 +15,7 @@ pub(crate) const ENTRY_MAX: usize = 256 << 10;
 pub(crate) struct Ticket(pub(crate) u64);
 
 impl Ticket {
-    /// The ticket of a proposal for whose outcome nobody waits. It is never issued.
+    /// The ticket of a proposal whose outcome has no waiter. It is never issued.
     pub(crate) const UNAWAITED: Self = Self(0);
 }
 

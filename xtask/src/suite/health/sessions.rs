@@ -36,7 +36,7 @@ pub(super) fn evict_a_writer(doctor: &mut Doctor) -> Result<()> {
     fs::remove_dir_all(mount.join("lost+found")).context("the mount does not continue")?;
     ensure!(doctor.run(&["session", "list", &id]).is_err(), "the session is still listed");
     ensure!(doctor.events(&["--kind", "session"])?.len() == 1, "the eviction is not recorded once");
-    // This also ends the report of lost data, if the mount has made one.
+    // A new mount also ends any WRITE_BACK_FAILED of this one.
     doctor.cluster.remount_with("dirty_expire_ms", "5000")
 }
 
