@@ -251,7 +251,7 @@ impl State {
         self.sources.sampler.servers.record(reports.iter().filter_map(|(id, report)| {
             let reply = report.reply.as_ref().ok()?;
             let repaired_bytes = reply.repair.map_or(0, |repair| repair.fetched_bytes);
-            let counters = Counters::new(&Snapshot::from(reply.door.clone()?), repaired_bytes);
+            let counters = Counters::new(&Snapshot::from(reply.rpc_metrics.clone()?), repaired_bytes);
             Some(Reading { id: (*id).into(), at: report.at, counters })
         }));
         self.sources.reports = reports.into_iter().collect();

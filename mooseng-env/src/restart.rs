@@ -105,7 +105,7 @@ pub fn wait_for_shutdown(signals: impl IntoIterator<Item = i32>) -> bool {
     false
 }
 
-/// Replaces the process if it has shut down for a restart, and was not told to stop meanwhile.
+/// Replaces the process if it has shut down for a restart, and received no stop request meanwhile.
 pub fn finish() -> io::Result<()> {
     match PROCESS.get() {
         Some(it) if it.restarting.load(Ordering::SeqCst) && !it.terminated.load(Ordering::SeqCst) => {

@@ -244,7 +244,7 @@ impl Connection {
         let job = move || match admin.execute(&service.store, &service.scrubbers, &service.disk_set) {
             Ok(DiskReply::Done) => outbox.reply(in_flight, Reply::Done),
             Ok(DiskReply::List(mut list)) => {
-                list.door = Some((&service.rpc_metrics.snapshot()).into());
+                list.rpc_metrics = Some((&service.rpc_metrics.snapshot()).into());
                 list.repair = Some(service.counters.repair());
                 outbox.reply(in_flight, Reply::Disks(list));
             }

@@ -251,7 +251,7 @@ impl Sources {
         if let Some(first) = errors.next() {
             notes.push(format!("no counters from {} of the chunkservers: {first}", 1 + errors.count()));
         }
-        let old = replies().flatten().filter(|reply| reply.door.is_none()).count();
+        let old = replies().flatten().filter(|reply| reply.rpc_metrics.is_none()).count();
         if old > 0 {
             notes.push(format!(
                 "no counters from {old} of the chunkservers: upgrade them, see docs/upgrading.md"

@@ -21,7 +21,7 @@ mooseng_types::define_metrics! {
     CONTACT = Gauge "mooseng_mount_leader_silence_seconds" [] "The time since the leader last answered a keep-alive.";
     LAPSES = Counter "mooseng_mount_session_timeouts_total" [] "Times that the session timed out.";
     LOST = Counter "mooseng_mount_sessions_lost_total" [] "Sessions that could not be reclaimed, and lost their leases.";
-    FAILURES = Gauge "mooseng_mount_recent_write_back_failures" [] "Write-back failures that no program could be told of. It returns to 0 an hour after the last.";
+    FAILURES = Gauge "mooseng_mount_recent_write_back_failures" [] "Write-back failures that could be reported to no program. It returns to 0 an hour after the last.";
 }
 
 /// The parts of a mount that the monitoring endpoint reads.

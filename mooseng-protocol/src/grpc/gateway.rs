@@ -1,6 +1,6 @@
 //! The gateway: serves gRPC on the connections that a daemon has accepted and found to carry HTTP/2.
 //!
-//! Its thread and runtime start with the first connection and end soon after the last, so a daemon that nobody calls
+//! Its thread and runtime start with the first connection and end soon after the last, so a daemon without callers
 //! over gRPC pays for neither.
 
 use std::io;

@@ -32,7 +32,7 @@ pub(crate) fn led<'a>(
 pub(crate) fn chunk_health(service: &Service, groups: &Groups, now: Duration) -> Result<Action, CallError> {
     let mut matrix: BTreeMap<(u8, u8), u64> = BTreeMap::new();
     let mut conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, 0)));
-    // A new leader, or one to which a server has returned, lacks the copies that it has not been told about yet.
+    // A new leader, or one to which a server has returned, lacks the copies that have not been reported yet.
     let all_up = service.registry.iter().all(|(_, server)| server.is_up(now));
     let provisional = all_up && service.registry.iter().any(|(_, server)| !server.reported);
     let mut reply = pb::ChunkHealthReply { complete: true, provisional, ..Default::default() };
