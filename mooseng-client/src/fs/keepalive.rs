@@ -236,6 +236,14 @@ impl KeepAlive<'_> {
         request.delegated = dirty_files.map(InodeId::raw).collect();
     }
 
+    /// Other clients wait for this kernel's cache and for pending write-back only while the masters receive keep-alives.
+    fn keep_leases_in_use(&self, client: &Client) {
+        let reads = client.opens().is_any_open();
+        if reads || !client.dirty_files.list().is_empty() || self.masters.op_queue().unsent().is_some() {
+            client.meta_cache.enter().need_leases();
+        }
+    }
+
     /// Sends a keep-alive if one is due. Returns whether another must follow at once, because the read leases expired
     /// and can be reacquired.
     fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
@@ -246,12 +254,7 @@ impl KeepAlive<'_> {
         }
         let (leader, term) = self.masters.leader();
         self.keep_connected(client, &leader, now);
-        let reads = client.opens().is_any_open();
-        if reads || !client.dirty_files.list().is_empty() || self.masters.op_queue().unsent().is_some() {
-            // Other clients wait for this kernel's cache and for pending write-back only while the masters receive
-            // keep-alives.
-            client.meta_cache.enter().need_leases();
-        }
+        self.keep_leases_in_use(client);
         let read_epoch = client.meta_cache.enter().epoch();
         // A new leader does not know the open files, and a client that gives up its read leases must list them again.
         let current = Some((term, session.id, read_epoch));
