@@ -160,6 +160,13 @@ impl Content {
         }
     }
 
+    /// Takes the mode and owner from attributes whose content version is not accepted yet.
+    pub(crate) fn apply_permissions(&mut self, attr: &Attr) {
+        if let Some(known) = &mut self.attr {
+            (known.mode, known.uid, known.gid) = (attr.mode, attr.uid, attr.gid);
+        }
+    }
+
     /// Caches attributes requested at `request_stamp`; `is_local` marks the reply to a local change. Returns whether
     /// they were accepted.
     pub(crate) fn apply_attr(
@@ -172,7 +179,9 @@ impl Content {
         let known = self.attr.map(|known| known.content_version);
         let newer = known.is_none_or(|known| attr.content_version > known);
         let older = known.is_some_and(|known| attr.content_version < known);
-        if older || (!newer && !is_local && self.reply_stamp > request_stamp) {
+        // The stamps cannot order overlapping requests, such as a `chmod` during write-back.
+        let is_later = self.attr.is_some_and(|known| attr.ctime > known.ctime);
+        if older || (!newer && !is_local && !is_later && self.reply_stamp > request_stamp) {
             return false;
         }
         let expected = known;

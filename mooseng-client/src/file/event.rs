@@ -436,7 +436,10 @@ impl File {
     fn take_attr(&mut self, attr: Attr, request_stamp: u64, reply_stamp: u64, is_local: bool) -> bool {
         let next = self.content.attr().map(|known| known.content_version.wrapping_add(1));
         if self.changing && !is_local && next == Some(attr.content_version) {
-            self.deferred_reply = Some((attr, request_stamp, reply_stamp));
+            if self.deferred_reply.is_none_or(|(deferred, ..)| deferred.ctime <= attr.ctime) {
+                self.deferred_reply = Some((attr, request_stamp, reply_stamp));
+                self.content.apply_permissions(&attr);
+            }
             return false;
         }
         if !self.content.apply_attr(attr, request_stamp, reply_stamp, is_local) {

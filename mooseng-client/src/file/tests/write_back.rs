@@ -1,5 +1,7 @@
 //! Tests of the age limit for dirty data, outages and lapsed sessions.
 
+use mooseng_types::Attr;
+
 use super::*;
 
 const AGE: Duration = Duration::from_secs(4);
@@ -125,6 +127,27 @@ fn lost_chunk_does_not_extend_the_file_past_an_earlier_chunk() {
     drop(fsync(&mut cluster, 1, &mut a));
     assert!(a.damage().is_some());
     assert_eq!(cluster.attr().size, 20_000);
+}
+
+#[test]
+fn chmod_during_write_back_survives_either_order_of_replies() {
+    for chmod_replies_first in [true, false] {
+        let mut cluster = Cluster::new(2);
+        let mut file = opened(&mut cluster);
+        write(&mut cluster, &mut file, 0, b"small");
+        let action = next_action(&cluster, &mut file);
+        let written = cluster.execute(1, action);
+        let changed = Attr { mode: 0o4755, ctime: mooseng_types::TimeNs::from_raw(2), ..cluster.attr() };
+        if chmod_replies_first {
+            file.apply_attr(changed, 0, 0);
+            assert_eq!(file.visible().unwrap().mode, 0o4755);
+            cluster.apply(&mut file, written);
+        } else {
+            cluster.apply(&mut file, written);
+            file.apply_attr(changed, 0, 0);
+        }
+        assert_eq!(file.visible().unwrap().mode, 0o4755);
+    }
 }
 
 fn release_all(cluster: &mut Cluster, file: &mut File) {
