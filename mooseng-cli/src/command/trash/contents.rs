@@ -75,6 +75,12 @@ pub(super) fn of(masters: &Masters) -> anyhow::Result<Vec<Deleted>> {
     }
 }
 
+/// Makes the mount that holds `path`, if any, send its queued removals, as it does before every request.
+pub(super) fn publish_removals(path: &Path) {
+    let whole = std::path::absolute(path).unwrap_or_default();
+    whole.ancestors().any(|above| rustix::fs::statvfs(above).is_ok());
+}
+
 /// Converts a typed path to one from the file system root. It is taken literally or as an escaped name, whichever
 /// matches something in `all`.
 pub(super) fn select(masters: &Masters, all: &[Deleted], typed: &Path) -> anyhow::Result<Vec<u8>> {

@@ -32,6 +32,7 @@ struct Listed<'a> {
 
 pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
+    args.path.iter().for_each(|path| contents::publish_removals(path));
     let mut found = contents::of(&masters)?;
     let below = args.path.as_deref().map(|path| contents::select(&masters, &found, path)).transpose()?;
     found.retain(|it| below.as_ref().is_none_or(|path| it.is_at_or_below(path)));

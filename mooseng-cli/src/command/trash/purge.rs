@@ -39,6 +39,7 @@ struct Purged {
 
 pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::masters(target)?;
+    args.paths.iter().for_each(|path| contents::publish_removals(path));
     let mut found = contents::of(&masters)?;
     let below = args.paths.iter().map(|path| contents::select(&masters, &found, path));
     let below: Vec<_> = below.collect::<Result<_, _>>()?;

@@ -51,6 +51,7 @@ struct Restored<'a> {
 pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let to = args.to.as_deref().map(objects::inode_of).transpose()?;
     let masters = admin::masters(target)?;
+    args.paths.iter().for_each(|path| contents::publish_removals(path));
     let all = contents::of(&masters)?;
     let paths = args.paths.iter().map(|path| contents::select(&masters, &all, path));
     let paths: Vec<_> = paths.collect::<Result<_, _>>()?;
