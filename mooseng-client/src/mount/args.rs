@@ -24,7 +24,7 @@ pub(super) struct Args {
     /// Check the configuration, print the effective values and exit.
     #[arg(long)]
     pub(super) check_config: bool,
-    /// Master addresses, "host[:port],host[:port]"; overrides the configuration file.
+    /// Comma-separated master addresses, each HOST or HOST:PORT; overrides the configuration file.
     #[arg(long, value_delimiter = ',')]
     masters: Vec<String>,
     /// What to mount, as for `mooseng mount`. The configuration file then defaults to /etc/mooseng/mount.toml.

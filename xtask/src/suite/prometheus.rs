@@ -153,12 +153,12 @@ fn load_until_data(
     let mut round = 0;
     let waited = wait::until(LIMIT, "every expression to return data", || {
         round += 1;
-        write(&format!("small-{round}"), 1000)?;
+        write(&format!("small-{round}"), 10_000)?;
         ensure!(fs::read_dir(&west)?.count() == round + 2, "the mounts list different files");
         wait::sleep(Duration::from_secs(1))?;
         if round == 2 {
             // Only a copy that has not just been written is sent zero-copy.
-            for mount in [&west, remote] {
+            for mount in [&west, &cluster.mount_point().join("north"), remote] {
                 ensure!(fs::read(mount.join("plain"))? == content, "the mounts read different data");
             }
             shell::stdout(&mut cluster.mooseng(&["scrub", "start"]))?;
