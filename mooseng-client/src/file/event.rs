@@ -167,9 +167,7 @@ impl File {
         }
         if self.buffer.discard_chunk(key.index, false) {
             self.losses.note(loss);
-            if is_forbidden {
-                self.hide_dropped();
-            }
+            self.hide_dropped();
             // The refusal does not affect other chunks, so a flush continues with them.
             if matches!(error, ClientError::Refused(_)) && !at_stake {
                 return Ok(());
@@ -229,6 +227,7 @@ impl File {
 
     fn lose_piece(&mut self, piece: &Piece, loss: Loss) {
         self.buffer.finish(piece);
+        self.hide_dropped();
         self.losses.note(loss);
     }
 
@@ -284,7 +283,6 @@ impl File {
                 self.fence.rescue([job.piece.clone()]);
                 let loss = if refusal == FsError::Stale { Loss::Conflict } else { Loss::Refused(refusal) };
                 self.lose_piece(&job.piece, loss);
-                self.hide_dropped();
                 Ok(())
             }
             Err(error) => {

@@ -185,6 +185,19 @@ fn full_class_fails_the_copy() {
 }
 
 #[test]
+fn redo_that_finds_no_space_does_not_extend_the_file() {
+    let (mut cluster, mut a) = opened(None);
+    let mut mark = a.error_cursor();
+    copy(&mut cluster, &mut a, 0, &pattern(MIB, 1));
+    fsync(&mut cluster, 1, &mut a).unwrap();
+    let job = begin(&mut cluster, &mut a, AT).unwrap();
+    cluster.servers.values_mut().for_each(|server| server.full = true);
+    a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
+    assert!(close(&mut cluster, 1, &mut a).err().or(sync_error(&mut a, &mut mark)).is_some());
+    assert_eq!((a.size(), cluster.size), (AT, AT));
+}
+
+#[test]
 fn servers_copy_only_stored_bytes_of_a_whole_piece() {
     let (mut cluster, mut a) = opened(None);
     cluster.write(&mut a, 0, &pattern(2 * MIB, 1));

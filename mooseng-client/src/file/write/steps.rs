@@ -466,6 +466,7 @@ impl File {
     pub(crate) fn lose_chunk(&mut self, index: ChunkIndex, loss: Loss) {
         if self.buffer.discard_chunk(index, false) {
             self.losses.note(loss);
+            self.hide_dropped();
         }
     }
 }
