@@ -145,8 +145,11 @@ impl FuseFs {
     /// Writes pages back. To a restricted file they may only add, and repeat what it has. Other pages may have been
     /// dirtied before the flag was set, so they go to `lost+found`.
     pub(super) fn write_back(&self, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
+        let is_restricted = |attr: &Attr| attr.flags().has(InodeFlags::RESTRICTIONS);
         let known = file.inode.enter(&self.client).visible();
-        let Some(attr) = known.filter(|attr| attr.flags().has(InodeFlags::RESTRICTIONS)) else {
+        // Another client may have cleared the flag.
+        let current = known.filter(is_restricted).map(|_| self.client.file_attr(file)).transpose()?;
+        let Some(attr) = current.filter(is_restricted) else {
             return self.client.write(file, offset, data);
         };
         let (existing, added) =
