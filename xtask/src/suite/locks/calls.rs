@@ -138,9 +138,17 @@ fn deadlock(cluster: &Cluster, a: &Path, b: &Path, name: &str) -> Result<()> {
     }
     first.send("wait g posix exclusive 0 0")?;
     await_waiters(cluster, inode(b, &y)?, 1)?;
-    second.fails("wait g posix exclusive 0 0", libc::EDEADLK)?;
-    second.run("close f")?;
-    first.succeeds("the other process")
+    second.send("wait g posix exclusive 0 0")?;
+    // While a delegation is being returned, either request may be the one that closes the cycle.
+    let (mut pair, mut refused) = ([first, second], None);
+    wait::until(LIMIT, "one of the calls to end", || {
+        refused = (0..2).find_map(|at| Some((at, pair[at].poll()?)));
+        Ok(refused.is_some())
+    })?;
+    let (at, reply) = refused.context("no reply")?;
+    ensure!(reply == format!("errno {}", libc::EDEADLK), "the call returned `{reply}`");
+    pair[at].run("close f")?;
+    pair[1 - at].succeeds("the other process")
 }
 
 pub(super) fn inode(mount: &Path, name: &str) -> Result<u64> {
