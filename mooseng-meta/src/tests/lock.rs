@@ -12,7 +12,7 @@ use crate::command::{
 use crate::key;
 use crate::response::Response;
 use crate::state::MetaState;
-use crate::testing::World;
+use crate::testing::{World, again};
 
 /// Returns a namespace with a file, and a second session.
 fn world() -> (World, InodeId, SessionId) {
@@ -112,7 +112,7 @@ fn revocation_refuses_every_request_made_before_its_acknowledgement() {
     assert_stored(&mut world);
 
     let refused = Response::Refused(FsError::LocksRevoked);
-    assert_eq!(world.numbered(1, 1, create("early")), early, "it was applied in time");
+    assert_eq!(world.numbered(1, 1, create("early")), again(&early), "it was applied in time");
     assert_eq!(world.numbered(9, 1, create("concurrent")), refused);
     let acknowledge = LockCommand::Acknowledge { session, seq: 5, inodes: vec![file] };
     assert_eq!(world.numbered(5, 1, acknowledge), Response::Done);
