@@ -57,7 +57,7 @@ impl From<ClientConfig> for ClientOptions {
             consistency: Consistency::Strong,
             max_staleness_ms: 5000,
             acl: true,
-            birth_time: false,
+            birth_time: true,
             relatime: false,
             metrics_listen: Daemon::Mount.default_listen().into(),
         }

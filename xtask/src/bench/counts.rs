@@ -15,7 +15,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::fs::{FlockOperation, fcntl_lock, flock};
+use rustix::fs::{AtFlags, FlockOperation, StatxFlags, fcntl_lock, flock};
 
 use self::costs::{COMPONENTS, Cost, Costs, Counter};
 use super::metadata::{Load, Operation};
@@ -46,7 +46,7 @@ struct Limit {
     round_trips: f64,
 }
 
-const LIMITS: [Limit; 23] = [
+const LIMITS: [Limit; 24] = [
     limit("mkdir", 2.2, 0.4),
     limit("rmdir", 1.2, 0.4),
     limit("create", 4.2, 0.4),
@@ -61,6 +61,7 @@ const LIMITS: [Limit; 23] = [
     limit("list names", 0.0, 0.0),
     limit("list attributes", 0.0, 0.0),
     Limit { name: "find again", fuse: 0.02, round_trips: 0.02 },
+    limit("list birth times", 1.0, 0.0),
     limit("untar, per entry", 13.3, 2.0),
     limit("rm -r, per entry", 2.4, 0.5),
     limit("write 4 KiB", 1.0, 0.0),
@@ -185,12 +186,12 @@ fn names(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
 /// Lists the 4 KiB files without and with attributes, then again with cold caches.
 fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Result<()> {
     let directory = cluster.mount_point().join("names/t0");
-    let list = |with_attributes: bool| {
-        let mut count = 0;
+    let list = |wanted: StatxFlags| {
+        let (handle, mut count) = (fs::File::open(&directory)?, 0);
         for entry in fs::read_dir(&directory)? {
             let entry = entry?;
-            if with_attributes {
-                entry.metadata()?;
+            if !wanted.is_empty() {
+                rustix::fs::statx(&handle, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW, wanted)?;
             }
             count += 1;
         }
@@ -198,11 +199,13 @@ fn lists(table: &mut Table<'_>, cluster: &mut Cluster, operations: u64) -> Resul
         Ok(count)
     };
     cluster.remount()?;
-    table.count("list names", cluster, || list(false))?;
+    table.count("list names", cluster, || list(StatxFlags::empty()))?;
     cluster.remount()?;
-    table.count("list attributes", cluster, || list(true))?;
+    table.count("list attributes", cluster, || list(StatxFlags::BASIC_STATS))?;
     wait::sleep(CACHE_TIMEOUT)?;
-    table.count("find again", cluster, || list(true)).map(drop)
+    table.count("find again", cluster, || list(StatxFlags::BASIC_STATS))?;
+    cluster.remount()?;
+    table.count("list birth times", cluster, || list(StatxFlags::BASIC_STATS | StatxFlags::BTIME)).map(drop)
 }
 
 /// Locks a file that no other mount uses. The first lock, which obtains the delegation, is part of the count.

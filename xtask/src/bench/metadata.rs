@@ -203,7 +203,8 @@ impl Lane {
             Operation::Mkdir => fs::create_dir(path('d')),
             Operation::Rmdir => fs::remove_dir(path('d')),
             Operation::Create => create().map(drop),
-            Operation::Stat => fs::metadata(path('f')).map(drop),
+            // As in mdtest. `fs::metadata` would also ask for the birth time.
+            Operation::Stat => Ok(rustix::fs::stat(path('f')).map(drop)?),
             Operation::OpenClose => File::open(path('f')).map(drop),
             Operation::Rename => fs::rename(path('f'), path('g')),
             Operation::Unlink => fs::remove_file(path('g')),
@@ -212,7 +213,10 @@ impl Lane {
             Operation::WriteSmall => create()?.write_all(content),
             Operation::ReadSmall => {
                 buffer.clear();
-                File::open(path('f'))?.read_to_end(buffer)?;
+                let file = File::open(path('f'))?;
+                // Like `File::read_to_end`, which would also ask for the birth time.
+                buffer.reserve(usize::try_from(rustix::fs::fstat(&file)?.st_size).unwrap_or(0));
+                file.take(u64::MAX).read_to_end(buffer)?;
                 if buffer == content {
                     Ok(())
                 } else {

@@ -232,8 +232,7 @@ impl Bench<'_> {
 
     /// Starts a mount. Returns it and the variant's directory in it.
     fn mount_as(&self, name: &str) -> Result<(ExtraMount, PathBuf)> {
-        let settings = format!("birth_time = true\n{}", self.variant.settings);
-        let mount = ExtraMount::start(self.cluster, name, &settings)?;
+        let mount = ExtraMount::start(self.cluster, name, self.variant.settings)?;
         let directory = mount.point().join(self.variant.name);
         Ok((mount, directory))
     }

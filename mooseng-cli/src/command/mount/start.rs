@@ -29,7 +29,7 @@ config=FILE: the configuration file. The default is ~/.config/mooseng/mount.toml
 /etc/mooseng/mount.toml, if it exists.
 
 KEY=VALUE: overrides a key of that file, such as client_key_file=FILE or write_buffer_bytes=256MiB. KEY alone means \
-KEY=true, as in allow_other and birth_time.
+KEY=true, as in allow_other and relatime.
 
 log_file=FILE: the log. The default is a file in /var/log/mooseng, or in ~/.local/state/mooseng for a user other than \
 root.

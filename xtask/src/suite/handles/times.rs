@@ -32,7 +32,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
     ensure!(atime(&top.join("read"))? == old, "a default mount updates access times");
     let changed = ctime(&top.join("read"))?;
 
-    let reader = ExtraMount::start(cluster, "relatime", "relatime = true\nbirth_time = true")?;
+    let reader = ExtraMount::start(cluster, "relatime", "relatime = true")?;
     let there = |name: &str| reader.point().join(name);
     fs::read(there("restored"))?;
     set_old(&there("restored"))?;
@@ -49,7 +49,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
 
     let born = fs::metadata(there("read"))?.created()?;
     fs::write(top.join("read"), "changed")?;
-    let fresh = ExtraMount::start(cluster, "birth", "birth_time = true")?;
+    let fresh = ExtraMount::start(cluster, "birth", "")?;
     let seen = fs::metadata(fresh.point().join("read"))?;
     fresh.stop()?;
     ensure!(seen.created()? == born && born < seen.modified()?, "the birth time differs or has changed");
