@@ -138,10 +138,11 @@ impl FuseFs {
             if is_kernel_leased { KERNEL_LEASE_TTL } else { timeout.min(ttl) }
         };
         let at_least = if kernel_lease.attributes_briefly { SHORT_TTL } else { Duration::ZERO };
-        (
-            choose(kernel_lease.attributes, self.attr_timeout).max(at_least),
-            choose(kernel_lease.name, self.entry_timeout),
-        )
+        let attr_ttl = match self.has_estimated_blocks(attr) {
+            true => Duration::ZERO,
+            false => choose(kernel_lease.attributes, self.attr_timeout),
+        };
+        (attr_ttl.max(at_least), choose(kernel_lease.name, self.entry_timeout))
     }
 
     pub(super) fn kernel_lease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> KernelLease {

@@ -52,6 +52,13 @@ impl FuseFs {
         lock(&self.page_writers.0).contains_key(&inode)
     }
 
+    /// Whether `st_blocks` is the estimate for a dirty sparse file. The kernel must not cache that, because a write-back
+    /// that ends after the last `close` does not invalidate it.
+    pub(super) fn has_estimated_blocks(&self, attr: &Attr) -> bool {
+        attr.allocated().is_some()
+            && self.client.loaded_inode(attr.inode).is_some_and(|it| !it.enter(&self.client).file.is_clean())
+    }
+
     /// Returns `st_blocks`. It is not 0 if the kernel may have dirty pages, because `tar` would then read nothing.
     pub(super) fn blocks(&self, attr: &Attr) -> u64 {
         let was_read =
