@@ -168,6 +168,7 @@ impl Bench<'_> {
         let (parents, mut failures) = ([self.ext4.point(), &directory], Vec::new());
         for (mut trial, program, mut failure) in trials {
             if failure.is_none() {
+                trial.mark_clean();
                 failure = trial
                     .audit(parents, comparison, coverage)?
                     .map(|it| Failure { on_fresh_mount: true, ..it });

@@ -24,16 +24,14 @@ pub(super) enum Field {
     SameInode,
     Size,
     DirectorySize,
-    /// `st_blocks` of a regular file once the program has closed its files.
+    /// `st_blocks` of a regular file on a fresh mount.
     Sectors,
-    /// The same while the program runs.
+    /// The same on the mount that has written it.
     DirtySectors,
     /// `st_blocks` of anything but a regular file.
     OtherSectors,
     Device,
     Atime,
-    /// `atime` of a file that was opened or read in a way that the kernel's cache can hide from a mount.
-    CachedAtime,
     Mtime,
     /// Whether `ctime` has changed since the inode was last examined.
     Ctime,
@@ -89,6 +87,8 @@ type Key = (String, Field);
 pub(super) struct Facts {
     values: BTreeMap<Key, Value>,
     bounds: BTreeMap<Key, RangeInclusive<u64>>,
+    /// The objects that were opened or read in a way that a mount cannot tell from a read, or cannot see.
+    pub(super) cached_reads: BTreeSet<String>,
 }
 
 impl Facts {
@@ -128,6 +128,7 @@ impl Facts {
                 expected: value(self, key),
                 found: value(found, key),
                 bounds: self.bounds.get(key).cloned(),
+                has_cached_reads: found.cached_reads.contains(&key.0),
             })
             .collect()
     }
@@ -141,6 +142,8 @@ pub(super) struct Difference {
     pub(super) expected: Value,
     pub(super) found: Value,
     pub(super) bounds: Option<RangeInclusive<u64>>,
+    /// Whether the object is in the mount's [`Facts::cached_reads`].
+    pub(super) has_cached_reads: bool,
 }
 
 impl Difference {
@@ -151,7 +154,7 @@ impl Difference {
 
 impl fmt::Display for Difference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Difference { object, field, expected, found, bounds } = self;
+        let Difference { object, field, expected, found, bounds, .. } = self;
         if !object.is_empty() {
             write!(f, "{object:?} ")?;
         }

@@ -36,12 +36,12 @@ pub(super) struct Memory {
     models: HashMap<u64, SparseFile>,
     /// The inode number, birth time and `ctime` of each inode when it was last examined.
     seen: HashMap<Handle, (u64, Time, Time)>,
-    /// The inodes whose `atime` is a [`Field::CachedAtime`], until a program sets it.
+    /// The inodes for [`Facts::cached_reads`], until a program sets their times.
     pub(super) cached_reads: HashSet<u64>,
     /// The directories that have been listed, so that the kernel may have cached their entries.
     listed: HashSet<u64>,
-    /// Whether the program has ended, so that no file is dirty.
-    pub(super) has_ended: bool,
+    /// Whether all data has been written back.
+    pub(super) is_clean: bool,
     pub(super) handles: [Option<Handle>; SLOTS],
 }
 
@@ -72,9 +72,11 @@ impl<'a> Observer<'a> {
         }
     }
 
-    /// Examines a path and everything below it. Changes no `atime` but those of symbolic links.
+    /// Examines a path and everything below it.
     pub(super) fn inspect(&mut self, path: &str) -> Result<(), Errno> {
         let attributes = self.attributes(CWD, path)?;
+        // A mount does not see `O_NOATIME` in a listing, nor when the kernel opens a file to get its flags.
+        self.memory.cached_reads.insert(attributes.stx_ino);
         let mut values = String::new();
         for name in self.xattr_names(path)? {
             values.push_str(&format!("{name}={:02x?} ", get_xattr(path, &name)?));
@@ -102,6 +104,7 @@ impl<'a> Observer<'a> {
     /// Examines a file that was opened by its handle.
     pub(super) fn inspect_open(&mut self, file: &File) -> Result<(), Errno> {
         let attributes = self.attributes(file.as_fd(), "")?;
+        self.memory.cached_reads.insert(attributes.stx_ino);
         match file_type(&attributes) {
             FileType::Directory => self.list("", file).map(drop),
             _ => self.open_file("", file, &attributes),
@@ -128,12 +131,14 @@ impl<'a> Observer<'a> {
         add(Field::Btime, if has_btime { time_class(found.stx_btime) } else { Value::Absent });
         // Following a symbolic link counts as reading it, so the observer cannot leave that time alone.
         if file_type(&found) != FileType::Symlink {
-            let is_cached = self.memory.cached_reads.contains(&found.stx_ino);
-            add(if is_cached { Field::CachedAtime } else { Field::Atime }, time_class(found.stx_atime));
+            add(Field::Atime, time_class(found.stx_atime));
+        }
+        if self.memory.cached_reads.contains(&found.stx_ino) {
+            self.facts.cached_reads.insert(path.to_owned());
         }
         if file_type(&found) == FileType::RegularFile {
             let (low, high) = self.memory.model(found.stx_ino).sector_bounds().into_inner();
-            let (field, bounds) = if self.memory.has_ended {
+            let (field, bounds) = if self.memory.is_clean {
                 (Field::Sectors, low..=high)
             } else {
                 (Field::DirtySectors, low.min(1)..=high.max(found.stx_size.div_ceil(512)).max(1))
@@ -199,8 +204,6 @@ impl<'a> Observer<'a> {
 
     fn open_file(&mut self, object: &str, file: &File, attributes: &Statx) -> Result<(), Errno> {
         self.flags(object, file);
-        // The kernel opens the file for reading to get its flags.
-        self.memory.cached_reads.insert(attributes.stx_ino);
         let extents = self.memory.model(attributes.stx_ino).check_extents(file);
         self.facts.add(object, Field::Extents, Value::Text(extents.err().unwrap_or("within bounds".into())));
         let size = attributes.stx_size;

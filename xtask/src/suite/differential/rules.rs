@@ -45,7 +45,9 @@ pub(super) const RULES: &[Rule] = &[
     harmless("dirty-allocation", |case| case.is_bounded(Field::DirtySectors)),
     harmless("hole-granularity", |case| case.is_bounded(Field::Offset)),
     harmless("extra-ctime", |case| case.is(Field::Ctime, "unchanged", "changed")),
-    harmless("cached-atime", |case| case.is_relatime && case.difference.field == Field::CachedAtime),
+    harmless("cached-atime", |case| {
+        case.is_relatime && case.difference.field == Field::Atime && case.difference.has_cached_reads
+    }),
     harmless("statx-flags", |case| {
         case.is_number(Field::StatxFlags) && case.difference.found == Value::Number(0)
     }),

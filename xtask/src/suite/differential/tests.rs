@@ -88,7 +88,14 @@ fn lock_that_is_never_released_is_found() {
 #[test]
 fn rules_allow_no_more_than_they_state() {
     let rule = |field, expected, found| {
-        let difference = Difference { object: String::new(), field, expected, found, bounds: Some(8..=128) };
+        let difference = Difference {
+            object: String::new(),
+            field,
+            expected,
+            found,
+            bounds: Some(8..=128),
+            has_cached_reads: true,
+        };
         let case = Case {
             step: Step::observer(Call::Inspect),
             history: &[],
@@ -105,7 +112,7 @@ fn rules_allow_no_more_than_they_state() {
     assert_eq!(rule(Field::Ctime, Value::text("changed"), Value::text("unchanged")), None);
     assert_eq!(rule(Field::Result, Value::Error(Errno::PERM), Value::Number(0)), None);
     assert_eq!(rule(Field::Result, Value::Error(Errno::PERM), Value::Error(Errno::ACCESS)), None);
-    assert_eq!(rule(Field::CachedAtime, Value::text("1.0"), Value::text("recent")), None);
+    assert_eq!(rule(Field::Atime, Value::text("1.0"), Value::text("recent")), None);
     assert_eq!(rule(Field::Btime, Value::text("recent"), Value::Absent), None);
 }
 

@@ -101,7 +101,6 @@ impl Trial {
             }
         }
         drop(sides);
-        self.memories.iter().for_each(|memory| wait::lock(memory).has_ended = true);
         self.audit(parents, comparison, coverage)
     }
 
@@ -115,6 +114,11 @@ impl Trial {
         let calls = (0..SLOTS).map(Call::OpenHandle).chain([Call::Inspect]);
         let sides = self.start(parents);
         self.compare(&sides, calls.map(Step::observer), comparison, coverage)
+    }
+
+    /// Notes that the program's mount has been stopped, so that no file is dirty.
+    pub(super) fn mark_clean(&self) {
+        self.memories.iter().for_each(|memory| wait::lock(memory).is_clean = true);
     }
 
     pub(super) fn remove(self, parents: [&Path; 2]) -> Result<()> {
