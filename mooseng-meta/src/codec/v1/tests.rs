@@ -409,6 +409,7 @@ proptest! {
     fn chunk_round_trips(row in strategies::chunk_rows(), format_version in strategies::format_versions()) {
         let bytes = row.encode(format_version);
         let format = match (&row.below, &row.layout) {
+            _ if !row.holes.is_empty() => 4,
             (Some(_), _) => 3,
             (None, Layout::Copies(_)) if format_version == FormatVersion::FIRST => 1,
             _ => 2,

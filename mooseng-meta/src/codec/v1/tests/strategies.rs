@@ -102,7 +102,7 @@ fn layouts() -> impl Strategy<Value = Layout> {
 pub(crate) fn chunk_rows() -> impl Strategy<Value = ChunkRow> {
     let versions = [versions(), versions()];
     let below = option::of((chunks(), ranges()).prop_map(|(chunk, patched)| PatchBase { chunk, patched }));
-    let flags = (any::<u32>(), any::<bool>(), ranges());
+    let flags = (any::<u32>(), any::<bool>(), option::of(ranges()).prop_map(Option::unwrap_or_default));
     (inodes(), indexes(), versions, option::of(sessions()), layouts(), flags, below).prop_map(
         |(inode, index, [committed, granted], lease, layout, (valid_length, differs, holes), below)| {
             ChunkRow { inode, index, committed, granted, lease, layout, valid_length, differs, below, holes }
