@@ -135,7 +135,9 @@ fn chmod_during_write_back_survives_either_order_of_replies() {
         let mut cluster = Cluster::new(2);
         let mut file = opened(&mut cluster);
         write(&mut cluster, &mut file, 0, b"small");
-        let action = next_action(&cluster, &mut file);
+        let Step::Do(action) = Flush::new(&file, false, cluster.now).next(&mut file, cluster.now) else {
+            panic!("nothing is written back");
+        };
         let written = cluster.execute(1, action);
         let changed = Attr { mode: 0o4755, ctime: mooseng_types::TimeNs::from_raw(2), ..cluster.attr() };
         if chmod_replies_first {
