@@ -96,6 +96,14 @@ impl File {
         self.data_map.clone().filter(|map| state(&map.attr) == state(&attr) && map.section.contains(&offset))
     }
 
+    /// Whether the committed file has holes, and a write lease on it awaits a commit. The masters count all of a chunk
+    /// as data if its lease ends without one.
+    pub(crate) fn has_holes_under_lease(&self) -> bool {
+        self.content.attr().is_some_and(|attr| attr.allocated().is_some())
+            && !self.leases.is_empty()
+            && !self.is_clean()
+    }
+
     /// Caches a map for further searches.
     pub(crate) fn cache_data_map(&mut self, map: Arc<DataMap>) {
         self.data_map = Some(map);

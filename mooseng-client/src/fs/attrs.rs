@@ -85,7 +85,11 @@ impl Client {
         if self.waits_for_content(&loaded, change)? {
             return loaded.enter(self).visible().ok_or_else(|| FsError::Stale.into());
         }
-        if change.size.is_some() {
+        if let Some(size) = change.size {
+            // The truncation would discard the buffered data that gives such a lease its commit.
+            if size > 0 && loaded.enter(self).file.has_holes_under_lease() {
+                self.flush_and_commit(&loaded, false)?;
+            }
             let truncate = Truncate::new(&mut loaded.enter(self).file, change, self.clock.monotonic());
             let truncated = self.run(&loaded, truncate);
             self.meta_cache.invalidate([inode]);
