@@ -34,7 +34,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     rest.and(fenced?).with_context(|| format!("seed {seed}\n{}", cluster.log_tails()))?;
     let has_sqlite = shell::has_program("sqlite3");
     if has_sqlite {
-        sqlite::run(&mut cluster, rounds(context))
+        sqlite::run(&mut cluster, rounds(context), seed)
             .with_context(|| format!("SQLite\n{}", cluster.log_tails()))?;
     }
     shell::stdout(&mut cluster.mooseng(&["fsck"])).context("final fsck")?;

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use super::process::{LIMIT, Process};
 use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
+use crate::random::Random;
 use crate::status::{self, Status};
 use crate::{shell, wait};
 
@@ -25,6 +26,17 @@ const SCHEMA: &str = "create table t(id integer primary key, v); create index by
 /// A writer pauses after each commit, because SQLite polls for locks and would otherwise starve the others.
 const THINK: Duration = Duration::from_millis(40);
 
+/// A longer transaction has met a fault.
+const TRANSACTION_MAX: Duration = Duration::from_millis(300);
+
+/// Asks a writer to stop its mount, this far into its next transaction.
+#[derive(Clone, Copy)]
+struct Stop {
+    writer: usize,
+    pid: u32,
+    percent: u32,
+}
+
 /// What the writers share.
 #[derive(Default)]
 struct Load {
@@ -33,6 +45,7 @@ struct Load {
     committed: Mutex<Vec<u64>>,
     commits: [AtomicU64; WRITERS],
     next: AtomicU64,
+    stop: Mutex<Option<Stop>>,
     is_over: AtomicBool,
 }
 
@@ -56,16 +69,25 @@ impl Load {
         ensure!(point.join(DATABASE).exists(), "the mount is gone");
         let mut process = Process::spawn(sqlite(&point).stderr(Stdio::null()))?;
         process.send("pragma synchronous=extra;")?;
+        let mut took = THINK;
         while !self.is_over.load(Ordering::Relaxed) {
             let id = self.next.fetch_add(1, Ordering::Relaxed);
-            let transaction = format!(
-                "begin immediate; insert into t values ({id}, randomblob(900)); \
-                update total set n = n + 1; commit; select {id};"
-            );
-            process.expect(&transaction, &id.to_string())?;
+            process.expect("begin immediate; select 0;", "0")?;
+            let begun = Instant::now();
+            let rest =
+                format!("insert into t values ({id}, randomblob(900)); update total set n = n + 1; commit;");
+            process.send(&format!("{rest} select {id};"))?;
+            let stop = *wait::lock(&self.stop);
+            if let Some(Stop { pid, percent, .. }) = stop.filter(|stop| stop.writer == writer) {
+                wait::sleep(took * percent / 100)?;
+                shell::signal(pid, Signal::STOP);
+                *wait::lock(&self.stop) = None;
+            }
+            ensure!(process.reply()? == id.to_string(), "unexpected output");
+            took = begun.elapsed().min(TRANSACTION_MAX);
             wait::lock(&self.committed).push(id);
             self.commits[writer].fetch_add(1, Ordering::Relaxed);
-            wait::sleep(THINK)?;
+            wait::sleep(THINK.max(2 * took))?;
         }
         Ok(())
     }
@@ -80,9 +102,10 @@ impl Load {
     }
 }
 
-pub(super) fn run(cluster: &mut Cluster, rounds: u32) -> Result<()> {
+pub(super) fn run(cluster: &mut Cluster, rounds: u32, seed: u64) -> Result<()> {
+    let mut random = Random::seeded(seed);
     let start = |number| ExtraMount::start(cluster, &format!("mount-sqlite-{number}"), "");
-    let (paused, killed) = (start(1)?, start(2)?);
+    let (paused, killed) = (start(2)?, start(1)?);
     let stable = cluster.mount_point().to_owned();
     shell::stdout(sqlite(&stable).arg(SCHEMA))?;
     let points = vec![stable.clone(), killed.point().to_owned(), paused.point().to_owned()];
@@ -92,7 +115,9 @@ pub(super) fn run(cluster: &mut Cluster, rounds: u32) -> Result<()> {
             let load = &load;
             scope.spawn(move || load.write(writer));
         }
-        let outcome = (0..rounds).try_fold(killed, |killed, _| faults(cluster, &load, killed, &paused));
+        let outcome =
+            (0..rounds).try_fold(killed, |killed, _| faults(cluster, &load, killed, &paused, &mut random));
+        *wait::lock(&load.stop) = None;
         paused.signal(Signal::CONT);
         load.is_over.store(true, Ordering::Relaxed);
         outcome
@@ -106,17 +131,23 @@ pub(super) fn run(cluster: &mut Cluster, rounds: u32) -> Result<()> {
 }
 
 /// One round of faults. Returns the mount that replaces the killed one.
-fn faults(cluster: &mut Cluster, load: &Load, killed: ExtraMount, paused: &ExtraMount) -> Result<ExtraMount> {
+fn faults(
+    cluster: &mut Cluster,
+    load: &Load,
+    killed: ExtraMount,
+    paused: &ExtraMount,
+    random: &mut Random,
+) -> Result<ExtraMount> {
     load.await_commits(0..WRITERS, "without faults")?;
     let leader = Status::query(cluster.mooseng(&[]))?.leader.context("no leader")?;
     cluster.kill(&leader)?;
     load.await_commits(0..WRITERS, "under a new leader")?;
     cluster.restart(&leader)?;
-    stop_in_transaction(cluster, &killed)?;
+    stop_in_transaction(cluster, load, (1, &killed), random)?;
     drop(killed);
-    let replacement = ExtraMount::start(cluster, "mount-sqlite-2", "")?;
+    let replacement = ExtraMount::start(cluster, "mount-sqlite-1", "")?;
     load.await_commits(0..WRITERS, "after a mount was killed")?;
-    stop_in_transaction(cluster, paused)?;
+    stop_in_transaction(cluster, load, (2, paused), random)?;
     // These commits need the locks of the paused mount, so its session has timed out.
     load.await_commits(0..WRITERS - 1, "while a mount is paused")?;
     paused.signal(Signal::CONT);
@@ -125,10 +156,17 @@ fn faults(cluster: &mut Cluster, load: &Load, killed: ExtraMount, paused: &Extra
     Ok(replacement)
 }
 
-/// Stops the mount at a moment when it holds an exclusive lock.
-fn stop_in_transaction(cluster: &Cluster, mount: &ExtraMount) -> Result<()> {
+/// Stops a writer's mount at a random moment when it holds an exclusive lock.
+fn stop_in_transaction(
+    cluster: &Cluster,
+    load: &Load,
+    (writer, mount): (usize, &ExtraMount),
+    random: &mut Random,
+) -> Result<()> {
+    let pid = cluster.pid(&format!("mount-sqlite-{writer}"))?;
     wait::until(LIMIT, "a mount to be stopped in a transaction", || {
-        mount.signal(Signal::STOP);
+        *wait::lock(&load.stop) = Some(Stop { writer, pid, percent: random.below(90) as u32 });
+        wait::until(LIMIT, "the next transaction", || Ok(wait::lock(&load.stop).is_none()))?;
         let is_writing = super::admin::holds_exclusive(cluster, mount)?;
         if !is_writing {
             mount.signal(Signal::CONT);
