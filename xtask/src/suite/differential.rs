@@ -26,7 +26,7 @@ use anyhow::{Result, bail, ensure};
 
 use self::ext4::Ext4;
 use self::facts::Field;
-use self::program::{Program, Step};
+use self::program::{Call, PathCall, Program, Step};
 pub(super) use self::syscall::Handle;
 use self::trial::{Comparison, Coverage, Failure, Trial};
 use super::{Context, Outcome, erasure_coding};
@@ -52,9 +52,21 @@ struct Variant {
     /// The option that makes ext4 treat `atime` likewise.
     atime: &'static str,
     is_coded: bool,
+    /// Whether programs set flags. A kernel that batches writes accepts them whatever the flags are.
+    has_flags: bool,
     ignored: &'static [Field],
     /// The number of programs in a round.
     programs: usize,
+}
+
+impl Variant {
+    fn program(&self, seed: u64) -> Program {
+        let mut program = generate::program(seed, STEPS, self.is_coded);
+        program
+            .steps
+            .retain(|step| self.has_flags || !matches!(step.call, Call::Path(_, PathCall::SetFlags(_))));
+        program
+    }
 }
 
 const REPLICATED: Variant = Variant {
@@ -62,6 +74,7 @@ const REPLICATED: Variant = Variant {
     settings: "",
     atime: "noatime",
     is_coded: false,
+    has_flags: true,
     ignored: &[],
     programs: 16,
 };
@@ -70,7 +83,14 @@ const VARIANTS: [Variant; 4] = [
     Variant { name: "coded", is_coded: true, programs: 4, ..REPLICATED },
     Variant { name: "relatime", settings: "relatime = true", atime: "relatime", programs: 6, ..REPLICATED },
     // The kernel stamps these files with its coarse clock, so two changes may get the same `ctime`.
-    Variant { name: "exclusive", settings: EXCLUSIVE, ignored: &[Field::Ctime], programs: 4, ..REPLICATED },
+    Variant {
+        name: "exclusive",
+        settings: EXCLUSIVE,
+        has_flags: false,
+        ignored: &[Field::Ctime],
+        programs: 4,
+        ..REPLICATED
+    },
 ];
 
 /// Returns the number of rounds, each of which runs a batch of programs on every variant.
@@ -100,9 +120,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     for variant in (0..rounds(context)).flat_map(|_| &VARIANTS) {
         ext4.set_atime(variant.atime)?;
         let bench = Bench { cluster: &cluster, ext4: &ext4, variant, is_shrinking: false };
-        let programs: Vec<Program> = (0..variant.programs)
-            .map(|_| generate::program(random.next(), STEPS, variant.is_coded))
-            .collect();
+        let programs: Vec<Program> = (0..variant.programs).map(|_| variant.program(random.next())).collect();
         for (program, failure) in bench.run_batch(&programs, &mut coverage)? {
             failed += 1;
             if kinds.len() < FAILURES_MAX && kinds.insert(kind(&failure)) {

@@ -141,7 +141,9 @@ impl Executor {
             FileCall::Copy { from, target, to, length } => {
                 let target = self.get(target)?;
                 let copied = sparse_file::copy(file, from, &target.file, to, length)?;
-                let bytes = observer.memory.model(*inode).read(from, copied);
+                let mut bytes = observer.memory.model(*inode).read(from, copied);
+                // A copy that extends its own source goes on into the new hole.
+                bytes.resize(copied as usize, 0);
                 observer.memory.model(target.inode).write(to, &bytes);
                 return Ok(copied);
             }

@@ -54,7 +54,7 @@ pub(super) const RULES: &[Rule] = &[
     harmless("flags-errno", flags_errno),
     harmless("unlinked-flags", unlinked_flags),
     Rule { name: "append-open", effect: Effect::Diverging, allows: append_open },
-    harmless("ofd-pid", |case| case.is(Field::LockPid, "-1", &std::process::id().to_string())),
+    harmless("ofd-pid", ofd_pid),
     Rule { name: "late-release", effect: Effect::Transient, allows: late_release },
 ];
 
@@ -96,7 +96,9 @@ fn flags_errno(case: &Case<'_>) -> bool {
             | Call::File(_, FileCall::Write { .. } | FileCall::Copy { .. })
     );
     let is_kernels_answer = match case.difference.found {
-        Value::Error(errno) => [Errno::ACCESS, Errno::NOTDIR, Errno::ISDIR, Errno::INVAL].contains(&errno),
+        Value::Error(errno) => {
+            [Errno::ACCESS, Errno::NOENT, Errno::NOTDIR, Errno::ISDIR, Errno::INVAL].contains(&errno)
+        }
         Value::Number(0) => changes_nothing,
         _ => false,
     };
@@ -118,6 +120,17 @@ fn append_open(case: &Case<'_>) -> bool {
         && case.flags == IFlags::APPEND
         && matches!(case.difference.expected, Value::Number(_))
         && case.difference.found == Value::Error(Errno::PERM)
+}
+
+/// The kernel takes the lock that a mount reports to be of the kind that was asked about.
+fn ofd_pid(case: &Case<'_>) -> bool {
+    let pid = std::process::id().to_string();
+    match case.step.call {
+        Call::File(_, FileCall::GetLock(lock)) if lock.owner == LockOwner::Ofd => {
+            case.is(Field::LockPid, &pid, "-1")
+        }
+        _ => case.is(Field::LockPid, "-1", &pid),
+    }
 }
 
 /// The kernel reports the last close of a file after `close` has returned.
