@@ -32,7 +32,7 @@ impl EventTime {
         self.asked
     }
 
-    fn reply_stamp(self) -> u64 {
+    pub(super) fn reply_stamp(self) -> u64 {
         self.told
     }
 }

@@ -140,7 +140,7 @@ impl File {
             self.content.invalidate_locations();
             self.content.touch();
             // After a change by another client, this drops the cached inline data.
-            self.take_attr(attr, at.told, at.told, true);
+            self.take_attr(attr, at.reply_stamp(), at.reply_stamp(), true);
             let length = self.inline().map_or(0, |content| content.len() as u64);
             if hole.start < hole.end.min(length) {
                 let zeros = vec![0; (hole.end.min(length) - hole.start) as usize];
