@@ -12,15 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::Clock;
-use mooseng_protocol::pb;
 use mooseng_types::lock::{DELEGATIONS_MAX, Lock};
 use mooseng_types::{FsError, InodeId};
-use prost::Message as _;
 
 use super::Client;
 use crate::locks::{Action, CallKind, Conditions, Effect, Job, Locks};
 use crate::runtime::master::MasterClient;
-use crate::runtime::messages::locks::file_locks;
+use crate::runtime::messages::locks::{file_locks, notice};
 use crate::runtime::revocations::{Revocations, Subject};
 use crate::runtime::workers::Workers;
 use crate::{ClientError, Result, lock};
@@ -130,7 +128,7 @@ impl LockService {
 
     /// Handles a notice that the leader has pushed, without blocking.
     pub(super) fn notice(self: &Arc<Self>, body: Bytes) {
-        let Ok(notice) = pb::LockNotice::decode(body) else { return };
+        let Some(notice) = notice(body) else { return };
         if notice.session != self.masters.session().id.raw() || self.mount.get().is_none() {
             return;
         }

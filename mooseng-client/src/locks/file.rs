@@ -1,6 +1,6 @@
 //! The locks of one file and the calls that wait for them.
 //!
-//! `held` is what programs were told. While the masters keep the file's locks, `stored` is the most that they may have.
+//! `held` is what programs were granted. While the masters keep the file's locks, `stored` is the most that they may have.
 //! An unlock, an interrupted call and a request without a reply all leave a surplus there, which is then released.
 
 use std::collections::BTreeSet;

@@ -1,9 +1,11 @@
 //! Wire requests for locks, shared by the mount and the simulator.
 
+use bytes::Bytes;
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb;
 use mooseng_types::lock::Lock;
 use mooseng_types::{InodeId, SessionId};
+use prost::Message as _;
 
 use crate::locks::{Action, Job, Outcome, Query};
 
@@ -46,6 +48,11 @@ pub fn request(job: &Job) -> LockRequest {
 pub fn file_locks(inode: InodeId, held: &[Lock], waiting: &[Lock]) -> pb::FileLocks {
     let convert = |locks: &[Lock]| locks.iter().copied().map(Into::into).collect();
     pb::FileLocks { inode: inode.raw(), locks: convert(held), waiting: convert(waiting) }
+}
+
+/// Decodes a pushed notice. An undecodable one counts as lost.
+pub(crate) fn notice(body: Bytes) -> Option<pb::LockNotice> {
+    pb::LockNotice::decode(body).ok()
 }
 
 /// Parses a reply to `session`. A lock of another session has process id 0, because its id means nothing here.

@@ -30,6 +30,26 @@ fn make(changes: &mut OpQueue<&'static str>, name: &str, now: Duration) -> Optio
 }
 
 #[test]
+fn fence_waits_for_the_batch_in_flight_and_keeps_only_new_files() {
+    let (mut changes, mut cache) = (changes(), MetaCache::new(MS));
+    let [directory, first, second, removed] = [7, 4096, 4097, 9].map(InodeId::from_raw);
+    make(&mut changes, "first", MS);
+    changes.begin().unwrap();
+    make(&mut changes, "second", MS);
+    assert!(!changes.delegate_locks(first) && changes.delegate_locks(second), "one create has been sent");
+    let what =
+        OpKind::Remove { place: (directory, FileName::parse(b"journal").unwrap()), is_directory: false };
+    changes.changed(DelegatedOp { inode: removed, made: TimeNs::from_raw(1), what }, MS);
+    changes.fence(&mut cache, MS);
+    changes.end(1, MS);
+    changes.drop_fenced(&mut cache, MS);
+    let left: Vec<_> = changes.begin().unwrap().iter().map(|op| (op.inode, op.directories()[0])).collect();
+    assert_eq!((left, changes.count()), (vec![(second, InodeId::LOST_AND_FOUND)], 3));
+    let fails = [first, second, removed, directory].map(|inode| changes.take_rejection(inode));
+    assert_eq!((fails, cache.epoch()), ([false, true, true, true], MetaCache::FIRST_EPOCH + 1));
+}
+
+#[test]
 fn ops_are_batched_and_sent_in_order() {
     let mut changes = changes();
     assert_eq!([0, 5].map(|ms| make(&mut changes, "n", ms * MS)), [Some(true), Some(false)]);

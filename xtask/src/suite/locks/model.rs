@@ -54,7 +54,7 @@ pub(super) fn run(mounts: &[&Path], scratch: &Path, seed: u64, steps: usize) -> 
     let mut pairs = (0..PROCESSES).map(start).collect::<Result<Vec<_>>>()?;
     let mut observers = (0..mounts.len()).map(start).collect::<Result<Vec<_>>>()?;
     for observer in &mut observers {
-        // From here on each mount is told of every close of this file.
+        // From here on the kernel reports every close of this file.
         ensure!(observer.agree()?, "a new file has locks");
     }
     let (mut random, mut history) = (Random::seeded(seed), Vec::new());
