@@ -177,7 +177,9 @@ impl FuseFs {
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.writes_back;
         let written = self.files.get(write.handle).and_then(|file| {
             if !is_write_back {
-                self.check_write(&file, (!appends).then_some(write.offset))?;
+                // The kernel has copied the data into its pages already, and keeps them after an error.
+                self.check_write(&file, (!appends).then_some(write.offset))
+                    .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
             }
             if write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
                 self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, write.ids)?;
