@@ -54,6 +54,7 @@ pub(super) const RULES: &[Rule] = &[
     harmless("flags-errno", flags_errno),
     harmless("unlinked-flags", unlinked_flags),
     Rule { name: "append-open", effect: Effect::Diverging, allows: append_open },
+    Rule { name: "refused-write", effect: Effect::Transient, allows: refused_write },
     harmless("ofd-pid", ofd_pid),
     Rule { name: "late-release", effect: Effect::Transient, allows: late_release },
 ];
@@ -120,6 +121,13 @@ fn append_open(case: &Case<'_>) -> bool {
         && case.flags == IFlags::APPEND
         && matches!(case.difference.expected, Value::Number(_))
         && case.difference.found == Value::Error(Errno::PERM)
+}
+
+/// The kernel fills its pages before it asks, and the mount can drop them only after it has answered.
+fn refused_write(case: &Case<'_>) -> bool {
+    matches!(case.step.call, Call::File(_, FileCall::Read { .. }))
+        && case.difference.field == Field::Content
+        && case.has_run(|call| matches!(call, Call::Path(_, PathCall::SetFlags(flags)) if !flags.is_empty()))
 }
 
 /// The kernel takes the lock that a mount reports to be of the kind that was asked about.
