@@ -36,7 +36,7 @@ pub struct LockUsage {
 pub struct Locks {
     pub(crate) files: BTreeMap<InodeId, FileLocks>,
     /// The number of a session's locks on a file; 0 stands for the delegation.
-    pub(crate) holdings: BTreeMap<(SessionId, InodeId), usize>,
+    pub(crate) lock_counts: BTreeMap<(SessionId, InodeId), usize>,
     usage: BTreeMap<SessionId, LockUsage>,
     /// Revocations that the session has not acknowledged.
     pub(crate) revoked: BTreeSet<(SessionId, InodeId)>,
@@ -96,8 +96,8 @@ impl Locks {
     /// Records how many locks a session has on a file: `None` for nothing, 0 for the delegation.
     pub(crate) fn count(&mut self, session: SessionId, inode: InodeId, new: Option<usize>) {
         let old = match new {
-            Some(count) => self.holdings.insert((session, inode), count),
-            None => self.holdings.remove(&(session, inode)),
+            Some(count) => self.lock_counts.insert((session, inode), count),
+            None => self.lock_counts.remove(&(session, inode)),
         };
         let usage = self.usage.entry(session).or_default();
         usage.locks = usage.locks + new.unwrap_or(0) - old.unwrap_or(0);
@@ -127,12 +127,12 @@ impl Locks {
     /// Whether the session has locks on the file, or its delegation.
     #[must_use]
     pub fn holds(&self, session: SessionId, inode: InodeId) -> bool {
-        self.holdings.contains_key(&(session, inode))
+        self.lock_counts.contains_key(&(session, inode))
     }
 
     /// Returns the files for which [`Locks::holds`] is true.
     pub fn held_by(&self, session: SessionId) -> impl Iterator<Item = InodeId> {
-        self.holdings.range(of_session(session)).map(|((_, inode), _)| *inode)
+        self.lock_counts.range(of_session(session)).map(|((_, inode), _)| *inode)
     }
 
     /// Returns how much a session holds.

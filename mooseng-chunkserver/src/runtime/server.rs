@@ -83,7 +83,6 @@ impl ChunkServer {
         let (hello, greeting) = introductions(&config, cluster)?;
         let round_trip = Arc::<RoundTrip>::default();
         let caller = Caller::new(hello, keys.of(Role::Chunkserver).clone(), nonce);
-        let pools = start_pools(&config)?;
         let scrubbers = Arc::new(Scrubbers::new(&store, config.scrub_period()));
         let rpc_metrics = Arc::<RpcMetrics>::default();
         let relay = Relay::new(CHUNKSERVER_ADMIN, &keys, config.levels()?, Arc::clone(&rpc_metrics), nonce);
@@ -92,7 +91,7 @@ impl ChunkServer {
             disk_set,
             events: Arc::clone(&events),
             scrubbers,
-            pools,
+            pools: start_pools(&config)?,
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
             copier: Copier::new(caller.clone()),
             round_trip,

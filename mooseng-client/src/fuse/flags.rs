@@ -1,7 +1,7 @@
 //! The immutable and append-only flags: the ioctls of `chattr(1)` and `lsattr(1)`, and the checks of requests.
 //!
 //! The kernel does not enforce these flags for FUSE. The masters do, but would refuse buffered changes only after the
-//! program has been told that they succeeded.
+//! program has seen them succeed.
 
 use bytes::Bytes;
 use fuser::{Errno, OpenAccMode, OpenFlags};

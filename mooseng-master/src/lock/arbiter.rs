@@ -73,7 +73,7 @@ pub(crate) struct LockCounts {
 #[derive(Debug, Default)]
 struct Contended {
     queue: WaitQueue,
-    /// The waiters that were told that they are ready.
+    /// The waiters that were notified that they are ready.
     notified: BTreeSet<(u64, LockOwner)>,
     /// Sessions whose request does not wait for a holder but cannot be answered yet, and when they are forgotten.
     callers: BTreeMap<SessionId, Duration>,

@@ -28,11 +28,11 @@ pub(super) fn check(findings: &mut Findings<'_>) {
             .find(|lock| file.table.conflicts(lock).any(|other| other.owner.session != lock.owner.session));
         findings.require(conflict.is_none(), || format!("{inode} has conflicting locks: {conflict:?}"));
     }
-    for (&(session, inode), &count) in &locks.holdings {
+    for (&(session, inode), &count) in &locks.lock_counts {
         let is_consistent = locks.delegate(inode) == (count == 0).then_some(session);
         findings.require(is_consistent, || format!("{inode} is delegated, but {session} also holds it"));
     }
-    let holders = locks.holdings.keys().chain(&locks.revoked).map(|(session, _)| session);
+    let holders = locks.lock_counts.keys().chain(&locks.revoked).map(|(session, _)| session);
     for session in holders.chain(locks.fences.keys()) {
         findings
             .require(state.session_exists(*session), || format!("{session} has lock rows, but has ended"));

@@ -96,7 +96,7 @@ impl WaitQueue {
         self.waiters.len()
     }
 
-    /// Whether nobody waits.
+    /// Whether there are no waiters.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.waiters.is_empty()

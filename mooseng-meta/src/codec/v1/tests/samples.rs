@@ -233,6 +233,12 @@ fn later_commands() -> impl Iterator<Item = Command> {
         .chain(commands_of_level_13())
 }
 
+fn sample_create(kind: FileKind, target: Bytes) -> Command {
+    let (parent, name) = (InodeId::ROOT, FileName::parse(b"name").unwrap());
+    NameCommand::Create { parent, name, kind, mode: 0o755, umasked: 0, uid: 1000, gid: 100, rdev: 0, target }
+        .into()
+}
+
 /// One entry for each command.
 pub(crate) fn sample_entries() -> Vec<Entry> {
     let (inode, parent) = (InodeId::from_raw(300), InodeId::ROOT);
@@ -241,20 +247,6 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
     let (chunk, version, server) = (ChunkId::from_raw(5), ChunkVersion::from_raw(6), ServerId::from_raw(7));
     let index = ChunkIndex::from_raw(8);
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
-    let new = |kind, target| {
-        NameCommand::Create {
-            parent,
-            name: name(),
-            kind,
-            mode: 0o755,
-            umasked: 0,
-            uid: 1000,
-            gid: 100,
-            rdev: 0,
-            target,
-        }
-        .into()
-    };
     let commands = [
         ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([0xab; 16]), copies: 2 }.into(),
         ClusterCommand::OpenSession { client: [1; 16], name: "host:/mnt".to_owned() }.into(),
@@ -266,8 +258,8 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
             place: None,
         }
         .into(),
-        new(FileKind::File, Bytes::new()),
-        new(FileKind::Symlink, bytes("target")),
+        sample_create(FileKind::File, Bytes::new()),
+        sample_create(FileKind::Symlink, bytes("target")),
         NameCommand::Link { inode, new_parent: parent, new_name: name() }.into(),
         NameCommand::Unlink { parent, name: name() }.into(),
         NameCommand::Rmdir { parent, name: name() }.into(),
