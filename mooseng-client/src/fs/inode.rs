@@ -26,6 +26,8 @@ pub(crate) struct Inode {
     changed: Signal,
     /// The file may have capabilities, which the next write removes.
     pub(crate) may_be_capable: AtomicBool,
+    /// Whether the kernel does not report the closes of some handle, which may still be open.
+    pub(crate) has_skipped_flush: AtomicBool,
     /// [`File::foreign_changes`] when the masters last granted a lock.
     pub(crate) changes_at_lock: AtomicU64,
     /// How often its handles were fenced.
@@ -70,6 +72,7 @@ impl Inode {
             core: Mutex::new(core),
             changed: Signal::default(),
             may_be_capable: AtomicBool::new(false),
+            has_skipped_flush: AtomicBool::new(false),
             changes_at_lock: AtomicU64::new(0),
             fences: AtomicU64::new(0),
             was_read: AtomicBool::new(false),

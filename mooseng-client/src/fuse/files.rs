@@ -77,6 +77,7 @@ impl FuseFs {
         // A read-only handle has nothing to flush at close, but a close also releases locks.
         if only_reads && !self.lock_users.needs_flush(file.inode()) {
             file.skips_flush.store(true, Ordering::Relaxed);
+            file.inode.has_skipped_flush.store(true, Ordering::Relaxed);
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
         Ok((self.files.add(file), open_flags))

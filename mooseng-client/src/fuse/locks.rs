@@ -2,7 +2,7 @@
 //!
 //! The kernel sends no unlock at a close. `FLUSH` names the owner of the closing process's POSIX locks. Locks of an open
 //! file description end with the `RELEASE` of its handle. A read-only handle gets no `FLUSH` unless its file was in use
-//! for locks when it was opened; a POSIX lock through such a handle ends with its descriptor, as `/proc` shows it.
+//! for locks when it was opened; `/proc` shows when a process with POSIX locks closes such a handle.
 
 mod descriptor;
 
@@ -46,7 +46,10 @@ pub(super) struct LockRequest {
 struct Use {
     owner: LockOwner,
     handle: FileHandle,
+    /// The descriptor of the call, if the kernel does not report its close.
     descriptor: Option<Descriptor>,
+    /// The process's other read-only descriptors of the file.
+    siblings: Vec<Descriptor>,
 }
 
 type Files = BTreeMap<InodeId, Vec<Use>>;
@@ -143,8 +146,9 @@ impl LockUsers {
         let mut files = lock(&self.files);
         let matters =
             |owner| Some(owner) == caller || self.service.inspect(|locks| locks.awaits_close(inode, owner));
-        let is_closed =
-            |it: &&Use| it.descriptor.as_ref().is_some_and(|open| matters(it.owner) && open.is_closed());
+        let is_closed = |it: &&Use| {
+            it.descriptor.iter().chain(&it.siblings).any(|open| matters(it.owner) && open.is_closed())
+        };
         while let Some(owner) =
             files.get(&inode).and_then(|uses| uses.iter().find(is_closed)).map(|it| it.owner)
         {
@@ -160,13 +164,16 @@ impl LockUsers {
                 .get(&inode)
                 .is_some_and(|uses| uses.iter().any(|it| (it.owner, it.handle) == (owner, handle)))
         };
-        let is_watched = owner.kind == LockKind::Posix && file.skips_flush.load(Ordering::Relaxed);
+        let is_watched =
+            owner.kind == LockKind::Posix && file.inode.has_skipped_flush.load(Ordering::Relaxed);
         let is_wanted = is_watched && !is_known(&lock(&self.files));
         let descriptor = is_wanted.then(|| Descriptor::of_call(request.pid, request.thread)).flatten();
+        let siblings = descriptor.as_ref().map_or_else(Vec::new, |it| it.read_only_siblings(request.thread));
+        let descriptor = descriptor.filter(|_| file.skips_flush.load(Ordering::Relaxed));
         // The mutex orders the call with the closes of other threads.
         let mut files = lock(&self.files);
         if !is_known(&files) {
-            files.entry(inode).or_default().push(Use { owner, handle, descriptor });
+            files.entry(inode).or_default().push(Use { owner, handle, descriptor, siblings });
         }
         self.service.call(request.id, inode, kind, wanted, done);
     }
@@ -186,7 +193,8 @@ impl LockUsers {
         // Another thread of the process may be about to get a lock, which the next close must release.
         if self.service.inspect(|locks| locks.may_hold_later(inode, owner)) {
             let uses = files.get_mut(&inode).into_iter().flatten();
-            uses.filter(|it| it.owner == owner).for_each(|it| it.descriptor = None);
+            uses.filter(|it| it.owner == owner)
+                .for_each(|it| (it.descriptor, it.siblings) = (None, Vec::new()));
             return self.unlock(inode, owner, done);
         }
         forget(files, inode, |it| it.owner == owner);

@@ -6,7 +6,10 @@ use std::io::ErrorKind;
 /// The thread may not have gone to sleep yet when its request arrives.
 const READS_MAX: usize = 100;
 
-/// A descriptor through which a process has taken a POSIX lock.
+/// The number of a process's descriptors that are searched, since a request waits meanwhile.
+const SEARCHED_MAX: usize = 4096;
+
+/// A descriptor whose close ends a process's POSIX locks.
 #[derive(Debug)]
 pub(super) struct Descriptor {
     process: u32,
@@ -27,6 +30,23 @@ impl Descriptor {
         let number = posix_lock_call(&call?.ok()?)?;
         let identity = identity(&fs::read_to_string(format!("/proc/{thread}/fdinfo/{number}")).ok()?);
         Some(Self { process, number, identity })
+    }
+
+    /// Returns the other read-only descriptors that `thread` has of the same file.
+    pub(super) fn read_only_siblings(&self, thread: u32) -> Vec<Self> {
+        let entries = fs::read_dir(format!("/proc/{thread}/fdinfo")).into_iter().flatten().flatten();
+        let sibling = |entry: fs::DirEntry| {
+            let number = entry.file_name().to_str()?.parse().ok().filter(|number| *number != self.number)?;
+            let info = fs::read_to_string(entry.path()).ok()?;
+            let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
+            let mode = i32::from_str_radix(flags.trim(), 8).ok()? & (libc::O_ACCMODE | libc::O_PATH);
+            (mode == libc::O_RDONLY && identity(&info) == self.identity).then(|| Self {
+                process: self.process,
+                number,
+                identity: self.identity.clone(),
+            })
+        };
+        entries.take(SEARCHED_MAX).filter_map(sibling).collect()
     }
 
     /// Whether the process has certainly closed it, or has ended.
@@ -74,6 +94,18 @@ mod tests {
         assert_eq!(call(libc::SYS_fcntl, libc::F_OFD_SETLK), None);
         assert_eq!(call(libc::SYS_flock, libc::F_SETLK), None);
         assert_eq!(posix_lock_call("running"), None);
+    }
+
+    #[test]
+    fn only_read_only_descriptors_of_the_file_are_siblings() {
+        let locked = tempfile::NamedTempFile::new().unwrap();
+        let reader = fs::File::open(locked.path()).unwrap();
+        let _others = (locked.reopen().unwrap(), fs::File::open("/").unwrap());
+        let number = locked.as_raw_fd() as u64;
+        let identity = identity(&fs::read_to_string(format!("/proc/self/fdinfo/{number}")).unwrap());
+        let process = std::process::id();
+        let siblings = Descriptor { process, number, identity }.read_only_siblings(process);
+        assert_eq!(siblings.iter().map(|it| it.number).collect::<Vec<_>>(), [reader.as_raw_fd() as u64]);
     }
 
     #[test]
