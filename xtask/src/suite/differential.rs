@@ -54,8 +54,9 @@ struct Variant {
     /// The option that makes ext4 treat `atime` likewise.
     atime: &'static str,
     is_coded: bool,
-    /// Whether programs set flags. A kernel that batches writes accepts them whatever the flags are.
-    has_flags: bool,
+    /// Whether the kernel batches writes. It then accepts them whatever the flags are, and keeps the `mtime` when
+    /// `truncate(2)` keeps the size, so programs make neither call.
+    batches_writes: bool,
     ignored: &'static [Field],
     /// The number of programs in a round.
     programs: usize,
@@ -64,9 +65,8 @@ struct Variant {
 impl Variant {
     fn program(&self, seed: u64) -> Program {
         let mut program = generate::program(seed, STEPS, self.is_coded);
-        program
-            .steps
-            .retain(|step| self.has_flags || !matches!(step.call, Call::Path(_, PathCall::SetFlags(_))));
+        let differs = |call| matches!(call, Call::Path(_, PathCall::SetFlags(_) | PathCall::Truncate(_)));
+        program.steps.retain(|step| !(self.batches_writes && differs(step.call)));
         program
     }
 }
@@ -76,7 +76,7 @@ const REPLICATED: Variant = Variant {
     settings: "",
     atime: "noatime",
     is_coded: false,
-    has_flags: true,
+    batches_writes: false,
     ignored: &[],
     programs: 16,
 };
@@ -88,7 +88,7 @@ const VARIANTS: [Variant; 4] = [
     Variant {
         name: "exclusive",
         settings: EXCLUSIVE,
-        has_flags: false,
+        batches_writes: true,
         ignored: &[Field::Ctime],
         programs: 4,
         ..REPLICATED
