@@ -23,7 +23,8 @@ pub(super) struct Process {
 impl Process {
     /// Starts a lock agent in `directory`.
     pub(super) fn agent(directory: &Path) -> Result<Self> {
-        Self::spawn(Command::new(std::env::current_exe()?).arg("lock-agent").current_dir(directory))
+        // Building the tests may have replaced this program's file.
+        Self::spawn(Command::new("/proc/self/exe").arg("lock-agent").current_dir(directory))
     }
 
     /// Starts a lock agent that has the file at `path` open for writing, under the name `f`.
