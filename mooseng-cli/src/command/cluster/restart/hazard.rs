@@ -87,7 +87,8 @@ pub(super) fn hazards(cluster: &Snapshot, committed: u64) -> Vec<Hazard> {
         if count > 0 {
             // Repair moves chunks from one condition to another, so they are accepted together.
             let id = if condition == "missing" { condition } else { "redundancy" };
-            add(id, condition == "missing", format!("{count} chunks are {condition}"));
+            // Even a missing chunk may only await the reports that follow an election.
+            add(id, false, format!("{count} chunks are {condition}"));
         }
     }
     found
