@@ -128,8 +128,11 @@ impl Test {
             let name = format!("{class}/from-{from}");
             self.bypassing(MIB, || Ok(fs::copy(self.path(&format!("{from}/source")), self.path(&name))?))?;
             self.expect(&name, &self.content)?;
-            let is_coded = erasure_coding::info(&self.cluster, &self.path(&name))?.is_coded(2, 1);
-            ensure!(is_coded == (class == "coded"), "{name} is not stored as its class says");
+            // The servers report new shards a moment later. Nothing is encoded in the background.
+            wait::until(LIMIT, &format!("{name} to be stored as its class says"), || {
+                Ok(erasure_coding::info(&self.cluster, &self.path(&name))?.is_coded(2, 1)
+                    == (class == "coded"))
+            })?;
         }
         Ok(())
     }
@@ -140,8 +143,10 @@ impl Test {
         let source = File::open(self.path("coded/source"))?;
         let target = File::options().read(true).write(true).open(self.path(&name))?;
         let reader = File::open(self.other.point().join(&name))?;
-        let mut seen = vec![0; 8 * MIB];
+        // Reading to the end leaves no read-ahead in flight, which would count as copied data.
+        let mut seen = vec![0; expected.len()];
         [&reader, &target].into_iter().try_for_each(|file| file.read_exact_at(&mut seen, 0))?;
+        seen.truncate(8 * MIB);
         let before = target.metadata()?.modified()?;
         self.bypassing(MIB, || copy((&source, 777), (&target, MIB - 5), 4 * MIB + 10))?;
         expected[MIB - 5..][..4 * MIB + 10].copy_from_slice(&self.content[777..][..4 * MIB + 10]);

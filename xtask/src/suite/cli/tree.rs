@@ -84,6 +84,8 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("link cut", "east", Nothing, 1),
     ("link list", "", Nothing, 1),
     ("link restore", "", Nothing, 1),
+    ("lock break", "--inode 999999 --dry-run", Leader, 1),
+    ("lock list", "", Leader, 0),
     ("man", "", NoJson, 0),
     ("mount", "", NoJson, 0),
     ("region add", "east --rtt-max 10ms --dry-run", Leader, 0),

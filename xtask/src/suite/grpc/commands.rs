@@ -45,6 +45,8 @@ const SCRIPTS: &[&str] = &[
      events --kind leader
      session list
      1: session evict 999999 --yes
+     lock list
+     1: lock break --inode 999999 --yes
      scrub status
      fsck
      chunk matrix
