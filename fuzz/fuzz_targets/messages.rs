@@ -36,12 +36,15 @@ fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
     by_kind!(kind, bytes,
         Hello Proof OpenSessionRequest ResumeSessionRequest CloseSessionRequest LookupRequest GetAttrRequest SetAttrRequest
         CreateRequest LinkRequest UnlinkRequest RmdirRequest RenameRequest ReaddirRequest ReadlinkRequest
+        SetAclRequest SetFlagsRequest
         SetXattrRequest RemoveXattrRequest GetXattrRequest ListXattrRequest StatFsRequest OpenRequest ReleaseRequest
         LocateRequest GrantWriteRequest CommitWriteRequest WriteInlineRequest ReleaseLeaseRequest AcknowledgeRecallRequest AcknowledgeForgetRequest Forget
         Recall BatchRequest ReserveInodesRequest LeaderChanged RaftFrame SnapshotBegin SnapshotRows SnapshotEnd RegisterServerRequest HeartbeatRequest ChunkReportRequest DeleteChunks CopyChunk
         QuarantineChunks VerifyChunks ListQuarantineRequest RestoreQuarantinedRequest ScrubRequest
         ListDisksRequest SetDiskStateRequest
-        DeliverPartRequest
+        CreateUnnamedRequest WhiteoutRequest SetAccessTimesRequest GetParentRequest
+        FallocateRequest CheckSpaceRequest MapDataRequest
+        DeliverPartRequest CopyRangeRequest
         WriteChunkRequest SyncChunkRequest TruncateChunkRequest ReadChunkRequest ClusterStatusRequest CheckRequest
         AddMasterRequest RemoveMasterRequest TransferLeaderRequest UpgradeRequest FindNamesRequest BalanceStatusRequest RescueChunkRequest
         ListTrashRequest RestoreTrashRequest PurgeTrashRequest

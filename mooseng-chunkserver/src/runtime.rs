@@ -1,13 +1,17 @@
 //! The runtime: the sockets, threads and clocks that drive the rest of the crate.
 
+mod cluster_clock;
 pub(crate) mod connection;
 pub(crate) mod connection_table;
+mod copier;
+mod counters;
 pub(crate) mod descriptors;
 pub(crate) mod dispatch;
 pub(crate) mod fetcher;
 pub(crate) mod housekeeping;
 pub(crate) mod io_pool;
 pub(crate) mod master_link;
+mod metrics;
 pub(crate) mod outbox;
 mod pipeline;
 pub(crate) mod program;

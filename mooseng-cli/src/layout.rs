@@ -9,11 +9,13 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use mooseng_env::config::{self, ConfigError, FILE_BYTES_MAX};
 use mooseng_env::secret::{self, Secret};
 use mooseng_env::{Disk as _, Entropy as _, FsDisk, SystemEntropy, nonce};
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::transport::Route;
 use mooseng_types::ClusterId;
+use mooseng_types::address::{CHUNKSERVER_PORT, MASTER_PORT};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::regions::{RegionOptions, Regions};
@@ -25,7 +27,7 @@ use crate::output;
 pub(crate) struct Node {
     pub(crate) name: String,
     pub(crate) address: String,
-    /// A master's gRPC address; empty for other daemons.
+    /// The `grpc_listen` of a master that an earlier release created; otherwise empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(crate) grpc_address: String,
     /// The number of its region.
@@ -70,7 +72,7 @@ pub(crate) const LAYOUT_FILE: &str = "cluster.toml";
 /// The file with the cluster key, used by masters and chunkservers.
 pub(crate) const CLUSTER_KEY: &str = "cluster.key";
 /// The key of mounts.
-const CLIENT_KEY: &str = "client.key";
+pub(crate) const CLIENT_KEY: &str = "client.key";
 /// The key of the command line.
 pub(crate) const ADMIN_KEY: &str = "admin.key";
 
@@ -78,11 +80,23 @@ impl Layout {
     /// The cluster kept in `data`; `None` if there is none.
     pub(crate) fn load(data: &Path) -> anyhow::Result<Option<Self>> {
         let path = data.join(LAYOUT_FILE);
-        match fs::read_to_string(&path) {
-            Ok(text) => Ok(Some(toml::from_str(&text).with_context(|| format!("parse {}", path.display()))?)),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("read {}", path.display())),
+        if !path.try_exists().with_context(|| format!("read {}", path.display()))? {
+            return Ok(None);
         }
+        Ok(Some(config::load(&path, Self::parse)?))
+    }
+
+    fn parse(text: &str) -> Result<Self, ConfigError> {
+        let mut layout: Self = config::parse(text)?;
+        layout.cluster_id = config::cluster_id(&layout.cluster_id);
+        for (nodes, port) in
+            [(&mut layout.masters, MASTER_PORT), (&mut layout.chunkservers, CHUNKSERVER_PORT)]
+        {
+            nodes
+                .iter_mut()
+                .try_for_each(|node| config::address("address", &mut node.address, port).map(drop))?;
+        }
+        Ok(layout)
     }
 
     /// Loads the cluster in `data`, or creates one. Options that contradict an existing cluster are an error.
@@ -145,22 +159,19 @@ impl Layout {
         ensure!((1..=9).contains(&copies), "--copies must be 1 to 9");
         regions.iter().try_for_each(|regions| regions.check(masters, chunkservers))?;
         // The nodes of each kind take the regions in turn.
-        let node = |kind: &str, number: u64, sites: Option<u8>, port: u64, grpc: Option<u64>| {
+        let node = |kind: &str, number: u64, sites: Option<u8>, port: u64| {
             let region = sites.map(|count| ((number - 1) % u64::from(count)) as u8 + 1);
             let host = region.map_or(Ipv4Addr::LOCALHOST, Route::region_address);
-            let address = |port: u64| format!("{host}:{}", u64::from(base) + port);
-            let grpc_address = grpc.map(address).unwrap_or_default();
-            Node { name: format!("{kind}-{number}"), address: address(port), grpc_address, region }
+            let address = format!("{host}:{}", u64::from(base) + port);
+            Node { name: format!("{kind}-{number}"), address, grpc_address: String::new(), region }
         };
         let mut id = [0; 16];
         SystemEntropy.fill(&mut id);
         let layout = Self {
             cluster_id: ClusterId::from_bytes(id).to_string(),
             copies,
-            masters: (1..=masters).map(|n| node("master", n, sites, n - 1, Some(n + 9))).collect(),
-            chunkservers: (1..=chunkservers)
-                .map(|n| node("chunkserver", n, data_sites, n + 19, None))
-                .collect(),
+            masters: (1..=masters).map(|n| node("master", n, sites, n - 1)).collect(),
+            chunkservers: (1..=chunkservers).map(|n| node("chunkserver", n, data_sites, n + 19)).collect(),
             regions,
         };
         ensure!(
@@ -241,8 +252,8 @@ impl Layout {
     /// A mount configuration from a release without keys gets the key path added.
     fn write_mount_config(&self, data: &Path, mount: &Mount) -> anyhow::Result<()> {
         let path = config_path(data, &mount.name);
-        let found = fs::read_to_string(&path).unwrap_or_default();
-        let existing = toml::from_str::<ExistingMountConfig>(&found)
+        let found = mooseng_env::text::read(&path, FILE_BYTES_MAX).unwrap_or_default();
+        let existing = config::parse::<ExistingMountConfig>(&found)
             .ok()
             .filter(|existing| existing.mount_point == mount.point);
         match existing {
@@ -331,12 +342,15 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 fn set_rtt(path: &Path, rtt_ms: u32) -> anyhow::Result<()> {
     #[derive(Deserialize)]
     struct Existing {
-        rtt_max_ms: toml::Spanned<u32>,
+        rtt_max_ms: config::Spanned<u32>,
     }
     // A missing file is written later, and the daemon reports one that does not parse.
-    let mut text = fs::read_to_string(path).unwrap_or_default();
-    let Ok(existing) = toml::from_str::<Existing>(&text) else { return Ok(()) };
-    text.replace_range(existing.rtt_max_ms.span(), &rtt_ms.to_string());
+    let mut text = mooseng_env::text::read(path, FILE_BYTES_MAX).unwrap_or_default();
+    let Ok(existing) = config::parse::<Existing>(&text) else { return Ok(()) };
+    let span = existing.rtt_max_ms.span();
+    // A quoted value may belong to a key without a unit.
+    let is_quoted = text[span.clone()].starts_with(['"', '\'']);
+    text.replace_range(span, &if is_quoted { format!("\"{rtt_ms}ms\"") } else { rtt_ms.to_string() });
     write(path, &text)
 }
 
@@ -369,6 +383,7 @@ struct MasterConfig {
     id: u64,
     data: PathBuf,
     listen: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
     grpc_listen: String,
     cluster_id: String,
     key_file: PathBuf,

@@ -2,16 +2,24 @@
 
 mod admin;
 mod command;
+mod exit;
 mod layout;
+mod machine;
+mod monitor;
+mod mount_tools;
 mod output;
+mod overview;
+mod programs;
 mod rtt;
+mod top;
 mod up;
+mod web;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory as _, Parser, Subcommand};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -38,15 +46,26 @@ pub(crate) struct Target {
     /// Read the administrator's key from this file [default: DIR/admin.key, or /etc/mooseng/admin.key]
     #[arg(long, global = true, env = "MOOSENG_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Call masters and chunkservers with this protocol
+    #[arg(long, global = true, env = "MOOSENG_TRANSPORT", value_enum, ignore_case = true, default_value_t)]
+    transport: admin::Transport,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Show whether the data is safe, what is running and what to do next; exit as `health` does
+    Status(command::status::StatusArgs),
+    /// Watch throughput, latency, servers, repair and clients
+    Top(top::TopArgs),
+    /// Serve a read-only view of the cluster to browsers
+    Web(web::WebArgs),
     /// Create a cluster in a directory, start it and mount it
     Up(up::UpArgs),
-    /// Show cluster status and manage the masters
+    /// Create a cluster, admit machines, manage the masters, and restart the daemons
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
+    /// Add this machine to a cluster, with a token
+    Join(command::join::JoinArgs),
     /// Stretch the cluster over regions, show their state, and fail over
     #[command(subcommand)]
     Region(command::region::RegionCommand),
@@ -55,6 +74,14 @@ enum Command {
     Link(command::link::LinkCommand),
     /// Report problems and their remedies; exit with 4 for warnings, 5 for errors
     Health(command::health::HealthArgs),
+    /// Show what has happened to the cluster, or follow it
+    Events(command::events::EventsArgs),
+    /// List the mounted clients, or evict one
+    #[command(subcommand)]
+    Session(command::session::SessionCommand),
+    /// List the file locks of all mounts, or break those of a file
+    #[command(subcommand)]
+    Lock(command::lock::LockCommand),
     /// Inspect chunks and their copies
     #[command(subcommand)]
     Chunk(command::chunk::ChunkCommand),
@@ -82,14 +109,26 @@ enum Command {
     /// List, restore and purge deleted files and directories
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
+    /// Mount a cluster or one of its directories, and return when it is ready
+    Mount(command::mount::start::StartArgs),
     /// Wait until everything written through a mount is durable; the kernel does not pass sync(1) to FUSE
     Sync(command::mount::MountArgs),
     /// Make everything written through a mount durable, and unmount it
     Umount(command::mount::MountArgs),
     /// Check the consistency of the metadata
     Fsck(command::fsck::FsckArgs),
+    /// Collect information for a bug report
+    #[command(subcommand)]
+    Debug(command::debug::DebugCommand),
     /// Derive a client or administrator key from the cluster key
     Key(command::key::KeyArgs),
+    /// Issue tokens for programs that call the cluster over gRPC
+    #[command(subcommand)]
+    Grpc(command::grpc::GrpcCommand),
+    /// Print the completion script for a shell
+    Completions(command::manual::CompletionsArgs),
+    /// Write the manual pages to a directory
+    Man(command::manual::ManArgs),
     /// Run one daemon in the foreground
     #[command(subcommand)]
     Daemon(Daemon),
@@ -116,14 +155,27 @@ struct DaemonArgs {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let args: Vec<OsString> = std::env::args_os().collect();
+    if let Some(program) = programs::named(&args) {
+        return (program.run)(args);
+    }
+    let cli: Cli = match exit::parse(args) {
+        Ok(cli) => cli,
+        Err(code) => return code,
+    };
     let done = match cli.command {
         Command::Daemon(daemon) => return run_daemon(daemon),
         Command::Up(args) => up::run(&cli.target, &args),
+        Command::Status(args) => command::status::run(&cli.target, &args),
+        Command::Top(args) => top::run(&cli.target, &args),
+        Command::Web(args) => web::run(&cli.target, &args),
         Command::Cluster(command) => command::cluster::run(&cli.target, &command),
         Command::Region(command) => command::region::run(&cli.target, &command),
         Command::Link(command) => command::link::run(&cli.target, &command),
         Command::Health(args) => command::health::run(&cli.target, &args),
+        Command::Events(args) => command::events::run(&cli.target, &args),
+        Command::Lock(command) => command::lock::run(&cli.target, &command),
+        Command::Session(command) => command::session::run(&cli.target, &command),
         Command::Chunk(command) => command::chunk::run(&cli.target, &command),
         Command::Server(command) => command::server::run(&cli.target, &command),
         Command::Disk(command) => command::disk::run(&cli.target, &command),
@@ -133,18 +185,18 @@ fn main() -> ExitCode {
         Command::Class(command) => command::class::run(&cli.target, &command),
         Command::File(command) => command::file::run(&cli.target, &command),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
+        Command::Completions(args) => command::manual::completions(&args, Cli::command()),
+        Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),
+        Command::Mount(args) => command::mount::start::run(&cli.target, &args),
         Command::Sync(args) => command::mount::sync(&args),
         Command::Umount(args) => command::mount::umount(&args),
+        Command::Join(args) => command::join::run(&cli.target, &args),
+        Command::Debug(command) => command::debug::run(&cli.target, &command),
         Command::Fsck(args) => command::fsck::run(&cli.target, &args),
+        Command::Grpc(command) => command::grpc::run(&cli.target, &command),
         Command::Key(args) => command::key::run(&args),
     };
-    match done {
-        Ok(code) => code,
-        Err(error) => {
-            output::error(&error);
-            ExitCode::FAILURE
-        }
-    }
+    exit::finish(done)
 }
 
 fn run_daemon(daemon: Daemon) -> ExitCode {
@@ -158,8 +210,6 @@ fn run_daemon(daemon: Daemon) -> ExitCode {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     #[test]

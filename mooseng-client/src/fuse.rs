@@ -1,28 +1,36 @@
 //! The FUSE file system: shared state and request dispatch.
 
+mod acl;
 mod adapter;
 mod bypass;
 mod caller;
 mod calls;
 pub(crate) mod control;
 mod convert;
+mod copy;
 mod dir;
 mod dispatch;
 mod entry;
+mod export;
 mod files;
+mod flags;
 mod handles;
 mod invalidate;
 mod listings;
+mod locks;
 mod privileges;
 mod reply;
+mod root;
 mod short_read;
+mod sparse;
 mod stale;
 mod unreported;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use fuser::{InitFlags, KernelConfig, Version};
+use fuser::{INodeNo, InitFlags, KernelConfig, Version};
+use mooseng_types::InodeId;
 
 pub(crate) use self::adapter::Adapter;
 use self::bypass::Bypass;
@@ -35,11 +43,14 @@ use self::handles::Handles;
 use self::invalidate::Kernel;
 pub(crate) use self::invalidate::pages;
 use self::listings::Listings;
+use self::locks::LockUsers;
 use self::reply::Reply;
+pub(crate) use self::root::Root;
 use self::stale::StaleRetries;
 pub(crate) use self::unreported::{Scope, Unreported};
 use crate::fs::Client;
 use crate::fs::inode::OpenFile;
+use crate::runtime::revocations::Subject;
 
 /// The largest write and read of one request.
 const REQUEST_MAX: u32 = 1 << 20;
@@ -49,7 +60,11 @@ pub(crate) const BACKGROUND_MAX: u16 = 512;
 /// With this many of them in progress the kernel skips optional read-ahead and write-back.
 const CONGESTION_THRESHOLD: u16 = 48;
 /// Capabilities requested from the kernel, each if available.
-const CAPABILITIES: [InitFlags; 8] = [
+const CAPABILITIES: [InitFlags; 11] = [
+    InitFlags::FUSE_POSIX_LOCKS,
+    InitFlags::FUSE_FLOCK_LOCKS,
+    // File handles outlive the kernel's cache, and the mount.
+    InitFlags::FUSE_EXPORT_SUPPORT,
     InitFlags::FUSE_ASYNC_READ,
     InitFlags::FUSE_PARALLEL_DIROPS,
     InitFlags::FUSE_DO_READDIRPLUS,
@@ -66,10 +81,13 @@ const CAPABILITIES: [InitFlags; 8] = [
 #[derive(Debug)]
 pub(crate) struct FuseFs {
     client: Arc<Client>,
+    root: Root,
     files: Handles<OpenFile>,
     dirs: Handles<Mutex<OpenDir>>,
     listings: Listings,
+    lock_users: Arc<LockUsers>,
     bypass: Mutex<Bypass>,
+    page_writers: sparse::PageWriters,
     attr_timeout: Duration,
     entry_timeout: Duration,
     kernel: Arc<Kernel>,
@@ -85,15 +103,18 @@ pub(crate) struct FuseFs {
     kernel_leases: bool,
     /// Whether the kernel caches writes. Only it then knows a file's size, so no handle bypasses the page cache.
     writes_back: bool,
+    /// Whether the kernel checks ACLs, and leaves the umask to us.
+    checks_acls: bool,
 }
 
 impl FuseFs {
-    pub(crate) fn new(client: Arc<Client>) -> Self {
+    pub(crate) fn new(client: Arc<Client>, root: Root) -> Self {
         let attr_timeout = Duration::from_millis(client.config().attr_timeout_ms);
         let entry_timeout = Duration::from_millis(client.config().entry_timeout_ms);
         let longest_ttl = attr_timeout.max(entry::SHORT_TTL).max(client.follower_ttl_max);
-        let kernel = Arc::new(Kernel::new(longest_ttl, Arc::clone(&client.clock)));
-        let (files, dirs, listings) = (Handles::new(), Handles::new(), Listings::default());
+        let kernel = Arc::new(Kernel::new(root, longest_ttl, Arc::clone(&client.clock)));
+        let (files, dirs, listings) =
+            (Handles::new(OpenFile::check_fence), Handles::new(|_| Ok(())), Listings::default());
         let polling = Polling::new(Duration::from_micros(client.config().poll_us.into()));
         let (stale_retries, dispatcher) =
             (StaleRetries::default(), Dispatcher::new(polling, dispatch::STUCK));
@@ -101,11 +122,14 @@ impl FuseFs {
         Self {
             calls: Calls::new(client.config().threads, Arc::clone(&client.clock)),
             unreported: Arc::default(),
+            lock_users: LockUsers::new(Arc::clone(&client.locks)),
             client,
+            root,
             files,
             dirs,
             listings,
             bypass: Mutex::default(),
+            page_writers: sparse::PageWriters::default(),
             attr_timeout,
             entry_timeout,
             kernel,
@@ -115,7 +139,13 @@ impl FuseFs {
             drops_privileges,
             kernel_leases,
             writes_back: false,
+            checks_acls: false,
         }
+    }
+
+    /// Returns the inode that the kernel means by a node id.
+    fn id(&self, node: INodeNo) -> InodeId {
+        self.root.inode(node)
     }
 
     /// Returns the handle for kernel cache invalidation.
@@ -133,6 +163,11 @@ impl FuseFs {
         Arc::clone(&self.calls)
     }
 
+    /// The processes and handles that use locks.
+    pub(crate) fn lock_users(&self) -> Arc<LockUsers> {
+        Arc::clone(&self.lock_users)
+    }
+
     /// The errors that no program has received.
     pub(crate) fn unreported(&self) -> Arc<Unreported> {
         Arc::clone(&self.unreported)
@@ -147,6 +182,8 @@ impl FuseFs {
         }
         self.writes_back = self.client.config().exclusive
             && config.add_capabilities(InitFlags::FUSE_WRITEBACK_CACHE).is_ok();
+        self.checks_acls = self.client.has_acls
+            && config.add_capabilities(InitFlags::FUSE_POSIX_ACL | InitFlags::FUSE_DONT_MASK).is_ok();
         let Version(major, minor) = config.kernel_abi();
         let can_expire = (major, minor) >= invalidate::notify::EXPIRES_SINCE;
         if !can_expire {
@@ -185,7 +222,16 @@ impl FuseFs {
 
     fn run<R: Reply>(&self, request: &Request, ticket: &Ticket, handler: impl FnOnce(&Call<'_, R>)) {
         self.calls.run(ticket, |call| {
-            handler(call);
+            if request.kind == Kind::Change {
+                self.client.masters.revocations.scope(Subject::Names, || {
+                    match self.check_process(request.thread) {
+                        Ok(()) => handler(call),
+                        Err(error) => call.finish(Err(error), |_, ()| {}),
+                    }
+                });
+            } else {
+                handler(call);
+            }
             if call.is_abandoned() && request.kind == Kind::Change {
                 // The kernel considers the change failed, and the masters send no invalidation for a client's own
                 // change.

@@ -5,12 +5,13 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `types`, [`chunk`] | shared types |
+//! | `types`, [`chunk`], `file_request` | shared types |
 //! | [`rpc`] | pure: the leader hint, retries, request numbers and server liveness |
 //! | [`lease`] | pure: the rights on an inode, recalls and open files |
 //! | [`cache`] | pure: cached attributes, entries and listings, and kernel leases |
 //! | [`writeback`] | pure: buffered operations and closed files that await write-back |
 //! | [`file`](mod@file) | pure: the state machine of one file's data |
+//! | [`locks`] | pure: advisory locks, their delegations and their waiters |
 //! | `runtime` | connections, threads and queues |
 //! | `fs` | [`Client`] and its operations |
 //! | `fuse`, `mount` | the kernel interface and the mount daemon |
@@ -21,10 +22,12 @@ mod compat;
 mod config;
 mod error;
 pub mod file;
+mod file_request;
 mod fs;
 mod fuse;
 mod interrupt;
 pub mod lease;
+pub mod locks;
 mod mount;
 pub mod rpc;
 mod runtime;
@@ -39,9 +42,12 @@ pub use compat::ConfigError;
 pub use compat::session;
 pub use config::{ClientConfig, ClientOptions, FsyncMode};
 pub use error::{ClientError, Loss, Unreadable};
+pub use file_request::{FileRequest, FileRequestError};
 pub use fs::Client;
 pub use fs::inode::OpenFile;
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
+#[doc(hidden)]
+pub use mount::{MOUNTED, UnmountMode, command, mount_source, unmount_unsynced};
 pub use runtime::messages;
 pub use types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 

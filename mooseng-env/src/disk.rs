@@ -66,6 +66,11 @@ pub trait Disk: Send + Sync + Debug + 'static {
     fn space(&self, path: &Path) -> io::Result<(u64, u64)>;
     /// Returns the id of the device that `path` is on; it differs where something else is mounted.
     fn device(&self, path: &Path) -> io::Result<u64>;
+    /// Identifies the file system of `path` among those of all machines, until the next boot. Directories with the same
+    /// id share their space. `None` if it cannot be determined.
+    fn volume(&self, _path: &Path) -> Option<u64> {
+        None
+    }
     /// Identifies the period in which all writes to the file system of `path` have been kept, except for failed
     /// write-backs. Each boot and each mount starts a new one. `None` if it cannot be determined.
     fn kept_since(&self, path: &Path) -> Option<String>;
@@ -130,6 +135,11 @@ pub trait DiskFile: Send + Sync + Debug {
     }
     /// Allocates space for `length` bytes at `offset` and extends the file to hold them (`posix_fallocate(3)`).
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()>;
+    /// Makes `length` bytes at `offset` zeros, extending the file where needed, and frees their space if the file
+    /// system can.
+    fn punch_hole(&self, offset: u64, length: usize) -> io::Result<()> {
+        self.write_all_at(&vec![0; length], offset)
+    }
     /// Starts write-back of a range, to shorten a later `sync_data`. Guarantees nothing.
     fn start_writeback(&self, offset: u64, length: u64);
     /// Returns the descriptor, for `sendfile(2)` and similar calls; `None` for a simulated file.

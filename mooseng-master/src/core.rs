@@ -267,6 +267,11 @@ impl MasterCore {
         self.service.located(conn, address);
     }
 
+    /// Reports the total and free bytes of the disk that holds the metadata.
+    pub fn set_disk_space(&mut self, space: (u64, u64)) {
+        self.groups.root_mut().set_disk_space(space);
+    }
+
     /// Handles a closed connection.
     pub fn closed(&mut self, now: Now, conn: ConnId) {
         self.service.closed(now.mono, conn);
@@ -280,6 +285,14 @@ impl MasterCore {
         if let Some(cell) = self.service.request(&mut self.groups, now, from, conn, header, body) {
             self.touched.insert(cell);
         }
+    }
+
+    /// Handles a join request, whose sender is not authenticated. The reply is an effect.
+    pub fn join(&mut self, now: Now, conn: ConnId, header: Header, body: Bytes) {
+        let root = self.groups.root_mut();
+        self.touched.insert(root.cell());
+        let now = root.agreed(now);
+        self.service.join(root, now, conn, header, body);
     }
 
     /// Handles the result of a scan, or its failure.

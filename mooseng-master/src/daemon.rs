@@ -8,8 +8,9 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use clap::Parser;
 use mooseng_env::daemon::{DirLock, disable_huge_pages, notify, raise_open_files, start_logging};
+use mooseng_env::metrics::{Daemon, Endpoint};
+use mooseng_env::restart;
 use mooseng_env::{Clock, SystemClock, Threads};
-use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use tokio::sync::oneshot;
 
@@ -24,9 +25,16 @@ struct Args {
     /// Read the configuration from this file.
     #[arg(long)]
     config: PathBuf,
-    /// Check the configuration and exit.
+    /// Check the configuration, print its effective values and exit.
     #[arg(long)]
     check_config: bool,
+}
+
+/// Describes the daemon's command line, for its manual page.
+#[doc(hidden)]
+#[must_use]
+pub fn command() -> clap::Command {
+    <Args as clap::CommandFactory>::command()
 }
 
 /// Runs a master as the main function of the process. Exit code 2 means a configuration error.
@@ -35,15 +43,22 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(args) => args,
         Err(error) => error.exit(),
     };
+    if args.check_config {
+        return match Config::check(&args.config) {
+            Ok(effective) => {
+                mooseng_env::config::print(&effective);
+                ExitCode::SUCCESS
+            }
+            Err(error) => fail(&error.into(), 2),
+        };
+    }
     let config = match Config::load(&args.config) {
         Ok(config) => config,
         Err(error) => return fail(&error.into(), 2),
     };
-    if args.check_config {
-        return ExitCode::SUCCESS;
-    }
     start_logging(config.json_logs);
-    match serve(&config) {
+    config.warn_of_addresses();
+    match serve(&config).and_then(|()| restart::finish().context("restart")) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&error, 1),
     }
@@ -57,28 +72,30 @@ fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
 
 fn serve(config: &Config) -> anyhow::Result<()> {
     let _lock = claim(&config.data)?;
+    restart::enable().context("prepare for restarts")?;
     raise_open_files();
     disable_huge_pages();
-    while serve_once(config)? == Ended::LostLog {
+    let endpoint = Endpoint::start(Daemon::Master, &config.name, &config.metrics_listen);
+    while serve_once(config, &endpoint)? == Ended::LostLog {
         tracing::warn!("restarting as a new incarnation of this master");
     }
     Ok(())
 }
 
-fn serve_once(config: &Config) -> anyhow::Result<Ended> {
-    let signals = Signals::new([SIGTERM, SIGINT])?;
+fn serve_once(config: &Config, endpoint: &Endpoint) -> anyhow::Result<Ended> {
+    let signals = Signals::new(restart::SIGNALS)?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
     let threads = Arc::new(Threads::default());
     let server = Server::open(config, clock, &threads)?;
+    endpoint.attach(server.monitor());
     let inbox = server.inbox();
     let stop_grpc = start_grpc(config, &threads, Arc::clone(&inbox))?;
     let on_signal = Arc::clone(&inbox);
     let handle = signals.handle();
     threads.spawn("signals", move || {
         let mut signals = signals;
-        if signals.forever().next().is_some() {
+        if restart::wait_for_shutdown(signals.forever()) {
             tracing::info!("stopping");
-            notify("STOPPING=1");
             crate::store::stop_retrying();
             on_signal.stop();
         }
@@ -86,6 +103,7 @@ fn serve_once(config: &Config) -> anyhow::Result<Ended> {
     tracing::info!(name = config.name, listen = config.listen, cluster = %config.cluster, "serving");
     notify("READY=1");
     let served = server.run();
+    endpoint.detach();
     handle.close();
     drop(stop_grpc);
     threads.join();
@@ -113,7 +131,7 @@ fn start_grpc(
     let listener =
         grpc::bind(address).with_context(|| format!("listen on {address} for gRPC: is the port in use?"))?;
     let (stop, stopped) = oneshot::channel();
-    threads.spawn("grpc", move || {
+    threads.spawn("grpc-facade", move || {
         if let Err(error) = grpc::serve(listener, inbox, stopped) {
             tracing::error!(%error, "gRPC has stopped");
         }

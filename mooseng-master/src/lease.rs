@@ -17,11 +17,13 @@
 //! - `recall`: invalidations and their acknowledgements; `pushes`: invalidations of single names.
 //! - `waiters`: the requests and replies that wait for acknowledgements.
 //! - `reservations`: the chunkserver space that backs buffered data.
+//! - `counts`: the size of the table, for monitoring.
 //!
 //! Chunk write leases are separate, because they are replicated and fence by version: see `write_lease`.
 
 mod backoff;
 mod conflict;
+mod counts;
 mod delegations;
 mod grant;
 mod holder;
@@ -35,9 +37,10 @@ mod tests;
 mod waiters;
 
 pub(crate) use self::conflict::{Access, may_be_delegated};
+pub(crate) use self::counts::LeaseCounts;
 pub(crate) use self::grant::{Creation, CreatorRights, EntryChange};
 pub(crate) use self::holder::InvalidationBatch;
 pub(crate) use self::reservations::{RESERVATION_BYTES, Reservations};
 pub(crate) use self::rights::Rights;
-pub(crate) use self::table::{LeaseTable, TERM, epoch_at};
+pub(crate) use self::table::{FENCE, LeaseTable, TERM, epoch_at};
 pub(crate) use self::waiters::{Waiters, WaitingReply, WaitingRequest, Waits};

@@ -10,6 +10,7 @@
 mod connection;
 mod connections;
 mod direct_write;
+mod disk_space;
 mod effects;
 mod facade;
 mod flusher;
@@ -18,6 +19,8 @@ mod in_flight;
 mod inbox;
 mod input;
 mod listener;
+mod lookup;
+mod metrics;
 mod outgoing;
 mod peers;
 mod scan;
@@ -35,8 +38,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use mio::{Events, Poll, Token};
-use mooseng_env::{Clock, Entropy, SystemEntropy, Threads};
+use mooseng_env::metrics::Source;
+use mooseng_env::{Clock, Entropy, SystemEntropy, Threads, nonce};
 use mooseng_meta::StoreCache as _;
+use mooseng_protocol::grpc::{ADMIN, Gateway, Relay};
 use mooseng_protocol::principal::Keyring;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::token::TokenKey;
@@ -44,9 +49,11 @@ use mooseng_types::{CellId, RTT_MAX, Tuning};
 
 use self::connections::Connections;
 use self::direct_write::LoadTracker;
+use self::disk_space::DiskSpace;
 use self::facade::Facade;
 use self::flusher::Flush;
 use self::listener::Listener;
+use self::metrics::Monitor;
 use self::peers::{LocalState, Peers};
 use self::snapshots::{Incoming, Snapshots};
 use self::warm_up::Hot;
@@ -81,6 +88,7 @@ pub struct Server {
     core: MasterCore,
     /// The RPC metrics, recorded without involving the request handlers.
     metrics: Arc<RpcMetrics>,
+    monitor: Arc<Monitor>,
     clock: Arc<dyn Clock>,
     poll: Poll,
     listener: Listener,
@@ -105,6 +113,7 @@ pub struct Server {
     /// Dropping this stops the cache warm-up thread.
     _warm_up: SyncSender<()>,
     data: PathBuf,
+    disk_space: DiskSpace,
     /// The stores of received snapshots that are not yet installed.
     incoming: BTreeMap<CellId, PathBuf>,
     inbox: Arc<Inbox>,
@@ -113,6 +122,8 @@ pub struct Server {
     last_tick: Duration,
     scratch: Vec<u8>,
     ended: Ended,
+    /// Dropped after the connections, on which its calls wait.
+    gateway: Gateway,
 }
 
 /// The reason why a master stopped serving.
@@ -149,7 +160,7 @@ impl Server {
     ) -> io::Result<Self> {
         let Opened { id, root, others, segments, place, cache, hot, lost_group } = opened;
         let poll = Poll::new()?;
-        let address: SocketAddr = config.listen.parse().map_err(io::Error::other)?;
+        let address = mooseng_env::config::listen_address(&config.listen)?;
         let listener = Listener::bind(address, poll.registry(), LISTENER)?;
         let inbox = Arc::new(Inbox::new(mio::Waker::new(poll.registry(), WAKER)?));
         let done = Arc::clone(&inbox);
@@ -158,7 +169,7 @@ impl Server {
         let full_max = keep_bytes.div_ceil(SEGMENT_BYTES as usize) + FULL_SPARE;
         let done = move |written| done.written(written);
         let log = LogWriter::start(threads, (segments, full_max), Arc::clone(&clock), done)?;
-        let flusher = flusher::start(threads, &inbox, 1 + others.len())?;
+        let (flusher, flushes) = flusher::start(threads, &inbox, &clock, 1 + others.len())?;
         let keys = Keyring::derive(config.secret.bytes());
         let to_peer = peers::caller(config, id, &keys);
         let incoming = Incoming { place: place.clone(), cache: cache.clone(), levels: config.levels };
@@ -170,7 +181,14 @@ impl Server {
         let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
         let core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
         Ok(Self {
+            gateway: Gateway::new(Relay::new(ADMIN, &keys, config.levels, core.service.metrics(), nonce)),
             metrics: core.service.metrics(),
+            monitor: Arc::new(Monitor::new(
+                Arc::clone(&clock),
+                core.service.metrics(),
+                log.latency(),
+                flushes,
+            )),
             core,
             clock,
             poll,
@@ -178,7 +196,7 @@ impl Server {
             connections: Connections::new(FIRST_CONNECTION),
             keys,
             readable: BTreeSet::new(),
-            peers: Peers::new(to_peer),
+            peers: Peers::new(to_peer, Arc::clone(threads)),
             log,
             unwritten: None,
             load: LoadTracker::default(),
@@ -191,6 +209,7 @@ impl Server {
             hot,
             _warm_up: warm_up,
             data: config.data.clone(),
+            disk_space: DiskSpace::start(threads, config.data.clone())?,
             incoming: BTreeMap::new(),
             inbox,
             threads: Arc::clone(threads),
@@ -204,6 +223,12 @@ impl Server {
     /// Returns the listen address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.address()
+    }
+
+    /// Returns the source of the master's metrics and readiness.
+    #[must_use]
+    pub fn monitor(&self) -> Arc<dyn Source> {
+        Arc::clone(&self.monitor) as _
     }
 
     /// Returns the inbox through which other threads reach the loop.
@@ -302,7 +327,8 @@ impl Server {
                 self.accept();
             }
             self.core.tick(now);
-            self.size_cache(now.mono);
+            self.check_sizes(now.mono);
+            self.monitor.tick(&mut self.core, now);
         }
         self.core.end_turn(now);
         self.perform()
@@ -316,12 +342,13 @@ impl Server {
         if is_joining { RTT_MAX } else { root.rtt_max() }
     }
 
-    /// Resizes the cache to the cluster setting, if there is one.
-    fn size_cache(&mut self, now: Duration) {
+    /// Resizes the cache to the cluster setting, if there is one, and passes on the disk's free space.
+    fn check_sizes(&mut self, now: Duration) {
         if now.saturating_sub(self.cache_checked) < CACHE_CHECK_EVERY {
             return;
         }
         self.cache_checked = now;
+        self.core.set_disk_space(self.disk_space.latest());
         let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
         self.cache.resize((wanted > 0).then_some(wanted));
     }

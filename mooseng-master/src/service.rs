@@ -4,22 +4,31 @@
 //! - `dispatch`: routes requests; `pending`: the proposals in flight; `events`: their outcome; `reply`: builds the replies.
 //! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
 //! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
+//! - `locks`: file locks.
 //! - `follower_reads`: reads at the weaker consistency levels, which any master answers.
+//! - `join`: join tokens, and the machines that present them.
+//! - `audit`: records administrators' changes as events; `eviction`: ends sessions at their request.
 //! - `protection`: the rule of regions for write grants.
+//! - `report`: the state that monitoring exports.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
 mod admin;
+mod audit;
 mod chunkserver;
 mod dispatch;
 mod effect;
 mod events;
+mod eviction;
 mod follower_reads;
+mod join;
 mod leases;
+mod locks;
 mod metadata;
 mod outbox;
 mod pending;
 mod protection;
 mod reply;
+mod report;
 mod scans;
 mod space;
 #[cfg(test)]
@@ -27,7 +36,7 @@ pub(crate) mod tests;
 mod tokens;
 mod write_leases;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +55,7 @@ use mooseng_types::{CellId, ChunkId, ClusterId, FormatVersions, FsError, MasterI
 
 use self::chunkserver::ReportScope;
 use self::dispatch::{Action, Context};
+use self::eviction::Eviction;
 use self::follower_reads::FollowerReads;
 use self::outbox::Outbox;
 use self::pending::{PendingProposals, Proposer};
@@ -54,8 +64,10 @@ use self::tokens::Tokens;
 use crate::conn::ConnId;
 use crate::group::{Acknowledged, Group, Groups, Now, Proposal};
 use crate::lease::{LeaseTable, Reservations, Waiters};
+use crate::lock::{Arbiter, Survey as LockSurvey};
 use crate::multiregion::placement::Place;
 use crate::registry::Registry;
+use crate::registry::lag::CommitHistory;
 use crate::registry::sessions::Sessions;
 use crate::registry::versions::{NodeVersions, Survey};
 use crate::repair::{Ledger, Urgency};
@@ -65,6 +77,7 @@ use crate::write_lease::{Parked, Recalls, blocking_lease};
 pub use self::effect::Effect;
 
 pub(crate) use self::outbox::reply_frame;
+pub(crate) use self::report::Report;
 pub use self::scans::{Scan, ScanResult};
 
 pub use crate::repair::Limits;
@@ -109,6 +122,8 @@ pub struct Service {
     pending: PendingProposals,
     scans: Scans,
     follower_reads: FollowerReads,
+    /// The root group's commit index over time, while this master leads it.
+    commits: CommitHistory,
     cells: BTreeMap<CellId, CellState>,
     out: Outbox,
     /// RPC metrics, which the runtime updates.
@@ -120,11 +135,14 @@ pub struct Service {
 #[derive(Debug)]
 pub(crate) struct CellState {
     sessions: Sessions,
+    evictions: VecDeque<Eviction>,
     parked: Parked,
     recalls: Recalls,
     leases: LeaseTable,
     reservations: Reservations,
     waiters: Waiters,
+    arbiter: Arbiter,
+    survey: LockSurvey,
     workers: Supervisor,
     /// The state of the cell's chunks, while this master leads.
     ledger: Ledger,
@@ -137,11 +155,14 @@ impl CellState {
         let workers = Supervisor::new(config.cluster, config.copies, config.session_timeout, config.repair);
         Self {
             sessions: Sessions::default(),
+            evictions: VecDeque::new(),
             parked: Parked::default(),
             recalls: Recalls::default(),
             leases: LeaseTable::default(),
             reservations: Reservations::default(),
             waiters: Waiters::default(),
+            arbiter: Arbiter::default(),
+            survey: LockSurvey::default(),
             workers,
             ledger: Ledger::default(),
             leads: false,
@@ -168,6 +189,7 @@ impl Service {
             pending: PendingProposals::default(),
             scans: Scans::default(),
             follower_reads: FollowerReads::default(),
+            commits: CommitHistory::default(),
             cells: BTreeMap::new(),
             out: Outbox::default(),
             metrics: Arc::default(),
@@ -206,12 +228,17 @@ impl Service {
                 self.send_command(now, command);
             }
         }
+        self.poll_evictions(group, now.mono);
+        self.tick_locks(group, now.mono);
         self.recall_for_quiesce(group.state(), now.mono);
         self.poll_parked(group, now.mono);
         self.poll_recalls(group.cell(), now.mono);
         self.poll_invalidations(group.cell(), now.mono);
         if group.cell() == CellId::ROOT {
             self.tick_follower_reads(group, now.mono);
+            if group.leads() {
+                self.commits.sample(now.mono, group.node().commit_index());
+            }
         }
     }
 
@@ -286,6 +313,7 @@ impl Service {
     pub(crate) fn closed(&mut self, now: Duration, conn: ConnId) {
         self.registry.closed(conn);
         for cell in self.cells.values_mut() {
+            cell.sessions.remember_address(conn, self.versions.address(conn));
             cell.sessions.disconnected(conn, now);
             cell.parked.retain(|ticket| !self.pending.remove_if_from(ticket, conn));
             cell.waiters.disconnected(conn);
@@ -328,6 +356,7 @@ impl Service {
                     self.defer_request(cell, now.mono, from, (conn, header, body), waits);
                     return None;
                 }
+                let context = audit::audited(from, groups.root().state(), &command, context);
                 let proposer = Proposer::Client { conn, header, context };
                 self.propose(groups.get_mut(cell)?, now.mono, proposer, request, *command);
                 Some(cell)

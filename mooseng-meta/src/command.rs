@@ -13,6 +13,8 @@ mod content;
 mod deferred;
 mod delegated;
 mod entry;
+mod join_token;
+mod lock;
 mod name;
 mod region;
 mod repair;
@@ -27,6 +29,8 @@ pub use self::cluster::ClusterCommand;
 pub use self::content::ContentCommand;
 pub use self::deferred::DeferredChange;
 pub use self::delegated::DelegatedOp;
+pub use self::join_token::TokenCommand;
+pub use self::lock::LockCommand;
 pub use self::name::NameCommand;
 pub use self::region::RegionCommand;
 pub use self::repair::RepairCommand;
@@ -97,6 +101,27 @@ mod tag {
     pub(super) const SET_REGION_STATE: u8 = 78;
     pub(super) const PLACE_MASTER: u8 = 79;
     pub(super) const ADJUST_CLOCK: u8 = 80;
+    pub(super) const RECORD_EVENTS: u8 = 90;
+    pub(super) const CREATE_JOIN_TOKEN: u8 = 100;
+    pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
+    pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;
+    pub(super) const IMPORT_CLASSES: u8 = 110;
+    pub(super) const CREATE_UNNAMED: u8 = 140;
+    pub(super) const WHITEOUT: u8 = 141;
+    pub(super) const SET_ACCESS_TIME: u8 = 142;
+    pub(super) const LOCK: u8 = 120;
+    pub(super) const UNLOCK: u8 = 121;
+    pub(super) const DENY_LOCK: u8 = 122;
+    pub(super) const DELEGATE_LOCKS: u8 = 123;
+    pub(super) const RETURN_LOCKS: u8 = 124;
+    pub(super) const REVOKE_LOCKS: u8 = 125;
+    pub(super) const ACKNOWLEDGE_REVOCATION: u8 = 126;
+    pub(super) const CREATE_WITH_LOCKS: u8 = 127;
+    pub(super) const SET_ACL: u8 = 130;
+    pub(super) const SET_FLAGS: u8 = 131;
+    pub(super) const CREATE_UMASKED: u8 = 132;
+    pub(super) const COMMIT_BLOCKS: u8 = 160;
+    pub(super) const FALLOCATE: u8 = 161;
 }
 
 /// One entry of the log that changes the namespace.
@@ -143,6 +168,8 @@ pub enum Command {
     Late(DeferredChange),
     /// A delegated operation that a client has already performed.
     Own(DelegatedOp),
+    /// File locks.
+    Lock(LockCommand),
 }
 
 /// The files whose write leases may have changed.
@@ -174,6 +201,7 @@ impl Command {
             Self::Late(deferred) => deferred.check(),
             Self::Own(delegated) => delegated.check(),
             Self::Trash(command) => command.check(),
+            Self::Lock(command) => command.check(),
             Self::Repair(_) | Self::Cluster(_) => Ok(()),
         }
     }
@@ -183,6 +211,7 @@ impl Command {
     pub fn format_version(&self) -> FormatVersion {
         match self {
             Self::Class(command) => command.format_version(),
+            Self::Lock(command) => command.format_version(),
             Self::Trash(_) => FormatVersion::ADMINISTRATION,
             Self::Batch(batch) => batch.format_version(),
             Self::Late(deferred) => deferred.format_version(),
@@ -190,7 +219,8 @@ impl Command {
             Self::Cluster(command) => command.format_version(),
             Self::Repair(command) => command.format_version(),
             Self::Content(command) => command.format_version(),
-            Self::Name(_) | Self::Attr(_) => FormatVersion::FIRST,
+            Self::Name(command) => command.format_version(),
+            Self::Attr(command) => command.format_version(),
         }
     }
 
@@ -204,6 +234,7 @@ impl Command {
             Self::Cluster(command) => command.run(t, stamp),
             Self::Class(command) => command.run(t, stamp),
             Self::Trash(command) => command.run(t, stamp),
+            Self::Lock(command) => command.run(t, stamp),
             Self::Batch(batch) => batch.run(t, stamp),
             Self::Late(deferred) => deferred.run(t),
             Self::Own(delegated) => delegated.run(t),
@@ -223,6 +254,7 @@ impl Command {
             | Self::Trash(_)
             | Self::Batch(_)
             | Self::Late(_)
+            | Self::Lock(_)
             | Self::Own(_) => None,
         }
     }
@@ -232,6 +264,7 @@ impl Command {
     pub fn is_delegated(&self) -> bool {
         match self {
             Self::Own(_) => true,
+            Self::Lock(command) => command.change().is_some_and(Self::is_delegated),
             Self::Batch(batch) => batch.changes().iter().all(Self::is_delegated),
             _ => false,
         }
@@ -247,6 +280,7 @@ impl Command {
             Self::Batch(batch) => batch.changes().iter().for_each(|change| change.each_object(with)),
             Self::Late(deferred) => deferred.change().each_object(with),
             Self::Own(delegated) => delegated.change().each_object(with),
+            Self::Lock(command) => command.change().into_iter().for_each(|change| change.each_object(with)),
             Self::Trash(TrashCommand::Restore { parent, .. }) => with(*parent),
             Self::Repair(_) | Self::Cluster(_) | Self::Class(_) | Self::Trash(_) => {}
         }
@@ -258,6 +292,7 @@ impl Command {
             Self::Name(command) => command.each_name(with),
             Self::Batch(batch) => batch.changes().iter().for_each(|change| change.each_name(with)),
             Self::Own(delegated) => delegated.change().each_name(with),
+            Self::Lock(command) => command.change().into_iter().for_each(|change| change.each_name(with)),
             Self::Attr(_)
             | Self::Content(_)
             | Self::Repair(_)
@@ -276,6 +311,7 @@ impl Command {
             Self::Attr(command) => command.shortened().map_or(LeaseChanges::None, LeaseChanges::Of),
             Self::Cluster(command) => command.lease_changes(),
             Self::Repair(command) => command.lease_changes(),
+            Self::Lock(command) => command.lease_changes(),
             Self::Batch(batch) => batch.lease_changes(),
             Self::Late(deferred) => deferred.lease_changes(),
             Self::Name(_) | Self::Class(_) | Self::Trash(_) | Self::Own(_) => LeaseChanges::None,
@@ -293,6 +329,7 @@ impl Command {
             Self::Late(deferred) => deferred.payload(),
             Self::Own(delegated) => delegated.payload(),
             Self::Cluster(command) => command.payload(),
+            Self::Lock(command) => command.change().map_or(0, Self::payload),
             Self::Repair(_) | Self::Trash(_) => 0,
         }
     }
@@ -306,6 +343,7 @@ impl Command {
             Self::Cluster(command) => command.encode(w),
             Self::Class(command) => command.encode(w),
             Self::Trash(command) => command.encode(w),
+            Self::Lock(command) => command.encode(w),
             Self::Batch(batch) => batch.encode(w),
             Self::Late(deferred) => deferred.encode(w),
             Self::Own(delegated) => delegated.encode(w),
@@ -314,6 +352,9 @@ impl Command {
 
     pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
         let tag = r.u8()?;
+        if let Some(command) = LockCommand::decode(tag, r)? {
+            return Ok(command.into());
+        }
         match CommandBatch::decode(tag, r)? {
             Some(batch) => Ok(Self::Batch(batch)),
             None => Self::decode_tagged(tag, r),

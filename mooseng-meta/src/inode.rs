@@ -1,6 +1,6 @@
 //! Inode and directory entry rows.
 
-use mooseng_types::{Attr, ClassId, FileKind, InodeId, TimeNs};
+use mooseng_types::{Attr, ClassId, FileKind, FormatVersion, InodeFlags, InodeId, TimeNs};
 
 /// An inode. See [`Attr`] for the meaning of the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -17,7 +17,8 @@ pub(crate) struct InodeRow {
     pub(crate) mtime: TimeNs,
     pub(crate) ctime: TimeNs,
     pub(crate) btime: TimeNs,
-    /// The parent of a directory (the root is its own parent); inode 0 for other types.
+    /// The parent of a directory (the root is its own parent). For other types with one link, the directory of that
+    /// link, or inode 0 if it is not recorded.
     pub(crate) parent: InodeId,
     /// Counts the changes of a file's content and length.
     pub(crate) content: u64,
@@ -27,6 +28,9 @@ pub(crate) struct InodeRow {
     ///
     /// [`FormatVersion::IDENTITY`]: mooseng_types::FormatVersion::IDENTITY
     pub(crate) class: ClassId,
+    pub(crate) flags: InodeFlags,
+    /// The allocated bytes of a file; `None` if it counts as fully allocated.
+    pub(crate) allocated: Option<u64>,
 }
 
 impl InodeRow {
@@ -48,6 +52,8 @@ impl InodeRow {
             content_version: self.content,
             bare: self.xattr_names == 0,
         }
+        .with_flags(self.flags)
+        .with_allocated(self.allocated)
     }
 
     pub(crate) fn is_dir(&self) -> bool {
@@ -56,6 +62,12 @@ impl InodeRow {
 
     pub(crate) fn is_file(&self) -> bool {
         self.kind == FileKind::File
+    }
+
+    /// Records that the object has got a name in this directory. `nlink` already counts it.
+    pub(crate) fn place_in(&mut self, directory: InodeId, format_version: FormatVersion) {
+        let is_recorded = self.is_dir() || (self.nlink == 1 && format_version >= FormatVersion::POSIX);
+        self.parent = if is_recorded { directory } else { InodeId::from_raw(0) };
     }
 
     /// Records a change to a directory's entries.

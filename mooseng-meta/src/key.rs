@@ -4,6 +4,7 @@
 //! m  property                store format (f), applied index (a), counters (c), bootstrap settings (s), membership (m),
 //!                            base entry (b), rolling hash (d), format version (l), build progress of table h (h),
 //!                            runtime settings (v), topology (t), regions (r), clock (k)
+//! mn token                   join token
 //! i  inode                   inode
 //! d  parent hash name        directory entry; hash is the readdir cookie
 //! f  inode index             chunk of a file
@@ -11,6 +12,7 @@
 //! n  inode                   inline data
 //! t  inode                   symbolic link target
 //! x  inode name              extended attribute
+//! A  inode kind              access ACL (0) or default ACL (1)
 //! s  session                 session           a  session   window of its stored replies
 //! r  session seq             stored reply      l  session chunk   write lease
 //! k  client                  session of a client          q  session   time at which it lapsed
@@ -21,11 +23,16 @@
 //! y  class                   storage class     z  class  its object count
 //! w  inode                   trash: a deleted object that can be restored
 //! e  time inode              trash expiry
+//! je number                  event             jn         number of the latest event
+//! js subject                 last recorded state of a subject of events
 //! p  inode                   range of inode numbers reserved for delegated creates
+//! Lh inode session           locks, or the lock delegation    Lu inode chunk   version of a former holder's write lease
+//! Lr session inode           unacknowledged revocation        Lf session       lowest request number that is not fenced
 //! ```
 
 use mooseng_types::{
-    ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, ReplicaId, ServerId, SessionId, TimeNs,
+    AclKind, ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, ReplicaId, ServerId, SessionId,
+    TimeNs,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -136,6 +143,15 @@ pub(crate) fn xattrs(inode: InodeId) -> [u8; 9] {
     one(b'x', inode.raw())
 }
 
+/// The prefix of all ACLs.
+pub(crate) const ACLS: &[u8] = b"A";
+
+pub(crate) fn acl(inode: InodeId, kind: AclKind) -> [u8; 10] {
+    let mut key = [u8::from(kind == AclKind::Default); 10];
+    key[..9].copy_from_slice(&one(ACLS[0], inode.raw()));
+    key
+}
+
 pub(crate) fn session(session: SessionId) -> [u8; 9] {
     one(b's', session.raw())
 }
@@ -182,6 +198,14 @@ pub(crate) fn orphan(inode: InodeId) -> [u8; 9] {
     one(b'o', inode.raw())
 }
 
+/// An orphan that may still get a name. The key sorts among the orphans but differs from [`orphan`], which the same
+/// file may need later, so that each is written only once.
+pub(crate) fn linkable(inode: InodeId) -> [u8; 10] {
+    let mut key = [b'l'; 10];
+    key[..9].copy_from_slice(&orphan(inode));
+    key
+}
+
 pub(crate) fn trashed(inode: InodeId) -> [u8; 9] {
     one(b'w', inode.raw())
 }
@@ -196,6 +220,46 @@ pub(crate) const RESERVATIONS: &[u8] = b"p";
 
 pub(crate) fn reservation(first: InodeId) -> [u8; 9] {
     one(b'p', first.raw())
+}
+
+/// The key prefix of all rows about file locks.
+pub(crate) const LOCKS: &[u8] = b"L";
+
+pub(crate) fn lock_holding(inode: InodeId, session: SessionId) -> Vec<u8> {
+    [LOCKS, &two(b'h', inode.raw(), session.raw())].concat()
+}
+
+pub(crate) fn lock_unfenced(inode: InodeId, chunk: ChunkId) -> Vec<u8> {
+    [LOCKS, &two(b'u', inode.raw(), chunk.raw())].concat()
+}
+
+pub(crate) fn lock_revoked(session: SessionId, inode: InodeId) -> Vec<u8> {
+    [LOCKS, &two(b'r', session.raw(), inode.raw())].concat()
+}
+
+pub(crate) fn lock_fence(session: SessionId) -> Vec<u8> {
+    [LOCKS, &one(b'f', session.raw())].concat()
+}
+
+/// The key prefix of all join tokens.
+pub(crate) const JOIN_TOKENS: &[u8] = b"mn";
+
+pub(crate) fn join_token(id: u64) -> Vec<u8> {
+    [JOIN_TOKENS, &id.to_be_bytes()].concat()
+}
+
+/// The key prefix of all events.
+pub(crate) const EVENTS: &[u8] = b"je";
+pub(crate) const LAST_EVENT: &[u8] = b"jn";
+/// The key prefix of the subjects' last recorded states.
+pub(crate) const EVENT_SUBJECTS: &[u8] = b"js";
+
+pub(crate) fn event(number: u64) -> Vec<u8> {
+    [EVENTS, &number.to_be_bytes()].concat()
+}
+
+pub(crate) fn event_subject(subject: &str) -> Vec<u8> {
+    [EVENT_SUBJECTS, subject.as_bytes()].concat()
 }
 
 pub(crate) fn dead_chunk(chunk: ChunkId) -> [u8; 9] {

@@ -15,11 +15,14 @@ pub mod command;
 mod compat;
 mod counters;
 mod digest;
+pub mod event;
 mod inode;
+pub mod join_token;
 pub mod key;
 pub mod layout;
 mod lease_conflict;
 pub mod legacy;
+pub mod locks;
 pub mod membership;
 #[cfg(test)]
 mod model;
@@ -51,13 +54,16 @@ pub use clock::LogClock;
 pub use codec::CodecError;
 pub use command::{
     AttrCommand, BATCH_MAX, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk,
-    ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, NameCommand, PURGE_MAX, RegionCommand,
-    RenameMode, RepairCommand, Request, SET_CLASS_MAX, TrashCommand, XattrMode,
+    ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, LockCommand, NameCommand, PURGE_MAX,
+    RegionCommand, RenameMode, RepairCommand, Request, SET_CLASS_MAX, TokenCommand, TrashCommand, XattrMode,
 };
+pub use join_token::{JoinToken, TokenUse};
 pub use key::BASE;
 pub use layout::{Layout, Stripe};
+pub use locks::{FileLocks, LockUsage, Locks};
 pub use membership::{Member, Membership};
 pub use names::{Names, names_in_view};
+pub use op::fallocate::Fallocate;
 pub use op::index::INDEX_MAX;
 pub use op::reserve::RESERVED_INODES;
 pub use property::{StoreProperty, base_row, store_property};

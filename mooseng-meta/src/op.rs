@@ -1,15 +1,21 @@
 //! Command implementations. Each validates before it modifies: there is no rollback, so no `?` may follow the first
 //! change.
 
+pub(crate) mod acl;
+pub(crate) mod allocation;
 pub(crate) mod attr;
 pub(crate) mod class;
 pub(crate) mod commit;
 pub(crate) mod create;
+pub(crate) mod event;
+pub(crate) mod fallocate;
 pub(crate) mod grant;
 pub(crate) mod index;
 pub(crate) mod inline;
+pub(crate) mod join_token;
 pub(crate) mod lapse;
 pub(crate) mod lease;
+pub(crate) mod lock;
 pub(crate) mod lost_found;
 pub(crate) mod member;
 mod protection;
@@ -18,9 +24,11 @@ pub(crate) mod region;
 pub(crate) mod rename;
 pub(crate) mod replica;
 pub(crate) mod reserve;
+pub(crate) mod restriction;
 pub(crate) mod setting;
 pub(crate) mod trash;
 pub(crate) mod unlink;
+pub(crate) mod unnamed;
 pub(crate) mod xattr;
 
 use mooseng_types::{InodeId, TimeNs};

@@ -23,7 +23,7 @@ pub(crate) fn committed(
     version: ChunkVersion,
     release: bool,
 ) -> CommittedChunk {
-    CommittedChunk { index, chunk, version, release, written: ByteRanges::new() }
+    CommittedChunk { index, chunk, version, release, written: ByteRanges::new(), blocks: None }
 }
 
 /// Returns a reply as it is replayed: without the flag that indicates no extended attributes.
@@ -117,6 +117,7 @@ impl World {
             name: Self::name(name),
             kind,
             mode: 0o755,
+            umasked: 0,
             uid: 1,
             gid: 2,
             rdev: 0,

@@ -5,6 +5,7 @@
 //! - [`frame`]: the fixed 32-byte header, limits before allocation, an incremental decoder. No I/O.
 //! - [`transport`]: frames over blocking sockets: [`transport::FrameStream`] for one caller at a time,
 //!   [`transport::Mux`] for many in flight, with push.
+//! - [`grpc`]: the administration services over gRPC, on the same port as frames.
 //! - [`status`]: what a failed call means, and whether to send it again.
 //! - [`rpc_metrics`]: RPC metrics, which count and time requests by kind.
 //! - [`token`]: the capability that grants a client access to a chunk.
@@ -12,6 +13,8 @@
 //! - [`limits`]: how much one request may carry.
 //! - [`group_entry`]: the log entries that change the master group.
 //! - [`principal`]: the identity of a sender; [`handshake`]: mutual authentication. No I/O.
+//! - [`join`]: join tokens, and the exchange in which a new machine obtains its keys.
+//! - [`health`]: the health conditions, and how they follow from the masters' replies.
 //! - [`recall`]: the leader's lease recalls.
 //! - [`convert`]: conversion between messages and `mooseng-types`.
 
@@ -23,8 +26,11 @@ mod compat;
 pub mod convert;
 pub mod frame;
 pub mod group_entry;
+pub mod grpc;
 pub mod handshake;
+pub mod health;
 mod hello;
+pub mod join;
 pub mod limits;
 pub mod principal;
 pub mod recall;

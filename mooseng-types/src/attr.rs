@@ -57,6 +57,9 @@ pub struct Attr {
     /// The object.
     pub inode: InodeId,
     /// Distinguishes two objects that would share an inode number; constant for one object.
+    ///
+    /// Within the daemons, and for a client that asks for them, the upper bits hold the
+    /// [extra attributes](crate::attr_extra), which [`Attr::without_extra`] removes.
     pub generation: u64,
     /// The object's type.
     pub kind: FileKind,
@@ -82,7 +85,7 @@ pub struct Attr {
     pub btime: TimeNs,
     /// For a file: counts changes of content and length by any client, independently of its timestamps.
     pub content_version: u64,
-    /// Whether the object has no extended attributes; `false` if unknown.
+    /// Whether the object has no extended attributes, apart from ACLs; `false` if unknown.
     pub bare: bool,
 }
 

@@ -49,7 +49,7 @@ impl FromStr for Consistency {
     type Err = ConsistencyError;
 
     fn from_str(text: &str) -> Result<Self, ConsistencyError> {
-        let level = Self::ALL.into_iter().find(|level| level.name() == text);
+        let level = Self::ALL.into_iter().find(|level| level.name().eq_ignore_ascii_case(text.trim()));
         level.ok_or_else(|| ConsistencyError(text.to_owned()))
     }
 }
@@ -63,7 +63,8 @@ mod tests {
         for level in Consistency::ALL {
             assert_eq!(level.to_string().parse(), Ok(level));
         }
-        let error = "Strong".parse::<Consistency>().unwrap_err().to_string();
-        assert!(error.contains("\"Strong\"") && error.contains("eventual"), "{error}");
+        assert_eq!("Strong".parse(), Ok(Consistency::Strong));
+        let error = "weak".parse::<Consistency>().unwrap_err().to_string();
+        assert!(error.contains("\"weak\"") && error.contains("eventual"), "{error}");
     }
 }

@@ -1,38 +1,54 @@
 //! The end-to-end suites. Each drives a real, mounted cluster as a user would, within a time limit.
 
+mod acl;
 mod bad_start;
 mod bit_rot;
 mod classes;
+mod cli;
+mod copy_range;
 mod counts;
 mod dead_mount;
+mod differential;
 mod erasure_coding;
 mod failover;
 mod fsx;
 mod full_disk;
 mod full_masters;
+mod grpc;
+mod handles;
 mod heal;
+mod health;
+mod input;
+mod join;
 mod journal;
 mod kill_all;
 mod kill_chunkserver;
 mod killed_mounts;
 mod load;
+pub(crate) mod locks;
 mod membership;
 mod outages;
+mod package;
 mod pjdfstest;
 mod power_cuts;
+mod prometheus;
 mod regions;
 mod release_data;
+mod restart;
 mod rolling_upgrade;
 mod shard_loss;
 mod shared;
 mod signals;
 mod smoke;
 mod soak;
+mod sparse;
+mod sparse_file;
 mod stream;
 mod syscall;
 pub(crate) mod tools;
 mod two_mounts;
 mod upgrade;
+mod web;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -145,7 +161,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 28] = [
+pub(crate) const SUITES: [Suite; 43] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -159,20 +175,35 @@ pub(crate) const SUITES: [Suite; 28] = [
         |context| minutes(2 + 2 * killed_mounts::rounds(context)),
         killed_mounts::run,
     ),
+    suite("differential", Busy, |context| minutes(8 + 2 * differential::rounds(context)), differential::run),
     suite("smoke", Busy, |_| minutes(8), smoke::run),
+    suite("copy_range", Busy, |_| minutes(10), copy_range::run),
+    suite("acl", Busy, |_| minutes(10), acl::run),
     suite("membership", Busy, |_| minutes(5), membership::run),
     suite("upgrade", Busy, |_| minutes(4), upgrade::run),
     suite("full_disk", Busy, |_| minutes(5), full_disk::run),
     suite("full_masters", Busy, |_| minutes(6), full_masters::run),
     suite("kill_all", Busy, |context| minutes(2 + kill_all::rounds(context)), kill_all::run),
+    suite("grpc", Busy, |_| minutes(10), grpc::run),
     suite("pjdfstest", Busy, |_| minutes(6), pjdfstest::run),
     suite("regions", Idle, |context| minutes(context.scale(10, 30)), regions::run),
     suite("regions_packets", Idle, |_| minutes(15), regions::run_with_packets),
     suite("outages", Idle, |_| minutes(10), outages::run),
+    suite("locks", Idle, |context| minutes(context.scale(8, 20) + 2 * locks::rounds(context)), locks::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
+    suite("health", Idle, |_| minutes(10), health::run),
+    suite("restart", Idle, |_| minutes(12), restart::run),
+    suite("join", Idle, |_| minutes(10), join::run),
     suite("release_data", Idle, |_| minutes(8), release_data::run),
+    suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
+    suite("web", Idle, |_| minutes(12), web::run),
+    suite("sparse", Idle, |_| minutes(10), sparse::run),
+    suite("handles", Idle, |_| minutes(10), handles::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
+    suite("prometheus", Idle, |_| minutes(10), prometheus::run),
     suite("classes", Idle, |_| minutes(8), classes::run),
+    suite("cli", Idle, |_| minutes(8), cli::run),
+    suite("input", Idle, |_| minutes(6), input::run),
     suite("bad_start", Idle, |_| minutes(6), bad_start::run),
     suite("failover", Exclusive, failover::limit, failover::run),
     suite("counts", Exclusive, |_| minutes(5), counts::run),

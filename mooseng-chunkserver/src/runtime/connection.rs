@@ -1,5 +1,6 @@
 //! Serves one connection. Its reader receives requests and payloads, forwards them down the chain and queues the work
-//! on the disk's threads. The reader blocks on a full queue, never on disk I/O. Request semantics are in `service/request.rs`.
+//! on the disk's threads. The reader blocks on a full queue and for a server-side copy, never on other disk I/O.
+//! Request semantics are in `service/request.rs`.
 
 use std::io::IoSlice;
 use std::sync::atomic::AtomicU64;
@@ -7,8 +8,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use mooseng_env::{Clock, Threads, nonce};
 use mooseng_protocol::frame::Frame;
+use mooseng_protocol::grpc::{Gateway, is_http2};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Principal, Role};
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::token::TokenKey;
@@ -18,12 +21,15 @@ use mooseng_types::ChunkCause;
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::repair::client_latency::ClientLatency;
+use crate::runtime::cluster_clock::ClusterClock;
+use crate::runtime::copier::{self, Copier};
+use crate::runtime::counters::Counters;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
-use crate::service::admin::{Admin, AdminReply};
+use crate::service::admin::{self, Admin, AdminReply};
 use crate::service::completion::{Completion, fault};
 use crate::service::disk_admin::{DiskAdmin, DiskReply};
 use crate::service::request::{Change, Read, Request, Tokens, Work};
@@ -44,13 +50,18 @@ pub(crate) struct Service {
     /// In the order of the store's disks.
     pub(crate) pools: Vec<IoPool>,
     pub(crate) chain: WriteChain,
+    pub(crate) copier: Copier,
     pub(crate) round_trip: Arc<RoundTrip>,
     pub(crate) key: TokenKey,
     pub(crate) keys: Keyring,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) cluster_clock: ClusterClock,
     pub(crate) greeting: pb::HelloReply,
+    /// Serves the connections that carry gRPC.
+    pub(crate) gateway: Gateway,
     /// RPC metrics.
     pub(crate) rpc_metrics: Arc<RpcMetrics>,
+    pub(crate) counters: Counters,
     /// Client request latency.
     pub(crate) clients: Arc<ClientLatency>,
     /// Allowed difference in disk usage, in percentage points, as set by the leader; 0 for unlimited.
@@ -63,10 +74,9 @@ impl Service {
         self.pools.get(self.store.disk_index(chunk))
     }
 
-    /// Reads the monotonic and wall clocks.
+    /// Returns the monotonic time and the masters' wall time.
     pub(crate) fn now(&self) -> Now {
-        let unix_s = u64::try_from(self.clock.wall().raw() / 1_000_000_000).unwrap_or(0);
-        Now { mono: self.clock.monotonic(), unix_s }
+        self.cluster_clock.now(&*self.clock)
     }
 }
 
@@ -77,13 +87,16 @@ pub(crate) fn serve(
     socket: Arc<Socket>,
     on_authenticated: impl FnOnce(Role, &Arc<Outbox>),
 ) {
-    let mut stream = match FrameStream::new(socket) {
+    let mut stream = match FrameStream::new(Arc::clone(&socket)) {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "connection lost before its first frame"),
     };
     let greet = |hello: &pb::Hello| greet(hello, &service.greeting).map(|()| service.greeting.clone());
     let principal = match stream.welcome(&service.keys, nonce(), greet) {
         Ok(principal) => principal,
+        Err(AcceptError::Stranger(_)) if is_http2(stream.reader().buffered()) => {
+            return service.gateway.adopt(socket, stream.reader().buffered());
+        }
         Err(AcceptError::Stranger(error)) => {
             return service.rpc_metrics.rejections().unauthenticated(&stream.reader().peer(), &error);
         }
@@ -111,6 +124,15 @@ pub(crate) fn serve(
     outbox.wait_until_idle();
     outbox.close();
     sender.join();
+}
+
+/// Asks the process to restart if it is the instance that the request names.
+fn restart(frame: &Frame) -> Result<pb::RestartReply, CallError> {
+    let request: pb::RestartRequest = admin::decode(&frame.body)?;
+    let embedded = || CallError::Rejected { message: "this chunkserver is part of another program".into() };
+    let status = mooseng_env::restart::request(request.instance).ok_or_else(embedded)?;
+    let version = env!("CARGO_PKG_VERSION").into();
+    Ok(pb::RestartReply { instance: status.instance, refusal: status.refusal, version })
 }
 
 struct Connection {
@@ -152,6 +174,12 @@ impl Connection {
         if let Err(error) = self.principal.may_send(frame.header.kind) {
             self.service.rpc_metrics.rejections().forbidden(&self.principal.name, &error);
             return Ok(Err(error));
+        }
+        if frame.header.kind == pb::RestartRequest::KIND {
+            return Ok(restart(frame).map(|reply| self.outbox.reply(in_flight, Reply::Restart(reply))));
+        }
+        if frame.header.kind == pb::CopyRangeRequest::KIND {
+            return Ok(self.copy(in_flight, frame));
         }
         if let Some(admin) = Admin::decode(frame.header.kind, &frame.body) {
             return Ok(admin.and_then(|admin| self.administer(in_flight, admin)));
@@ -205,6 +233,12 @@ impl Connection {
         Ok(Ok(()))
     }
 
+    fn copy(&mut self, in_flight: InFlight, frame: &Frame) -> Result<(), CallError> {
+        let reply = copier::copy(&self.service, &mut self.tokens, admin::decode(&frame.body)?)?;
+        self.outbox.reply(in_flight, Reply::Copy(reply));
+        Ok(())
+    }
+
     fn administer(&self, in_flight: InFlight, admin: Admin) -> Result<(), CallError> {
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
         let disk = admin.disk(&service.store)?;
@@ -221,7 +255,11 @@ impl Connection {
         let disk = admin.disk(&service.store)?;
         let job = move || match admin.execute(&service.store, &service.scrubbers, &service.disk_set) {
             Ok(DiskReply::Done) => outbox.reply(in_flight, Reply::Done),
-            Ok(DiskReply::List(list)) => outbox.reply(in_flight, Reply::Disks(list)),
+            Ok(DiskReply::List(mut list)) => {
+                list.rpc_metrics = Some((&service.rpc_metrics.snapshot()).into());
+                list.repair = Some(service.counters.repair());
+                outbox.reply(in_flight, Reply::Disks(list));
+            }
             Err(error) => outbox.refuse(in_flight, &error),
         };
         self.run_on_disk(disk, job)
@@ -340,6 +378,6 @@ impl PendingReply {
     }
 }
 
-fn stopping() -> CallError {
+pub(crate) fn stopping() -> CallError {
     fault(ChunkCause::Stopping, "the server is stopping")
 }

@@ -37,11 +37,18 @@ impl Dispatcher {
     /// Applies the cluster-wide settings from a heartbeat reply.
     pub(crate) fn apply_settings(&self, reply: &pb::HeartbeatReply) {
         self.learn_regions(reply.regions.as_ref());
+        let now_us = self.service.clock.monotonic().as_micros() as u64;
+        self.service.counters.leader_replied_us.store(now_us, Ordering::Relaxed);
         self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);
         self.fetcher.set_limits(ThrottleLimits {
             bytes_per_s: reply.fetch_bytes_per_s,
             adaptive: reply.fetch_gives_way,
         });
+    }
+
+    /// Returns the service on which the commands act.
+    pub(crate) fn service(&self) -> &Service {
+        &self.service
     }
 
     /// Derives the network timers from a master's description of the regions.

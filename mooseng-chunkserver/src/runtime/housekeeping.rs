@@ -40,7 +40,10 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         }
         for (number, running) in running.iter().enumerate() {
             probe_and_purge(service, number, running);
-            start_scrubber(service, number);
+            // A pass that is dated by a wrong clock would hide an overdue one.
+            if service.cluster_clock.has_leader_replied() {
+                start_scrubber(service, number);
+            }
             if round % ROUNDS_PER_CATALOGUE == 0 {
                 queue_catalogue_rewrite(service, number);
             }
@@ -50,6 +53,7 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         service.store.report_failed_disks();
         let percent = service.balance_percent.load(Ordering::Relaxed);
         balance.step(&service.store, service.clock.monotonic(), (percent > 0).then_some(percent));
+        service.copier.trim(service.clock.monotonic());
         for pool in &service.pools {
             pool.write_buffers.trim();
             pool.read_buffers.trim();
@@ -76,10 +80,11 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
     if !running.purging.swap(true, Ordering::AcqRel) {
         let (disk, done) = (Arc::clone(disk), Arc::clone(&running.purging));
         let (store, now) = (Arc::clone(&service.store), service.now());
+        let deletion_time = service.cluster_clock.deletion_time(&*service.clock);
         let purge = move || {
             store.expire_deliveries(now.mono, &disk);
             if !disk.failed() {
-                disk.purge_quarantine(disk.expiry_time(now));
+                disk.purge_quarantine(deletion_time.map_or(0, |time| disk.expiry_time(time)));
             }
             done.store(false, Ordering::Release);
         };

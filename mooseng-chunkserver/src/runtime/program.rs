@@ -6,11 +6,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use mooseng_env::metrics::{Daemon, Endpoint};
+use mooseng_env::restart;
 use signal_hook::iterator::Signals;
 
 use crate::config::Config;
 use crate::error::StartError;
+use crate::identity::first_start;
 use crate::runtime::server::ChunkServer;
 
 /// Run a MooseNG chunkserver, which stores file data on local disks
@@ -20,9 +22,16 @@ struct Arguments {
     /// Read the configuration from this TOML file
     #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/mooseng-chunkserver.toml")]
     config: PathBuf,
-    /// Check the configuration file and exit
+    /// Check the configuration file, print its effective values and exit
     #[arg(long)]
     check_config: bool,
+}
+
+/// Describes the daemon's command line, for its manual page.
+#[doc(hidden)]
+#[must_use]
+pub fn command() -> clap::Command {
+    <Arguments as clap::CommandFactory>::command()
 }
 
 /// Runs a chunkserver with command-line arguments (program name first) until `SIGTERM` or `SIGINT`. Exits with 0 after
@@ -50,18 +59,23 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 }
 
 fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
-    let config = Config::read(&arguments.config)?;
+    let mut config = Config::read(&arguments.config)?;
     if arguments.check_config {
-        config.read_key()?;
+        config.check_machine().map_err(|error| error.in_file(&arguments.config))?;
+        first_start::preview(&mooseng_env::FsDisk, &mut config)?;
+        mooseng_env::config::print(&config);
         return Ok(());
     }
     mooseng_env::daemon::start_logging(config.json_logs);
-    let signals = Signals::new([SIGTERM, SIGINT]);
+    let signals = restart::enable().and_then(|()| Signals::new(restart::SIGNALS));
     let mut signals = signals.map_err(StartError::io("listen for signals"))?;
+    let endpoint = Endpoint::start(Daemon::Chunkserver, &config.name, &config.metrics_listen);
     let server = ChunkServer::start(config)?;
+    let monitor = server.monitor();
+    endpoint.rename(&monitor.service.greeting.name);
+    endpoint.attach(monitor);
     mooseng_env::daemon::notify("READY=1");
-    signals.forever().next();
-    mooseng_env::daemon::notify("STOPPING=1");
+    restart::wait_for_shutdown(signals.forever());
     server.stop();
-    Ok(())
+    restart::finish().map_err(StartError::io("restart"))
 }

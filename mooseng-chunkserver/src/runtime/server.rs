@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use mooseng_env::daemon::{open_files_limit, raise_open_files};
 use mooseng_env::{Clock, Disk, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
+use mooseng_protocol::grpc::{CHUNKSERVER_ADMIN, Gateway, Relay};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
@@ -21,15 +22,19 @@ use crate::control::heartbeat::{Reporter, Topology};
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::error::StartError;
-use crate::identity::{Identity, ServerUuid};
+use crate::identity::{ServerUuid, first_start};
+use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::connection::Service;
 use crate::runtime::connection_table::Connections;
+use crate::runtime::copier::Copier;
+use crate::runtime::counters::Counters;
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::dispatch::Dispatcher;
 use crate::runtime::fetcher::Fetcher;
 use crate::runtime::housekeeping::run_housekeeping;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::master_link::{self, LinkContext};
+use crate::runtime::metrics::Monitor;
 use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
@@ -47,19 +52,20 @@ pub struct ChunkServer {
     connections: Arc<Connections>,
     listener: Arc<TcpListener>,
     address: SocketAddr,
+    heartbeat: Duration,
     threads: Threads,
     stopped: AtomicBool,
 }
 
 impl ChunkServer {
     /// Starts a chunkserver. It is serving on return, and connects to the masters in the background.
-    pub fn start(config: Config) -> Result<Self, StartError> {
+    pub fn start(mut config: Config) -> Result<Self, StartError> {
+        config.normalize()?;
         config.check()?;
         let secret = config.read_key()?;
         let keys = Keyring::derive(secret.bytes());
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
-        let identity =
-            Identity::load(&*disk, &SystemEntropy, &config.data, ClusterId::parse(&config.cluster_id))?;
+        let identity = first_start::open(&*disk, &SystemEntropy, &mut config)?;
         let epoch = Epoch::load(Arc::clone(&disk), &config.data)?;
         let (uuid, cluster) = (identity.uuid, identity.cluster);
         let (disk_set, states) =
@@ -77,22 +83,27 @@ impl ChunkServer {
         let (hello, greeting) = introductions(&config, cluster)?;
         let round_trip = Arc::<RoundTrip>::default();
         let caller = Caller::new(hello, keys.of(Role::Chunkserver).clone(), nonce);
-        let pools = start_pools(&config)?;
         let scrubbers = Arc::new(Scrubbers::new(&store, config.scrub_period()));
+        let rpc_metrics = Arc::<RpcMetrics>::default();
+        let relay = Relay::new(CHUNKSERVER_ADMIN, &keys, config.levels()?, Arc::clone(&rpc_metrics), nonce);
         let service = Arc::new(Service {
             store,
             disk_set,
             events: Arc::clone(&events),
             scrubbers,
-            pools,
+            pools: start_pools(&config)?,
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
+            copier: Copier::new(caller.clone()),
             round_trip,
             key: TokenKey::new(secret.bytes()),
             keys,
             clock,
             greeting,
-            rpc_metrics: Arc::default(),
+            gateway: Gateway::new(relay),
+            rpc_metrics,
+            counters: Counters::default(),
             clients: Arc::default(),
+            cluster_clock: ClusterClock::default(),
             balance_percent: AtomicU64::new(0),
         });
         let fetcher =
@@ -113,6 +124,7 @@ impl ChunkServer {
             connections: Arc::new(Connections::new(descriptors.connections)),
             listener: Arc::new(listener),
             address,
+            heartbeat: context.heartbeat,
             threads: Threads::default(),
             stopped: AtomicBool::new(false),
         };
@@ -125,6 +137,12 @@ impl ChunkServer {
     #[must_use]
     pub fn rpc_metrics(&self) -> &RpcMetrics {
         &self.service.rpc_metrics
+    }
+
+    /// Returns the source of the server's metrics and readiness.
+    pub(crate) fn monitor(&self) -> Arc<Monitor> {
+        let (service, fetcher) = (Arc::clone(&self.service), Arc::clone(&self.fetcher));
+        Arc::new(Monitor { service, fetcher, heartbeat: self.heartbeat })
     }
 
     /// Returns the listen address.
@@ -140,6 +158,7 @@ impl ChunkServer {
             return;
         }
         self.connections.stop(&self.listener);
+        self.service.gateway.stop();
         self.fetcher.stop();
         self.events.stop();
         self.threads.join();
@@ -228,7 +247,7 @@ fn start_pools(config: &Config) -> Result<Vec<IoPool>, StartError> {
 }
 
 fn listen(address: &str) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|error| {
+    mooseng_env::config::listen_address(address).and_then(TcpListener::bind).map_err(|error| {
         StartError::named(format!(
             "listen: {address}: {error}: stop what uses the port, or choose another address"
         ))

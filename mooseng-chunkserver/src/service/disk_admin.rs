@@ -68,7 +68,9 @@ impl DiskAdmin {
         disk_set: &DiskSet,
     ) -> Result<DiskReply, CallError> {
         let Self::Set { root, state, force } = self else {
-            return Ok(DiskReply::List(pb::ListDisksReply { disks: disk_status(store, scrubbers) }));
+            // The runtime adds its counters.
+            let list = pb::ListDisksReply { disks: disk_status(store, scrubbers), ..Default::default() };
+            return Ok(DiskReply::List(list));
         };
         let (number, disk) = find(store, root)?;
         let scrubber = scrubbers.get(number);
@@ -177,6 +179,8 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
             damaged_found: scrub.damaged_found,
             state: state.into(),
             reason: disk.reason(),
+            volume: disk.volume(),
+            scrub_paused: scrub.paused,
             scrub_period_s: scrubbers.get(number).map_or(0, Scrubber::period_s),
         }
     };

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
+use mooseng_types::metrics::Counter;
 use mooseng_types::{ClusterId, ReplicaId};
 
 use self::anchor::{AnchoredDisk, out_of_files};
@@ -71,6 +72,8 @@ pub(crate) struct ChunkDisk {
     fingerprint: Mutex<Option<Fingerprint>>,
     total_bytes: AtomicU64,
     free_bytes: AtomicU64,
+    /// Identifies its file system; 0 if unknown.
+    volume: AtomicU64,
     copies: AtomicU64,
     incoming: AtomicU64,
     pub(super) quarantine: Quarantine,
@@ -85,6 +88,10 @@ pub(crate) struct ChunkDisk {
     damaged: Damaged,
     pub(super) change_log: ChangeLog,
     pub(super) create_log: CreateLog,
+    /// Copies moved aside as damaged since the server started.
+    pub(crate) damaged_copies: Counter,
+    /// Bytes verified by scrubbing or on request since then.
+    pub(crate) verified_bytes: Counter,
 }
 
 /// Distinguishes a disk from a replacement and from an empty mount point.
@@ -125,9 +132,12 @@ impl ChunkDisk {
             fingerprint: Mutex::default(),
             total_bytes: AtomicU64::new(0),
             free_bytes: AtomicU64::new(0),
+            volume: AtomicU64::new(0),
             copies: AtomicU64::new(0),
             incoming: AtomicU64::new(0),
             unrecorded_loss: AtomicBool::new(false),
+            damaged_copies: Counter::new(),
+            verified_bytes: Counter::new(),
         }
     }
 
@@ -135,6 +145,7 @@ impl ChunkDisk {
     pub(super) fn prepare(&self) -> io::Result<()> {
         let fingerprint = self.read_fingerprint()?;
         *self.lock_fingerprint() = Some(fingerprint);
+        self.volume.store(self.disk.volume(&self.root).unwrap_or(0), Ordering::Relaxed);
         self.anchored.attach(&self.root.join(IDENTITY_FILE))?;
         for low in 0..=255 {
             self.disk.create_dir_all(&self.root.join(format!("{low:02x}")))?;
@@ -212,6 +223,11 @@ impl ChunkDisk {
     /// Returns the total and free bytes as last measured.
     pub(crate) fn space(&self) -> (u64, u64) {
         (self.total_bytes.load(Ordering::Relaxed), self.free_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Returns the id of its file system, which other disks and servers may share; 0 if unknown.
+    pub(crate) fn volume(&self) -> u64 {
+        self.volume.load(Ordering::Relaxed)
     }
 
     /// Describes the disk, with index `disk`, for placement. Returns `None` if it accepts no new copies.
@@ -414,6 +430,7 @@ impl ChunkDisk {
 
     /// Moves a copy's remaining files to `damaged/` and reports it lost. It stays broken across restarts.
     pub(super) fn move_aside(&self, replica: ReplicaId, why: &str) {
+        self.damaged_copies.add(1);
         self.damaged.mark(replica);
         self.move_to_damaged(replica, false);
         tracing::error!(

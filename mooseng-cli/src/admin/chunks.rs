@@ -6,7 +6,7 @@ use serde::Serialize;
 use super::{Masters, call_leader};
 
 /// Sums over all chunks.
-#[derive(Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct ChunkHealth {
     pub(crate) matrix: Vec<ChunkCount>,
     pub(crate) conditions: Vec<ConditionCount>,
@@ -20,13 +20,10 @@ pub(crate) struct ChunkHealth {
     pub(crate) marked: u64,
     /// Entries in `lost+found`.
     pub(crate) lost_and_found: u64,
-    /// Clients with recent write-back failures that no program was notified of, and how many.
-    #[serde(skip)]
-    pub(crate) losses: Vec<(String, u64)>,
 }
 
 /// The number of chunks with a given goal and number of live copies.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct ChunkCount {
     pub(crate) wanted: u32,
     pub(crate) live: u32,
@@ -34,7 +31,7 @@ pub(crate) struct ChunkCount {
 }
 
 /// Chunks in a condition.
-#[derive(Debug, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(crate) struct ConditionCount {
     pub(crate) condition: &'static str,
     pub(crate) chunks: u64,
@@ -75,6 +72,5 @@ pub(crate) fn chunk_health(masters: &Masters) -> anyhow::Result<ChunkHealth> {
         complete: reply.complete,
         marked: reply.marked,
         lost_and_found: reply.lost_and_found,
-        losses: reply.losses.into_iter().map(|it| (it.client, it.count)).collect(),
     })
 }

@@ -32,7 +32,7 @@ impl EventTime {
         self.asked
     }
 
-    fn reply_stamp(self) -> u64 {
+    pub(super) fn reply_stamp(self) -> u64 {
         self.told
     }
 }
@@ -95,7 +95,7 @@ impl File {
 
     /// Handles the reply to a local change. Attributes received meanwhile that are still newer come from another
     /// client.
-    fn changed(&mut self, outcome: Result<(), ClientError>) -> Result<(), ClientError> {
+    pub(super) fn changed(&mut self, outcome: Result<(), ClientError>) -> Result<(), ClientError> {
         if let Some((attr, request_stamp, reply_stamp)) = self.deferred_reply.take() {
             self.take_attr(attr, request_stamp, reply_stamp, false);
         }
@@ -160,8 +160,14 @@ impl File {
             ClientError::Refused(FsError::NoSpace) => Loss::Unwritable(ChunkCause::Full),
             other => loss_of(other),
         };
+        // Another client has made the file immutable or append-only since the data was accepted.
+        let is_forbidden = error.is(FsError::NotPermitted);
+        if is_forbidden {
+            self.fence.rescue(self.buffer.overlay(key.index.start(), mooseng_types::CHUNK_SIZE));
+        }
         if self.buffer.discard_chunk(key.index, false) {
             self.losses.note(loss);
+            self.hide_dropped();
             // The refusal does not affect other chunks, so a flush continues with them.
             if matches!(error, ClientError::Refused(_)) && !at_stake {
                 return Ok(());
@@ -177,22 +183,7 @@ impl File {
         };
         match result {
             Ok(()) if lease.is_newest(granted.identity()) && !lease.may_be_recreated() => {
-                // A write that was confirmed meanwhile may have reached the copies after the sync.
-                let is_synced = job.sync && lease.confirmed == job.follows;
-                lease.confirm(granted.version, job.begun);
-                if is_synced {
-                    lease.adopted(&job.grant, Some((lease.confirmed, &ByteRanges::default())), job.begun);
-                }
-                lease.pieces.add(job.offset_in_chunk());
-                if let Some(patch) = &mut lease.patch {
-                    patch.confirm(job.offset_in_chunk(), job.piece.data.len());
-                }
-                let end = job.piece.offset + job.piece.data.len() as u64;
-                lease.acked_end = lease.acked_end.max(end);
-                self.acked_end = self.acked_end.max(end);
-                if job.lease.index.raw() == 0 {
-                    self.content.set_layout(Layout::Chunks);
-                }
+                self.acknowledged(job, job.piece.data.len());
                 self.buffer.finish(&job.piece);
             }
             // The lease is being or has been replaced, so it is uncertain which copies have the piece.
@@ -208,8 +199,35 @@ impl File {
         }
     }
 
+    /// Records that every copy has `bytes` bytes at the job's offset.
+    pub(super) fn acknowledged(&mut self, job: &WriteJob, bytes: usize) {
+        let Some(lease) = self.lease(job.lease) else { return };
+        // A write that was confirmed meanwhile may have reached the copies after the sync.
+        let is_synced = job.sync && lease.confirmed == job.follows;
+        lease.confirm(job.grant.chunk.version, job.begun);
+        let (offset, length) = (job.offset_in_chunk(), bytes as u64);
+        match job.piece.is_hole {
+            true => lease.blocks.punch(offset, length, lease.confirmed),
+            false => lease.blocks.write(offset, length),
+        }
+        if is_synced {
+            lease.adopted(&job.grant, Some((lease.confirmed, &ByteRanges::default())), job.begun);
+        }
+        lease.pieces.add(job.offset_in_chunk());
+        if let Some(patch) = &mut lease.patch {
+            patch.confirm(job.offset_in_chunk(), bytes);
+        }
+        let end = job.piece.offset + length;
+        lease.acked_end = lease.acked_end.max(end);
+        self.acked_end = self.acked_end.max(end);
+        if job.lease.index.raw() == 0 {
+            self.content.set_layout(Layout::Chunks);
+        }
+    }
+
     fn lose_piece(&mut self, piece: &Piece, loss: Loss) {
         self.buffer.finish(piece);
+        self.hide_dropped();
         self.losses.note(loss);
     }
 
@@ -261,10 +279,10 @@ impl File {
                 Ok(())
             }
             Err(error) if job.append.is_some() => Err(error),
-            Err(ClientError::Refused(FsError::Stale)) => {
+            Err(ClientError::Refused(refusal @ (FsError::Stale | FsError::NotPermitted))) => {
                 self.fence.rescue([job.piece.clone()]);
-                self.lose_piece(&job.piece, Loss::Conflict);
-                self.hide_dropped();
+                let loss = if refusal == FsError::Stale { Loss::Conflict } else { Loss::Refused(refusal) };
+                self.lose_piece(&job.piece, loss);
                 Ok(())
             }
             Err(error) => {
@@ -286,6 +304,7 @@ impl File {
                 for ((key, confirmed), chunk) in job.leases.iter().zip(&job.commit.chunks) {
                     if let Some(lease) = self.lease(*key) {
                         lease.committed(*confirmed);
+                        lease.blocks.committed(attr.size.saturating_sub(key.index.start()));
                         lease.patch.iter_mut().for_each(|patch| patch.commit(&chunk.written));
                     }
                     // Drop the old location, which would be used again after the lease ends.
@@ -433,10 +452,19 @@ impl File {
         }
     }
 
-    fn take_attr(&mut self, attr: Attr, request_stamp: u64, reply_stamp: u64, is_local: bool) -> bool {
+    pub(super) fn take_attr(
+        &mut self,
+        attr: Attr,
+        request_stamp: u64,
+        reply_stamp: u64,
+        is_local: bool,
+    ) -> bool {
         let next = self.content.attr().map(|known| known.content_version.wrapping_add(1));
         if self.changing && !is_local && next == Some(attr.content_version) {
-            self.deferred_reply = Some((attr, request_stamp, reply_stamp));
+            if self.deferred_reply.is_none_or(|(deferred, ..)| deferred.ctime <= attr.ctime) {
+                self.deferred_reply = Some((attr, request_stamp, reply_stamp));
+                self.content.apply_permissions(&attr);
+            }
             return false;
         }
         if !self.content.apply_attr(attr, request_stamp, reply_stamp, is_local) {
@@ -456,7 +484,8 @@ impl File {
     pub fn visible(&self) -> Option<Attr> {
         let mut attr = self.content.attr()?;
         if !self.is_clean() {
-            attr.size = attr.size.max(self.size);
+            let size = attr.size.max(self.size);
+            attr = Attr { size, ..attr }.with_allocated(self.allocated_with_dirty(&attr, size));
             if let Some(mtime) = self.mtime {
                 attr.mtime = mtime;
                 attr.ctime = attr.ctime.max(mtime);

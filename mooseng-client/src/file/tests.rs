@@ -2,10 +2,12 @@
 
 mod append;
 mod cluster;
+mod copy;
 mod encoded;
 mod faults;
 mod regions;
 mod release;
+mod sparse;
 mod write_back;
 
 use mooseng_types::{CHUNK_SIZE, ChunkIndex, Code, FsError, SetAttr, TimeNs};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FsError, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
+use mooseng_types::{AclKind, Attr, FsError, InodeFlags, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
 
 use super::Client;
 use super::executor::WAIT_MAX;
@@ -18,8 +18,24 @@ use crate::{ClientError, Result};
 const CAPABILITIES: &[u8] = b"security.capability";
 
 impl Client {
+    /// Makes all methods return [extra attributes](mooseng_types::attr_extra): flags and allocated space. The field
+    /// `generation` is then constant only after [`Attr::without_extra`].
+    pub fn report_extra_attributes(&self) {
+        self.reports_extra.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns attributes as a public method returns them.
+    pub(super) fn exported(&self, attr: Attr) -> Attr {
+        if self.reports_extra.load(Ordering::Relaxed) { attr } else { attr.without_extra() }
+    }
+
     /// Returns an object's attributes, including this client's uncommitted writes.
     pub fn getattr(&self, inode: InodeId) -> Result<Attr> {
+        self.fetch_attr(inode).map(|attr| self.exported(attr))
+    }
+
+    /// Like `getattr`, always with the extra attributes.
+    pub(crate) fn fetch_attr(&self, inode: InodeId) -> Result<Attr> {
         let requested_at = self.meta_cache.stamp();
         let reply = self.masters.get_attr(inode)?;
         self.meta_cache.insert_attr(&reply, requested_at);
@@ -29,14 +45,15 @@ impl Client {
     /// Like `getattr`, for callers that cache the result. Also returns how long it may be cached, if less than
     /// configured. The result is as current as the client's consistency level requires.
     pub fn getattr_cached(&self, inode: InodeId) -> Result<(Attr, Duration)> {
-        self.follower_getattr(inode)?.map_or_else(|| self.getattr_current(inode), Ok)
+        let (attr, ttl) = self.follower_getattr(inode)?.map_or_else(|| self.getattr_current(inode), Ok)?;
+        Ok((self.exported(attr), ttl))
     }
 
     /// Like `getattr_cached`, but never from a follower.
     pub(crate) fn getattr_current(&self, inode: InodeId) -> Result<(Attr, Duration)> {
         match self.cached_attr(inode) {
             Some(loaded) => Ok(loaded),
-            None => Ok((self.getattr(inode)?, Duration::MAX)),
+            None => Ok((self.fetch_attr(inode)?, Duration::MAX)),
         }
     }
 
@@ -47,6 +64,13 @@ impl Client {
 
     /// Changes attributes. A size change first flushes and commits written data and releases the leases.
     pub fn setattr(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
+        if change.atime.is_some() {
+            self.cancel_read(inode);
+        }
+        self.change_attributes(inode, change).map(|attr| self.exported(attr))
+    }
+
+    fn change_attributes(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
         self.writable()?;
         if change.size.is_some() {
             self.flush_closed(Some(inode));
@@ -61,7 +85,11 @@ impl Client {
         if self.waits_for_content(&loaded, change)? {
             return loaded.enter(self).visible().ok_or_else(|| FsError::Stale.into());
         }
-        if change.size.is_some() {
+        if let Some(size) = change.size {
+            // The truncation would discard the buffered data that gives such a lease its commit.
+            if size > 0 && loaded.enter(self).file.has_holes_under_lease() {
+                self.flush_and_commit(&loaded, false)?;
+            }
             let truncate = Truncate::new(&mut loaded.enter(self).file, change, self.clock.monotonic());
             let truncated = self.run(&loaded, truncate);
             self.meta_cache.invalidate([inode]);
@@ -209,7 +237,8 @@ impl Client {
     /// The value of an extended attribute.
     pub fn getxattr(&self, inode: InodeId, name: &[u8]) -> Result<Bytes> {
         // The kernel asks for `security.capability` before it writes, and `ls -l` for `security.selinux` of every file.
-        if self.is_bare(inode) {
+        let acl = AclKind::of_attribute(name).map_or(InodeFlags::NONE, AclKind::flag);
+        if self.is_bare(inode, acl) {
             return Err(FsError::NoAttribute.into());
         }
         match self.ask_follower(inode, || self.masters.follower_get_xattr(inode, name))? {
@@ -218,14 +247,16 @@ impl Client {
         }
     }
 
-    /// Whether an object is known to have no extended attributes.
-    fn is_bare(&self, inode: InodeId) -> bool {
-        self.meta_cache.attr(inode, |attr, _| attr).is_some_and(|(attr, _)| attr.bare)
+    /// Whether an object is known to have no ordinary extended attributes, and none of these ACLs.
+    fn is_bare(&self, inode: InodeId, acls: InodeFlags) -> bool {
+        self.meta_cache
+            .attr(inode, |attr, _| attr)
+            .is_some_and(|(attr, _)| attr.bare && !attr.flags().has(acls))
     }
 
     /// The names of all extended attributes.
     pub fn listxattr(&self, inode: InodeId) -> Result<Vec<Bytes>> {
-        if self.is_bare(inode) {
+        if self.is_bare(inode, InodeFlags::ACLS) {
             return Ok(Vec::new());
         }
         match self.ask_follower(inode, || self.masters.follower_list_xattr(inode))? {

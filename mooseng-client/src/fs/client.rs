@@ -10,8 +10,10 @@ use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::rpc_metrics::{ByteCounts, Snapshot};
 use mooseng_types::{Attr, Consistency, InodeId};
 
+use super::access_times::Relatime;
 use super::inode::Inode;
 use super::keepalive::{self, EventReceiver, Events};
+use super::locks::LockService;
 use super::{dirty_files, write_back};
 use crate::cache::prefetch::DirPrefetch;
 use crate::config::{ClientConfig, ClientOptions, FsyncMode};
@@ -76,6 +78,7 @@ pub struct Client {
     pub(crate) connectors: Workers,
     pub(crate) stale_pages: Arc<StalePages>,
     pub(crate) meta_cache: Arc<SharedCache>,
+    pub(crate) locks: Arc<LockService>,
     /// Locked after everything else.
     dir_prefetch: Mutex<DirPrefetch>,
     /// Locked before `inodes`, which is locked before a file.
@@ -88,8 +91,16 @@ pub struct Client {
     mapped: Mutex<BTreeMap<InodeId, Duration>>,
     /// The longest time for which the kernel caches a follower's answer.
     pub(crate) follower_ttl_max: Duration,
+    /// Whether a mount supports ACLs.
+    pub(crate) has_acls: bool,
+    /// Whether a mount reports birth times.
+    pub(crate) has_birth_times: bool,
+    /// Present if reads update access times.
+    pub(super) relatime: Option<Relatime>,
     /// Closed files are being released in the background.
     is_releasing: AtomicBool,
+    /// The caller has asked for extra attributes.
+    pub(super) reports_extra: AtomicBool,
     events: Events,
     threads: Threads,
 }
@@ -120,13 +131,14 @@ impl Client {
     }
 
     fn start(
-        options: ClientOptions,
+        mut options: ClientOptions,
         key: PrincipalKey,
         clock: Arc<dyn Clock>,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Arc<Self>> {
         options
-            .check()
+            .normalize()
+            .and_then(|()| options.check())
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
         let config = options.config.clone();
         let begun = clock.unsuspended();
@@ -134,7 +146,7 @@ impl Client {
             (Identity::of(&options, key, &*entropy), RpcMetrics::new(Arc::clone(&clock)));
         let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
         let op_queue = SharedOpQueue::new(config.name_delay(), Arc::clone(&meta_cache), Arc::clone(&clock));
-        let masters = MasterClient::connect(
+        let masters = Arc::new(MasterClient::connect(
             &options,
             identity.clone(),
             START_TIMEOUT,
@@ -142,7 +154,7 @@ impl Client {
             op_queue,
             Arc::clone(&clock),
             entropy,
-        )?;
+        )?);
         meta_cache.begin(masters.session().read_lease, begun);
         let ((events, receiver), timers) = (Events::new(), masters.timers());
         let is_cached = matches!(options.consistency, Consistency::Bounded | Consistency::Eventual);
@@ -175,10 +187,16 @@ impl Client {
             remembered: Mutex::default(),
             mapped: Mutex::default(),
             follower_ttl_max: Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 }),
+            has_acls: options.acl,
+            has_birth_times: options.birth_time,
+            relatime: (options.relatime && !config.read_only).then(Relatime::default),
             is_releasing: AtomicBool::new(false),
+            reports_extra: AtomicBool::new(false),
             events,
             threads: Threads::default(),
-            masters: Arc::new(masters),
+            locks: LockService::new(Arc::clone(&masters), Arc::clone(&clock), config.retry_ms)
+                .map_err(no_thread)?,
+            masters,
             config,
             clock,
         });
@@ -272,8 +290,12 @@ impl Client {
             tracing::error!(%error, "failed to flush delegated operations at shutdown; they may be lost");
             outcome = outcome.and(Err(error));
         }
+        if let Err(error) = self.send_access_times() {
+            tracing::warn!(%error, "failed to send access times at shutdown; dropping them");
+        }
         outcome = outcome.and(self.report_losses());
         self.masters.begin_closing();
+        self.locks.close();
         self.masters.op_queue().close();
         self.write_back.close();
         self.flushers.close();

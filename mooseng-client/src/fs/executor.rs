@@ -15,6 +15,7 @@ use crate::file::{
 };
 use crate::runtime::dirty_files::SmallFile;
 use crate::runtime::messages::WriteOptions;
+use crate::runtime::revocations::Subject;
 use crate::{ClientError, Result, interrupt, lock};
 
 /// Longest wait before the core is polled again, in case a change is not signalled.
@@ -60,6 +61,17 @@ impl Client {
     fn run_watched<O: Operation>(
         &self,
         inode: &Inode,
+        operation: O,
+        time_limit: WaitLimit,
+        watch: impl FnMut(&O, &InodeGuard<'_>),
+    ) -> Result<O::Output> {
+        let run = || self.run_steps(inode, operation, time_limit, watch);
+        self.masters.revocations.scope(Subject::Data(inode.id), run)
+    }
+
+    fn run_steps<O: Operation>(
+        &self,
+        inode: &Inode,
         mut operation: O,
         time_limit: WaitLimit,
         mut watch: impl FnMut(&O, &InodeGuard<'_>),
@@ -69,6 +81,10 @@ impl Client {
         loop {
             let now = self.clock.monotonic();
             let spent = now.saturating_sub(*begun.get_or_insert(now));
+            if let Err(error) = self.masters.revocations.check() {
+                operation.abandon(&mut core.file);
+                return Err(error);
+            }
             match operation.next(&mut core.file, now) {
                 Step::Done(result) => {
                     operation.abandon(&mut core.file);
@@ -124,7 +140,10 @@ impl Client {
             }
             Action::Write(job) => {
                 let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
-                let done = self.chunks.write(&job.grant, job.offset_in_chunk(), &job.piece.data, how);
+                let done = match job.is_hole() {
+                    true => self.chunks.punch(&job, how),
+                    false => self.chunks.write(&job.grant, job.offset_in_chunk(), &job.piece.data, how),
+                };
                 Event::Wrote(job, done)
             }
             Action::Adopt(job) => {
@@ -201,7 +220,7 @@ impl Client {
     /// Commits data that the chunkservers have. The new content must never be visible with the old attributes.
     fn commit(&self, inode: InodeId, job: &CommitJob) -> Result<Attr> {
         let Some(loaded) = self.loaded_inode(inode) else {
-            return self.masters.commit_write(inode, &job.commit);
+            return self.masters.commit_write(inode, job);
         };
         let together = {
             let mut core = loaded.enter(self);
@@ -211,9 +230,9 @@ impl Client {
         };
         let Some((ctime, change)) = together else {
             self.send_attributes_once(&loaded)?;
-            return self.masters.commit_write(inode, &job.commit);
+            return self.masters.commit_write(inode, job);
         };
-        let done = self.masters.commit_new(inode, &job.commit, ctime, change);
+        let done = self.masters.commit_new(inode, job, ctime, change);
         if change.is_some() {
             loaded.enter(self).attrs.end(done.is_ok());
             loaded.wake();

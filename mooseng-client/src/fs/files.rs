@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FILE_SIZE_MAX, FileKind, FileName, FsError, InodeId, SetAttr};
+use mooseng_types::{Attr, FILE_SIZE_MAX, FileKind, FileName, FsError, InodeFlags, InodeId};
 
 use super::Client;
 use super::executor::WaitLimit;
@@ -31,20 +31,35 @@ impl Client {
         node: &NewNode,
         exclusive: bool,
     ) -> Result<(Attr, Arc<OpenFile>)> {
+        self.create_masked(parent, name, node, exclusive, 0)
+    }
+
+    /// Like `create`, and applies `umask` unless the directory has a default ACL.
+    pub(crate) fn create_masked(
+        self: &Arc<Self>,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        exclusive: bool,
+        umask: u16,
+    ) -> Result<(Attr, Arc<OpenFile>)> {
         self.writable()?;
+        let (node, umasked) = node.masked(umask);
         let mut tries = 0;
         loop {
             let number = self.opens().begin_create();
             let requested_at = self.next_stamp();
-            let created = match self.masters.op_queue().make(parent, name, node, Some(number)) {
-                Some(created) => Ok(created),
-                None => {
-                    self.change_name(parent, name, || self.masters.create(parent, name, node, Some(number)))
-                }
-            };
+            let created = self
+                .make_delegated((parent, name), (&node, umasked), Some(number))
+                .transpose()
+                .unwrap_or_else(|| {
+                    self.change_name(parent, name, || {
+                        self.masters.create(parent, name, &node, Some(number), umasked)
+                    })
+                });
             self.opens().end_create(number, created.as_ref().ok().map(|attr| attr.inode));
             match created {
-                Ok(attr) => return Ok((attr, self.opened_by_create(attr, requested_at))),
+                Ok(attr) => return Ok((self.exported(attr), self.opened_by_create(attr, requested_at))),
                 Err(error) if !error.is(FsError::Exists) || exclusive => return Err(error),
                 Err(_) => {}
             }
@@ -58,7 +73,7 @@ impl Client {
         }
     }
 
-    fn opened_by_create(&self, attr: Attr, requested_at: u64) -> Arc<OpenFile> {
+    pub(super) fn opened_by_create(&self, attr: Attr, requested_at: u64) -> Arc<OpenFile> {
         let inode = self.load_inode(attr.inode);
         let mut core = inode.enter(self);
         core.file.apply_attr(attr, requested_at, self.next_stamp());
@@ -113,7 +128,7 @@ impl Client {
         let opened = opened?;
         let attr = opened.attr;
         // Use the masters' reply: what other threads have cached meanwhile may be older.
-        if attr.nlink < links_min {
+        if attr.nlink < links_min && !attr.flags().has(InodeFlags::LINKABLE) {
             self.opens().closed(inode);
             return Err(FsError::Stale.into());
         }
@@ -296,19 +311,5 @@ impl Client {
             return outcome;
         }
         file.report_error(&mut file.inode.enter(self), syscall).and(outcome)
-    }
-
-    /// Reserves nothing, but makes the file at least `offset + length` long, as `posix_fallocate(3)` promises.
-    pub fn fallocate(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<()> {
-        self.writable()?;
-        let end = offset.checked_add(length).filter(|end| *end <= FILE_SIZE_MAX);
-        let end = end.ok_or(FsError::FileTooLarge)?;
-        if end > file.inode.enter(self).file.size() {
-            let attr = self.getattr(file.inode())?;
-            if end > attr.size {
-                self.setattr(file.inode(), SetAttr { size: Some(end), ..SetAttr::default() })?;
-            }
-        }
-        Ok(())
     }
 }

@@ -15,6 +15,7 @@ use prost::Message as _;
 
 use super::Client;
 use super::executor::WaitLimit;
+use super::locks::LockService;
 use super::write_back::IDLE;
 use crate::cache::MetaCache;
 use crate::lock;
@@ -157,6 +158,7 @@ pub(crate) fn run(
         if now.saturating_sub(last_tick) >= TICK {
             last_tick = now;
             release_idle(&client, now);
+            client.send_access_times_soon(now);
             lock(&masters.contents).trim(now);
             client.chunks.trim();
             client.write_memory.trim();
@@ -236,6 +238,14 @@ impl KeepAlive<'_> {
         request.delegated = dirty_files.map(InodeId::raw).collect();
     }
 
+    /// Other clients wait for this kernel's cache and for pending write-back only while the masters receive keep-alives.
+    fn keep_leases_in_use(&self, client: &Client) {
+        let reads = client.opens().is_any_open();
+        if reads || !client.dirty_files.list().is_empty() || self.masters.op_queue().unsent().is_some() {
+            client.meta_cache.enter().need_leases();
+        }
+    }
+
     /// Sends a keep-alive if one is due. Returns whether another must follow at once, because the read leases expired
     /// and can be reacquired.
     fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
@@ -246,12 +256,7 @@ impl KeepAlive<'_> {
         }
         let (leader, term) = self.masters.leader();
         self.keep_connected(client, &leader, now);
-        let reads = client.opens().is_any_open();
-        if reads || !client.dirty_files.list().is_empty() || self.masters.op_queue().unsent().is_some() {
-            // Other clients wait for this kernel's cache and for pending write-back only while the masters receive
-            // keep-alives.
-            client.meta_cache.enter().need_leases();
-        }
+        self.keep_leases_in_use(client);
         let read_epoch = client.meta_cache.enter().epoch();
         // A new leader does not know the open files, and a client that gives up its read leases must list them again.
         let current = Some((term, session.id, read_epoch));
@@ -265,6 +270,7 @@ impl KeepAlive<'_> {
             session: session.id.raw(),
             read_epoch,
             recent_losses,
+            traffic: Some(self.masters.metrics().traffic()),
             ..Default::default()
         };
         if list || client.opens().has_unlisted() {
@@ -278,16 +284,13 @@ impl KeepAlive<'_> {
             let is_leader = *control.address == *leader;
             match result {
                 Ok(reply) => {
-                    client.set_timers(Timers::from_wire(reply.regions.as_ref()));
-                    self.masters.watch().set_masters(&reply.masters);
+                    apply_reply(client, &reply, sent, session.timeout);
                     self.masters.watch().claimed_under(term, &control.address);
                     let (leader, term) = self.masters.leader();
                     // If the leader has changed meanwhile, the next round reports to the new one.
                     self.reported_for =
                         (*leader == *control.address).then_some((term, session.id, read_epoch));
                     let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
-                    // Set the reservation before extending the read leases, which determine how long it is valid.
-                    client.dirty_files.set_reserved(reply.write_back_bytes);
                     let stamp = client.next_stamp();
                     let is_over = client.meta_cache.enter().renewed(read_epoch, sent, counts_for, stamp);
                     self.last_alive = (!is_over).then_some(now);
@@ -319,6 +322,16 @@ impl KeepAlive<'_> {
         }
         false
     }
+}
+
+/// Applies a keep-alive that was `sent` at that time. The read leases are extended afterwards, because they determine how
+/// long the reservation is valid.
+fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, timeout: Duration) {
+    client.masters.kept_alive();
+    client.masters.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
+    client.set_timers(Timers::from_wire(reply.regions.as_ref()));
+    client.masters.watch().set_masters(&reply.masters);
+    client.dirty_files.set_reserved(reply.write_back_bytes);
 }
 
 /// Sends the request and waits for the reply while `keep_waiting` returns true.
@@ -393,8 +406,9 @@ impl Control {
             RecallHandler::new(meta_cache, client.shared_opens(), dirty_files, &masters, channel.clone());
         let write_recalls =
             WriteRecallHandler::new(Arc::clone(client.write_recalls.queue()), channel.clone());
+        let locks = Arc::clone(&client.locks);
         self.connecting = client.connectors.try_submit(move || {
-            let mux = connect(&address, &masters, &events, (recalls, write_recalls), &channel);
+            let mux = connect(&address, &masters, &events, (recalls, write_recalls, locks), &channel);
             events.must_push(Event::Connected(address, mux));
         });
         self.retry_at = now + RECONNECT;
@@ -405,7 +419,7 @@ fn connect(
     address: &str,
     masters: &Arc<MasterClient>,
     events: &Events,
-    (recalls, mut write_recalls): (RecallHandler, WriteRecallHandler),
+    (recalls, mut write_recalls, locks): (RecallHandler, WriteRecallHandler, Arc<LockService>),
     channel: &AckChannel,
 ) -> Option<Arc<Mux>> {
     let (events, watch) = (events.clone(), Arc::clone(masters.watch()));
@@ -413,6 +427,7 @@ fn connect(
         0 => events.push(Event::ConnectionEnded),
         pb::Recall::KIND => write_recalls.handle(body),
         pb::Forget::KIND => recalls.handle(body),
+        pb::LockNotice::KIND => locks.notice(body),
         pb::LeaderChanged::KIND => {
             if let Ok(push) = pb::LeaderChanged::decode(body) {
                 // Wake callers waiting for the old leader at once; the thread then reports the open files to the new

@@ -2,6 +2,8 @@
 //!
 //! The file is long because the trait has one function per request type and its implementation cannot be split.
 
+mod xattr;
+
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -10,30 +12,31 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig, LockOwner,
+    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner,
     OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
-    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow,
-    WriteFlags,
+    ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
+    RequestId, TimeOrNow, WriteFlags,
 };
 use mooseng_env::disk::page_size;
 use mooseng_types::{FileKind, NAME_MAX, SetAttr};
 
 use super::caller::Ids;
 use super::calls::{self, Call, Kind};
-use super::convert::{self, file_name, id, kind_of_mode, set_time, unlabelled};
+use super::convert::{self, file_name, kind_of_mode, set_time};
+use super::copy::CopyRange;
 use super::dir::OpenDir;
 use super::files::Write;
+use super::flags::Ioctl;
+use super::locks::{self, LockRequest};
 use super::privileges::Cause;
 use super::reply::Sent;
 use super::unreported::Scope;
-use super::{FuseFs, control, short_read};
+use super::{FuseFs, short_read};
 use crate::Result;
-use crate::types::{Caller, NewNode, RenameMode, XattrMode};
+use crate::types::{Caller, NewNode, RenameMode};
 
 /// The block size that `statfs(2)` reports.
 const STAT_BLOCK: u64 = 4096;
-/// The object of a request that concerns the whole mount.
-const MOUNT: INodeNo = INodeNo(0);
 
 /// The file system as fuser calls it.
 #[derive(Debug)]
@@ -44,53 +47,41 @@ impl Adapter {
         Self(Arc::new(fs))
     }
 
+    fn on(&self, req: &Request, kind: Kind, object: INodeNo) -> calls::Request {
+        self.between(req, kind, [object; 2])
+    }
+
+    fn between(&self, req: &Request, kind: Kind, objects: [INodeNo; 2]) -> calls::Request {
+        let objects = objects.map(|node| self.0.id(node));
+        calls::Request { id: req.request_id().0, thread: req.pid(), kind, objects, is_direct: false }
+    }
+
     /// Makes a directory entry for a new object that is not opened.
-    fn make(&self, req: &Request, parent: INodeNo, name: &OsStr, node: NewNode, reply: ReplyEntry) {
-        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let created = file_name(name).and_then(|name| fs.client.make(id(parent), &name, &node));
-            fs.entry(parent, name, created, call);
-        });
+    fn make(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        node: NewNode,
+        umask: u32,
+        reply: ReplyEntry,
+    ) {
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let created = file_name(name)
+                    .and_then(|name| fs.client.make_masked(fs.id(parent), &name, &node, umask as u16));
+                fs.entry(parent, name, created, call);
+            },
+        );
     }
 
     /// Rejects a request without calling the client.
     fn reject<R: super::Reply>(&self, reply: R, error: Errno) {
         let _guard = self.0.dispatcher.begin_request();
         reply.into_any().error(error);
-    }
-
-    fn sync_mount(&self, req: &Request, size: u32, reply: ReplyXattr) {
-        if size == 0 {
-            return reply.size(control::VALUE_MAX as u32);
-        }
-        if (size as usize) < control::VALUE_MAX {
-            return self.reject(reply, Errno::ERANGE);
-        }
-        self.0.serve(on(req, Kind::Sync, MOUNT), reply, [], |fs, call, []| {
-            match (fs.sync_mount(), call.take()) {
-                (Ok(()), Some(reply)) => reply.data(control::SYNCED.as_bytes()),
-                (Err(crate::ClientError::Interrupted), Some(reply)) => reply.error(Errno::EINTR),
-                (Err(error), Some(reply)) => {
-                    let message = error.to_string();
-                    reply.data(&message.as_bytes()[..message.len().min(control::VALUE_MAX)]);
-                }
-                (Err(error), None) => fs.unreported.keep(Scope::Mount, error),
-                (Ok(()), None) => {}
-            }
-        });
-    }
-}
-
-fn on(req: &Request, kind: Kind, object: INodeNo) -> calls::Request {
-    between(req, kind, [object; 2])
-}
-
-fn between(req: &Request, kind: Kind, objects: [INodeNo; 2]) -> calls::Request {
-    calls::Request {
-        id: req.request_id().0,
-        thread: req.pid(),
-        kind,
-        objects: objects.map(id),
-        is_direct: false,
     }
 }
 
@@ -104,25 +95,8 @@ fn node(owner: Owner, kind: FileKind, mode: u32) -> NewNode {
     }
 }
 
-/// POSIX ACLs are not supported; programs treat that reply as "no ACL".
-fn is_acl(name: &OsStr) -> bool {
-    name.as_bytes().starts_with(b"system.posix_acl_")
-}
-
 fn empty(result: Result<()>, call: &Call<'_, ReplyEmpty>) {
     call.finish(result, |reply, ()| reply.ok());
-}
-
-/// Replies with an attribute's value, or with its length if `size` is 0, as `getxattr(2)` specifies.
-fn xattr_bytes(result: Result<impl AsRef<[u8]>>, size: u32, call: &Call<'_, ReplyXattr>) {
-    call.finish(result, |reply, bytes| {
-        let length = u32::try_from(bytes.as_ref().len()).unwrap_or(u32::MAX);
-        match size {
-            0 => reply.size(length),
-            size if size < length => reply.error(Errno::ERANGE),
-            _ => reply.data(bytes.as_ref()),
-        }
-    });
 }
 
 impl Filesystem for Adapter {
@@ -134,20 +108,40 @@ impl Filesystem for Adapter {
 
     fn interrupt(&self, _req: &Request, request_id: RequestId) -> std::result::Result<(), Errno> {
         // After `EAGAIN` fuser repeats the interrupt for as long as the request is unanswered.
-        if self.0.calls.interrupt(request_id.0) { Ok(()) } else { Err(Errno::EAGAIN) }
+        let is_known = self.0.client.locks.interrupt(request_id.0) || self.0.calls.interrupt(request_id.0);
+        if is_known { Ok(()) } else { Err(Errno::EAGAIN) }
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
+        self.0.serve(self.on(req, Kind::Query, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
             fs.lookup(parent, name, thread, call);
         });
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            fs.getattr(id(ino), thread, call);
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            fs.getattr(fs.id(ino), thread, call);
+        });
+    }
+
+    fn statx(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        _fh: Option<FileHandle>,
+        _flags: u32,
+        _mask: fuser::StatxMask,
+        reply: fuser::ReplyStatx,
+    ) {
+        if !self.0.client.has_birth_times {
+            // The kernel then answers from its cached attributes, and never asks again.
+            return self.reject(reply, Errno::ENOSYS);
+        }
+        let thread = req.pid();
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            fs.statx(fs.id(ino), thread, call);
         });
     }
 
@@ -162,7 +156,7 @@ impl Filesystem for Adapter {
         atime: Option<TimeOrNow>,
         mtime: Option<TimeOrNow>,
         _ctime: Option<SystemTime>,
-        _fh: Option<FileHandle>,
+        fh: Option<FileHandle>,
         _crtime: Option<SystemTime>,
         _chgtime: Option<SystemTime>,
         _bkuptime: Option<SystemTime>,
@@ -170,6 +164,9 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
+        if let Some(Err(error)) = fh.filter(|_| size.is_some()).map(|fh| self.0.files.get(fh)) {
+            return self.reject(reply, convert::errno(&error));
+        }
         let mode = mode.map(|mode| (mode & 0o7777) as u16);
         let mut change =
             SetAttr { mode, uid, gid, size, atime: atime.map(set_time), mtime: mtime.map(set_time) };
@@ -182,17 +179,20 @@ impl Filesystem for Adapter {
         // A kernel that caches writes also writes back their time.
         let sets_only_mtime =
             mtime.is_some() && change == SetAttr { mtime: change.mtime, ..SetAttr::default() };
-        let kind = if self.0.writes_back && sets_only_mtime { Kind::WriteBack } else { Kind::Change };
+        let is_write_back = self.0.writes_back && sets_only_mtime;
+        let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         let ids = Ids::of(req);
-        self.0.serve(on(req, kind, ino), reply, [], move |fs, call, []| {
-            let reduced = cause.map_or(Ok(mode), |cause| fs.reduced_mode(id(ino), cause, ids));
+        self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
+            let reduced = fs
+                .check_setattr(fs.id(ino), &mut change, is_write_back)
+                .and_then(|()| cause.map_or(Ok(mode), |cause| fs.reduced_mode(fs.id(ino), cause, ids)));
             let result = reduced.and_then(|mode| {
                 change.mode = mode;
                 // An empty change still asks for the attributes.
                 if change == SetAttr::default() {
-                    fs.client.getattr(id(ino))
+                    fs.client.getattr(fs.id(ino))
                 } else {
-                    fs.client.setattr(id(ino), change)
+                    fs.client.setattr(fs.id(ino), change)
                 }
             });
             call.finish(result, |reply, attr| {
@@ -202,8 +202,9 @@ impl Filesystem for Adapter {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            call.finish(fs.client.readlink(id(ino)), |reply, target| reply.data(&target));
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            fs.client.record_read(fs.id(ino));
+            call.finish(fs.client.readlink(fs.id(ino)), |reply, target| reply.data(&target));
         });
     }
 
@@ -213,13 +214,15 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         rdev: u32,
         owner: Owner,
         reply: ReplyEntry,
     ) {
         match kind_of_mode(mode) {
-            Ok(kind) => self.make(req, parent, name, NewNode { rdev, ..node(owner, kind, mode) }, reply),
+            Ok(kind) => {
+                self.make(req, parent, name, NewNode { rdev, ..node(owner, kind, mode) }, umask, reply)
+            }
             Err(error) => self.reject(reply, convert::errno(&error)),
         }
     }
@@ -230,27 +233,37 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         owner: Owner,
         reply: ReplyEntry,
     ) {
-        self.make(req, parent, name, node(owner, FileKind::Directory, mode), reply);
+        self.make(req, parent, name, node(owner, FileKind::Directory, mode), umask, reply);
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let removed = file_name(name).and_then(|name| fs.client.unlink(id(parent), &name));
-            fs.names_changed(parent);
-            empty(removed, call);
-        });
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let removed = file_name(name).and_then(|name| fs.client.unlink(fs.id(parent), &name));
+                fs.names_changed(parent);
+                empty(removed, call);
+            },
+        );
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let removed = file_name(name).and_then(|name| fs.client.rmdir(id(parent), &name));
-            fs.names_changed(parent);
-            empty(removed, call);
-        });
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let removed = file_name(name).and_then(|name| fs.client.rmdir(fs.id(parent), &name));
+                fs.names_changed(parent);
+                empty(removed, call);
+            },
+        );
     }
 
     fn symlink(
@@ -263,7 +276,14 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let target = target.as_os_str().as_bytes().to_vec();
-        self.make(req, parent, link_name, NewNode { target, ..node(owner, FileKind::Symlink, 0o777) }, reply);
+        self.make(
+            req,
+            parent,
+            link_name,
+            NewNode { target, ..node(owner, FileKind::Symlink, 0o777) },
+            0,
+            reply,
+        );
     }
 
     fn rename(
@@ -274,28 +294,30 @@ impl Filesystem for Adapter {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
-        _owner: Option<Owner>,
+        owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let mode = match flags {
+        let whiteout = owner.map(|owner| Caller { uid: owner.uid, gid: owner.gid });
+        let mode = match flags - RenameFlags::RENAME_WHITEOUT {
             none if none.is_empty() => RenameMode::Replace,
             RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
             RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
             _ => return self.reject(reply, Errno::EINVAL),
         };
-        let request = between(req, Kind::Change, [parent, newparent]);
+        let request = self.between(req, Kind::Change, [parent, newparent]);
         self.0.serve(
             request,
             reply,
             [name.as_bytes(), newname.as_bytes()],
             move |fs, call, [name, newname]| {
                 let result = file_name(name).and_then(|name| {
-                    fs.client.rename((id(parent), &name), (id(newparent), &file_name(newname)?), mode)
+                    let to = (fs.id(newparent), &file_name(newname)?);
+                    fs.client.rename_with((fs.id(parent), &name), to, mode, whiteout)
                 });
                 fs.names_changed(parent);
                 fs.names_changed(newparent);
                 if fs.kernel_leases && result.is_ok() {
-                    let names = [(id(newparent), newname), (id(parent), name)];
+                    let names = [(fs.id(newparent), newname), (fs.id(parent), name)];
                     let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
                     fs.client.meta_cache.kernel_lease_renamed(moved);
                 }
@@ -305,21 +327,22 @@ impl Filesystem for Adapter {
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        let request = between(req, Kind::Change, [ino, newparent]);
+        let request = self.between(req, Kind::Change, [ino, newparent]);
         self.0.serve(request, reply, [newname.as_bytes()], move |fs, call, [newname]| {
-            let result = file_name(newname).and_then(|name| fs.client.link(id(ino), id(newparent), &name));
+            let result =
+                file_name(newname).and_then(|name| fs.client.link(fs.id(ino), fs.id(newparent), &name));
             fs.entry(newparent, newname, result, call);
         });
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             let opened = fs.open_file(ino, flags, thread);
             if let Some(Ok((handle, _))) =
                 call.deliver(opened, |reply, (handle, how)| reply.opened(handle, how))
             {
-                fs.undo_open(id(ino), handle, flags);
+                fs.undo_open(fs.id(ino), handle, flags);
             }
         });
     }
@@ -330,26 +353,59 @@ impl Filesystem for Adapter {
         parent: INodeNo,
         name: &OsStr,
         mode: u32,
-        _umask: u32,
+        umask: u32,
         flags: i32,
         _kill_suid_gid: bool,
         owner: Owner,
         reply: ReplyCreate,
     ) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Change, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let node = node(owner, FileKind::File, mode);
-            let created = fs.create_file(parent, name, &node, OpenFlags(flags), thread);
-            fs.names_changed(parent);
-            let late = call.deliver(created, |reply, (attr, handle, how)| {
-                // The kernel takes one timeout for both.
-                let (of_attributes, of_name) = fs.timeouts(&attr, Some((id(parent), name)), Duration::MAX);
-                let generation = Generation(attr.generation);
-                reply.created(&of_attributes.min(of_name), &fs.record_attr(&attr), generation, handle, how);
-            });
-            if let Some(Ok((attr, handle, _))) = late {
-                fs.undo_open(attr.inode, handle, OpenFlags(flags));
-            }
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let node = node(owner, FileKind::File, mode);
+                let created = fs.create_file(parent, name, (&node, umask as u16), OpenFlags(flags), thread);
+                fs.names_changed(parent);
+                let late = call.deliver(created, |reply, (attr, handle, how)| {
+                    // The kernel takes one timeout for both.
+                    let (of_attributes, of_name) =
+                        fs.timeouts(&attr, Some((fs.id(parent), name)), Duration::MAX);
+                    let generation = convert::generation(&attr);
+                    reply.created(
+                        &of_attributes.min(of_name),
+                        &fs.record_attr(&attr),
+                        generation,
+                        handle,
+                        how,
+                    );
+                });
+                if let Some(Ok((attr, handle, _))) = late {
+                    fs.undo_open(attr.inode, handle, OpenFlags(flags));
+                }
+            },
+        );
+    }
+
+    fn tmpfile(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        mode: u32,
+        umask: u32,
+        flags: i32,
+        _kill_suid_gid: bool,
+        owner: Owner,
+        reply: ReplyCreate,
+    ) {
+        self.0.serve(self.on(req, Kind::Change, parent), reply, [], move |fs, call, []| {
+            fs.create_unnamed(
+                parent,
+                (&node(owner, FileKind::File, mode), umask as u16),
+                OpenFlags(flags),
+                call,
+            );
         });
     }
 
@@ -371,20 +427,28 @@ impl Filesystem for Adapter {
             None => Kind::ReadPages(offset..offset.saturating_add(size.into())),
         };
         let is_direct = lock_owner.is_some() && flags.0 & libc::O_DIRECT != 0;
-        self.0.serve(calls::Request { is_direct, ..on(req, kind, ino) }, reply, [], move |fs, call, []| {
-            let read = fs.files.get(fh).and_then(|file| fs.client.read(&file, offset, size.into()));
-            // A kernel that caches writes knows the length better than we do.
-            let may_be_stale = lock_owner.is_none() && !fs.writes_back;
-            call.finish(read, |reply, data| {
-                if may_be_stale
-                    && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size())
-                {
-                    reply.error(Errno::EIO);
-                } else {
-                    reply.data(&data);
+        self.0.serve(
+            calls::Request { is_direct, ..self.on(req, kind, ino) },
+            reply,
+            [],
+            move |fs, call, []| {
+                let read = fs.files.get(fh).and_then(|file| fs.client.read(&file, offset, size.into()));
+                if read.is_ok() {
+                    fs.record_read(ino, flags);
                 }
-            });
-        });
+                // A kernel that caches writes knows the length better than we do.
+                let may_be_stale = lock_owner.is_none() && !fs.writes_back;
+                call.finish(read, |reply, data| {
+                    if may_be_stale
+                        && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size())
+                    {
+                        reply.error(Errno::EIO);
+                    } else {
+                        reply.data(&data);
+                    }
+                });
+            },
+        );
     }
 
     fn write(
@@ -403,21 +467,27 @@ impl Filesystem for Adapter {
             if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { Kind::WriteBack } else { Kind::Change };
         let is_direct = kind == Kind::Change && flags.0 & libc::O_DIRECT != 0;
         let write = Write { handle: fh, offset, write_flags, flags, ids: Ids::of(req) };
-        let request = calls::Request { is_direct, ..on(req, kind, ino) };
+        let request = calls::Request { is_direct, ..self.on(req, kind, ino) };
         self.0.serve(request, reply, [data], move |fs, call, [data]| fs.write(call, write, data));
     }
 
-    fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, _owner: LockOwner, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
+    fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
+        let unlocking = self.0.lock_users.flush(self.0.id(ino), locks::owner(owner, false));
+        self.0.serve(self.on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
             // The client itself repeats the error of a close at the handle's next close or sync.
-            let flushed = fs.files.get(fh).and_then(|file| fs.client.flush(&file));
+            let flushed = fs
+                .files
+                .get_unchecked(fh)
+                .and_then(|file| fs.client.flush(&file).map(|()| fs.refresh_blocks(&file)))
+                .and(unlocking.wait());
             empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);
         });
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
-            let synced = fs.files.get(fh).and_then(|file| fs.client.fsync(&file));
+        self.0.serve(self.on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
+            let synced =
+                fs.files.get(fh).and_then(|file| fs.client.fsync(&file).map(|()| fs.refresh_blocks(&file)));
             fs.finish_sync(call, Scope::Handle(fh.0), synced);
         });
     }
@@ -432,9 +502,56 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
+        self.0.lock_users.release(self.0.id(ino), fh);
         // No program waits for it, and an unanswered release takes a place in the kernel's background queue.
         reply.ok();
-        self.0.serve(on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
+        self.0.serve(self.on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
+    }
+
+    fn getlk(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        reply: ReplyLock,
+    ) {
+        self.0.test_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), reply);
+    }
+
+    fn setlk(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        start: u64,
+        end: u64,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        self.0.set_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), sleep, reply);
+    }
+
+    fn flock(
+        &self,
+        req: &Request,
+        _ino: INodeNo,
+        fh: FileHandle,
+        owner: LockOwner,
+        typ: i32,
+        pid: u32,
+        sleep: bool,
+        reply: ReplyEmpty,
+    ) {
+        let whole = LockRequest::record(req, fh, owner, (0, u64::MAX), typ, pid);
+        self.0.set_lock(LockRequest { owner: locks::owner(owner, true), ..whole }, sleep, reply);
     }
 
     fn fallocate(
@@ -447,16 +564,46 @@ impl Filesystem for Adapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        if mode != 0 {
-            return self.reject(reply, Errno::EOPNOTSUPP);
-        }
         let ids = Ids::of(req);
-        self.0.serve(on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
-            let allocated = fs.files.get(fh).and_then(|file| {
-                fs.clear_set_id(id(ino), Cause::Allocate, ids)?;
-                fs.client.fallocate(&file, offset, length)
+        self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
+            empty(fs.fallocate(fh, (offset, length), mode, ids), call);
+        });
+    }
+
+    fn lseek(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        fh: FileHandle,
+        offset: i64,
+        whence: i32,
+        reply: fuser::ReplyLseek,
+    ) {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            call.finish(fs.lseek(fh, offset, whence), |reply, found| match found {
+                Some(offset) => reply.offset(offset as i64),
+                None => reply.error(Errno::ENXIO),
             });
-            empty(allocated, call);
+        });
+    }
+
+    fn copy_file_range(
+        &self,
+        req: &Request,
+        _ino_in: INodeNo,
+        fh_in: FileHandle,
+        offset_in: u64,
+        ino_out: INodeNo,
+        fh_out: FileHandle,
+        offset_out: u64,
+        length: u64,
+        _flags: fuser::CopyFileRangeFlags,
+        reply: ReplyWrite,
+    ) {
+        let copy =
+            CopyRange { from: (fh_in, offset_in), to: (fh_out, offset_out), length, ids: Ids::of(req) };
+        self.0.serve(self.on(req, Kind::Change, ino_out), reply, [], move |fs, call, []| {
+            fs.copy_range(call, copy)
         });
     }
 
@@ -466,13 +613,13 @@ impl Filesystem for Adapter {
             // The kernel then opens directories by itself and caches their listings.
             return reply.error(Errno::ENOSYS);
         }
-        let dir = OpenDir::new(id(ino));
+        let dir = OpenDir::new(self.0.id(ino));
         reply.opened(self.0.dirs.add(Arc::new(Mutex::new(dir))), FopenFlags::empty());
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             let listed = fs.list((thread, ino, fh), offset, false, |entry| {
                 let (kind, name) = (convert::file_type(entry.kind), OsStr::from_bytes(entry.name));
                 call.fill(!entry.is_dot(), |reply| reply.add(entry.ino, entry.cookie, kind, name))
@@ -491,10 +638,10 @@ impl Filesystem for Adapter {
         reply: ReplyDirectoryPlus,
     ) {
         let thread = req.pid();
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             let listed = fs.list((thread, ino, fh), offset, true, |entry| {
                 let Some(attr) = &entry.attr else { return false };
-                let (name, generation) = (OsStr::from_bytes(entry.name), Generation(attr.generation));
+                let (name, generation) = (OsStr::from_bytes(entry.name), convert::generation(attr));
                 let add = |reply: &mut ReplyDirectoryPlus| {
                     reply.add(entry.ino, entry.cookie, name, &entry.ttl, &fs.record_attr(attr), generation)
                 };
@@ -518,13 +665,13 @@ impl Filesystem for Adapter {
     }
 
     fn fsyncdir(&self, req: &Request, ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
-            fs.finish_sync(call, Scope::Directory(id(ino)), fs.client.sync_directory(id(ino)));
+        self.0.serve(self.on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
+            fs.finish_sync(call, Scope::Directory(fs.id(ino)), fs.client.sync_directory(fs.id(ino)));
         });
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        self.0.serve(on(req, Kind::Query, ino), reply, [], |fs, call, []| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], |fs, call, []| {
             call.finish(fs.client.statfs(), |reply, stats| {
                 let free = stats.free_bytes / STAT_BLOCK;
                 let block = STAT_BLOCK as u32;
@@ -547,59 +694,40 @@ impl Filesystem for Adapter {
         _position: u32,
         reply: ReplyEmpty,
     ) {
-        if is_acl(name) || name == control::STATUS || name == control::SYNC {
-            return self.reject(reply, Errno::EOPNOTSUPP);
-        }
-        let mode = match flags {
-            0 => XattrMode::Any,
-            libc::XATTR_CREATE => XattrMode::Create,
-            libc::XATTR_REPLACE => XattrMode::Replace,
-            _ => return self.reject(reply, Errno::EINVAL),
-        };
-        self.0.serve(
-            on(req, Kind::Change, ino),
-            reply,
-            [name.as_bytes(), value],
-            move |fs, call, [name, value]| {
-                empty(fs.client.setxattr(id(ino), name, value, mode), call);
-            },
-        );
+        self.set_xattr(req, ino, name, value, flags, reply);
     }
 
     fn getxattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        if is_acl(name) {
-            return self.reject(reply, Errno::EOPNOTSUPP);
-        }
-        if name == control::SYNC {
-            return self.sync_mount(req, size, reply);
-        }
-        if name == control::STATUS {
-            let request = on(req, Kind::Query, MOUNT);
-            return self
-                .0
-                .serve(request, reply, [], move |fs, call, []| xattr_bytes(Ok(fs.status()), size, call));
-        }
-        self.0.serve(on(req, Kind::Query, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
-            xattr_bytes(
-                fs.client.getxattr(id(ino), name).map_err(|error| unlabelled(name, error)),
-                size,
-                call,
-            );
-        });
+        self.get_xattr(req, ino, name, size, reply);
     }
 
     fn listxattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        self.0.serve(on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let names = fs.client.listxattr(id(ino)).map(|names| {
-                names.iter().flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<u8>>()
-            });
-            xattr_bytes(names, size, call);
+        self.list_xattr(req, ino, size, reply);
+    }
+
+    fn ioctl(
+        &self,
+        req: &Request,
+        ino: INodeNo,
+        _fh: FileHandle,
+        _flags: IoctlFlags,
+        cmd: u32,
+        in_data: &[u8],
+        out_size: u32,
+        reply: ReplyIoctl,
+    ) {
+        let ioctl = match Ioctl::parse(cmd, in_data, out_size) {
+            Ok(ioctl) => ioctl,
+            Err(error) => return self.reject(reply, error),
+        };
+        let (kind, ids) =
+            (if matches!(ioctl, Ioctl::Set(_)) { Kind::Change } else { Kind::Query }, Ids::of(req));
+        self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
+            call.finish(fs.ioctl(fs.id(ino), ioctl, ids), |reply, output| reply.ioctl(0, &output));
         });
     }
 
     fn removexattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.0.serve(on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
-            empty(fs.client.removexattr(id(ino), name), call);
-        });
+        self.remove_xattr(req, ino, name, reply);
     }
 }

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use fuser::{Errno, FileAttr, FileType, INodeNo, TimeOrNow};
-use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, SetTime, TimeNs};
+use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, TimeOrNow};
+use mooseng_types::{Attr, FileKind, FileName, FsError, SetTime, TimeNs};
 
 use crate::{ClientError, Result};
 
@@ -23,10 +23,6 @@ pub(super) fn unlabelled(name: &[u8], error: ClientError) -> ClientError {
 
 pub(super) fn file_name(name: &[u8]) -> Result<FileName> {
     Ok(FileName::parse(name)?)
-}
-
-pub(super) fn id(ino: INodeNo) -> InodeId {
-    InodeId::from_raw(ino.0)
 }
 
 pub(super) fn file_type(kind: FileKind) -> FileType {
@@ -53,7 +49,7 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.inode.raw()),
         size: attr.size,
-        blocks: attr.size.div_ceil(512),
+        blocks: attr.blocks(),
         atime: system_time(attr.atime),
         mtime: system_time(attr.mtime),
         ctime: system_time(attr.ctime),
@@ -69,6 +65,11 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
+/// Returns the generation for the kernel, which treats an inode whose generation changes as another object.
+pub(super) fn generation(attr: &Attr) -> Generation {
+    Generation(attr.without_extra().generation)
+}
+
 pub(super) fn set_time(time: TimeOrNow) -> SetTime {
     match time {
         TimeOrNow::Now => SetTime::Now,
@@ -76,7 +77,7 @@ pub(super) fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-fn system_time(time: TimeNs) -> SystemTime {
+pub(super) fn system_time(time: TimeNs) -> SystemTime {
     let ns = Duration::from_nanos(time.raw().unsigned_abs());
     if time.raw() >= 0 { UNIX_EPOCH + ns } else { UNIX_EPOCH - ns }
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry};
+use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
 use mooseng_types::{Attr, FileKind, FsError, InodeId};
 
 use super::calls::Call;
-use super::convert::{file_attr, file_name, id};
+use super::convert::{file_attr, file_name, generation, system_time};
 use super::stale::RetryPath;
 use super::{FuseFs, dir};
 use crate::Result;
@@ -24,7 +24,8 @@ impl FuseFs {
     /// Records and converts attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attr) -> fuser::FileAttr {
         self.kernel.record_attr(attr, self.client.clock.monotonic());
-        file_attr(attr)
+        let atime = system_time(self.client.access_time(attr));
+        fuser::FileAttr { blocks: self.blocks(attr), atime, ..file_attr(attr) }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -33,23 +34,26 @@ impl FuseFs {
 
     /// Replies to a lookup.
     pub(super) fn lookup(&self, parent: INodeNo, name: &[u8], thread: u32, call: &Call<'_, ReplyEntry>) {
+        if matches!(name, b"." | b"..") {
+            return self.lookup_handle(parent, name == b"..", call);
+        }
         let is_retry = self.stale_retries.has(thread, self.now());
         let from_follower = match is_retry || !self.client.masters.has_weak_level() {
             true => Ok(None),
-            false => file_name(name).and_then(|name| self.client.follower_lookup(id(parent), &name)),
+            false => file_name(name).and_then(|name| self.client.follower_lookup(self.id(parent), &name)),
         };
         if let Some(found) = from_follower.transpose() {
             return call.finish(found, |reply, (attr, ttl)| {
-                let (file_attr, generation) = (self.record_attr(&attr), Generation(attr.generation));
+                let (file_attr, generation) = (self.record_attr(&attr), generation(&attr));
                 reply.entry_with_ttls(&ttl.max(ENTRY_ATTR_TTL_MIN), &ttl, &file_attr, generation);
             });
         }
         let found = file_name(name).and_then(|name| {
             if !is_retry {
-                return self.client.lookup_current(id(parent), &name);
+                return self.client.lookup_current(self.id(parent), &name);
             }
             // Prefetched entries may be stale too.
-            let attr = self.client.lookup(id(parent), &name)?;
+            let attr = self.client.lookup(self.id(parent), &name)?;
             self.stale_retries.found(thread, attr);
             Ok((attr, Duration::ZERO))
         });
@@ -67,11 +71,25 @@ impl FuseFs {
 
     /// Replies to a request for attributes.
     pub(super) fn getattr(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyAttr>) {
-        let found = self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
+        call.finish(self.stat(inode, thread), |reply, (attr, ttl)| {
+            reply.attr(&ttl, &self.record_attr(&attr))
+        });
+    }
+
+    /// Like `getattr`, with the birth time, which the kernel then keeps for as long as it knows the object.
+    pub(super) fn statx(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyStatx>) {
+        call.finish(self.stat(inode, thread), |reply, (attr, ttl)| {
+            let attr = self.record_attr(&attr);
+            reply.statx(&ttl, &StatxAttr { btime: Some(attr.crtime), ..attr.into() });
+        });
+    }
+
+    /// Returns an object's attributes and their timeout in the kernel.
+    fn stat(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
+        self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
             let (attr, ttl) = self.attributes(inode, thread)?;
             Ok((attr, self.timeouts(&attr, None, ttl).0))
-        });
-        call.finish(found, |reply, (attr, ttl)| reply.attr(&ttl, &self.record_attr(&attr)));
+        })
     }
 
     /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel
@@ -81,6 +99,10 @@ impl FuseFs {
             return Ok(known);
         }
         let result = self.client.getattr(inode).map(|attr| (attr, Duration::MAX));
+        if inode == self.root.0 && result.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
+            // Another client has removed the mounted subdirectory. Syncing and unmounting still need to open it.
+            return Ok((Attr { nlink: 0, ..dir::bare_directory(inode) }, Duration::ZERO));
+        }
         let is_gone = match &result {
             // A program may stat an open directory that was removed, and the client does not track such opens.
             Ok((attr, _)) => {
@@ -116,10 +138,11 @@ impl FuseFs {
             if is_kernel_leased { KERNEL_LEASE_TTL } else { timeout.min(ttl) }
         };
         let at_least = if kernel_lease.attributes_briefly { SHORT_TTL } else { Duration::ZERO };
-        (
-            choose(kernel_lease.attributes, self.attr_timeout).max(at_least),
-            choose(kernel_lease.name, self.entry_timeout),
-        )
+        let attr_ttl = match self.has_estimated_blocks(attr) {
+            true => Duration::ZERO,
+            false => choose(kernel_lease.attributes, self.attr_timeout),
+        };
+        (attr_ttl.max(at_least), choose(kernel_lease.name, self.entry_timeout))
     }
 
     pub(super) fn kernel_lease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> KernelLease {
@@ -132,8 +155,8 @@ impl FuseFs {
 
     /// Handles a change of names in a directory, before the program gets the reply.
     pub(super) fn names_changed(&self, directory: INodeNo) {
-        if self.kernel_leases && self.client.meta_cache.may_miss_change(id(directory)) {
-            self.kernel.invalidate_own_change(id(directory));
+        if self.kernel_leases && self.client.meta_cache.may_miss_change(self.id(directory)) {
+            self.kernel.invalidate_own_change(self.id(directory));
         }
     }
 
@@ -152,7 +175,7 @@ impl FuseFs {
     /// Replies that the name does not exist. The kernel caches this under a kernel lease.
     pub(super) fn absent(&self, parent: INodeNo, name: &[u8], call: &Call<'_, ReplyEntry>) {
         let Some(reply) = call.take() else { return };
-        if !self.client.meta_cache.kernel_lease_negative(id(parent), name) {
+        if !self.client.meta_cache.kernel_lease_negative(self.id(parent), name) {
             return reply.error(Errno::ENOENT);
         }
         // Inode number 0 denotes a negative entry.
@@ -169,9 +192,10 @@ impl FuseFs {
         call: &Call<'_, ReplyEntry>,
     ) {
         call.finish(result, |reply, (attr, ttl)| {
-            let (of_attributes, of_name) = self.timeouts(&attr, Some((id(parent), name)), ttl);
+            let (of_attributes, of_name) = self.timeouts(&attr, Some((self.id(parent), name)), ttl);
+            let of_attributes = if self.may_cache_old_acl(&attr) { Duration::ZERO } else { of_attributes };
             let file_attr = self.record_attr(&attr);
-            let generation = Generation(attr.generation);
+            let generation = generation(&attr);
             // A cached name would expose these attributes to the next program too.
             let at_least = if of_name == KERNEL_LEASE_TTL { Duration::ZERO } else { ENTRY_ATTR_TTL_MIN };
             reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &file_attr, generation);

@@ -1,14 +1,19 @@
 //! Requests on open files: open, create, write, sync, release.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use fuser::{FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyEmpty, ReplyWrite, WriteFlags};
-use mooseng_types::{Attr, FsError, InodeId};
+use fuser::{
+    FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyCreate, ReplyEmpty, ReplyWrite, WriteFlags,
+};
+use mooseng_types::{Attr, FsError, InodeFlags, InodeId};
 
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
-use super::convert::{file_name, id};
+use super::convert::{file_name, generation};
+use super::flags::check_open;
 use super::privileges::Cause;
 use super::unreported::Scope;
 use crate::file::Pages;
@@ -29,12 +34,12 @@ pub(super) struct Write {
 
 impl FuseFs {
     fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
-        if self.stale_retries.again(thread, id(ino), self.now()).is_some() {
+        if self.stale_retries.again(thread, self.id(ino), self.now()).is_some() {
             // The kernel does not retry again once it has found an object.
             self.stale_retries.end(thread);
-            return self.client.open(id(ino));
+            return self.client.open(self.id(ino));
         }
-        self.client.open_named(id(ino), only_reads).inspect_err(|error| {
+        self.client.open_named(self.id(ino), only_reads).inspect_err(|error| {
             if error.is(FsError::Stale) {
                 self.stale_retries.note(thread, self.now());
             }
@@ -49,7 +54,8 @@ impl FuseFs {
     ) -> Result<(FileHandle, FopenFlags)> {
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let file = self.open_current(ino, only_reads, thread)?;
-        let mut open_flags = self.cache_flags(id(ino), flags);
+        self.admit_open(&file, flags)?;
+        let mut open_flags = self.cache_flags(self.id(ino), flags);
         if let Some((attr, pages)) = file.as_opened() {
             // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted
             // there.
@@ -57,16 +63,58 @@ impl FuseFs {
             let trusted = self.kernel.opens(&attr, pages, self.client.clock.monotonic());
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
+                // Reads of cached pages cause no request, so the open stands for them.
+                if only_reads && self.record_read(ino, flags) {
+                    self.kernel.invalidate_own_change(attr.inode);
+                }
             }
-            if (noted || !trusted) && self.direct_maps && !self.writes_back {
+            // A kernel that caches writes would accept any write to an append-only file.
+            let is_checked = self.writes_back && !only_reads && attr.flags().has(InodeFlags::APPEND);
+            if is_checked || (noted || !trusted) && self.direct_maps && !self.writes_back {
                 open_flags |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
-        // A read-only handle has nothing to flush at close.
-        if only_reads {
+        // A read-only handle has nothing to flush at close, but a close also releases locks.
+        if only_reads && !self.lock_users.needs_flush(file.inode()) {
+            file.skips_flush.store(true, Ordering::Relaxed);
+            file.inode.has_skipped_flush.store(true, Ordering::Relaxed);
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
         Ok((self.files.add(file), open_flags))
+    }
+
+    /// Handles a read through a handle with these flags. Returns whether the access time changed.
+    pub(super) fn record_read(&self, ino: INodeNo, flags: OpenFlags) -> bool {
+        flags.0 & libc::O_NOATIME == 0 && self.client.record_read(self.id(ino))
+    }
+
+    /// Implements `O_TMPFILE`.
+    pub(super) fn create_unnamed(
+        &self,
+        parent: INodeNo,
+        node: (&NewNode, u16),
+        flags: OpenFlags,
+        call: &Call<'_, ReplyCreate>,
+    ) {
+        let created = self.client.create_unnamed(self.id(parent), node, flags.0 & libc::O_EXCL == 0);
+        let opened =
+            created.map(|(attr, file)| (attr, self.files.add(file), self.cache_flags(attr.inode, flags)));
+        let late = call.deliver(opened, |reply, (attr, handle, how)| {
+            let ttl = self.timeouts(&attr, None, Duration::MAX).0;
+            reply.created(&ttl, &self.record_attr(&attr), generation(&attr), handle, how);
+        });
+        if let Some(Ok((attr, handle, _))) = late {
+            self.undo_open(attr.inode, handle, flags);
+        }
+    }
+
+    /// Closes a file again if its flags forbid the open.
+    fn admit_open(&self, file: &OpenFile, flags: OpenFlags) -> Result<()> {
+        file.as_opened().map_or(Ok(()), |(attr, _)| check_open(&attr, flags)).inspect_err(|_| {
+            // The reply would have been the one to invalidate old pages.
+            self.client.stale_pages.note(file.inode());
+            interrupt::masked(|| self.client.release(file));
+        })
     }
 
     /// Appends. If the end is not where the kernel expected, its cached length and pages are invalidated.
@@ -83,7 +131,7 @@ impl FuseFs {
         &self,
         parent: INodeNo,
         name: &[u8],
-        node: &NewNode,
+        (node, umask): (&NewNode, u16),
         flags: OpenFlags,
         thread: u32,
     ) -> Result<(Attr, FileHandle, FopenFlags)> {
@@ -92,20 +140,27 @@ impl FuseFs {
         // permissions, so it must look again, at the leader.
         let may_retry =
             !exclusive && self.client.masters.has_weak_level() && !self.stale_retries.has(thread, self.now());
-        let (attr, file) =
-            match self.client.create(id(parent), &file_name(name)?, node, exclusive || may_retry) {
-                Err(error) if may_retry && error.is(FsError::Exists) => {
-                    self.stale_retries.note(thread, self.now());
-                    return Err(FsError::Stale.into());
-                }
-                created => created?,
-            };
+        let (attr, file) = match self.client.create_masked(
+            self.id(parent),
+            &file_name(name)?,
+            node,
+            exclusive || may_retry,
+            umask,
+        ) {
+            Err(error) if may_retry && error.is(FsError::Exists) => {
+                self.stale_retries.note(thread, self.now());
+                return Err(FsError::Stale.into());
+            }
+            created => created?,
+        };
+        self.admit_open(&file, flags)?;
         Ok((attr, self.files.add(file), self.cache_flags(attr.inode, flags)))
     }
 
-    /// Returns whether a new handle bypasses the page cache. An appending handle always does, because only the masters
+    /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle always does, because only the masters
     /// know the end of the file.
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
+        self.add_page_writer(inode, flags.acc_mode());
         if self.writes_back {
             return FopenFlags::empty();
         }
@@ -122,6 +177,11 @@ impl FuseFs {
         let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.writes_back;
         let written = self.files.get(write.handle).and_then(|file| {
+            if !is_write_back {
+                // The kernel has copied the data into its pages already, and keeps them after an error.
+                self.check_write(&file, (!appends).then_some(write.offset))
+                    .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
+            }
             if write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
                 self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, write.ids)?;
             }
@@ -130,7 +190,7 @@ impl FuseFs {
                 if !self.writes_back && self.client.written_by_mapping(file.inode()) {
                     self.kernel.invalidate_own_change(file.inode());
                 }
-                return self.client.write(&file, write.offset, data);
+                return self.write_back(&file, write.offset, data);
             }
             self.client.drop_capabilities(&file.inode)?;
             if appends {
@@ -169,6 +229,7 @@ impl FuseFs {
     pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
         if let Some(file) = self.files.remove(handle) {
             lock(&self.bypass).close(file.inode(), flags.acc_mode());
+            self.remove_page_writer(file.inode(), flags.acc_mode());
             self.unreported.release(handle.0);
             // A cancelled request also releases its handle.
             interrupt::masked(|| self.client.release(&file));

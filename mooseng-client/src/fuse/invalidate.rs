@@ -18,9 +18,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use mooseng_env::{Clock, waits};
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attr, InodeFlags, InodeId};
 
 use self::notify::InvalidationScope;
+use super::root::Root;
 use crate::file::Pages;
 use crate::lock;
 use crate::runtime::kernel_leases::KernelCache;
@@ -51,20 +52,24 @@ struct SentAttr {
     content_version: u64,
     size: u64,
     until: Duration,
+    has_acl: bool,
+    /// The object has changed, or may have, since.
+    is_distrusted: bool,
 }
 
 /// The tracked state of the kernel's cache.
 #[derive(Debug)]
 pub(crate) struct Kernel {
     device: OnceLock<OwnedFd>,
+    root: Root,
     shards: [Mutex<Shard>; SHARDS],
     timeout: Duration,
     clock: Arc<dyn Clock>,
 }
 
 impl Kernel {
-    pub(super) fn new(timeout: Duration, clock: Arc<dyn Clock>) -> Self {
-        Self { device: OnceLock::new(), shards: Default::default(), timeout, clock }
+    pub(super) fn new(root: Root, timeout: Duration, clock: Arc<dyn Clock>) -> Self {
+        Self { device: OnceLock::new(), root, shards: Default::default(), timeout, clock }
     }
 
     /// Sets the FUSE device; called once, after the mount.
@@ -86,8 +91,27 @@ impl Kernel {
             shard.unknown_until = now + self.timeout;
         }
         let until = now + self.timeout;
-        let sent = SentAttr { content_version: attr.content_version, size: attr.size, until };
+        let (content_version, has_acl) = (attr.content_version, attr.flags().has(InodeFlags::ACLS));
+        let sent = SentAttr { content_version, size: attr.size, until, has_acl, is_distrusted: false };
         shard.sent.insert(attr.inode, sent);
+    }
+
+    /// Whether the kernel has just received attributes that show no ACL.
+    pub(super) fn knows_of_no_acl(&self, inode: InodeId, now: Duration) -> bool {
+        let is_without = |sent: &SentAttr| !sent.has_acl && !sent.is_distrusted && now <= sent.until;
+        lock(self.shard(inode)).sent.get(&inode).is_some_and(is_without)
+    }
+
+    /// Whether the last attributes sent to the kernel showed an ACL.
+    pub(super) fn had_acl(&self, inode: InodeId) -> bool {
+        lock(self.shard(inode)).sent.get(&inode).is_some_and(|sent| sent.has_acl)
+    }
+
+    /// Records that the last attributes sent to the kernel may be outdated.
+    pub(super) fn distrust_sent(&self, inode: InodeId) {
+        if let Some(sent) = lock(self.shard(inode)).sent.get_mut(&inode) {
+            sent.is_distrusted = true;
+        }
     }
 
     /// Handles an open with these attributes, invalidating different ones that the kernel may cache. Returns whether
@@ -127,9 +151,19 @@ impl Kernel {
         self.invalidate(inode, InvalidationScope::Everything);
     }
 
+    /// Drops the pages in a range, and waits until those that are dirty have been written here.
+    pub(super) fn invalidate_pages(&self, inode: InodeId, range: std::ops::Range<u64>) {
+        self.invalidate(inode, InvalidationScope::Pages { from: range.start, to: range.end });
+    }
+
     /// Records an invalidation that has to wait. Returns whether the caller must start a thread for it.
     pub(super) fn defer(&self, inode: InodeId) -> bool {
         lock(self.shard(inode)).deferred.insert(inode, true).is_none()
+    }
+
+    /// Whether an invalidation of the file's pages waits for a stalled read.
+    pub(crate) fn is_deferred(&self, inode: InodeId) -> bool {
+        lock(self.shard(inode)).deferred.contains_key(&inode)
     }
 
     /// Whether a deferred invalidation is due. After `false` the thread must end.
@@ -155,9 +189,10 @@ impl Kernel {
     /// Returns whether the kernel knew the object.
     fn invalidate(&self, inode: InodeId, scope: InvalidationScope) -> bool {
         let Some(device) = self.device.get() else { return false };
+        self.distrust_sent(inode);
         // The kernel may first wait for one of our replies.
         waits::begin();
-        notify::invalidate(device, inode, scope).is_ok()
+        self.root.nodes(inode).filter(|node| notify::invalidate(device, *node, scope).is_ok()).count() > 0
     }
 }
 
@@ -173,9 +208,11 @@ impl KernelCache for Kernel {
 
     fn invalidate_name(&self, directory: InodeId, name: &[u8]) {
         let Some(device) = self.device.get() else { return };
-        if let Err(error) = notify::expire_name(device, directory, name) {
-            // The kernel has not cached the name.
-            tracing::trace!(%directory, %error, "no dentry to invalidate");
+        for node in self.root.nodes(directory) {
+            if let Err(error) = notify::expire_name(device, node, name) {
+                // The kernel has not cached the name.
+                tracing::trace!(%directory, %error, "no dentry to invalidate");
+            }
         }
     }
 }
@@ -211,7 +248,7 @@ mod tests {
 
     #[test]
     fn remotely_changed_size_is_untrusted_while_cached() {
-        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        let kernel = Kernel::new(Root(InodeId::ROOT), SECOND, Arc::new(mooseng_env::SystemClock::default()));
         kernel.record_attr(&attr(1, 0), SECOND);
         assert!(kernel.opens(&attr(1, 0), Pages::Unknown, SECOND), "the kernel has these attributes");
         assert!(!kernel.opens(&attr(2, 9), Pages::Unknown, SECOND), "the kernel has another size");
@@ -227,7 +264,7 @@ mod tests {
 
     #[test]
     fn open_racing_page_invalidation_distrusts_pages() {
-        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        let kernel = Kernel::new(Root(InodeId::ROOT), SECOND, Arc::new(mooseng_env::SystemClock::default()));
         kernel.record_attr(&attr(2, 9), SECOND);
         assert!(kernel.opens(&attr(2, 9), Pages::Old, SECOND), "the pages are dropped before any read");
         assert!(!kernel.opens(&attr(2, 9), Pages::Right, SECOND), "the pages may still be cached");
@@ -236,7 +273,7 @@ mod tests {
 
     #[test]
     fn locally_changed_size_is_trusted() {
-        let kernel = Kernel::new(SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        let kernel = Kernel::new(Root(InodeId::ROOT), SECOND, Arc::new(mooseng_env::SystemClock::default()));
         kernel.record_attr(&attr(1, 0), SECOND);
         assert!(kernel.opens(&attr(2, 9), Pages::Right, SECOND));
         assert!(kernel.opens(&attr(2, 9), Pages::Right, SECOND), "the invalidation proves nothing");

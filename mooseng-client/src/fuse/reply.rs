@@ -2,7 +2,7 @@
 
 use fuser::{
     Errno, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
-    ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
+    ReplyIoctl, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr,
 };
 
 /// Converts to and from [`AnyReply`].
@@ -60,9 +60,12 @@ replies!(
     DirectoryPlus(ReplyDirectoryPlus),
     Empty(ReplyEmpty),
     Entry(ReplyEntry),
+    Ioctl(ReplyIoctl),
+    Lseek(fuser::ReplyLseek),
     Open(ReplyOpen),
     Sent(Sent),
     Statfs(ReplyStatfs),
+    Statx(fuser::ReplyStatx),
     Write(ReplyWrite),
     Xattr(ReplyXattr),
 );

@@ -3,6 +3,7 @@
 //! Each running request has its own connection, so eight pieces in flight to one server use eight connections and no
 //! reply passes through another thread.
 
+pub(crate) mod copy;
 pub(crate) mod pool;
 pub(crate) mod read;
 pub(crate) mod short_circuit;
@@ -29,7 +30,7 @@ use super::timers::SharedTimers;
 use super::wire::{self, Identity};
 use crate::chunk::{Fault, Grant, Placement};
 use crate::config::ClientConfig;
-use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split};
+use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split, WriteJob};
 use crate::interrupt::POLL_INTERVAL;
 use crate::lock;
 use crate::rpc::Timers;
@@ -158,6 +159,12 @@ impl ChunkClient {
         let request = messages::write_chunk(grant, offset, data, how);
         let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
         self.chain_call(grant, &request, data, timeout)
+    }
+
+    /// Punches a hole on every server of the chain.
+    pub(crate) fn punch(&self, job: &WriteJob, how: WriteOptions) -> Result<(), Fault> {
+        let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
+        self.chain_call(&job.grant, &messages::sparse::punch_chunk(job, how), &[], timeout)
     }
 
     /// Writes the shards. A sync finishes a shard, so it is a separate request.

@@ -64,6 +64,14 @@ impl Disk for FsDisk {
         Ok(fs::metadata(path)?.dev())
     }
 
+    fn volume(&self, path: &Path) -> Option<u64> {
+        // Unlike the machine id or a file system's UUID, the boot id differs between copies of one image, and is the
+        // same in all containers of a host.
+        let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+        let boot = u128::from_str_radix(&boot.trim().replace('-', ""), 16).ok()?;
+        Some((boot >> 64) as u64 ^ boot as u64 ^ self.device(path).ok()?)
+    }
+
     fn kept_since(&self, path: &Path) -> Option<String> {
         super::mounted::name(path)
     }
@@ -175,6 +183,15 @@ impl DiskFile for FsFile {
 
     fn allocate(&self, offset: u64, length: u64) -> io::Result<()> {
         Ok(rustix::fs::fallocate(&self.file, FallocateFlags::empty(), offset, length)?)
+    }
+
+    fn punch_hole(&self, offset: u64, length: usize) -> io::Result<()> {
+        let (flags, end) = (FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset + length as u64);
+        match rustix::io::retry_on_intr(|| rustix::fs::fallocate(&self.file, flags, offset, length as u64)) {
+            Ok(()) if self.len()? < end => self.set_len(end),
+            Err(rustix::io::Errno::OPNOTSUPP) => self.write_all_at(&vec![0; length], offset),
+            other => Ok(other?),
+        }
     }
 
     fn start_writeback(&self, offset: u64, length: u64) {

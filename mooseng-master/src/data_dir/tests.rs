@@ -12,7 +12,7 @@ use super::*;
 use crate::raft::Persist;
 use crate::store::IncomingStore;
 
-const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../xtask/fixtures/113c388.tar.gz");
+const FIXTURE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/113c388.tar.gz");
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
@@ -58,6 +58,21 @@ fn refusal(config: &Config) -> String {
     let error = open(config, &SystemEntropy).err().expect("the directory is refused");
     assert!(!has_moved_aside(&config.data).unwrap());
     format!("{error:#}")
+}
+
+#[test]
+fn mistyped_cluster_id_binds_only_a_used_directory() {
+    let (dir, used) = legacy_master(1);
+    let cluster = mooseng_types::ClusterId::from_bytes([7; 16]);
+    let id = open(&used, &SystemEntropy).unwrap().id;
+    assert!(refusal(&Config { cluster, ..used.clone() }).contains("correct `cluster_id`"));
+    assert_eq!(open(&used, &SystemEntropy).unwrap().id, id);
+
+    let new = Config { data: dir.path().join("new"), ..used };
+    fs::create_dir(&new.data).unwrap();
+    drop(open(&Config { cluster, number: 2, ..new.clone() }, &SystemEntropy).unwrap());
+    let opened = open(&new, &SystemEntropy).unwrap();
+    assert_eq!((opened.id.number(), opened.lost_group), (1, false));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::pushes::Pushes;
 /// How long a client may use its read leases after sending a resume that succeeded.
 pub(crate) const TERM: Duration = Duration::from_secs(2);
 /// How long the leader honors read leases after that resume arrived. This allows clock rates to differ by a fifth.
-pub(super) const FENCE: Duration = Duration::from_millis(2500);
+pub(crate) const FENCE: Duration = Duration::from_millis(2500);
 /// The maximum number of read leases per session. A session that exceeds it must start a new epoch.
 pub(super) const LEASES_MAX: usize = 1 << 18;
 /// The initial time for which a directory is not leased after a read lease on it was recalled.
@@ -53,6 +53,8 @@ pub(crate) struct LeaseTable {
     inherited_until: Duration,
     /// Sessions that did not respond to an invalidation in time.
     pub(super) unresponsive: Vec<SessionId>,
+    /// The number of invalidations since the process started.
+    pub(super) invalidations: u64,
 }
 
 impl LeaseTable {
@@ -63,6 +65,7 @@ impl LeaseTable {
             inherited_until: now + FENCE,
             directory_backoff: Backoff::begin(now),
             file_backoff: Backoff::begin(now),
+            invalidations: self.invalidations,
             ..Self::default()
         };
     }
@@ -129,6 +132,16 @@ impl LeaseTable {
         self.delegations.remove_session(session);
         self.inherited.remove(&session);
         self.sweep();
+    }
+
+    /// Returns the number of valid read leases of a session.
+    pub(crate) fn read_leases(&self, session: SessionId, now: Duration) -> usize {
+        self.clients.get(&session).filter(|client| client.is_live(now)).map_or(0, |client| client.leases)
+    }
+
+    /// Returns the number of objects that are delegated to each session.
+    pub(crate) fn delegations_by_session(&self, now: Duration) -> BTreeMap<SessionId, u64> {
+        self.delegations.count_by_session(now)
     }
 
     /// Whether some session may hold leases from an earlier leader.

@@ -5,6 +5,7 @@
 mod open_files;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use mooseng_types::{ChunkIndex, InodeId, SessionId};
@@ -19,6 +20,12 @@ const REPLACED_AFTER: Duration = Duration::from_secs(2);
 const LAPSED_MAX: usize = 1024;
 /// The most revocations that are queued. A request that still waits queues its revocation again.
 const REVOCATIONS_MAX: usize = 1024;
+
+/// Returns a session's name without the machine's id, which a mount appends so that it replaces only its own predecessor.
+pub(crate) fn display_name(name: &str) -> &str {
+    let is_id = |word: &str| word.len() == 32 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
+    name.rsplit_once(' ').filter(|(_, last)| is_id(last)).map_or(name, |(shown, _)| shown)
+}
 
 /// The random identity of a client.
 pub type ClientId = [u8; 16];
@@ -41,6 +48,22 @@ struct Session {
     lapse: Option<Lapse>,
     /// Write-back failures that its client reports.
     losses: u64,
+    /// The source address of its last closed connection.
+    address: Option<IpAddr>,
+    /// Whether it is about to be evicted, so that its leases must not be renewed.
+    evicted: bool,
+    traffic: Option<Traffic>,
+}
+
+/// The chunk data that a client has transferred, as of its last keep-alive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Traffic {
+    /// Bytes read since the client started.
+    pub read_bytes: u64,
+    /// Bytes written since then.
+    pub written_bytes: u64,
+    /// The client's monotonic clock at that moment.
+    pub clock_ms: u64,
 }
 
 /// A session had been lapsed for `before` at the time `at`.
@@ -64,6 +87,9 @@ impl Session {
             files,
             lapse: None,
             losses: 0,
+            address: None,
+            evicted: false,
+            traffic: None,
         }
     }
 
@@ -147,10 +173,61 @@ impl Sessions {
         }
     }
 
+    /// Records the byte counters that a client reports.
+    pub fn set_traffic(&mut self, id: SessionId, traffic: Traffic) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.traffic = Some(traffic);
+        }
+    }
+
+    /// The byte counters that a client last reported to this leader.
+    #[must_use]
+    pub fn traffic(&self, id: SessionId) -> Option<Traffic> {
+        self.sessions.get(&id)?.traffic
+    }
+
     /// The recent write-back failures of an active session.
     #[must_use]
     pub fn losses(&self, id: SessionId) -> u64 {
         self.sessions.get(&id).filter(|session| session.lapse.is_none()).map_or(0, |session| session.losses)
+    }
+
+    /// Marks a session as about to be evicted, or removes the mark.
+    pub fn set_evicted(&mut self, id: SessionId, evicted: bool) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            session.evicted = evicted;
+        }
+    }
+
+    /// Whether the session is about to be evicted.
+    #[must_use]
+    pub fn is_evicted(&self, id: SessionId) -> bool {
+        self.sessions.get(&id).is_some_and(|session| session.evicted)
+    }
+
+    /// Keeps the source address of a connection that is closing, for the sessions that use it.
+    pub fn remember_address(&mut self, conn: ConnId, address: Option<IpAddr>) {
+        for session in self.sessions.values_mut().filter(|session| session.conn == Some(conn)) {
+            session.address = address.or(session.address);
+        }
+    }
+
+    /// Returns the source address of the session's last closed connection.
+    #[must_use]
+    pub fn last_address(&self, id: SessionId) -> Option<IpAddr> {
+        self.sessions.get(&id)?.address
+    }
+
+    /// Returns the time since the session was last heard from.
+    #[must_use]
+    pub fn idle(&self, id: SessionId, now: Duration) -> Duration {
+        self.sessions.get(&id).map_or(Duration::ZERO, |session| now.saturating_sub(session.heard))
+    }
+
+    /// Returns the session's open files, or `None` until it has sent them to this leader.
+    #[must_use]
+    pub fn open_files(&self, id: SessionId) -> Option<impl ExactSizeIterator<Item = InodeId>> {
+        Some(self.sessions.get(&id).filter(|session| session.listed)?.files.inodes())
     }
 
     /// Removes an ended session.

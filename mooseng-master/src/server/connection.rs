@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use mio::event::Event;
 use mio::{Registry, Token};
 use mooseng_protocol::frame::{BODY_MAX, Frame};
+use mooseng_protocol::grpc::is_http2;
 use mooseng_protocol::handshake::{Acceptor, HandshakeStep, OPENING_MAX};
 use mooseng_protocol::principal::{Keyring, Principal, Role};
 use mooseng_protocol::status::CallError;
@@ -27,6 +29,8 @@ pub(super) struct Connection {
     /// The peer's identity, once authenticated.
     principal: Option<Arc<Principal>>,
     in_flight: InFlight,
+    /// Whether the peer has sent a join request instead of authenticating.
+    joining: bool,
     ending: bool,
     broken: bool,
 }
@@ -48,6 +52,7 @@ impl Connection {
             opening,
             principal: None,
             in_flight: InFlight::default(),
+            joining: false,
             ending: false,
             broken: false,
         })
@@ -85,6 +90,15 @@ impl Connection {
         self.opening.receive(keys, frame.header.kind, &frame.body)
     }
 
+    /// Notes a join request. Returns `false` for any but the first, which bounds the work that a peer can cause.
+    pub(super) fn begin_join(&mut self) -> bool {
+        !std::mem::replace(&mut self.joining, true)
+    }
+
+    pub(super) fn is_joining(&self) -> bool {
+        self.joining
+    }
+
     /// Whether the handshake has timed out.
     pub(super) fn is_overdue(&self, now: Duration) -> bool {
         self.principal.is_none() && self.opening.is_overdue(now)
@@ -104,6 +118,16 @@ impl Connection {
     /// Reads as [`Stream::fill`] does.
     pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> ReadState {
         self.stream.fill(scratch, limit)
+    }
+
+    /// Whether the peer has begun gRPC instead of the handshake.
+    pub(super) fn speaks_http2(&self) -> bool {
+        self.principal.is_none() && is_http2(self.stream.input())
+    }
+
+    /// Returns the socket and the bytes that were read from it and not consumed.
+    pub(super) fn into_socket(self) -> (Socket, BytesMut) {
+        self.stream.into_socket()
     }
 
     /// Returns the next complete frame. Invalid bytes or a frame with a payload close the connection, since no node

@@ -39,6 +39,9 @@ impl Server {
         let Some(connection) = self.connections.get(token) else { return };
         let limit = if connection.principal().is_some() { READ_MAX } else { OPENING_MAX };
         let rest = connection.fill(&mut self.scratch, limit);
+        if connection.speaks_http2() {
+            return self.pass_to_gateway(token);
+        }
         while let Some(frame) = self.connections.get(token).and_then(Connection::next_frame) {
             self.enter(now, token, frame);
         }
@@ -46,6 +49,13 @@ impl Server {
             ReadState::Nothing => {}
             ReadState::More => drop(self.readable.insert(token)),
             ReadState::End => self.close(token),
+        }
+    }
+
+    fn pass_to_gateway(&mut self, token: Token) {
+        if let Some(connection) = self.connections.remove(token, self.poll.registry()) {
+            let (socket, received) = connection.into_socket();
+            self.gateway.adopt(Arc::new(socket), &received);
         }
     }
 
@@ -69,7 +79,7 @@ impl Server {
     fn frame(&mut self, now: Now, token: Token, frame: Frame) {
         let Some(connection) = self.connections.get(token) else { return };
         let Some(principal) = connection.principal().map(Arc::clone) else {
-            return self.greet(token, &frame);
+            return self.greet(now, token, &frame);
         };
         let header = frame.header;
         let is_peer = connection.is_master();
@@ -91,8 +101,11 @@ impl Server {
     }
 
     /// Handles a frame from an unauthenticated peer.
-    fn greet(&mut self, token: Token, frame: &Frame) {
+    fn greet(&mut self, now: Now, token: Token, frame: &Frame) {
         let Some(connection) = self.connections.get(token) else { return };
+        if frame.header.kind == pb::JoinClusterRequest::KIND && connection.begin_join() {
+            return self.core.join(now, conn_of(token), frame.header, frame.body.clone());
+        }
         let peer = connection.peer();
         let result = match connection.hear(&self.keys, frame) {
             Ok(HandshakeStep::Challenge(challenge)) => Ok(challenge.encode_to_vec()),

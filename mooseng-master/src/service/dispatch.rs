@@ -3,6 +3,7 @@
 //! [`dispatch`] replies to reads immediately, and turns changes into a [`Command`] to propose.
 
 use bytes::Bytes;
+use mooseng_meta::event::Event;
 use mooseng_meta::{Command, Member, MetaState, Request};
 use mooseng_protocol::convert::{BadMessage, request_id};
 use mooseng_protocol::frame::Header;
@@ -14,6 +15,8 @@ use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, Sessio
 use prost::Message;
 
 use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
+use super::join::{self, TokenReply};
+use super::locks::{self, LockAttempt};
 use super::scans::Scan;
 use super::{Service, chunkserver, metadata};
 use crate::conn::ConnId;
@@ -84,6 +87,8 @@ pub(crate) enum Context {
     Purged,
     /// A setting was changed.
     Setting(&'static Setting),
+    /// A join token was created, used or revoked.
+    JoinToken(TokenReply),
     /// The topology was changed.
     Topology,
     /// The regions were changed, as these notes describe.
@@ -92,8 +97,16 @@ pub(crate) enum Context {
     Upgraded(pb::UpgradeReply),
     /// The context of each change in a batch.
     Batch(Vec<Context>),
+    /// A change that the event log records, with its own context.
+    Audited(Box<(Event, Context)>),
+    /// The finished reply to a change, which waits only until its event is recorded.
+    Recorded(Vec<u8>),
     /// Reserved inode numbers.
     Reserved,
+    /// A lock was requested or released.
+    Lock(LockAttempt),
+    /// The revocations that this session has yet to acknowledge.
+    Revocations(SessionId),
 }
 
 /// Decodes a body.
@@ -136,22 +149,15 @@ pub(super) fn dispatch(
     body: Bytes,
 ) -> Result<Action, CallError> {
     match header.kind {
-        pb::ClusterStatusRequest::KIND => admin::cluster_status(service, groups, now.mono),
-        pb::CheckRequest::KIND => {
-            let root = groups.root_mut();
-            service.scans.request(root, now.mono, (conn, header), Scan::Check, &mut service.out)?;
-            Ok(Action::Later(root.cell()))
-        }
-        pb::FindNamesRequest::KIND => {
-            let (root, scan) = (groups.root_mut(), Scan::for_names(&decode(body)?)?);
-            service.scans.request(root, now.mono, (conn, header), scan, &mut service.out)?;
-            Ok(Action::Later(root.cell()))
-        }
-        pb::ListTrashRequest::KIND => {
-            let (root, from) = (groups.root_mut(), decode::<pb::ListTrashRequest>(body)?.from);
-            let scan = Scan::Trash(InodeId::from_raw(from));
-            service.scans.request(root, now.mono, (conn, header), scan, &mut service.out)?;
-            Ok(Action::Later(root.cell()))
+        pb::ClusterStatusRequest::KIND => admin::cluster_status(service, groups, now),
+        pb::CheckRequest::KIND | pb::FindNamesRequest::KIND | pb::ListTrashRequest::KIND => {
+            let scan = match header.kind {
+                pb::CheckRequest::KIND => Scan::Check,
+                pb::FindNamesRequest::KIND => Scan::for_names(&decode(body)?)?,
+                _ => Scan::Trash(InodeId::from_raw(decode::<pb::ListTrashRequest>(body)?.from)),
+            };
+            service.scans.request(groups.root_mut(), now.mono, (conn, header), scan, &mut service.out)?;
+            Ok(Action::Later(CellId::ROOT))
         }
         pb::RestoreTrashRequest::KIND => trash::restore(groups.root(), now.mono, decode(body)?),
         pb::PurgeTrashRequest::KIND => trash::purge(groups.root(), decode(body)?),
@@ -180,9 +186,15 @@ pub(super) fn dispatch(
         kind if (0x0570..=0x057f).contains(&kind) => {
             regions::dispatch(service, groups.root(), now, kind, body)
         }
+        0x05b0..=0x05b7 => join::dispatch(groups.root(), now, header.kind, body),
+        pb::RestartRequest::KIND => {
+            service.out.restart(conn, header, decode::<pb::RestartRequest>(body)?.instance);
+            Ok(Action::Later(CellId::ROOT))
+        }
+        kind if (0x0590..=0x059f).contains(&kind) => activity(service, groups, now, (conn, header), body),
         pb::HeartbeatRequest::KIND => {
             let tuning = groups.root().state().tuning(service.config.repair.tuning);
-            chunkserver::heartbeat(&mut service.registry, groups, tuning, now.mono, conn, decode(body)?)
+            chunkserver::heartbeat(&mut service.registry, groups, tuning, now, conn, decode(body)?)
         }
         pb::ChunkReportRequest::KIND => {
             let report: pb::ChunkReportRequest = decode(body)?;
@@ -196,10 +208,29 @@ pub(super) fn dispatch(
         pb::FollowerReadRequest::KIND => {
             service.follower_read(groups.root(), now.mono, (conn, header), decode(body)?)
         }
+        0x0130..=0x0134 | 0x05c0..=0x05c1 => locks::dispatch(service, groups, now, from, header.kind, body),
         kind if kind & 0xff00 == 0x0100 => metadata::dispatch(service, groups, now, from, conn, kind, body),
         kind => Err(CallError::Rejected {
             message: format!("a master does not serve {} ({kind:#x})", rpc::name(kind)),
         }),
+    }
+}
+
+/// Routes the requests about sessions and events.
+fn activity(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    (conn, header): (ConnId, Header),
+    body: Bytes,
+) -> Result<Action, CallError> {
+    match header.kind {
+        pb::ListSessionsRequest::KIND => admin::sessions::list(service, groups, now.mono, &decode(body)?),
+        pb::EvictSessionRequest::KIND => {
+            service.begin_eviction(groups, now.mono, (conn, header), &decode(body)?)
+        }
+        pb::ListEventsRequest::KIND => admin::event_log::list(groups.root(), now.mono, &decode(body)?),
+        kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
 

@@ -1,8 +1,10 @@
 //! The effects that the service asks the runtime to perform.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use mooseng_meta::MetaStore;
+use mooseng_protocol::frame::Header;
 
 use super::Scan;
 use crate::conn::ConnId;
@@ -12,10 +14,13 @@ use crate::conn::ConnId;
 pub enum Effect {
     /// Send a reply or a push over a connection.
     Frame(ConnId, Vec<u8>),
+    /// Restart the process if it is this instance, and reply to the request.
+    Restart(ConnId, Header, u64),
     /// Close this connection.
     Cut(ConnId),
     /// Notify every connected client that this master has become the leader.
     Announce(Vec<u8>),
-    /// Run this scan on a current or later view of the store, and report the result.
-    Scan(Arc<dyn MetaStore>, Scan),
+    /// Run this scan on a current or later view of the store, and report the result. The counter takes the number of
+    /// rows read for which [`Scan::counts`] holds.
+    Scan(Arc<dyn MetaStore>, Scan, Arc<AtomicU64>),
 }

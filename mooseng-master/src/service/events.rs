@@ -7,11 +7,13 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkId, FormatVersion, InodeId, SessionId};
 
+use super::dispatch::Context;
 use super::pending::Proposer;
-use super::{Service, reply};
-use crate::group::{Event, Group, Now, Ticket, Unready};
+use super::{Service, audit, reply};
+use crate::group::{Event, Group, Now, Proposal, Ticket, Unready};
 use crate::lease::{Reservations, Waits};
 use crate::registry::Registry;
+use crate::registry::lag::CommitHistory;
 use crate::repair::{Ledger, ReservedVersion};
 
 impl Service {
@@ -56,7 +58,9 @@ impl Service {
                 cell.leads = false;
                 cell.ledger = Ledger::default();
                 cell.recalls.end();
-                let waiters = cell.waiters.take_all();
+                cell.arbiter.reset();
+                let evictions = std::mem::take(&mut cell.evictions).into_iter().map(|it| it.caller);
+                let waiters = cell.waiters.take_all().into_iter().chain(evictions);
                 for ticket in cell.parked.take_all() {
                     self.fail(ticket, &error);
                 }
@@ -116,6 +120,7 @@ impl Service {
                     self.cell(group.cell()).sessions.reclaimed(*session, now.mono);
                 }
             }
+            Command::Lock(command) => self.lock_applied(group, now.mono, command, response),
             // The goals of chunks may have changed.
             Command::Class(_) => self.cell(group.cell()).ledger.sweep_rows(),
             _ => {}
@@ -140,6 +145,8 @@ impl Service {
                     || group.state().chunk(*chunk).is_some_and(|row| row.layout.code().is_some());
                 // Shard reports do not change with the row, and a request is waiting.
                 let is_ready = cell.ledger.is_decode_wanted(*chunk) && is_encoded();
+                // So is the next lock holder, until the chunk is reconciled.
+                let is_ready = is_ready || group.state().is_unfenced(*chunk);
                 cell.ledger.mark(*chunk, if is_ready { now } else { now + report_lag });
                 // A recovery must not end before the chunk's assessment is due.
                 if let Some(rule) = group.state().regions().protection().filter(|rule| !rule.is_protected())
@@ -156,7 +163,7 @@ impl Service {
     /// changed inodes.
     fn complete(
         &mut self,
-        group: &Group,
+        group: &mut Group,
         now: Now,
         ticket: Ticket,
         applied: (Response, Option<SessionId>, &[InodeId]),
@@ -164,8 +171,27 @@ impl Service {
     ) {
         match self.pending.leave(ticket) {
             Some(Proposer::Client { conn, header, context }) => {
+                let (record, context) = match context {
+                    Context::Audited(audited) => (audit::command(group.state(), audited.0), audited.1),
+                    context => (None, context),
+                };
                 let reply = reply::complete(self, group, now, conn, context, applied);
-                self.reply_to_change(group.cell(), (conn, header), reply, waits);
+                match (record.filter(|_| group.cell() == CellId::ROOT), reply) {
+                    (Some(command), Ok(body)) if waits.is_empty() => {
+                        let ticket = self.pending.enter(Proposer::Client {
+                            conn,
+                            header,
+                            context: Context::Recorded(body),
+                        });
+                        group.enqueue(Proposal { request: None, command, ticket });
+                    }
+                    (record, reply) => {
+                        if let Some(command) = record.filter(|_| reply.is_ok()) {
+                            group.enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
+                        }
+                        self.reply_to_change(group.cell(), (conn, header), reply, waits);
+                    }
+                }
             }
             Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.applied(worker, &applied.0),
             None => {}
@@ -174,7 +200,12 @@ impl Service {
 
     pub(super) fn refuse(&mut self, ticket: Ticket, why: &Unready) {
         match self.pending.leave(ticket) {
-            Some(Proposer::Client { conn, header, .. }) => {
+            // The change itself has been applied.
+            Some(Proposer::Client { conn, header, context: Context::Recorded(body) }) => {
+                self.out.reply(conn, header, Ok(&body));
+            }
+            Some(Proposer::Client { conn, header, context }) => {
+                self.cancel_eviction(&context);
                 self.out.reply(conn, header, Err(&why.clone().into()));
             }
             Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.refused(worker, why),
@@ -212,6 +243,7 @@ impl Service {
         cell.ledger.begin();
         cell.recalls.begin(group.node().term());
         if group.cell() == CellId::ROOT {
+            self.commits = CommitHistory::default();
             let leader_address = group.config().address.clone();
             self.out.announce(&pb::LeaderChanged { leader_address });
         }

@@ -2,6 +2,8 @@
 
 pub(crate) mod batch;
 pub(crate) mod changes;
+mod inodes;
+mod sparse;
 
 use std::time::Duration;
 
@@ -22,12 +24,12 @@ use prost::Message;
 use self::changes::{ChangeRequest, copies, inode, session};
 use super::dispatch::{Action, Context, at_most, decode, request, require_version, respond};
 use super::reply::{leased_attr_reply, location, master_addresses, region_map};
-use super::{Service, ServiceConfig};
+use super::{Service, ServiceConfig, locks};
 use crate::conn::ConnId;
 use crate::group::{Groups, Now};
 use crate::lease::{Access, Rights, TERM, epoch_at};
 use crate::registry::Registry;
-use crate::registry::sessions::Sessions;
+use crate::registry::sessions::{Sessions, Traffic};
 use crate::wire::read_cell;
 
 /// The maximum size of one file's content in a listing, so that all fit into a frame. A chunk with many shards and
@@ -58,10 +60,21 @@ pub(super) fn dispatch(
         | pb::ReadlinkRequest::KIND
         | pb::GetXattrRequest::KIND
         | pb::ListXattrRequest::KIND
+        | pb::GetParentRequest::KIND
         | pb::StatFsRequest::KIND
         | pb::OpenRequest::KIND
         | pb::ReleaseRequest::KIND
         | pb::LocateRequest::KIND => read(service, groups, now, from, conn, kind, body),
+        pb::CheckSpaceRequest::KIND => {
+            let it: pb::CheckSpaceRequest = decode(body)?;
+            sparse::check_space(service, state_of(groups, it.inode, now)?, now.mono, &it)
+        }
+        pb::MapDataRequest::KIND => {
+            let it: pb::MapDataRequest = decode(body)?;
+            let state = state_of(groups, it.inode, now)?;
+            let reply = sparse::map_data(state, &it)?;
+            reply_with_content(service.access(state, from, it.session, now), state, it.inode, &reply)
+        }
         _ => change(service, groups, now.mono, from, conn, kind, body),
     }
 }
@@ -114,7 +127,10 @@ fn read(
             let names = state_of(groups, it.inode, now)?.listxattr(inode(it.inode))?;
             respond(&pb::ListXattrReply { names })
         }
-        pb::StatFsRequest::KIND => statfs(&service.registry, state_of(groups, InodeId::ROOT.raw(), now)?),
+        pb::GetParentRequest::KIND => get_parent(service, groups, now, from, decode(body)?),
+        pb::StatFsRequest::KIND => {
+            statfs(&service.registry, state_of(groups, InodeId::ROOT.raw(), now)?, now.mono)
+        }
         pb::OpenRequest::KIND => {
             let it: pb::OpenRequest = decode(body)?;
             let state = state_of(groups, it.inode, now)?;
@@ -132,6 +148,23 @@ fn read(
         }
         _ => Err(unknown(kind)),
     }
+}
+
+fn get_parent(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    from: &Principal,
+    it: pb::GetParentRequest,
+) -> Result<Action, CallError> {
+    let state = state_of(groups, it.inode, now)?;
+    let parent = state.directory_of(inode(it.inode))?;
+    let mut access = service.access(state, from, it.session, now);
+    if let Some(parent) = parent {
+        // Another session may have moved the object out of a delegated directory.
+        access.entries(parent);
+    }
+    access.reply(&pb::GetParentReply { parent: parent.map(InodeId::raw) })
 }
 
 fn release(
@@ -240,8 +273,10 @@ fn change(
     kind: u16,
     body: Bytes,
 ) -> Result<Action, CallError> {
-    let ChangeRequest { meta, command, context } = match kind {
-        pb::CreateRequest::KIND => read_change::<pb::CreateRequest>(body)?,
+    let change = match kind {
+        pb::CreateRequest::KIND => changes::create(groups, decode(body)?)?,
+        pb::SetAclRequest::KIND => read_change::<pb::SetAclRequest>(body)?,
+        pb::SetFlagsRequest::KIND => read_change::<pb::SetFlagsRequest>(body)?,
         pb::SetAttrRequest::KIND => read_change::<pb::SetAttrRequest>(body)?,
         pb::LinkRequest::KIND => read_change::<pb::LinkRequest>(body)?,
         pb::UnlinkRequest::KIND => read_change::<pb::UnlinkRequest>(body)?,
@@ -249,10 +284,14 @@ fn change(
         pb::RenameRequest::KIND => read_change::<pb::RenameRequest>(body)?,
         pb::SetXattrRequest::KIND => read_change::<pb::SetXattrRequest>(body)?,
         pb::RemoveXattrRequest::KIND => read_change::<pb::RemoveXattrRequest>(body)?,
-        pb::CommitWriteRequest::KIND => read_change::<pb::CommitWriteRequest>(body)?,
+        pb::CommitWriteRequest::KIND => sparse::commit(groups, decode(body)?)?,
+        pb::FallocateRequest::KIND => sparse::fallocate(groups, &decode(body)?)?,
         pb::WriteInlineRequest::KIND => read_change::<pb::WriteInlineRequest>(body)?,
         pb::ReleaseLeaseRequest::KIND => read_change::<pb::ReleaseLeaseRequest>(body)?,
-        pb::BatchRequest::KIND => read_change::<pb::BatchRequest>(body)?,
+        pb::CreateUnnamedRequest::KIND => read_change::<pb::CreateUnnamedRequest>(body)?,
+        pb::WhiteoutRequest::KIND => read_change::<pb::WhiteoutRequest>(body)?,
+        pb::SetAccessTimesRequest::KIND => read_change::<pb::SetAccessTimesRequest>(body)?,
+        pb::BatchRequest::KIND => sparse::batch(groups, decode(body)?)?,
         pb::CloseSessionRequest::KIND => read_change::<pb::CloseSessionRequest>(body)?,
         pb::ReserveInodesRequest::KIND => {
             let it: pb::ReserveInodesRequest = decode(body)?;
@@ -271,6 +310,17 @@ fn change(
         }
         _ => return Err(unknown(kind)),
     };
+    propose_change(service, groups, now, from, change)
+}
+
+/// Returns the proposal for a numbered request, if its sender may make it now.
+pub(super) fn propose_change(
+    service: &mut Service,
+    groups: &Groups,
+    now: Duration,
+    from: &Principal,
+    ChangeRequest { meta, command, context }: ChangeRequest,
+) -> Result<Action, CallError> {
     let request = request(meta.as_ref())?;
     // A session's requests go to its cell, where files of other cells are not found.
     let group = groups.of_session(request.id.session)?;
@@ -279,6 +329,7 @@ fn change(
     let cell = group.cell();
     service.cell(cell).sessions.touch(request.id.session, now);
     must_acknowledge(group.state(), request)?;
+    let command = locks::with_delegations(group.state(), request.id.session, command, &context);
     Ok(Action::Propose { cell, request: Some(request), command: Box::new(command), context })
 }
 
@@ -340,6 +391,8 @@ pub(super) fn session_reply(
         copies,
         read_lease_ms: None,
         write_back_bytes: None,
+        locks: locks::are_supported(state),
+        locks_revoked: state.locks().is_revoked(session),
         regions: None,
     }
 }
@@ -366,8 +419,14 @@ fn resume_session(
     at_most(it.open_inodes.len(), OPEN_MAX, "open_inodes")?;
     at_most(it.delegated.len(), WRITE_BACK_MAX, "delegated")?;
     let cell = service.cell(group.cell());
+    if cell.sessions.is_evicted(id) {
+        return Err(CallError::Unavailable { message: "the session is being evicted".into() });
+    }
     cell.sessions.resumed(id, conn, now);
     cell.sessions.set_losses(id, it.recent_losses);
+    if let Some(pb::Traffic { read_bytes, written_bytes, clock_ms }) = it.traffic {
+        cell.sessions.set_traffic(id, Traffic { read_bytes, written_bytes, clock_ms });
+    }
     if it.list_follows {
         cell.sessions.list_open(id, it.as_of, it.open_inodes.iter().map(|raw| inode(*raw)));
     }
@@ -385,6 +444,8 @@ fn resume_session(
     respond(&pb::ResumeSessionReply {
         timeout_ms: timeout_ms(&service.config),
         masters: master_addresses(group),
+        locks: locks::are_supported(group.state()),
+        locks_revoked: group.state().locks().is_revoked(id),
         regions: region_map(groups.root()),
         write_back_bytes: Some(service.reserve(group.state(), id, now)),
         read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
@@ -428,16 +489,13 @@ fn readdir(
     respond(&pb::ReaddirReply { entries, end: listing.end, parent: listing.parent.raw(), leased, contents })
 }
 
-fn statfs(registry: &Registry, state: &MetaState) -> Result<Action, CallError> {
+fn statfs(registry: &Registry, state: &MetaState, now: Duration) -> Result<Action, CallError> {
     let totals = state.totals();
     let copies = u64::from(state.settings().map_or(1, |settings| settings.copies)).max(1);
-    let total_bytes =
-        registry.iter().map(|(_, server)| server.total_bytes()).fold(0, u64::saturating_add) / copies;
-    let free_bytes =
-        registry.iter().map(|(_, server)| server.free_bytes()).fold(0, u64::saturating_add) / copies;
+    let (total_bytes, free_bytes) = registry.capacity(now);
     respond(&pb::StatFsReply {
-        total_bytes,
-        free_bytes,
+        total_bytes: total_bytes / copies,
+        free_bytes: free_bytes / copies,
         inodes: totals.inodes,
         used_bytes: totals.used_bytes,
     })

@@ -12,12 +12,14 @@ use prost::Message as _;
 
 use super::admin::{classes, regions, settings, topology};
 use super::dispatch::Context;
+use super::join;
 use super::metadata::{self, batch};
-use super::{Service, chunkserver};
+use super::{Service, chunkserver, locks};
 use crate::conn::ConnId;
 use crate::group::{Group, Now};
 use crate::lease::{self, Creation, CreatorRights, Rights};
 use crate::multiregion::placement::Place;
+use crate::registry::sessions::ClientId;
 
 /// Builds the reply to an applied command, given the response, the requesting session, if any, and the changed inodes.
 pub(super) fn complete(
@@ -33,6 +35,9 @@ pub(super) fn complete(
         session.is_some_and(|session| service.cell(cell).leases.grant(session, inode, now.mono))
     };
     apply_side_effects(service, group, now.mono, &context, &response);
+    if let Context::Lock(attempt) = context {
+        return locks::reply(service, group, now.mono, attempt, &response);
+    }
     Ok(match unrefused(context, response)? {
         (Context::Empty | Context::ClosedSession(_), _) => Vec::new(),
         (Context::Attr | Context::Recalling(..) | Context::Resized(..), Response::Attr(attr)) => {
@@ -65,16 +70,7 @@ pub(super) fn complete(
             grant_reply(service, group.state(), now, (session, conn), grant)?.encode_to_vec()
         }
         (Context::OpenedSession(client, read_epoch), Response::Session(session)) => {
-            let here = service.cell(cell);
-            here.sessions.opened(session, client, now.mono);
-            here.sessions.resumed(session, conn, now.mono);
-            let epoch = lease::epoch_at(group.state().format_version(), read_epoch);
-            here.leases.opened(session, epoch, now.mono);
-            let reply = metadata::session_reply(&service.config, group.state(), session);
-            let read_lease_ms = (epoch > 0).then_some(lease::TERM.as_millis() as u32);
-            let write_back_bytes = Some(service.reserve(group.state(), session, now.mono));
-            pb::OpenSessionReply { read_lease_ms, write_back_bytes, regions: region_map(group), ..reply }
-                .encode_to_vec()
+            opened_session(service, group, now.mono, (session, client, conn), read_epoch).encode_to_vec()
         }
         (Context::PutClass, Response::Class(id)) => {
             classes::put_reply(service, group, now.mono, id)?.encode_to_vec()
@@ -91,6 +87,9 @@ pub(super) fn complete(
             topology::reply(&service.registry, &group.state().topology()).encode_to_vec()
         }
         (Context::Regions(notes), Response::Done) => regions::changed(service, group, now, notes),
+        (Context::JoinToken(wanted), Response::Done) => join::reply(service, group, now, &wanted)?,
+        (Context::Recorded(body), _) => body,
+        (Context::Revocations(session), _) => locks::revocations(group.state(), session),
         (Context::Upgraded(reply), Response::Done) => reply.encode_to_vec(),
         (Context::Changed(done), Response::Done) => pb::MembershipReply { done }.encode_to_vec(),
         (Context::Registered(request), Response::Server(server)) => {
@@ -98,6 +97,25 @@ pub(super) fn complete(
         }
         (_, response) => return Err(mismatched(&response)),
     })
+}
+
+/// Registers a session that was opened or reclaimed over this connection, and returns the reply.
+fn opened_session(
+    service: &mut Service,
+    group: &Group,
+    now: Duration,
+    (session, client, conn): (SessionId, ClientId, ConnId),
+    read_epoch: u64,
+) -> pb::OpenSessionReply {
+    let here = service.cell(group.cell());
+    here.sessions.opened(session, client, now);
+    here.sessions.resumed(session, conn, now);
+    let epoch = lease::epoch_at(group.state().format_version(), read_epoch);
+    here.leases.opened(session, epoch, now);
+    let reply = metadata::session_reply(&service.config, group.state(), session);
+    let read_lease_ms = (epoch > 0).then_some(lease::TERM.as_millis() as u32);
+    let write_back_bytes = Some(service.reserve(group.state(), session, now));
+    pb::OpenSessionReply { read_lease_ms, write_back_bytes, regions: region_map(group), ..reply }
 }
 
 /// Applies the side effects of a response to the service.
@@ -135,6 +153,7 @@ fn unrefused(context: Context, response: Response) -> Result<(Context, Response)
         Response::Refused(error) if matches!(context, Context::Regions(_)) => {
             Err(regions::not_applied(error))
         }
+        Response::Refused(error) if matches!(context, Context::JoinToken(_)) => Err(join::refusal(error)),
         Response::Refused(error) => Err(CallError::Refused(error)),
         other => Ok((context, other)),
     }

@@ -84,6 +84,7 @@ impl TestCluster {
             data,
             listen: self.peers.iter().find(|peer| peer.id == id).unwrap().address.clone(),
             grpc_listen: None,
+            bootstrap: true,
             cluster: CLUSTER,
             secret: mooseng_env::secret::Secret::take(&mut CLUSTER_KEY.clone()),
             peers: self.peers.clone(),
@@ -97,6 +98,7 @@ impl TestCluster {
             log_keep_bytes: 4 << 10,
             levels: SUPPORTED,
             cells: self.cells,
+            metrics_listen: String::new(),
             json_logs: false,
         }
     }

@@ -5,9 +5,10 @@ use mooseng_types::{
     ChunkId, ChunkIndex, ClusterId, FormatVersion, FsError, InodeId, ServerId, SessionId, TimeNs, Topology,
 };
 
-use super::{Command, LeaseChanges, RegionCommand, tag};
+use super::{Command, LeaseChanges, RegionCommand, TokenCommand, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{index, lapse, member, reserve, setting};
+use crate::event::EventRecord;
+use crate::op::{event, index, lapse, member, reserve, setting};
 use crate::response::Response;
 use crate::server::{ServerMode, ServerPlace};
 use crate::tables::Tables;
@@ -95,8 +96,15 @@ pub enum ClusterCommand {
         /// Machine locations by address.
         topology: Topology,
     },
+    /// Appends to the event log.
+    RecordEvents {
+        /// At most [`RECORDS_MAX`](crate::event::RECORDS_MAX) records.
+        records: Vec<EventRecord>,
+    },
     /// Changes the regions.
     Region(RegionCommand),
+    /// Changes the join tokens.
+    JoinToken(TokenCommand),
     /// Relates the entry's stamp to steady time. This is the only entry whose stamp may set the clock back.
     AdjustClock {
         /// The steady time at the entry's stamp.
@@ -116,6 +124,12 @@ fn known_format_version(r: &mut Reader<'_>) -> Result<FormatVersion, CodecError>
     if SUPPORTED.has(format_version) { Ok(format_version) } else { Err(CodecError::Value("level")) }
 }
 
+/// Encodes a command that names only a session.
+fn encode_session(w: &mut Writer, tag: u8, session: SessionId) {
+    w.u8(tag);
+    w.session(session);
+}
+
 impl ClusterCommand {
     /// Returns the lowest format version that allows the command in the log.
     pub(super) fn format_version(&self) -> FormatVersion {
@@ -125,9 +139,11 @@ impl ClusterCommand {
             | Self::ForgetServer { .. } => FormatVersion::CLASSES,
             Self::SetValue { .. } | Self::SetTopology { .. } => FormatVersion::ADMINISTRATION,
             Self::IndexChunks { .. } => FormatVersion::IDENTITY,
+            Self::JoinToken(_) => FormatVersion::OPERATIONS,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::LapseSession { .. } | Self::RevokeLease { .. } => FormatVersion::RECLAIM,
             Self::Region(_) | Self::AdjustClock { .. } => FormatVersion::REGIONS,
+            Self::RecordEvents { .. } => FormatVersion::OPERATIONS,
             Self::Bootstrap { .. }
             | Self::OpenSession { .. }
             | Self::CloseSession { .. }
@@ -152,7 +168,9 @@ impl ClusterCommand {
             | Self::ForgetServer { .. }
             | Self::SetValue { .. }
             | Self::Region(_)
+            | Self::JoinToken(_)
             | Self::AdjustClock { .. }
+            | Self::RecordEvents { .. }
             | Self::SetTopology { .. } => LeaseChanges::None,
         }
     }
@@ -182,7 +200,9 @@ impl ClusterCommand {
             Self::ForgetServer { server } => member::forget_server(t, *server),
             Self::SetValue { name, value } => setting::set(t, name, value.as_deref()),
             Self::SetTopology { topology } => Ok(member::set_topology(t, topology)),
+            Self::RecordEvents { records } => event::record(t, stamp, records),
             Self::Region(command) => command.run(t),
+            Self::JoinToken(command) => command.run(t),
             Self::AdjustClock { steady } => member::adjust_clock(t, stamp, *steady),
         }
     }
@@ -199,14 +219,8 @@ impl ClusterCommand {
                 w.raw(client);
                 w.bytes(name.as_bytes());
             }
-            Self::CloseSession { session } => {
-                w.u8(tag::CLOSE_SESSION);
-                w.session(*session);
-            }
-            Self::LapseSession { session } => {
-                w.u8(tag::LAPSE_SESSION);
-                w.session(*session);
-            }
+            Self::CloseSession { session } => encode_session(w, tag::CLOSE_SESSION, *session),
+            Self::LapseSession { session } => encode_session(w, tag::LAPSE_SESSION, *session),
             Self::RevokeLease { inode, index } => {
                 w.u8(tag::REVOKE_LEASE);
                 w.inode(*inode);
@@ -249,7 +263,12 @@ impl ClusterCommand {
                 w.u8(tag::SET_TOPOLOGY);
                 w.topology(topology);
             }
+            Self::RecordEvents { records } => {
+                w.u8(tag::RECORD_EVENTS);
+                w.each(records, Writer::event_record);
+            }
             Self::Region(command) => command.encode(w),
+            Self::JoinToken(command) => command.encode(w),
             Self::AdjustClock { steady } => {
                 w.u8(tag::ADJUST_CLOCK);
                 w.time(*steady);
@@ -283,6 +302,8 @@ impl ClusterCommand {
             tag::FORGET_SERVER => Self::ForgetServer { server: r.server()? },
             tag::SET_VALUE => Self::SetValue { name: r.text()?, value: r.option(Reader::text)? },
             tag::SET_TOPOLOGY => Self::SetTopology { topology: r.topology()? },
+            tag::CREATE_JOIN_TOKEN..=tag::REVOKE_JOIN_TOKEN => Self::JoinToken(TokenCommand::decode(tag, r)?),
+            tag::RECORD_EVENTS => Self::RecordEvents { records: r.list(Reader::event_record)? },
             tag::ADJUST_CLOCK => Self::AdjustClock { steady: r.time()? },
             _ => return Ok(RegionCommand::decode(tag, r)?.map(Self::Region)),
         }))

@@ -25,7 +25,10 @@ pub struct DelegatedOp {
 fn is_delegated(change: &Command) -> bool {
     match change {
         Command::Name(NameCommand::Rename { mode, .. }) => *mode == RenameMode::Replace,
-        Command::Name(change) => !matches!(change, NameCommand::Link { .. }),
+        Command::Name(change) => matches!(
+            change,
+            NameCommand::Create { .. } | NameCommand::Unlink { .. } | NameCommand::Rmdir { .. }
+        ),
         Command::Attr(AttrCommand::SetAttr { change, .. }) => change.size.is_none(),
         _ => false,
     }
@@ -56,7 +59,7 @@ impl DelegatedOp {
     }
 
     pub(super) fn format_version(&self) -> FormatVersion {
-        FormatVersion::DELEGATED_OPS
+        self.change.format_version().max(FormatVersion::DELEGATED_OPS)
     }
 
     pub(super) fn payload(&self) -> usize {

@@ -4,6 +4,7 @@ use mooseng_types::{
     ChunkId, ChunkIndex, FILE_SIZE_MAX, FsError, InodeId, SessionId, SetAttr, SetTime, TimeNs,
 };
 
+use super::allocation::Recount;
 use crate::chunk::ChunkRow;
 use crate::key;
 use crate::lease_conflict::LeaseConflict;
@@ -31,6 +32,7 @@ pub(crate) fn set(
         t.need_session(session)?;
     }
     let mut row = t.need(inode)?;
+    row.flags.check_set_attr(change, row.size)?;
     let mut cut = Vec::new();
     if let Some(size) = change.size
         && let Some(end) = resized_at(t, inode, size)?
@@ -42,6 +44,7 @@ pub(crate) fn set(
     }
 
     if let Some(size) = change.size {
+        let recount = Recount::begin(t, (inode, &row), size, cut.iter().map(|(_, chunk)| chunk.index));
         if size < row.size {
             shorten(t, inode, size, cut);
         }
@@ -49,6 +52,7 @@ pub(crate) fn set(
             row.count_change();
         }
         t.set_size(&mut row, size);
+        Recount::finish(recount, t, &mut row);
         row.mtime = stamp;
     }
     row.mode = change.mode.map_or(row.mode, |mode| mode & MODE_BITS);
@@ -59,6 +63,18 @@ pub(crate) fn set(
     row.ctime = stamp;
     t.put_inode(inode, &row);
     Ok(Response::Attr(row.attr(inode)))
+}
+
+/// Records a read. It changes no other time, and yields to any change of the access time since the reader saw `previous`.
+pub(crate) fn set_access_time(t: &mut Tables, inode: InodeId, previous: TimeNs, atime: TimeNs) -> Response {
+    if let Some(mut row) = t.inode(inode)
+        && row.atime == previous
+        && row.flags.check_mutable().is_ok()
+    {
+        row.atime = atime;
+        t.put_inode(inode, &row);
+    }
+    Response::Done
 }
 
 /// Returns the lower of the old and new size, or `None` if the size is unchanged.

@@ -1,9 +1,11 @@
 //! Creates objects and hard links.
 
 use bytes::Bytes;
-use mooseng_types::{Attr, ClassId, FileKind, FileName, FsError, InodeId, NewObject, SYMLINK_MAX, TimeNs};
+use mooseng_types::{
+    Attr, ClassId, FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, SYMLINK_MAX, TimeNs,
+};
 
-use super::reserve;
+use super::{acl, reserve, unnamed};
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::response::Response;
@@ -25,7 +27,7 @@ pub(crate) fn check(kind: FileKind, target: &Bytes) -> Result<(), FsError> {
 }
 
 /// The new object's row.
-fn row_of(attr: &Attr, parent: InodeId, class: ClassId) -> InodeRow {
+pub(super) fn row_of(attr: &Attr, parent: InodeId, class: ClassId) -> InodeRow {
     let is_dir = attr.kind == FileKind::Directory;
     InodeRow {
         kind: attr.kind,
@@ -43,6 +45,8 @@ fn row_of(attr: &Attr, parent: InodeId, class: ClassId) -> InodeRow {
         content: 0,
         xattr_names: 0,
         class,
+        flags: attr.flags(),
+        allocated: attr.allocated(),
     }
 }
 
@@ -51,13 +55,14 @@ pub(crate) fn create(
     t: &mut Tables,
     stamp: TimeNs,
     (parent, name): (InodeId, &FileName),
-    (new, target): (&NewObject, &Bytes),
+    (new, target, umasked): (&NewObject, &Bytes, u16),
     reserved: Option<InodeId>,
 ) -> Result<Response, FsError> {
     let mut dir = t.need_live_dir(parent)?;
     if t.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
+    dir.flags.check_mutable()?;
     check(new.kind, target)?;
     let is_dir = new.kind == FileKind::Directory;
     if is_dir && dir.nlink == u32::MAX {
@@ -68,8 +73,9 @@ pub(crate) fn create(
         Some(inode) => reserve::take(t, inode)?,
         None => t.new_inode()?,
     };
-    let attr = new.attr(inode, (dir.mode, dir.gid), stamp);
-    let row = row_of(&attr, parent, dir.class);
+    let attr = acl::inherit(t, (parent, &dir), new.attr(inode, (dir.mode, dir.gid), stamp), umasked);
+    let mut row = row_of(&attr, parent, dir.class);
+    row.place_in(parent, t.format_version);
     t.join_class(row.class);
     t.put_inode(inode, &row);
     if !target.is_empty() {
@@ -96,14 +102,18 @@ pub(crate) fn link(
     if t.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
+    dir.flags.check_mutable()?;
+    row.flags.check_unrestricted()?;
     match row.nlink {
         _ if row.is_dir() => return Err(FsError::NotPermitted),
-        0 => return Err(FsError::NotFound),
+        0 if !row.flags.has(InodeFlags::LINKABLE) => return Err(FsError::NotFound),
         LINKS_MAX.. => return Err(FsError::TooManyLinks),
         _ => {}
     }
 
+    unnamed::end(t, inode, &mut row);
     row.nlink += 1;
+    row.place_in(parent, t.format_version);
     row.ctime = stamp;
     t.put_inode(inode, &row);
     t.put_dentry(parent, name, Dentry { inode, kind: row.kind });

@@ -2,6 +2,7 @@
 
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, FsError, InodeId, SessionId};
 
+use super::allocation;
 use crate::chunk::ChunkRow;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -21,10 +22,19 @@ pub(crate) fn end(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: 
     t.put_chunk(chunk, &row);
 }
 
+/// Prepares the revocation of a lease. A client treats the next version as a renewal of its own lease; skipping one shows
+/// it that the lease was broken.
+pub(crate) fn skip_version(row: &mut ChunkRow) {
+    if row.granted.raw() < u32::MAX {
+        row.granted = row.granted.next();
+    }
+}
+
 /// Ends the lease of a terminated session. It may have died during a write, so the copies may differ in their valid
 /// bytes.
 pub(crate) fn end_with_session(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: u64) {
     row.differs |= !row.is_uncommitted();
+    allocation::forget_holes(t, &mut row);
     end(t, chunk, row, file_size);
 }
 
@@ -44,6 +54,9 @@ pub(crate) fn release(
         if let Some((chunk, mut row)) = held {
             let is_uneven = !row.is_uncommitted() && row.committed < row.granted;
             row.differs |= is_uneven && t.format_version >= FormatVersion::ADMINISTRATION;
+            if is_uneven {
+                allocation::forget_holes(t, &mut row);
+            }
             end(t, chunk, row, file_size);
         }
     }

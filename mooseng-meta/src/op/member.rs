@@ -1,7 +1,8 @@
 //! The cluster, its clients and its chunkservers.
 
 use mooseng_types::{
-    ChunkId, ClassId, ClusterId, FileKind, FormatVersion, FsError, ServerId, SessionId, TimeNs, Topology,
+    ChunkId, ClassId, ClusterId, FileKind, FormatVersion, FsError, InodeFlags, ServerId, SessionId, TimeNs,
+    Topology,
 };
 
 use super::{class, lease};
@@ -48,6 +49,8 @@ pub(crate) fn bootstrap(
         content: 0,
         xattr_names: 0,
         class: ClassId::from_raw(0),
+        flags: InodeFlags::NONE,
+        allocated: None,
     };
     t.put_inode(root, &row);
     t.counters.totals.inodes += 1;
@@ -72,6 +75,7 @@ pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Res
 /// Ends a session with its leases and stored replies. Succeeds if the session is already gone.
 pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Response {
     let Some(record) = t.row::<SessionRecord>(&key::session(session)) else { return Response::Done };
+    super::lock::end_session(t, session);
     let leases = t
         .rows
         .collect(&key::leases(session), &[], usize::MAX, |key, _| ChunkId::from_raw(key::number_at(key, 9)));

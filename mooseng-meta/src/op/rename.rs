@@ -1,9 +1,10 @@
 //! Renames and exchanges directory entries.
 
-use mooseng_types::{FileKind, FileName, FsError, InodeId, TimeNs};
+use bytes::Bytes;
+use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
 use super::unlink::drop_name;
-use super::{DirChange, change_dir};
+use super::{DirChange, change_dir, create};
 use crate::inode::Dentry;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -56,6 +57,12 @@ fn check_move(t: &Tables, moved: Dentry, from: InodeId, to: InodeId) -> Result<(
     Ok(())
 }
 
+/// Whether directories with these flags let an entry move between them.
+fn may_move(from: InodeFlags, to: InodeFlags, replaces: bool) -> bool {
+    let arrival = if replaces { to.check_unrestricted() } else { to.check_mutable() };
+    from.check_unrestricted().and(arrival).is_ok()
+}
+
 /// `renameat2(2)`.
 pub(crate) fn rename(
     t: &mut Tables,
@@ -64,17 +71,36 @@ pub(crate) fn rename(
     new: Place<'_>,
     mode: RenameMode,
 ) -> Result<Response, FsError> {
-    t.need_dir(old.dir)?;
-    t.need_live_dir(new.dir)?;
+    let (from, to) = (t.need_dir(old.dir)?.flags, t.need_live_dir(new.dir)?.flags);
     let moved = t.dentry(old.dir, old.name).ok_or(FsError::NotFound)?;
     match (mode, t.dentry(new.dir, new.name)) {
         (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),
         (RenameMode::Exchange, None) => Err(FsError::NotFound),
         // If both names refer to the same object, rename(2) keeps both.
         (_, Some(existing)) if existing.inode == moved.inode => Ok(Response::Done),
+        (_, existing) if !may_move(from, to, existing.is_some()) => Err(FsError::NotPermitted),
         (RenameMode::Exchange, Some(existing)) => exchange(t, stamp, (old, moved), (new, existing)),
         (_, existing) => replace(t, stamp, (old, moved), new, existing),
     }
+}
+
+/// `renameat2(2)` with `RENAME_WHITEOUT`: the old name then refers to a new character device with the number 0.
+pub(crate) fn leaving_whiteout(
+    t: &mut Tables,
+    stamp: TimeNs,
+    (old, new): (Place<'_>, Place<'_>),
+    mode: RenameMode,
+    (uid, gid): (u32, u32),
+) -> Result<Response, FsError> {
+    // Once the rename has succeeded, only the lack of an inode number could refuse the whiteout.
+    InodeId::of_cell(t.cell, t.counters.next_inode).ok_or(FsError::NoSpace)?;
+    rename(t, stamp, old, new, mode)?;
+    // Two names of one object both stay.
+    if t.dentry(old.dir, old.name).is_none() {
+        let whiteout = NewObject { kind: FileKind::CharDevice, mode: 0, uid, gid, rdev: 0, target_bytes: 0 };
+        create::create(t, stamp, (old.dir, old.name), (&whiteout, &Bytes::new(), 0), None)?;
+    }
+    Ok(Response::Done)
 }
 
 fn replace(
@@ -89,6 +115,7 @@ fn replace(
         None => None,
         Some(existing) => {
             let row = t.need(existing.inode)?;
+            row.flags.check_unrestricted()?;
             match (is_dir(moved), row.is_dir()) {
                 (true, false) => return Err(FsError::NotDirectory),
                 (false, true) => return Err(FsError::IsDirectory),
@@ -97,7 +124,7 @@ fn replace(
             }
         }
     };
-    t.need(moved.inode)?;
+    t.need(moved.inode)?.flags.check_unrestricted()?;
 
     let replaced_entries = i64::from(replaced.is_some());
     let replaced_dirs = i32::from(replaced.is_some() && is_dir(moved));
@@ -120,8 +147,8 @@ fn exchange(
 ) -> Result<Response, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
     check_move(t, existing, new.dir, old.dir)?;
-    t.need(moved.inode)?;
-    t.need(existing.inode)?;
+    t.need(moved.inode)?.flags.check_unrestricted()?;
+    t.need(existing.inode)?.flags.check_unrestricted()?;
 
     let subdirs = i32::from(is_dir(existing)) - i32::from(is_dir(moved));
     change_dir(t, stamp, old.dir, DirChange { entries: 0, subdirs });
@@ -136,8 +163,6 @@ fn put_moved(t: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
     t.put_dentry(place.dir, place.name, dentry);
     let Some(mut row) = t.inode(dentry.inode) else { return };
     row.ctime = stamp;
-    if row.is_dir() {
-        row.parent = place.dir;
-    }
+    row.place_in(place.dir, t.format_version);
     t.put_inode(dentry.inode, &row);
 }

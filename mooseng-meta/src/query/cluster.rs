@@ -1,9 +1,10 @@
 //! Cluster queries: sessions, servers, settings and totals.
 
-use mooseng_types::{FormatVersion, RequestId, SessionId, TimeNs, Topology, Tuning};
+use mooseng_types::{ChunkId, FormatVersion, RequestId, SessionId, TimeNs, Topology, Tuning};
 
 use crate::clock::LogClock;
 use crate::codec::v1::row::decode;
+use crate::join_token::JoinToken;
 use crate::key;
 use crate::regions::Regions;
 use crate::response::Response;
@@ -27,6 +28,13 @@ impl MetaState {
     #[must_use]
     pub fn session_exists(&self, session: SessionId) -> bool {
         self.tables.windows.contains_key(&session)
+    }
+
+    /// Returns up to `limit` of the chunks whose write leases the session holds.
+    #[must_use]
+    pub fn write_leases_of(&self, session: SessionId, limit: usize) -> Vec<ChunkId> {
+        let chunk = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
+        self.tables.rows.collect(&key::leases(session), &[], limit, chunk)
     }
 
     /// When the session lapsed, in steady time; `None` if it is active or has ended.
@@ -71,6 +79,18 @@ impl MetaState {
     #[must_use]
     pub fn regions(&self) -> &Regions {
         &self.tables.regions
+    }
+
+    /// Returns the join token with this id.
+    #[must_use]
+    pub fn join_token(&self, id: u64) -> Option<JoinToken> {
+        self.tables.join_token(id)
+    }
+
+    /// Returns all join tokens, including those that can no longer be used.
+    #[must_use]
+    pub fn join_tokens(&self) -> Vec<JoinToken> {
+        self.tables.join_tokens()
     }
 
     /// Returns the replicated clock.

@@ -1,9 +1,10 @@
 //! Queries on a single object.
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId, XATTR_NAMES_MAX};
+use mooseng_types::{AclKind, Attr, FileKind, FileName, FsError, InodeId, XATTR_NAMES_MAX};
 
 use crate::key;
+use crate::op::acl;
 use crate::state::MetaState;
 
 impl MetaState {
@@ -25,6 +26,12 @@ impl MetaState {
         self.tables.need_dir(dir).map(|row| row.parent)
     }
 
+    /// Returns the directory that holds an object's only name, or `None` if it has several or this is not recorded.
+    pub fn directory_of(&self, inode: InodeId) -> Result<Option<InodeId>, FsError> {
+        let row = self.tables.need(inode)?;
+        Ok(Some(row.parent).filter(|parent| row.nlink > 0 && parent.raw() != 0))
+    }
+
     /// Returns a symbolic link's target.
     pub fn readlink(&self, inode: InodeId) -> Result<Bytes, FsError> {
         if self.tables.need(inode)?.kind != FileKind::Symlink {
@@ -35,6 +42,11 @@ impl MetaState {
 
     /// The value of an extended attribute.
     pub fn getxattr(&self, inode: InodeId, name: &[u8]) -> Result<Bytes, FsError> {
+        if let Some(kind) = AclKind::of_attribute(name)
+            && let Some(acl) = acl::get(&self.tables, (inode, &self.tables.need(inode)?), kind)
+        {
+            return Ok(acl.encode().into());
+        }
         match self.tables.rows.get(&key::xattr(inode, name)) {
             Some(value) => Ok(value),
             None => Err(self.tables.need(inode).err().unwrap_or(FsError::NoAttribute)),
@@ -43,10 +55,17 @@ impl MetaState {
 
     /// The names of an object's extended attributes, in byte order.
     pub fn listxattr(&self, inode: InodeId) -> Result<Vec<Bytes>, FsError> {
-        self.tables.need(inode)?;
+        let flags = self.tables.need(inode)?.flags;
         let prefix = key::xattrs(inode);
         let name = |key: &[u8], _: &[u8]| Bytes::copy_from_slice(&key[prefix.len()..]);
-        Ok(self.tables.rows.collect(&prefix, &[], XATTR_NAMES_MAX, name))
+        let mut names = self.tables.rows.collect(&prefix, &[], XATTR_NAMES_MAX, name);
+        for kind in AclKind::ALL.into_iter().filter(|kind| flags.has(kind.flag())) {
+            let name = Bytes::from_static(kind.attribute());
+            if let Err(place) = names.binary_search(&name) {
+                names.insert(place, name);
+            }
+        }
+        Ok(names)
     }
 
     /// Returns a file's inline data, if any. The rest of the file reads as zero.
@@ -58,7 +77,7 @@ impl MetaState {
     /// Whether the object is an orphan.
     #[must_use]
     pub fn is_orphan(&self, inode: InodeId) -> bool {
-        self.tables.rows.contains(&key::orphan(inode))
+        self.tables.rows.contains(&key::orphan(inode)) || self.tables.rows.contains(&key::linkable(inode))
     }
 
     /// Returns up to `limit` orphans, oldest first.

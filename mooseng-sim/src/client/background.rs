@@ -50,6 +50,7 @@ impl Process {
                 }),
                 read_epoch,
                 recent_losses: 0,
+                traffic: None,
                 delegated: if is_listed {
                     [self.dirty_files(), self.dirty_directories()].concat()
                 } else {
@@ -99,6 +100,11 @@ impl Process {
                     && let Ok(forget) = pb::Forget::decode(body.clone())
                 {
                     self.invalidate(master, &forget);
+                }
+                if kind == pb::LockNotice::KIND
+                    && let Ok(notice) = pb::LockNotice::decode(body.clone())
+                {
+                    self.memory().locks.notified(&notice);
                 }
                 if kind == pb::Recall::KIND
                     && let Ok(recall) = pb::Recall::decode(body)

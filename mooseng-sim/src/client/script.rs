@@ -42,6 +42,10 @@ pub(crate) enum Step {
     Truncate(usize),
     /// Reopens and reads it.
     Read,
+    /// Punches these cells of the shared file.
+    Punch(Range<usize>),
+    /// Checks that its holes have no data.
+    CheckHoles,
     /// Releases all write leases.
     ReleaseLeases,
     /// Appends to the journal.
@@ -68,6 +72,14 @@ pub(crate) enum Step {
     ReadOwnCounter,
     /// Reads the newest counter of another client.
     ReadOtherCounter,
+    /// Waits for an exclusive lock on the locked file.
+    Lock,
+    /// Appends to that file, unless the lock is known to be lost.
+    WriteLocked,
+    /// Releases the lock.
+    Unlock,
+    /// Takes a random lock, uses it and releases it.
+    LockRound,
 }
 
 impl Client {
@@ -112,6 +124,14 @@ impl Client {
                 let handle = self.opened(handle).await?;
                 self.read_shared(SHARED, handle).await?;
             }
+            Step::Punch(cells) => {
+                let handle = self.opened(handle).await?;
+                self.punch_shared(SHARED, handle, cells).await;
+            }
+            Step::CheckHoles => {
+                let handle = self.opened(handle).await?;
+                self.check_holes(handle).await;
+            }
             Step::ReleaseLeases => {
                 for inode in self.call.process.known() {
                     self.call.process.release_file_leases(inode).await;
@@ -132,16 +152,22 @@ impl Client {
             Step::NewDirectory => self.small_file_dir = None,
             Step::WriteSmallFile => self.write_small_file().await?,
             Step::ReadSmallFile => self.read_small_file(true).await?,
+            Step::Lock => self.lock(true).await?,
+            Step::WriteLocked => self.write_locked().await,
+            Step::Unlock => self.unlock().await?,
+            Step::LockRound => self.lock_round().await?,
             Step::Increment => self.increment().await?,
             Step::ReadOwnCounter => self.read_counter(self.incarnation).await,
-            Step::ReadOtherCounter => {
-                let writers = self.oracle.borrow().counters.newest(2);
-                if let Some(writer) = writers.into_iter().find(|writer| *writer != self.incarnation) {
-                    self.read_counter(writer).await;
-                }
-            }
+            Step::ReadOtherCounter => self.read_other_counter().await,
         }
         Ok(())
+    }
+
+    async fn read_other_counter(&mut self) {
+        let writers = self.oracle.borrow().counters.newest(2);
+        if let Some(writer) = writers.into_iter().find(|writer| *writer != self.incarnation) {
+            self.read_counter(writer).await;
+        }
     }
 
     /// Returns the handle of the shared file, which it opens on first use.

@@ -5,10 +5,12 @@
 //! forms a separate extent that waits for the earlier one to be acknowledged, so overlapping writes apply in order. An
 //! extent whose write failed stays in flight and is resent before any extent that overlaps it.
 
+mod copies;
 mod growing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -28,6 +30,8 @@ const GROWING: usize = 128 << 10;
 pub(crate) struct WriteBuffer {
     dirty: BTreeMap<u64, Dirty>,
     in_flight: BTreeMap<u64, InFlight>,
+    /// The offsets of whole pieces that chunkservers are copying.
+    copies: BTreeSet<u64>,
     bytes: usize,
     writes: u64,
     /// Incremented when the buffer is cleared, so that pieces then in flight are ignored.
@@ -52,6 +56,7 @@ struct InFlight {
     appended: bool,
     /// A request with this extent is in progress.
     sending: bool,
+    is_hole: bool,
 }
 
 /// An extent to be sent.
@@ -63,6 +68,8 @@ pub struct Piece {
     pub data: Bytes,
     /// The buffer epoch that the piece belongs to.
     pub(crate) epoch: u64,
+    /// The data is the zeros of a punched hole.
+    pub(crate) is_hole: bool,
 }
 
 impl fmt::Debug for Piece {
@@ -75,7 +82,7 @@ impl fmt::Debug for Piece {
 impl Piece {
     /// Creates a piece that belongs to no buffer.
     pub(crate) fn loose(offset: u64, data: Bytes) -> Self {
-        Self { offset, data, epoch: u64::MAX }
+        Self { offset, data, epoch: u64::MAX, is_hole: false }
     }
 
     fn end(&self) -> u64 {
@@ -150,6 +157,33 @@ impl WriteBuffer {
         full
     }
 
+    /// Buffers a hole within one piece, unless it overlaps an extent. Like an extent that must be resent, it merges
+    /// with no other and precedes all later writes.
+    pub(crate) fn punch(&mut self, offset: u64, zeros: Bytes) -> bool {
+        let is_free =
+            self.overlay(offset, zeros.len() as u64).is_empty() && !self.is_in_flight(offset, zeros.len());
+        if is_free {
+            self.writes += 1;
+            self.bytes += zeros.len();
+            let hole =
+                InFlight { data: zeros, since: self.writes, appended: false, sending: false, is_hole: true };
+            self.in_flight.insert(offset, hole);
+        }
+        is_free
+    }
+
+    /// Returns the ranges of all extents but holes, in no order.
+    pub(crate) fn data(&self) -> impl Iterator<Item = Range<u64>> {
+        let sent = self.in_flight.iter().filter(|(_, extent)| !extent.is_hole);
+        let sent = sent.map(|(at, extent)| *at..at + extent.data.len() as u64);
+        sent.chain(self.dirty.iter().map(|(at, extent)| *at..at + extent.data.len() as u64))
+    }
+
+    /// Whether a request with some extent is in progress.
+    pub(crate) fn has_request(&self) -> bool {
+        self.in_flight.values().any(|extent| extent.sending)
+    }
+
     /// Bytes held.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
@@ -219,7 +253,12 @@ impl WriteBuffer {
             .find(|(at, extent)| which.allows_again(**at, extent) && usable(**at, extent.data.len(), true));
         if let Some((offset, extent)) = again {
             extent.sending = true;
-            return Some(Piece { offset: *offset, data: extent.data.clone(), epoch: self.epoch });
+            return Some(Piece {
+                offset: *offset,
+                data: extent.data.clone(),
+                epoch: self.epoch,
+                is_hole: extent.is_hole,
+            });
         }
         let start = self
             .dirty
@@ -232,8 +271,9 @@ impl WriteBuffer {
             .map(|(start, _)| *start)?;
         let Dirty { data, since, appended } = self.dirty.remove(&start)?;
         let data = data.into_bytes();
-        self.in_flight.insert(start, InFlight { data: data.clone(), since, appended, sending: true });
-        Some(Piece { offset: start, data, epoch: self.epoch })
+        self.in_flight
+            .insert(start, InFlight { data: data.clone(), since, appended, sending: true, is_hole: false });
+        Some(Piece { offset: start, data, epoch: self.epoch, is_hole: false })
     }
 
     /// Whether `is_such` holds for the offset and length of some extent of the chunk that `which` allows and that is
@@ -344,13 +384,18 @@ impl WriteBuffer {
         let mut found = Vec::new();
         for (start, extent) in self.in_flight.range(from..end) {
             if let Some((offset, range)) = cut(*start, extent.data.len()) {
-                found.push(Piece { offset, data: extent.data.slice(range), epoch: self.epoch });
+                found.push(Piece {
+                    offset,
+                    data: extent.data.slice(range),
+                    epoch: self.epoch,
+                    is_hole: extent.is_hole,
+                });
             }
         }
         for (start, extent) in self.dirty.range(from..end) {
             if let Some((offset, range)) = cut(*start, extent.data.len()) {
                 let data = Bytes::copy_from_slice(&extent.data[range]);
-                found.push(Piece { offset, data, epoch: self.epoch });
+                found.push(Piece { offset, data, epoch: self.epoch, is_hole: false });
             }
         }
         found
@@ -359,7 +404,8 @@ impl WriteBuffer {
     fn is_in_flight(&self, start: u64, length: usize) -> bool {
         let end = start + length as u64;
         let from = start - start % PIECE_SIZE;
-        self.in_flight.range(from..end).any(|(at, extent)| at + extent.data.len() as u64 > start)
+        self.copies.contains(&from)
+            || self.in_flight.range(from..end).any(|(at, extent)| at + extent.data.len() as u64 > start)
     }
 
     /// Buffers a range within one piece; returns whether its extent is full.

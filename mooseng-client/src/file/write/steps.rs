@@ -12,7 +12,7 @@ use crate::chunk::{Commit, CommitChunk, Fault, Grant};
 use crate::file::erasure::pieces::Writable;
 use crate::file::{Action, CommitJob, File, InlineJob, LeaseKey, ReleaseJob, SyncJob, WriteJob};
 
-/// Maximum number of patch ranges per commit. A single chunk may exceed it.
+/// Maximum number of patch and block ranges per commit. A single chunk may exceed it.
 const COMMIT_RANGES_MAX: usize = 8 * PATCH_RANGES_MAX;
 
 /// The result of a step.
@@ -100,19 +100,21 @@ impl File {
 
     /// Whether a new chunk is written sequentially from its start, and the file has no inline content.
     fn may_encode(&self, index: ChunkIndex) -> bool {
+        self.is_encodable(index) && self.buffer.begins_with(index.start()) >= self.options.parts_from
+    }
+
+    /// Whether a chunk could be erasure-coded directly if it were written from its start.
+    pub(crate) fn is_encodable(&self, index: ChunkIndex) -> bool {
         let is_new = self.leases.get(&index).is_none_or(|lease| lease.grant.is_none());
         let is_small = self.inline().is_some_and(|content| !content.is_empty());
-        is_new
-            && !is_small
-            && self.streams
-            && self.buffer.begins_with(index.start()) >= self.options.parts_from
+        is_new && !is_small && self.streams
     }
 
     /// Sends a piece that `which` allows, or advances its lease. Returns `Ready` if there is none.
     pub(crate) fn send_step(&mut self, which: Take, closing: bool, now: Duration) -> Progress {
         self.give_up_pieces(now);
         if let Some(piece) = self.take_piece(which, closing, now) {
-            return Progress::Do(self.write_job(piece, now));
+            return Progress::Do(Action::Write(self.write_job(piece, now)));
         }
         let mut wait = None;
         let mut waiting = false;
@@ -130,7 +132,7 @@ impl File {
             }
         }
         match self.take_piece(which, closing, now) {
-            Some(piece) => Progress::Do(self.write_job(piece, now)),
+            Some(piece) => Progress::Do(Action::Write(self.write_job(piece, now))),
             None if waiting => Progress::Wait(wait),
             None => Progress::Ready,
         }
@@ -145,7 +147,7 @@ impl File {
     }
 
     /// Commits an erasure-coded chunk as it is and ends its lease, because an overwrite must go to full copies.
-    fn end_encoded(&mut self, index: ChunkIndex, now: Duration) -> Progress {
+    pub(crate) fn end_encoded(&mut self, index: ChunkIndex, now: Duration) -> Progress {
         match self.commit_step(Some(&[index]), true, now) {
             Progress::Ready => match self.leases.get(&index) {
                 Some(lease) if lease.users > 0 => Progress::Wait(None),
@@ -193,24 +195,19 @@ impl File {
         if self.resizing { None } else { self.buffer.take(which, usable) }
     }
 
-    fn write_job(&mut self, piece: Piece, now: Duration) -> Action {
+    /// Starts a write under a lease that is held.
+    pub(crate) fn write_job(&mut self, piece: Piece, now: Duration) -> WriteJob {
         let index = ChunkIndex::of_offset(piece.offset).unwrap_or(ChunkIndex::from_raw(u32::MAX));
         let lease = self.lease_of(index);
         lease.users += 1;
+        if !piece.is_hole {
+            lease.blocks.write(piece.offset - index.start(), piece.data.len() as u64);
+        }
         let grant = lease.grant.clone().unwrap_or_else(|| unreachable!("a lease that is held has a grant"));
         let key = LeaseKey { index, number: lease.number };
         let (continues, exists) = (lease.is_unsynced(), lease.confirmed > 0);
         let follows = lease.confirmed;
-        Action::Write(WriteJob {
-            lease: key,
-            grant,
-            piece,
-            continues,
-            exists,
-            sync: false,
-            follows,
-            begun: now,
-        })
+        WriteJob { lease: key, grant, piece, continues, exists, sync: false, follows, begun: now }
     }
 
     /// Whether a write should also sync its chunk, which saves a round trip: it is the last of the writes up to `mark`,
@@ -381,8 +378,12 @@ impl File {
     fn commit_job(&mut self, indexes: &[ChunkIndex], size_at_least: u64, release: bool) -> Action {
         let batch = &indexes[..self.commit_length(indexes)];
         let is_final = batch.len() == indexes.len();
-        let mut job =
-            CommitJob { commit: Commit { release, ..Commit::default() }, leases: Vec::new(), is_final };
+        let mut job = CommitJob {
+            commit: Commit { release, ..Commit::default() },
+            leases: Vec::new(),
+            blocks: Vec::new(),
+            is_final,
+        };
         for index in batch {
             let lease = self.lease_of(*index);
             if let (Some(grant), Some(version)) = (lease.grant.as_ref(), lease.adopted) {
@@ -390,6 +391,7 @@ impl File {
                 let chunk = grant.chunk.chunk;
                 job.commit.chunks.push(CommitChunk { index: *index, chunk, version, written });
                 job.leases.push((LeaseKey { index: *index, number: lease.number }, lease.to_commit()));
+                job.blocks.push(lease.blocks.report(lease.synced));
             }
         }
         // A partial commit extends the file only as far as its own chunks.
@@ -402,7 +404,10 @@ impl File {
     /// Returns how many chunks fit into one commit. The masters limit the size of a log entry, and patches can be
     /// large.
     fn commit_length(&self, indexes: &[ChunkIndex]) -> usize {
-        let ranges = |index| Some(self.leases.get(index)?.patch.as_ref()?.synced().len());
+        let ranges = |index| {
+            let lease = self.leases.get(index)?;
+            Some(lease.blocks.range_count() + lease.patch.as_ref().map_or(0, |patch| patch.synced().len()))
+        };
         let sums = indexes.iter().scan(0, |sum, index| {
             *sum += ranges(index).unwrap_or(0);
             Some(*sum)
@@ -413,11 +418,11 @@ impl File {
 
     /// Sends the dirty data of a file that fits inline, one piece at a time.
     pub(crate) fn inline_step(&mut self, mark: u64) -> Progress {
-        let small = self.is_small() && self.buffer.dirty_end() <= INLINE_MAX;
+        let small = self.is_small() && self.buffer.end() <= INLINE_MAX;
         if !small || self.buffer.is_clean_up_to(mark) {
             return Progress::Ready;
         }
-        if self.changing || self.resizing || self.buffer.is_sending() {
+        if self.changing || self.resizing || self.buffer.has_request() {
             return Progress::Wait(None);
         }
         match self.buffer.take(Take::UpTo(mark), |_, _, _| true) {
@@ -461,6 +466,7 @@ impl File {
     pub(crate) fn lose_chunk(&mut self, index: ChunkIndex, loss: Loss) {
         if self.buffer.discard_chunk(index, false) {
             self.losses.note(loss);
+            self.hide_dropped();
         }
     }
 }

@@ -30,6 +30,7 @@ pub(crate) fn create(
         name: bytes(name.as_bytes()),
         kind: node.kind.raw().into(),
         mode: node.mode.into(),
+        umasked: 0,
         uid: node.caller.uid,
         gid: node.caller.gid,
         rdev: node.rdev,
@@ -37,6 +38,7 @@ pub(crate) fn create(
         open: open.is_some(),
         open_number: open.unwrap_or(0),
         delegate: open.is_some(),
+        delegate_locks: false,
         delegate_names,
     }
 }

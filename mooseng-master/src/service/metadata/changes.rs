@@ -10,12 +10,14 @@ use mooseng_protocol::convert::{kind as kind_of, mode, ranges};
 use mooseng_protocol::limits::{COMMIT_MAX, FAILED_MAX, INDEXES_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
+use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
-    ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, FileKind, FileName, FormatVersion, FsError, Goal,
-    InodeId, ServerId, SessionId, SetAttr, Strictness, TimeNs,
+    AclKind, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, FileKind, FileName, FormatVersion,
+    FsError, Goal, InodeFlags, InodeId, ServerId, SessionId, SetAttr, Strictness, TimeNs,
 };
 
 use crate::conn::ConnId;
+use crate::group::Groups;
 use crate::lease::{Creation, EntryChange};
 use crate::multiregion::placement::protection::choose_across;
 use crate::multiregion::placement::{Choice, Place, PlacementRequest, choose};
@@ -53,18 +55,49 @@ impl TryFrom<pb::CreateRequest> for ChangeRequest {
             wants_content: it.delegate && open.is_some(),
             is_late: false,
             wants_entries: it.delegate_names,
+            wants_locks: it.delegate_locks,
         };
         let command = NameCommand::Create {
             parent,
             name: FileName::parse(&it.name)?,
             kind,
             mode: mode(it.mode)?,
+            umasked: mode(it.umasked)?,
             uid: it.uid,
             gid: it.gid,
             rdev: it.rdev,
             target: it.target,
         };
         Ok(Self::new(it.meta, command, Context::Creation(made)))
+    }
+}
+
+/// Converts a create. Clients report the umask's effect at every format version, but older ones cannot log it.
+pub(crate) fn create(groups: &Groups, it: pb::CreateRequest) -> Result<ChangeRequest, CallError> {
+    let group = groups.of_session(session_of(it.meta));
+    let has_acls = group.is_ok_and(|group| group.state().format_version() >= FormatVersion::POSIX);
+    pb::CreateRequest { umasked: if has_acls { it.umasked } else { 0 }, ..it }.try_into()
+}
+
+impl TryFrom<pb::SetAclRequest> for ChangeRequest {
+    type Error = CallError;
+
+    fn try_from(it: pb::SetAclRequest) -> Result<Self, CallError> {
+        let kind = if it.is_default { AclKind::Default } else { AclKind::Access };
+        let (value, clears_set_gid) = (it.value, it.clear_set_gid);
+        let command = AttrCommand::SetAcl { inode: inode(it.inode), kind, value, clears_set_gid };
+        Ok(Self::new(it.meta, command, Context::Attr))
+    }
+}
+
+impl TryFrom<pb::SetFlagsRequest> for ChangeRequest {
+    type Error = CallError;
+
+    fn try_from(it: pb::SetFlagsRequest) -> Result<Self, CallError> {
+        let flags = InodeFlags::NONE
+            .with(InodeFlags::IMMUTABLE, it.immutable)
+            .with(InodeFlags::APPEND, it.append_only);
+        Ok(Self::new(it.meta, AttrCommand::SetFlags { inode: inode(it.inode), flags }, Context::Attr))
     }
 }
 
@@ -236,6 +269,7 @@ impl TryFrom<pb::CommitWriteRequest> for ChangeRequest {
                 version: ChunkVersion::from_raw(chunk.version),
                 release: chunk.release,
                 written: ranges(&chunk.written)?,
+                blocks: chunk.blocks.as_ref().map(block_changes).transpose()?,
             })
         };
         let command = ContentCommand::CommitWrite {
@@ -247,6 +281,10 @@ impl TryFrom<pb::CommitWriteRequest> for ChangeRequest {
         };
         Ok(Self::new(it.meta, command, Context::Attr))
     }
+}
+
+fn block_changes(it: &pb::BlockChanges) -> Result<BlockChanges, CallError> {
+    Ok(BlockChanges::new(ranges(&it.written)?, ranges(&it.punched)?))
 }
 
 impl TryFrom<pb::RemoveXattrRequest> for ChangeRequest {

@@ -6,7 +6,7 @@ mod strategies;
 use bytes::Bytes;
 use mooseng_types::{
     ChunkId, ChunkIndex, ChunkVersion, ClassId, ClusterId, FileKind, FileName, FormatVersion, FsError,
-    InodeId, MasterId, ReplicaId, ServerId, SessionId, StorageClass, TimeNs, Topology,
+    InodeFlags, InodeId, MasterId, ReplicaId, ServerId, SessionId, StorageClass, TimeNs, Topology,
 };
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -50,6 +50,8 @@ fn inode_row() -> InodeRow {
         content: 10,
         xattr_names: 11,
         class: ClassId::from_raw(0),
+        flags: InodeFlags::NONE,
+        allocated: None,
     }
 }
 
@@ -64,6 +66,7 @@ fn chunk_row() -> ChunkRow {
         valid_length: 64 << 20,
         differs: true,
         below: None,
+        holes: mooseng_types::ByteRanges::new(),
     }
 }
 
@@ -318,6 +321,20 @@ fn unsorted_or_duplicate_settings_are_rejected() {
 }
 
 #[test]
+fn inode_row_grows_only_for_extra_attributes() {
+    let plain = inode_row().encode(FormatVersion::POSIX);
+    assert_eq!(plain, inode_row().encode(FormatVersion::IDENTITY));
+    let flagged = InodeRow { flags: InodeFlags::APPEND, ..inode_row() };
+    let sparse = InodeRow { allocated: Some(300), ..inode_row() };
+    for (row, tail) in [(flagged, &[2, 0][..]), (sparse, &[0, 1, 0xac, 2])] {
+        let bytes = row.encode(FormatVersion::POSIX);
+        assert_eq!(bytes, [&[3], &plain[1..], tail].concat());
+        assert_eq!(InodeRow::decode(&bytes), Ok(row));
+    }
+    assert!(InodeRow::decode(&[&[3], &plain[1..], &[0, 0]].concat()).is_err(), "not canonical");
+}
+
+#[test]
 fn invalid_name_is_rejected() {
     let bytes = samples::sample_entries()[7].encode();
     let at = bytes.windows(4).position(|window| window == b"name").unwrap();
@@ -392,6 +409,7 @@ proptest! {
     fn chunk_round_trips(row in strategies::chunk_rows(), format_version in strategies::format_versions()) {
         let bytes = row.encode(format_version);
         let format = match (&row.below, &row.layout) {
+            _ if !row.holes.is_empty() => 4,
             (Some(_), _) => 3,
             (None, Layout::Copies(_)) if format_version == FormatVersion::FIRST => 1,
             _ => 2,

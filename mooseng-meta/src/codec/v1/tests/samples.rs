@@ -152,6 +152,7 @@ fn command_of_level_8() -> Command {
         version,
         release: false,
         written,
+        blocks: None,
     };
     ContentCommand::CommitWrite {
         session: SessionId::from_raw(2),
@@ -182,8 +183,17 @@ fn commands_of_level_10() -> [Command; 4] {
     let (inode, timestamp) = (InodeId::from_raw(4096), TimeNs::from_raw(1_700_000_000_000_000_001));
     let name = FileName::parse(b"name").unwrap();
     let (parent, kind, target) = (InodeId::ROOT, FileKind::File, Bytes::new());
-    let create =
-        NameCommand::Create { parent, name, kind, mode: 0o644, uid: 1000, gid: 100, rdev: 0, target };
+    let create = NameCommand::Create {
+        parent,
+        name,
+        kind,
+        mode: 0o644,
+        umasked: 0,
+        uid: 1000,
+        gid: 100,
+        rdev: 0,
+        target,
+    };
     let rename = NameCommand::Rename {
         parent,
         name: FileName::parse(b"old").unwrap(),
@@ -223,6 +233,12 @@ fn later_commands() -> impl Iterator<Item = Command> {
         .chain(commands_of_level_13())
 }
 
+fn sample_create(kind: FileKind, target: Bytes) -> Command {
+    let (parent, name) = (InodeId::ROOT, FileName::parse(b"name").unwrap());
+    NameCommand::Create { parent, name, kind, mode: 0o755, umasked: 0, uid: 1000, gid: 100, rdev: 0, target }
+        .into()
+}
+
 /// One entry for each command.
 pub(crate) fn sample_entries() -> Vec<Entry> {
     let (inode, parent) = (InodeId::from_raw(300), InodeId::ROOT);
@@ -231,10 +247,6 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
     let (chunk, version, server) = (ChunkId::from_raw(5), ChunkVersion::from_raw(6), ServerId::from_raw(7));
     let index = ChunkIndex::from_raw(8);
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
-    let new = |kind, target| {
-        NameCommand::Create { parent, name: name(), kind, mode: 0o755, uid: 1000, gid: 100, rdev: 0, target }
-            .into()
-    };
     let commands = [
         ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([0xab; 16]), copies: 2 }.into(),
         ClusterCommand::OpenSession { client: [1; 16], name: "host:/mnt".to_owned() }.into(),
@@ -246,8 +258,8 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
             place: None,
         }
         .into(),
-        new(FileKind::File, Bytes::new()),
-        new(FileKind::Symlink, bytes("target")),
+        sample_create(FileKind::File, Bytes::new()),
+        sample_create(FileKind::Symlink, bytes("target")),
         NameCommand::Link { inode, new_parent: parent, new_name: name() }.into(),
         NameCommand::Unlink { parent, name: name() }.into(),
         NameCommand::Rmdir { parent, name: name() }.into(),
@@ -274,7 +286,7 @@ pub(crate) fn sample_entries() -> Vec<Entry> {
             inode,
             size_at_least: 4096,
             mtime: Some(TimeNs::from_raw(-1)),
-            chunks: vec![CommittedChunk { index, chunk, version, release: true, written: ByteRanges::new() }],
+            chunks: vec![crate::testing::committed(index, chunk, version, true)],
         }
         .into(),
         ContentCommand::WriteInline { inode, offset: 10, append: true, data: bytes("data") }.into(),

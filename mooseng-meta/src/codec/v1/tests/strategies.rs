@@ -1,6 +1,7 @@
 //! Proptest strategies for every encoded type.
 
 use bytes::Bytes;
+use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
     Attr, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, ClusterId, FileKind,
     FileName, FormatVersion, FsError, Goal, InodeId, Labels, MasterId, ReplicaId, RequestId, ServerId,
@@ -101,18 +102,10 @@ fn layouts() -> impl Strategy<Value = Layout> {
 pub(crate) fn chunk_rows() -> impl Strategy<Value = ChunkRow> {
     let versions = [versions(), versions()];
     let below = option::of((chunks(), ranges()).prop_map(|(chunk, patched)| PatchBase { chunk, patched }));
-    let flags = (any::<u32>(), any::<bool>());
+    let flags = (any::<u32>(), any::<bool>(), option::of(ranges()).prop_map(Option::unwrap_or_default));
     (inodes(), indexes(), versions, option::of(sessions()), layouts(), flags, below).prop_map(
-        |(inode, index, [committed, granted], lease, layout, (valid_length, differs), below)| ChunkRow {
-            inode,
-            index,
-            committed,
-            granted,
-            lease,
-            layout,
-            valid_length,
-            differs,
-            below,
+        |(inode, index, [committed, granted], lease, layout, (valid_length, differs, holes), below)| {
+            ChunkRow { inode, index, committed, granted, lease, layout, valid_length, differs, below, holes }
         },
     )
 }
@@ -256,9 +249,11 @@ pub(crate) fn places() -> impl Strategy<Value = ServerPlace> {
 
 fn class_commands() -> impl Strategy<Value = Command> {
     let ids = || any::<u16>().prop_map(ClassId::from_raw);
+    let imports = (vec(classes(), 0..3), any::<bool>());
     prop_oneof![
         classes().prop_map(|class| ClassCommand::Create { class: Box::new(class) }.into()),
         (ids(), classes()).prop_map(|(id, class)| ClassCommand::Change { id, class: Box::new(class) }.into()),
+        imports.prop_map(|(classes, replace)| ClassCommand::Import { classes, replace }.into()),
         ids().prop_map(|id| ClassCommand::Remove { id }.into()),
         (ids(), vec(inodes(), 0..5)).prop_map(|(id, inodes)| ClassCommand::Set { id, inodes }.into()),
     ]
@@ -287,6 +282,7 @@ fn name_commands() -> impl Strategy<Value = Command> {
                 name,
                 kind,
                 mode,
+                umasked: 0,
                 uid,
                 gid,
                 rdev,
@@ -312,13 +308,16 @@ fn name_commands() -> impl Strategy<Value = Command> {
 
 fn file_commands() -> impl Strategy<Value = Command> {
     let modes = prop_oneof![Just(XattrMode::Any), Just(XattrMode::Create), Just(XattrMode::Replace)];
-    let committed = (indexes(), chunks(), versions(), any::<bool>(), ranges()).prop_map(
-        |(index, chunk, version, release, written)| CommittedChunk {
+    let blocks =
+        option::of((ranges(), ranges()).prop_map(|(written, punched)| BlockChanges::new(written, punched)));
+    let committed = (indexes(), chunks(), versions(), any::<bool>(), ranges(), blocks.boxed()).prop_map(
+        |(index, chunk, version, release, written, blocks)| CommittedChunk {
             index,
             chunk,
             version,
             release,
             written,
+            blocks,
         },
     );
     prop_oneof![
@@ -367,12 +366,18 @@ fn file_commands() -> impl Strategy<Value = Command> {
 pub(crate) fn entries() -> impl Strategy<Value = Entry> {
     let request = (sessions(), any::<u64>(), any::<u64>())
         .prop_map(|(session, seq, acked_below)| Request { id: RequestId { session, seq }, acked_below });
-    let change = prop_oneof![2 => name_commands(), 1 => file_commands()];
-    let deferred = (file_commands(), times(), option::of(any::<u64>()))
+    // Unboxed, the strategies overflow a test thread's stack in an unoptimised build.
+    let change = prop_oneof![2 => name_commands().boxed(), 1 => file_commands().boxed()];
+    let deferred = (file_commands().boxed(), times(), option::of(any::<u64>()))
         .prop_filter_map("cannot be deferred", |(change, timestamp, content)| {
             DeferredChange::new(change, timestamp, content).ok()
         });
-    let delegated = (prop_oneof![name_commands(), file_commands()], inodes(), option::of(inodes()), times())
+    let delegated = (
+        prop_oneof![name_commands().boxed(), file_commands().boxed()],
+        inodes(),
+        option::of(inodes()),
+        times(),
+    )
         .prop_filter_map("cannot be delegated", |(change, inode, replaced, timestamp)| {
             DelegatedOp::new(change, (inode, replaced), timestamp).ok()
         });
@@ -380,11 +385,11 @@ pub(crate) fn entries() -> impl Strategy<Value = Entry> {
     let batch = vec(change, 1..5)
         .prop_filter_map("no batch", |changes| Some(CommandBatch::new(changes).ok()?.into()));
     let command = prop_oneof![
-        4 => cluster_commands(),
-        4 => name_commands(),
-        4 => file_commands(),
-        2 => class_commands(),
-        1 => trash_commands(),
+        4 => cluster_commands().boxed(),
+        4 => name_commands().boxed(),
+        4 => file_commands().boxed(),
+        2 => class_commands().boxed(),
+        1 => trash_commands().boxed(),
         1 => batch
     ];
     (times(), option::of(request), command).prop_map(|(stamp, request, command)| Entry {
