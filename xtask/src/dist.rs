@@ -12,7 +12,7 @@ use clap::Args;
 
 use crate::{cargo, shell};
 
-/// The names in `/sbin`. A mount has the type `fuse.mooseng` in the mount table, and `umount(8)` goes by that.
+/// The names in `/sbin`. A mount has the type `fuse.mooseng` in the mount table, which `umount(8)` looks up.
 const MOUNT_HELPERS: [&str; 4] =
     ["mount.mooseng", "mount.fuse.mooseng", "umount.mooseng", "umount.fuse.mooseng"];
 const SCRIPTS: [&str; 2] = ["postinst", "prerm"];
