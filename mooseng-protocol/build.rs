@@ -5,8 +5,11 @@ use std::path::PathBuf;
 use prost::Message as _;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = ["common", "metadata", "lock", "chunk", "server", "raft", "join", "admin"]
-        .map(|name| format!("mooseng/v1/{name}.proto"));
+    let files = [
+        "common", "metadata", "lock", "mirror", "cell", "conflict", "chunk", "server", "raft", "join",
+        "security", "export", "admin",
+    ]
+    .map(|name| format!("mooseng/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;

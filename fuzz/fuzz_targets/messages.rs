@@ -43,14 +43,17 @@ fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
         QuarantineChunks VerifyChunks ListQuarantineRequest RestoreQuarantinedRequest ScrubRequest
         ListDisksRequest SetDiskStateRequest
         CreateUnnamedRequest WhiteoutRequest SetAccessTimesRequest GetParentRequest
+        ReserveChunksRequest
         FallocateRequest CheckSpaceRequest MapDataRequest
-        DeliverPartRequest CopyRangeRequest
+        DeliverPartRequest CopyRangeRequest WritePackedRequest WriteExtentsRequest
         WriteChunkRequest SyncChunkRequest TruncateChunkRequest ReadChunkRequest ClusterStatusRequest CheckRequest
         AddMasterRequest RemoveMasterRequest TransferLeaderRequest UpgradeRequest FindNamesRequest BalanceStatusRequest RescueChunkRequest
         ListTrashRequest RestoreTrashRequest PurgeTrashRequest
         ChunkHealthRequest ListChunksRequest ListClassesRequest PutClassRequest RemoveClassRequest SetClassRequest
         ExplainClassRequest SetServerModeRequest ForgetServerRequest SettleChunk ListSettingsRequest ChangeSettingRequest
-        GetTopologyRequest SetTopologyRequest
+        GetTopologyRequest SetTopologyRequest ListCellsRequest CreateCellRequest RemoveCellRequest
+        AddMirrorRequest SetMirrorRequest PromoteRequest GetRoleRequest
+        AwaitRoundRequest ListConflictsRequest ResolveConflictRequest
     )
 }
 

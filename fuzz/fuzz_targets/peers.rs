@@ -243,7 +243,7 @@ impl World {
 
     fn admin_request<R: Rpc>(&mut self, request: &R) {
         let header = Header { kind: R::KIND, ..Header::default() };
-        let from = Principal { role: Role::Admin, name: "mooseng".into(), node: 0, client: None };
+        let from = Principal::internal(Role::Admin, "mooseng");
         self.core.request(self.now(), &from, ADMIN, header, request.encode_to_vec().into());
     }
 

@@ -32,7 +32,7 @@ fuzz_target!(|data: &[u8]| {
         assert_eq!(JoinToken::parse(&token.text()).map(|again| again.text()), Ok(token.text()));
     }
     let request = pb::JoinClusterRequest { offer: data.to_vec().into(), ..Default::default() };
-    assert!(Issuer::new(&key).verify(&request).is_err());
+    assert!(Issuer::new(&key, false).verify(&request).is_err());
     let Some((now, bytes)) = data.split_first_chunk::<8>() else { return };
     let now = u64::from_le_bytes(*now);
     // The seeds are signed with another key, so a token is never guessed.
@@ -49,6 +49,9 @@ fuzz_target!(|data: &[u8]| {
             assert_eq!(key.verify(&key.sign(&token), now), Ok(token));
             let other = TokenKey::new(&[8; 32]);
             assert_eq!(other.verify(&bytes, now), Err(TokenError::Forged));
+        }
+        Err(TokenError::Forged) => {
+            assert_eq!(content[3], 1, "it names the token key, but has the cluster key's signature")
         }
         Err(TokenError::Malformed) => {
             let known = matches!(content[..4], [1, _, 0, 0] | [2, _, 1..=48, 0]);

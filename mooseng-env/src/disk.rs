@@ -109,6 +109,10 @@ pub trait DiskFile: Send + Sync + Debug {
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize>;
     /// Writes all of `bytes`, extending the file where needed.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+    /// Writes all of `parts`, one after the other (`pwritev(2)`). A failure may leave any prefix written.
+    fn write_vectored_at(&self, parts: &[&[u8]], offset: u64) -> io::Result<()> {
+        self.write_all_at(&parts.concat(), offset)
+    }
     /// Writes data that is unlikely to be read soon. Uses direct I/O as far as address, length and offset are multiples
     /// of 4 KiB and the file system supports it, which saves a copy and page cache memory.
     fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -1,7 +1,8 @@
 //! Passes a file descriptor between processes on the same machine (`unix(7)`, `SCM_RIGHTS`).
 //!
 //! The receiver creates a [`Mailbox`] with an unguessable name and sends that name over a mutually authenticated
-//! connection. The name resolves only on the same machine and in the same network namespace.
+//! connection. The name resolves only on the same machine and in the same network namespace. Other processes there can
+//! list it and send to it, so the file travels with a random *receipt*, which the sender repeats on the connection.
 
 use std::fs::File;
 use std::io::{self, IoSlice, IoSliceMut};
@@ -17,11 +18,18 @@ use rustix::net::{
 
 use crate::nonce;
 
+/// Bytes of a mailbox's name, and of a receipt.
+const NAME_SIZE: usize = 32;
+/// What an earlier release sends instead of a receipt.
+const NO_RECEIPT: &[u8] = &[1];
+/// Messages of other senders that are skipped before the expected one.
+const STRAYS_MAX: usize = 16;
+
 /// A socket that receives file descriptors.
 #[derive(Debug)]
 pub struct Mailbox {
     socket: UnixDatagram,
-    name: [u8; 32],
+    name: [u8; NAME_SIZE],
 }
 
 impl Mailbox {
@@ -42,30 +50,46 @@ impl Mailbox {
         &self.name
     }
 
-    /// Receives a file that was sent to the mailbox.
+    /// Receives the file that was sent with `receipt`, which is empty for a sender of an earlier release.
     ///
     /// # Errors
     /// `WouldBlock` if there is none.
-    pub fn take(&self) -> io::Result<File> {
+    pub fn take(&self, receipt: &[u8]) -> io::Result<File> {
+        let expected = if receipt.is_empty() { NO_RECEIPT } else { receipt };
+        for _ in 0..=STRAYS_MAX {
+            if let Some(file) = self.receive(expected)? {
+                return Ok(file);
+            }
+        }
+        Err(io::ErrorKind::WouldBlock.into())
+    }
+
+    /// Receives one message, and returns its file if its content is `expected`.
+    fn receive(&self, expected: &[u8]) -> io::Result<Option<File>> {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        let mut byte = [0];
-        let slices = &mut [IoSliceMut::new(&mut byte)];
-        rustix::net::recvmsg(&self.socket, slices, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+        let mut content = [0; NAME_SIZE];
+        let slices = &mut [IoSliceMut::new(&mut content)];
+        let received = rustix::net::recvmsg(&self.socket, slices, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
         let files = ancillary.drain().filter_map(|message| match message {
             RecvAncillaryMessage::ScmRights(files) => Some(files),
             _ => None,
         });
-        files.flatten().next().map(File::from).ok_or_else(|| io::ErrorKind::InvalidData.into())
+        Ok(files.flatten().next().map(File::from).filter(|_| content.get(..received.bytes) == Some(expected)))
     }
 }
 
-/// Sends an open file to the named mailbox. The receiver then shares the file, with the access mode it was opened with.
+/// Sends an open file to the named mailbox, and returns the receipt. The receiver then shares the file, with the access
+/// mode it was opened with.
 ///
 /// # Errors
 /// If there is no such mailbox on this machine, or it is full.
-pub fn send(file: BorrowedFd<'_>, to: &[u8]) -> io::Result<()> {
-    let socket = UnixDatagram::unbound()?;
+pub fn send(file: BorrowedFd<'_>, to: &[u8]) -> io::Result<[u8; NAME_SIZE]> {
+    // The name comes from a peer, and must not be that of another program's socket.
+    if to.len() != NAME_SIZE {
+        return Err(io::ErrorKind::InvalidInput.into());
+    }
+    let (socket, receipt) = (UnixDatagram::unbound()?, nonce());
     socket.set_nonblocking(true)?;
     socket.connect_addr(&SocketAddr::from_abstract_name(to)?)?;
     let files = [file];
@@ -74,8 +98,8 @@ pub fn send(file: BorrowedFd<'_>, to: &[u8]) -> io::Result<()> {
     if !ancillary.push(SendAncillaryMessage::ScmRights(&files)) {
         return Err(io::ErrorKind::InvalidInput.into());
     }
-    rustix::net::sendmsg(socket.as_fd(), &[IoSlice::new(&[1])], &mut ancillary, SendFlags::NOSIGNAL)?;
-    Ok(())
+    rustix::net::sendmsg(socket.as_fd(), &[IoSlice::new(&receipt)], &mut ancillary, SendFlags::NOSIGNAL)?;
+    Ok(receipt)
 }
 
 #[cfg(test)]
@@ -89,9 +113,11 @@ mod tests {
         let path = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(path.path(), b"content").unwrap();
         let mailbox = Mailbox::open().unwrap();
-        assert_eq!(mailbox.take().unwrap_err().kind(), io::ErrorKind::WouldBlock);
-        send(File::open(path.path()).unwrap().as_fd(), mailbox.name()).unwrap();
-        let mut file = mailbox.take().unwrap();
+        assert_eq!(mailbox.take(&[]).unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        // Another process's file arrives first.
+        send(tempfile::tempfile().unwrap().as_fd(), mailbox.name()).unwrap();
+        let receipt = send(File::open(path.path()).unwrap().as_fd(), mailbox.name()).unwrap();
+        let mut file = mailbox.take(&receipt).unwrap();
         let mut content = String::new();
         file.read_to_string(&mut content).unwrap();
         assert_eq!(content, "content");

@@ -2,6 +2,7 @@
 //! or a checked constructor.
 
 mod class;
+mod export;
 mod lock;
 mod region;
 
@@ -120,6 +121,7 @@ impl From<Attr> for pb::Attr {
             bare: attr.bare,
             flags: attr.flags().raw().into(),
             blocks: attr.allocated().map(|_| attr.blocks()),
+            class: attr.class().map_or(0, |class| class.raw().into()),
         }
     }
 }
@@ -133,6 +135,8 @@ impl TryFrom<pb::Attr> for Attr {
         if attr.blocks.is_some_and(|blocks| blocks > Self::BLOCKS_MAX) {
             return Err(BadMessage { field: "blocks" });
         }
+        let class = u16::try_from(attr.class).ok().filter(|class| *class == 0 || attr.blocks.is_none());
+        let class = class.ok_or(BadMessage { field: "class" })?;
         Ok(Self {
             inode: InodeId::from_raw(attr.inode),
             generation: generation.into(),
@@ -151,6 +155,7 @@ impl TryFrom<pb::Attr> for Attr {
             bare: attr.bare,
         }
         .with_flags(InodeFlags::from_raw(flags))
+        .with_class(mooseng_types::ClassId::from_raw(class))
         .with_allocated(attr.blocks.map(|blocks| blocks * Self::BLOCK_BYTES)))
     }
 }

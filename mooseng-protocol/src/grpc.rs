@@ -4,12 +4,13 @@
 //! forwarder serves every method that the schema declares.
 //!
 //! - [`Method`]: the methods of the schema, each with its frame kind.
-//! - [`bearer`]: the tokens that authenticate callers. No I/O.
+//! - [`bearer`]: the tokens that authenticate callers without a certificate. No I/O.
 //! - [`Router`]: serves the methods that a [`Backend`] admits, with health and reflection.
 //! - [`Gateway`]: takes over the HTTP/2 connections that arrive at a daemon's port, and relays their calls as frames.
 //! - [`Client`]: blocking calls, for the command line.
 
 pub mod bearer;
+mod channel;
 mod client;
 mod codec;
 mod gateway;
@@ -21,7 +22,8 @@ mod router;
 mod tests;
 
 pub use client::{Client, ClientError};
+pub use codec::status_of;
 pub use gateway::{Gateway, is_http2};
 pub use method::{ADMIN, CHUNKSERVER_ADMIN, METADATA, Method};
-pub use relay::Relay;
+pub use relay::{CELL_HEADER, Relay};
 pub use router::{Backend, Handler, Router};

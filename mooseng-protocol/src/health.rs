@@ -3,11 +3,18 @@
 //! The command line and the leader's metrics both call [`findings`], so they agree. It also accepts the replies of
 //! earlier releases, which lack some fields.
 
+mod cells;
+mod certificates;
 mod conditions;
 mod data;
+mod members;
+mod mirrors;
 mod nodes;
 
+pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missing_voters, reported_chunks};
 pub use self::conditions::{CONDITIONS, Condition, condition};
+pub use self::members::Member;
+pub use self::mirrors::Mirror;
 pub use self::nodes::is_scrub_overdue;
 
 use crate::pb;
@@ -81,6 +88,8 @@ pub struct Replies<'a> {
     pub classes: Option<&'a pb::ListClassesReply>,
     /// The regions and the masters' clocks.
     pub regions: Option<&'a pb::RegionsReply>,
+    /// The cell map with each cell's report. The other replies cover only the root cell.
+    pub cells: Option<&'a pb::CellMap>,
     /// The caller's wall clock, which counts only if the status has no time.
     pub now_unix_s: u64,
 }
@@ -100,6 +109,10 @@ pub fn findings(replies: &Replies<'_>) -> Vec<Finding> {
     found.extend(replies.classes.iter().flat_map(|reply| &reply.classes).flat_map(data::class));
     found.extend(replies.chunks.into_iter().flat_map(data::chunks));
     found.extend(replies.chunks.into_iter().flat_map(data::clients));
+    found.extend(replies.cells.into_iter().flat_map(cells::cells));
+    found.extend(
+        status.security.iter().flat_map(|it| certificates::certificates(it, status.wall_ns.unwrap_or(0))),
+    );
     found.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     found
 }

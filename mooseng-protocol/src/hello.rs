@@ -26,6 +26,10 @@ impl pb::Hello {
             client_id: Bytes::new(),
             region: String::new(),
             wants_index: false,
+            cell: 0,
+            certificate_request: None,
+            policy: None,
+            wants_proof: false,
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The join exchange, in which a machine that has only a token obtains its keys (docs/formats/join.md).
+//! The join exchange, in which a machine that has only a token obtains its credentials (docs/formats/join.md).
 //!
 //! ```text
 //! machine                                              leader
@@ -25,7 +25,7 @@ use ring::agreement::{self, EphemeralPrivateKey, X25519};
 use ring::hkdf::{HKDF_SHA256, Salt};
 use ring::rand::SystemRandom;
 use ring::signature::{self, ED25519, Ed25519KeyPair, KeyPair as _};
-use sha2::Sha256;
+use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
 pub use self::token::{JoinToken, ParseTokenError, Roles, TOKEN_PREFIX};
@@ -33,10 +33,25 @@ pub use self::token::{JoinToken, ParseTokenError, Roles, TOKEN_PREFIX};
 use crate::pb;
 use crate::principal::{Keyring, Role, finish, hmac};
 use crate::status::CallError;
+use crate::tls::Request;
 use crate::token::TokenKey;
 
 const OFFER_LABEL: &[u8; 8] = b"MNG1offr";
 const GRANT_LABEL: &[u8; 8] = b"MNG1grnt";
+
+/// The reason of the denial of a key pair that is revoked or has other rights. The machine may ask with new ones.
+pub const STALE_KEY: &str = "stale_key";
+
+/// The certificates that a machine asks for.
+#[derive(Clone, Debug, Default)]
+pub struct Certification {
+    /// One request for each of [`Roles::ORDER`]. The keys must be the same in every retry.
+    pub requests: Vec<pb::CertificateRequest>,
+    /// The roles that need a certificate.
+    pub roles: Option<Roles>,
+    /// The machine has joined before, and needs nothing else.
+    pub renews: bool,
+}
 
 /// A machine that has sent, or will send, one request.
 #[derive(Debug)]
@@ -53,6 +68,7 @@ impl Applicant {
         wanted: Roles,
         host: &str,
         node_seed: &[u8; 32],
+        certification: &Certification,
     ) -> Result<Self, CallError> {
         let node_key = Ed25519KeyPair::from_seed_unchecked(node_seed).map_err(|_| key_failure())?;
         let (exchange_key, public) = new_exchange_key()?;
@@ -63,6 +79,9 @@ impl Applicant {
             host: host.to_owned(),
             node_key: Bytes::copy_from_slice(node_key.public_key().as_ref()),
             exchange_key: public,
+            requests: certification.requests.clone(),
+            certified: certification.roles.map_or(0, Roles::bits).into(),
+            renew: certification.renews,
         };
         let offer = offer.encode_to_vec();
         let request = pb::JoinClusterRequest {
@@ -99,10 +118,26 @@ pub struct Application {
     pub wanted: Roles,
     /// The machine's self-reported host name.
     pub host: String,
-    /// The machine's public key.
+    /// Identifies the machine: a hash of its node key and the keys to certify, or its node key if there are none. One
+    /// use of a token therefore certifies one set of keys.
     pub node_key: [u8; 32],
+    /// One request for each of [`Roles::ORDER`]; none from a release without certificates.
+    pub requests: Vec<Request>,
+    /// The machine has joined before, and gets only certificates.
+    pub renews: bool,
+    certified: Option<Roles>,
     exchange_key: Bytes,
     offer: Bytes,
+}
+
+impl Application {
+    /// The requests to fulfil: those for wanted roles, and for the client, because every machine may mount.
+    pub fn certified(&self) -> impl Iterator<Item = (Role, &Request)> {
+        let is_allowed = |role| role == Role::Client || self.wanted.has(role);
+        let requests = Roles::ORDER.into_iter().zip(&self.requests);
+        requests
+            .filter(move |(role, _)| is_allowed(*role) && self.certified.is_some_and(|set| set.has(*role)))
+    }
 }
 
 /// The cluster's side of the exchange.
@@ -110,13 +145,26 @@ pub struct Application {
 pub struct Issuer<'a> {
     cluster_key: &'a TokenKey,
     keys: Keyring,
+    /// The role from whose key the tokens' secrets derive.
+    secret_role: Role,
 }
 
 impl<'a> Issuer<'a> {
-    /// Creates an issuer from the cluster key.
+    /// Creates an issuer from the cluster key. Once the admin key is revoked, its holders cannot compute tokens.
     #[must_use]
-    pub fn new(cluster_key: &'a TokenKey) -> Self {
-        Self { cluster_key, keys: Keyring::derive(cluster_key.bytes()) }
+    pub fn new(cluster_key: &'a TokenKey, is_admin_key_revoked: bool) -> Self {
+        let secret_role = if is_admin_key_revoked { Role::Master } else { Role::Admin };
+        Self { cluster_key, keys: Keyring::derive(cluster_key.bytes()), secret_role }
+    }
+
+    /// Returns the secret of a token, for an administrator who may lack the key to compute it.
+    #[must_use]
+    pub fn secret(&self, id: u64, roles: Roles) -> Bytes {
+        Bytes::copy_from_slice(self.token(id, roles).secret())
+    }
+
+    fn token(&self, id: u64, roles: Roles) -> JoinToken {
+        JoinToken::derive(self.keys.of(self.secret_role), id, roles, Vec::new())
     }
 
     /// Authenticates a request. The signature, which costs most, is checked only for a holder of the token.
@@ -125,7 +173,7 @@ impl<'a> Issuer<'a> {
         let offer = pb::JoinOffer::decode(request.offer.clone()).map_err(|_| malformed())?;
         let allowed = Roles::from_bits(offer.allowed).ok_or_else(malformed)?;
         let wanted = Roles::from_bits(offer.wanted).ok_or_else(malformed)?;
-        let token = JoinToken::derive(self.keys.of(Role::Admin), offer.token, allowed, Vec::new());
+        let token = self.token(offer.token, allowed);
         offer_mac(&token, &request.offer).verify_slice(&request.mac).map_err(|_| {
             reject("this cluster did not issue the token: create one with `mooseng cluster token`")
         })?;
@@ -136,16 +184,42 @@ impl<'a> Issuer<'a> {
         if !allowed.includes(wanted) {
             return Err(reject(&format!("the token allows only the roles {allowed}, not {wanted}")));
         }
-        let (host, exchange_key) = (offer.host, offer.exchange_key);
-        Ok(Application { token, wanted, host, node_key, exchange_key, offer: request.offer.clone() })
+        if ![0, Roles::ORDER.len()].contains(&offer.requests.len()) {
+            return Err(malformed());
+        }
+        let requests: Result<Vec<_>, _> = offer.requests.iter().map(Request::parse).collect();
+        let requests = requests.map_err(|error| reject(&error.to_string()))?;
+        let nodes: Vec<_> = requests.iter().map(|request| *request.node().as_bytes()).collect();
+        if (1..nodes.len()).any(|at| nodes[..at].contains(&nodes[at])) {
+            return Err(reject("each role needs its own key pair"));
+        }
+        let all_keys = Sha256::new().chain_update(node_key).chain_update(nodes.concat());
+        Ok(Application {
+            token,
+            wanted,
+            host: offer.host,
+            node_key: if requests.is_empty() { node_key } else { all_keys.finalize().into() },
+            requests,
+            renews: offer.renew,
+            certified: Roles::from_bits(offer.certified),
+            exchange_key: offer.exchange_key,
+            offer: request.offer.clone(),
+        })
     }
 
-    /// Adds the keys of the applicant's roles to `grant`, and encrypts it.
+    /// Adds the keys of the applicant's roles to `grant`, and encrypts it. With a policy in the grant, certificates
+    /// replace the shared keys, except on a master.
     pub fn seal(&self, application: &Application, grant: pb::JoinGrant) -> Result<pb::JoinReply, CallError> {
-        let cluster_key = application.wanted.needs_cluster_key().then(|| self.cluster_key.bytes());
+        let (wanted, is_certified) = (application.wanted, grant.policy.is_some());
+        let gets_cluster_key = !application.renews
+            && if is_certified { wanted.has(Role::Master) } else { wanted.needs_cluster_key() };
+        let is_chunkserver = grant.certificates.iter().any(|it| it.role() == pb::Role::Chunkserver);
+        let key =
+            |given: bool, key: &[u8; 32]| if given { Bytes::copy_from_slice(key) } else { Bytes::new() };
         let grant = pb::JoinGrant {
-            cluster_key: cluster_key.map(|key| Bytes::copy_from_slice(key)).unwrap_or_default(),
-            client_key: Bytes::copy_from_slice(self.keys.of(Role::Client).bytes()),
+            cluster_key: key(gets_cluster_key, self.cluster_key.bytes()),
+            client_key: key(gets_cluster_key || !is_certified, self.keys.of(Role::Client).bytes()),
+            token_key: key(is_chunkserver, self.cluster_key.derived()),
             ..grant
         };
         let (private, public) = new_exchange_key()?;

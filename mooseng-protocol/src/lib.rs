@@ -13,14 +13,17 @@
 //! - [`limits`]: how much one request may carry.
 //! - [`group_entry`]: the log entries that change the master group.
 //! - [`principal`]: the identity of a sender; [`handshake`]: mutual authentication. No I/O.
+//! - [`tls`]: certificates, the cluster CA, and the admission of peers.
 //! - [`join`]: join tokens, and the exchange in which a new machine obtains its keys.
 //! - [`health`]: the health conditions, and how they follow from the masters' replies.
+//! - [`audit`]: the requests that the event log records.
 //! - [`recall`]: the leader's lease recalls.
 //! - [`convert`]: conversion between messages and `mooseng-types`.
 
 #[doc(hidden)]
 pub use crate::compat::door;
 
+pub mod audit;
 pub mod checksum;
 mod compat;
 pub mod convert;
@@ -32,12 +35,14 @@ pub mod health;
 mod hello;
 pub mod join;
 pub mod limits;
+mod net;
 pub mod principal;
 pub mod recall;
 mod role;
 pub mod rpc;
 pub mod rpc_metrics;
 pub mod status;
+pub mod tls;
 pub mod token;
 pub mod transport;
 

@@ -44,3 +44,11 @@ pub const MESSAGE_MAX: usize = 1024;
 pub const INVALIDATE_MAX: usize = 4096;
 /// Files whose content comes with one `ReaddirReply`.
 pub const CONTENTS_MAX: u32 = 512;
+/// Extents of one `WriteExtentsRequest`.
+pub const EXTENTS_MAX: usize = 256;
+/// The payload of one `WriteExtentsRequest`.
+pub const EXTENTS_BYTES_MAX: usize = 1 << 20;
+/// Chunk ids per reservation, and chunks per packed write.
+pub const RESERVED_CHUNKS_MAX: u32 = 256;
+/// The length of a packed chunk, and the payload of a packed write.
+pub const PACKED_BYTES_MAX: usize = 1 << 20;

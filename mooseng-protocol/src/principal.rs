@@ -12,6 +12,8 @@
 //! cluster key, which alone signs tokens.
 
 use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use hmac::{Hmac, Mac as _};
 use sha2::Sha256;
@@ -36,15 +38,106 @@ pub struct Principal {
     /// The client id that owns its sessions; all zero if none was sent. `None` acts for all clients, and cannot be
     /// obtained by a handshake.
     pub client: Option<[u8; 16]>,
+    /// How it authenticated.
+    pub credential: Credential,
+}
+
+/// What the handshake verified about a peer. The default is that of a sender inside this process.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Credential {
+    /// The certificate that it presented; `None` if it proved a shared key.
+    pub certificate: Option<Arc<Certified>>,
+    /// The shared key that it proved, or with which its certificate was enrolled.
+    pub shared_key: pb::SharedKey,
+    /// How the connection is protected.
+    pub protection: Protection,
+    /// The peer's address.
+    pub address: Option<IpAddr>,
+}
+
+/// The contents of a verified certificate.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct Certified {
+    /// The node id.
+    pub node: [u8; 16],
+    /// The subject's common name.
+    pub name: String,
+    /// The export to which it is confined; 0 for none.
+    pub export: u32,
+    /// The start of its validity, in nanoseconds since the Unix epoch.
+    pub issued_ns: i64,
+    /// The end of its validity.
+    pub expires_ns: i64,
+    /// The SHA-256 fingerprint of the trusted CA certificate that it chains to.
+    pub authority: [u8; 32],
+}
+
+/// How a connection is protected.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum Protection {
+    /// There was no TLS handshake.
+    #[default]
+    Plaintext,
+    /// TLS authenticated both sides, and the connection continued in plaintext.
+    Authenticated,
+    /// All traffic is encrypted.
+    Encrypted,
+}
+
+/// The verified identity, for the audit log and for error messages.
+impl fmt::Display for Principal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.credential.certificate {
+            Some(certificate) => {
+                write!(f, "{} {} (node ", self.role, certificate.name.escape_debug())?;
+                certificate.node.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+                if certificate.export != 0 {
+                    write!(f, ", export {}", certificate.export)?;
+                }
+                f.write_str(")")?;
+            }
+            None => {
+                write!(f, "{} {}", self.role, self.name.escape_debug())?;
+                if self.credential.shared_key != pb::SharedKey::None {
+                    f.write_str(" (shared key)")?;
+                }
+            }
+        }
+        self.credential.address.map_or(Ok(()), |address| write!(f, " at {address}"))
+    }
 }
 
 impl Principal {
+    /// A sender inside this process. It acts for all clients and is not confined.
+    #[must_use]
+    pub fn internal(role: Role, name: &str) -> Self {
+        Self { role, name: name.to_owned(), node: 0, client: None, credential: Credential::default() }
+    }
+
+    /// The export to which it is confined, if any.
+    #[must_use]
+    pub fn export(&self) -> Option<u32> {
+        self.credential.certificate.as_ref().map(|certificate| certificate.export).filter(|id| *id != 0)
+    }
+
+    /// The node id of its certificate, if it has one.
+    #[must_use]
+    pub fn node_id(&self) -> Option<[u8; 16]> {
+        self.credential.certificate.as_ref().map(|certificate| certificate.node)
+    }
+
+    /// Whether its connection is encrypted.
+    #[must_use]
+    pub fn is_encrypted(&self) -> bool {
+        self.credential.protection == Protection::Encrypted
+    }
+
     /// The sender of this Hello; `None` if it names no role.
     #[must_use]
     pub fn of(hello: &pb::Hello) -> Option<Self> {
         let role = Role::from_wire(hello.role())?;
         let client = Some(hello.client_id[..].try_into().unwrap_or_default());
-        Some(Self { role, name: hello.name.clone(), node: hello.node_id, client })
+        Some(Self { node: hello.node_id, client, ..Self::internal(role, &hello.name) })
     }
 
     /// Whether it may use a session of this client.
@@ -186,7 +279,7 @@ mod tests {
 
     #[test]
     fn forbidden_request_error_names_role_and_kind() {
-        let of = |role| Principal { role, name: "x".into(), node: 0, client: None };
+        let of = |role| Principal::internal(role, "x");
         let may =
             |kind| Role::ALL.into_iter().filter(|role| of(*role).may_send(kind).is_ok()).collect::<Vec<_>>();
         assert_eq!(may(pb::RaftFrame::KIND), [Role::Master]);

@@ -82,7 +82,10 @@ impl Outcome {
     #[must_use]
     pub fn of_error(error: &CallError) -> Self {
         match error {
-            CallError::Refused(_) | CallError::Rejected { .. } | CallError::Forbidden { .. } => Self::Refused,
+            CallError::Refused(_)
+            | CallError::Rejected { .. }
+            | CallError::Denied { .. }
+            | CallError::Forbidden { .. } => Self::Refused,
             CallError::NotLeader { .. } | CallError::Unavailable { .. } | CallError::Chunk { .. } => {
                 Self::Failed
             }
@@ -172,6 +175,7 @@ impl RpcMetrics {
         let rows = kinds.zip(&self.rows).map(|(kind, row)| row.read(kind));
         Snapshot {
             requests: rows.filter(|row| row.requests > 0).collect(),
+            denied: self.rejections.denials(),
             strangers: self.rejections.unauthenticated_peers(),
             forbidden: self.rejections.requests(),
             moved: self.byte_counters.read(),

@@ -33,6 +33,14 @@ pub enum CallError {
         /// A human-readable reason.
         message: String,
     },
+    /// The security policy refuses the caller's credential or transport. Final.
+    #[error("access denied: {message}")]
+    Denied {
+        /// The reason, as a metric label.
+        reason: String,
+        /// What to do about it.
+        message: String,
+    },
     /// The sender's role may not send this request. Final.
     #[error("a {role} must not send {} ({kind:#x})", rpc::name(*kind))]
     Forbidden {
@@ -116,7 +124,7 @@ impl CallError {
     pub fn is_retryable(&self) -> bool {
         match self {
             Self::Refused(_) | Self::Rejected { .. } | Self::Forbidden { .. } | Self::Chunk { .. } => false,
-            Self::Transport(TransportError::TooLong { .. }) => false,
+            Self::Denied { .. } | Self::Transport(TransportError::TooLong { .. }) => false,
             Self::NotLeader { .. } | Self::Unavailable { .. } | Self::Transport(_) => true,
         }
     }
@@ -151,12 +159,17 @@ impl CallError {
                 let role = pb::Role::from(*role).into();
                 reply.forbidden = Some(pb::Forbidden { role, kind: (*kind).into() });
             }
+            Self::Denied { reason, message } => {
+                reply.set_failure(pb::Failure::Rejected);
+                reply.denied.clone_from(reason);
+                reply.message.clone_from(message);
+            }
             Self::Rejected { message } => {
                 reply.set_failure(pb::Failure::Rejected);
                 reply.message.clone_from(message);
             }
         }
-        for text in [&mut reply.message, &mut reply.leader_address] {
+        for text in [&mut reply.message, &mut reply.leader_address, &mut reply.denied] {
             text.truncate(text.floor_char_boundary(MESSAGE_MAX));
         }
         reply
@@ -169,6 +182,9 @@ impl CallError {
             pb::Failure::Refusal => Self::Refused(FsError::from_code(reply.refusal)),
             pb::Failure::NotLeader => {
                 Self::NotLeader { leader: Some(reply.leader_address).filter(|address| !address.is_empty()) }
+            }
+            pb::Failure::Rejected if !reply.denied.is_empty() => {
+                Self::Denied { reason: reply.denied, message: reply.message }
             }
             pb::Failure::Rejected => Self::Rejected { message: reply.message },
             pb::Failure::Forbidden => {
@@ -199,6 +215,7 @@ impl CallError {
             }
             Self::Refused(FsError::NoSpace | FsError::QuotaExceeded) => Code::ResourceExhausted,
             Self::Refused(FsError::Invalid) | Self::Rejected { .. } => Code::InvalidArgument,
+            Self::Denied { .. } => Code::Unauthenticated,
             Self::Refused(_) => Code::FailedPrecondition,
             Self::NotLeader { .. } | Self::Unavailable { .. } | Self::Transport(_) | Self::Chunk { .. } => {
                 Code::Unavailable
@@ -235,6 +252,7 @@ mod tests {
             CallError::NotLeader { leader: None },
             CallError::Unavailable { message: "busy".into() },
             CallError::Rejected { message: "another cluster".into() },
+            CallError::Denied { reason: "revoked".into(), message: "join again".into() },
             CallError::Forbidden { role: Role::Client, kind: 0x0504 },
             CallError::Chunk { server: None, cause: ChunkCause::Full, message: "c5".into() },
             CallError::Chunk {

@@ -5,7 +5,7 @@
 //! byte  0  u8   format: 1 for a full copy, 2 for a shard
 //!       1  u8   rights: 1 read, 2 write, 4 create the chunk if it is missing
 //!       2  u8   format 2: shard index, 1 to 48; format 1: zero
-//!       3  u8   zero
+//!       3  u8   signing key: 0 the cluster key, 1 the token key
 //!       4  u32  base version: a copy older than this is stale and must not be used
 //!       8  u64  chunk
 //!      16  u32  version: adopted by a copy on the first write
@@ -15,6 +15,9 @@
 //!      40  16 bytes of HMAC-SHA-256 over bytes 0..40
 //! ```
 //!
+//! A [`ReservationToken`] has format 3, no rights and no base version. Byte 8 has its first chunk, and byte 20 the number
+//! of chunks.
+//!
 //! All fields are little-endian. The version fences late writers, because a copy refuses a version below its own. The
 //! expiry only limits the value of a stolen token, and may be hours away.
 
@@ -22,16 +25,20 @@ use hmac::Mac as _;
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
 use zeroize::Zeroizing;
 
-use crate::principal::hmac;
+use crate::principal::{finish, hmac};
 
 /// Bytes of an encoded token.
 pub const TOKEN_SIZE: usize = 56;
 const SIGNED: usize = 40;
 const FORMAT_FULL_COPY: u8 = 1;
 const FORMAT_SHARD: u8 = 2;
+const FORMAT_RESERVATION: u8 = 3;
 const READ: u8 = 1;
 const WRITE: u8 = 2;
 const CREATE: u8 = 4;
+const BY_CLUSTER_KEY: u8 = 0;
+const BY_TOKEN_KEY: u8 = 1;
+const TOKEN_KEY_LABEL: &[u8] = b"MooseNG chunk tokens 1";
 
 /// The bearer's rights.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,6 +61,30 @@ pub struct Token {
     pub expiry_unix_s: u64,
 }
 
+/// The right to create the chunks of a reservation with a `WritePackedRequest`. It is never accepted as a [`Token`], nor
+/// a [`Token`] in its place.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReservationToken {
+    /// The first chunk.
+    pub first: ChunkId,
+    /// The number of consecutive chunks.
+    pub count: u32,
+    /// The version of the new copies.
+    pub version: ChunkVersion,
+    /// The session that it was issued to.
+    pub session: SessionId,
+    /// Expiry in seconds since the epoch.
+    pub expiry_unix_s: u64,
+}
+
+impl ReservationToken {
+    /// Whether `chunk` belongs to the reservation.
+    #[must_use]
+    pub fn covers(&self, chunk: ChunkId) -> bool {
+        chunk.raw().checked_sub(self.first.raw()).is_some_and(|position| position < u64::from(self.count))
+    }
+}
+
 /// Why a token was not accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenError {
@@ -66,12 +97,21 @@ pub enum TokenError {
     /// Too old.
     #[error("chunk token has expired")]
     Expired,
+    /// Signed with the cluster key, which this server lacks. The leader's next token will be accepted.
+    #[error("chunk token is signed with the cluster key, which this server does not have")]
+    Superseded,
 }
 
-/// The secret shared by a cluster's masters and chunkservers, zeroed on drop. HMAC's internal state is not zeroed,
-/// because the hash does not support it.
+/// The keys that sign and verify tokens, zeroed on drop. HMAC's internal state is not zeroed, because the hash does not
+/// support it.
+///
+/// The *token key* derives from the cluster key and does not reveal it, so a chunkserver needs only the former.
 #[derive(Clone)]
-pub struct TokenKey(Zeroizing<[u8; 32]>);
+pub struct TokenKey {
+    cluster: Option<Zeroizing<[u8; 32]>>,
+    derived: Zeroizing<[u8; 32]>,
+    signs_with_derived: bool,
+}
 
 impl std::fmt::Debug for TokenKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -80,14 +120,33 @@ impl std::fmt::Debug for TokenKey {
 }
 
 impl TokenKey {
-    /// The key with these bytes.
+    /// The keys of a node that has the cluster key. They verify both kinds of token, and sign with the cluster key.
     #[must_use]
     pub fn new(secret: &[u8; 32]) -> Self {
-        Self(Zeroizing::new(*secret))
+        let derived = Zeroizing::new(finish(hmac(TOKEN_KEY_LABEL).chain_update(secret)));
+        Self { cluster: Some(Zeroizing::new(*secret)), derived, signs_with_derived: false }
     }
 
+    /// The keys of a node that has only the token key, which [`TokenKey::derived`] returns on a master.
+    #[must_use]
+    pub fn from_derived(token_key: &[u8; 32]) -> Self {
+        Self { cluster: None, derived: Zeroizing::new(*token_key), signs_with_derived: true }
+    }
+
+    /// Returns the token key, for a chunkserver.
+    #[must_use]
+    pub fn derived(&self) -> &[u8; 32] {
+        &self.derived
+    }
+
+    /// Signs with the token key from now on. Earlier tokens stay valid.
+    pub fn sign_with_derived(&mut self) {
+        self.signs_with_derived = true;
+    }
+
+    /// Returns the cluster key, or the token key on a node without it.
     pub(crate) fn bytes(&self) -> &[u8; 32] {
-        &self.0
+        self.cluster.as_ref().unwrap_or(&self.derived)
     }
 
     /// The signed bytes of `token`.
@@ -103,35 +162,91 @@ impl TokenKey {
         out[16..20].copy_from_slice(&token.version.raw().to_le_bytes());
         out[24..32].copy_from_slice(&token.session.raw().to_le_bytes());
         out[32..40].copy_from_slice(&token.expiry_unix_s.to_le_bytes());
-        let mac = hmac(&self.0[..]).chain_update(&out[..SIGNED]).finalize().into_bytes();
+        self.seal(out)
+    }
+
+    /// The signed bytes of a reservation's token.
+    #[must_use]
+    pub fn sign_reservation(&self, token: &ReservationToken) -> [u8; TOKEN_SIZE] {
+        let mut out = [0; TOKEN_SIZE];
+        out[0] = FORMAT_RESERVATION;
+        out[8..16].copy_from_slice(&token.first.raw().to_le_bytes());
+        out[16..20].copy_from_slice(&token.version.raw().to_le_bytes());
+        out[20..24].copy_from_slice(&token.count.to_le_bytes());
+        out[24..32].copy_from_slice(&token.session.raw().to_le_bytes());
+        out[32..40].copy_from_slice(&token.expiry_unix_s.to_le_bytes());
+        self.seal(out)
+    }
+
+    /// Fills in the signing key and the HMAC.
+    fn seal(&self, mut out: [u8; TOKEN_SIZE]) -> [u8; TOKEN_SIZE] {
+        let (signer, key) = if self.signs_with_derived {
+            (BY_TOKEN_KEY, self.derived())
+        } else {
+            (BY_CLUSTER_KEY, self.bytes())
+        };
+        out[3] = signer;
+        let mac = hmac(key).chain_update(&out[..SIGNED]).finalize().into_bytes();
         out[SIGNED..].copy_from_slice(&mac[..TOKEN_SIZE - SIGNED]);
         out
     }
 
+    /// Checks the length and the signature.
+    fn authenticate<'a>(&self, bytes: &'a [u8]) -> Result<&'a [u8; TOKEN_SIZE], TokenError> {
+        let bytes: &[u8; TOKEN_SIZE] = bytes.try_into().map_err(|_| TokenError::Malformed)?;
+        let key = match bytes[3] {
+            BY_TOKEN_KEY => &self.derived,
+            _ => self.cluster.as_ref().ok_or(TokenError::Superseded)?,
+        };
+        let mac = hmac(&key[..]).chain_update(&bytes[..SIGNED]);
+        mac.verify_truncated_left(&bytes[SIGNED..]).map_err(|_| TokenError::Forged)?;
+        Ok(bytes)
+    }
+
     /// Checks signature and expiry and reads the token.
     pub fn verify(&self, bytes: &[u8], now_unix_s: u64) -> Result<Token, TokenError> {
-        let bytes: &[u8; TOKEN_SIZE] = bytes.try_into().map_err(|_| TokenError::Malformed)?;
-        let mac = hmac(&self.0[..]).chain_update(&bytes[..SIGNED]);
-        mac.verify_truncated_left(&bytes[SIGNED..]).map_err(|_| TokenError::Forged)?;
+        let bytes = self.authenticate(bytes)?;
         let index = match bytes[..4] {
-            [FORMAT_FULL_COPY, _, 0, 0] => 0,
-            [FORMAT_SHARD, _, index, 0] if index > 0 => index,
+            [FORMAT_FULL_COPY, _, 0, BY_CLUSTER_KEY | BY_TOKEN_KEY] => 0,
+            [FORMAT_SHARD, _, index, BY_CLUSTER_KEY | BY_TOKEN_KEY] if index > 0 => index,
             _ => return Err(TokenError::Malformed),
         };
-        let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-        let long = |at: usize| u64::from(word(at)) | u64::from(word(at + 4)) << 32;
         let token = Token {
-            part: ReplicaId::new(ChunkId::from_raw(long(8)), index).ok_or(TokenError::Malformed)?,
-            base_version: ChunkVersion::from_raw(word(4)),
-            version: ChunkVersion::from_raw(word(16)),
+            part: ReplicaId::new(ChunkId::from_raw(long(bytes, 8)), index).ok_or(TokenError::Malformed)?,
+            base_version: ChunkVersion::from_raw(word(bytes, 4)),
+            version: ChunkVersion::from_raw(word(bytes, 16)),
             read: bytes[1] & READ != 0,
             write: bytes[1] & WRITE != 0,
             create: bytes[1] & CREATE != 0,
-            session: SessionId::from_raw(long(24)),
-            expiry_unix_s: long(32),
+            session: SessionId::from_raw(long(bytes, 24)),
+            expiry_unix_s: long(bytes, 32),
         };
         if token.expiry_unix_s < now_unix_s { Err(TokenError::Expired) } else { Ok(token) }
     }
+
+    /// Checks signature and expiry and reads a reservation's token.
+    pub fn verify_reservation(&self, bytes: &[u8], now_unix_s: u64) -> Result<ReservationToken, TokenError> {
+        let bytes = self.authenticate(bytes)?;
+        if !matches!(bytes[..8], [FORMAT_RESERVATION, 0, 0, BY_CLUSTER_KEY | BY_TOKEN_KEY, 0, 0, 0, 0]) {
+            return Err(TokenError::Malformed);
+        }
+        let token = ReservationToken {
+            first: ChunkId::from_raw(long(bytes, 8)),
+            count: word(bytes, 20),
+            version: ChunkVersion::from_raw(word(bytes, 16)),
+            session: SessionId::from_raw(long(bytes, 24)),
+            expiry_unix_s: long(bytes, 32),
+        };
+        if token.expiry_unix_s < now_unix_s { Err(TokenError::Expired) } else { Ok(token) }
+    }
+}
+
+fn word(bytes: &[u8; TOKEN_SIZE], at: usize) -> u32 {
+    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+}
+
+fn long(bytes: &[u8; TOKEN_SIZE], at: usize) -> u64 {
+    u64::from(word(bytes, at)) | u64::from(word(bytes, at + 4)) << 32
 }
 
 #[cfg(test)]
@@ -186,11 +301,28 @@ mod tests {
         assert_eq!(bytes[SIGNED..SIGNED + 4], [94, 192, 130, 49]);
     }
 
+    #[test]
+    fn switch_to_token_key_keeps_earlier_tokens_valid() {
+        let mut master = TokenKey::new(&[1; 32]);
+        assert_eq!(master.derived()[..4], [128, 51, 129, 61]);
+        let earlier = master.sign(&token());
+        master.sign_with_derived();
+        let later = master.sign(&token());
+        assert_eq!((earlier[3], later[3]), (0, 1));
+        let (with_cluster_key, without) = (TokenKey::new(&[1; 32]), TokenKey::from_derived(master.derived()));
+        assert_eq!([earlier, later].map(|it| with_cluster_key.verify(&it, 0)), [Ok(token()); 2]);
+        assert_eq!(
+            [earlier, later].map(|it| without.verify(&it, 0)),
+            [Err(TokenError::Superseded), Ok(token())]
+        );
+        assert_eq!(TokenKey::new(&[2; 32]).verify(&later, 0), Err(TokenError::Forged));
+    }
+
     /// Returns `token` with its first bytes replaced, signed again.
     fn resigned(key: &TokenKey, token: &Token, start: [u8; 4]) -> [u8; TOKEN_SIZE] {
         let mut bytes = key.sign(token);
         bytes[..4].copy_from_slice(&start);
-        let mac = hmac(&key.0[..]).chain_update(&bytes[..SIGNED]).finalize().into_bytes();
+        let mac = hmac(key.bytes()).chain_update(&bytes[..SIGNED]).finalize().into_bytes();
         bytes[SIGNED..].copy_from_slice(&mac[..TOKEN_SIZE - SIGNED]);
         bytes
     }
@@ -215,14 +347,54 @@ mod tests {
         let bad = [
             [0, 3, 0, 0],
             [1, 3, 1, 0],
-            [1, 3, 0, 1],
+            [1, 3, 0, 2],
             [2, 3, 0, 0],
             [2, 3, 49, 0],
-            [2, 3, 1, 1],
+            [2, 3, 1, 2],
             [3, 3, 0, 0],
         ];
         for start in bad {
             assert_eq!(verify(start), Err(TokenError::Malformed), "{start:?}");
         }
+    }
+
+    fn reservation() -> ReservationToken {
+        ReservationToken {
+            first: ChunkId::from_raw(7),
+            count: 256,
+            version: ChunkVersion::from_raw(4),
+            session: SessionId::from_raw(11),
+            expiry_unix_s: 1000,
+        }
+    }
+
+    #[test]
+    fn reservation_token_matches_golden_bytes_and_verifies_until_expiry() {
+        let key = TokenKey::new(&[1; 32]);
+        let bytes = key.sign_reservation(&reservation());
+        assert_eq!(bytes[..24], [3, 0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 1, 0, 0]);
+        assert_eq!(bytes[24..SIGNED], key.sign(&token())[24..SIGNED]);
+        assert_eq!(key.verify_reservation(&bytes, 1000), Ok(reservation()));
+        assert_eq!(key.verify_reservation(&bytes, 1001), Err(TokenError::Expired));
+        for at in 0..TOKEN_SIZE * 8 {
+            let mut changed = bytes;
+            changed[at / 8] ^= 1 << (at % 8);
+            assert_eq!(key.verify_reservation(&changed, 0), Err(TokenError::Forged), "bit {at}");
+        }
+    }
+
+    #[test]
+    fn reservation_and_chunk_tokens_are_not_interchangeable() {
+        let key = TokenKey::new(&[1; 32]);
+        assert_eq!(key.verify(&key.sign_reservation(&reservation()), 0), Err(TokenError::Malformed));
+        let creates = key.sign(&Token { create: true, base_version: ChunkVersion::from_raw(0), ..token() });
+        assert_eq!(key.verify_reservation(&creates, 0), Err(TokenError::Malformed));
+    }
+
+    #[test]
+    fn reservation_covers_exactly_its_range() {
+        let covered =
+            [0, 6, 7, 262, 263, u64::MAX].map(|chunk| reservation().covers(ChunkId::from_raw(chunk)));
+        assert_eq!(covered, [false, false, true, true, false, false]);
     }
 }

@@ -5,23 +5,27 @@
 //! hop. [`Mux`] is shared by many callers, with a reader thread, out-of-order replies and push. Like every connection,
 //! both are built on a [`Socket`].
 
+mod accept;
+mod agent;
+mod connect;
 mod mux;
 mod reader;
-mod route;
-mod socket;
 mod stream;
-mod unsent;
 mod writer;
 
 #[cfg(test)]
 mod tests;
 
+pub use accept::AcceptError;
+pub use agent::Agent;
 pub use mux::{CALLS_MAX, Mux};
 pub use reader::FrameReader;
-pub use route::{PROXY_VARIABLE, Route};
-pub use socket::Socket;
-pub use stream::{AcceptError, FrameStream, greet};
+pub use stream::{FrameStream, greet};
 pub use writer::FrameWriter;
+
+pub use crate::net::{
+    ALPN_FRAMES, ALPN_GRPC, PROXY_VARIABLE, Route, Socket, TlsSession, bad_tls_records, tls_error,
+};
 
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]

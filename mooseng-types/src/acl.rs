@@ -200,6 +200,21 @@ impl Acl {
         by_groups.unwrap_or_else(|| self.get(Tag::Other).is_some_and(grants))
     }
 
+    /// Whether the access ACL of `object` grants all the `wanted` permissions to anyone but uid 0 and gid 0.
+    #[must_use]
+    pub fn permits_unprivileged(&self, object: &Attr, wanted: u16) -> bool {
+        let mask = self.get(Tag::Mask).unwrap_or(ALL);
+        let effective = |entry: &Entry| match entry.tag {
+            Tag::Owner if object.uid != 0 => entry.permissions,
+            Tag::User if entry.id != 0 && entry.id != object.uid => entry.permissions & mask,
+            Tag::OwningGroup if object.gid != 0 => entry.permissions & mask,
+            Tag::Group if entry.id != 0 => entry.permissions & mask,
+            Tag::Other => entry.permissions,
+            _ => 0,
+        };
+        self.0.iter().any(|entry| effective(entry) & wanted == wanted)
+    }
+
     /// Whether an entry names the user or one of the groups.
     #[must_use]
     pub fn names(&self, who: Accessor<'_>) -> bool {

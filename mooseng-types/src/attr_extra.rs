@@ -1,4 +1,4 @@
-//! Extra attributes: inode flags and allocated space (docs/design/inodes.md).
+//! Extra attributes: inode flags, allocated space and storage class (docs/design/inodes.md).
 //!
 //! Programs build and destructure [`Attr`], so it cannot grow. The extra attributes occupy the upper bits of its
 //! `generation` instead, and so pass through every cache with the attributes that they belong to:
@@ -7,15 +7,19 @@
 //! bits 0-7 generation | 8-15 flags | 16-63 allocated 512-byte blocks plus 1, or 0 for a fully allocated object
 //! ```
 //!
+//! The highest 65,536 values of bits 16-63 stand for a fully allocated object of a class other than the default.
+//!
 //! Only this file knows the layout. An ordinary object has none of the upper bits set.
 
 use std::fmt;
 use std::ops::BitOr;
 
-use crate::Attr;
+use crate::{Attr, ClassId};
 
 const FLAGS_SHIFT: u32 = 8;
 const BLOCKS_SHIFT: u32 = 16;
+/// Bits 16-63 hold this value plus the id of a class.
+const CLASS_BASE: u64 = (u64::MAX >> BLOCKS_SHIFT) - u16::MAX as u64;
 const GENERATION_MASK: u64 = (1 << FLAGS_SHIFT) - 1;
 
 /// The flags of an inode. All are clear below [`FormatVersion::POSIX`](crate::FormatVersion::POSIX).
@@ -35,6 +39,10 @@ impl InodeFlags {
     pub const DEFAULT_ACL: Self = Self(1 << 3);
     /// The file has never had a name, and may be given one (`O_TMPFILE` without `O_EXCL`).
     pub const LINKABLE: Self = Self(1 << 4);
+    /// The directory is a junction: it stands for the root of another cell, and its `rdev` is the junction's id.
+    pub const JUNCTION: Self = Self(1 << 5);
+    /// The directory is a junction or an ancestor of one, and cannot be renamed or removed.
+    pub const PINNED: Self = Self(1 << 6);
 
     /// The flags with these bits; for codecs.
     #[must_use]
@@ -85,7 +93,7 @@ impl Attr {
     /// The unit of [`Attr::blocks`], in bytes.
     pub const BLOCK_BYTES: u64 = 512;
     /// The highest count of allocated blocks, about twice that of the largest file.
-    pub const BLOCKS_MAX: u64 = (u64::MAX >> BLOCKS_SHIFT) - 1;
+    pub const BLOCKS_MAX: u64 = CLASS_BASE - 2;
 
     /// Returns the inode's flags.
     #[must_use]
@@ -104,7 +112,7 @@ impl Attr {
     #[must_use]
     pub const fn allocated(&self) -> Option<u64> {
         match self.generation >> BLOCKS_SHIFT {
-            0 => None,
+            0 | CLASS_BASE.. => None,
             stored => Some((stored - 1) * Self::BLOCK_BYTES),
         }
     }
@@ -112,7 +120,35 @@ impl Attr {
     /// Returns the attributes with this many allocated bytes, rounded up to a multiple of 512.
     #[must_use]
     pub fn with_allocated(self, bytes: Option<u64>) -> Self {
-        let stored = bytes.map_or(0, |bytes| bytes.div_ceil(Self::BLOCK_BYTES).min(Self::BLOCKS_MAX) + 1);
+        match bytes {
+            Some(bytes) => self.with_upper_bits(bytes.div_ceil(Self::BLOCK_BYTES).min(Self::BLOCKS_MAX) + 1),
+            None if self.allocated().is_some() => self.with_upper_bits(0),
+            None => self,
+        }
+    }
+
+    /// Returns the storage class, which new objects in a directory inherit. It is unknown for a sparse file, and
+    /// reliable only from [`FormatVersion::PACKED`](crate::FormatVersion::PACKED) on.
+    #[must_use]
+    pub const fn class(&self) -> Option<ClassId> {
+        match self.generation >> BLOCKS_SHIFT {
+            0 => Some(ClassId::from_raw(0)),
+            stored @ CLASS_BASE.. => Some(ClassId::from_raw((stored - CLASS_BASE) as u16)),
+            _ => None,
+        }
+    }
+
+    /// Returns the attributes with this storage class. Those of a sparse file stay unchanged.
+    #[must_use]
+    pub const fn with_class(self, class: ClassId) -> Self {
+        match class.raw() {
+            _ if self.allocated().is_some() => self,
+            0 => self.with_upper_bits(0),
+            id => self.with_upper_bits(CLASS_BASE + id as u64),
+        }
+    }
+
+    const fn with_upper_bits(self, stored: u64) -> Self {
         Self { generation: self.generation & ((1 << BLOCKS_SHIFT) - 1) | stored << BLOCKS_SHIFT, ..self }
     }
 
@@ -122,7 +158,7 @@ impl Attr {
         self.allocated().unwrap_or(self.size).div_ceil(Self::BLOCK_BYTES)
     }
 
-    /// Returns the attributes without flags and allocated space. Their `generation` is constant for one object.
+    /// Returns the attributes without flags, allocated space and class. Their `generation` is constant for one object.
     #[must_use]
     pub const fn without_extra(self) -> Self {
         Self { generation: self.generation & GENERATION_MASK, ..self }
@@ -151,6 +187,16 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn class_is_known_unless_the_file_is_sparse(id: u16, raw: u8, bytes: u64) {
+            let (class, flags) = (ClassId::from_raw(id), InodeFlags::from_raw(raw));
+            let attr = file(9).with_class(class).with_flags(flags).with_allocated(None);
+            prop_assert_eq!((attr.class(), attr.flags(), attr.blocks()), (Some(class), flags, 1));
+            prop_assert_eq!(attr.without_extra(), file(9));
+            let sparse = attr.with_allocated(Some(bytes));
+            prop_assert_eq!((sparse.class(), sparse.with_class(class)), (None, sparse));
+        }
+
         #[test]
         fn extra_attributes_are_independent(raw: u8, bytes in proptest::option::of(0..=FILE_SIZE_MAX)) {
             let (plain, flags) = (file(9), InodeFlags::from_raw(raw));

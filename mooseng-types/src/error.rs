@@ -85,6 +85,9 @@ pub enum FsError {
     /// File locks of the session were revoked, and its client had not acknowledged that when it made the request.
     #[error("a lock of this client was revoked")]
     LocksRevoked,
+    /// The directory is too large to rename in a shared directory; it must be copied.
+    #[error("the directory is too large to rename in a shared directory: copy it")]
+    CrossDevice,
 }
 
 /// Every error with its wire code (never reused) and errno.
@@ -112,6 +115,7 @@ const TABLE: &[(FsError, u32, i32)] = &[
     (FsError::Io, 21, 5),
     (FsError::ReadOnly, 22, 30),
     (FsError::InUse, 23, 16),
+    (FsError::CrossDevice, 24, 18),
     (FsError::WouldBlock, 40, 11),
     (FsError::Deadlock, 41, 35),
     (FsError::NoLocks, 42, 37),

@@ -43,6 +43,12 @@ impl FormatVersion {
     pub const OPERATIONS: Self = Self(15);
     /// Cluster-wide locks, sparse files, ACLs, inode flags, unnamed files and whiteouts.
     pub const POSIX: Self = Self(16);
+    /// Cells with their own Raft groups, snapshots, mirrors and shared directories.
+    pub const CELLS: Self = Self(17);
+    /// The certificate authority, the security policy and exports.
+    pub const SECURITY: Self = Self(18);
+    /// Chunk reservations, and small chunks in shared containers.
+    pub const PACKED: Self = Self(19);
 
     /// The format version with this number; for codecs.
     #[must_use]
@@ -78,7 +84,7 @@ pub struct FormatVersions {
 
 /// The format versions of this release.
 pub const SUPPORTED: FormatVersions =
-    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::POSIX };
+    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::PACKED };
 
 impl FormatVersions {
     /// A range; `None` if it is empty or holds the format version 0.

@@ -65,6 +65,12 @@ impl Goal {
         Self { copies: vec![LabelExpression::ANY; copies], code: None, distinguish: None, strictness: None }
     }
 
+    /// The shards of a code on any servers.
+    #[must_use]
+    pub fn any_shards(code: Code) -> Self {
+        Self { copies: vec![LabelExpression::ANY; code.shards().into()], code: Some(code), ..Self::any(1) }
+    }
+
     /// Returns the server requirement of each copy (1 to [`COPIES_MAX`]) or, with a code, of each shard.
     #[must_use]
     pub fn copies(&self) -> &[LabelExpression] {
@@ -104,6 +110,17 @@ impl Goal {
         if self.copies.len() == 1 {
             self.copies.push(LabelExpression::ANY);
         }
+        self
+    }
+
+    /// Returns the goal for chunks that stay in one region. It keeps the number of copies and their labels, and drops
+    /// the conditions on regions that cannot be met there.
+    #[must_use]
+    pub fn within(mut self, region: &str) -> Self {
+        for copy in self.copies.iter_mut().filter(|copy| !copy.may_match_in(region)) {
+            *copy = copy.without_regions();
+        }
+        self.distinguish.take_if(|rule| *rule == Distinguish::Region);
         self
     }
 

@@ -15,6 +15,7 @@ mod compat;
 pub mod consistency;
 mod decimal;
 pub mod error;
+pub mod export;
 pub mod fault;
 pub mod format_version;
 pub mod geometry;
@@ -24,6 +25,8 @@ pub mod label;
 pub mod lock;
 pub mod metrics;
 pub mod name;
+pub mod network;
+pub mod permission;
 pub mod region;
 pub mod replica;
 mod restriction;
@@ -40,6 +43,7 @@ pub use class::{CLASSES_MAX, ClassName, ClassNameError, ClassState, DESCRIPTION_
 pub use code::Code;
 pub use consistency::{Consistency, ConsistencyError};
 pub use error::FsError;
+pub use export::{Export, ExportError, ExportId, Squash};
 pub use fault::ChunkCause;
 pub use format_version::{FormatVersion, FormatVersions};
 pub use geometry::{
@@ -53,6 +57,7 @@ pub use id::{
 };
 pub use label::{LABELS_MAX, Label, LabelError, Labels};
 pub use name::FileName;
+pub use network::{Addresses, Network};
 pub use region::{LossPolicy, REGIONS_MAX, RTT_MAX, Region, RegionError, RegionLayout, RegionState};
 pub use replica::ReplicaId;
 pub use time::TimeNs;

@@ -11,8 +11,10 @@
 //! If several lines match an address, the last one wins.
 
 // Addresses without sockets.
-use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use core::net::IpAddr;
 use std::fmt;
+
+use crate::network::Addresses;
 
 /// Maximum lines in a topology, excluding comments. Even with the longest addresses and paths, they fit in one log
 /// entry.
@@ -44,14 +46,6 @@ pub struct TopologyError {
     pub line: usize,
     /// The problem, and the expected input.
     pub problem: String,
-}
-
-/// An address range of one family, or all addresses.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Addresses {
-    All,
-    /// An inclusive range.
-    Range(IpAddr, IpAddr),
 }
 
 impl Topology {
@@ -151,96 +145,14 @@ impl fmt::Display for Site {
     }
 }
 
-impl Addresses {
-    fn parse(word: &str) -> Result<Self, String> {
-        let address = |text: &str| {
-            let parsed: Result<IpAddr, _> = text.parse();
-            parsed.map_err(|_| format!("{text:?} is not a valid address"))
-        };
-        if word == "*" {
-            return Ok(Self::All);
-        }
-        if let Some((first, last)) = word.split_once('-') {
-            let (first, last) = (address(first)?, address(last)?);
-            if first.is_ipv4() != last.is_ipv4() || first > last {
-                return Err(format!(
-                    "{word}: the first address must precede the last, and both must be of one family"
-                ));
-            }
-            return Ok(Self::Range(first, last));
-        }
-        let Some((network, mask)) = word.split_once('/') else {
-            let one = address(word)?;
-            return Ok(Self::Range(one, one));
-        };
-        let network = address(network)?;
-        let width = width(network);
-        let bits = mask.parse().ok().filter(|_| mask.bytes().all(|digit| digit.is_ascii_digit()));
-        let bits = bits.or_else(|| netmask(mask).filter(|_| network.is_ipv4()));
-        let bits = bits.filter(|bits| *bits <= width).ok_or_else(|| {
-            format!(
-                "{mask:?} is not a valid prefix length: use 0 to {width} bits, or a netmask as 255.255.0.0"
-            )
-        })?;
-        let (first, last) = span(network, bits);
-        Ok(Self::Range(first, last))
-    }
-
-    fn has(self, address: IpAddr) -> bool {
-        match self {
-            Self::All => true,
-            Self::Range(first, last) => {
-                first.is_ipv4() == address.is_ipv4() && first <= address && address <= last
-            }
-        }
-    }
-}
-
-impl fmt::Display for Addresses {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::Range(first, last) = *self else { return f.write_str("*") };
-        if first == last {
-            return write!(f, "{first}");
-        }
-        match (0..width(first)).find(|bits| span(first, *bits) == (first, last)) {
-            Some(bits) => write!(f, "{first}/{bits}"),
-            None => write!(f, "{first}-{last}"),
-        }
-    }
-}
-
-/// Bits of an address.
-fn width(address: IpAddr) -> u32 {
-    if address.is_ipv4() { Ipv4Addr::BITS } else { Ipv6Addr::BITS }
-}
-
-/// The first and the last address of the network that has this one.
-fn span(address: IpAddr, bits: u32) -> (IpAddr, IpAddr) {
-    match address {
-        IpAddr::V4(address) => {
-            let host = u32::MAX.checked_shr(bits).unwrap_or(0);
-            let address = address.to_bits();
-            (Ipv4Addr::from_bits(address & !host).into(), Ipv4Addr::from_bits(address | host).into())
-        }
-        IpAddr::V6(address) => {
-            let host = u128::MAX.checked_shr(bits).unwrap_or(0);
-            let address = address.to_bits();
-            (Ipv6Addr::from_bits(address & !host).into(), Ipv6Addr::from_bits(address | host).into())
-        }
-    }
-}
-
-/// The bits of a netmask; `None` if it has a gap.
-fn netmask(text: &str) -> Option<u32> {
-    let mask = text.parse::<Ipv4Addr>().ok()?.to_bits();
-    (mask.leading_ones() == mask.count_ones()).then_some(mask.count_ones())
-}
-
 #[cfg(test)]
 mod tests {
+    use core::net::{Ipv4Addr, Ipv6Addr};
+
     use proptest::prelude::*;
 
     use super::*;
+    use crate::network::width;
 
     fn site(topology: &Topology, address: &str) -> String {
         topology.site(address.parse().unwrap()).map_or_else(|| "nowhere".into(), ToString::to_string)

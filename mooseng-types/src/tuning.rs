@@ -42,6 +42,10 @@ pub struct Tuning {
     pub parts_delay: Duration,
     /// How long a client may reclaim its session after it timed out.
     pub session_reclaim: Duration,
+    /// How long a new certificate is valid.
+    pub certificate_lifetime: Duration,
+    /// The most connections that one client or administrator may have to one daemon.
+    pub principal_connections_max: u32,
 }
 
 /// A setting that this release knows.
@@ -65,6 +69,8 @@ enum Field {
     Rate(fn(&mut Tuning) -> &mut u64),
     /// Bytes of memory, at least [`CACHE_BYTES_MIN`]; 0 uses each master's configuration.
     Memory(fn(&mut Tuning) -> &mut u64),
+    /// A number, with a minimum and a maximum.
+    Count(fn(&mut Tuning) -> &mut u32, u32, u32),
     /// Whole seconds, with a minimum and a maximum.
     Time(fn(&mut Tuning) -> &mut Duration, u32, u32),
 }
@@ -87,9 +93,19 @@ pub const SETTINGS: &[Setting] = &[
         field: Field::Memory(|tuning| &mut tuning.cache_bytes),
     },
     Setting {
+        name: "certificate_lifetime",
+        meaning: "how long a new certificate is valid; nodes renew theirs after a third of it",
+        field: Field::Time(|tuning| &mut tuning.certificate_lifetime, 5, 3650 * 86_400),
+    },
+    Setting {
         name: "parts_delay",
         meaning: "how long a file must be unchanged before it is erasure-coded, if its storage class has a code",
         field: Field::Time(|tuning| &mut tuning.parts_delay, 1, 365 * 86_400),
+    },
+    Setting {
+        name: "principal_connections_max",
+        meaning: "the most connections that one client or administrator may have to one master or chunkserver",
+        field: Field::Count(|tuning| &mut tuning.principal_connections_max, 16, 1_000_000),
     },
     Setting {
         name: "quarantine",
@@ -161,6 +177,8 @@ impl Tuning {
         quarantine: Duration::from_secs(24 * 3600),
         parts_delay: Duration::from_secs(60),
         session_reclaim: Duration::from_secs(24 * 3600),
+        certificate_lifetime: Duration::from_secs(90 * 86_400),
+        principal_connections_max: 1024,
     };
 
     /// Returns these settings with the named overrides applied.
@@ -224,6 +242,7 @@ impl Setting {
                 0 => "configured".into(),
                 bytes => size::show(bytes),
             },
+            Field::Count(field, ..) => field(&mut tuning).to_string(),
             Field::Time(field, ..) => {
                 time::seconds(u32::try_from(field(&mut tuning).as_secs()).unwrap_or(u32::MAX))
             }
@@ -267,6 +286,10 @@ impl Setting {
                         .ok_or_else(refused)?,
                 }
             }
+            Field::Count(field, min, max) => {
+                *field(tuning) =
+                    word.parse().ok().filter(|count| (min..=max).contains(count)).ok_or_else(refused)?;
+            }
             Field::Time(field, min, max) => {
                 let range = Duration::from_secs(min.into())..=Duration::from_secs(max.into());
                 let time = time::parse(value).ok();
@@ -285,6 +308,7 @@ impl Setting {
             Field::Percent(_) => "percentage points",
             Field::Rate(_) => "bytes per second",
             Field::Memory(_) => "bytes",
+            Field::Count(..) => "number",
             Field::Time(..) => "time",
         }
     }
@@ -302,6 +326,7 @@ impl Setting {
                     "configured (the value in each master's configuration file), or {min} or more, as in 256MiB"
                 )
             }
+            Field::Count(_, min, max) => format!("a number from {min} to {max}"),
             Field::Time(_, min, max) => {
                 format!(
                     "whole seconds from {} to {}, as in 90s, 10m, 2h",

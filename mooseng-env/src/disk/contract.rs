@@ -33,6 +33,7 @@ pub fn check_contract(disk: &dyn Disk, dir: &Path) {
     file.sync_data().unwrap();
 
     check_bulk(&*file);
+    check_vectored(&*file);
 
     disk.write_whole(&b, b"new").unwrap();
     disk.rename(&a, &b).unwrap();
@@ -53,6 +54,20 @@ pub fn check_contract(disk: &dyn Disk, dir: &Path) {
         disk.kept_since(&sub),
         "the same file system, and nothing has happened to it"
     );
+}
+
+/// Checks a vectored write with empty parts, and with more parts than one system call takes.
+#[expect(clippy::unwrap_used, reason = "called by tests only; a panic reports the failure")]
+fn check_vectored(file: &dyn DiskFile) {
+    let owned: Vec<_> = (0..3000).map(|part: usize| vec![part as u8; part % 5]).collect();
+    let parts: Vec<_> = owned.iter().map(Vec::as_slice).collect();
+    file.write_vectored_at(&parts, 100).unwrap();
+    file.write_vectored_at(&[&[]], 0).unwrap();
+    let mut back = vec![0; 6000];
+    file.read_exact_at(&mut back, 100).unwrap();
+    assert!(back == owned.concat());
+    assert_eq!(file.len().unwrap(), 6100);
+    file.set_len(4096).unwrap();
 }
 
 /// Checks that bulk writes work aligned or not, and mix with normal writes.

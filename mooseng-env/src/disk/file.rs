@@ -1,7 +1,7 @@
 //! The machine's file system.
 
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt as _, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -83,6 +83,8 @@ impl Disk for FsDisk {
 
 /// The alignment for direct I/O; no disk has larger sectors.
 const ALIGNMENT: usize = 4096;
+/// The most buffers that Linux accepts in one vectored write.
+const IOV_MAX: usize = 1024;
 
 /// An open file.
 #[derive(Debug)]
@@ -146,6 +148,22 @@ impl DiskFile for FsFile {
 
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         FileExt::write_all_at(&self.file, bytes, offset)
+    }
+
+    fn write_vectored_at(&self, parts: &[&[u8]], mut offset: u64) -> io::Result<()> {
+        let mut slices: Vec<_> =
+            parts.iter().filter(|part| !part.is_empty()).map(|part| IoSlice::new(part)).collect();
+        let mut left = &mut slices[..];
+        while !left.is_empty() {
+            let next = &left[..left.len().min(IOV_MAX)];
+            let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(&self.file, next, offset))?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            offset += written as u64;
+            IoSlice::advance_slices(&mut left, written);
+        }
+        Ok(())
     }
 
     fn write_bulk_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {

@@ -24,9 +24,14 @@ const ALL_METHODS: &str = "all";
 pub enum BearerError {
     /// The call has no token.
     #[error(
-        "the call has no token: send the header `authorization: Bearer TOKEN`, with the output of `mooseng grpc token`"
+        "the call has no token: send the header `authorization: Bearer TOKEN`, with the output of `mooseng grpc token`, or present an admin certificate"
     )]
     Missing,
+    /// The daemon has no key with which to check tokens.
+    #[error(
+        "this daemon has no shared keys and accepts no token: present an admin certificate (`mooseng cert issue`)"
+    )]
+    NoKey,
     /// The text is not a token.
     #[error("the token is malformed: send the output of `mooseng grpc token`")]
     Malformed,

@@ -1,35 +1,43 @@
 //! Blocking gRPC calls to the administration services, with the results and errors of framed calls.
 
-use std::io;
+use std::io::{self, Read as _};
 use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_types::CellId;
+use mooseng_types::format_version::SUPPORTED;
 use prost::Message as _;
 use tokio::time::timeout;
 use tonic::codegen::http::uri::PathAndQuery;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::bearer;
+use super::channel;
 use super::codec::{Raw, error_in};
 use super::method::Method;
-use super::relay::now_unix_s;
+use super::relay::{CELL_HEADER, now_unix_s};
 use crate::frame::BODY_MAX;
-use crate::handshake::Caller;
+use crate::handshake::{Caller, Dial};
+use crate::pb;
 use crate::principal::PrincipalKey;
 use crate::rpc::Rpc;
 use crate::status::{CallError, TransportError};
+use crate::transport::{ALPN_GRPC, Socket, tls_error};
 
 /// The lifetime of a call's token, and so the most that the server's clock may be ahead.
 const TOKEN_LIFETIME_S: u64 = 300;
 
-/// A caller with the admin key. Each call has its own connection, and a token for its method alone.
+/// A caller with an admin certificate or the admin key. Each call has its own connection, which uses TLS under the same
+/// rules as a framed one. A caller without a certificate sends a token for the call's method alone.
 #[derive(Clone, Debug)]
 pub struct Client {
-    key: PrincipalKey,
+    caller: Caller,
+    cell: u32,
 }
 
 /// A failed gRPC call.
@@ -43,18 +51,26 @@ pub enum ClientError {
     Call(#[from] CallError),
 }
 
-/// Uses the key of a caller over frames.
+/// Uses the credentials and the cell of a caller over frames.
 impl From<&Caller> for Client {
     fn from(caller: &Caller) -> Self {
-        Self::new(caller.key.clone())
+        Self { caller: caller.clone(), cell: caller.hello.cell }
     }
 }
 
 impl Client {
-    /// Creates a client that signs its tokens with `key`.
+    /// Creates a client that signs its tokens with `key`, and does not verify servers.
     #[must_use]
     pub fn new(key: PrincipalKey) -> Self {
-        Self { key }
+        let hello = pb::Hello::new(pb::Role::Admin, "gRPC", None, SUPPORTED);
+        // The Hello is never sent, so it needs no nonce.
+        Self::from(&Caller::new(hello, key, Default::default))
+    }
+
+    /// Returns a client whose calls to masters refer to this cell.
+    #[must_use]
+    pub fn with_cell(self, cell: CellId) -> Self {
+        Self { cell: cell.raw().into(), ..self }
     }
 
     /// Sends `request` to `address` ("host:port"). It must not be called from an async task.
@@ -84,27 +100,39 @@ impl Client {
         reply_timeout: Duration,
     ) -> Result<Bytes, ClientError> {
         let failed = |source| io_error("connect to", address, source);
-        let candidates = address.to_socket_addrs().map_err(failed)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
-        runtime.block_on(async {
-            let channel = connect(candidates, connect_timeout).await.map_err(failed)?;
-            // The kernel also accepts connections for a frozen process. Like the handshake of frames, this exchange
-            // reveals one early, and keeps the request from being executed long after the caller has given up.
-            let mut health = HealthClient::new(channel.clone());
-            let checked = timeout(connect_timeout, health.check(HealthCheckRequest::default())).await;
-            checked.map_err(|_| timed_out(address, connect_timeout))?.map_err(|_| ClientError::NotGrpc)?;
-            let reply = timeout(reply_timeout, self.unary(channel, method, body)).await;
-            let reply = reply.map_err(|_| timed_out(address, reply_timeout))?;
-            Ok(reply.map_err(|status| error_of(address, method, &status))?)
-        })
+        let mut dial = Dial::new(&self.caller)?;
+        let channel = loop {
+            let (socket, peer) = connect(address, connect_timeout).map_err(failed)?;
+            match runtime.block_on(open(&mut dial, socket, peer, connect_timeout)) {
+                Ok(opened) => break opened,
+                Err(ClientError::Call(error)) => dial.retry(address, error)?,
+                Err(error) => return Err(error),
+            }
+        };
+        let call = self.unary(channel, dial.key(), method, body);
+        let reply = runtime.block_on(async { timeout(reply_timeout, call).await });
+        let reply = reply.map_err(|_| timed_out(address, reply_timeout))?;
+        Ok(reply.map_err(|status| error_of(address, method, &status))?)
     }
 
-    async fn unary(&self, channel: Channel, method: Method, body: Bytes) -> Result<Bytes, Status> {
-        let token = bearer::issue(&self.key, now_unix_s() + TOKEN_LIFETIME_S, Some(method.name));
-        let header = format!("Bearer {token}").parse().map_err(|_| Status::internal("invalid token"))?;
+    pub(super) async fn unary(
+        &self,
+        channel: Channel,
+        key: Option<&PrincipalKey>,
+        method: Method,
+        body: Bytes,
+    ) -> Result<Bytes, Status> {
         let path = PathAndQuery::try_from(method.path()).map_err(|_| Status::internal("invalid path"))?;
         let mut request = Request::new(body);
-        request.metadata_mut().insert("authorization", header);
+        if let Some(key) = key {
+            let token = bearer::issue(key, now_unix_s() + TOKEN_LIFETIME_S, Some(method.name));
+            let header = format!("Bearer {token}").parse().map_err(|_| Status::internal("invalid token"))?;
+            request.metadata_mut().insert("authorization", header);
+        }
+        if self.cell != 0 {
+            request.metadata_mut().insert(CELL_HEADER, self.cell.into());
+        }
         let mut grpc = tonic::client::Grpc::new(channel).max_decoding_message_size(BODY_MAX);
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(grpc.unary(request, path, Raw).await?.into_inner())
@@ -112,24 +140,50 @@ impl Client {
 }
 
 /// Connects to the first address that accepts.
-async fn connect(candidates: impl Iterator<Item = SocketAddr>, limit: Duration) -> io::Result<Channel> {
+fn connect(address: &str, limit: Duration) -> io::Result<(Socket, SocketAddr)> {
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for candidate in candidates {
-        let endpoint = Endpoint::from_shared(format!("http://{candidate}")).map_err(io::Error::other)?;
-        last = match timeout(limit, endpoint.connect()).await {
-            Ok(Ok(channel)) => return Ok(channel),
-            Ok(Err(error)) => root_cause(&error),
-            Err(_) => io::ErrorKind::TimedOut.into(),
-        };
+    for candidate in address.to_socket_addrs()? {
+        match Socket::connect(candidate, limit) {
+            Ok(socket) => return Ok((socket, candidate)),
+            Err(error) => last = error,
+        }
     }
     Err(last)
 }
 
-/// The innermost error, without the layers of the HTTP library.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> io::Error {
-    let root = std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error);
-    let code = root.downcast_ref::<io::Error>().and_then(io::Error::raw_os_error);
-    code.map_or_else(|| io::Error::other(root.to_string()), io::Error::from_raw_os_error)
+/// Makes the current attempt of `dial`, up to the point where the server has shown that it serves this connection.
+async fn open(
+    dial: &mut Dial,
+    socket: Socket,
+    peer: SocketAddr,
+    limit: Duration,
+) -> Result<Channel, ClientError> {
+    let address = &peer.to_string();
+    let failed = |source: io::Error| match source.kind() {
+        io::ErrorKind::TimedOut => timed_out(address, limit),
+        _ => io_error("connect to", address, source),
+    };
+    socket.set_nodelay().and_then(|()| dial.start_for(ALPN_GRPC, &socket, peer)).map_err(failed)?;
+    socket.handshake_while(limit, limit, &mut || true).map_err(failed)?;
+    dial.verify_server(&socket)?;
+    let socket = Arc::new(socket);
+    let refused = |status: Option<Status>| {
+        // The socket repeats a TLS alert at every read.
+        let alert = { &*socket }.read(&mut [0]).err().filter(|error| tls_error(error).is_some());
+        status
+            .as_ref()
+            .and_then(error_in)
+            .or(alert.map(failed))
+            .map_or(ClientError::NotGrpc, ClientError::Call)
+    };
+    socket.set_nonblocking(true).map_err(failed)?;
+    let channel = channel::over(Arc::clone(&socket)).await.map_err(|_| refused(None))?;
+    // The kernel also accepts connections for a frozen process. Like the handshake of frames, this exchange reveals one
+    // early, and keeps the request from being executed long after the caller has given up.
+    let mut health = HealthClient::new(channel.clone());
+    let checked = timeout(limit, health.check(HealthCheckRequest::default())).await;
+    checked.map_err(|_| timed_out(address, limit))?.map_err(|status| refused(Some(status)))?;
+    Ok(channel)
 }
 
 fn error_of(address: &str, method: Method, status: &Status) -> CallError {

@@ -51,7 +51,7 @@ impl Decoder for Raw {
 }
 
 /// The status of a failed call, from which [`error_in`] restores the error.
-pub(super) fn status_of(error: &CallError) -> Status {
+pub fn status_of(error: &CallError) -> Status {
     let mut status = error.to_grpc();
     let reply = MetadataValue::from_bytes(&error.to_reply().encode_to_vec());
     status.metadata_mut().insert_bin(ERROR_TRAILER, reply);

@@ -22,7 +22,7 @@ use super::relay::Relay;
 use super::router::Router;
 use crate::transport::Socket;
 
-/// The open connections. One more displaces the oldest that has presented no valid token.
+/// The open connections. One more displaces the oldest that has made no authenticated call.
 pub(super) const CONNECTIONS_MAX: usize = 64;
 /// The concurrent calls on one connection.
 const STREAMS_MAX: u32 = 32;
@@ -65,7 +65,13 @@ impl Gateway {
         Self { relay: Arc::new(relay), state: Arc::default() }
     }
 
-    /// Takes over an accepted connection, from which `received` has been read. Does not wait for the peer.
+    /// Returns the relay, which knows the daemon's security policy.
+    #[must_use]
+    pub fn relay(&self) -> Arc<Relay> {
+        Arc::clone(&self.relay)
+    }
+
+    /// Takes over an accepted connection, with or without TLS, from which `received` has been read. Does not wait for the peer.
     pub fn adopt(&self, socket: Arc<Socket>, received: &[u8]) {
         let link = Link::new(socket);
         if let Err(error) = self.pass_on(&link, Bytes::copy_from_slice(received)) {

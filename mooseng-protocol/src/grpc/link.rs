@@ -19,7 +19,7 @@ use crate::transport::Socket;
 #[derive(Debug)]
 pub(super) struct Link {
     pub(super) socket: Arc<Socket>,
-    /// Whether a call on it had a valid token.
+    /// Whether a call on it was authenticated.
     authenticated: AtomicBool,
 }
 
@@ -60,8 +60,9 @@ impl LinkStream {
         Ok(Self { link, received })
     }
 
+    /// Connects to an address of this machine.
     pub(super) async fn connect(address: SocketAddr) -> io::Result<Self> {
-        let socket = Socket::dial(address)?;
+        let socket = Socket::dial_through(None, address)?;
         socket.set_nodelay()?;
         let stream = Self::new(Link::new(Arc::new(socket)), Bytes::new())?;
         let connected = |link: &Arc<Link>| match link.socket.is_connected()? {
@@ -107,9 +108,16 @@ impl AsyncRead for LinkStream {
             return Poll::Ready(Ok(()));
         }
         loop {
-            let mut ready = ready!(self.link.poll_read_ready(context))?;
-            if let Ok(read) = ready.try_io(|link| (&*link.get_ref().socket).read(into.initialize_unfilled()))
-            {
+            let mut socket = &*self.link.get_ref().socket;
+            // The kernel does not report data that TLS read before the link was registered.
+            let read = if socket.has_buffered() {
+                socket.read(into.initialize_unfilled())
+            } else {
+                let mut ready = ready!(self.link.poll_read_ready(context))?;
+                let Ok(read) = ready.try_io(|_| socket.read(into.initialize_unfilled())) else { continue };
+                read
+            };
+            if !read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Interrupted) {
                 return Poll::Ready(read.map(|length| into.advance(length)));
             }
         }

@@ -1,8 +1,9 @@
-//! The backend of the gateway: checks a call's token, and sends the call as a frame to its own daemon.
+//! The backend of the gateway: authenticates a call, and sends it as a frame to its own daemon.
 //!
-//! The frame travels over a connection of the admin role to the address that the caller dialled. The daemon thus applies
-//! the same permissions, limits and metrics as to the command line, and its handlers know nothing of gRPC. A cancelled
-//! call closes that connection.
+//! The frame travels over a connection of the admin role to the address that the caller dialled, so it does not leave
+//! the machine. A ticket gives that connection the caller's identity. The daemon thus applies the same permissions,
+//! limits, metrics and audit as to the command line, and its handlers know nothing of gRPC. A cancelled call closes that
+//! connection.
 
 use std::io;
 use std::net::SocketAddr;
@@ -18,16 +19,23 @@ use tonic::body::Body;
 use tonic::codegen::http;
 
 use super::bearer::{self, BearerError};
+use super::codec::status_of;
 use super::link::{Link, LinkStream};
 use super::method::Method;
 use super::router::{Backend, Handler};
 use crate::frame::{self, FLAG_ERROR, Header};
-use crate::handshake::{Caller, Nonce};
+use crate::handshake::Nonce;
+use crate::handshake::ticket::{self, Ticket};
 use crate::pb;
 use crate::principal::{Keyring, Role};
-use crate::rpc::Rpc;
+use crate::rpc::Rpc as _;
 use crate::rpc_metrics::RpcMetrics;
 use crate::status::CallError;
+use crate::tls::{self, NodeTls, Peer, Refusal};
+use crate::transport::Socket;
+
+/// The header that holds the decimal number of the cell to which a call refers. Without it, that is cell 0.
+pub const CELL_HEADER: &str = "mooseng-cell";
 
 /// The calls executed at once; further ones wait. Each takes a connection of the daemon.
 const CALLS_MAX: usize = 32;
@@ -38,48 +46,112 @@ const READ_SIZE: usize = 16 << 10;
 #[derive(Debug)]
 pub struct Relay {
     service: &'static str,
-    keys: Keyring,
-    caller: Caller,
+    keys: Option<Keyring>,
+    node: Arc<NodeTls>,
+    hello: pb::Hello,
+    new_nonce: fn() -> Nonce,
     pub(super) metrics: Arc<RpcMetrics>,
     calls: Arc<Semaphore>,
 }
 
 impl Relay {
-    /// Creates the relay for `service`, in a daemon that supports these format versions. It counts refused tokens in
-    /// `metrics`. `new_nonce` must return unpredictable random bytes.
+    /// Creates the relay for `service`, in a daemon that supports these format versions. Without `keys`, it accepts no
+    /// tokens. It counts refused calls in `metrics`. `new_nonce` must return unpredictable random bytes.
     #[must_use]
     pub fn new(
         service: &'static str,
-        keys: &Keyring,
+        keys: Option<&Keyring>,
+        node: Arc<NodeTls>,
         versions: FormatVersions,
         metrics: Arc<RpcMetrics>,
         new_nonce: fn() -> Nonce,
     ) -> Self {
         let hello = pb::Hello::new(pb::Role::Admin, "gRPC", None, versions);
-        let caller = Caller::new(hello, keys.of(Role::Admin).clone(), new_nonce);
-        Self { service, keys: keys.clone(), caller, metrics, calls: Arc::new(Semaphore::new(CALLS_MAX)) }
+        let calls = Arc::new(Semaphore::new(CALLS_MAX));
+        Self { service, keys: keys.cloned(), node, hello, new_nonce, metrics, calls }
     }
 
-    fn authenticate(&self, method: Method, headers: &http::HeaderMap, link: &Link) -> Result<(), Status> {
-        let header = headers.get(http::header::AUTHORIZATION).map(http::HeaderValue::as_bytes);
-        let Err(error) = bearer::verify(&self.keys, header, method.name, now_unix_s()) else {
-            link.mark_authenticated();
-            return Ok(());
+    /// Returns the caller. Every call is checked afresh, so that expiry and revocation apply to open connections.
+    fn authenticate(
+        &self,
+        method: Method,
+        headers: &http::HeaderMap,
+        socket: &Socket,
+    ) -> Result<Peer, Status> {
+        let denied = |refusal| self.deny(socket, &refusal);
+        let chain = socket.tls().map_or(&[][..], |session| &session.peer_certificates);
+        let mut certificate = self.node.verify_client(chain, tls::now()).map_err(denied)?;
+        let token = headers.get(http::header::AUTHORIZATION).map(http::HeaderValue::as_bytes);
+        // The certificate of another role grants nothing, but its holder may have a token.
+        certificate.take_if(|identity| identity.subject.role != Role::Admin && token.is_some());
+        if certificate.is_none() {
+            self.check_token(token, method).map_err(|error| {
+                self.metrics.rejections().unauthenticated(&address_of(socket), &error);
+                match error {
+                    BearerError::WrongRole(_) | BearerError::WrongMethod(_) => {
+                        Status::permission_denied(error.to_string())
+                    }
+                    _ => Status::unauthenticated(error.to_string()),
+                }
+            })?;
+        }
+        let peer = Peer {
+            role: Role::Admin,
+            certificate,
+            address: socket.peer_address().ok().map(|address| address.ip()),
+            tls: socket.is_encrypted(),
+            encrypted: socket.is_encrypted(),
+            region: String::new(),
         };
-        let peer = link.socket.peer_address().map(|peer| peer.to_string()).unwrap_or_default();
-        self.metrics.rejections().unauthenticated(&peer, &error);
-        Err(match error {
-            BearerError::WrongRole(_) | BearerError::WrongMethod(_) => {
-                Status::permission_denied(error.to_string())
-            }
-            _ => Status::unauthenticated(error.to_string()),
-        })
+        self.node.admit(&peer).map_err(denied)?;
+        Ok(peer)
     }
+
+    fn check_token(&self, token: Option<&[u8]>, method: Method) -> Result<(), BearerError> {
+        bearer::verify(self.keys.as_ref().ok_or(BearerError::NoKey)?, token, method.name, now_unix_s())
+    }
+
+    /// Refuses a call without TLS from `peer`, and counts it, if the daemon's policy requires TLS.
+    pub fn refuse_plaintext(&self, peer: &str) -> Result<(), CallError> {
+        if self.node.mode() != Some(pb::TlsMode::Required) {
+            return Ok(());
+        }
+        let reason = Refusal::Plaintext.label();
+        let message =
+            "the cluster requires TLS: call the daemon's own port with TLS (grpcurl -cacert ca.crt)";
+        self.metrics.rejections().denied(reason, &peer, &message);
+        Err(CallError::Denied { reason: reason.into(), message: message.into() })
+    }
+
+    fn deny(&self, socket: &Socket, refusal: &Refusal) -> Status {
+        self.metrics.rejections().denied(refusal.label(), &address_of(socket), refusal);
+        match refusal {
+            Refusal::WrongRole { .. } => Status::permission_denied(refusal.to_string()),
+            _ => status_of(&refusal.clone().into()),
+        }
+    }
+}
+
+fn address_of(socket: &Socket) -> String {
+    socket.peer_address().map(|peer| peer.to_string()).unwrap_or_default()
+}
+
+fn link_of(request: &http::Request<Body>) -> Result<&Link, Status> {
+    let link = request.extensions().get::<Arc<Link>>();
+    link.map(Arc::as_ref).ok_or_else(|| Status::internal("the call has no connection"))
 }
 
 impl Backend for Relay {
     fn services(&self) -> Vec<&'static str> {
         vec![self.service]
+    }
+
+    fn check_transport(&self, request: &http::Request<Body>) -> Result<(), Status> {
+        let socket = &link_of(request)?.socket;
+        if socket.is_encrypted() {
+            return Ok(());
+        }
+        self.refuse_plaintext(&address_of(socket)).map_err(|error| status_of(&error))
     }
 
     fn admit(&self, method: Method, request: &http::Request<Body>) -> Result<Handler, Status> {
@@ -89,18 +161,32 @@ impl Backend for Relay {
                 format!("this address serves {}, which has no method {}", self.service, method.name);
             return Err(Status::unimplemented(message));
         }
-        let link = request.extensions().get::<Arc<Link>>();
-        let link = link.ok_or_else(|| Status::internal("the call has no connection"))?;
-        self.authenticate(method, request.headers(), link)?;
+        let link = link_of(request)?;
+        let caller = self.authenticate(method, request.headers(), &link.socket)?;
+        link.mark_authenticated();
         let daemon = link.socket.local_address().map_err(|error| Status::unavailable(error.to_string()))?;
-        let (caller, calls) = (self.caller.clone(), Arc::clone(&self.calls));
+        let hello = pb::Hello { cell: cell_of(request.headers())?.into(), ..self.hello.clone() };
+        let (calls, new_nonce) = (Arc::clone(&self.calls), self.new_nonce);
         Ok(Box::new(move |body| {
             Box::pin(async move {
                 let _permit = calls.acquire().await.map_err(unavailable)?;
-                Connection::open(daemon, &caller).await?.exchange(method.kind, &body).await
+                let ticket = Ticket::issue(new_nonce(), caller);
+                Connection::open(daemon, hello, ticket).await?.exchange(method.kind, &body).await
             })
         }))
     }
+}
+
+/// Returns the cell that a call names.
+pub(super) fn cell_of(headers: &http::HeaderMap) -> Result<u16, Status> {
+    let mut values = headers.get_all(CELL_HEADER).iter();
+    let Some(value) = values.next() else { return Ok(0) };
+    let cell = value.to_str().ok().and_then(|text| text.parse().ok()).filter(|_| values.next().is_none());
+    cell.ok_or_else(|| {
+        Status::invalid_argument(format!(
+            "{CELL_HEADER} must be the number of one cell: see mooseng cell list"
+        ))
+    })
 }
 
 /// The wall clock, by which tokens expire.
@@ -116,20 +202,16 @@ struct Connection {
 }
 
 impl Connection {
-    async fn open(daemon: SocketAddr, caller: &Caller) -> Result<Self, CallError> {
+    async fn open(daemon: SocketAddr, hello: pb::Hello, ticket: Ticket) -> Result<Self, CallError> {
         let stream = LinkStream::connect(daemon).await.map_err(unavailable)?;
         let mut connection = Self { stream, input: BytesMut::new(), next_request: 1 };
-        let awaiting = caller.begin();
-        let challenge = connection.call(awaiting.hello()).await?;
-        let awaiting = awaiting.challenged(&challenge)?;
-        let welcome = connection.call(&awaiting.proof()).await?;
-        awaiting.welcomed(&welcome)?;
-        Ok(connection)
-    }
-
-    async fn call<R: Rpc>(&mut self, request: &R) -> Result<R::Reply, CallError> {
-        let reply = self.exchange(R::KIND, &request.encode_to_vec()).await?;
-        R::Reply::decode(reply).map_err(unavailable)
+        let hello = pb::Hello { nonce: Bytes::copy_from_slice(&ticket.0), ..hello };
+        connection.exchange(pb::Hello::KIND, &hello.encode_to_vec()).await?;
+        // Address translation may have led to another process, which cannot have redeemed the ticket.
+        match ticket::redeem(&ticket.0) {
+            None => Ok(connection),
+            Some(_) => Err(unavailable("another process answers there")),
+        }
     }
 
     /// Sends a request and returns the body of its reply. A daemon sends nothing else to the admin role.

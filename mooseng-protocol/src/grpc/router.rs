@@ -38,6 +38,9 @@ pub trait Backend: Debug + Send + Sync {
     /// The services that reflection lists and health reports on.
     fn services(&self) -> Vec<&'static str>;
 
+    /// Fails if the connection of a request may not carry any call, not even to health or reflection.
+    fn check_transport(&self, request: &http::Request<Body>) -> Result<(), Status>;
+
     /// Admits or refuses a call by its headers, before its message is read.
     fn admit(&self, method: Method, request: &http::Request<Body>) -> Result<Handler, Status>;
 }
@@ -90,6 +93,9 @@ impl Service<http::Request<Body>> for Router {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        if let Err(status) = self.backend.check_transport(&request) {
+            return Box::pin(std::future::ready(Ok(status.into_http())));
+        }
         let Some(method) = Method::at(request.uri().path()) else {
             return Box::pin(Service::call(&mut self.standard, request));
         };

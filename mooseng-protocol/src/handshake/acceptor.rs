@@ -6,10 +6,11 @@ use bytes::Bytes;
 use hmac::Mac as _;
 use prost::Message as _;
 
-use super::{ACCEPTOR_LABEL, CALLER_LABEL, HANDSHAKE_MAX, Nonce, transcript};
+use super::{ACCEPTOR_LABELS, CALLER_LABELS, Channel, HANDSHAKE_MAX, Nonce, transcript};
 use crate::principal::{Keyring, Principal, PrincipalKey, finish};
 use crate::rpc::Rpc as _;
 use crate::status::CallError;
+use crate::tls::{Peer, Refusal};
 use crate::{PROTOCOL_VERSION, pb};
 
 /// An unauthenticated connection.
@@ -17,6 +18,7 @@ use crate::{PROTOCOL_VERSION, pb};
 pub struct Acceptor {
     since: Duration,
     nonce: Nonce,
+    channel: Channel,
     phase: Phase,
 }
 
@@ -49,7 +51,18 @@ impl Acceptor {
     /// Starts a handshake. `nonce` must be random and unique to the connection.
     #[must_use]
     pub fn new(now: Duration, nonce: Nonce) -> Self {
-        Self { since: now, nonce, phase: Phase::Hello }
+        Self { since: now, nonce, channel: Channel::default(), phase: Phase::Hello }
+    }
+
+    /// Whether no frame has arrived yet.
+    #[must_use]
+    pub fn awaits_hello(&self) -> bool {
+        matches!(self.phase, Phase::Hello)
+    }
+
+    /// Sets what the transport has established. Without this, the connection counts as plaintext.
+    pub fn set_channel(&mut self, channel: Channel) {
+        self.channel = channel;
     }
 
     /// Whether the caller has taken too long.
@@ -60,23 +73,70 @@ impl Acceptor {
 
     /// Processes a frame. An error is sent as the reply and ends the connection.
     pub fn receive(&mut self, keys: &Keyring, kind: u16, body: &Bytes) -> Result<HandshakeStep, CallError> {
+        self.receive_with(Some(keys), kind, body)
+    }
+
+    /// As [`Acceptor::receive`]. Without `keys`, only a certificate authenticates.
+    pub fn receive_with(
+        &mut self,
+        keys: Option<&Keyring>,
+        kind: u16,
+        body: &Bytes,
+    ) -> Result<HandshakeStep, CallError> {
         match (std::mem::replace(&mut self.phase, Phase::Finished), kind) {
             (Phase::Hello, pb::Hello::KIND) => {
-                self.phase = Phase::Proof(Box::new(ReceivedHello::read(body)?));
-                Ok(HandshakeStep::Challenge(pb::Challenge { nonce: Bytes::copy_from_slice(&self.nonce) }))
+                let received = ReceivedHello::read(body)?;
+                if let Some(certificate) = &self.channel.certificate {
+                    let (found, expected) = (certificate.subject.role, received.principal.role);
+                    if found != expected {
+                        return Err(Refusal::WrongRole { expected, found }.into());
+                    }
+                    if !received.hello.wants_proof {
+                        return Ok(self.proven(received, None));
+                    }
+                }
+                if keys.is_none() {
+                    return Err(CallError::Unavailable { message: NO_KEYS.into() });
+                }
+                self.phase = Phase::Proof(Box::new(received));
+                let nonce = Bytes::copy_from_slice(&self.nonce);
+                Ok(HandshakeStep::Challenge(pb::Challenge { nonce, reply: None }))
             }
             (Phase::Proof(received), pb::Proof::KIND) => {
-                let key = keys.of(received.principal.role).clone();
-                let mac = transcript(&key, CALLER_LABEL, &self.nonce, &[&received.bytes]);
+                let key = keys.ok_or_else(|| reject(NO_KEYS))?.of(received.principal.role).clone();
+                let mac = transcript(&key, CALLER_LABELS, &self.channel, &self.nonce, &[&received.bytes]);
                 let proof = pb::Proof::decode(body.clone()).unwrap_or_default();
                 // The comparison takes constant time.
                 mac.verify_slice(&proof.mac).map_err(|_| reject(UNPROVEN))?;
-                Ok(HandshakeStep::Proven(Box::new(Proven { received: *received, nonce: self.nonce, key })))
+                Ok(self.proven(*received, Some(key)))
             }
             _ => Err(reject("a connection begins with a hello and a proof")),
         }
     }
+
+    /// Ends the handshake if this is the Hello with which this process's gateway relays a gRPC call.
+    pub(super) fn receive_relayed(&mut self, kind: u16, body: &Bytes) -> Option<HandshakeStep> {
+        let received =
+            (self.awaits_hello() && kind == pb::Hello::KIND).then(|| ReceivedHello::read(body).ok())??;
+        let relayed = Some(super::ticket::redeem(&received.hello.nonce)?);
+        self.phase = Phase::Finished;
+        let (nonce, channel) = (self.nonce, Channel::default());
+        Some(HandshakeStep::Proven(Box::new(Proven { received, nonce, channel, key: None, relayed })))
+    }
+
+    fn proven(&self, received: ReceivedHello, key: Option<PrincipalKey>) -> HandshakeStep {
+        HandshakeStep::Proven(Box::new(Proven {
+            relayed: None,
+            received,
+            nonce: self.nonce,
+            channel: self.channel.clone(),
+            key,
+        }))
+    }
 }
+
+const NO_KEYS: &str =
+    "this server has no shared keys: call it with a certificate, which a master issues to a key's holder";
 
 /// The only information given to a caller with a wrong proof.
 const UNPROVEN: &str = "you have not proved that you belong to this cluster: give masters and chunkservers its key (key_file), \
@@ -107,7 +167,11 @@ impl ReceivedHello {
 pub struct Proven {
     received: ReceivedHello,
     nonce: Nonce,
-    key: PrincipalKey,
+    channel: Channel,
+    /// The key that it proved; `None` if its certificate sufficed.
+    key: Option<PrincipalKey>,
+    /// The gRPC caller for which the connection acts.
+    relayed: Option<Peer>,
 }
 
 impl Proven {
@@ -117,17 +181,43 @@ impl Proven {
         &self.received.hello
     }
 
-    /// Returns the caller's identity.
+    /// Returns the caller's role and what it says of itself. [`super::Admitted::principal`] adds its credential.
     #[must_use]
     pub fn principal(&self) -> &Principal {
         &self.received.principal
     }
 
-    /// Builds the Welcome, which carries `reply` and proves that this side also has the key.
+    /// Returns the caller as the security policy sees it.
+    #[must_use]
+    pub fn peer(&self) -> Peer {
+        if let Some(caller) = &self.relayed {
+            return caller.clone();
+        }
+        Peer {
+            role: self.received.principal.role,
+            certificate: self.channel.certificate.clone(),
+            address: self.channel.address,
+            tls: self.channel.binding.is_some(),
+            encrypted: self.channel.binding.is_some(),
+            region: self.received.hello.region.clone(),
+        }
+    }
+
+    /// Builds the Welcome, which carries `reply` and proves that this side also has the key, if the caller proved one.
     #[must_use]
     pub fn welcome(&self, reply: &pb::HelloReply) -> pb::Welcome {
         let reply: Bytes = reply.encode_to_vec().into();
-        let mac = transcript(&self.key, ACCEPTOR_LABEL, &self.nonce, &[&self.received.bytes, &reply]);
-        pb::Welcome { reply, mac: Bytes::copy_from_slice(&finish(mac)) }
+        let messages = [&self.received.bytes[..], &reply];
+        let mac = |key| finish(transcript(key, ACCEPTOR_LABELS, &self.channel, &self.nonce, &messages));
+        let mac = self.key.as_ref().map(|key| Bytes::copy_from_slice(&mac(key))).unwrap_or_default();
+        pb::Welcome { reply, mac }
+    }
+
+    /// Builds the reply to the Hello that takes the place of the Welcome, if the caller's certificate sufficed.
+    #[must_use]
+    pub fn skip_proof(&self, reply: &pb::HelloReply) -> Option<pb::Challenge> {
+        self.key
+            .is_none()
+            .then(|| pb::Challenge { nonce: Bytes::new(), reply: Some(reply.encode_to_vec().into()) })
     }
 }

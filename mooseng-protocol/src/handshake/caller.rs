@@ -1,28 +1,76 @@
 //! The side that opens a connection.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use hmac::Mac as _;
 use prost::Message as _;
 
-use super::{ACCEPTOR_LABEL, CALLER_LABEL, Nonce, transcript};
+use super::{ACCEPTOR_LABELS, CALLER_LABELS, Channel, Endpoint, Nonce, transcript};
 use crate::pb;
-use crate::principal::{PrincipalKey, finish};
+use crate::principal::{PrincipalKey, Role, finish};
 use crate::status::CallError;
+use crate::tls::NodeTls;
 
 /// A node's credentials for outgoing connections.
 #[derive(Clone, Debug)]
 pub struct Caller {
     /// The Hello to send. Each connection gets a new nonce.
     pub hello: pb::Hello,
-    pub(crate) key: PrincipalKey,
+    pub(crate) key: Option<PrincipalKey>,
+    endpoint: Option<Arc<Endpoint>>,
+    /// The role that the server must have.
+    pub(super) server: Role,
+    /// The host for the node's certificate, if it asks masters for one.
+    pub(super) enrol_as: Option<String>,
     new_nonce: fn() -> Nonce,
 }
 
 impl Caller {
     /// Creates a caller that sends `hello` and authenticates with `key`. `new_nonce` must return unpredictable random bytes.
+    ///
+    /// It uses TLS, but keeps no state: it has no certificate and no policy, and knows servers only by the key.
     #[must_use]
     pub fn new(hello: pb::Hello, key: PrincipalKey, new_nonce: fn() -> Nonce) -> Self {
-        Self { hello, key, new_nonce }
+        Self { hello, key: Some(key), endpoint: None, server: Role::Master, enrol_as: None, new_nonce }
+    }
+
+    /// Creates a caller that verifies servers by its endpoint's policy, and prefers its certificate to `key`. It calls
+    /// masters, unless [`Caller::to`] says otherwise.
+    #[must_use]
+    pub fn with_endpoint(
+        hello: pb::Hello,
+        key: Option<PrincipalKey>,
+        endpoint: Arc<Endpoint>,
+        new_nonce: fn() -> Nonce,
+    ) -> Self {
+        Self { hello, key, endpoint: Some(endpoint), server: Role::Master, enrol_as: None, new_nonce }
+    }
+
+    /// Sets the role that servers must have.
+    #[must_use]
+    pub fn to(self, server: Role) -> Self {
+        Self { server, ..self }
+    }
+
+    /// Makes it ask masters for a certificate whenever one is due. `host` is a server's announced host, or empty.
+    #[must_use]
+    pub fn enrolling(self, host: &str) -> Self {
+        Self { enrol_as: Some(host.to_owned()), ..self }
+    }
+
+    /// Returns its endpoint, if it has one.
+    #[must_use]
+    pub fn endpoint(&self) -> Option<&Arc<Endpoint>> {
+        self.endpoint.as_ref()
+    }
+
+    pub(super) fn node(&self) -> Option<&NodeTls> {
+        self.endpoint.as_ref().map(|endpoint| &**endpoint.node())
+    }
+
+    pub(crate) fn enrols(&self) -> bool {
+        self.enrol_as.is_some() && self.server == Role::Master
     }
 
     /// Returns the same caller with another Hello.
@@ -31,19 +79,52 @@ impl Caller {
         Self { hello, ..self.clone() }
     }
 
-    /// Starts a handshake.
+    /// Starts a handshake on a plaintext connection.
     #[must_use]
     pub fn begin(&self) -> AwaitingChallenge {
         let nonce = Bytes::copy_from_slice(&(self.new_nonce)());
-        AwaitingChallenge { hello: pb::Hello { nonce, ..self.hello.clone() }, key: self.key.clone() }
+        let hello = pb::Hello { nonce, ..self.hello.clone() };
+        AwaitingChallenge { hello, key: self.key.clone(), channel: Channel::default() }
+    }
+
+    /// Starts a handshake on `channel`. Fails if neither a certificate nor a key can authenticate the server.
+    pub fn begin_on(&self, channel: Channel) -> Result<AwaitingChallenge, CallError> {
+        if channel.certificate.is_none() && self.key.is_none() {
+            let message = "the server cannot be verified: this node has no CA certificate and no shared key";
+            return Err(CallError::Unavailable { message: message.into() });
+        }
+        let mut begun = self.begin();
+        begun.hello.wants_proof = channel.binding.is_some() && channel.certificate.is_none();
+        Ok(AwaitingChallenge { channel, ..begun })
     }
 }
+
+fn reject(message: &str) -> CallError {
+    CallError::Rejected { message: message.into() }
+}
+
+fn read_reply(bytes: &Bytes) -> Result<pb::HelloReply, CallError> {
+    pb::HelloReply::decode(bytes.clone()).map_err(|_| reject("the peer's welcome is malformed"))
+}
+
+const UNPROVEN: &str =
+    "the peer has not proved that it belongs to this cluster: correct its address or its key";
 
 /// Handshake state: send the Hello and await a Challenge.
 #[derive(Debug)]
 pub struct AwaitingChallenge {
     hello: pb::Hello,
-    key: PrincipalKey,
+    key: Option<PrincipalKey>,
+    channel: Channel,
+}
+
+/// The result of a Challenge.
+#[derive(Debug)]
+pub enum CallerStep {
+    /// A key must be proved.
+    Prove(AwaitingWelcome),
+    /// Certificates have authenticated both sides.
+    Welcomed(Box<pb::HelloReply>),
 }
 
 impl AwaitingChallenge {
@@ -53,12 +134,22 @@ impl AwaitingChallenge {
         &self.hello
     }
 
-    /// Processes the Challenge.
+    /// Processes the reply to the Hello.
+    pub fn receive(self, challenge: &pb::Challenge) -> Result<CallerStep, CallError> {
+        match &challenge.reply {
+            None => self.challenged(challenge).map(CallerStep::Prove),
+            Some(_) if self.channel.certificate.is_none() => Err(reject(UNPROVEN)),
+            Some(reply) => Ok(CallerStep::Welcomed(Box::new(read_reply(reply)?))),
+        }
+    }
+
+    /// Processes a Challenge that asks for a Proof.
     pub fn challenged(self, challenge: &pb::Challenge) -> Result<AwaitingWelcome, CallError> {
-        let Ok(nonce) = Nonce::try_from(&challenge.nonce[..]) else {
-            return Err(CallError::Rejected { message: "the challenge is malformed".into() });
-        };
-        Ok(AwaitingWelcome { hello: self.hello.encode_to_vec(), nonce, key: self.key })
+        let nonce =
+            Nonce::try_from(&challenge.nonce[..]).map_err(|_| reject("the challenge is malformed"))?;
+        let message = "the server cannot verify certificates yet, and this node has no shared key";
+        let key = self.key.ok_or_else(|| CallError::Unavailable { message: message.into() })?;
+        Ok(AwaitingWelcome { hello: self.hello.encode_to_vec(), nonce, key, channel: self.channel })
     }
 }
 
@@ -68,23 +159,27 @@ pub struct AwaitingWelcome {
     hello: Vec<u8>,
     nonce: Nonce,
     key: PrincipalKey,
+    channel: Channel,
 }
 
 impl AwaitingWelcome {
     /// Returns the Proof to send.
     #[must_use]
     pub fn proof(&self) -> pb::Proof {
-        let mac = transcript(&self.key, CALLER_LABEL, &self.nonce, &[&self.hello]);
+        let mac = transcript(&self.key, CALLER_LABELS, &self.channel, &self.nonce, &[&self.hello]);
         pb::Proof { mac: Bytes::copy_from_slice(&finish(mac)) }
     }
 
     /// Verifies the Welcome and returns the peer's reply.
     pub fn welcomed(self, welcome: &pb::Welcome) -> Result<pb::HelloReply, CallError> {
-        let reject = |message: &str| CallError::Rejected { message: message.into() };
-        let mac = transcript(&self.key, ACCEPTOR_LABEL, &self.nonce, &[&self.hello, &welcome.reply]);
-        mac.verify_slice(&welcome.mac).map_err(|_| {
-            reject("the peer has not proved that it belongs to this cluster: correct its address or its key")
-        })?;
-        pb::HelloReply::decode(welcome.reply.clone()).map_err(|_| reject("the peer's welcome is malformed"))
+        let mac = transcript(
+            &self.key,
+            ACCEPTOR_LABELS,
+            &self.channel,
+            &self.nonce,
+            &[&self.hello, &welcome.reply],
+        );
+        mac.verify_slice(&welcome.mac).map_err(|_| reject(UNPROVEN))?;
+        read_reply(&welcome.reply)
     }
 }

@@ -101,12 +101,12 @@ fn acceptor_without_key_is_detected() {
     let awaiting_challenge = caller.begin();
     // The impostor accepts any proof and builds its own Welcome.
     let awaiting_welcome =
-        awaiting_challenge.challenged(&pb::Challenge { nonce: vec![5; 32].into() }).unwrap();
+        awaiting_challenge.challenged(&pb::Challenge { nonce: vec![5; 32].into(), reply: None }).unwrap();
     let imposter = Caller::new(caller.hello.clone(), foreign_keys.of(Role::Client).clone(), || CALLER_NONCE);
     let mut acceptor = Acceptor::new(Duration::ZERO, [5; 32]);
     let remote = imposter.begin();
     acceptor.receive(&foreign_keys, pb::Hello::KIND, &remote.hello().encode_to_vec().into()).unwrap();
-    let remote = remote.challenged(&pb::Challenge { nonce: vec![5; 32].into() }).unwrap();
+    let remote = remote.challenged(&pb::Challenge { nonce: vec![5; 32].into(), reply: None }).unwrap();
     let proof = remote.proof().encode_to_vec().into();
     let HandshakeStep::Proven(proven) = acceptor.receive(&foreign_keys, pb::Proof::KIND, &proof).unwrap()
     else {
@@ -114,7 +114,8 @@ fn acceptor_without_key_is_detected() {
     };
     let refused = awaiting_welcome.welcomed(&proven.welcome(&local())).unwrap_err().to_string();
     assert!(refused.contains("has not proved"), "{refused}");
-    let nothing = caller.begin().challenged(&pb::Challenge { nonce: vec![5; 32].into() }).unwrap();
+    let nothing =
+        caller.begin().challenged(&pb::Challenge { nonce: vec![5; 32].into(), reply: None }).unwrap();
     assert!(nothing.welcomed(&pb::Welcome::default()).is_err());
 }
 
@@ -133,8 +134,10 @@ fn proof_cannot_be_replayed_or_reflected() {
     assert!(replayed(ACCEPTOR_NONCE, reflected.encode_to_vec()).is_err());
     // An old Welcome is invalid for a new caller nonce.
     let other = Caller::new(client.hello.clone(), keys().of(Role::Client).clone(), || [6; 32]);
-    let awaiting_welcome =
-        other.begin().challenged(&pb::Challenge { nonce: ACCEPTOR_NONCE.to_vec().into() }).unwrap();
+    let awaiting_welcome = other
+        .begin()
+        .challenged(&pb::Challenge { nonce: ACCEPTOR_NONCE.to_vec().into(), reply: None })
+        .unwrap();
     assert!(awaiting_welcome.welcomed(&pb::Welcome::decode(&welcome[..]).unwrap()).is_err());
 }
 
@@ -188,8 +191,9 @@ fn handshake_matches_golden_bytes() {
     assert_eq!(awaiting_challenge.hello().encode_to_vec(), expected);
     let mut acceptor = Acceptor::new(Duration::ZERO, ACCEPTOR_NONCE);
     acceptor.receive(&keys(), pb::Hello::KIND, &expected.into()).unwrap();
-    let awaiting_welcome =
-        awaiting_challenge.challenged(&pb::Challenge { nonce: ACCEPTOR_NONCE.to_vec().into() }).unwrap();
+    let awaiting_welcome = awaiting_challenge
+        .challenged(&pb::Challenge { nonce: ACCEPTOR_NONCE.to_vec().into(), reply: None })
+        .unwrap();
     let proof = awaiting_welcome.proof();
     assert_eq!(hex(&proof.mac), "fba335b03bd4e3d0d31ed3cf5b73a8775ef40aed3f4a8cb5ea29cdcddc44af3e");
     let Ok(HandshakeStep::Proven(proven)) =

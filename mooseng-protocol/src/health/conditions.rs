@@ -153,6 +153,66 @@ pub const CONDITIONS: &[Condition] = &[
         remedy: "Spread the voters over three regions, and the chunkservers over at least two.",
         command: "mooseng region list",
     },
+    Condition {
+        id: "CELL_NO_LEADER",
+        meaning: "A cell's leader has not reported for 3 s: the cell has none, or is cut off from the master that was asked. The state of its chunks is unknown. Other cells are not affected.",
+        remedy: "Start a majority of the cell's voters, or repair the network. Force a recovery of the cell only if the majority is lost for good.",
+        command: "mooseng cluster status --cell CELL",
+    },
+    Condition {
+        id: "CELL_VOTER_DOWN",
+        meaning: "A voter of a cell does not answer the cell's leader. This is an error if one more failure would stop the cell.",
+        remedy: "Start it, or replace it in that cell. If the master runs, its log says why the cell's group has stopped.",
+        command: "mooseng cluster status --cell CELL",
+    },
+    Condition {
+        id: "CELL_PENDING",
+        meaning: "A cell is being created or removed. This normally takes seconds.",
+        remedy: "Start the cell's voters. If they are lost, remove the cell with --force.",
+        command: "mooseng cell list",
+    },
+    Condition {
+        id: "MIRROR_BEHIND",
+        meaning: "A mirror's recovery point is older than 60 s and than three of its intervals, or its first round fails. A forced promotion would lose all later changes.",
+        remedy: "Remove the cause that its last error names. Otherwise check the link between the regions, and raise the mirror's bandwidth limit.",
+        command: "mooseng mirror status",
+    },
+    Condition {
+        id: "MEMBER_BEHIND",
+        meaning: "A member of a shared directory has completed no round from another for 60 s and for three intervals, or its first round fails. Both regions accept changes, so conflicts become likelier, and tombstones accumulate.",
+        remedy: "Remove the cause that the message names, or repair the link. If the other region is lost for good, remove its member.",
+        command: "mooseng cell list",
+    },
+    Condition {
+        id: "MEMBER_CLOCK_AHEAD",
+        meaning: "The changes of a member of a shared directory are stamped more than 60 s ahead of another member's clock. Its versions keep the name in conflicts, and its attributes win.",
+        remedy: "Correct the clocks of the masters in both regions.",
+        command: "mooseng region status",
+    },
+    Condition {
+        id: "CONFLICTS_UNRESOLVED",
+        meaning: "Several regions changed the same paths of a shared directory. Every version is kept, all but one as conflict files.",
+        remedy: "Choose a version with `mooseng conflict resolve`, or merge the files and delete the conflict files.",
+        command: "mooseng conflict list",
+    },
+    Condition {
+        id: "CERTIFICATE_EXPIRING",
+        meaning: "A node has not renewed its certificate, and less than a third of its lifetime is left. Nodes that are away and hold a shared key are not reported.",
+        remedy: "Start the node, or check that it reaches a master. Revoke the certificate if it is no longer used.",
+        command: "mooseng cert list",
+    },
+    Condition {
+        id: "CERTIFICATE_EXPIRED",
+        meaning: "A node's certificate has expired, so it cannot open new connections. This is an error for a master or chunkserver that is still connected.",
+        remedy: "Replace it with `mooseng join --renew` or `mooseng cert issue`, or revoke it if it is no longer used.",
+        command: "mooseng cert list",
+    },
+    Condition {
+        id: "CA_EXPIRING",
+        meaning: "The CA that issues certificates expires within 60 days. Within 14 days this is an error. After that, no certificate is valid.",
+        remedy: "Rotate the CA, and retire the old one when all nodes have renewed their certificates.",
+        command: "mooseng tls status",
+    },
 ];
 
 #[cfg(test)]

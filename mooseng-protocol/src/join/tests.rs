@@ -1,6 +1,7 @@
 //! Tests of the join exchange and the token's text.
 
 use super::*;
+use crate::tls::NodeKey;
 
 const CLUSTER_KEY: [u8; 32] = [7; 32];
 
@@ -15,12 +16,12 @@ fn token_of(cluster_key: &[u8; 32], roles: Roles) -> JoinToken {
 
 fn answer(request: &pb::JoinClusterRequest) -> Result<pb::JoinReply, CallError> {
     let key = TokenKey::new(&CLUSTER_KEY);
-    let issuer = Issuer::new(&key);
+    let issuer = Issuer::new(&key, false);
     issuer.seal(&issuer.verify(request)?, pb::JoinGrant { master_id: 2, ..Default::default() })
 }
 
 fn join(token: &JoinToken, wanted: Roles) -> Result<pb::JoinGrant, CallError> {
-    let applicant = Applicant::new(token, wanted, "host", &[1; 32])?;
+    let applicant = Applicant::new(token, wanted, "host", &[1; 32], &Certification::default())?;
     let reply = answer(applicant.request())?;
     applicant.open(&reply)
 }
@@ -56,7 +57,7 @@ fn token_of_another_cluster_is_refused() {
 #[test]
 fn no_key_is_on_the_wire() {
     let token = token_of(&CLUSTER_KEY, Roles::ALL);
-    let applicant = Applicant::new(&token, Roles::ALL, "host", &[1; 32]).unwrap();
+    let applicant = Applicant::new(&token, Roles::ALL, "host", &[1; 32], &Certification::default()).unwrap();
     let wire = [applicant.request().encode_to_vec(), answer(applicant.request()).unwrap().encode_to_vec()];
     let keys = Keyring::derive(&CLUSTER_KEY);
     for secret in [&CLUSTER_KEY[..], keys.of(Role::Client).bytes(), token.secret(), &[1; 32]] {
@@ -67,7 +68,8 @@ fn no_key_is_on_the_wire() {
 #[test]
 fn any_changed_byte_is_detected() {
     let token = token_of(&CLUSTER_KEY, Roles::ALL);
-    let applicant = || Applicant::new(&token, only(Role::Client), "host", &[1; 32]).unwrap();
+    let applicant =
+        || Applicant::new(&token, only(Role::Client), "host", &[1; 32], &Certification::default()).unwrap();
     let changed = |bytes: &Bytes, at: usize| {
         let mut bytes = bytes.to_vec();
         bytes[at] ^= 1;
@@ -112,4 +114,63 @@ fn administrator_is_not_a_role_of_a_token() {
     assert_eq!(Roles::of([]), None);
     assert_eq!(Roles::from_wire(&Roles::ALL.to_wire()), Some(Roles::ALL));
     assert_eq!(Roles::ALL.to_string(), "master,chunkserver,client");
+}
+
+fn certification(keys: &[NodeKey; 3]) -> Certification {
+    let requests = keys.iter().map(|key| key.request("").unwrap()).collect();
+    Certification { requests, roles: Some(Roles::ALL), renews: false }
+}
+
+fn new_keys() -> [NodeKey; 3] {
+    std::array::from_fn(|_| NodeKey::generate().unwrap())
+}
+
+#[test]
+fn with_certificates_only_a_new_master_gets_shared_keys() {
+    let key = TokenKey::new(&CLUSTER_KEY);
+    let issuer = Issuer::new(&key, false);
+    for (role, renews, certified, has_keys) in [
+        (Role::Master, false, &[Role::Master, Role::Client][..], true),
+        (Role::Master, true, &[Role::Master, Role::Client], false),
+        (Role::Chunkserver, false, &[Role::Chunkserver, Role::Client], false),
+        (Role::Client, false, &[Role::Client], false),
+    ] {
+        let (token, asked) = (token_of(&CLUSTER_KEY, only(role)), certification(&new_keys()));
+        let applicant =
+            Applicant::new(&token, only(role), "h", &[1; 32], &Certification { renews, ..asked }).unwrap();
+        let application = issuer.verify(applicant.request()).unwrap();
+        let roles: Vec<_> = application.certified().map(|(role, _)| role).collect();
+        assert_eq!(roles, certified);
+        let certificate = |role| pb::JoinCertificate { role: pb::Role::from(role).into(), chain: Vec::new() };
+        let certificates = roles.into_iter().map(certificate).collect();
+        let grant = pb::JoinGrant { certificates, policy: Some(Default::default()), ..Default::default() };
+        let grant = applicant.open(&issuer.seal(&application, grant).unwrap()).unwrap();
+        assert_eq!([grant.cluster_key.is_empty(), grant.client_key.is_empty()], [!has_keys; 2]);
+        assert_eq!(grant.token_key, if role == Role::Chunkserver { &key.derived()[..] } else { &[] });
+    }
+}
+
+#[test]
+fn request_with_other_keys_is_not_a_retry() {
+    let (key, token) = (TokenKey::new(&CLUSTER_KEY), token_of(&CLUSTER_KEY, Roles::ALL));
+    let machine = |keys: &[NodeKey; 3]| {
+        let applicant = Applicant::new(&token, Roles::ALL, "h", &[1; 32], &certification(keys)).unwrap();
+        Issuer::new(&key, false).verify(applicant.request()).map(|application| application.node_key)
+    };
+    let keys = new_keys();
+    assert_eq!(machine(&keys).unwrap(), machine(&keys).unwrap());
+    assert_ne!(machine(&keys).unwrap(), machine(&new_keys()).unwrap());
+    assert!(machine(&[0, 1, 0].map(|at| keys[at].clone())).is_err(), "two roles share a key");
+}
+
+#[test]
+fn revoked_admin_key_computes_no_token() {
+    let key = TokenKey::new(&CLUSTER_KEY);
+    let issuer = Issuer::new(&key, true);
+    let verify = |token| {
+        issuer.verify(Applicant::new(&token, Roles::ALL, "h", &[1; 32], &Certification::default())?.request())
+    };
+    assert!(verify(token_of(&CLUSTER_KEY, Roles::ALL)).is_err());
+    verify(JoinToken::with_secret(&issuer.secret(5, Roles::ALL), 5, Roles::ALL, Vec::new()).unwrap())
+        .unwrap();
 }

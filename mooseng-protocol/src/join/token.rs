@@ -22,7 +22,7 @@ pub struct Roles(u8);
 
 impl Roles {
     /// The roles, in the order of their bits.
-    const ORDER: [Role; 3] = [Role::Master, Role::Chunkserver, Role::Client];
+    pub const ORDER: [Role; 3] = [Role::Master, Role::Chunkserver, Role::Client];
     /// Master, chunkserver and client.
     pub const ALL: Self = Self(7);
 
@@ -78,7 +78,7 @@ impl Roles {
         other.0 & !self.0 == 0
     }
 
-    /// Whether one of the roles runs a daemon that needs the cluster key.
+    /// Whether one of the roles runs a daemon, which needs the cluster key unless it gets a certificate.
     #[must_use]
     pub fn needs_cluster_key(self) -> bool {
         self.has(Role::Master) || self.has(Role::Chunkserver)
@@ -123,6 +123,12 @@ impl JoinToken {
         let mac = admin_key.mac().chain_update(SECRET_LABEL).chain_update(id.to_be_bytes());
         let full = Zeroizing::new(finish(mac.chain_update([roles.0])));
         Self { id, roles, masters, secret: Zeroizing::new(std::array::from_fn(|at| full[at])) }
+    }
+
+    /// The token with a secret that the leader has computed; `None` unless that has 16 bytes.
+    #[must_use]
+    pub fn with_secret(secret: &[u8], id: u64, roles: Roles, masters: Vec<String>) -> Option<Self> {
+        Some(Self { id, roles, masters, secret: Zeroizing::new(secret.try_into().ok()?) })
     }
 
     /// Parses [`JoinToken::text`]. Letter case, whitespace and line breaks do not matter.

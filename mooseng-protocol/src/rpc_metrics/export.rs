@@ -11,7 +11,8 @@ mooseng_types::define_metrics! {
     DURATION = Histogram "mooseng_rpc_duration_seconds" [daemon, request] "The latency of completed requests: those that a server received, or that a mount sent.";
     IN_FLIGHT = Gauge "mooseng_rpc_in_flight" [daemon, request] "Requests that have no reply yet.";
     ERRORS = Counter "mooseng_rpc_errors_total" [daemon, request, outcome] "Requests that were `refused` permanently, `failed` in a way that a retry may resolve, or were `lost` with their connection.";
-    REJECTIONS = Counter "mooseng_rpc_rejections_total" [daemon, reason] "Connections that ended `unauthenticated`, and requests that were `forbidden` to the sender's role.";
+    REJECTIONS = Counter "mooseng_rpc_rejections_total" [daemon, reason] "Connections that the security policy denied (`plaintext`, `expired`, `not_yet_valid`, `unknown_ca`, `bad_certificate`, `other_cluster`, `wrong_role`, `revoked`, `revoked_key`, `unknown_export`, `network`), whose caller refused this server's certificate (`rejected_by_peer`), that exceeded `connection_limit` or `pending_limit`, or that ended `unauthenticated`, and requests that were `forbidden` to the sender's role.";
+    BAD_RECORDS = Counter "mooseng_tls_bad_records_total" [daemon] "Connections that were closed because a TLS record was altered or malformed.";
 }
 
 impl Snapshot {
@@ -27,8 +28,12 @@ impl Snapshot {
                 samples.set(&ERRORS, &[daemon, request, outcome], count);
             }
         }
+        samples.set(&BAD_RECORDS, &[daemon], crate::transport::bad_tls_records());
         samples.set(&REJECTIONS, &[daemon, "unauthenticated"], self.strangers);
         samples.set(&REJECTIONS, &[daemon, "forbidden"], self.forbidden);
+        for reason in super::rejections::reasons() {
+            samples.set(&REJECTIONS, &[daemon, reason], self.denied.get(reason).copied().unwrap_or(0));
+        }
     }
 }
 

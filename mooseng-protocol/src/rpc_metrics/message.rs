@@ -11,7 +11,7 @@ const KINDS_MAX: usize = 2 * KINDS.len();
 
 impl From<&Snapshot> for MetricsMessage {
     fn from(snapshot: &Snapshot) -> Self {
-        let Snapshot { requests, strangers, forbidden, moved } = snapshot;
+        let Snapshot { requests, strangers, forbidden, moved, denied: _ } = snapshot;
         Self {
             requests: requests.iter().map(pb::RequestCounts::from).collect(),
             strangers: *strangers,
@@ -29,7 +29,7 @@ impl From<MetricsMessage> for Snapshot {
             status;
         let requests = requests.into_iter().take(KINDS_MAX).map(RequestStats::from).collect();
         let moved = ByteCounts { received: received_bytes, sent: sent_bytes, shortcut: shortcut_bytes };
-        Self { requests, strangers, forbidden, moved }
+        Self { requests, strangers, forbidden, moved, ..Self::default() }
     }
 }
 

@@ -1,5 +1,6 @@
 //! Snapshots of the RPC metrics, for display and for sending to other processes.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::rpc;
@@ -15,6 +16,8 @@ pub struct Snapshot {
     pub strangers: u64,
     /// Requests from a role that must not send them.
     pub forbidden: u64,
+    /// Connections that the security policy or a limit denied, by reason. It is not sent to other processes.
+    pub denied: BTreeMap<&'static str, u64>,
     /// Chunk data received and sent.
     pub moved: ByteCounts,
 }

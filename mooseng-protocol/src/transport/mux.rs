@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::socket::Socket;
+use super::Socket;
 use super::stream::decode_reply;
 use super::{FrameReader, FrameStream, FrameWriter};
 use crate::frame::{FLAG_ONE_WAY, FLAG_REPLY, Frame, Header};
@@ -23,7 +23,8 @@ use crate::status::{CallError, TransportError};
 /// Maximum requests in flight per connection; further ones fail as unavailable.
 pub const CALLS_MAX: usize = 4096;
 
-type Done = Box<dyn FnOnce(Result<Frame, CallError>) + Send>;
+/// Receives a reply and its payload.
+type Done = Box<dyn FnOnce(Result<(Frame, Vec<u8>), CallError>) + Send>;
 
 /// A connection shared by many callers. Dropping it closes the connection, answers every waiting call with an error,
 /// and waits for the reader thread (unless dropped by that thread itself).
@@ -102,7 +103,7 @@ impl Mux {
         self.start_raw(
             request,
             payload,
-            Box::new(move |frame| done(frame.and_then(|f| decode_reply::<R>(&f, &peer)))),
+            Box::new(move |frame| done(frame.and_then(|(f, _)| decode_reply::<R>(&f, &peer)))),
         );
     }
 
@@ -114,6 +115,25 @@ impl Mux {
         payload: &[IoSlice<'_>],
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
+        decode_reply::<R>(&self.call_raw(request, payload, timeout)?.0, &self.peer)
+    }
+
+    /// Like [`Self::call`], for a request whose reply has a payload.
+    pub fn call_for_payload<R: Rpc>(
+        &self,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<(R::Reply, Vec<u8>), CallError> {
+        let (frame, payload) = self.call_raw(request, &[], timeout)?;
+        Ok((decode_reply::<R>(&frame, &self.peer)?, payload))
+    }
+
+    fn call_raw<R: Rpc>(
+        &self,
+        request: &R,
+        payload: &[IoSlice<'_>],
+        timeout: Duration,
+    ) -> Result<(Frame, Vec<u8>), CallError> {
         let (sender, receiver) = sync_channel(1);
         let done: Done = Box::new(move |frame| {
             // The receiver is gone when the caller has stopped waiting.
@@ -121,7 +141,7 @@ impl Mux {
         });
         let id = self.start_raw(request, payload, done);
         match receiver.recv_timeout(timeout) {
-            Ok(frame) => decode_reply::<R>(&frame?, &self.peer),
+            Ok(reply) => reply,
             Err(_) => {
                 lock(&self.waiting).calls.remove(&id);
                 let deadline_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
@@ -204,8 +224,14 @@ fn read_until_closed(mut reader: FrameReader, waiting: &Mutex<Waiting>, mut on_p
         };
         if frame.header.flags & FLAG_REPLY == 0 {
             on_push(frame.header.kind, frame.body);
-        } else if let Some(done) = { lock(waiting).calls.remove(&frame.header.request) } {
-            done(Ok(frame));
+            continue;
+        }
+        let mut payload = vec![0; reader.payload_left()];
+        if let Err(error) = reader.read_payload(&mut payload) {
+            break error;
+        }
+        if let Some(done) = { lock(waiting).calls.remove(&frame.header.request) } {
+            done(Ok((frame, payload)));
         }
     };
     tracing::debug!(peer = reader.peer(), %error, "connection ended");

@@ -106,7 +106,7 @@ impl FrameReader {
     /// Whether read-ahead bytes are buffered. The kernel does not report the socket as readable for these.
     #[must_use]
     pub fn has_buffered(&self) -> bool {
-        !self.input.is_empty()
+        !self.input.is_empty() || self.socket.has_buffered()
     }
 
     /// The bytes that were read from the socket and not consumed. They include those of an invalid frame.

@@ -1,9 +1,8 @@
 //! A connection used by one caller at a time, with no intermediate thread.
 
 use std::io::IoSlice;
-use std::net::ToSocketAddrs;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use prost::Message as _;
 
@@ -11,10 +10,8 @@ use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{FormatVersion, FormatVersions};
 
 use super::{FrameReader, FrameWriter, Socket};
-use crate::frame::{BODY_MAX, FLAG_ERROR, FLAG_ONE_WAY, FLAG_REPLY, Frame, Header};
-use crate::handshake::{Acceptor, Caller, HANDSHAKE_MAX, HandshakeStep, Nonce, OPENING_MAX};
+use crate::frame::{FLAG_ERROR, FLAG_ONE_WAY, FLAG_REPLY, Frame, Header};
 use crate::pb;
-use crate::principal::{Keyring, Principal};
 use crate::rpc::Rpc;
 use crate::status::{CallError, TransportError};
 
@@ -42,105 +39,6 @@ impl FrameStream {
             writer: FrameWriter::new(socket, peer),
             next_request: 1,
         })
-    }
-
-    /// Connects to `address` ("host:port") and authenticates both sides, with `timeout` for each step.
-    pub fn connect(
-        address: &str,
-        caller: &Caller,
-        timeout: Duration,
-    ) -> Result<(Self, pb::HelloReply), CallError> {
-        Self::connect_while(address, caller, timeout, timeout, &mut || true)
-    }
-
-    /// As [`FrameStream::connect`], and times out early if `keep_waiting`, which is called after each `slice` without progress,
-    /// returns `false`.
-    pub fn connect_while(
-        address: &str,
-        caller: &Caller,
-        timeout: Duration,
-        slice: Duration,
-        keep_waiting: &mut dyn FnMut() -> bool,
-    ) -> Result<(Self, pb::HelloReply), CallError> {
-        let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
-        let mut last = std::io::Error::new(std::io::ErrorKind::NotFound, "the name has no address");
-        for candidate in address.to_socket_addrs().map_err(failed)? {
-            match Socket::connect_while(candidate, timeout, slice, keep_waiting) {
-                Ok(socket) => {
-                    let mut stream = Self::new(socket).map_err(failed)?;
-                    let awaiting_challenge = caller.begin();
-                    let challenge =
-                        stream.call_while(awaiting_challenge.hello(), timeout, slice, keep_waiting)?;
-                    let awaiting_welcome = awaiting_challenge.challenged(&challenge)?;
-                    let welcome =
-                        stream.call_while(&awaiting_welcome.proof(), timeout, slice, keep_waiting)?;
-                    return Ok((stream, awaiting_welcome.welcomed(&welcome)?));
-                }
-                Err(error) => last = error,
-            }
-        }
-        Err(failed(last).into())
-    }
-
-    /// One step of [`FrameStream::connect_while`].
-    fn call_while<R: Rpc>(
-        &mut self,
-        request: &R,
-        timeout: Duration,
-        slice: Duration,
-        keep_waiting: &mut dyn FnMut() -> bool,
-    ) -> Result<R::Reply, CallError> {
-        let id = self.send(request, &[], timeout)?;
-        let mut left = timeout;
-        loop {
-            let wait = left.min(slice);
-            left -= wait;
-            match self.receive_reply::<R>(id, wait) {
-                Err(CallError::Transport(TransportError::TimedOut { .. }))
-                    if !left.is_zero() && keep_waiting() => {}
-                reply => return reply,
-            }
-        }
-    }
-
-    /// Runs the accepting side of the handshake, for at most [`HANDSHAKE_MAX`], and replies with the result of `greet`.
-    /// An error is reported to the peer and leaves the connection unusable.
-    pub fn welcome(
-        &mut self,
-        keys: &Keyring,
-        nonce: Nonce,
-        greet: impl FnOnce(&pb::Hello) -> Result<pb::HelloReply, CallError>,
-    ) -> Result<Principal, AcceptError> {
-        let started = Instant::now();
-        let mut acceptor = Acceptor::new(Duration::ZERO, nonce);
-        self.reader.limit_body(OPENING_MAX);
-        loop {
-            let left = HANDSHAKE_MAX.saturating_sub(started.elapsed());
-            let frame =
-                self.reader.receive_within(left).map_err(|error| AcceptError::Stranger(error.into()))?;
-            let reply = Header { flags: FLAG_REPLY, deadline_ms: 0, ..frame.header };
-            match acceptor.receive(keys, frame.header.kind, &frame.body) {
-                Ok(HandshakeStep::Challenge(challenge)) => {
-                    self.writer.send(reply, &challenge, &[]).map_err(|e| AcceptError::Stranger(e.into()))?;
-                }
-                Ok(HandshakeStep::Proven(proven)) => {
-                    let welcome = greet(proven.hello()).map(|reply| proven.welcome(&reply));
-                    let welcome = welcome.map_err(|error| AcceptError::Known(self.refuse(reply, error)))?;
-                    self.writer.send(reply, &welcome, &[]).map_err(|e| AcceptError::Known(e.into()))?;
-                    self.reader.limit_body(BODY_MAX);
-                    self.reader.set_timeout(None).map_err(|error| AcceptError::Known(error.into()))?;
-                    return Ok(proven.principal().clone());
-                }
-                Err(error) => return Err(AcceptError::Stranger(self.refuse(reply, error))),
-            }
-        }
-    }
-
-    fn refuse(&mut self, reply: Header, error: CallError) -> CallError {
-        let header = Header { flags: reply.flags | FLAG_ERROR, ..reply };
-        // The peer may have disconnected, which is harmless.
-        drop(self.writer.send(header, &error.to_reply(), &[]));
-        error
     }
 
     /// Sends `request` and waits for its reply, with `timeout` for each read. Read any reply payload next, with
@@ -241,17 +139,6 @@ pub(super) fn decode_reply<R: Rpc>(frame: &Frame, peer: &str) -> Result<R::Reply
         return Err(CallError::from_reply(reply));
     }
     Ok(R::Reply::decode(frame.body.clone()).map_err(bad)?)
-}
-
-/// A failed handshake on the accepting side.
-#[derive(Debug, thiserror::Error)]
-pub enum AcceptError {
-    /// The peer did not authenticate.
-    #[error(transparent)]
-    Stranger(CallError),
-    /// The peer authenticated, but is incompatible or has disconnected.
-    #[error(transparent)]
-    Known(CallError),
 }
 
 /// Checks that an authenticated caller is compatible; an error closes the connection. An all-zero cluster id, from a

@@ -97,6 +97,21 @@ impl LabelExpression {
         self.may_be(true, region)
     }
 
+    /// Returns the expression with every term that names a region taken as true.
+    pub(super) fn without_regions(&self) -> Self {
+        let relaxed = |operands: &[Self]| operands.iter().map(Self::without_regions).collect::<Vec<_>>();
+        match &self.0 {
+            _ if self.regions().is_empty() => self.clone(),
+            Node::All(operands) => {
+                Self::all(relaxed(operands).into_iter().filter(|it| !it.is_any()).collect())
+            }
+            Node::AnyOf(operands) if !relaxed(operands).iter().any(Self::is_any) => {
+                Self::any_of(relaxed(operands))
+            }
+            _ => Self::ANY,
+        }
+    }
+
     /// Whether the expression can have this value in a region.
     fn may_be(&self, value: bool, region: &str) -> bool {
         let may_be = |operand: &Self| operand.may_be(value, region);

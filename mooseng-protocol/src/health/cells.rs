@@ -1,0 +1,185 @@
+//! Finds the problems of cells from their leaders' reports. The root cell's come from its own replies.
+
+use prost::Message as _;
+
+use super::{Finding, Member, Mirror, Severity, data};
+use crate::pb;
+
+/// An older report counts as none. Leaders send two a second.
+const REPORT_AGE_MAX_MS: u64 = 3000;
+
+/// Returns a cell's report if it is recent, which shows that the cell has a leader.
+#[must_use]
+pub fn leading_report(cell: &pb::CellInfo) -> Option<&pb::CellReport> {
+    cell.report.as_ref().filter(|_| cell.report_age_ms.is_some_and(|age| age <= REPORT_AGE_MAX_MS))
+}
+
+/// Returns the chunk totals in a cell's report if it is recent.
+#[must_use]
+pub fn reported_chunks(cell: &pb::CellInfo) -> Option<pb::ChunkHealthReply> {
+    pb::ChunkHealthReply::decode(leading_report(cell)?.chunk_health.clone()?).ok()
+}
+
+/// Returns the path of a cell's root directory.
+#[must_use]
+pub fn cell_path<'a>(map: &'a pb::CellMap, cell: &pb::CellInfo) -> &'a [u8] {
+    map.junctions.iter().find(|it| it.id == cell.junction).map_or(b"/", |it| &it.path[..])
+}
+
+/// Returns the voters of a cell that its leader does not reach.
+pub fn missing_voters(cell: &pb::CellInfo) -> impl Iterator<Item = &pb::CellMaster> {
+    let numbers = leading_report(cell).map_or(&[][..], |report| &report.unreachable);
+    cell.masters.iter().filter(move |it| it.voter && numbers.contains(&it.number))
+}
+
+/// Adds one cell's chunk totals to a sum.
+pub fn add_chunks(sum: &mut pb::ChunkHealthReply, cell: pb::ChunkHealthReply) {
+    for count in cell.matrix {
+        match sum.matrix.iter_mut().find(|it| (it.wanted, it.live) == (count.wanted, count.live)) {
+            Some(known) => known.chunks += count.chunks,
+            None => sum.matrix.push(count),
+        }
+    }
+    sum.matrix.sort_by_key(|it| (it.wanted, it.live));
+    for count in cell.conditions {
+        match sum.conditions.iter_mut().find(|it| it.condition == count.condition) {
+            Some(known) => known.chunks += count.chunks,
+            None => sum.conditions.push(count),
+        }
+    }
+    sum.unknown += cell.unknown;
+    sum.todo += cell.todo;
+    sum.marked += cell.marked;
+    sum.lost_and_found += cell.lost_and_found;
+    sum.losses.extend(cell.losses);
+    sum.complete &= cell.complete;
+    sum.provisional |= cell.provisional;
+}
+
+/// Adds the other active cells to the root cell's totals. A cell without a leader contributes its last known size, and
+/// makes the chunk totals incomplete.
+pub fn add_reports(
+    map: &pb::CellMap,
+    status: &mut pb::ClusterStatusReply,
+    mut chunks: Option<&mut pb::ChunkHealthReply>,
+) {
+    for cell in map.cells.iter().filter(|it| it.cell != 0 && it.phase() == pb::CellPhase::Active) {
+        if let Some(report) = &cell.report {
+            status.inodes += report.inodes;
+            status.chunks += report.chunks;
+            status.used_bytes = status.used_bytes.saturating_add(report.used_bytes);
+        }
+        if let Some(sum) = &mut chunks {
+            add_chunks(sum, reported_chunks(cell).unwrap_or_default());
+        }
+    }
+}
+
+pub(super) fn cells(map: &pb::CellMap) -> Vec<Finding> {
+    let named = |cell: &pb::CellInfo| {
+        let (id, path) = (cell.cell, String::from_utf8_lossy(cell_path(map, cell)).into_owned());
+        let lag = leading_report(cell).and_then(|_| Mirror::of(map, cell)?.finding());
+        let shared = leading_report(cell).and(Member::of(map, cell)).map(|it| it.findings());
+        problems(cell).into_iter().chain(lag).chain(shared.unwrap_or_default()).map(move |it| Finding {
+            message: format!("cell {id} ({path}): {}", it.message),
+            command: it.command.replace("--cell CELL", &format!("--cell {id}")),
+            ..it
+        })
+    };
+    map.cells.iter().filter(|it| it.cell != 0).flat_map(named).collect()
+}
+
+fn problems(cell: &pb::CellInfo) -> Vec<Finding> {
+    let pending = |what: &str| vec![Finding::warning("CELL_PENDING", format!("it is being {what}"))];
+    match cell.phase() {
+        pb::CellPhase::Creating => return pending("created"),
+        pb::CellPhase::Removing => return pending("removed"),
+        pb::CellPhase::Active => {}
+    }
+    let voters: Vec<&str> = cell.masters.iter().filter(|it| it.voter).map(|it| it.name.as_str()).collect();
+    if leading_report(cell).is_none() {
+        let since = cell.report_age_ms.map_or_else(String::new, |age| format!(" for {}s", age / 1000));
+        let message = format!("no leader has reported{since}; its voters are {}", voters.join(", "));
+        return vec![Finding::new("CELL_NO_LEADER", Severity::Error, message)];
+    }
+    let spare = (voters.len() - missing_voters(cell).count()).saturating_sub(voters.len() / 2 + 1);
+    let down = missing_voters(cell).map(|it| {
+        let message = format!("{} is unreachable; the quorum tolerates {spare} more failures", it.name);
+        Finding::new("CELL_VOTER_DOWN", Severity::error_if(spare == 0), message)
+    });
+    // A report without totals gives the default, which is not complete.
+    let chunks = reported_chunks(cell).unwrap_or_default();
+    down.chain(data::chunks(&chunks)).chain(data::clients(&chunks)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(change: impl FnOnce(&mut pb::CellInfo, &mut pb::ChunkHealthReply)) -> Vec<Finding> {
+        let master =
+            |number| pb::CellMaster { number, name: format!("m{number}"), voter: true, ..Default::default() };
+        let mut cell = pb::CellInfo {
+            cell: 4,
+            junction: 4,
+            masters: (1..=3).map(master).collect(),
+            report_age_ms: Some(400),
+            report: Some(pb::CellReport::default()),
+            ..Default::default()
+        };
+        let mut chunks = pb::ChunkHealthReply { complete: true, ..Default::default() };
+        change(&mut cell, &mut chunks);
+        cell.report.iter_mut().for_each(|it| it.chunk_health = Some(chunks.encode_to_vec().into()));
+        let junction = pb::Junction { id: 4, path: "/east".into(), ..Default::default() };
+        cells(&pb::CellMap { cells: vec![cell], junctions: vec![junction], ..Default::default() })
+    }
+
+    #[test]
+    fn missing_or_stale_report_is_an_error() {
+        assert_eq!(found(|_, _| {}), []);
+        for age in [None, Some(3001)] {
+            let [it] = &found(|cell, _| cell.report_age_ms = age)[..] else { panic!("{age:?}") };
+            assert_eq!((it.id.as_str(), it.severity), ("CELL_NO_LEADER", Severity::Error));
+            assert_eq!(it.command, "mooseng cluster status --cell 4");
+        }
+    }
+
+    #[test]
+    fn silent_cell_leaves_the_sum_incomplete() {
+        let matrix = vec![pb::ChunkCount { wanted: 2, live: 2, chunks: 3 }];
+        let own = pb::ChunkHealthReply { matrix, complete: true, ..Default::default() };
+        let report = pb::CellReport {
+            inodes: 5,
+            chunk_health: Some(own.encode_to_vec().into()),
+            ..Default::default()
+        };
+        let sum = |age| {
+            let cell = |cell| pb::CellInfo {
+                cell,
+                report_age_ms: Some(age),
+                report: Some(report.clone()),
+                ..Default::default()
+            };
+            let (mut status, mut sum) = (pb::ClusterStatusReply::default(), own.clone());
+            add_reports(
+                &pb::CellMap { cells: vec![cell(0), cell(1)], ..Default::default() },
+                &mut status,
+                Some(&mut sum),
+            );
+            (status.inodes, sum.matrix[0].chunks, sum.complete)
+        };
+        assert_eq!([0, 9000].map(sum), [(5, 6, true), (5, 3, false)]);
+    }
+
+    #[test]
+    fn reported_problems_name_the_cell() {
+        let found = found(|cell, chunks| {
+            cell.report.as_mut().unwrap().unreachable = vec![2];
+            chunks.conditions =
+                vec![pb::ConditionCount { condition: pb::ChunkCondition::Missing.into(), chunks: 7 }];
+        });
+        let ids: Vec<_> = found.iter().map(|it| (it.id.as_str(), it.severity)).collect();
+        assert_eq!(ids, [("CELL_VOTER_DOWN", Severity::Error), ("CHUNKS_MISSING", Severity::Error)]);
+        assert!(found[1].message.starts_with("cell 4 (/east): 7 chunks"), "{found:?}");
+    }
+}

@@ -1,0 +1,59 @@
+//! Finds certificates that are about to expire. A cluster without TLS is not a finding.
+
+use std::time::Duration;
+
+use mooseng_types::{TimeNs, time};
+
+use super::{Finding, Severity};
+use crate::pb;
+
+/// The remaining validity of the issuing CA below which it is a warning, and an error.
+const AUTHORITY_WARNING_S: u64 = 60 * 86_400;
+const AUTHORITY_ERROR_S: u64 = 14 * 86_400;
+
+/// Rounds a period down to one unit.
+fn rough(seconds: u64) -> String {
+    let unit = [86_400, 3600, 60].into_iter().find(|unit| seconds >= 2 * unit).unwrap_or(1);
+    time::show(Duration::from_secs(seconds - seconds % unit))
+}
+
+pub(super) fn certificates(summary: &pb::SecuritySummary, now_ns: i64) -> Vec<Finding> {
+    let (now, mut found) = (TimeNs::from_raw(now_ns), Vec::new());
+    let when = |expires_ns: i64| match TimeNs::from_raw(expires_ns) {
+        at if at <= now => format!("expired {} ago", rough(now.seconds_since(at))),
+        at => format!("expires in {}", rough(at.seconds_since(now))),
+    };
+    if summary.mode() == pb::TlsMode::Off {
+        return found;
+    }
+    for (id, state, total) in [
+        ("CERTIFICATE_EXPIRED", "expired", summary.expired),
+        ("CERTIFICATE_EXPIRING", "expiring", summary.expiring),
+    ] {
+        let mut unnamed = total;
+        for it in summary.overdue.iter().filter(|it| it.state == state) {
+            let is_server = matches!(it.role.as_str(), "master" | "chunkserver");
+            let node: String = it.node.iter().map(|byte| format!("{byte:02x}")).collect();
+            let message =
+                format!("the certificate of {} {} {} (node {node})", it.role, it.name, when(it.expires_ns));
+            found.push(Finding::new(
+                id,
+                Severity::error_if(state == "expired" && is_server && it.connected),
+                message,
+            ));
+            unnamed = unnamed.saturating_sub(1);
+        }
+        found.extend(
+            (unnamed > 0).then(|| Finding::warning(id, format!("{unnamed} more certificates are {state}"))),
+        );
+    }
+    if let Some(expires_ns) = summary.authority_expires_ns {
+        let left_s = TimeNs::from_raw(expires_ns).seconds_since(now);
+        let (severity, message) = (
+            Severity::error_if(left_s < AUTHORITY_ERROR_S),
+            format!("the certificate authority {}", when(expires_ns)),
+        );
+        found.extend((left_s < AUTHORITY_WARNING_S).then(|| Finding::new("CA_EXPIRING", severity, message)));
+    }
+    found
+}

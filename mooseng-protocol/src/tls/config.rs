@@ -1,0 +1,226 @@
+//! The `rustls` configurations: TLS 1.3 only, with MooseNG's verifiers and session resumption.
+
+use std::net::Ipv4Addr;
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use mooseng_types::TimeNs;
+use rustls::client::Resumption;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::ring::cipher_suite::{
+    TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
+};
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    ClientConfig, ConfigBuilder, ConfigSide, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureScheme, WantsVerifier, WantsVersions,
+};
+
+use super::identity::NodeId;
+use super::key::NodeKey;
+use super::refusal::Refusal;
+use super::trust::Trust;
+use super::x509::{Draft, Party, Profile};
+use crate::role::Role;
+
+/// The ALPN protocol of the framed transport.
+pub const ALPN_FRAMES: &[u8] = b"mooseng";
+/// The ALPN protocol of gRPC.
+pub const ALPN_GRPC: &[u8] = b"h2";
+/// The session tickets that a caller keeps; `rustls` counts 8 for each server.
+const TICKETS_MAX: usize = 2048;
+/// 9999-12-31, which RFC 5280 reserves for "no expiry".
+const NO_EXPIRY_S: i64 = 253_402_300_799;
+
+/// The algorithms. They are constant, so all nodes of a process share them.
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        let mut cipher_suites =
+            vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
+        if !has_aes_instructions() {
+            cipher_suites.rotate_right(1);
+        }
+        #[expect(
+            deprecated,
+            reason = "it lacks post-quantum key exchange, for which aws-lc-rs would be needed"
+        )]
+        let ring = ring::default_provider();
+        Arc::new(CryptoProvider { cipher_suites, ..ring })
+    });
+    Arc::clone(&PROVIDER)
+}
+
+fn has_aes_instructions() -> bool {
+    #[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
+    return std::arch::is_x86_feature_detected!("aes");
+    #[cfg(target_arch = "aarch64")]
+    return std::arch::is_aarch64_feature_detected!("aes");
+    #[cfg(not(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64")))]
+    return false;
+}
+
+/// The name under which a caller keeps the session tickets of the server at `address`. It is neither sent nor verified.
+#[must_use]
+pub fn server_name(address: &str) -> ServerName<'static> {
+    let name = format!("{}.invalid", NodeId::of_public_key(address.as_bytes()));
+    ServerName::try_from(name).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into())
+}
+
+/// A configuration that accepts any server. The caller must authenticate the server by other means, and bind that to
+/// the TLS exporter.
+#[must_use]
+pub fn unverified_client_config() -> Arc<ClientConfig> {
+    client(Trust::default(), Role::Master, None, ALPN_FRAMES)
+}
+
+pub(super) fn certified(key: &NodeKey, chain: &[Bytes]) -> Arc<CertifiedKey> {
+    Arc::new(CertifiedKey::new(chain.iter().map(|der| der.to_vec().into()).collect(), key.signer()))
+}
+
+pub(super) fn client(
+    trust: Trust,
+    server: Role,
+    own: Option<Arc<CertifiedKey>>,
+    alpn: &[u8],
+) -> Arc<ClientConfig> {
+    let builder = tls13(ClientConfig::builder_with_provider(provider()))
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(ServerVerifier { trust, server }));
+    let mut config = match own {
+        Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
+        None => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![alpn.to_vec()];
+    config.enable_sni = false;
+    config.resumption = Resumption::in_memory_sessions(TICKETS_MAX);
+    Arc::new(config)
+}
+
+/// Without a chain, the server presents a self-signed certificate.
+pub(super) fn server(trust: Trust, key: &NodeKey, chain: &[Bytes]) -> Arc<ServerConfig> {
+    let own = if chain.is_empty() { self_signed(key) } else { Some(certified(key, chain)) };
+    let mut config = tls13(ServerConfig::builder_with_provider(provider()))
+        .with_client_cert_verifier(Arc::new(ClientVerifier(trust)))
+        .with_cert_resolver(Arc::new(OwnCertificate(own)));
+    config.alpn_protocols = vec![ALPN_FRAMES.to_vec(), ALPN_GRPC.to_vec()];
+    // ChaCha20 is chosen if either side lacks AES instructions.
+    config.ignore_client_order = !has_aes_instructions();
+    // Each configuration has its own ticket key, so no session outlives a certificate or a policy.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    if let Ok(ticketer) = ring::Ticketer::new() {
+        config.ticketer = ticketer;
+    }
+    Arc::new(config)
+}
+
+fn self_signed(key: &NodeKey) -> Option<Arc<CertifiedKey>> {
+    let party = Party::new("MooseNG", "not enrolled", key.public()).ok()?;
+    let profile = Profile::Unenrolled;
+    let draft = Draft { subject: &party, issuer: &party, not_before_s: 0, not_after_s: NO_EXPIRY_S, profile };
+    Some(certified(key, &[draft.sign(key).ok()?]))
+}
+
+fn tls13<Side: ConfigSide>(
+    builder: ConfigBuilder<Side, WantsVersions>,
+) -> ConfigBuilder<Side, WantsVerifier> {
+    match builder.with_protocol_versions(&[&rustls::version::TLS13]) {
+        Ok(builder) => builder,
+        Err(error) => unreachable!("the provider has TLS 1.3 cipher suites: {error}"),
+    }
+}
+
+#[derive(Debug)]
+struct OwnCertificate(Option<Arc<CertifiedKey>>);
+
+impl ResolvesServerCert for OwnCertificate {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.clone()
+    }
+}
+
+fn whole<'a>(leaf: &'a CertificateDer<'_>, rest: &'a [CertificateDer<'_>]) -> Vec<CertificateDer<'a>> {
+    std::iter::once(leaf).chain(rest).map(|der| der[..].into()).collect()
+}
+
+fn time(now: UnixTime) -> TimeNs {
+    TimeNs::from_timespec(i64::try_from(now.as_secs()).unwrap_or(i64::MAX), 0)
+}
+
+/// The methods that both verifier traits share. They check that the peer holds the key of its certificate.
+macro_rules! verify_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            _: &[u8],
+            _: &CertificateDer<'_>,
+            _: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            Err(rustls::PeerIncompatible::Tls12NotOffered.into())
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signature: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            let algorithms = provider().signature_verification_algorithms;
+            rustls::crypto::verify_tls13_signature(message, certificate, signature, &algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            provider().signature_verification_algorithms.supported_schemes()
+        }
+    };
+}
+
+#[derive(Debug)]
+struct ServerVerifier {
+    trust: Trust,
+    server: Role,
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.trust.server(&whole(leaf, rest), self.server, time(now)).map_err(Refusal::into_tls)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}
+
+#[derive(Debug)]
+struct ClientVerifier(Trust);
+
+impl ClientCertVerifier for ClientVerifier {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        rest: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.0.client(&whole(leaf, rest), time(now)).map_err(Refusal::into_tls)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    verify_signatures!();
+}

@@ -1,0 +1,188 @@
+//! The content of X.509 certificates (RFC 5280), encoded with `x509-cert`.
+//!
+//! An issuer's name must stay as it is, because verifiers compare names byte for byte. `rcgen` cannot represent one
+//! with a repeated attribute, such as `DC=example, DC=com`.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustls::pki_types::DnsName;
+use x509_cert::attr::AttributeTypeAndValue;
+use x509_cert::der::asn1::{GeneralizedTime, Ia5String, OctetString, UtcTime};
+use x509_cert::der::oid::AssociatedOid;
+use x509_cert::der::oid::db::{rfc4519, rfc5280};
+use x509_cert::der::{self, Any, Decode as _, Encode, Tag};
+use x509_cert::ext::Extension;
+use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{
+    AuthorityKeyIdentifier, BasicConstraints, ExtendedKeyUsage, KeyUsage, KeyUsages, SubjectAltName,
+    SubjectKeyIdentifier,
+};
+use x509_cert::name::{Name, RdnSequence, RelativeDistinguishedName};
+use x509_cert::serial_number::SerialNumber;
+use x509_cert::spki::SubjectPublicKeyInfoOwned;
+use x509_cert::time::{Time, Validity};
+use x509_cert::{Certificate, TbsCertificate, Version};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::ParsedExtension;
+
+use super::error::PkiError;
+use super::identity::{NodeId, Subject};
+use super::key::{NodeKey, random};
+use crate::role::Role;
+
+/// `ub-common-name` of RFC 5280.
+const NAME_CHARS_MAX: usize = 64;
+
+/// The subject or the issuer of a certificate.
+pub(super) struct Party {
+    name: Name,
+    public: SubjectPublicKeyInfoOwned,
+    key_id: Option<OctetString>,
+}
+
+impl Party {
+    pub(super) fn new(unit: &str, name: &str, public: &[u8]) -> Result<Self, PkiError> {
+        let name: String = name.chars().filter(|c| !c.is_control()).take(NAME_CHARS_MAX).collect();
+        let attribute = |oid, text: &str| {
+            let value = Any::new(Tag::Utf8String, text.as_bytes())?;
+            RelativeDistinguishedName::try_from(vec![AttributeTypeAndValue { oid, value }])
+        };
+        let common = attribute(rfc4519::CN, if name.is_empty() { unit } else { &name })?;
+        Ok(Self {
+            name: RdnSequence(vec![attribute(rfc4519::OU, unit)?, common]),
+            public: SubjectPublicKeyInfoOwned::from_der(public)?,
+            key_id: Some(OctetString::new(NodeId::of_public_key(public).as_bytes().to_vec())?),
+        })
+    }
+
+    /// The subject of a certificate.
+    pub(super) fn of(certificate: &X509Certificate<'_>) -> Result<Self, PkiError> {
+        let key_id =
+            certificate.extensions().iter().find_map(|extension| match extension.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => Some(OctetString::new(id.0)),
+                _ => None,
+            });
+        Ok(Self {
+            name: Name::from_der(certificate.subject().as_raw())?,
+            public: SubjectPublicKeyInfoOwned::from_der(certificate.public_key().raw)?,
+            key_id: key_id.transpose()?,
+        })
+    }
+}
+
+/// What a certificate is for.
+#[derive(Clone, Copy)]
+pub(super) enum Profile<'a> {
+    /// A CA. It has no path length limit, so that it can cross-sign its successor.
+    Authority,
+    /// A server that has not enrolled.
+    Unenrolled,
+    /// A node, with the host that it announces. Only servers get host names.
+    Node(&'a Subject, &'a str),
+}
+
+impl Profile<'_> {
+    fn extensions(self) -> der::Result<Vec<Extension>> {
+        let ca = matches!(self, Self::Authority);
+        let usage =
+            if ca { KeyUsages::KeyCertSign | KeyUsages::CRLSign } else { KeyUsages::DigitalSignature.into() };
+        let mut extensions = vec![
+            extension(true, &BasicConstraints { ca, path_len_constraint: None })?,
+            extension(true, &KeyUsage(usage))?,
+        ];
+        if let Self::Node(subject, host) = self {
+            let mut names = vec![GeneralName::UniformResourceIdentifier(Ia5String::new(&subject.uri())?)];
+            let mut purposes = vec![rfc5280::ID_KP_CLIENT_AUTH];
+            if matches!(subject.role, Role::Master | Role::Chunkserver) {
+                names.extend(host_names(host)?);
+                purposes.push(rfc5280::ID_KP_SERVER_AUTH);
+            }
+            extensions.push(extension(false, &ExtendedKeyUsage(purposes))?);
+            extensions.push(extension(false, &SubjectAltName(names))?);
+        }
+        Ok(extensions)
+    }
+}
+
+/// A certificate before it is signed.
+pub(super) struct Draft<'a> {
+    pub(super) subject: &'a Party,
+    pub(super) issuer: &'a Party,
+    pub(super) not_before_s: i64,
+    pub(super) not_after_s: i64,
+    pub(super) profile: Profile<'a>,
+}
+
+impl Draft<'_> {
+    pub(super) fn sign(self, key: &NodeKey) -> Result<Bytes, PkiError> {
+        let mut serial = random::<16>()?;
+        // Positive, and without a leading zero.
+        serial[0] = serial[0] & 0x3f | 0x40;
+        let mut extensions = self.profile.extensions()?;
+        if let Some(id) = self.subject.key_id.clone() {
+            extensions.push(extension(false, &SubjectKeyIdentifier(id))?);
+        }
+        if let key_identifier @ Some(_) = self.issuer.key_id.clone() {
+            let id = AuthorityKeyIdentifier {
+                key_identifier,
+                authority_cert_issuer: None,
+                authority_cert_serial_number: None,
+            };
+            extensions.push(extension(false, &id)?);
+        }
+        let tbs_certificate = TbsCertificate {
+            version: Version::V3,
+            serial_number: SerialNumber::new(&serial)?,
+            signature: key.algorithm(),
+            issuer: self.issuer.name.clone(),
+            validity: Validity { not_before: time(self.not_before_s)?, not_after: time(self.not_after_s)? },
+            subject: self.subject.name.clone(),
+            subject_public_key_info: self.subject.public.clone(),
+            issuer_unique_id: None,
+            subject_unique_id: None,
+            extensions: Some(extensions),
+        };
+        let signature = key.sign(&tbs_certificate)?;
+        Ok(Certificate { tbs_certificate, signature_algorithm: key.algorithm(), signature }.to_der()?.into())
+    }
+}
+
+/// RFC 5280 requires `UTCTime` until 2049. A time before 1970 becomes 1970.
+fn time(unix_s: i64) -> der::Result<Time> {
+    let at = Duration::from_secs(unix_s.max(0).unsigned_abs());
+    let general = |_| GeneralizedTime::from_unix_duration(at).map(Time::GeneralTime);
+    UtcTime::from_unix_duration(at).map(Time::UtcTime).or_else(general)
+}
+
+/// The alternative names for `HOST` or `HOST:PORT`; none if it is neither.
+fn host_names(announced: &str) -> der::Result<Vec<GeneralName>> {
+    let host = match announced.strip_prefix('[') {
+        Some(rest) => rest.split(']').next().unwrap_or_default(),
+        None if announced.parse::<IpAddr>().is_ok() => announced,
+        None => announced.split(':').next().unwrap_or_default(),
+    };
+    let dns = |name: &str| Ia5String::new(name).map(GeneralName::DnsName);
+    let address = |address: IpAddr| match address.to_canonical() {
+        IpAddr::V4(address) => OctetString::new(address.octets().to_vec()).map(GeneralName::IpAddress),
+        IpAddr::V6(address) => OctetString::new(address.octets().to_vec()).map(GeneralName::IpAddress),
+    };
+    let (own, local) = match host.parse::<IpAddr>() {
+        Ok(ip) => ((!ip.is_unspecified()).then(|| address(ip)), ip.is_loopback() || ip.is_unspecified()),
+        Err(_) => {
+            (DnsName::try_from(host).is_ok().then(|| dns(host.trim_end_matches('.'))), host == "localhost")
+        }
+    };
+    let mut names = Vec::new();
+    if local {
+        names = vec![dns("localhost")?, address(Ipv4Addr::LOCALHOST.into())?];
+    }
+    let own = own.transpose()?.filter(|own| !names.contains(own));
+    names.extend(own);
+    Ok(names)
+}
+
+fn extension<T: AssociatedOid + Encode>(critical: bool, content: &T) -> der::Result<Extension> {
+    Ok(Extension { extn_id: T::OID, critical, extn_value: OctetString::new(content.to_der()?)? })
+}

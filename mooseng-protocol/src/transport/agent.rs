@@ -1,0 +1,138 @@
+//! The thread that keeps a node's certificate and security policy current. Both come with any handshake with a master,
+//! so all that it does is connect when one of them is due.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::FrameStream;
+use crate::handshake::{Caller, Endpoint, HANDSHAKE_MAX};
+use crate::principal::Role;
+use crate::status::CallError;
+use crate::tls::{NodeTls, PolicyVersion, now};
+
+/// The interval for checking whether renewal is due. The wall clock may jump, so the agent does not sleep until then.
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// The shortest pause between two rounds, which bounds the work that reports of a newer policy can cause.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The longest pause after failed rounds. It is short because revocations wait for it.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The interval between attempts to write an identity file that could not be written.
+const STORE_EVERY: Duration = Duration::from_secs(30);
+/// How long a connection attempt delays a stop.
+const SLICE: Duration = Duration::from_millis(50);
+
+/// A running agent. Dropping it stops its thread.
+#[derive(Debug)]
+pub struct Agent {
+    endpoint: Arc<Endpoint>,
+    stopping: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Agent {
+    /// Starts the agent of `caller`'s endpoint. `masters` returns the addresses to try, the leader's first.
+    pub fn start(caller: Caller, masters: impl Fn() -> Vec<String> + Send + 'static) -> io::Result<Self> {
+        let endpoint =
+            caller.endpoint().cloned().ok_or_else(|| io::Error::other("the caller has no endpoint"))?;
+        let stopping = Arc::new(AtomicBool::new(false));
+        let worker = Worker {
+            caller: caller.to(Role::Master),
+            endpoint: Arc::clone(&endpoint),
+            stopping: Arc::clone(&stopping),
+        };
+        let thread = thread::Builder::new().name("tls-agent".into()).spawn(move || worker.run(&masters))?;
+        Ok(Self { endpoint, stopping, thread: Some(thread) })
+    }
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        self.stopping.store(true, Ordering::Release);
+        self.endpoint.wake();
+        // The last owner may be the thread itself, through `masters`.
+        if let Some(thread) = self.thread.take().filter(|it| it.thread().id() != thread::current().id()) {
+            thread.thread().unpark();
+            drop(thread.join());
+        }
+    }
+}
+
+struct Worker {
+    caller: Caller,
+    endpoint: Arc<Endpoint>,
+    stopping: Arc<AtomicBool>,
+}
+
+impl Worker {
+    fn run(&self, masters: &dyn Fn() -> Vec<String>) {
+        let (mut failures, mut is_stale) = (0u32, false);
+        let mut stored = Instant::now();
+        while self.is_running() {
+            if stored.elapsed() >= STORE_EVERY {
+                self.endpoint.node().store_again();
+                stored = Instant::now();
+            }
+            is_stale |= self.endpoint.wait(if failures > 0 { Duration::ZERO } else { CHECK_EVERY });
+            if self.is_renewal_due() {
+                // Another process may have renewed the file. If it is unreadable, the certificate in memory is renewed.
+                drop(self.endpoint.node().reload());
+            }
+            if !self.is_running() || !is_stale && !self.is_renewal_due() {
+                failures = 0;
+                continue;
+            }
+            match self.refresh(&masters()) {
+                Ok(()) => (failures, is_stale) = (0, false),
+                Err(error) => {
+                    failures = failures.saturating_add(1);
+                    if failures > 1 && failures.is_power_of_two() && self.is_running() {
+                        tracing::warn!(%error, failures, "failed to update the certificate or the security policy; retrying");
+                    }
+                }
+            }
+            self.pause(PAUSE_MIN.saturating_mul(2u32.saturating_pow(failures)).min(PAUSE_MAX));
+        }
+    }
+
+    fn is_running(&self) -> bool {
+        !self.stopping.load(Ordering::Acquire)
+    }
+
+    fn is_renewal_due(&self) -> bool {
+        let node: &NodeTls = self.endpoint.node();
+        let has_authority = node.policy().is_some_and(|policy| !policy.message().authorities.is_empty());
+        self.caller.enrols() && has_authority && node.renewal_due(now())
+    }
+
+    /// Connects to one master after another, until one leaves nothing to do.
+    fn refresh(&self, masters: &[String]) -> Result<(), CallError> {
+        let mut last = CallError::Unavailable { message: "no master is known".into() };
+        for master in masters.iter().take_while(|_| self.is_running()) {
+            last = match FrameStream::connect_while(master, &self.caller, HANDSHAKE_MAX, SLICE, &mut || {
+                self.is_running()
+            }) {
+                Ok((_, reply)) => {
+                    let own = self.endpoint.node().policy().map(|policy| policy.version());
+                    if reply.policy_version.map(PolicyVersion::from) == own && !self.is_renewal_due() {
+                        return Ok(());
+                    }
+                    CallError::Unavailable {
+                        message: format!("{master} lags behind, or issued no certificate"),
+                    }
+                }
+                Err(error) => error,
+            };
+        }
+        Err(last)
+    }
+
+    fn pause(&self, length: Duration) {
+        let started = Instant::now();
+        while self.is_running() && started.elapsed() < length {
+            thread::park_timeout(length.saturating_sub(started.elapsed()));
+        }
+    }
+}
