@@ -1,10 +1,18 @@
 //! File system check: verifies that the metadata tables are consistent with each other.
 
 mod acls;
+mod cells;
+mod chunk_reservations;
 mod chunks;
 mod classes;
 mod locks;
+mod mirror;
 mod names;
+mod pins;
+mod security;
+mod shared;
+mod snapshots;
+mod staged;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -69,6 +77,8 @@ struct Findings<'a> {
     inodes: BTreeMap<InodeId, Object>,
     orphans: BTreeSet<InodeId>,
     trashed: BTreeSet<InodeId>,
+    /// The objects that have no name while a round is installed.
+    unnamed: BTreeSet<InodeId>,
     violations: Vec<Violation>,
 }
 
@@ -113,6 +123,7 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
         inodes: BTreeMap::new(),
         orphans: BTreeSet::new(),
         trashed: BTreeSet::new(),
+        unnamed: BTreeSet::new(),
         violations: Vec::new(),
     };
     each(state, b"i", |key, value| {
@@ -121,12 +132,21 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     each(state, b"o", |key, _| {
         findings.orphans.insert(id(key));
     });
+    each(state, key::install::UNNAMED, |key, _| {
+        findings.unnamed.insert(key::install::inode_at(key));
+    });
     check_trash(&mut findings);
     names::check(&mut findings);
     chunks::check(&mut findings);
+    chunk_reservations::check(&mut findings);
     classes::check(&mut findings);
     locks::check(&mut findings);
     acls::check(&mut findings);
+    cells::check(&mut findings);
+    snapshots::check(&mut findings);
+    mirror::check(&mut findings);
+    shared::check(&mut findings);
+    security::check(&mut findings);
     check_totals(&mut findings);
     findings.violations
 }
@@ -176,8 +196,12 @@ fn check_totals(findings: &mut Findings<'_>) {
     for inode in ends.map(|end| end.map(|(&inode, _)| inode)).into_iter().flatten() {
         findings
             .require(inode.cell() == cell, || format!("{inode} belongs to {}, not to {cell}", inode.cell()));
-        let issued = inode.count() < counters.next_inode;
-        findings.require(issued, || format!("{inode} would be allocated again"));
+    }
+    // Higher counts belong to the other cells of the junction.
+    let unissued = counters.next_inode..=findings.state.cell_state().last_inode_count();
+    let early = findings.inodes.keys().copied().rfind(|inode| unissued.contains(&inode.count()));
+    if let Some(inode) = early {
+        findings.require(false, || format!("{inode} would be allocated again"));
     }
 }
 

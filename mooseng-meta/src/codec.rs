@@ -4,8 +4,10 @@
 //! older data. Decoders accept arbitrary input: they check each length against the remaining bytes before allocating,
 //! and never panic.
 
+mod crdt;
 mod field;
 mod lock;
+mod record;
 pub(crate) mod v1;
 
 use bytes::Bytes;

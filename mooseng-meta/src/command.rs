@@ -5,35 +5,65 @@
 //!
 //! Each command family has one module with its types, encoding and dispatch.
 
+mod admit;
 mod attr;
 mod batch;
+mod capture;
+mod cell;
 mod class;
 mod cluster;
+mod confine;
 mod content;
 mod deferred;
 mod delegated;
 mod entry;
+mod export;
+mod inherit;
+mod install;
 mod join_token;
 mod lock;
+mod members;
+mod merge;
 mod name;
+mod pin;
+mod read_only;
 mod region;
 mod repair;
+mod reserve_chunks;
+mod role;
+mod security;
+mod snapshot;
+mod stage;
+mod tag;
 mod trash;
 
 use mooseng_types::{FileName, FormatVersion, FsError, InodeId, RequestId, TimeNs};
 
 pub use self::attr::AttrCommand;
 pub use self::batch::{BATCH_MAX, CommandBatch};
+pub use self::cell::CellCommand;
 pub use self::class::{ClassCommand, SET_CLASS_MAX};
 pub use self::cluster::ClusterCommand;
+pub use self::confine::ConfineCommand;
 pub use self::content::ContentCommand;
 pub use self::deferred::DeferredChange;
 pub use self::delegated::DelegatedOp;
+pub use self::export::ExportCommand;
+pub use self::inherit::InheritCommand;
+pub use self::install::{INSTALL_ROWS_MAX, InstallCommand, InstallStep};
 pub use self::join_token::TokenCommand;
 pub use self::lock::LockCommand;
+pub use self::members::MemberCommand;
+pub use self::merge::{MERGE_PATHS_MAX, MergeCommand};
 pub use self::name::NameCommand;
+pub use self::pin::PinCommand;
 pub use self::region::RegionCommand;
 pub use self::repair::RepairCommand;
+pub use self::reserve_chunks::ReserveChunks;
+pub use self::role::RoleCommand;
+pub use self::security::SecurityCommand;
+pub use self::snapshot::SnapshotCommand;
+pub use self::stage::{STAGE_STEPS_MAX, StageCommand, StageStep};
 pub use self::trash::{PURGE_MAX, TrashCommand};
 
 use crate::codec::{CodecError, Reader, Writer};
@@ -47,82 +77,6 @@ use crate::tables::Tables;
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]
 pub use crate::compat::{LateChange, MovesLeases, OwnChange};
-
-/// Command tags. A tag is never reused.
-mod tag {
-    pub(super) const BOOTSTRAP: u8 = 1;
-    pub(super) const OPEN_SESSION: u8 = 2;
-    pub(super) const CLOSE_SESSION: u8 = 3;
-    pub(super) const REGISTER_SERVER: u8 = 4;
-    pub(super) const CREATE: u8 = 5;
-    pub(super) const LINK: u8 = 6;
-    pub(super) const UNLINK: u8 = 7;
-    pub(super) const RMDIR: u8 = 8;
-    pub(super) const RENAME: u8 = 9;
-    pub(super) const SET_ATTR: u8 = 10;
-    pub(super) const SET_XATTR: u8 = 11;
-    pub(super) const REMOVE_XATTR: u8 = 12;
-    pub(super) const GRANT_WRITE: u8 = 13;
-    pub(super) const COMMIT_WRITE: u8 = 14;
-    pub(super) const WRITE_INLINE: u8 = 15;
-    pub(super) const RELEASE_LEASE: u8 = 16;
-    pub(super) const ADD_REPLICA: u8 = 17;
-    pub(super) const REMOVE_REPLICA: u8 = 18;
-    pub(super) const REAP_ORPHANS: u8 = 19;
-    pub(super) const FORGET_DEAD: u8 = 20;
-    pub(super) const RAISE_LEVEL: u8 = 21;
-    pub(super) const INDEX_CHUNKS: u8 = 22;
-    pub(super) const BATCH: u8 = 23;
-    pub(super) const CREATE_CLASS: u8 = 48;
-    pub(super) const CHANGE_CLASS: u8 = 49;
-    pub(super) const REMOVE_CLASS: u8 = 50;
-    pub(super) const SET_CLASS: u8 = 51;
-    pub(super) const REGISTER_PLACED_SERVER: u8 = 52;
-    pub(super) const BEGIN_SETTLE: u8 = 53;
-    pub(super) const END_SETTLE: u8 = 54;
-    pub(super) const SET_SERVER_MODE: u8 = 55;
-    pub(super) const FORGET_SERVER: u8 = 56;
-    pub(super) const SET_VALUE: u8 = 60;
-    pub(super) const SET_TOPOLOGY: u8 = 61;
-    pub(super) const RESTORE: u8 = 64;
-    pub(super) const PURGE: u8 = 65;
-    pub(super) const CREATE_KEEPING_CLASS: u8 = 66;
-    pub(super) const CHANGE_KEEPING_CLASS: u8 = 67;
-    pub(super) const RESHAPE: u8 = 68;
-    pub(super) const MOVE_PART: u8 = 69;
-    pub(super) const GRANT_PARTS: u8 = 70;
-    pub(super) const COMMIT_PATCHES: u8 = 71;
-    pub(super) const DEFERRED: u8 = 72;
-    pub(super) const DELEGATED: u8 = 73;
-    pub(super) const RESERVE_INODES: u8 = 74;
-    pub(super) const LAPSE_SESSION: u8 = 75;
-    pub(super) const REVOKE_LEASE: u8 = 76;
-    pub(super) const CONFIGURE_REGIONS: u8 = 77;
-    pub(super) const SET_REGION_STATE: u8 = 78;
-    pub(super) const PLACE_MASTER: u8 = 79;
-    pub(super) const ADJUST_CLOCK: u8 = 80;
-    pub(super) const RECORD_EVENTS: u8 = 90;
-    pub(super) const CREATE_JOIN_TOKEN: u8 = 100;
-    pub(super) const REDEEM_JOIN_TOKEN: u8 = 101;
-    pub(super) const REVOKE_JOIN_TOKEN: u8 = 102;
-    pub(super) const IMPORT_CLASSES: u8 = 110;
-    pub(super) const CREATE_UNNAMED: u8 = 140;
-    pub(super) const WHITEOUT: u8 = 141;
-    pub(super) const SET_ACCESS_TIME: u8 = 142;
-    pub(super) const LOCK: u8 = 120;
-    pub(super) const UNLOCK: u8 = 121;
-    pub(super) const DENY_LOCK: u8 = 122;
-    pub(super) const DELEGATE_LOCKS: u8 = 123;
-    pub(super) const RETURN_LOCKS: u8 = 124;
-    pub(super) const REVOKE_LOCKS: u8 = 125;
-    pub(super) const ACKNOWLEDGE_REVOCATION: u8 = 126;
-    pub(super) const CREATE_WITH_LOCKS: u8 = 127;
-    pub(super) const SET_ACL: u8 = 130;
-    pub(super) const SET_FLAGS: u8 = 131;
-    pub(super) const CREATE_UMASKED: u8 = 132;
-    pub(super) const COMMIT_BLOCKS: u8 = 160;
-    pub(super) const FALLOCATE: u8 = 161;
-}
 
 /// One entry of the log that changes the namespace.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -224,8 +178,17 @@ impl Command {
         }
     }
 
-    /// Executes the command. Nothing changes if it returns `Err`.
-    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    /// Executes a command that no confinement forbids. Nothing changes if it returns `Err`.
+    fn run_admitted(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+        if t.is_read_only()
+            && let Some(result) = self.read_only_result(t)
+        {
+            return result;
+        }
+        if t.is_shared() { self.run_captured(t, stamp) } else { self.dispatch(t, stamp) }
+    }
+
+    fn dispatch(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
         match self {
             Self::Name(command) => command.run(t, stamp),
             Self::Attr(command) => command.run(t, stamp),
@@ -259,13 +222,31 @@ impl Command {
         }
     }
 
-    /// Whether the command consists only of delegated operations.
+    /// Whether the command may change what other cells [inherit](crate::inheritance) from the root cell.
+    #[must_use]
+    pub fn changes_inherited_rows(&self) -> bool {
+        match self {
+            Self::Class(command) => !matches!(command, ClassCommand::Set { .. }),
+            Self::Cluster(command) => matches!(
+                command,
+                ClusterCommand::RegisterServer { .. }
+                    | ClusterCommand::SetServerMode { .. }
+                    | ClusterCommand::ForgetServer { .. }
+                    | ClusterCommand::SetValue { .. }
+                    | ClusterCommand::SetTopology { .. }
+                    | ClusterCommand::RaiseLevel { .. }
+            ),
+            _ => false,
+        }
+    }
+
+    /// Whether the command has a delegated operation. The rest of such a batch is content that was buffered with it.
     #[must_use]
     pub fn is_delegated(&self) -> bool {
         match self {
             Self::Own(_) => true,
             Self::Lock(command) => command.change().is_some_and(Self::is_delegated),
-            Self::Batch(batch) => batch.changes().iter().all(Self::is_delegated),
+            Self::Batch(batch) => batch.changes().iter().any(Self::is_delegated),
             _ => false,
         }
     }
@@ -282,14 +263,16 @@ impl Command {
             Self::Own(delegated) => delegated.change().each_object(with),
             Self::Lock(command) => command.change().into_iter().for_each(|change| change.each_object(with)),
             Self::Trash(TrashCommand::Restore { parent, .. }) => with(*parent),
+            Self::Cluster(ClusterCommand::Cell(command)) => command.each_object(with),
             Self::Repair(_) | Self::Cluster(_) | Self::Class(_) | Self::Trash(_) => {}
         }
     }
 
-    /// Calls `with` with the directory and name of each entry that the command removes or moves.
+    /// Calls `with` with the directory and name of each entry that the command removes, moves or pins.
     pub fn each_name(&self, with: &mut impl FnMut(InodeId, &FileName)) {
         match self {
             Self::Name(command) => command.each_name(with),
+            Self::Cluster(ClusterCommand::Cell(command)) => command.each_name(with),
             Self::Batch(batch) => batch.changes().iter().for_each(|change| change.each_name(with)),
             Self::Own(delegated) => delegated.change().each_name(with),
             Self::Lock(command) => command.change().into_iter().for_each(|change| change.each_name(with)),

@@ -1,6 +1,6 @@
 //! Inode and directory entry rows.
 
-use mooseng_types::{Attr, ClassId, FileKind, FormatVersion, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{Attr, ClassId, FileKind, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
 
 /// An inode. See [`Attr`] for the meaning of the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,6 +53,7 @@ impl InodeRow {
             bare: self.xattr_names == 0,
         }
         .with_flags(self.flags)
+        .with_class(self.class)
         .with_allocated(self.allocated)
     }
 
@@ -62,6 +63,12 @@ impl InodeRow {
 
     pub(crate) fn is_file(&self) -> bool {
         self.kind == FileKind::File
+    }
+
+    /// Checks that the object may lose its name: `EPERM` if it is restricted, `EBUSY` if it leads to a cell.
+    pub(crate) fn check_movable(&self) -> Result<(), FsError> {
+        self.flags.check_unrestricted()?;
+        if self.flags.has(InodeFlags::PINNED) { Err(FsError::InUse) } else { Ok(()) }
     }
 
     /// Records that the object has got a name in this directory. `nlink` already counts it.

@@ -16,6 +16,8 @@ pub struct JoinToken {
     pub id: u64,
     /// The roles that it allows, as the protocol encodes them.
     pub roles: u8,
+    /// The export to which it confines machines, or 0. Since format version 18.
+    pub export: u32,
     /// When it was created, by the leader's clock.
     pub created: TimeNs,
     /// When it expires. The leader enforces this.

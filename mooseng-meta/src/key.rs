@@ -3,8 +3,10 @@
 //! ```text
 //! m  property                store format (f), applied index (a), counters (c), bootstrap settings (s), membership (m),
 //!                            base entry (b), rolling hash (d), format version (l), build progress of table h (h),
-//!                            runtime settings (v), topology (t), regions (r), clock (k)
+//!                            runtime settings (v), topology (t), regions (r), clock (k), home region and
+//!                            inherited position (i), lowest id of a new class (y)
 //! mn token                   join token
+//! mx export                  export            mw         next export id
 //! i  inode                   inode
 //! d  parent hash name        directory entry; hash is the readdir cookie
 //! f  inode index             chunk of a file
@@ -26,13 +28,30 @@
 //! je number                  event             jn         number of the latest event
 //! js subject                 last recorded state of a subject of events
 //! p  inode                   range of inode numbers reserved for delegated creates
+//! Rc chunk                   range of reserved chunk ids      Rs session       the session's ranges
 //! Lh inode session           locks, or the lock delegation    Lu inode chunk   version of a former holder's write lease
 //! Lr session inode           unacknowledged revocation        Lf session       lowest request number that is not fenced
+//! Cm                         counters of the cell map         Cs               this cell's slot and seal
+//! Cr                         this cell's role                 Ch               time of its last handover
+//! Cp                         peers in a shared directory
+//! Ck                         progress of a failback           Cl inode         kept counterpart of a linked file
+//! Cc cell                    cell              Cj cell   junction          Cx cell   removed cell
+//! Kp                         security policy and authorities  Kn node          newest certificate of a node
+//! Ss                         snapshots and subscribers        Si snapshot key  before-image of a row
+//! Fp source inode index      staged chunk      Fc chunk   tag of an imported chunk      Ft tag chunk   the reverse
+//! E                          confined sessions, and the places of objects; see `confinement::rows`
+//! M                          map of a shared directory; see `shared`
+//! P, T                       pins and content tags; see `pin`
+//! I                          rounds received from other cells; see `install`
 //! ```
 
+pub(crate) mod install;
+pub(crate) mod pin;
+pub(crate) mod shared;
+
 use mooseng_types::{
-    AclKind, ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, ReplicaId, ServerId, SessionId,
-    TimeNs,
+    AclKind, CellId, ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, ReplicaId, ServerId,
+    SessionId, TimeNs,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -50,6 +69,8 @@ pub(crate) const VALUES: [u8; 2] = *b"mv";
 pub(crate) const TOPOLOGY: [u8; 2] = *b"mt";
 pub(crate) const REGIONS: [u8; 2] = *b"mr";
 pub(crate) const CLOCK: [u8; 2] = *b"mk";
+pub(crate) const HOME: [u8; 2] = *b"mi";
+pub(crate) const CLASS_FLOOR: [u8; 2] = *b"my";
 
 /// `.` and `..` have the cookies 1 and 2, and 0 is the start of a directory.
 const FIRST_HASH: u64 = 3;
@@ -100,6 +121,11 @@ pub(crate) fn inode(inode: InodeId) -> [u8; 9] {
 
 pub(crate) fn dentry(parent: InodeId, name: &FileName) -> NameKey {
     named(&two(b'd', parent.raw(), cookie(name)), name.as_bytes())
+}
+
+/// Returns the name in a key created by [`dentry`].
+pub(crate) fn dentry_name(key: &[u8]) -> &[u8] {
+    key.get(17..).unwrap_or_default()
 }
 
 pub(crate) fn dentries(parent: InodeId) -> [u8; 9] {
@@ -222,6 +248,18 @@ pub(crate) fn reservation(first: InodeId) -> [u8; 9] {
     one(b'p', first.raw())
 }
 
+/// The key prefixes of the chunk reservations, and of each session's list of them.
+pub(crate) const CHUNK_RESERVATIONS: &[u8] = b"Rc";
+pub(crate) const SESSION_RESERVATIONS: &[u8] = b"Rs";
+
+pub(crate) fn chunk_reservation(first: ChunkId) -> NameKey {
+    named(CHUNK_RESERVATIONS, &first.raw().to_be_bytes())
+}
+
+pub(crate) fn session_reservations(session: SessionId) -> NameKey {
+    named(SESSION_RESERVATIONS, &session.raw().to_be_bytes())
+}
+
 /// The key prefix of all rows about file locks.
 pub(crate) const LOCKS: &[u8] = b"L";
 
@@ -241,11 +279,90 @@ pub(crate) fn lock_fence(session: SessionId) -> Vec<u8> {
     [LOCKS, &one(b'f', session.raw())].concat()
 }
 
+pub(crate) const CELL_MAP: &[u8] = b"Cm";
+pub(crate) const CELL_STATE: &[u8] = b"Cs";
+pub(crate) const ROLE: &[u8] = b"Cr";
+pub(crate) const MEMBERS: &[u8] = b"Cp";
+pub(crate) const HANDED_OVER: &[u8] = b"Ch";
+pub(crate) const FAILBACK: &[u8] = b"Ck";
+
+/// The row that names the kept counterpart of a file whose other names a failback has yet to visit.
+pub(crate) fn failback_copy(inode: InodeId) -> Vec<u8> {
+    [b"Cl".as_slice(), &inode.raw().to_be_bytes()].concat()
+}
+
+/// The key prefixes of the cell map's rows.
+pub(crate) const CELLS: &[u8] = b"Cc";
+pub(crate) const JUNCTIONS: &[u8] = b"Cj";
+pub(crate) const REMOVED_CELLS: &[u8] = b"Cx";
+
+pub(crate) fn of_cell(prefix: &[u8], cell: CellId) -> Vec<u8> {
+    [prefix, &cell.raw().to_be_bytes()].concat()
+}
+
+pub(crate) const SNAPSHOTS: &[u8] = b"Ss";
+/// The key prefix of all before-images.
+pub(crate) const IMAGES: &[u8] = b"Si";
+
+pub(crate) fn image(snapshot: u64, key: &[u8]) -> Vec<u8> {
+    [IMAGES, &snapshot.to_be_bytes(), key].concat()
+}
+
+/// Returns the key of the row that a before-image belongs to.
+pub(crate) fn imaged(image: &[u8]) -> &[u8] {
+    image.get(IMAGES.len() + 8..).unwrap_or_default()
+}
+
+/// The role of a row in snapshots.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Versioned {
+    /// An inode, a directory entry or a shared path. A difference is a list of these keys.
+    Listed,
+    /// A part of this object, which changes with it.
+    PartOf(InodeId),
+    /// A row that a round reads but does not list, such as a chunk, which repair changes without changing the file.
+    Placement,
+}
+
+/// Returns `None` for a row that snapshots do not cover.
+pub(crate) fn versioned(key: &[u8]) -> Option<Versioned> {
+    match key.first()? {
+        b'i' | b'd' => Some(Versioned::Listed),
+        b'n' | b't' | b'x' | b'A' => Some(Versioned::PartOf(InodeId::from_raw(number_at(key, 1)))),
+        b'T' if key.starts_with(pin::CONTENT_TAGS) => Some(Versioned::Placement),
+        b'M' if key.starts_with(shared::PATHS) || key == shared::KNOWN => Some(Versioned::Listed),
+        b'M' if key.starts_with(shared::BINDINGS) => Some(Versioned::Placement),
+        b'f' | b'c' => Some(Versioned::Placement),
+        _ => None,
+    }
+}
+
+/// Returns the lowest key above this one.
+pub(crate) fn after(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
+
 /// The key prefix of all join tokens.
 pub(crate) const JOIN_TOKENS: &[u8] = b"mn";
 
 pub(crate) fn join_token(id: u64) -> Vec<u8> {
     [JOIN_TOKENS, &id.to_be_bytes()].concat()
+}
+
+/// The key prefix of all exports.
+pub(crate) const EXPORTS: &[u8] = b"mx";
+pub(crate) const NEXT_EXPORT: &[u8] = b"mw";
+
+pub(crate) fn export(id: mooseng_types::ExportId) -> Vec<u8> {
+    [EXPORTS, &id.raw().to_be_bytes()].concat()
+}
+
+pub(crate) const SECURITY: &[u8] = b"Kp";
+/// The key prefix of the nodes' certificates.
+pub(crate) const NODES: &[u8] = b"Kn";
+
+pub(crate) fn node(node: &[u8; 16]) -> Vec<u8> {
+    [NODES, node].concat()
 }
 
 /// The key prefix of all events.

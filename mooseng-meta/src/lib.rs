@@ -7,37 +7,54 @@
 //!
 //! This crate uses no clock, file or socket, so the same entries produce the same rows on every replica.
 
+pub mod cells;
 pub mod check;
 pub mod chunk;
+pub mod chunk_reservation;
 pub mod clock;
 pub mod codec;
 pub mod command;
 mod compat;
+pub mod confinement;
+pub mod conflict;
 mod counters;
+pub mod crdt;
+pub mod detached;
 mod digest;
 pub mod event;
+pub mod inheritance;
 mod inode;
 pub mod join_token;
+mod journal;
 pub mod key;
 pub mod layout;
 mod lease_conflict;
 pub mod legacy;
 pub mod locks;
+pub mod members;
 pub mod membership;
+pub mod mirror;
 #[cfg(test)]
 mod model;
 pub mod names;
+mod object_id;
 mod op;
 mod overlay;
+pub mod pin;
 pub mod property;
 pub mod protection;
 pub mod query;
 pub mod regions;
 pub mod response;
+pub mod role;
 mod row;
+pub mod security;
 pub mod server;
 pub mod session;
 pub mod settings;
+pub mod shared;
+pub mod snapshot;
+pub mod staged_chunks;
 pub mod state;
 pub mod store;
 mod tables;
@@ -48,33 +65,53 @@ mod tests;
 pub mod trash;
 mod trash_row;
 
+pub use cells::{
+    CELL_VOTERS_MAX, Cell, CellMap, CellPhase, CellState, Junction, JunctionKind, MirrorSettings,
+};
 pub use check::{CheckReport, Violation, check, check_view};
 pub use chunk::{ChunkRow, PatchBase};
 pub use clock::LogClock;
 pub use codec::CodecError;
+pub use command::ConfineCommand;
 pub use command::{
-    AttrCommand, BATCH_MAX, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk,
-    ContentCommand, DeferredChange, DelegatedOp, Entry, LeaseChanges, LockCommand, NameCommand, PURGE_MAX,
-    RegionCommand, RenameMode, RepairCommand, Request, SET_CLASS_MAX, TokenCommand, TrashCommand, XattrMode,
+    AttrCommand, BATCH_MAX, CellCommand, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk,
+    ContentCommand, DeferredChange, DelegatedOp, Entry, INSTALL_ROWS_MAX, InheritCommand, InstallCommand,
+    InstallStep, LeaseChanges, LockCommand, NameCommand, PURGE_MAX, RegionCommand, RenameMode, RepairCommand,
+    Request, RoleCommand, SET_CLASS_MAX, STAGE_STEPS_MAX, SnapshotCommand, StageCommand, StageStep,
+    TokenCommand, TrashCommand, XattrMode,
 };
+pub use command::{ExportCommand, MemberCommand, PinCommand, ReserveChunks};
+pub use command::{MERGE_PATHS_MAX, MergeCommand, SecurityCommand};
+pub use confinement::Confinement;
+pub use detached::{DetachedGoal, NO_FILE};
+pub use inheritance::{InheritedRow, RootDirectory, RootPosition};
 pub use join_token::{JoinToken, TokenUse};
 pub use key::BASE;
 pub use layout::{Layout, Stripe};
 pub use locks::{FileLocks, LockUsage, Locks};
 pub use membership::{Member, Membership};
+pub use mirror::{InboundPhase, InboundRound, Source, SourceCut, StagePosition};
 pub use names::{Names, names_in_view};
+pub use op::detached::DETACHED_VERSION;
 pub use op::fallocate::Fallocate;
 pub use op::index::INDEX_MAX;
 pub use op::reserve::RESERVED_INODES;
+pub use op::view::View;
+pub use pin::{CutBlocker, ExtentId, PendingClone, PinnedExtent, UNPIN_MAX};
 pub use property::{StoreProperty, base_row, store_property};
 pub use protection::Protection;
 pub use query::{DirEntry, LeaseConflict, Listing};
 pub use regions::Regions;
 pub use response::{Grant, Response};
+pub use role::{Role, RoleStage, RoleState};
 pub use row::Row;
 pub use server::{ServerMode, ServerPlace, ServerRow};
 pub use session::SessionRow;
 pub use settings::{Settings, Totals};
+pub use snapshot::{
+    ContentTag, ExportCursor, ExportPage, Extent, ObjectId, ObjectRecord, Record, SnapshotId, Snapshots,
+    Subscriber,
+};
 pub use state::{FormatError, MetaState};
 pub use store::{Batch, MemoryStore, MetaStore, StoreCache, StoreView, TableCounts, applied_index_of};
 pub use tables::ChangeSet;

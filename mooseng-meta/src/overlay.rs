@@ -4,6 +4,8 @@
 //! The masters' log already holds each change, so rows reach the store only in large batches. Reads check the active
 //! rows, the frozen rows and then the store; a scan merges all three.
 
+mod images;
+
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
 use std::ops::Bound;
@@ -11,9 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use self::images::RowPage;
 use crate::codec::v1::row::{RowValue, decode};
 use crate::digest::RollingHash;
 use crate::row::Row;
+use crate::snapshot::Snapshots;
 use crate::store::{Batch, MetaStore};
 
 /// Changed rows; `None` marks a deletion.
@@ -30,6 +34,9 @@ pub(crate) struct Overlay {
     active_bytes: usize,
     /// The hash of all changes made by entries.
     pub(crate) digest: RollingHash,
+    /// Mirrors its row, which is stored at the end of an entry that changes it.
+    snapshots: Snapshots,
+    snapshots_changed: bool,
 }
 
 fn size(key: &[u8], value: Option<&Bytes>) -> usize {
@@ -38,7 +45,15 @@ fn size(key: &[u8], value: Option<&Bytes>) -> usize {
 
 impl Overlay {
     pub(crate) fn new(store: Arc<dyn MetaStore>) -> Self {
-        Self { store, frozen: None, active: Rows::new(), active_bytes: 0, digest: RollingHash::UNKNOWN }
+        Self {
+            store,
+            frozen: None,
+            active: Rows::new(),
+            active_bytes: 0,
+            digest: RollingHash::UNKNOWN,
+            snapshots: Snapshots::default(),
+            snapshots_changed: false,
+        }
     }
 
     pub(crate) fn store(&self) -> &Arc<dyn MetaStore> {
@@ -97,11 +112,13 @@ impl Overlay {
     }
 
     pub(crate) fn put(&mut self, key: &[u8], value: Bytes) {
+        self.before_change(key, false);
         self.digest.change(key, Some(&value));
         self.set(key, Some(value));
     }
 
     pub(crate) fn delete(&mut self, key: &[u8]) {
+        self.before_change(key, true);
         self.digest.change(key, None);
         self.set(key, None);
     }
@@ -110,6 +127,7 @@ impl Overlay {
     /// has it and no tombstone is needed. That depends on when this replica flushed, so the digest records a deletion
     /// either way.
     pub(crate) fn delete_written_once(&mut self, key: &[u8]) {
+        self.before_change(key, true);
         self.digest.change(key, None);
         match self.active.get(key) {
             Some(Some(value)) => {

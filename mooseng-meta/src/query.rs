@@ -4,12 +4,23 @@ mod allocation;
 mod chunk;
 mod class;
 mod cluster;
+mod confinement;
+mod conflict;
 mod directory;
 mod event;
+mod export;
+mod inherit;
 mod lease;
 mod lock;
+mod mirror;
 mod object;
+mod pin;
 mod replica_index;
+mod role;
+mod security;
+mod shared;
+mod snapshot;
+mod stage;
 
 pub use directory::{DirEntry, Listing};
 

@@ -18,6 +18,8 @@ pub enum Response {
     Grant(Grant),
     /// The first of the reserved inode numbers.
     Inodes(InodeId),
+    /// The first of the reserved chunk ids.
+    Chunks(ChunkId),
     /// The storage class.
     Class(ClassId),
     /// How many objects were changed.
@@ -28,6 +30,19 @@ pub enum Response {
     Batch(Vec<Response>),
     /// The command was refused and changed nothing.
     Refused(FsError),
+}
+
+impl Response {
+    /// Returns the reply as a release stores it whose attributes have no class. All masters must store the same row.
+    pub(crate) fn without_classes(self) -> Self {
+        let plain = |attr: Attr| attr.with_class(ClassId::from_raw(0));
+        match self {
+            Self::Attr(attr) => Self::Attr(plain(attr)),
+            Self::Grant(grant) => Self::Grant(Grant { attr: plain(grant.attr), ..grant }),
+            Self::Batch(replies) => Self::Batch(replies.into_iter().map(Self::without_classes).collect()),
+            other => other,
+        }
+    }
 }
 
 /// A write lease of one chunk.

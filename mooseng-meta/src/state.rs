@@ -5,28 +5,36 @@
 //! takes them with [`MetaState::freeze`], writes them to the store on another thread, and calls [`MetaState::flushed`].
 //! The batch includes the applied index, so a restart resumes there.
 
+mod cells;
+mod exports;
 mod probe;
+mod security;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use mooseng_types::format_version::SUPPORTED;
-use mooseng_types::{CellId, FormatVersion, FsError, InodeId, TimeNs, UNACKED_MAX};
+use mooseng_types::{CellId, FormatVersion, FsError, InodeId, SessionId, TimeNs, UNACKED_MAX};
 
+use crate::cells::{CellMap, CellState};
 use crate::clock::LogClock;
 use crate::codec::CodecError;
 use crate::codec::v1;
 use crate::codec::v1::row::{Base, Digest, Number, RowValue};
 use crate::command::{ClusterCommand, Command, Entry, LockCommand, Request};
+use crate::confinement::ConfinedSessions;
 use crate::counters::Counters;
 use crate::digest::RollingHash;
+use crate::inheritance::Home;
+use crate::journal::{EntryContext, Journal};
 use crate::key;
 use crate::locks::Locks;
 use crate::membership::Membership;
-use crate::op::lock;
+use crate::op::{chunk_reservation, lock, snapshot};
 use crate::overlay::Overlay;
 use crate::regions::Regions;
 use crate::response::Response;
+use crate::security::Security;
 use crate::session::Window;
 use crate::store::{Batch, MetaStore};
 use crate::tables::{ChangeSet, Tables};
@@ -94,6 +102,20 @@ fn needed<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<T, FormatError> {
     stored(rows, key)?.ok_or_else(|| FormatError::Missing(key.escape_ascii().to_string()))
 }
 
+/// Loads a table whose keys are sessions.
+fn by_session<T: RowValue, V>(
+    rows: &Overlay,
+    table: &[u8],
+    convert: impl Fn(T) -> V,
+) -> Result<BTreeMap<SessionId, V>, FormatError> {
+    let decoded = rows.collect(table, &[], usize::MAX, |key, value| {
+        T::decode(value)
+            .map(|row| (Number(key::number_at(key, 1)).session(), convert(row)))
+            .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
+    });
+    decoded.into_iter().collect()
+}
+
 /// Returns a store's format version; the first format version if the row is absent.
 fn format_version_of(row: Option<Number>) -> Result<FormatVersion, FormatError> {
     let Some(Number(found)) = row else { return Ok(FormatVersion::FIRST) };
@@ -115,6 +137,7 @@ fn check_cell(rows: &Overlay, wanted: CellId) -> Result<(), FormatError> {
 
 impl MetaState {
     /// Opens this cell's part of the namespace. An empty store is an empty namespace.
+    #[expect(clippy::too_many_lines, reason = "one line for each table")]
     pub fn open(store: Arc<dyn MetaStore>, cell: CellId) -> Result<Self, FormatError> {
         let mut empty = true;
         store.scan(&[], &[], &mut |_, _| {
@@ -132,6 +155,17 @@ impl MetaState {
                 locks: Locks::default(),
                 settings: None,
                 regions: Regions::default(),
+                security: Security::default(),
+                nodes: BTreeMap::new(),
+                home: Home::default(),
+                cell_map: CellMap::default(),
+                cell_state: CellState::default(),
+                role: crate::role::RoleState::default(),
+                members: None,
+                confined: ConfinedSessions::default(),
+                exports: BTreeMap::new(),
+                journal: Journal::Off,
+                context: EntryContext::default(),
                 clock: LogClock::default(),
                 cell,
                 format_version: FormatVersion::FIRST,
@@ -152,29 +186,26 @@ impl MetaState {
         rows.digest = stored(&rows, &key::DIGEST)?
             .map_or(RollingHash::UNKNOWN, |Digest(hash)| RollingHash::from_raw(hash));
         check_cell(&rows, cell)?;
+        rows.load_snapshots(stored(&rows, key::SNAPSHOTS)?.unwrap_or_default());
         // The base row is read on demand and only validated here.
         stored::<Base>(&rows, &key::BASE)?;
-        let windows = rows
-            .collect(b"a", &[], usize::MAX, |key, value| {
-                let session = Number(key::number_at(key, 1)).session();
-                Window::decode(value)
-                    .map(|window| (session, window))
-                    .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
-            })
-            .into_iter()
-            .collect::<Result<_, _>>()?;
-        let lapsed = rows
-            .collect(b"q", &[], usize::MAX, |key, value| {
-                let session = Number(key::number_at(key, 1)).session();
-                Number::decode(value)
-                    .map(|Number(at)| (session, TimeNs::from_raw(at.cast_signed())))
-                    .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
-            })
-            .into_iter()
-            .collect::<Result<_, _>>()?;
+        let windows = by_session(&rows, b"a", |window: Window| window)?;
+        let lapsed = by_session(&rows, b"q", |Number(at)| TimeNs::from_raw(at.cast_signed()))?;
         let tables = Tables {
             locks: Locks::load(&rows).map_err(|(key, source)| FormatError::Damaged { key, source })?,
             regions: stored(&rows, &key::REGIONS)?.unwrap_or_default(),
+            security: stored(&rows, key::SECURITY)?.unwrap_or_default(),
+            nodes: security::load_nodes(&rows)?,
+            cell_map: cells::load_map(&rows)?,
+            cell_state: stored(&rows, key::CELL_STATE)?.unwrap_or_default(),
+            role: stored(&rows, key::ROLE)?.unwrap_or_default(),
+            members: stored(&rows, key::MEMBERS)?,
+            confined: ConfinedSessions::load(&rows)
+                .map_err(|(key, source)| FormatError::Damaged { key, source })?,
+            exports: exports::load(&rows)?,
+            journal: Journal::Off,
+            context: EntryContext::default(),
+            home: stored(&rows, &key::HOME)?.unwrap_or_default(),
             clock: stored(&rows, &key::CLOCK)?.unwrap_or_default(),
             rows,
             counters,
@@ -209,10 +240,15 @@ impl MetaState {
     /// that cannot be done is [refused](Response::Refused) and changes nothing.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Response {
         self.advance(index);
+        let session = entry.request.map(|request| request.id.session);
+        let confined = session.and_then(|session| Some((session, self.tables.confined.of(session)?)));
+        self.tables.context = EntryContext { stamp: entry.stamp, epoch: self.membership.epoch, confined };
         let response = match entry.request {
             None => self.run(entry),
             Some(request) => self.run_once(request, entry),
         };
+        self.tables.context.confined = None;
+        snapshot::end_entry(&mut self.tables);
         if self.tables.format_version >= FormatVersion::REGIONS {
             self.tables.clock.observe(entry.stamp);
         }
@@ -270,6 +306,12 @@ impl MetaState {
         self.tables.rows.put_local(&key::BASE, Base { index, term }.encode().into());
         self.put_membership(membership);
         self.tables.counters.skip_ids();
+        self.tables.skip_cell_ids();
+        self.tables.skip_export_ids();
+        self.tables.void_merged_rounds();
+        self.tables.void_content_tags();
+        chunk_reservation::forget_all(&mut self.tables);
+        snapshot::end_entry(&mut self.tables);
         self.tables.rows.digest.entry(index, &self.tables.counters);
     }
 
@@ -392,6 +434,11 @@ impl MetaState {
                 rows.delete_written_once(key);
             }
         }
-        rows.put(&key::response(id.session, id.seq), response.encode().into());
+        let stored = if self.tables.format_version < FormatVersion::PACKED {
+            response.clone().without_classes().encode()
+        } else {
+            response.encode()
+        };
+        rows.put(&key::response(id.session, id.seq), stored.into());
     }
 }

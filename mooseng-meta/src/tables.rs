@@ -8,18 +8,23 @@ use mooseng_types::{
     TimeNs,
 };
 
+use crate::cells::{CellMap, CellState};
 use crate::chunk::ChunkRow;
 use crate::clock::LogClock;
 use crate::codec::v1::row::chunk::DeadChunk;
 use crate::codec::v1::row::{Indexed, Number, RowValue, decode};
+use crate::confinement::{self, ConfinedSessions};
 use crate::counters::Counters;
+use crate::inheritance::Home;
 use crate::inode::{Dentry, InodeRow};
+use crate::journal::{ChangedName, EntryContext, Journal};
 use crate::key;
 use crate::layout::Layout;
 use crate::locks::Locks;
 use crate::overlay::Overlay;
 use crate::regions::Regions;
 use crate::row::Row;
+use crate::security::{NodeCertificate, NodeId, Security};
 use crate::session::Window;
 use crate::settings::Settings;
 use crate::trash_row::TrashRow;
@@ -35,11 +40,29 @@ pub(crate) struct Tables {
     pub(crate) windows: BTreeMap<SessionId, Window>,
     /// The lapsed sessions, with the steady time at which each lapsed. Mirrors table `q`.
     pub(crate) lapsed: BTreeMap<SessionId, TimeNs>,
+    /// The sessions that are confined to exports.
+    pub(crate) confined: ConfinedSessions,
     /// Mirrors table `L`.
     pub(crate) locks: Locks,
     pub(crate) settings: Option<Settings>,
     /// Mirrors its row.
     pub(crate) regions: Regions,
+    /// Mirrors its row.
+    pub(crate) home: Home,
+    /// Mirrors its row.
+    pub(crate) security: Security,
+    /// Mirrors table `Kn`.
+    pub(crate) nodes: BTreeMap<NodeId, NodeCertificate>,
+    /// Mirrors table `C`.
+    pub(crate) cell_map: CellMap,
+    /// Mirrors its row.
+    pub(crate) cell_state: CellState,
+    /// Which cell of its junction accepts writes.
+    pub(crate) role: crate::role::RoleState,
+    /// Set if the cell is a member of a shared directory. Mirrors its row.
+    pub(crate) members: Option<crate::members::Members>,
+    /// Mirrors table `mx`.
+    pub(crate) exports: BTreeMap<mooseng_types::ExportId, std::sync::Arc<mooseng_types::Export>>,
     /// Written as a row at each freeze.
     pub(crate) clock: LogClock,
     /// The cell whose ids are issued.
@@ -48,6 +71,10 @@ pub(crate) struct Tables {
     pub(crate) format_version: FormatVersion,
     /// Changes since they were last [taken](crate::MetaState::take_touched).
     pub(crate) touched: ChangeSet,
+    /// The changes of the running command, in a shared cell.
+    pub(crate) journal: Journal,
+    /// Describes the entry that is being applied.
+    pub(crate) context: EntryContext,
 }
 
 /// The items that entries changed or removed, in order. Duplicates are possible.
@@ -74,6 +101,11 @@ impl Tables {
 
     pub(crate) fn put_inode(&mut self, inode: InodeId, row: &InodeRow) {
         self.touched.inodes.push(inode);
+        if matches!(self.journal, Journal::Objects(_))
+            && let (Some(before), Journal::Objects(objects)) = (self.inode(inode), &mut self.journal)
+        {
+            objects.push((inode, before));
+        }
         self.rows.put(&key::inode(inode), row.encode(self.format_version));
     }
 
@@ -91,6 +123,7 @@ impl Tables {
     /// Returns a directory that accepts new entries. A removed directory that is still open gives `ENOENT`.
     pub(crate) fn need_live_dir(&self, inode: InodeId) -> Result<InodeRow, FsError> {
         let row = self.need_dir(inode)?;
+        self.check_accepts_objects(inode, &row)?;
         if row.nlink > 0 { Ok(row) } else { Err(FsError::NotFound) }
     }
 
@@ -112,13 +145,43 @@ impl Tables {
         self.rows.decoded(&key::dentry(parent, name), Row::dentry)
     }
 
+    /// Whether this cell is a member of a shared directory.
+    pub(crate) fn is_shared(&self) -> bool {
+        self.members.is_some()
+    }
+
+    /// Must be called before every change of a directory entry.
+    fn note_name_change(&mut self, directory: InodeId, name: &FileName) {
+        self.touched.names.push((directory, name.clone()));
+        self.drop_back_reference(directory, name);
+        let is_noted = |it: &ChangedName| it.directory == directory && it.name == *name;
+        if matches!(&self.journal, Journal::Names(names) if !names.iter().any(is_noted))
+            && let (before, Journal::Names(names)) = (self.dentry(directory, name), &mut self.journal)
+        {
+            names.push(ChangedName { directory, name: name.clone(), before: before.map(|it| it.inode) });
+        }
+    }
+
+    /// Drops the back-reference of an entry, if it has one (see `op::places`).
+    fn drop_back_reference(&mut self, directory: InodeId, name: &FileName) {
+        if self.confined.has_places
+            && let Some(old) =
+                self.dentry(directory, name).filter(|old| old.kind != mooseng_types::FileKind::Directory)
+            && let keys =
+                [name.as_bytes(), b""].map(|name| confinement::rows::link(old.inode, directory, name))
+            && let Some(key) = keys.iter().find(|key| self.rows.contains(key))
+        {
+            self.rows.delete(key);
+        }
+    }
+
     pub(crate) fn put_dentry(&mut self, parent: InodeId, name: &FileName, dentry: Dentry) {
-        self.touched.names.push((parent, name.clone()));
+        self.note_name_change(parent, name);
         self.rows.put(&key::dentry(parent, name), Bytes::copy_from_slice(&dentry.encode()));
     }
 
     pub(crate) fn delete_dentry(&mut self, parent: InodeId, name: &FileName) {
-        self.touched.names.push((parent, name.clone()));
+        self.note_name_change(parent, name);
         self.rows.delete(&key::dentry(parent, name));
     }
 
@@ -128,6 +191,7 @@ impl Tables {
 
     pub(crate) fn put_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {
         self.touched.chunks.push(chunk);
+        self.note_extent_change(chunk, row);
         self.update_replica_index(chunk, Some(&row.layout));
         self.rows.put(&key::chunk(chunk), row.encode(self.format_version).into());
     }
@@ -213,9 +277,13 @@ impl Tables {
         self.chunk_at(row.inode, row.index).filter(|(placed, _)| *placed != chunk)
     }
 
-    /// Removes a chunk, and any chunk underneath it, from its file. The servers delete the data later.
+    /// Removes a chunk, and any chunk underneath it, from its file. The servers delete the data later, unless a
+    /// snapshot pins it.
     pub(crate) fn kill_chunk(&mut self, chunk: ChunkId, row: ChunkRow) {
         self.rows.delete(&key::file_chunk(row.inode, row.index));
+        if self.detach_if_pinned(chunk, &row) {
+            return;
+        }
         if let Some(below) = &row.below {
             self.kill_base(below.chunk);
         }
@@ -236,10 +304,12 @@ impl Tables {
         self.kill_row(patch, row);
     }
 
-    fn kill_row(&mut self, chunk: ChunkId, mut row: ChunkRow) {
+    pub(crate) fn kill_row(&mut self, chunk: ChunkId, mut row: ChunkRow) {
         self.set_lease(chunk, &mut row, None);
         self.touched.chunks.push(chunk);
         self.update_replica_index(chunk, None);
+        self.drop_content_tag(chunk);
+        self.forget_import(chunk);
         self.rows.delete(&key::chunk(chunk));
         let dead = DeadChunk(
             row.layout.replicas(chunk).map(|(server, replica)| (server, replica.index())).collect(),
@@ -254,7 +324,7 @@ impl Tables {
 
     /// Allocates an inode id. Returns `ENOSPC`, changing nothing, if the cell has none left.
     pub(crate) fn new_inode(&mut self) -> Result<InodeId, FsError> {
-        let inode = InodeId::of_cell(self.cell, self.counters.next_inode).ok_or(FsError::NoSpace)?;
+        let inode = self.own_inode(self.counters.next_inode)?;
         self.counters.next_inode += 1;
         self.counters.totals.inodes += 1;
         Ok(inode)

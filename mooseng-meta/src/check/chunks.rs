@@ -36,12 +36,19 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         let agrees = chunks.get(chunk).is_some_and(|row| (row.inode, row.index) == (inode, index));
         findings.require(agrees, || format!("{inode} {index:?} maps to {chunk}, which belongs elsewhere"));
     }
+    let mut owned = super::pins::check(findings, &chunks);
+    owned.extend(super::staged::check(findings, &chunks));
     for (&chunk, row) in &chunks {
         let placed = places.get(&(row.inode, row.index));
         let patch = placed.filter(|placed| **placed != chunk).and_then(|placed| chunks.get(placed));
         let is_below = patch.and_then(|patch| patch.below.as_ref()).is_some_and(|it| it.chunk == chunk);
         let found = placed == Some(&chunk) || is_below;
-        findings.require(found, || format!("{chunk} is not in {} {:?}", row.inode, row.index));
+        if row.is_detached() {
+            findings
+                .require(owned.contains(&chunk), || format!("{chunk} belongs to no file and has no owner"));
+        } else {
+            findings.require(found, || format!("{chunk} is not in {} {:?}", row.inode, row.index));
+        }
         if let Some(below) = &row.below {
             let is_encoded = chunks.get(&below.chunk).is_some_and(|row| row.layout.code().is_some());
             findings.require(is_encoded, || {

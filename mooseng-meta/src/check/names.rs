@@ -70,7 +70,11 @@ fn check_object(findings: &mut Findings<'_>, links: &Links, inode: InodeId, row:
     let (is_orphan, is_trashed) = (findings.orphans.contains(&inode), findings.trashed.contains(&inode));
     findings.require(!(is_orphan && is_trashed), || format!("{inode} is both in the trash and an orphan"));
     let nameless = is_orphan || is_trashed;
-    findings.require(nameless == (row.nlink == 0), || {
+    let is_unnamed = findings.unnamed.contains(&inode);
+    findings.require(!is_unnamed || (!nameless && names == 0), || {
+        format!("{inode} awaits a name from a round, but has one or is deleted")
+    });
+    findings.require((nameless || (is_unnamed && !row.is_dir())) == (row.nlink == 0), || {
         let not = if nameless { "" } else { "not " };
         format!("{inode} has {} links and is {not}an orphan or in the trash", row.nlink)
     });
@@ -83,7 +87,7 @@ fn check_object(findings: &mut Findings<'_>, links: &Links, inode: InodeId, row:
         return;
     }
     let root = inode == findings.root();
-    let names_wanted = u32::from(!root && !nameless);
+    let names_wanted = u32::from(!root && !nameless && !is_unnamed);
     findings
         .require(names == names_wanted, || format!("directory {inode} has {names} entries that refer to it"));
     let entries = links.entries.get(&inode).copied().unwrap_or(0);
@@ -96,7 +100,8 @@ fn check_object(findings: &mut Findings<'_>, links: &Links, inode: InodeId, row:
     findings.require(row.nlink == links_wanted, || {
         format!("{inode} has {} links, not {links_wanted}", row.nlink)
     });
-    let above = if root { Some(&inode) } else { links.above.get(&inode) };
+    let top = findings.root();
+    let above = if root || is_unnamed { Some(&top) } else { links.above.get(&inode) };
     findings.require(above == Some(&row.parent), || {
         format!("{inode} records the parent {}, but its entry is in {above:?}", row.parent)
     });

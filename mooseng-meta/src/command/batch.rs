@@ -19,7 +19,7 @@ fn is_batchable(command: &Command) -> bool {
     match command {
         Command::Name(_)
         | Command::Attr(_)
-        | Command::Content(ContentCommand::WriteInline { .. })
+        | Command::Content(ContentCommand::WriteInline { .. } | ContentCommand::CommitPacked { .. })
         | Command::Late(_)
         | Command::Own(_) => true,
         Command::Content(_)

@@ -5,7 +5,11 @@ use mooseng_types::{
     ChunkId, ChunkIndex, ClusterId, FormatVersion, FsError, InodeId, ServerId, SessionId, TimeNs, Topology,
 };
 
-use super::{Command, LeaseChanges, RegionCommand, TokenCommand, tag};
+use super::{
+    CellCommand, Command, ConfineCommand, ExportCommand, InheritCommand, InstallCommand, LeaseChanges,
+    MemberCommand, MergeCommand, PinCommand, RegionCommand, ReserveChunks, RoleCommand, SecurityCommand,
+    SnapshotCommand, StageCommand, TokenCommand, tag,
+};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::event::EventRecord;
 use crate::op::{event, index, lapse, member, reserve, setting};
@@ -72,6 +76,8 @@ pub enum ClusterCommand {
     },
     /// Reserves inode numbers for a client that creates objects under a delegation.
     ReserveInodes,
+    /// Returns and makes chunk reservations.
+    ReserveChunks(Box<ReserveChunks>),
     /// Sets a chunkserver's mode.
     SetServerMode {
         /// The server.
@@ -103,8 +109,32 @@ pub enum ClusterCommand {
     },
     /// Changes the regions.
     Region(RegionCommand),
+    /// Changes the cell map, or seals a cell.
+    Cell(CellCommand),
+    /// Changes the snapshots and their subscribers.
+    Snapshot(SnapshotCommand),
+    /// Moves a cell through a promotion.
+    Role(RoleCommand),
+    /// Changes the members of a shared directory.
+    Member(MemberCommand),
+    /// The chunks that snapshots pin.
+    Pin(PinCommand),
     /// Changes the join tokens.
     JoinToken(TokenCommand),
+    /// Supports confined sessions.
+    Confine(ConfineCommand),
+    /// Changes the exports.
+    Export(ExportCommand),
+    /// Changes the security policy or the recorded certificates.
+    Security(Box<SecurityCommand>),
+    /// Makes a cell follow the root cell.
+    Inherit(Box<InheritCommand>),
+    /// Changes the chunks that are staged for an inbound round.
+    Stage(StageCommand),
+    /// Stages or installs a round of another cell.
+    Install(Box<InstallCommand>),
+    /// Maintains the map of a shared directory.
+    Merge(Box<MergeCommand>),
     /// Relates the entry's stamp to steady time. This is the only entry whose stamp may set the clock back.
     AdjustClock {
         /// The steady time at the entry's stamp.
@@ -139,7 +169,14 @@ impl ClusterCommand {
             | Self::ForgetServer { .. } => FormatVersion::CLASSES,
             Self::SetValue { .. } | Self::SetTopology { .. } => FormatVersion::ADMINISTRATION,
             Self::IndexChunks { .. } => FormatVersion::IDENTITY,
+            Self::Pin(_) | Self::Member(_) => FormatVersion::CELLS,
             Self::JoinToken(_) => FormatVersion::OPERATIONS,
+            Self::Export(_) | Self::Confine(_) => FormatVersion::SECURITY,
+            Self::Cell(_) | Self::Role(_) | Self::Snapshot(_) => FormatVersion::CELLS,
+            Self::Inherit(_) | Self::Install(_) | Self::Merge(_) => FormatVersion::CELLS,
+            Self::Stage(_) => FormatVersion::CELLS,
+            Self::Security(_) => FormatVersion::SECURITY,
+            Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::LapseSession { .. } | Self::RevokeLease { .. } => FormatVersion::RECLAIM,
             Self::Region(_) | Self::AdjustClock { .. } => FormatVersion::REGIONS,
@@ -155,7 +192,11 @@ impl ClusterCommand {
     /// Returns the files whose write leases may change.
     pub(super) fn lease_changes(&self) -> LeaseChanges {
         match self {
-            Self::CloseSession { .. } => LeaseChanges::Any,
+            // The end of a snapshot releases its pins.
+            Self::CloseSession { .. } | Self::Role(_) | Self::Snapshot(_) => LeaseChanges::Any,
+            Self::Pin(command) => command.lease_changes(),
+            // A former primary may still have leases on the chunks that a round replaces.
+            Self::Install(_) => LeaseChanges::Any,
             Self::RevokeLease { inode, .. } => LeaseChanges::Of(*inode),
             Self::Bootstrap { .. }
             | Self::LapseSession { .. }
@@ -163,12 +204,21 @@ impl ClusterCommand {
             | Self::RegisterServer { .. }
             | Self::RaiseLevel { .. }
             | Self::IndexChunks { .. }
+            | Self::Stage(_)
             | Self::ReserveInodes
+            | Self::ReserveChunks(_)
             | Self::SetServerMode { .. }
             | Self::ForgetServer { .. }
             | Self::SetValue { .. }
             | Self::Region(_)
             | Self::JoinToken(_)
+            | Self::Confine(_)
+            | Self::Security(_)
+            | Self::Export(_)
+            | Self::Inherit(_)
+            | Self::Cell(_)
+            | Self::Member(_)
+            | Self::Merge(_)
             | Self::AdjustClock { .. }
             | Self::RecordEvents { .. }
             | Self::SetTopology { .. } => LeaseChanges::None,
@@ -177,7 +227,14 @@ impl ClusterCommand {
 
     /// Returns the size of the variable-length payload in bytes.
     pub(super) fn payload(&self) -> usize {
-        if let Self::SetTopology { topology } = self { topology.to_string().len() } else { 0 }
+        match self {
+            Self::SetTopology { topology } => topology.to_string().len(),
+            Self::Inherit(command) => command.payload(),
+            Self::Install(command) => command.payload(),
+            Self::Merge(command) => command.payload(),
+            Self::Security(command) => command.payload(),
+            _ => 0,
+        }
     }
 
     pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
@@ -196,17 +253,31 @@ impl ClusterCommand {
             }
             Self::IndexChunks { from, count } => index::chunks(t, *from, *count),
             Self::ReserveInodes => reserve::reserve(t, stamp),
+            Self::ReserveChunks(command) => command.run(t),
             Self::SetServerMode { server, mode } => member::set_server_mode(t, *server, *mode),
             Self::ForgetServer { server } => member::forget_server(t, *server),
             Self::SetValue { name, value } => setting::set(t, name, value.as_deref()),
             Self::SetTopology { topology } => Ok(member::set_topology(t, topology)),
             Self::RecordEvents { records } => event::record(t, stamp, records),
             Self::Region(command) => command.run(t),
+            Self::Cell(command) => command.run(t, stamp),
+            Self::Pin(command) => command.run(t),
+            Self::Snapshot(command) => command.run(t, stamp),
+            Self::Role(command) => command.run(t, stamp),
+            Self::Member(command) => command.run(t),
             Self::JoinToken(command) => command.run(t),
+            Self::Confine(command) => Ok(command.run(t)),
+            Self::Security(command) => command.run(t, stamp),
+            Self::Export(command) => command.run(t),
+            Self::Stage(command) => command.run(t),
+            Self::Inherit(command) => command.run(t, stamp),
+            Self::Install(command) => command.run(t, stamp),
+            Self::Merge(command) => command.run(t),
             Self::AdjustClock { steady } => member::adjust_clock(t, stamp, *steady),
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each command")]
     pub(super) fn encode(&self, w: &mut Writer) {
         match self {
             Self::Bootstrap { cluster, copies } => {
@@ -245,6 +316,7 @@ impl ClusterCommand {
                 w.var((*count).into());
             }
             Self::ReserveInodes => w.u8(tag::RESERVE_INODES),
+            Self::ReserveChunks(command) => command.encode(w),
             Self::SetServerMode { server, mode } => {
                 w.u8(tag::SET_SERVER_MODE);
                 w.server(*server);
@@ -268,7 +340,19 @@ impl ClusterCommand {
                 w.each(records, Writer::event_record);
             }
             Self::Region(command) => command.encode(w),
+            Self::Cell(command) => command.encode(w),
+            Self::Pin(command) => command.encode(w),
+            Self::Snapshot(command) => command.encode(w),
+            Self::Role(command) => command.encode(w),
+            Self::Member(command) => command.encode(w),
             Self::JoinToken(command) => command.encode(w),
+            Self::Confine(command) => command.encode(w),
+            Self::Security(command) => command.encode(w),
+            Self::Export(command) => command.encode(w),
+            Self::Stage(command) => command.encode(w),
+            Self::Inherit(command) => command.encode(w),
+            Self::Install(command) => command.encode(w),
+            Self::Merge(command) => command.encode(w),
             Self::AdjustClock { steady } => {
                 w.u8(tag::ADJUST_CLOCK);
                 w.time(*steady);
@@ -298,11 +382,32 @@ impl ClusterCommand {
             tag::RAISE_LEVEL => Self::RaiseLevel { level: known_format_version(r)? },
             tag::INDEX_CHUNKS => Self::IndexChunks { from: r.chunk()?, count: r.narrow()? },
             tag::RESERVE_INODES => Self::ReserveInodes,
+            tag::RESERVE_CHUNKS => Self::ReserveChunks(Box::new(ReserveChunks::decode(r)?)),
             tag::SET_SERVER_MODE => Self::SetServerMode { server: r.server()?, mode: r.mode()? },
             tag::FORGET_SERVER => Self::ForgetServer { server: r.server()? },
             tag::SET_VALUE => Self::SetValue { name: r.text()?, value: r.option(Reader::text)? },
             tag::SET_TOPOLOGY => Self::SetTopology { topology: r.topology()? },
+            tag::CONFINE_SESSION | tag::RECORD_LINKS => Self::Confine(ConfineCommand::decode(tag, r)?),
+            tag::PUT_EXPORT | tag::REMOVE_EXPORT => Self::Export(ExportCommand::decode(tag, r)?),
             tag::CREATE_JOIN_TOKEN..=tag::REVOKE_JOIN_TOKEN => Self::JoinToken(TokenCommand::decode(tag, r)?),
+            tag::CREATE_CELL..=tag::SEAL_CELL | tag::ADD_MIRROR..=tag::SET_PRIMARY | tag::CREATE_SHARED => {
+                Self::Cell(CellCommand::decode(tag, r)?)
+            }
+            tag::BEGIN_CLONE..=tag::SWEEP_PINS => Self::Pin(PinCommand::decode(tag, r)?),
+            tag::SET_TLS_MODE..=tag::EXPIRE_NODES => {
+                Self::Security(Box::new(SecurityCommand::decode(tag, r)?))
+            }
+            tag::CHANGE_MEMBERS => Self::Member(MemberCommand::decode(r)?),
+            tag::CHANGE_ROLE => Self::Role(RoleCommand::decode(r)?),
+            tag::CUT_SNAPSHOT..=tag::DROP_BASE_SNAPSHOT => Self::Snapshot(SnapshotCommand::decode(tag, r)?),
+            tag::INHERIT_ROWS | tag::BOOTSTRAP_CELL => {
+                Self::Inherit(Box::new(InheritCommand::decode(tag, r)?))
+            }
+            tag::BEGIN_ROUND..=tag::SET_INSTALLED => Self::Install(Box::new(InstallCommand::decode(tag, r)?)),
+            tag::MATERIALIZE_PATHS | tag::COLLECT_TOMBSTONES => {
+                Self::Merge(Box::new(MergeCommand::decode(tag, r)?))
+            }
+            tag::STAGE_CHUNKS => Self::Stage(StageCommand::decode(r)?),
             tag::RECORD_EVENTS => Self::RecordEvents { records: r.list(Reader::event_record)? },
             tag::ADJUST_CLOCK => Self::AdjustClock { steady: r.time()? },
             _ => return Ok(RegionCommand::decode(tag, r)?.map(Self::Region)),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
-    ByteRanges, ChunkIndex, FormatVersion, FsError, INLINE_MAX, InodeId, ServerId, SessionId, TimeNs,
+    ByteRanges, ChunkId, ChunkIndex, FormatVersion, FsError, INLINE_MAX, InodeId, ServerId, SessionId, TimeNs,
 };
 
 use super::{Command, tag};
@@ -12,7 +12,7 @@ use crate::layout::Layout;
 use crate::lease_conflict::LeaseConflict;
 use crate::op::commit::CommittedChunk;
 use crate::op::fallocate::Fallocate;
-use crate::op::{commit, grant, inline, lease};
+use crate::op::{chunk_reservation, commit, grant, inline, lease};
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -63,6 +63,17 @@ pub enum ContentCommand {
         /// The chunks written.
         chunks: Vec<CommittedChunk>,
     },
+    /// Makes a reserved chunk, which is durable on all servers of its reservation, the whole content of an empty file.
+    CommitPacked {
+        /// The session that holds the reservation.
+        session: SessionId,
+        /// The file.
+        inode: InodeId,
+        /// The chunk.
+        chunk: ChunkId,
+        /// The length of the chunk and of the file.
+        length: u32,
+    },
     /// Writes to a small file stored inline in the metadata.
     WriteInline {
         /// The file.
@@ -102,6 +113,7 @@ impl ContentCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::GrantParts { .. } => FormatVersion::DIRECT,
+            Self::CommitPacked { .. } => FormatVersion::PACKED,
             Self::Fallocate(_) => FormatVersion::POSIX,
             Self::CommitWrite { chunks, .. } if has_blocks(chunks) => FormatVersion::POSIX,
             Self::CommitWrite { chunks, .. } if has_patches(chunks) => FormatVersion::PATCHES,
@@ -118,6 +130,7 @@ impl ContentCommand {
             | Self::GrantWrite { .. }
             | Self::GrantParts { .. }
             | Self::CommitWrite { .. }
+            | Self::CommitPacked { .. }
             | Self::Fallocate(_)
             | Self::ReleaseLease { .. } => Ok(()),
         }
@@ -130,6 +143,7 @@ impl ContentCommand {
             Self::GrantWrite { .. }
             | Self::GrantParts { .. }
             | Self::CommitWrite { .. }
+            | Self::CommitPacked { .. }
             | Self::Fallocate(_)
             | Self::ReleaseLease { .. } => 0,
         }
@@ -146,7 +160,7 @@ impl ContentCommand {
                 inline::lease_conflict(t, *inode, place_of(*offset, *append), data)
             }
             Self::Fallocate(it) => it.lease_conflict(t),
-            Self::CommitWrite { .. } | Self::ReleaseLease { .. } => None,
+            Self::CommitWrite { .. } | Self::CommitPacked { .. } | Self::ReleaseLease { .. } => None,
         }
     }
 
@@ -156,6 +170,7 @@ impl ContentCommand {
             Self::GrantWrite { inode, .. }
             | Self::GrantParts { inode, .. }
             | Self::CommitWrite { inode, .. }
+            | Self::CommitPacked { inode, .. }
             | Self::WriteInline { inode, .. }
             | Self::Fallocate(Fallocate { inode, .. })
             | Self::ReleaseLease { inode, .. } => *inode,
@@ -176,6 +191,9 @@ impl ContentCommand {
                 let mtime = mtime.unwrap_or(stamp);
                 let update = commit::FileUpdate { size_at_least: *size_at_least, mtime, stamp };
                 commit::commit(t, *session, *inode, update, chunks)
+            }
+            Self::CommitPacked { session, inode, chunk, length } => {
+                chunk_reservation::commit(t, stamp, *session, *inode, (*chunk, *length))
             }
             Self::WriteInline { inode, offset, append, data } => {
                 inline::write(t, stamp, *inode, place_of(*offset, *append), data)
@@ -213,6 +231,13 @@ impl ContentCommand {
                 w.var(*size_at_least);
                 w.option(*mtime, Writer::time);
                 w.each(chunks, |w, committed| write_committed(w, committed, tag));
+            }
+            Self::CommitPacked { session, inode, chunk, length } => {
+                w.u8(tag::COMMIT_PACKED);
+                w.session(*session);
+                w.inode(*inode);
+                w.chunk(*chunk);
+                w.var((*length).into());
             }
             Self::WriteInline { inode, offset, append, data } => {
                 w.u8(tag::WRITE_INLINE);
@@ -264,6 +289,12 @@ impl ContentCommand {
                 size_at_least: r.var()?,
                 mtime: r.option(Reader::time)?,
                 chunks: r.list(|r| committed(r, tag))?,
+            },
+            tag::COMMIT_PACKED => Self::CommitPacked {
+                session: r.session()?,
+                inode: r.inode()?,
+                chunk: r.chunk()?,
+                length: r.narrow()?,
             },
             tag::WRITE_INLINE => Self::WriteInline {
                 inode: r.inode()?,

@@ -21,7 +21,9 @@ fn file_of(change: &Command) -> Option<InodeId> {
     match change {
         Command::Attr(AttrCommand::SetAttr { inode, change, .. }) if change.size.is_none() => Some(*inode),
         Command::Content(
-            ContentCommand::WriteInline { inode, .. } | ContentCommand::CommitWrite { inode, .. },
+            ContentCommand::WriteInline { inode, .. }
+            | ContentCommand::CommitWrite { inode, .. }
+            | ContentCommand::CommitPacked { inode, .. },
         ) => Some(*inode),
         _ => None,
     }

@@ -54,6 +54,16 @@ impl DelegatedOp {
         &self.change
     }
 
+    /// Returns the inode that the operation created, removed, moved or changed.
+    pub(crate) fn inode(&self) -> InodeId {
+        self.inode
+    }
+
+    /// Returns the operation with another command of the same kind.
+    pub(crate) fn with_change(&self, change: Command) -> Self {
+        Self { change: Box::new(change), ..*self }
+    }
+
     pub(super) fn check(&self) -> Result<(), FsError> {
         self.change.check()
     }

@@ -1,13 +1,21 @@
 //! Commands on file locks.
 
-use mooseng_types::lock::{FILE_LOCKS_MAX, Lock};
+use mooseng_types::lock::{FILE_LOCKS_MAX, Lock, LockMode};
 use mooseng_types::{FileKind, FormatVersion, FsError, InodeId, SessionId, TimeNs};
 
 use super::{Command, CommandBatch, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::lock;
+use crate::op::view::View;
 use crate::response::Response;
 use crate::tables::Tables;
+
+/// Whether the requesting session may lock a file exclusively. A resent create succeeds without that permission.
+fn may_lock(t: &Tables, inode: InodeId) -> bool {
+    t.context.confined.is_none_or(|(session, confinement)| {
+        View::new(t, confinement, Some(session)).check_lock_mode(inode, LockMode::Exclusive).is_ok()
+    })
+}
 
 /// A change to the file locks.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -123,6 +131,7 @@ impl LockCommand {
                     if let Response::Attr(attr) = created
                         && attr.kind == FileKind::File
                         && t.locks.file(attr.inode).is_none()
+                        && may_lock(t, attr.inode)
                     {
                         drop(lock::delegate(t, attr.inode, *session));
                     }

@@ -5,8 +5,9 @@ use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId, NewObje
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
+use crate::conflict::Resolution;
 use crate::op::rename::RenameMode;
-use crate::op::{create, lost_found, rename, reserve, unlink, unnamed};
+use crate::op::{conflict, create, lost_found, rename, reserve, unlink, unnamed};
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -102,6 +103,8 @@ pub enum NameCommand {
         /// Its group, unless it is inherited from the directory.
         gid: u32,
     },
+    /// Resolves a conflict in a shared directory. Gives `ESTALE` if one of its versions has changed.
+    Resolve(Box<Resolution>),
 }
 
 impl From<NameCommand> for Command {
@@ -119,6 +122,7 @@ impl NameCommand {
             | Self::Rmdir { .. }
             | Self::Rename { .. }
             | Self::CreateUnnamed { .. }
+            | Self::Resolve(_)
             | Self::Whiteout { .. } => Ok(()),
         }
     }
@@ -127,6 +131,7 @@ impl NameCommand {
         match self {
             Self::Create { umasked: 1.., .. } => FormatVersion::POSIX,
             Self::CreateUnnamed { .. } | Self::Whiteout { .. } => FormatVersion::POSIX,
+            Self::Resolve(_) => FormatVersion::CELLS,
             _ => FormatVersion::FIRST,
         }
     }
@@ -145,6 +150,10 @@ impl NameCommand {
                 with(*one);
                 with(*other);
             }
+            Self::Resolve(it) => {
+                with(it.parent);
+                it.versions().for_each(|(_, inode)| with(*inode));
+            }
         }
     }
 
@@ -156,7 +165,7 @@ impl NameCommand {
                 with(*parent, name);
                 with(*new_parent, new_name);
             }
-            Self::Create { .. } | Self::Link { .. } | Self::CreateUnnamed { .. } => {}
+            Self::Create { .. } | Self::Link { .. } | Self::CreateUnnamed { .. } | Self::Resolve(_) => {}
         }
     }
 
@@ -164,6 +173,7 @@ impl NameCommand {
     pub(super) fn payload(&self) -> usize {
         match self {
             Self::Create { name, target, .. } => name.as_bytes().len() + target.len(),
+            Self::Resolve(it) => size_of_val(it.discard.as_slice()),
             Self::Link { .. }
             | Self::Unlink { .. }
             | Self::Rmdir { .. }
@@ -227,6 +237,7 @@ impl NameCommand {
                 let mode = if *no_replace { RenameMode::NoReplace } else { RenameMode::Replace };
                 rename::leaving_whiteout(t, stamp, (old, new), mode, (*uid, *gid))
             }
+            Self::Resolve(it) => conflict::resolve(t, stamp, it),
         }
     }
 
@@ -287,6 +298,10 @@ impl NameCommand {
                 w.var((*uid).into());
                 w.var((*gid).into());
             }
+            Self::Resolve(it) => {
+                w.u8(tag::RESOLVE_CONFLICT);
+                it.encode(w);
+            }
         }
     }
 
@@ -331,6 +346,7 @@ impl NameCommand {
                 uid: r.narrow()?,
                 gid: r.narrow()?,
             },
+            tag::RESOLVE_CONFLICT => Self::Resolve(Box::new(Resolution::decode(r)?)),
             _ => return Ok(None),
         }))
     }

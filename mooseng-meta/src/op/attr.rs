@@ -124,6 +124,7 @@ fn shorten(t: &mut Tables, inode: InodeId, size: u64, cut: Vec<(ChunkId, ChunkRo
         if row.index.start() >= size {
             t.kill_chunk(chunk, row);
         } else {
+            t.record_pins(chunk, &row);
             let below = row.below.as_ref().map(|below| below.chunk);
             if let Some((encoded, mut below)) = below.and_then(|below| Some((below, t.chunk(below)?))) {
                 below.invalidate_beyond(size);

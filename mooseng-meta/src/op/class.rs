@@ -45,6 +45,17 @@ pub(crate) fn create_predefined_coded(t: &mut Tables) {
     }
 }
 
+/// Returns the ids that a new class may take if they are free.
+fn new_ids(t: &Tables) -> impl Iterator<Item = ClassId> + use<> {
+    let floor = t.row(&key::CLASS_FLOOR).map_or(0, |Number(floor)| floor);
+    (floor..).map_while(|id| u16::try_from(id).ok()).map(ClassId::from_raw)
+}
+
+/// Whether the root cell has removed a class for good.
+pub(crate) fn is_removed(root: &Tables, id: ClassId) -> bool {
+    !root.rows.contains(&key::class(id)) && new_ids(root).next().is_none_or(|floor| id < floor)
+}
+
 /// Creates a class with the lowest free id.
 pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Response, FsError> {
     if t.format_version < FormatVersion::CLASSES || !is_supported(t, class) {
@@ -57,7 +68,7 @@ pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Response, F
     if known.len() >= CLASSES_MAX {
         return Err(FsError::NoSpace);
     }
-    let free = (0..).map(ClassId::from_raw).find(|id| known.iter().all(|(known, _)| known != id));
+    let free = new_ids(t).find(|id| known.iter().all(|(known, _)| known != id));
     let id = free.ok_or(FsError::NoSpace)?;
     put(t, id, class);
     Ok(Response::Class(id))
@@ -86,8 +97,7 @@ pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) ->
         return Err(FsError::NotSupported);
     }
     let known = t.classes();
-    let all_ids = (0..).map(ClassId::from_raw);
-    let mut free = all_ids
+    let mut free = new_ids(t)
         .filter(|id| known.iter().all(|(known, _)| known != id))
         .take(CLASSES_MAX.saturating_sub(known.len()));
     let mut changes = Vec::new();
@@ -120,6 +130,10 @@ pub(crate) fn remove(t: &mut Tables, id: ClassId) -> Result<Response, FsError> {
         return Err(FsError::InUse);
     }
     t.rows.delete(&key::class(id));
+    // Another cell may have assigned the class meanwhile. A new class with this id would change its objects' goals.
+    if !t.cell_map.is_empty() && new_ids(t).next().is_some_and(|floor| floor <= id) {
+        t.rows.put(&key::CLASS_FLOOR, Number(u64::from(id.raw()) + 1).encode().into());
+    }
     Ok(Response::Class(id))
 }
 

@@ -55,7 +55,10 @@ pub(crate) fn commit(
 ) -> Result<Response, FsError> {
     t.need_session(session)?;
     let mut file = t.need_file(inode)?;
-    file.flags.check_mutable()?;
+    // A merge sets the flag without waiting for leases. Their holders' writes are concurrent with it.
+    if chunks.is_empty() || !t.is_shared() {
+        file.flags.check_mutable()?;
+    }
     if update.size_at_least > FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge);
     }

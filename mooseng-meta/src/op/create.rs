@@ -5,6 +5,7 @@ use mooseng_types::{
     Attr, ClassId, FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, SYMLINK_MAX, TimeNs,
 };
 
+use super::places;
 use super::{acl, reserve, unnamed};
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
@@ -86,7 +87,7 @@ pub(crate) fn create(
     dir.nlink += u32::from(is_dir);
     dir.touch(stamp);
     t.put_inode(parent, &dir);
-    Ok(Response::Attr(attr))
+    Ok(Response::Attr(attr.with_class(row.class)))
 }
 
 /// Adds a hard link (`link(2)`).
@@ -112,6 +113,7 @@ pub(crate) fn link(
     }
 
     unnamed::end(t, inode, &mut row);
+    places::linked(t, (inode, &row), parent, name);
     row.nlink += 1;
     row.place_in(parent, t.format_version);
     row.ctime = stamp;

@@ -61,7 +61,7 @@ pub(crate) fn grant(
         let chunk = t.new_chunk()?;
         return Ok(begin(t, session, place, (chunk, Layout::Copies(chosen)), None, attr));
     };
-    if row.held_by_another(Some(session)).is_some() {
+    if row.held_by_another(Some(session)).is_some() || !t.pins_on(chunk, &row).is_empty() {
         return Err(FsError::LeaseHeld);
     }
     if row.layout.code().is_some() {
@@ -157,8 +157,7 @@ fn invalidate_merge(t: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
     if row.granted.raw() == u32::MAX {
         return Err(FsError::Io);
     }
-    row.granted = row.granted.next();
-    t.put_chunk(encoded, &row);
+    t.reserve_version(encoded, &mut row);
     Ok(())
 }
 

@@ -13,14 +13,16 @@ const EXPIRED_KEPT_S: u64 = 24 * 3600;
 
 /// Adds a token. If the table is full, expired and revoked tokens make way.
 pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Response, FsError> {
-    if t.format_version < FormatVersion::OPERATIONS {
+    let needed = if token.export == 0 { FormatVersion::OPERATIONS } else { FormatVersion::SECURITY };
+    if t.format_version < needed {
         return Err(FsError::NotSupported);
     }
     if !(1..=JOIN_USES_MAX).contains(&token.uses_max) || !token.uses.is_empty() {
         return Err(FsError::Invalid);
     }
     if let Some(existing) = t.join_token(token.id) {
-        return if existing.roles == token.roles { Ok(Response::Done) } else { Err(FsError::Exists) };
+        let is_same = (existing.roles, existing.export) == (token.roles, token.export);
+        return if is_same { Ok(Response::Done) } else { Err(FsError::Exists) };
     }
     let all = t.join_tokens();
     let is_full = all.len() >= JOIN_TOKENS_MAX;

@@ -72,10 +72,12 @@ pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Res
     Ok(Response::Session(session))
 }
 
-/// Ends a session with its leases and stored replies. Succeeds if the session is already gone.
+/// Ends a session with its leases, reservations and stored replies. Succeeds if the session is already gone.
 pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Response {
     let Some(record) = t.row::<SessionRecord>(&key::session(session)) else { return Response::Done };
     super::lock::end_session(t, session);
+    super::confine::end_session(t, session);
+    super::chunk_reservation::end_session(t, session);
     let leases = t
         .rows
         .collect(&key::leases(session), &[], usize::MAX, |key, _| ChunkId::from_raw(key::number_at(key, 9)));

@@ -1,33 +1,70 @@
 //! Final deletion of orphans and dead chunks.
 
-use mooseng_types::{ChunkId, ChunkIndex, FileKind, InodeId};
+use std::collections::BTreeMap;
 
+use mooseng_types::{CellId, ChunkId, ChunkIndex, FileKind, InodeId};
+
+use crate::codec::v1::row::{Number, decode};
 use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
 
 /// Maximum chunks of one object removed per command, which bounds the delay of other commands.
 const CHUNKS_MAX: usize = 1024;
+/// The chunks per orphan that a shared scan reads at most. It also passes over those of files that stay.
+const SCANNED_PER_ORPHAN: usize = 4;
 
-/// Removes orphans, skipping objects that have a name. An orphan with very many chunks is removed over several
-/// commands.
+/// Removes orphans, skipping objects that have a name or that a staged round names again. An orphan with very many
+/// chunks is removed over several commands.
 pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Response {
+    let mut scanned = scan_neighbours(t, inodes);
     for &inode in inodes {
+        if super::install::is_expected(t, inode) || t.awaits_commit(inode) {
+            continue;
+        }
         if t.rows.contains(&key::orphan(inode)) {
-            reap(t, inode);
+            reap(t, inode, scanned.remove(&inode));
         } else if t.rows.contains(&key::linkable(inode)) {
             super::unnamed::abandon(t, inode);
-            reap(t, inode);
+            reap(t, inode, scanned.remove(&inode));
         }
     }
     Response::Done
 }
 
-fn reap(t: &mut Tables, inode: InodeId) {
+/// Returns the complete chunk lists of some of these objects. Neighbouring ids share one scan, because starting a scan
+/// costs a seek in every level of the store.
+fn scan_neighbours(t: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<ChunkId>> {
+    let mut lists = BTreeMap::new();
+    let are_neighbours = |a: &InodeId, b: &InodeId| a < b && a.raw() >> u8::BITS == b.raw() >> u8::BITS;
+    for group in inodes.chunk_by(are_neighbours).filter(|group| group.len() > 1) {
+        let (from, limit) = (key::file_chunks(group[0]), group.len() * SCANNED_PER_ORPHAN);
+        let read = |key: &[u8], value: &[u8]| {
+            (InodeId::from_raw(key::number_at(key, 1)), decode::<Number>(key, value).chunk())
+        };
+        let rows = t.rows.collect(&from[..from.len() - 1], &from, limit, read);
+        let cut_at = rows.get(limit - 1).map(|(inode, _)| inode);
+        for inode in group.iter().take_while(|inode| cut_at.is_none_or(|cut_at| *inode < cut_at)) {
+            let own =
+                rows[rows.partition_point(|row| row.0 < *inode)..].iter().take_while(|row| row.0 == *inode);
+            lists.insert(*inode, own.map(|row| row.1).collect());
+        }
+    }
+    lists
+}
+
+fn reap(t: &mut Tables, inode: InodeId, chunks: Option<Vec<ChunkId>>) {
     let Some(row) = t.inode(inode) else { return };
     if row.is_file() {
-        let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), CHUNKS_MAX + 1);
-        for &(_, chunk) in chunks.iter().take(CHUNKS_MAX) {
+        if t.is_shared() {
+            // A file that is partly reaped must not be linked back.
+            t.undisplace(inode);
+        }
+        let chunks = chunks.unwrap_or_else(|| {
+            let placed = t.chunks_from(inode, ChunkIndex::from_raw(0), CHUNKS_MAX + 1);
+            placed.into_iter().map(|(_, chunk)| chunk).collect()
+        });
+        for &chunk in chunks.iter().take(CHUNKS_MAX) {
             if let Some(row) = t.chunk(chunk) {
                 t.kill_chunk(chunk, row);
             }
@@ -50,10 +87,18 @@ fn reap(t: &mut Tables, inode: InodeId) {
     }
     super::acl::delete(t, inode, &row);
     super::lock::end_file(t, inode);
+    super::places::end_deletion(t, inode);
     t.rows.delete(&key::inode(inode));
     t.leave_class(row.class);
-    // An ordinary orphan never regains a name, so this row is written only once.
-    t.rows.delete_written_once(&key::orphan(inode));
+    if t.cell == CellId::ROOT {
+        // Only a round gives an ordinary orphan a name again, so here this row is written only once.
+        t.rows.delete_written_once(&key::orphan(inode));
+    } else {
+        t.rows.delete(&key::orphan(inode));
+    }
+    if row.is_dir() {
+        super::local::unmark(t, inode);
+    }
     t.counters.totals.inodes -= 1;
 }
 

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
+use super::places;
 use super::unlink::drop_name;
 use super::{DirChange, change_dir, create};
 use crate::inode::Dentry;
@@ -93,7 +94,7 @@ pub(crate) fn leaving_whiteout(
     (uid, gid): (u32, u32),
 ) -> Result<Response, FsError> {
     // Once the rename has succeeded, only the lack of an inode number could refuse the whiteout.
-    InodeId::of_cell(t.cell, t.counters.next_inode).ok_or(FsError::NoSpace)?;
+    t.own_inode(t.counters.next_inode)?;
     rename(t, stamp, old, new, mode)?;
     // Two names of one object both stay.
     if t.dentry(old.dir, old.name).is_none() {
@@ -115,7 +116,7 @@ fn replace(
         None => None,
         Some(existing) => {
             let row = t.need(existing.inode)?;
-            row.flags.check_unrestricted()?;
+            row.check_movable()?;
             match (is_dir(moved), row.is_dir()) {
                 (true, false) => return Err(FsError::NotDirectory),
                 (false, true) => return Err(FsError::IsDirectory),
@@ -124,7 +125,7 @@ fn replace(
             }
         }
     };
-    t.need(moved.inode)?.flags.check_unrestricted()?;
+    t.need(moved.inode)?.check_movable()?;
 
     let replaced_entries = i64::from(replaced.is_some());
     let replaced_dirs = i32::from(replaced.is_some() && is_dir(moved));
@@ -136,6 +137,7 @@ fn replace(
     let more = DirChange { entries: 1 - replaced_entries, subdirs: i32::from(is_dir(moved)) - replaced_dirs };
     change_dir(t, stamp, new.dir, more);
     put_moved(t, stamp, moved, new);
+    existing.into_iter().for_each(|existing| places::unlinked(t, existing.inode));
     Ok(Response::Done)
 }
 
@@ -147,8 +149,8 @@ fn exchange(
 ) -> Result<Response, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
     check_move(t, existing, new.dir, old.dir)?;
-    t.need(moved.inode)?.flags.check_unrestricted()?;
-    t.need(existing.inode)?.flags.check_unrestricted()?;
+    t.need(moved.inode)?.check_movable()?;
+    t.need(existing.inode)?.check_movable()?;
 
     let subdirs = i32::from(is_dir(existing)) - i32::from(is_dir(moved));
     change_dir(t, stamp, old.dir, DirChange { entries: 0, subdirs });
@@ -165,4 +167,5 @@ fn put_moved(t: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
     row.ctime = stamp;
     row.place_in(place.dir, t.format_version);
     t.put_inode(dentry.inode, &row);
+    places::moved(t, (dentry.inode, &row), place.dir, place.name);
 }

@@ -56,9 +56,20 @@ pub(crate) fn begin_reconcile(
         return Err(FsError::Io);
     }
 
-    row.granted = granted.next();
-    t.put_chunk(chunk, &row);
+    t.reserve_version(chunk, &mut row);
     Ok(Response::Done)
+}
+
+impl Tables {
+    /// Issues a version under which nothing is written, so that the chunk keeps its content tag.
+    pub(super) fn reserve_version(&mut self, chunk: ChunkId, row: &mut ChunkRow) {
+        let tag = self.tag_to_keep(chunk, row);
+        row.granted = row.granted.next();
+        self.put_chunk(chunk, row);
+        if let Some(tag) = tag {
+            self.set_content_tag(chunk, row, tag);
+        }
+    }
 }
 
 /// Commits this version, which makes copies without it stale.
@@ -74,6 +85,9 @@ pub(crate) fn end_reconcile(
         return Err(FsError::Stale);
     }
 
+    // Readers may get other bytes from now on, so the content tag changes.
+    t.record_pins(chunk, &row);
+    t.mark_chunk_changed(chunk, &row);
     row.committed = version;
     row.differs = false;
     // The chosen copy may be an older one that missed a punch.
@@ -99,18 +113,34 @@ pub(crate) fn reshape(
     if !is_untouched || !is_quiet || row.granted != version || row.is_uncommitted() {
         return Err(FsError::Stale);
     }
+    if t.is_layout_pinned(&row) {
+        return Err(FsError::Stale);
+    }
     if t.format_version < FormatVersion::CODES || layout.replicas(chunk).next().is_none() {
         return Err(FsError::Invalid);
     }
 
+    let tag = match &patch {
+        Some((patch, over)) => t.tag_to_keep(*patch, over),
+        None => t.tag_to_keep(chunk, &row),
+    };
     change_layout(t, &mut row, layout.clone())?;
     row.committed = version;
-    if let Some((patch, over)) = patch {
+    if let Some((_, over)) = &patch {
         row.valid_length = over.valid_length;
         row.holes.clone_from(&over.holes);
+    }
+    // The row is stored before it replaces the patch, so that snapshots see no change of the extent.
+    t.put_chunk(chunk, &row);
+    if let Some((patch, over)) = patch {
+        if let Some(birth) = tag.and_then(|_| t.birth(patch)) {
+            t.set_birth(chunk, birth);
+        }
         t.kill_patch(patch, over, chunk);
     }
-    t.put_chunk(chunk, &row);
+    if let Some(tag) = tag {
+        t.set_content_tag(chunk, &row, tag);
+    }
     Ok(Response::Done)
 }
 

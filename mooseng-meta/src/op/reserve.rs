@@ -1,8 +1,9 @@
 //! Inode number reservations for clients that create objects locally and report them later.
 
-use mooseng_types::{FormatVersion, FsError, InodeId, TimeNs};
+use mooseng_types::{ExportId, FormatVersion, FsError, InodeId, TimeNs};
 
-use crate::codec::v1::row::{Reserved, decode};
+use crate::codec::v1::row::{Number, Reserved, decode};
+use crate::confinement;
 use crate::key;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -20,8 +21,8 @@ const EXPIRED_MAX: usize = 16;
 /// Reserves the next range and expires some old reservations.
 pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
     let count = t.counters.next_inode.next_multiple_of(RESERVED_INODES);
-    let last = InodeId::of_cell(t.cell, count + RESERVED_INODES - 1);
-    let first = InodeId::of_cell(t.cell, count).filter(|_| last.is_some()).ok_or(FsError::NoSpace)?;
+    t.own_inode(count + RESERVED_INODES - 1)?;
+    let first = t.own_inode(count)?;
 
     t.counters.next_inode = count + RESERVED_INODES;
     let oldest = t.rows.collect(key::RESERVATIONS, &[], EXPIRED_MAX, |key, value| {
@@ -32,11 +33,25 @@ pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError
     let steady = t.clock.steady(stamp);
     for (key, at) in oldest {
         if steady.raw().saturating_sub(at.raw()) > expiry_ns {
-            t.rows.delete(&key);
+            delete(t, InodeId::from_raw(key::number_at(&key, 1)));
         }
     }
     put(t, first, Reserved { next: first, at: steady });
+    if let Some((_, confinement)) = t.context.confined {
+        t.rows.put(
+            &confinement::rows::reservation(first),
+            Number(confinement.export.raw().into()).encode().into(),
+        );
+    }
     Ok(Response::Inodes(first))
+}
+
+fn delete(t: &mut Tables, first: InodeId) {
+    t.rows.delete(&key::reservation(first));
+    let owner = confinement::rows::reservation(first);
+    if t.rows.contains(&owner) {
+        t.rows.delete(&owner);
+    }
 }
 
 fn put(t: &mut Tables, of: InodeId, reserved: Reserved) {
@@ -49,6 +64,20 @@ fn first_of(inode: InodeId) -> InodeId {
 
 /// The reservation that still contains `inode`; `ESTALE` if there is none.
 pub(crate) fn reservation_of(t: &Tables, inode: InodeId) -> Result<Reserved, FsError> {
+    reservation_for(t, inode, t.context.confined.map(|(_, confinement)| confinement.export))
+}
+
+/// Like `reservation_of`, for a session of this export, which may use only that export's reservations. Otherwise it could
+/// receive the data that another client writes to its own new file.
+pub(crate) fn reservation_for(
+    t: &Tables,
+    inode: InodeId,
+    export: Option<ExportId>,
+) -> Result<Reserved, FsError> {
+    let owner = || t.row(&confinement::rows::reservation(first_of(inode))).map(|Number(owner)| owner);
+    if export.is_some_and(|export| owner() != Some(export.raw().into())) {
+        return Err(FsError::Stale);
+    }
     let reserved: Option<Reserved> = t.row(&key::reservation(first_of(inode)));
     reserved.filter(|reserved| inode >= reserved.next).ok_or(FsError::Stale)
 }
@@ -61,7 +90,7 @@ pub(crate) fn take(t: &mut Tables, inode: InodeId) -> Result<InodeId, FsError> {
     if first_of(next) == first_of(inode) {
         put(t, inode, Reserved { next, ..reserved });
     } else {
-        t.rows.delete(&key::reservation(first_of(inode)));
+        delete(t, first_of(inode));
     }
     t.counters.totals.inodes += 1;
     Ok(inode)

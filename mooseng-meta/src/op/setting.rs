@@ -3,6 +3,7 @@
 use mooseng_types::tuning::{SETTING_NAME_MAX, SETTING_VALUE_MAX, SETTINGS_MAX};
 use mooseng_types::{FormatVersion, FsError};
 
+use super::security::POLICY_SETTINGS;
 use crate::key;
 use crate::response::Response;
 use crate::settings::NamedValues;
@@ -28,6 +29,9 @@ pub(crate) fn set(t: &mut Tables, name: &str, value: Option<&str>) -> Result<Res
     match values.0.is_empty() {
         true => t.rows.delete(&key::VALUES),
         false => t.rows.put(&key::VALUES, values.encode().into()),
+    }
+    if POLICY_SETTINGS.contains(&name) {
+        t.raise_policy_version();
     }
     Ok(Response::Done)
 }

@@ -2,6 +2,7 @@
 
 use mooseng_types::{FileKind, FormatVersion, FsError, InodeId, TimeNs};
 
+use super::places;
 use super::rename::Place;
 use super::{DirChange, change_dir};
 use crate::codec::v1::row::class::TrashRetention;
@@ -45,6 +46,7 @@ pub(crate) fn restore(
     }
 
     leave(t, inode, &trashed);
+    places::end_deletion(t, inode);
     row.nlink = if is_dir { 2 } else { 1 };
     row.ctime = stamp;
     row.place_in(name.dir, t.format_version);
@@ -66,7 +68,7 @@ pub(crate) fn purge(t: &mut Tables, inodes: &[InodeId]) -> Response {
     Response::Changed(purged)
 }
 
-fn leave(t: &mut Tables, inode: InodeId, trashed: &TrashRow) {
+pub(super) fn leave(t: &mut Tables, inode: InodeId, trashed: &TrashRow) {
     t.rows.delete(&key::trashed(inode));
     t.rows.delete(&key::trash_end(trashed.due(), inode));
 }

@@ -2,6 +2,7 @@
 
 use mooseng_types::{FileKind, FileName, FsError, InodeId, TimeNs};
 
+use super::places;
 use super::rename::Place;
 use super::{DirChange, change_dir, trash};
 use crate::inode::{Dentry, InodeRow};
@@ -33,6 +34,7 @@ pub(crate) fn unlink(
     t.delete_dentry(parent, name);
     drop_name(t, stamp, dentry.inode, row, Place { dir: parent, name });
     change_dir(t, stamp, parent, DirChange { entries: -1, subdirs: 0 });
+    places::unlinked(t, dentry.inode);
     Ok(Response::Done)
 }
 
@@ -45,7 +47,7 @@ pub(crate) fn rmdir(
 ) -> Result<Response, FsError> {
     let dentry = need_dentry(t, parent, name)?;
     let row = t.need_dir(dentry.inode)?;
-    row.flags.check_unrestricted()?;
+    row.check_movable()?;
     if row.size > 0 {
         return Err(FsError::NotEmpty);
     }
@@ -62,7 +64,10 @@ pub(super) fn drop_name(t: &mut Tables, stamp: TimeNs, inode: InodeId, mut row: 
     row.nlink = if row.is_dir() { 0 } else { row.nlink - 1 };
     row.ctime = stamp;
     t.put_inode(inode, &row);
-    if row.nlink == 0 && !trash::take(t, stamp, inode, &row, name) {
-        t.add_orphan(inode);
+    if row.nlink == 0 {
+        places::deleted(t, inode, name.dir);
+        if !trash::take(t, stamp, inode, &row, name) {
+            t.add_orphan(inode);
+        }
     }
 }

@@ -4,6 +4,7 @@ use mooseng_types::{FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
 use super::acl;
 use super::create::row_of;
+use super::places;
 use crate::inode::InodeRow;
 use crate::key;
 use crate::response::Response;
@@ -18,6 +19,7 @@ pub(crate) fn create(
     is_linkable: bool,
 ) -> Result<Response, FsError> {
     let dir = t.need_dir(parent)?;
+    t.check_accepts_objects(parent, &dir)?;
     dir.flags.check_mutable()?;
 
     let inode = t.new_inode()?;
@@ -26,6 +28,7 @@ pub(crate) fn create(
     let row = InodeRow { nlink: 0, flags, ..row_of(&attr, parent, dir.class) };
     t.join_class(row.class);
     t.put_inode(inode, &row);
+    places::deleted(t, inode, parent);
     if is_linkable {
         t.add_linkable(inode);
     } else {

@@ -27,7 +27,7 @@ pub(crate) struct Value<'a> {
 }
 
 /// Returns the bytes that a name takes in the name list.
-fn listed(name: &Bytes) -> u32 {
+pub(super) fn listed(name: &Bytes) -> u32 {
     u32::try_from(name.len() + 1).unwrap_or(u32::MAX)
 }
 

@@ -3,6 +3,7 @@
 use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, ReplicaId, ServerId};
 
 use crate::chunk::ChunkRow;
+use crate::chunk_reservation::{ChunkReservation, position_of};
 use crate::codec::v1::row::chunk::DeadChunk;
 use crate::codec::v1::row::decode;
 use crate::key;
@@ -78,6 +79,19 @@ impl MetaState {
         self.tables.rows.contains(&key::dead_chunk(chunk))
     }
 
+    /// Returns the reservation that begins with this id.
+    #[must_use]
+    pub fn chunk_reservation(&self, first: ChunkId) -> Option<ChunkReservation> {
+        self.tables.chunk_reservation(first)
+    }
+
+    /// Whether a session may still commit this reserved id, so that its copies must stay.
+    #[must_use]
+    pub fn is_reserved(&self, chunk: ChunkId) -> bool {
+        let (first, position) = position_of(chunk);
+        self.chunk_reservation(first).is_some_and(|row| row.is_open(position))
+    }
+
     /// Whether this state has issued this chunk id of its cell. An id that it has not issued belongs to a later state.
     #[must_use]
     pub fn has_issued(&self, chunk: ChunkId) -> bool {
@@ -87,6 +101,9 @@ impl MetaState {
     /// Returns the approximate length of a full copy of the chunk.
     #[must_use]
     pub fn copy_length(&self, row: &ChunkRow) -> u64 {
+        if row.is_detached() {
+            return row.valid_length.into();
+        }
         let size = self.tables.inode(row.inode).map_or(0, |file| file.size);
         u64::from(row.valid_length).min(size.saturating_sub(row.index.start()))
     }

@@ -5,6 +5,7 @@ use mooseng_types::{
 };
 
 use crate::chunk::ChunkRow;
+use crate::detached::DetachedGoal;
 use crate::inode::InodeRow;
 use crate::key;
 use crate::state::MetaState;
@@ -34,20 +35,52 @@ impl MetaState {
         (class.raw() != 0).then(|| self.tables.objects_of(class))
     }
 
+    /// Returns the number of objects in each class that has any, except the default class.
+    #[must_use]
+    pub fn class_objects(&self) -> Vec<(ClassId, u64)> {
+        let classes = self.tables.rows.collect(b"z", &[], usize::MAX, |key, _| key::class_at(key));
+        classes.into_iter().map(|class| (class, self.tables.objects_of(class))).collect()
+    }
+
     /// Returns an object's class.
     pub fn class_of(&self, inode: InodeId) -> Result<ClassId, FsError> {
         self.tables.need(inode).map(|row| row.class)
     }
 
     /// Returns the class whose goals apply to an object. For a missing object, or at format versions without classes,
-    /// this is the default from the settings. Returns `None` before settings exist.
+    /// this is the default from the settings. In a cell with a home region, the goals are [confined](Goal::within) to it.
+    /// Returns `None` before settings exist.
     #[must_use]
     pub fn class_for(&self, inode: InodeId) -> Option<StorageClass> {
         let class = self.tables.inode(inode).map(|row| row.class).unwrap_or(ClassId::from_raw(0));
-        self.class(class).or_else(|| self.class(ClassId::from_raw(0))).or_else(|| {
+        self.class_or_default(class)
+    }
+
+    /// Like [`Self::class_for`], given a class that may have been removed.
+    #[must_use]
+    pub fn class_or_default(&self, class: ClassId) -> Option<StorageClass> {
+        let class = self.class(class).or_else(|| self.class(ClassId::from_raw(0))).or_else(|| {
             let name = ClassName::parse("default").ok()?;
             Some(StorageClass::new(name, Goal::any(self.settings()?.copies)))
-        })
+        })?;
+        Some(self.at_home(class))
+    }
+
+    /// Returns a class as it applies in this cell.
+    #[must_use]
+    pub fn at_home(&self, class: StorageClass) -> StorageClass {
+        let home = self.home_region();
+        if home.is_empty() {
+            return class;
+        }
+        let within = |goal: Goal| goal.within(home);
+        StorageClass {
+            keep: within(class.keep),
+            create: class.create.map(within),
+            archive: class.archive.map(within),
+            trash: class.trash.map(within),
+            ..class
+        }
     }
 
     /// Returns the class of a file's written content, and the state whose goal currently applies.
@@ -89,6 +122,9 @@ impl MetaState {
     }
 
     fn goal_of_class(&self, row: &ChunkRow, now: TimeNs) -> Option<(Goal, Strictness)> {
+        if let Some(goal) = row.detached_goal() {
+            return self.goal_of_detached(row, goal);
+        }
         let (class, state) = self.class_in_use(row.inode, now)?;
         let strictness = class.strictness;
         if let Some(code) = row.layout.code() {
@@ -104,6 +140,20 @@ impl MetaState {
         let encoded_bytes: u64 = (1..=code.shards()).map(|index| code.shard_length(index, length)).sum();
         let saves_space = encoded_bytes < length * replicated.copies().len() as u64;
         Some((if is_idle && saves_space { goal.clone() } else { replicated }, strictness))
+    }
+
+    /// A detached chunk is neither encoded nor decoded: it is short-lived, and a patch may depend on its shards.
+    fn goal_of_detached(&self, row: &ChunkRow, goal: DetachedGoal) -> Option<(Goal, Strictness)> {
+        let DetachedGoal::Class(class) = goal else {
+            return Some((Goal::any(1).within(self.home_region()), Strictness::default()));
+        };
+        let class = self.class_or_default(class)?;
+        let Some(code) = row.layout.code() else {
+            return Some((class.keep.while_written(), class.strictness));
+        };
+        let mut explicit = ClassState::ALL.into_iter().filter_map(|state| class.explicit_goal(state));
+        let goal = explicit.find(|goal| goal.code() == Some(code)).cloned();
+        Some((goal.unwrap_or_else(|| Goal::any_shards(code).within(self.home_region())), class.strictness))
     }
 
     /// Whether a file has been unchanged long enough for its chunks to be erasure-coded.

@@ -31,6 +31,12 @@ impl MetaState {
         })
     }
 
+    /// Returns the last recorded state of a subject, unless it is the default.
+    #[must_use]
+    pub fn event_subject(&self, subject: &str) -> Option<String> {
+        self.tables.row(&key::event_subject(subject)).map(|StoredState(state)| state)
+    }
+
     /// Returns the last recorded state of each subject that is not in its default state.
     #[must_use]
     pub fn event_subjects(&self) -> BTreeMap<String, String> {

@@ -3,6 +3,7 @@
 use mooseng_types::{StorageClass, Topology};
 
 use crate::chunk::ChunkRow;
+use crate::chunk_reservation::{ChunkReservation, SessionReservations};
 use crate::codec::CodecError;
 use crate::codec::v1::row::chunk::DeadChunk;
 use crate::codec::v1::row::event::{StoredEvent, StoredState};
@@ -40,6 +41,8 @@ const TABLES: &[(&[u8], Decoder)] = &[
     (key::EVENTS, decodes::<StoredEvent>),
     (key::EVENT_SUBJECTS, decodes::<StoredState>),
     (key::RESERVATIONS, decodes::<Reserved>),
+    (key::CHUNK_RESERVATIONS, decodes::<ChunkReservation>),
+    (key::SESSION_RESERVATIONS, decodes::<SessionReservations>),
     (key::JOIN_TOKENS, decodes::<JoinToken>),
     (&key::INDEXED, decodes::<Indexed>),
     (&key::VALUES, decodes::<NamedValues>),

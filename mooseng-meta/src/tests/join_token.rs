@@ -10,7 +10,7 @@ const HOUR_S: i64 = 3600;
 
 fn token(id: u64, uses_max: u32, created_s: i64) -> JoinToken {
     let [created, expires] = [created_s, created_s + HOUR_S].map(|at| TimeNs::from_timespec(at, 0));
-    JoinToken { id, roles: 7, created, expires, uses_max, revoked: false, uses: Vec::new() }
+    JoinToken { id, roles: 7, export: 0, created, expires, uses_max, revoked: false, uses: Vec::new() }
 }
 
 fn redeem(id: u64, machine: u8, master: u16) -> TokenCommand {
@@ -70,4 +70,15 @@ fn row_matches_golden_bytes() {
     let row = JoinToken { created, expires, uses: vec![used], ..token(300, 5, 0) }.encode();
     let head = [1, 0xac, 2, 7, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 0, 0, 0, 5, 0, 1];
     assert_eq!(row, [&head[..], &[9; 32], &[1, b'h', 2]].concat());
+}
+
+#[test]
+fn token_keeps_its_export_from_format_version_18() {
+    let (mut world, confined) = (world(), JoinToken { roles: 4, export: 300, ..token(1, 1, 0) });
+    world.refused(FsError::NotSupported, TokenCommand::Create(confined.clone()));
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::SECURITY });
+    world.done(TokenCommand::Create(confined.clone()));
+    world.refused(FsError::Exists, TokenCommand::Create(JoinToken { export: 0, ..confined.clone() }));
+    assert_eq!(confined.encode()[..5], [1, 1, 0x84, 0xac, 2]);
+    assert_eq!(world.state.join_token(1), Some(confined));
 }

@@ -427,3 +427,24 @@ fn orphan_is_writable_and_reaped_in_bounded_steps() {
     assert_eq!(check(&world.state), []);
     assert_eq!(world.state.tables.rows.collect(b"x", &[], 9, |_, _| ()).len(), 0);
 }
+
+#[test]
+fn orphans_reaped_together_lose_all_their_chunks_and_no_others() {
+    let (mut world, _) = world();
+    let mut kept = 0;
+    for number in 0..600 {
+        let file = world.make(ROOT, &number.to_string(), FileKind::File);
+        // A long list ends a shared scan within an orphan, or within a file that stays.
+        let chunks = if number == 100 || number == 301 { 900 } else { number % 3 };
+        (0..chunks).for_each(|index| _ = world.grant(file, index));
+        if number % 7 == 0 {
+            kept += u64::from(chunks);
+        } else {
+            world.done(World::unlink(ROOT, &number.to_string()));
+        }
+    }
+    world.flush();
+    world.done(RepairCommand::ReapOrphans { inodes: world.state.orphans(usize::MAX) });
+    assert_eq!((world.state.totals().chunks, world.state.orphans(1)), (kept, Vec::new()));
+    assert_eq!(check(&world.state), []);
+}

@@ -1,5 +1,6 @@
 //! Compares the state machine with the naive model and with another replica.
 
+mod snapshot;
 mod strategies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -292,7 +293,7 @@ impl Replica {
             Event::Flushed => self.finish_flush(),
             Event::SentAgain => {
                 let second = self.apply(entry);
-                prop_assert_eq!(second, again(response));
+                prop_assert_eq!(second, self.replayed(response));
             }
             Event::Restart => {
                 self.finish_flush();
@@ -302,6 +303,12 @@ impl Replica {
             }
         }
         Ok(())
+    }
+
+    /// Returns a reply as this replica's format version stores it.
+    fn replayed(&self, response: &Response) -> Response {
+        let has_classes = self.world.state.format_version() >= FormatVersion::PACKED;
+        if has_classes { again(response) } else { again(response).without_classes() }
     }
 
     /// Everything that replicas must agree on.
@@ -387,7 +394,7 @@ proptest! {
             prop_assert_eq!(&response, &other);
             if response != Response::Refused(FsError::LeaseHeld) {
                 let stored = busy.world.state.stored_response(entry.request.unwrap().id);
-                prop_assert_eq!(stored, Some(again(&response)));
+                prop_assert_eq!(stored, Some(busy.replayed(&response)));
             }
             busy.handle(event, entry, &response)?;
             if matches!(event, Event::SentAgain) {

@@ -17,6 +17,7 @@ mod tag {
     pub(super) const CLASS: u8 = 7;
     pub(super) const CHANGED: u8 = 8;
     pub(super) const INODES: u8 = 9;
+    pub(super) const CHUNKS: u8 = 10;
     pub(super) const DELEGATED: u8 = 20;
 }
 
@@ -62,6 +63,10 @@ impl Response {
             Self::Inodes(first) => {
                 w.u8(tag::INODES);
                 w.inode(*first);
+            }
+            Self::Chunks(first) => {
+                w.u8(tag::CHUNKS);
+                w.chunk(*first);
             }
             Self::Class(class) => {
                 w.u8(tag::CLASS);
@@ -115,6 +120,7 @@ impl Response {
                 attr: attr(r)?,
             }),
             tag::INODES => Self::Inodes(r.inode()?),
+            tag::CHUNKS => Self::Chunks(r.chunk()?),
             tag::CLASS => Self::Class(ClassId::from_raw(r.narrow()?)),
             tag::CHANGED => Self::Changed(r.narrow()?),
             tag::REFUSED => Self::Refused(FsError::from_code(r.narrow()?)),

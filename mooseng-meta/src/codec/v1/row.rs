@@ -10,11 +10,21 @@
 //! 82 flags u8 | option var allocated bytes | end of format 3, which is used only if either is set
 //! ```
 
+mod cell;
 pub(crate) mod chunk;
+mod chunk_reservation;
 pub(crate) mod class;
 pub(crate) mod event;
+pub(crate) mod export;
 mod join_token;
+mod members;
+mod mirror;
+pub(crate) mod pin;
 mod region;
+mod role;
+mod security;
+mod shared;
+mod snapshot;
 mod trash;
 
 use bytes::Bytes;

@@ -6,10 +6,18 @@ use super::{FORMAT, RowValue, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::join_token::{JoinToken, TokenUse};
 
+/// Set in the roles if an export's id follows them.
+const HAS_EXPORT: u8 = 0x80;
+
 impl Writer {
     pub(crate) fn join_token(&mut self, token: &JoinToken) {
         self.var(token.id);
-        self.u8(token.roles);
+        if token.export == 0 {
+            self.u8(token.roles);
+        } else {
+            self.u8(token.roles | HAS_EXPORT);
+            self.var(token.export.into());
+        }
         self.time(token.created);
         self.time(token.expires);
         self.var(token.uses_max.into());
@@ -26,9 +34,15 @@ impl Writer {
 
 impl Reader<'_> {
     pub(crate) fn join_token(&mut self) -> Result<JoinToken, CodecError> {
+        let (id, roles) = (self.var()?, self.u8()?);
+        let export = if roles & HAS_EXPORT == 0 { 0 } else { self.narrow()? };
+        if roles & HAS_EXPORT != 0 && export == 0 {
+            return Err(CodecError::Value("export"));
+        }
         Ok(JoinToken {
-            id: self.var()?,
-            roles: self.u8()?,
+            id,
+            roles: roles & !HAS_EXPORT,
+            export,
             created: self.time()?,
             expires: self.time()?,
             uses_max: self.narrow()?,

@@ -357,6 +357,9 @@ fn file_commands() -> impl Strategy<Value = Command> {
         (inodes(), any::<u32>(), any::<bool>(), payload()).prop_map(|(inode, offset, append, data)| {
             ContentCommand::WriteInline { inode, offset, append, data }.into()
         }),
+        (sessions(), inodes(), chunks(), any::<u32>()).prop_map(|(session, inode, chunk, length)| {
+            ContentCommand::CommitPacked { session, inode, chunk, length }.into()
+        }),
         (sessions(), inodes(), vec(indexes(), 0..5)).prop_map(|(session, inode, indexes)| {
             ContentCommand::ReleaseLease { session, inode, indexes }.into()
         }),
@@ -452,6 +455,7 @@ pub(crate) fn responses() -> impl Strategy<Value = Response> {
         any::<u16>().prop_map(|raw| Response::Class(ClassId::from_raw(raw))),
         any::<u32>().prop_map(Response::Changed),
         inodes().prop_map(Response::Inodes),
+        chunks().prop_map(Response::Chunks),
         (0u32..30).prop_map(|code| Response::Refused(FsError::from_code(code))),
     ];
     prop_oneof![9 => one.clone(), 1 => vec(one, 0..5).prop_map(Response::Batch)]

@@ -1,0 +1,56 @@
+//! Checks the cell map against the directories, and a cell against its own state.
+
+use mooseng_types::{InodeFlags, InodeId};
+
+use super::Findings;
+use crate::cells::Junction;
+
+pub(super) fn check(findings: &mut Findings<'_>) {
+    let map = findings.state.cell_map();
+    for cell in map.cells.values() {
+        let id = cell.id;
+        let is_attached =
+            map.junction_of(id).is_some_and(|junction| u16::from(cell.slot) < junction.next_slot);
+        findings
+            .require(is_attached, || format!("{id} has no junction, or its slot would be assigned again"));
+        let is_alone = map.cells_of(cell.junction).all(|other| other.id == id || other.slot != cell.slot);
+        findings.require(is_alone, || format!("{id} shares its slot with another cell"));
+        let is_issued = id.raw() <= map.last_id && !map.was_removed(id);
+        findings
+            .require(is_issued, || format!("{id} is recorded as removed, or its id would be issued again"));
+    }
+    for junction in map.junctions.values() {
+        check_junction(findings, junction);
+    }
+    let pinned = map.pinned();
+    let is_linked = |inode| map.junction_at(inode).is_some_and(|junction| map.is_linked(junction.id));
+    let disagrees = |inode: InodeId, flags: InodeFlags| {
+        let is_pinned = pinned.contains(&inode);
+        flags.has(InodeFlags::PINNED) != is_pinned
+            || flags.has(InodeFlags::JUNCTION) != (is_pinned && is_linked(inode))
+    };
+    let wrong = findings.inodes.iter().filter(|(inode, row)| disagrees(**inode, row.flags));
+    for inode in wrong.map(|(&inode, _)| inode).collect::<Vec<_>>() {
+        findings.require(false, || format!("the flags of {inode} and the cell map disagree"));
+    }
+    // A member that leaves a shared directory is sealed with its files.
+    let is_sealed = findings.state.cell_state().is_sealed && findings.state.members().is_none();
+    findings
+        .require(!is_sealed || findings.inodes.len() <= 1, || "the cell is sealed but not empty".to_owned());
+}
+
+fn check_junction(findings: &mut Findings<'_>, junction: &Junction) {
+    let (t, id) = (&findings.state.tables, junction.id.raw());
+    let leads_there = junction.pinned().zip(&junction.components).all(|(parent, component)| {
+        t.dentry(parent, &component.name).is_some_and(|dentry| dentry.inode == component.inode)
+    });
+    findings
+        .require(leads_there, || format!("the path of junction {id} does not lead to {}", junction.inode));
+    let rdev = if t.cell_map.is_linked(junction.id) { id.into() } else { 0 };
+    let is_intact =
+        t.inode(junction.inode).is_some_and(|row| row.is_dir() && row.size == 0 && row.rdev == rdev);
+    findings.require(is_intact, || format!("{} is not the empty directory of junction {id}", junction.inode));
+    let has_primary =
+        t.cell_map.cells_of(junction.id).any(|cell| junction.primary.is_none_or(|it| it == cell.id));
+    findings.require(has_primary, || format!("junction {id} has no cell that accepts writes"));
+}

@@ -1,0 +1,30 @@
+//! Checks that the staged rows and the marks of rounds exist only while they are needed.
+
+use std::collections::BTreeSet;
+
+use super::{Findings, Object, each};
+use crate::key;
+
+pub(super) fn check(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    let sources = state.sources();
+    let is_installing = sources.iter().any(|(_, source)| source.is_installing());
+    for inode in std::mem::take(&mut findings.unnamed) {
+        findings.require(is_installing && findings.inodes.contains_key(&inode), || {
+            format!("{inode} awaits a name, but it does not exist or no round is being installed")
+        });
+    }
+    let mut staged = BTreeSet::new();
+    each(state, key::install::STAGED, |key, _| {
+        staged.insert(key::install::source_at(key));
+    });
+    for cell in staged {
+        let has_round = sources.iter().any(|(id, source)| *id == cell && source.round.is_some());
+        findings.require(has_round, || format!("records of {cell} are staged, but it has no round"));
+    }
+    each(state, key::install::LOCAL, |key, _| {
+        let inode = key::install::inode_at(key);
+        let is_directory = findings.inodes.get(&inode).is_some_and(Object::is_dir);
+        findings.require(is_directory, || format!("{inode} is marked as local-only but is not a directory"));
+    });
+}

@@ -1,0 +1,70 @@
+//! Checks pins, pending clones and stored content tags.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mooseng_types::ChunkId;
+
+use super::{Findings, each};
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::{Number, decode};
+use crate::key::pin as key;
+use crate::pin::Pin;
+use crate::snapshot::SnapshotId;
+
+/// Returns the detached chunks that snapshots own.
+pub(super) fn check(findings: &mut Findings<'_>, chunks: &BTreeMap<ChunkId, ChunkRow>) -> BTreeSet<ChunkId> {
+    let state = findings.state;
+    let (mut references, mut bytes) = (BTreeMap::<u64, u64>::new(), BTreeMap::<u64, u64>::new());
+    let mut owned = BTreeSet::new();
+    each(state, key::PINS, |key, value| {
+        let (snapshot, at) = (key::number(key), key::extent(key));
+        let total = bytes.entry(snapshot).or_default();
+        let (extent, is_in_place) = match decode(key, value) {
+            Pin::Preserved(extent) => {
+                *total += u64::from(extent.valid_length);
+                *references.entry(extent.chunk.raw()).or_default() += 1;
+                owned.insert(extent.chunk);
+                owned.extend(extent.below.as_ref().map(|(below, _)| below.chunk));
+                let is_detached = chunks.get(&extent.chunk).is_some_and(ChunkRow::is_detached);
+                (extent, is_detached)
+            }
+            Pin::Shared(extent) if state.snapshots().is_open(SnapshotId::from_raw(snapshot)) => {
+                let row = chunks.get(&extent.chunk).filter(|row| row.lease.is_none());
+                (extent, row.is_some_and(|row| (row.inode, row.index) == at))
+            }
+            Pin::Shared(_) | Pin::Released => return,
+        };
+        let row = chunks.get(&extent.chunk).filter(|row| is_in_place && !row.is_uncommitted());
+        let below = extent.below.as_ref().map(|(below, _)| below.chunk);
+        findings.require(row.is_some_and(|row| row.below.as_ref().map(|it| it.chunk) == below), || {
+            format!(
+                "snapshot {snapshot} pins {} {:?} in {}, which does not hold it",
+                at.0, at.1, extent.chunk
+            )
+        });
+    });
+    for (prefix, counted, what) in
+        [(key::REFERENCES, references, "pins per chunk"), (key::PRESERVED_BYTES, bytes, "bytes per snapshot")]
+    {
+        let count = |key: &[u8], value: &[u8]| (key::number(key), decode::<Number>(key, value).0);
+        let mut stored: BTreeMap<_, _> =
+            state.tables.rows.collect(prefix, &[], usize::MAX, count).into_iter().collect();
+        // A sweep may have removed a snapshot's last pin, but not yet its total.
+        stored.retain(|id, count| *count > 0 || counted.contains_key(id));
+        findings.require(stored == counted, || format!("the stored numbers of {what} do not match the pins"));
+    }
+    for (_, clone) in state.pending_clones(usize::MAX) {
+        let is_new = chunks.get(&clone.chunk).is_some_and(|row| row.is_detached() && row.is_uncommitted());
+        findings.require(is_new, || format!("{} is being cloned into, but is not a new chunk", clone.chunk));
+        owned.insert(clone.chunk);
+    }
+    for table in [key::CONTENT_TAGS, key::BIRTH_SNAPSHOTS] {
+        each(state, table, |key, _| {
+            let chunk = ChunkId::from_raw(key::number(key));
+            findings.require(chunks.contains_key(&chunk), || {
+                format!("{chunk} has a content tag or birth but does not exist")
+            });
+        });
+    }
+    owned
+}

@@ -1,0 +1,120 @@
+//! Checks that the map of a shared directory, its indexes and the tree agree.
+
+use std::collections::BTreeSet;
+
+use mooseng_types::{FileKind, FileName, InodeId};
+
+use super::{Findings, each};
+use crate::codec::v1::row::decode;
+use crate::crdt::{PathKey, is_conflict_name};
+use crate::inode::Dentry;
+use crate::key::{self, shared as keys};
+use crate::shared::{self, PathRow, SharedCounts};
+use crate::state::MetaState;
+
+pub(super) fn check(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    if !state.is_shared() {
+        return;
+    }
+    let (mut counts, mut pending, mut hashes, mut bound) = (SharedCounts::default(), 0, 0, BTreeSet::new());
+    each(state, keys::PATHS, |key, value| {
+        let (Some(path), row) = (keys::parse_path(key), decode::<PathRow>(key, value)) else {
+            return findings.require(false, || format!("{} is not a path", key.escape_ascii()));
+        };
+        counts.conflicts += u64::from(row.has_conflict());
+        counts.tombstones += u64::from(row.entry.is_tombstone());
+        pending += u64::from(!row.is_materialized(&path));
+        check_indexes(findings, &path, &row);
+        if !shared::is_root(&path) {
+            hashes += u64::from(has_hash(&row));
+            bound.extend(row.inodes());
+            check_inodes(findings, &path, &row);
+        }
+    });
+    findings.require(counts == state.shared_counts(), || {
+        format!("the map has {counts:?}, but the counters are {:?}", state.shared_counts())
+    });
+    for (table, wanted) in [
+        (keys::CONFLICTS, counts.conflicts),
+        (keys::TOMBSTONES, counts.tombstones),
+        (keys::PENDING, pending),
+        (keys::HASHES, hashes),
+        (keys::BINDINGS, bound.len() as u64),
+    ] {
+        let mut found = 0;
+        each(state, table, |_, _| found += 1);
+        findings.require(found == wanted, || {
+            format!("index {} has {found} rows, but the map implies {wanted}", table.escape_ascii())
+        });
+    }
+    check_names(findings, bound);
+    each(state, keys::DISPLACED, |key, _| {
+        let inode = keys::inode_at(key);
+        let is_orphan = findings.is_file(inode) && state.tables.rows.contains(&key::orphan(inode));
+        findings.require(is_orphan, || format!("{inode} is displaced, but is not an orphaned file"));
+    });
+}
+
+fn has_hash(row: &PathRow) -> bool {
+    row.directory.is_some() || row.entry.directory_attributes().is_some()
+}
+
+fn describe(path: &PathKey) -> String {
+    format!("path {} in {:032x}", path.name.as_bytes().escape_ascii(), u128::from_be_bytes(path.parent.0))
+}
+
+fn check_indexes(findings: &mut Findings<'_>, path: &PathKey, row: &PathRow) {
+    let t = &findings.state.tables;
+    let is_listed = |table| t.rows.contains(&keys::path(table, path));
+    let is_indexed = is_listed(keys::CONFLICTS) == row.has_conflict()
+        && is_listed(keys::TOMBSTONES) == row.entry.is_tombstone()
+        && is_listed(keys::PENDING) != row.is_materialized(path)
+        && (!has_hash(row) || t.path_by_hash(shared::hash_of(path)).as_ref() == Some(path));
+    findings.require(is_indexed, || format!("the indexes disagree with {}", describe(path)));
+    findings.require(!is_conflict_name(path.name.as_bytes()), || format!("{} is reserved", describe(path)));
+    let known = t.known_vector();
+    let mut own = row
+        .entry
+        .seen()
+        .dots()
+        .iter()
+        .filter(|dot| (dot.actor.cell, dot.actor.epoch) == (t.cell, findings.state.membership().epoch));
+    let is_issued = own.all(|dot| known.covers(*dot));
+    findings.require(is_issued, || format!("{} has a dot that would be issued again", describe(path)));
+}
+
+/// Checks that each version has an inode of its type, which has the recorded name.
+fn check_inodes(findings: &mut Findings<'_>, path: &PathKey, row: &PathRow) {
+    let state = findings.state;
+    let files = row.entry.versions().iter().filter(|version| !version.is_directory());
+    let is_complete =
+        files.clone().count() == row.files.len() && (row.directory.is_some() || !row.entry.has_directory());
+    findings.require(is_complete, || format!("the versions and inodes of {} differ", describe(path)));
+    let directory = row.directory.map(|inode| (&path.name, Dentry { inode, kind: FileKind::Directory }));
+    findings.require(directory.is_none_or(|(name, dentry)| is_named(state, path, name, dentry)), || {
+        format!("the directory of {} lacks its name", describe(path))
+    });
+    for version in files {
+        let is_placed = row.placed(version.dot).is_some_and(|file| {
+            is_named(state, path, file.name(path), Dentry { inode: file.inode, kind: version.kind })
+        });
+        findings.require(is_placed, || format!("{:?} of {} lacks its name", version.dot, describe(path)));
+    }
+}
+
+fn is_named(state: &MetaState, path: &PathKey, name: &FileName, wanted: Dentry) -> bool {
+    let t = &state.tables;
+    t.directory_at(path.parent).and_then(|parent| t.dentry(parent, name)) == Some(wanted)
+        && t.path_of(wanted.inode).as_ref() == Some(path)
+}
+
+/// Checks that each directory entry is the only name of an inode of the map.
+fn check_names(findings: &mut Findings<'_>, mut bound: BTreeSet<InodeId>) {
+    each(findings.state, b"d", |key, value| {
+        findings.require(bound.remove(&decode::<Dentry>(key, value).inode), || {
+            let parent = InodeId::from_raw(key::number_at(key, 1));
+            format!("entry {} of {parent} is not in the map", key::dentry_name(key).escape_ascii())
+        });
+    });
+}

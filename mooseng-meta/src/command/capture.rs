@@ -1,0 +1,85 @@
+//! Runs a client's command in a shared cell: checks the restrictions first, and updates the map afterwards.
+
+use mooseng_types::{FsError, TimeNs};
+
+use super::{AttrCommand, ClassCommand, Command, ContentCommand, NameCommand, RenameMode, TrashCommand};
+use crate::journal::Journal;
+use crate::op::shared::{self, limits};
+use crate::response::Response;
+use crate::tables::Tables;
+
+impl Command {
+    /// Executes the command in a shared cell.
+    pub(super) fn run_captured(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+        let journal = self.new_journal();
+        if matches!(journal, Journal::Off) || !matches!(t.journal, Journal::Off) {
+            return self.dispatch(t, stamp);
+        }
+        self.check_shared(t)?;
+        t.journal = journal;
+        let mut result = self.dispatch(t, stamp);
+        // Even a refused command may have created `lost+found`.
+        let journal = std::mem::take(&mut t.journal);
+        shared::record(t, journal);
+
+        let attr = match &mut result {
+            Ok(Response::Grant(grant)) => {
+                // The holder overwrites committed bytes in place, and may never commit.
+                if t.chunk(grant.chunk).is_some_and(|row| !row.is_uncommitted()) {
+                    shared::record_edit(t, grant.attr.inode);
+                }
+                &mut grant.attr
+            }
+            Ok(Response::Attr(attr)) => attr,
+            _ => return result,
+        };
+        if attr.nlink == 0 {
+            // The file may have been linked back.
+            attr.nlink = t.inode(attr.inode).map_or(0, |row| row.nlink);
+        }
+        result
+    }
+
+    fn new_journal(&self) -> Journal {
+        match self {
+            Self::Name(_) | Self::Trash(TrashCommand::Restore { .. }) => Journal::Names(Vec::new()),
+            Self::Own(delegated) => delegated.change().new_journal(),
+            Self::Attr(AttrCommand::SetAccessTime { .. })
+            | Self::Content(ContentCommand::ReleaseLease { .. }) => Journal::Off,
+            Self::Attr(_) | Self::Content(_) | Self::Class(ClassCommand::Set { .. }) => {
+                Journal::Objects(Vec::new())
+            }
+            // The changes inside these are captured when they run.
+            Self::Batch(_) | Self::Late(_) | Self::Lock(_) => Journal::Off,
+            Self::Repair(_) | Self::Cluster(_) | Self::Class(_) | Self::Trash(_) => Journal::Off,
+        }
+    }
+
+    fn check_shared(&self, t: &Tables) -> Result<(), FsError> {
+        match self {
+            Self::Own(delegated) => delegated.change().check_shared(t),
+            Self::Name(NameCommand::Create { name, .. })
+            | Self::Trash(TrashCommand::Restore { name, .. }) => limits::check_name(name),
+            Self::Name(NameCommand::Link { inode, new_name, .. }) => {
+                limits::check_link(t, *inode).and(limits::check_name(new_name))
+            }
+            Self::Name(NameCommand::Rename { parent, name, new_parent, new_name, mode }) => {
+                let (old, new) = ((*parent, name), (*new_parent, new_name));
+                if *mode == RenameMode::Replace && limits::replaces_file(t, old, new) {
+                    return Ok(());
+                }
+                limits::check_move(t, old, new)?;
+                if *mode == RenameMode::Exchange { limits::check_move(t, new, old) } else { Ok(()) }
+            }
+            Self::Name(NameCommand::Whiteout { parent, name, new_parent, new_name, .. }) => {
+                limits::check_name(name)?;
+                limits::check_move(t, (*parent, name), (*new_parent, new_name))
+            }
+            Self::Attr(AttrCommand::SetXattr { inode, name, value, .. }) => {
+                limits::check_xattr(t, *inode, name, value)
+            }
+            Self::Attr(AttrCommand::SetAcl { value, .. }) => limits::check_acl(value),
+            _ => Ok(()),
+        }
+    }
+}

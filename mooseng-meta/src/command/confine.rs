@@ -1,0 +1,92 @@
+//! The commands that support confined sessions, and the running of those sessions' own commands.
+
+use mooseng_types::{FileName, FsError, InodeId, SessionId, TimeNs};
+
+use super::admit::Admission;
+use super::{ClusterCommand, Command, tag};
+use crate::codec::{CodecError, Reader, Writer};
+use crate::confinement::Confinement;
+use crate::op::view::View;
+use crate::op::{confine, places};
+use crate::response::Response;
+use crate::tables::Tables;
+
+/// What the leader logs before it serves a request of a confined client.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ConfineCommand {
+    /// Sets the confinement under which a session's later commands run.
+    Session {
+        /// The session. The command has no effect if it has ended.
+        session: SessionId,
+        /// Its confinement. One of an earlier generation than the current one is ignored.
+        confinement: Confinement,
+    },
+    /// Records the directory of objects whose inodes do not.
+    RecordLinks {
+        /// The directory.
+        directory: InodeId,
+        /// Its entries. Those that are gone or need no record are skipped.
+        names: Vec<FileName>,
+    },
+}
+
+impl From<ConfineCommand> for Command {
+    fn from(command: ConfineCommand) -> Self {
+        ClusterCommand::Confine(command).into()
+    }
+}
+
+impl ConfineCommand {
+    pub(super) fn run(&self, t: &mut Tables) -> Response {
+        match self {
+            Self::Session { session, confinement } => confine::confine(t, *session, *confinement),
+            Self::RecordLinks { directory, names } => places::record(t, *directory, names),
+        }
+        Response::Done
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        match self {
+            Self::Session { session, confinement } => {
+                w.u8(tag::CONFINE_SESSION);
+                w.session(*session);
+                confinement.write(w);
+            }
+            Self::RecordLinks { directory, names } => {
+                w.u8(tag::RECORD_LINKS);
+                w.inode(*directory);
+                w.each(names, Writer::name);
+            }
+        }
+    }
+
+    /// Decodes the command with one of this family's tags.
+    pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
+        match tag {
+            tag::CONFINE_SESSION => {
+                Ok(Self::Session { session: r.session()?, confinement: Confinement::read(r)? })
+            }
+            tag::RECORD_LINKS => {
+                Ok(Self::RecordLinks { directory: r.inode()?, names: r.list(Reader::name)? })
+            }
+            _ => Err(CodecError::Value("command")),
+        }
+    }
+}
+
+impl Command {
+    /// Executes the command, within the confinement of the requesting session if it has one. Nothing changes if it returns
+    /// `Err`, except that a squashed writer's file may have lost its privileges.
+    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+        let Some((session, confinement)) = t.context.confined else { return self.run_admitted(t, stamp) };
+        let Admission { before, replacement, is_skipped } =
+            View::new(t, confinement, Some(session)).admit(self)?;
+        if is_skipped {
+            return Ok(Response::Done);
+        }
+        for command in before {
+            command.run_admitted(t, stamp)?;
+        }
+        replacement.as_ref().unwrap_or(self).run_admitted(t, stamp)
+    }
+}

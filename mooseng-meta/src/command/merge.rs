@@ -1,0 +1,85 @@
+//! Commands that maintain the map of a shared directory.
+
+use mooseng_types::FsError;
+
+use super::{ClusterCommand, Command, tag};
+use crate::codec::{CodecError, Reader, Writer};
+use crate::crdt::{PathKey, VersionVector};
+use crate::op::install::merge::tree;
+use crate::response::Response;
+use crate::tables::Tables;
+
+/// Maximum paths of one [`MergeCommand`].
+pub const MERGE_PATHS_MAX: usize = 256;
+
+/// Maintains a shared directory. It skips the paths to which it no longer applies, and gives `Invalid` for more than
+/// [`MERGE_PATHS_MAX`] paths.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MergeCommand {
+    /// Updates names that a local change has outdated. The leader first recalls the delegations of
+    /// [`materialize_touches`](crate::MetaState::materialize_touches).
+    Materialize {
+        /// From [`paths_to_materialize`](crate::MetaState::paths_to_materialize).
+        paths: Vec<PathKey>,
+    },
+    /// Deletes tombstones. It changes no inode.
+    Collect {
+        /// A vector that the known vectors of all members include.
+        stable: VersionVector,
+        /// The tombstones.
+        paths: Vec<PathKey>,
+    },
+}
+
+impl From<MergeCommand> for Command {
+    fn from(command: MergeCommand) -> Self {
+        ClusterCommand::Merge(Box::new(command)).into()
+    }
+}
+
+impl MergeCommand {
+    fn paths(&self) -> &[PathKey] {
+        let (Self::Materialize { paths } | Self::Collect { paths, .. }) = self;
+        paths
+    }
+
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+        if !t.is_shared() {
+            return Err(FsError::NotSupported);
+        }
+        if self.paths().len() > MERGE_PATHS_MAX {
+            return Err(FsError::Invalid);
+        }
+        for key in self.paths() {
+            match self {
+                Self::Materialize { .. } => tree::materialize(t, key),
+                Self::Collect { stable, .. } => tree::collect(t, stable, key),
+            }
+        }
+        Ok(Response::Done)
+    }
+
+    /// Returns the size of the variable-length payload in bytes.
+    pub(super) fn payload(&self) -> usize {
+        self.paths().iter().map(|key| size_of_val(&key.parent) + key.name.as_bytes().len()).sum()
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        match self {
+            Self::Materialize { .. } => w.u8(tag::MATERIALIZE_PATHS),
+            Self::Collect { stable, .. } => {
+                w.u8(tag::COLLECT_TOMBSTONES);
+                w.vector(stable);
+            }
+        }
+        w.each(self.paths(), Writer::path_key);
+    }
+
+    /// Decodes the command with this tag, which is one of this family.
+    pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
+        Ok(match tag {
+            tag::MATERIALIZE_PATHS => Self::Materialize { paths: r.list(Reader::path_key)? },
+            _ => Self::Collect { stable: r.vector()?, paths: r.list(Reader::path_key)? },
+        })
+    }
+}

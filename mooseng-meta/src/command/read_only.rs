@@ -1,0 +1,39 @@
+//! The commands that a read-only cell accepts.
+
+use mooseng_types::lock::LockMode;
+use mooseng_types::{FileName, FsError, InodeId};
+
+use super::{AttrCommand, ClassCommand, Command, ContentCommand, LockCommand, NameCommand, TrashCommand};
+use crate::op::{local, lost_found};
+use crate::response::Response;
+use crate::tables::Tables;
+
+impl Command {
+    /// Returns the result in a read-only cell, or `None` if the command runs there as usual.
+    pub(super) fn read_only_result(&self, t: &Tables) -> Option<Result<Response, FsError>> {
+        let is_accepted = match self {
+            Self::Attr(AttrCommand::SetAccessTime { .. }) => return Some(Ok(Response::Done)),
+            Self::Name(NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }) => {
+                is_local_entry(t, *parent, name)
+            }
+            // An exclusive lock would not exclude the clients of the primary.
+            Self::Lock(LockCommand::Set { lock, unlock, .. }) => *unlock || lock.mode == LockMode::Shared,
+            Self::Content(command) => matches!(command, ContentCommand::ReleaseLease { .. }),
+            Self::Lock(LockCommand::Delegate { .. })
+            | Self::Class(ClassCommand::Set { .. })
+            | Self::Trash(TrashCommand::Restore { .. })
+            | Self::Name(_)
+            | Self::Attr(_)
+            | Self::Late(_)
+            | Self::Own(_) => false,
+            // The changes inside a batch or a lock command are checked when they run.
+            _ => true,
+        };
+        (!is_accepted).then_some(Err(FsError::ReadOnly))
+    }
+}
+
+fn is_local_entry(t: &Tables, parent: InodeId, name: &FileName) -> bool {
+    let parent = lost_found::resolve(t, parent);
+    local::is_local(t, parent) || t.dentry(parent, name).is_some_and(|it| local::is_local(t, it.inode))
+}

@@ -1,0 +1,113 @@
+//! Commands that allocate, commit and drop staged chunks.
+
+use mooseng_types::{CellId, ChunkId, ClassId, FsError, ServerId};
+
+use super::{ClusterCommand, Command, tag};
+use crate::codec::{CodecError, Reader, Writer};
+use crate::op::stage;
+use crate::response::Response;
+use crate::staged_chunks::{Position, WantedExtent};
+use crate::tables::Tables;
+
+/// The maximum number of steps in one command.
+pub const STAGE_STEPS_MAX: usize = 256;
+
+/// Changes the chunks that are staged for one source.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct StageCommand {
+    /// The cell that supplies the data.
+    pub source: CellId,
+    /// The steps. One that no longer applies is skipped.
+    pub steps: Vec<StageStep>,
+}
+
+/// A change of one staged chunk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum StageStep {
+    /// Allocates an uncommitted chunk on these servers. It replaces the one that is staged for the position.
+    Allocate(WantedExtent, Vec<ServerId>),
+    /// Commits the chunk, which these of its servers have stored.
+    Commit(Position, ChunkId, Vec<ServerId>),
+    /// Deletes the chunk.
+    Drop(Position, ChunkId),
+}
+
+/// Step tags. A tag is never reused.
+mod step {
+    pub(super) const ALLOCATE: u8 = 0;
+    pub(super) const COMMIT: u8 = 1;
+    pub(super) const DROP: u8 = 2;
+}
+
+impl From<StageCommand> for Command {
+    fn from(command: StageCommand) -> Self {
+        ClusterCommand::Stage(command).into()
+    }
+}
+
+impl StageCommand {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+        if self.steps.len() > STAGE_STEPS_MAX || t.cell == CellId::ROOT {
+            return Err(FsError::Invalid);
+        }
+        for step in &self.steps {
+            match step {
+                StageStep::Allocate(wanted, servers) => stage::allocate(t, self.source, wanted, servers),
+                StageStep::Commit(at, chunk, servers) => {
+                    stage::commit(t, (self.source, *at), *chunk, servers)
+                }
+                StageStep::Drop(at, chunk) => stage::drop_chunk(t, (self.source, *at), *chunk),
+            }
+        }
+        Ok(Response::Done)
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        w.u8(tag::STAGE_CHUNKS);
+        w.var(self.source.raw().into());
+        w.each(&self.steps, |w, it| {
+            let (kind, (inode, index)) = match it {
+                StageStep::Allocate(wanted, _) => (step::ALLOCATE, wanted.position()),
+                StageStep::Commit(at, ..) => (step::COMMIT, *at),
+                StageStep::Drop(at, _) => (step::DROP, *at),
+            };
+            w.u8(kind);
+            w.inode(inode);
+            w.index(index);
+            match it {
+                StageStep::Allocate(wanted, servers) => {
+                    w.content_tag(wanted.tag);
+                    w.var(wanted.valid_length.into());
+                    w.var(wanted.class.raw().into());
+                    w.list(servers, Writer::server);
+                }
+                StageStep::Commit(_, chunk, servers) => {
+                    w.chunk(*chunk);
+                    w.list(servers, Writer::server);
+                }
+                StageStep::Drop(_, chunk) => w.chunk(*chunk),
+            }
+        });
+    }
+
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
+        let source = CellId::from_raw(r.narrow()?);
+        let steps = r.list(|r| {
+            let (kind, inode, index) = (r.u8()?, r.inode()?, r.index()?);
+            Ok(match kind {
+                step::ALLOCATE => {
+                    let (tag, valid_length, class) =
+                        (r.content_tag()?, r.narrow()?, ClassId::from_raw(r.narrow()?));
+                    StageStep::Allocate(
+                        WantedExtent { inode, index, tag, valid_length, class },
+                        r.list(Reader::server)?,
+                    )
+                }
+                step::COMMIT => StageStep::Commit((inode, index), r.chunk()?, r.list(Reader::server)?),
+                step::DROP => StageStep::Drop((inode, index), r.chunk()?),
+                _ => return Err(CodecError::Value("stage step")),
+            })
+        })?;
+        Ok(Self { source, steps })
+    }
+}

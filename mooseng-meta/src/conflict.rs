@@ -1,0 +1,57 @@
+//! The conflicts of a shared directory, and their resolution (docs/design/shared-directories.md).
+
+use mooseng_types::{Attr, FileName, InodeId};
+
+use crate::codec::{CodecError, Reader, Writer};
+use crate::crdt::Dot;
+
+/// A path that has conflict files.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Conflict {
+    /// From the cell's root.
+    pub path: Vec<u8>,
+    /// The directory that contains it.
+    pub parent: InodeId,
+    /// Whether a directory has the path's own name.
+    pub is_directory: bool,
+    /// The other versions with their present names, highest rank first.
+    pub versions: Vec<(Dot, FileName, Attr)>,
+}
+
+/// The versions of a path to keep and to delete, each with the inode that holds it. All others stay.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Resolution {
+    /// The directory.
+    pub parent: InodeId,
+    /// The path's own name.
+    pub name: FileName,
+    /// It gets that name, unless a version that stays has it. `None` if a directory has it.
+    pub keep: Option<(Dot, InodeId)>,
+    /// These are unlinked.
+    pub discard: Vec<(Dot, InodeId)>,
+}
+
+impl Resolution {
+    pub(crate) fn versions(&self) -> impl Iterator<Item = &(Dot, InodeId)> {
+        self.keep.iter().chain(&self.discard)
+    }
+
+    pub(crate) fn encode(&self, w: &mut Writer) {
+        let version = |w: &mut Writer, (dot, inode)| {
+            w.dot(dot);
+            w.inode(inode);
+        };
+        w.inode(self.parent);
+        w.name(&self.name);
+        w.u8(self.keep.is_some().into());
+        self.keep.into_iter().for_each(|kept| version(w, kept));
+        w.list(&self.discard, version);
+    }
+
+    pub(crate) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
+        let version = |r: &mut Reader<'_>| Ok((r.dot()?, r.inode()?));
+        let (parent, name) = (r.inode()?, r.name()?);
+        let keep = if r.bool()? { Some(version(r)?) } else { None };
+        Ok(Self { parent, name, keep, discard: r.list(version)? })
+    }
+}

@@ -1,0 +1,145 @@
+//! What a cell's log says about the cells from which it receives rounds (docs/design/mirrors.md).
+
+use bytes::Bytes;
+use mooseng_types::TimeNs;
+
+/// A snapshot of a source cell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SourceCut {
+    /// The source's epoch. Snapshot numbers of different epochs are unrelated.
+    pub epoch: u64,
+    /// The snapshot's number.
+    pub snapshot: u64,
+    /// The time of the cut.
+    pub time: TimeNs,
+}
+
+/// The state of replication from one source cell.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Source {
+    /// The cut of the last round that was installed completely.
+    pub installed: Option<SourceCut>,
+    /// The round in progress.
+    pub round: Option<InboundRound>,
+    /// Whether the last round that was installed skipped a record. Then `installed` is `None`.
+    pub has_skipped: bool,
+}
+
+impl Source {
+    /// Whether a round is published but not yet completely installed.
+    #[must_use]
+    pub fn is_installing(&self) -> bool {
+        self.round.as_ref().is_some_and(|round| round.phase == InboundPhase::Installing)
+    }
+
+    /// Whether the cell is at no cut of the source even once the published round is installed, because a record was skipped.
+    #[must_use]
+    pub fn is_between_cuts(&self) -> bool {
+        let installing = self.round.as_ref().filter(|round| round.phase == InboundPhase::Installing);
+        installing.map_or(self.has_skipped, |round| round.has_conflict)
+    }
+
+    /// Returns the recovery point: the cut of the last published round, which may still be being installed. A
+    /// merge counts only once it is complete, because it may skip an entry and then needs the round again.
+    #[must_use]
+    pub fn published(&self) -> Option<SourceCut> {
+        let installing = self.round.as_ref().filter(|round| round.phase == InboundPhase::Installing);
+        let installing = installing.filter(|round| !matches!(round.pass, Pass::Merge | Pass::MergeOmitted));
+        installing.map(|round| round.cut).or(self.installed)
+    }
+}
+
+/// A round that this cell is receiving or installing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InboundRound {
+    /// The snapshot that the round ships.
+    pub cut: SourceCut,
+    /// The snapshot from which the records are a difference; `None` in a full round.
+    pub base: Option<u64>,
+    /// The current phase.
+    pub phase: InboundPhase,
+    /// The position after the staged records.
+    pub position: StagePosition,
+    /// The pass over the rows that the next bounded step continues.
+    pub(crate) pass: Pass,
+    /// The key at which that pass continues; empty at its start.
+    pub(crate) resume: Bytes,
+    /// Whether a record contradicted the namespace and was skipped, so that the result is no base for a difference.
+    pub(crate) has_conflict: bool,
+}
+
+impl InboundRound {
+    /// Whether the records describe the whole cell.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.base.is_none()
+    }
+}
+
+/// A position in the records of a round.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StagePosition {
+    /// The source's cursor for the next page; empty at the start.
+    pub cursor: Bytes,
+    /// The number of records before the position.
+    pub records: u64,
+    /// The sender's running checksum of those records.
+    pub hash: u64,
+}
+
+/// The phase of an [`InboundRound`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum InboundPhase {
+    /// More records are expected.
+    Staging,
+    /// All records are staged. The round can be published once its chunks are ready.
+    Staged,
+    /// The round is published and can no longer be discarded.
+    Installing,
+    /// The staged rows are being deleted, after an installation or instead of it.
+    Discarding,
+}
+
+/// The passes of publication and installation, in order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Pass {
+    /// Checks that every wanted extent has a chunk.
+    CheckExtents,
+    /// Checks that every name connects known objects.
+    CheckNames,
+    /// Creates and updates objects.
+    Objects,
+    /// Removes the outdated names of directories, so that no later link can form a cycle.
+    Detach,
+    /// Creates and replaces names.
+    Link,
+    /// Removes the outdated names of other objects.
+    Unlink,
+    /// Records the directory of each object that has one name again.
+    Place,
+    /// Makes orphans of the objects that have no name left.
+    Release,
+    /// Deletes the staged rows.
+    Clear,
+    /// In a shared directory, replaces the passes from `CheckNames` to `Release`: merges the staged entries.
+    Merge,
+    /// Merges the local entries that a full round omits.
+    MergeOmitted,
+}
+
+impl Pass {
+    /// All passes; the position is the encoding.
+    pub(crate) const ALL: [Self; 11] = [
+        Self::CheckExtents,
+        Self::CheckNames,
+        Self::Objects,
+        Self::Detach,
+        Self::Link,
+        Self::Unlink,
+        Self::Place,
+        Self::Release,
+        Self::Clear,
+        Self::Merge,
+        Self::MergeOmitted,
+    ];
+}

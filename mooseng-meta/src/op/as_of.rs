@@ -1,0 +1,82 @@
+//! Typed rows as of an open snapshot.
+
+use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId};
+
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::{Number, RowValue, decode};
+use crate::inode::InodeRow;
+use crate::key;
+use crate::shared::PathRow;
+use crate::snapshot::{SnapshotId, Subscriber};
+use crate::tables::Tables;
+
+impl Tables {
+    /// Returns a row as of a snapshot, or `None` if the snapshot is not open.
+    pub(crate) fn row_as_of<T: RowValue>(&self, snapshot: SnapshotId, key: &[u8]) -> Option<T> {
+        if !self.rows.snapshots().is_open(snapshot) {
+            return None;
+        }
+        self.rows.get_as_of(snapshot, key).map(|value| decode(key, &value))
+    }
+
+    /// Returns an object that had a name at the snapshot.
+    pub(crate) fn inode_as_of(&self, snapshot: SnapshotId, inode: InodeId) -> Option<InodeRow> {
+        self.row_as_of::<InodeRow>(snapshot, &key::inode(inode)).filter(|row| row.nlink > 0)
+    }
+
+    /// Returns a chunk's row at the snapshot. Its layout and versions may be outdated.
+    pub(crate) fn chunk_as_of(&self, snapshot: SnapshotId, chunk: ChunkId) -> Option<ChunkRow> {
+        self.row_as_of(snapshot, &key::chunk(chunk))
+    }
+
+    /// Returns the committed chunk or patch at an index of a file at the snapshot.
+    pub(crate) fn extent_as_of(
+        &self,
+        snapshot: SnapshotId,
+        inode: InodeId,
+        index: ChunkIndex,
+    ) -> Option<(ChunkId, ChunkRow)> {
+        let placed = self.row_as_of::<Number>(snapshot, &key::file_chunk(inode, index))?;
+        self.committed_as_of(snapshot, placed.chunk())
+    }
+
+    /// Returns what readers saw of a placed chunk: until its first commit, the chunk underneath it or nothing.
+    pub(crate) fn committed_as_of(
+        &self,
+        snapshot: SnapshotId,
+        placed: ChunkId,
+    ) -> Option<(ChunkId, ChunkRow)> {
+        let row = self.chunk_as_of(snapshot, placed)?;
+        if !row.is_uncommitted() {
+            return Some((placed, row));
+        }
+        let below = row.below?.chunk;
+        Some((below, self.chunk_as_of(snapshot, below)?))
+    }
+
+    /// Whether the open round to another member of a shared directory has this object: its entry has changed, and that
+    /// member did not make its version. The member may lack even the chunks that have not changed.
+    pub(crate) fn ships_to_member(&self, member: CellId, inode: InodeId) -> bool {
+        let Some(Subscriber { base, open: Some(open), .. }) = self.rows.snapshots().subscriber(member) else {
+            return false;
+        };
+        let Some(path) = self.row_as_of(open, &key::shared::binding(inode)) else { return false };
+        let key = key::shared::path(key::shared::PATHS, &path);
+        let is_changed = |base| self.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
+        let row: PathRow = self.row_as_of(open, &key).unwrap_or_default();
+        row.held_by(inode)
+            .is_some_and(|it| base.is_none_or(|base| it.dot.actor.cell != member && is_changed(base)))
+    }
+
+    /// Returns the open snapshots, oldest first, for which some round exports this object with its extents.
+    pub(crate) fn snapshots_shipping(&self, inode: InodeId) -> Vec<SnapshotId> {
+        let all = self.rows.snapshots();
+        let key = key::inode(inode);
+        let differs = |base, open| self.rows.first_image(base, &key).is_some_and(|(table, _)| table < open);
+        let is_exported = |open: SnapshotId| {
+            let mut rounds = all.subscribers.values().filter(|it| it.open == Some(open));
+            rounds.any(|it| it.base.is_none_or(|base| differs(base, open)))
+        };
+        all.open().filter(|&open| is_exported(open) && self.inode_as_of(open, inode).is_some()).collect()
+    }
+}

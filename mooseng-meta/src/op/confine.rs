@@ -1,0 +1,22 @@
+//! Sets and drops the confinement of a session.
+
+use mooseng_types::SessionId;
+
+use crate::confinement::{Confinement, rows};
+use crate::tables::Tables;
+
+/// Sets the confinement of an open session, unless it has one of a later generation.
+pub(crate) fn confine(t: &mut Tables, session: SessionId, confinement: Confinement) {
+    let is_outdated = t.confined.of(session).is_some_and(|it| it.generation > confinement.generation);
+    if t.need_session(session).is_ok() && !is_outdated {
+        t.confined.insert(session, confinement);
+        t.rows.put(&rows::session(session), confinement.encode());
+    }
+}
+
+/// Drops the confinement of a session that ends.
+pub(crate) fn end_session(t: &mut Tables, session: SessionId) {
+    if t.confined.remove(session) {
+        t.rows.delete(&rows::session(session));
+    }
+}

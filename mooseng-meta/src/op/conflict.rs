@@ -1,0 +1,51 @@
+//! Resolves a conflict in a shared directory.
+
+use mooseng_types::{FsError, InodeId, TimeNs};
+
+use super::rename::{self, Place, RenameMode};
+use super::{shared, unlink};
+use crate::conflict::Resolution;
+use crate::crdt::PathKey;
+use crate::response::Response;
+use crate::shared::{PathRow, hash_of};
+use crate::tables::Tables;
+
+/// Returns the path and its row if the whole resolution can be applied.
+pub(crate) fn check(t: &Tables, it: &Resolution) -> Result<(PathKey, PathRow), FsError> {
+    let directory = t.path_of(it.parent).filter(|_| t.is_shared()).ok_or(FsError::Stale)?;
+    let key = PathKey { parent: hash_of(&directory), name: it.name.clone() };
+    let row = t.path_row(&key);
+    let mut inodes: Vec<InodeId> = Vec::new();
+    for &(dot, inode) in it.versions() {
+        row.placed(dot).filter(|placed| placed.inode == inode).ok_or(FsError::Stale)?;
+        if inodes.contains(&inode) {
+            return Err(FsError::Invalid);
+        }
+        inodes.push(inode);
+        t.need(inode)?.check_movable()?;
+    }
+    match (it.keep, row.directory) {
+        (Some(_), Some(_)) => return Err(FsError::IsDirectory),
+        (None, None) => return Err(FsError::Stale),
+        _ => {}
+    }
+    t.need_live_dir(it.parent)?.flags.check_unrestricted()?;
+    Ok((key, row))
+}
+
+/// The kept version becomes a new one. Otherwise two regions that keep different versions would each delete the other's.
+pub(crate) fn resolve(t: &mut Tables, stamp: TimeNs, it: &Resolution) -> Result<Response, FsError> {
+    let (key, row) = check(t, it)?;
+    for placed in it.discard.iter().filter_map(|(dot, _)| row.placed(*dot)) {
+        unlink::unlink(t, stamp, it.parent, placed.name(&key))?;
+    }
+    if let Some(kept) = it.keep.and_then(|(dot, _)| row.placed(dot)) {
+        if t.dentry(it.parent, &key.name).is_none() {
+            let [old, new] = [kept.name(&key), &key.name].map(|name| Place { dir: it.parent, name });
+            rename::rename(t, stamp, old, new, RenameMode::NoReplace)?;
+        } else {
+            shared::record_edit(t, kept.inode);
+        }
+    }
+    Ok(Response::Done)
+}

@@ -1,0 +1,115 @@
+//! The first entries of a cell, and the updates of its [inherited rows](crate::inheritance).
+
+use bytes::Bytes;
+use mooseng_types::{
+    Acl, AclKind, CellId, ClassName, FormatVersion, FsError, ServerId, StorageClass, TimeNs,
+};
+
+use super::{acl, class, member};
+use crate::codec::v1::row::{self, RowValue, decode};
+use crate::codec::v1::{FORMAT, open};
+use crate::codec::{CodecError, Writer};
+use crate::inheritance::{Home, InheritedRow, RootDirectory, RootPosition};
+use crate::key;
+use crate::response::Response;
+use crate::role::{Role, RoleState};
+use crate::settings::Settings;
+use crate::tables::Tables;
+
+/// Copies rows of the root cell. Returns `ESTALE` if the cell has already inherited from a later position.
+pub(crate) fn rows(t: &mut Tables, from: RootPosition, rows: &[InheritedRow]) -> Result<Response, FsError> {
+    must_be_heir(t)?;
+    if from < t.home.inherited {
+        return Err(FsError::Stale);
+    }
+    for InheritedRow { key, value } in rows {
+        match value.clone().or_else(|| t.retained(key)) {
+            Some(value) => t.rows.put(key, value),
+            None => t.rows.delete(key),
+        }
+    }
+    put_home(t, Home { inherited: from, ..t.home.clone() });
+    Ok(Response::Done)
+}
+
+/// Creates the root directory of a cell that has inherited its classes.
+pub(crate) fn bootstrap(
+    t: &mut Tables,
+    stamp: TimeNs,
+    settings: Settings,
+    (region, slot): (&str, u8),
+    directory: &RootDirectory,
+    mirror_of: Option<Role>,
+) -> Result<Response, FsError> {
+    must_be_heir(t)?;
+    let acls = [(AclKind::Access, &directory.access_acl), (AclKind::Default, &directory.default_acl)];
+    let acls = acls.into_iter().filter(|(_, value)| !value.is_empty());
+    acls.clone().try_for_each(|(_, value)| Acl::parse(value).map(drop))?;
+    if !t.rows.contains(&key::class(class::DEFAULT)) || !t.rows.contains(&key::class(directory.class)) {
+        return Err(FsError::NotFound);
+    }
+    member::bootstrap(t, stamp, settings.cluster, settings.copies)?;
+
+    let root = t.cell.root();
+    if let Some(mut row) = t.inode(root) {
+        (row.mode, row.uid, row.gid) = (directory.mode & 0o7777, directory.uid, directory.gid);
+        row.class = directory.class;
+        t.join_class(row.class);
+        t.put_inode(root, &row);
+    }
+    for (kind, value) in acls {
+        // The value is valid, and the directory is new.
+        acl::set(t, stamp, root, (kind, value), false).ok();
+    }
+    t.take_slot(slot);
+    if let Some(role) = mirror_of {
+        t.put_role(RoleState { role, is_complete: false, ..RoleState::default() });
+    }
+    put_home(t, Home { region: region.to_owned(), ..t.home.clone() });
+    Ok(Response::Done)
+}
+
+fn must_be_heir(t: &Tables) -> Result<(), FsError> {
+    match () {
+        () if t.format_version < FormatVersion::CELLS => Err(FsError::NotSupported),
+        () if t.cell == CellId::ROOT => Err(FsError::Invalid),
+        () => Ok(()),
+    }
+}
+
+fn put_home(t: &mut Tables, home: Home) {
+    let mut w = Writer::new(FORMAT, 32);
+    w.bytes(home.region.as_bytes());
+    w.var(home.inherited.epoch);
+    w.var(home.inherited.index);
+    t.rows.put(&key::HOME, w.finish().into());
+    t.home = home;
+}
+
+impl Tables {
+    /// Returns what must remain of an inherited row that the root cell has deleted, because this cell began to use it
+    /// before it learned of that. A class gives up its name, which the root cell may use again.
+    pub(crate) fn retained(&self, key: &[u8]) -> Option<Bytes> {
+        let value = self.rows.get(key)?;
+        match key.first()? {
+            b'v' => {
+                let held = key::replicas_on(ServerId::from_raw(key::short_number_at(key, 1)));
+                self.rows.collect(&held, &[], 1, |_, _| ()).pop().map(|()| value)
+            }
+            b'y' if self.objects_of(key::class_at(key)) > 0 => {
+                let class: StorageClass = decode(key, &value);
+                let name = ClassName::parse(&format!("removed-{}", key::class_at(key).raw()));
+                Some(row::class::encode(&StorageClass { name: name.unwrap_or(class.name), ..class }))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl RowValue for Home {
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut r = open(bytes)?;
+        let home = Self { region: r.text()?, inherited: RootPosition { epoch: r.var()?, index: r.var()? } };
+        r.finish(home)
+    }
+}

@@ -1,0 +1,225 @@
+//! The life cycle of a received round: staging, publication, installation and deletion of its rows.
+//!
+//! Publication and installation are [passes](Pass) over sorted rows. Each command continues them within a budget of
+//! rows and logs where it stopped, and the namespace is consistent after every row.
+
+pub(crate) mod merge;
+mod names;
+mod object;
+mod pass;
+mod staging;
+
+use bytes::Bytes;
+use mooseng_types::{CellId, FsError, TimeNs};
+
+use self::pass::Run;
+pub(crate) use self::staging::{is_expected, wanted_extents};
+use crate::codec::v1::row::decode;
+use crate::key;
+use crate::mirror::{InboundPhase, InboundRound, Pass, Source, SourceCut, StagePosition};
+use crate::role::RoleStage;
+use crate::snapshot::Record;
+use crate::tables::Tables;
+
+impl Tables {
+    pub(crate) fn source(&self, source: CellId) -> Option<Source> {
+        self.row(&key::install::source(source))
+    }
+
+    pub(crate) fn sources(&self) -> Vec<(CellId, Source)> {
+        let source = |key: &[u8], value: &[u8]| (key::install::source_at(key), decode(key, value));
+        self.rows.collect(key::install::SOURCES, &[], usize::MAX, source)
+    }
+
+    fn put_source(&mut self, source: CellId, installed: Option<SourceCut>, round: Option<InboundRound>) {
+        let has_skipped = installed.is_none() && self.source(source).is_some_and(|old| old.has_skipped);
+        self.put_source_row(source, &Source { installed, round, has_skipped });
+    }
+
+    fn put_source_row(&mut self, source: CellId, row: &Source) {
+        self.rows.put(&key::install::source(source), row.encode().into());
+    }
+}
+
+/// Refuses rounds in a cell that may hold the only copy of a change, unless it merges them and the source is its peer.
+fn check_role(t: &Tables, source: CellId) -> Result<(), FsError> {
+    if let Some(members) = &t.members {
+        return if members.peers.contains(&source) { Ok(()) } else { Err(FsError::NotPermitted) };
+    }
+    let is_mirror = t.is_read_only() && !matches!(t.role.stage, RoleStage::Frozen | RoleStage::Preserving);
+    if is_mirror { Ok(()) } else { Err(FsError::NotPermitted) }
+}
+
+/// Returns the installed cut and the round in progress.
+fn need_round(t: &Tables, source: CellId) -> Result<(Option<SourceCut>, InboundRound), FsError> {
+    let Source { installed, round, .. } = t.source(source).unwrap_or_default();
+    Ok((installed, round.ok_or(FsError::Stale)?))
+}
+
+fn enter(round: InboundRound, phase: InboundPhase, pass: Pass) -> InboundRound {
+    InboundRound { phase, pass, resume: Bytes::new(), ..round }
+}
+
+pub(crate) fn begin(
+    t: &mut Tables,
+    source: CellId,
+    cut: SourceCut,
+    base: Option<u64>,
+) -> Result<(), FsError> {
+    check_role(t, source)?;
+    let Source { installed, round, .. } = t.source(source).unwrap_or_default();
+    let has = |base| installed.is_some_and(|it| (it.epoch, it.snapshot) == (cut.epoch, base));
+    match () {
+        () if source == t.cell => return Err(FsError::Invalid),
+        () if round.is_some() => return Err(FsError::Exists),
+        () if base.is_some_and(|base| !has(base)) => return Err(FsError::Stale),
+        () => {}
+    }
+    let round = InboundRound {
+        cut,
+        base,
+        phase: InboundPhase::Staging,
+        position: StagePosition::default(),
+        pass: Pass::CheckExtents,
+        resume: Bytes::new(),
+        has_conflict: false,
+    };
+    t.put_source(source, installed, Some(round));
+    Ok(())
+}
+
+pub(crate) fn stage(
+    t: &mut Tables,
+    source: CellId,
+    (snapshot, records_before): (u64, u64),
+    records: &[Record],
+    (position, is_last): (&StagePosition, bool),
+) -> Result<(), FsError> {
+    check_role(t, source)?;
+    let (installed, mut round) = need_round(t, source)?;
+    let expected = (InboundPhase::Staging, snapshot, records_before);
+    if (round.phase, round.cut.snapshot, round.position.records) != expected {
+        return Err(FsError::Stale);
+    }
+    if records_before.checked_add(records.len() as u64) != Some(position.records) {
+        return Err(FsError::Invalid);
+    }
+    if t.is_shared() {
+        merge::store(t, source, &mut round, (records, is_last))?;
+    } else {
+        staging::store(t, source, records_before, records)?;
+    }
+    let phase = if is_last { InboundPhase::Staged } else { InboundPhase::Staging };
+    t.put_source(source, installed, Some(InboundRound { phase, position: position.clone(), ..round }));
+    Ok(())
+}
+
+pub(crate) fn publish(t: &mut Tables, source: CellId, snapshot: u64, budget: usize) -> Result<(), FsError> {
+    check_role(t, source)?;
+    let (installed, round) = need_round(t, source)?;
+    if (round.phase, round.cut.snapshot) != (InboundPhase::Staged, snapshot) {
+        return Err(FsError::Stale);
+    }
+    if t.is_shared() {
+        return merge::publish(Run { t, source, round, budget }, installed);
+    }
+    let others: Vec<_> = t.sources().into_iter().filter(|(other, _)| *other != source).collect();
+    if others.iter().any(|(_, other)| other.is_installing()) {
+        return Err(FsError::InUse);
+    }
+    // The checks change no row, so they may fail.
+    let mut run = Run { t, source, round, budget };
+    run.advance(Pass::Objects, |run| match run.round.pass {
+        Pass::CheckExtents => staging::check_extents(run),
+        _ => staging::check_names(run),
+    })?;
+    let mut round = run.round;
+    if round.pass == Pass::Objects {
+        round.phase = InboundPhase::Installing;
+        // What former primaries have sent is no longer a base for their differences.
+        for (other, Source { round, .. }) in others.into_iter().filter(|(_, it)| *it != Source::default()) {
+            t.put_source(other, None, round.map(|round| enter(round, InboundPhase::Discarding, Pass::Clear)));
+        }
+    }
+    t.put_source(source, installed, Some(round));
+    Ok(())
+}
+
+pub(crate) fn install(t: &mut Tables, stamp: TimeNs, source: CellId, budget: usize) -> Result<(), FsError> {
+    let (mut installed, round) = need_round(t, source)?;
+    match round.phase {
+        InboundPhase::Installing if t.is_shared() => {
+            return merge::install(Run { t, source, round, budget }, installed);
+        }
+        InboundPhase::Installing => check_role(t, source)?,
+        InboundPhase::Discarding => return discard(t, source, budget),
+        InboundPhase::Staging | InboundPhase::Staged => return Err(FsError::Stale),
+    }
+    let mut run = Run { t, source, round, budget };
+    // None of these passes fails.
+    run.advance(Pass::Clear, |run| match run.round.pass {
+        Pass::Objects => object::install_all(run, stamp),
+        Pass::Detach => names::remove_outdated(run, true),
+        Pass::Link => names::link_all(run),
+        Pass::Unlink => names::remove_outdated(run, false),
+        Pass::Place => names::record_directories(run),
+        _ => Ok(names::release(run, stamp)),
+    })?;
+    if run.round.pass == Pass::Clear {
+        run.round.phase = InboundPhase::Discarding;
+        installed = (!run.round.has_conflict).then_some(run.round.cut);
+        if installed.is_some() {
+            run.t.round_installed();
+        } else {
+            run.t.put_source_row(source, &Source { has_skipped: true, ..Source::default() });
+        }
+        return clear(run, installed);
+    }
+    let round = run.round;
+    t.put_source(source, installed, Some(round));
+    Ok(())
+}
+
+pub(crate) fn discard(t: &mut Tables, source: CellId, budget: usize) -> Result<(), FsError> {
+    let Ok((installed, round)) = need_round(t, source) else { return Ok(()) };
+    let round = match round.phase {
+        InboundPhase::Installing => return Err(FsError::InUse),
+        InboundPhase::Discarding => round,
+        InboundPhase::Staging | InboundPhase::Staged => enter(round, InboundPhase::Discarding, Pass::Clear),
+    };
+    clear(Run { t, source, round, budget }, installed)
+}
+
+/// Deletes staged rows, and after an installation the chunks that it did not need. Ends the round when none is left.
+fn clear(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<(), FsError> {
+    let is_empty = run.each(&key::install::staged(run.source), |run, key, _| {
+        run.t.rows.delete(key);
+        Ok(())
+    })?;
+    let Run { t, source, round, budget } = run;
+    let is_over = is_empty && (installed != Some(round.cut) || t.discard_staged(source, budget.max(1)));
+    t.put_source(source, installed, (!is_over).then_some(round));
+    Ok(())
+}
+
+pub(crate) fn forget(t: &mut Tables, source: CellId, budget: usize) -> Result<(), FsError> {
+    match t.source(source) {
+        Some(Source { round: Some(_), .. }) => return discard(t, source, budget),
+        Some(_) if t.discard_staged(source, budget) => {
+            t.rows.delete(&key::install::source(source));
+            if t.acknowledged(source).is_some() {
+                t.rows.delete(&key::install::acknowledged(source));
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+pub(crate) fn set_installed(t: &mut Tables, source: CellId, cut: Option<SourceCut>) -> Result<(), FsError> {
+    if need_round(t, source).is_ok() {
+        return Err(FsError::Exists);
+    }
+    t.put_source(source, cut, None);
+    Ok(())
+}

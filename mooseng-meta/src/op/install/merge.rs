@@ -1,0 +1,105 @@
+//! Merges the rounds of other members into a shared directory (docs/design/shared-directories.md).
+//!
+//! Each staged entry is merged with the local entry as it is at that moment, so local changes and the rounds of other
+//! sources may come between any two steps. Merging is idempotent: a round that skips an entry is simply repeated.
+
+mod batch;
+mod content;
+mod paths;
+mod remote;
+mod staging;
+pub(crate) mod tree;
+
+use bytes::Bytes;
+use mooseng_types::{CellId, FsError};
+
+pub(crate) use self::batch::touched_by_next;
+use self::paths::Skip;
+use self::remote::Remote;
+pub(super) use self::staging::store;
+use super::pass::Run;
+use crate::crdt::VersionVector;
+use crate::key::install as keys;
+use crate::mirror::{InboundPhase, InboundRound, Pass, Source, SourceCut};
+use crate::tables::Tables;
+
+impl Tables {
+    /// Returns a member's known vector in its last round that was merged completely.
+    pub(crate) fn acknowledged(&self, source: CellId) -> Option<VersionVector> {
+        self.row(&keys::acknowledged(source))
+    }
+
+    /// Makes the next round from every member a full one. A round in progress ends without being acknowledged.
+    pub(crate) fn void_merged_rounds(&mut self) {
+        if self.is_shared() {
+            for (source, Source { round, .. }) in self.sources() {
+                self.put_source(
+                    source,
+                    None,
+                    round.map(|round| InboundRound { has_conflict: true, ..round }),
+                );
+            }
+        }
+    }
+}
+
+/// Continues to check that the wanted extents are staged, and then starts the merge.
+pub(super) fn publish(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<(), FsError> {
+    // Another round could add a version that a full round omits, at a path which that round has already passed.
+    let excludes = |(_, other): &(CellId, Source)| {
+        other.is_installing()
+            && (run.round.is_full() || other.round.as_ref().is_some_and(InboundRound::is_full))
+    };
+    if run.t.sources().iter().any(excludes) {
+        return Err(FsError::InUse);
+    }
+    Remote::of(run.t, run.source, &run.round).ok_or(FsError::Invalid)?;
+    if super::staging::check_extents(&mut run)? {
+        run.round = super::enter(run.round, InboundPhase::Installing, Pass::Merge);
+    }
+    run.t.put_source(run.source, installed, Some(run.round));
+    Ok(())
+}
+
+/// Merges the next batch of paths.
+pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Result<(), FsError> {
+    let remote = Remote::of(run.t, run.source, &run.round).ok_or(FsError::Stale)?;
+    let batch = batch::next(run.t, &remote, &run.round, run.budget);
+    let leased = paths::leased_files(run.t);
+    let mut is_over = batch.next.is_none();
+    for (key, is_addition) in &batch.paths {
+        if run.round.has_conflict && !is_addition {
+            // A removal may be half of a rename whose other half was skipped.
+            is_over = true;
+            break;
+        }
+        if let Err(skip) = paths::merge(run.t, &remote, &leased, key) {
+            run.round.has_conflict = true;
+            installed = installed.filter(|_| skip != Skip::NoRecord);
+        }
+    }
+    if let Some((pass, resume)) = batch.next.filter(|_| !is_over) {
+        (run.round.pass, run.round.resume) = (pass, resume.into());
+        run.t.put_source(run.source, installed, Some(run.round));
+        return Ok(());
+    }
+    if !run.round.has_conflict {
+        installed = Some(run.round.cut);
+        complete(run.t, &remote);
+    }
+    (run.round.phase, run.round.pass, run.round.resume) =
+        (InboundPhase::Discarding, Pass::Clear, Bytes::new());
+    super::clear(run, installed)
+}
+
+/// Records that the map reflects everything that the source knew at its cut.
+fn complete(t: &mut Tables, remote: &Remote) {
+    let mut known = t.known_vector();
+    // Writing an unchanged vector would cause a round to every member, for ever.
+    if !known.includes(&remote.known) {
+        known.join(&remote.known);
+        t.put_known_vector(&known);
+    }
+    t.rows.put(&keys::acknowledged(remote.source), remote.known.encode().into());
+    t.round_installed();
+}

@@ -1,0 +1,99 @@
+//! Chooses the paths of the next step of a merge, and predicts the inodes that it will change.
+
+use std::collections::BTreeSet;
+
+use mooseng_types::{CHUNK_SIZE, CellId, InodeId};
+
+use super::remote::Remote;
+use crate::crdt::PathKey;
+use crate::key::{install as keys, shared as map};
+use crate::mirror::{InboundRound, Pass, Source};
+use crate::shared;
+use crate::snapshot::Record;
+use crate::tables::Tables;
+
+/// The rows of the budget that a path uses, apart from its extents. Reads count too, because a step blocks all cells of
+/// its master.
+const ROWS_PER_PATH: usize = 64;
+
+/// The work of one step.
+pub(super) struct Batch {
+    /// The paths, each with whether it was staged with a new version. Those come first in a round, so that a renamed
+    /// file always has a name.
+    pub(super) paths: Vec<(PathKey, bool)>,
+    /// Where the following step continues; `None` after the last.
+    pub(super) next: Option<(Pass, Vec<u8>)>,
+}
+
+pub(super) fn next(t: &Tables, remote: &Remote, round: &InboundRound, mut budget: usize) -> Batch {
+    let (mut paths, mut from) = (Vec::new(), &round.resume[..]);
+    let copy = |key: &[u8], _: &[u8]| key.to_vec();
+    if round.pass == Pass::Merge {
+        for row in t.rows.collect(&keys::queue(remote.source), from, budget / ROWS_PER_PATH + 2, copy) {
+            if budget == 0 {
+                return Batch { paths, next: Some((Pass::Merge, row)) };
+            }
+            let path = keys::parse_queued(&row);
+            let extents = path.as_ref().map_or(0, |(key, _)| extents_at_most(t, remote, key));
+            budget = budget.saturating_sub(ROWS_PER_PATH).saturating_sub(extents);
+            paths.extend(path);
+        }
+        from = &[];
+    }
+    if remote.is_full {
+        for row in t.rows.collect(map::PATHS, from, budget + 1, copy) {
+            if budget == 0 {
+                return Batch { paths, next: Some((Pass::MergeOmitted, row)) };
+            }
+            let omitted =
+                map::parse_path(&row).filter(|key| !t.rows.contains(&keys::entry(remote.source, key)));
+            budget = budget.saturating_sub(if omitted.is_some() { ROWS_PER_PATH } else { 1 });
+            paths.extend(omitted.map(|key| (key, false)));
+        }
+    }
+    Batch { paths, next: None }
+}
+
+fn extents_at_most(t: &Tables, remote: &Remote, key: &PathKey) -> usize {
+    let objects = remote.entry(t, key).into_iter().flat_map(|record| record.objects);
+    let heads = objects.filter_map(|(_, it)| t.row(&keys::object_record(remote.source, it.count(), 0)));
+    heads.fold(0, |sum: usize, head| match head {
+        Record::Object(it) => sum.saturating_add(usize::try_from(it.size / CHUNK_SIZE).unwrap_or(usize::MAX)),
+        _ => sum,
+    })
+}
+
+/// Returns every existing inode that the next step may change, if the state stays as it is.
+pub(crate) fn touched_by_next(t: &Tables, source: CellId, budget: usize) -> Vec<InodeId> {
+    let round = t.source(source).filter(Source::is_installing).and_then(|source| source.round);
+    let Some((remote, round)) = round.and_then(|round| Some((Remote::of(t, source, &round)?, round))) else {
+        return Vec::new();
+    };
+    let mut pending: Vec<_> =
+        next(t, &remote, &round, budget).paths.into_iter().map(|(key, _)| key).collect();
+    pending.retain(|key| {
+        let local = t.path_row(key).entry;
+        remote.merged(t, key, &local) != local
+    });
+    let (mut inodes, mut visited, mut parents) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    while let Some(key) = pending.pop() {
+        if !visited.insert(key.clone()) {
+            continue;
+        }
+        inodes.extend(t.path_row(&key).inodes());
+        let objects = remote.entry(t, &key).into_iter().flat_map(|record| record.objects);
+        for inode in objects.filter_map(|(_, object)| remote.reusable(t, object)) {
+            inodes.insert(inode);
+            pending.extend(t.path_of(inode));
+        }
+        let Some(parent) = parents.insert(key.parent).then(|| remote.parent(t, &key)).flatten() else {
+            continue;
+        };
+        let row = t.path_row(&parent);
+        inodes.extend(row.directory);
+        // The step may create the directory, or remove it with its last entry.
+        let is_lasting = row.entry.has_directory() && remote.merged(t, &parent, &row.entry).has_directory();
+        pending.extend((!is_lasting && !shared::is_root(&parent)).then_some(parent));
+    }
+    inodes.into_iter().collect()
+}

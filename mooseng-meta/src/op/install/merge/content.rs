@@ -1,0 +1,111 @@
+//! The content of a staged version, and the local inode that gets it.
+
+use bytes::Bytes;
+use mooseng_types::{CellId, ChunkIndex, InodeFlags, InodeId};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::codec::v1::row::decode;
+use crate::inode::InodeRow;
+use crate::key;
+use crate::op::install::staging::{chunk_with, wanted};
+use crate::op::{class, links};
+use crate::snapshot::{ContentTag, Extent, ObjectId, ObjectRecord, Record};
+use crate::staged_chunks::WantedExtent;
+use crate::tables::Tables;
+
+/// The value of a needed object's row once extents of it are staged.
+pub(super) const HAS_EXTENTS: Bytes = Bytes::from_static(&[2]);
+
+/// An object of the source.
+pub(super) struct Content {
+    pub(super) record: Box<ObjectRecord>,
+    extents: Vec<Extent>,
+}
+
+impl Content {
+    pub(super) fn staged(t: &Tables, source: CellId, object: ObjectId) -> Option<Self> {
+        let count = object.count();
+        let Record::Object(record) = t.row(&key::install::object_record(source, count, 0))? else {
+            return None;
+        };
+        // A scan costs many times as much as a read, and most files are small.
+        let has_extents = t.rows.get(&key::install::needed(source, count)) == Some(HAS_EXTENTS);
+        let (prefix, first) =
+            (key::install::object(source, count), key::install::object_record(source, count, 1));
+        let records = t.rows.collect(&prefix, &first, if has_extents { usize::MAX } else { 0 }, decode);
+        let extents = records.into_iter().flat_map(|record| match record {
+            Record::Extents { extents, .. } => extents,
+            _ => Vec::new(),
+        });
+        Some(Self { record, extents: extents.collect() })
+    }
+
+    /// Returns the extents, at the positions by which the source locates them.
+    pub(super) fn wanted(&self, cell: CellId) -> impl Iterator<Item = WantedExtent> {
+        let inode = self.record.object.in_cell(cell);
+        self.extents.iter().map(move |extent| wanted(inode, self.record.class, extent))
+    }
+
+    pub(super) fn fingerprint(&self, cell: CellId) -> u64 {
+        let data = self.record.inline.as_ref().or(self.record.target.as_ref());
+        fingerprint(&self.record.row(cell), data, self.extents.first().map(|extent| extent.tag))
+    }
+
+    /// Whether an inode has exactly this content, and no writer may be changing it.
+    pub(super) fn is_held_by(&self, t: &Tables, inode: InodeId) -> bool {
+        let it = &self.record;
+        let has = |extent: &Extent| {
+            chunk_with(t, inode, extent).is_some_and(|(_, row)| row.valid_length == extent.valid_length)
+        };
+        t.inode(inode).is_some_and(|row| (row.kind, row.size, row.rdev) == (it.kind, it.size, it.rdev))
+            && (t.inline(inode), t.rows.get(&key::target(inode))) == (it.inline.clone(), it.target.clone())
+            && t.chunks_from(inode, ChunkIndex::from_raw(0), self.extents.len() + 1).len()
+                == self.extents.len()
+            && self.extents.iter().all(has)
+    }
+
+    /// Fills a new inode, which awaits its attributes and its name. All extents must be staged.
+    pub(super) fn create(&self, t: &mut Tables, source: CellId, inode: InodeId) {
+        let mut row = InodeRow {
+            nlink: 0,
+            parent: InodeId::from_raw(0),
+            xattr_names: 0,
+            class: class::DEFAULT,
+            flags: InodeFlags::NONE,
+            ..self.record.row(t.cell)
+        };
+        t.join_class(row.class);
+        if row.is_file() {
+            t.counters.totals.used_bytes = t.counters.totals.used_bytes.saturating_add(row.size);
+        }
+        links::mark_unnamed(t, inode, &mut row);
+        t.put_inode(inode, &row);
+        for (key, value) in
+            [(key::inline(inode), &self.record.inline), (key::target(inode), &self.record.target)]
+        {
+            value.iter().for_each(|value| t.rows.put(&key, value.clone()));
+        }
+        for (wanted, extent) in self.wanted(t.cell).zip(&self.extents) {
+            t.attach_staged_to(inode, source, &wanted, extent.holes.clone());
+        }
+    }
+}
+
+/// Returns the value that [`Content::fingerprint`] has for this object in any member, under any name.
+pub(super) fn fingerprint_of(t: &Tables, inode: InodeId) -> Option<u64> {
+    let data = t.inline(inode).or_else(|| t.rows.get(&key::target(inode)));
+    let first = t.chunks_from(inode, ChunkIndex::from_raw(0), 1).pop();
+    let tag = first.and_then(|(_, chunk)| Some(t.content_tag(chunk, &t.chunk(chunk)?)));
+    Some(fingerprint(&t.inode(inode)?, data.as_ref(), tag))
+}
+
+/// The creation time tells apart the objects that have equal content.
+fn fingerprint(row: &InodeRow, data: Option<&Bytes>, first: Option<ContentTag>) -> u64 {
+    let (chunk, change) = first.map_or((0, 0), |tag| (tag.chunk.raw(), tag.change));
+    let mut hash = Xxh3::new();
+    for number in [row.kind.raw().into(), row.btime.raw().cast_unsigned(), row.size, chunk, change] {
+        hash.update(&number.to_be_bytes());
+    }
+    hash.update(data.map_or(&[], |data| data));
+    hash.digest()
+}

@@ -1,0 +1,206 @@
+//! Merges one path, together with the paths that it depends on.
+//!
+//! These are the paths above it that have no directory yet, and the paths from which it takes a renamed inode. The whole
+//! group is planned before anything changes, so it is either merged or skipped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mooseng_types::{FileKind, InodeId};
+
+use super::content::Content;
+use super::remote::Remote;
+use super::tree;
+use crate::codec::v1::row::Number;
+use crate::crdt::{Dot, Entry, PathKey, Version};
+use crate::key::{self, install as keys};
+use crate::op::links;
+use crate::op::shared::{apply_attributes, record_edit};
+use crate::shared::{self, PathRow, PlacedVersion};
+use crate::tables::Tables;
+
+/// Why a path cannot be merged now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Skip {
+    /// A chunk or an inode number is missing, for example because a local write has changed a renamed file.
+    NoData,
+    /// The source left out an object or a directory that this cell lacks. Only a full round has it.
+    NoRecord,
+}
+
+/// Where a new version gets its inode.
+enum Holder {
+    Reused(InodeId),
+    New(Content),
+}
+
+struct Planned {
+    row: PathRow,
+    merged: Entry,
+    added: Vec<(Dot, Holder)>,
+}
+
+/// Returns the files that have a write lease.
+pub(super) fn leased_files(t: &Tables) -> BTreeSet<InodeId> {
+    let chunks = t.rows.collect(b"l", &[], usize::MAX, |key, _| Number(key::number_at(key, 9)).chunk());
+    chunks.into_iter().filter_map(|chunk| Some(t.chunk(chunk)?.inode)).collect()
+}
+
+pub(super) fn merge(
+    t: &mut Tables,
+    remote: &Remote,
+    leased: &BTreeSet<InodeId>,
+    key: &PathKey,
+) -> Result<(), Skip> {
+    let mut group = plan(t, remote, leased, key)?;
+    // Renames can form cycles, so all inodes are released before any is taken.
+    for (key, Planned { row, merged, .. }) in &mut group {
+        for file in row.files.extract_if(.., |file| merged.version(file.dot).is_none()) {
+            tree::displace(t, key, &file);
+        }
+    }
+    let paths: Vec<_> = group.keys().cloned().collect();
+    for (key, planned) in group {
+        store(t, remote, &key, planned);
+    }
+    paths.iter().for_each(|key| tree::materialize(t, key));
+    Ok(())
+}
+
+/// Changes nothing, except that it records pending writes.
+fn plan(
+    t: &mut Tables,
+    remote: &Remote,
+    leased: &BTreeSet<InodeId>,
+    first: &PathKey,
+) -> Result<BTreeMap<PathKey, Planned>, Skip> {
+    let (mut group, mut pending) = (BTreeMap::new(), vec![(first.clone(), false)]);
+    let mut new_inodes = 0;
+    while let Some((key, is_ancestor)) = pending.pop() {
+        if group.contains_key(&key) {
+            continue;
+        }
+        let (row, merged) = merge_entry(t, remote, leased, &key);
+        let is_collected = row == PathRow::default()
+            && merged.is_collectable(&t.known_vector())
+            && !t.has_rows_below(key.path_hash());
+        if !is_ancestor && (merged == row.entry || is_collected) {
+            continue;
+        }
+        let mut at = key.clone();
+        while !shared::is_root(&at) && t.directory_at(at.parent).is_none() {
+            at = match remote.parent(t, &at) {
+                Some(parent) => parent,
+                None if merged.is_tombstone() => break,
+                None => return Err(Skip::NoRecord),
+            };
+            if is_ancestor && merged.is_tombstone() {
+                // The path below has queued the others.
+                break;
+            }
+            pending.push((at.clone(), true));
+        }
+        let mut added = Vec::new();
+        for version in
+            merged.versions().iter().filter(|it| !it.is_directory() && row.placed(it.dot).is_none())
+        {
+            let holder = find_holder(t, remote, &key, version)?;
+            if let Holder::Reused(inode) = holder {
+                pending.extend(t.path_of(inode).map(|from| (from, false)));
+            }
+            added.push((version.dot, holder));
+        }
+        new_inodes += added.len() as u64 + 1;
+        group.insert(key, Planned { row, merged, added });
+    }
+    if new_inodes > 0 {
+        t.own_inode(t.counters.next_inode + new_inodes).map_err(|_| Skip::NoData)?;
+    }
+    let mut taken = BTreeSet::new();
+    let holders = group.values().flat_map(|planned| &planned.added);
+    let mut holders = holders.map(|(_, holder)| match holder {
+        Holder::Reused(inode) => (true, inode.raw()),
+        Holder::New(content) => (false, content.record.object.count()),
+    });
+    // A source that names one object twice is damaged.
+    if holders.all(|holder| taken.insert(holder)) { Ok(group) } else { Err(Skip::NoRecord) }
+}
+
+/// Returns a path's row and its merged entry. A version with a write lease survives, as a concurrent edit.
+fn merge_entry(
+    t: &mut Tables,
+    remote: &Remote,
+    leased: &BTreeSet<InodeId>,
+    key: &PathKey,
+) -> (PathRow, Entry) {
+    let row = t.path_row(key);
+    let merged = remote.merged(t, key, &row.entry);
+    let is_lost = |file: &&PlacedVersion| leased.contains(&file.inode) && merged.version(file.dot).is_none();
+    if !row.files.iter().any(|file| is_lost(&file)) {
+        return (row, merged);
+    }
+    row.files.iter().filter(is_lost).for_each(|file| record_edit(t, file.inode));
+    let row = t.path_row(key);
+    let merged = remote.merged(t, key, &row.entry);
+    (row, merged)
+}
+
+fn find_holder(t: &Tables, remote: &Remote, key: &PathKey, version: &Version) -> Result<Holder, Skip> {
+    let objects = remote.entry(t, key).map(|record| record.objects).unwrap_or_default();
+    let (_, object) = objects.into_iter().find(|(dot, _)| *dot == version.dot).ok_or(Skip::NoRecord)?;
+    if !t.rows.contains(&keys::needed(remote.source, object.count())) {
+        return Err(Skip::NoData);
+    }
+    let content = Content::staged(t, remote.source, object).filter(|it| it.record.kind == version.kind);
+    let content = content.ok_or(Skip::NoRecord)?;
+    let is_usable =
+        |inode: &InodeId| content.is_held_by(t, *inode) && is_released(t, remote, *inode, version.kind);
+    if let Some(inode) = remote.reusable(t, object).filter(is_usable) {
+        return Ok(Holder::Reused(inode));
+    }
+    let is_fetched = content.wanted(t.cell).all(|wanted| t.is_staged(remote.source, &wanted));
+    if is_fetched { Ok(Holder::New(content)) } else { Err(Skip::NoData) }
+}
+
+/// Whether a merge has taken the inode's version away, or this round will.
+fn is_released(t: &Tables, remote: &Remote, inode: InodeId, kind: FileKind) -> bool {
+    let Some(key) = t.path_of(inode) else {
+        // A file that a local user has deleted may still be written, and those writes must not appear anywhere.
+        return if kind == FileKind::File {
+            t.is_displaced(inode)
+        } else {
+            t.rows.contains(&key::orphan(inode))
+        };
+    };
+    let row = t.path_row(&key);
+    row.held_by(inode).is_some_and(|file| remote.merged(t, &key, &row.entry).version(file.dot).is_none())
+}
+
+/// Stores the merged entry, and gives its versions their inodes and attributes.
+fn store(t: &mut Tables, remote: &Remote, key: &PathKey, Planned { mut row, merged, added }: Planned) {
+    for (dot, holder) in added {
+        let inode = match holder {
+            Holder::Reused(inode) => {
+                let Some(mut orphan) = t.inode(inode) else { continue };
+                t.undisplace(inode);
+                links::revive(t, inode, &mut orphan);
+                t.put_inode(inode, &orphan);
+                inode
+            }
+            Holder::New(content) => {
+                // The plan has checked that there is a number.
+                let Ok(inode) = t.new_inode() else { continue };
+                content.create(t, remote.source, inode);
+                inode
+            }
+        };
+        row.files.push(PlacedVersion { dot, inode, conflict_name: None });
+    }
+    for file in &row.files {
+        merged.version(file.dot).inspect(|it| apply_attributes(t, file.inode, &merged.attributes(it)));
+    }
+    let changed = merged.directory_attributes().filter(|new| Some(*new) != row.entry.directory_attributes());
+    if let Some((directory, attributes)) = row.directory.zip(changed) {
+        apply_attributes(t, directory, attributes);
+    }
+    t.put_path_row(key, &PathRow { entry: merged, ..row });
+}

@@ -1,0 +1,52 @@
+//! Reads the staged side of a merge.
+
+use mooseng_types::{CellId, InodeId};
+
+use crate::codec::v1::row::Number;
+use crate::crdt::{Entry, PathKey, VersionVector};
+use crate::key::install as keys;
+use crate::mirror::InboundRound;
+use crate::snapshot::{EntryRecord, ObjectId, Record};
+use crate::tables::Tables;
+
+/// The source of a round, as of its cut.
+pub(super) struct Remote {
+    pub(super) source: CellId,
+    /// Its known vector.
+    pub(super) known: VersionVector,
+    /// Whether it has no entry for the paths that the round omits.
+    pub(super) is_full: bool,
+}
+
+impl Remote {
+    /// Returns `None` until the first record is staged.
+    pub(super) fn of(t: &Tables, source: CellId, round: &InboundRound) -> Option<Self> {
+        let Record::Known(known) = t.row(&keys::known(source))? else { return None };
+        Some(Self { source, known, is_full: round.is_full() })
+    }
+
+    pub(super) fn entry(&self, t: &Tables, key: &PathKey) -> Option<Box<EntryRecord>> {
+        let Record::Entry(record) = t.row(&keys::entry(self.source, key))? else { return None };
+        Some(record)
+    }
+
+    /// Returns what the round makes of a path's local entry.
+    pub(super) fn merged(&self, t: &Tables, key: &PathKey, local: &Entry) -> Entry {
+        let mut merged = local.clone();
+        let theirs = self.entry(t, key).map(|record| record.entry);
+        if let Some(theirs) = theirs.or_else(|| self.is_full.then(Entry::default)) {
+            merged.merge_round(&t.known_vector(), &theirs, &self.known);
+        }
+        merged
+    }
+
+    /// Returns the path of a path's directory, if the local map or the round has it.
+    pub(super) fn parent(&self, t: &Tables, key: &PathKey) -> Option<PathKey> {
+        t.path_by_hash(key.parent).or_else(|| t.row(&keys::directory(self.source, key.parent)))
+    }
+
+    /// Returns the local inode that had an object's content when it was staged.
+    pub(super) fn reusable(&self, t: &Tables, object: ObjectId) -> Option<InodeId> {
+        t.row(&keys::reusable(self.source, object.count())).map(|Number(raw)| InodeId::from_raw(raw))
+    }
+}

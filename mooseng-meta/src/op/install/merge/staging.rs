@@ -1,0 +1,154 @@
+//! Stages the records of a member, and decides which content must be fetched.
+//!
+//! The entries arrive first. They show which versions are new, and which local inodes the round will release. An object
+//! that equals such an inode has been renamed, and needs no chunk.
+
+use bytes::Bytes;
+use mooseng_types::{CellId, FileKind, FsError, InodeId};
+
+use super::content::{Content, HAS_EXTENTS, fingerprint_of};
+use super::remote::Remote;
+use crate::codec::v1::row::Number;
+use crate::crdt::is_conflict_name;
+use crate::key::{self, install as keys};
+use crate::mirror::InboundRound;
+use crate::op::install::staging::put_want;
+use crate::shared;
+use crate::snapshot::{EntryRecord, ObjectId, Record};
+use crate::tables::Tables;
+
+const PRESENT: Bytes = Bytes::from_static(&[1]);
+/// Stands for several released inodes with one fingerprint. None is reused: an open file could get another's name.
+const AMBIGUOUS: u64 = 0;
+
+/// The object whose records are arriving. It is kept in the round's `resume`.
+#[derive(Clone, Copy, Default)]
+struct Current {
+    /// Its count; 0 before the first object.
+    count: u64,
+    /// The lowest index that its next extent may have; `u64::MAX` if it is not a file.
+    next_index: u64,
+}
+
+impl Current {
+    fn of(round: &InboundRound) -> Self {
+        Self { count: key::number_at(&round.resume, 0), next_index: key::number_at(&round.resume, 8) }
+    }
+
+    /// Returns the state after a record that is not the first, or `None` if it cannot come here.
+    fn after(self, record: &Record) -> Option<Self> {
+        match record {
+            Record::Entry(it) => (self.count == 0 && is_valid(it)).then_some(self),
+            Record::Object(it) => {
+                (it.object.count() > self.count && it.kind != FileKind::Directory).then(|| Self {
+                    count: it.object.count(),
+                    next_index: if it.kind == FileKind::File { 0 } else { u64::MAX },
+                })
+            }
+            Record::Extents { object, extents } if self.count > 0 && object.count() == self.count => {
+                extents.iter().try_fold(self, |at, extent| {
+                    let index = u64::from(extent.index.raw());
+                    (index >= at.next_index).then_some(Self { next_index: index + 1, ..at })
+                })
+            }
+            _ => None,
+        }
+    }
+}
+
+fn is_valid(EntryRecord { key, entry, objects }: &EntryRecord) -> bool {
+    let files = entry.versions().iter().filter(|version| !version.is_directory());
+    let is_placed = !shared::is_root(key) || (*key == shared::root_key() && objects.is_empty());
+    is_placed
+        && !is_conflict_name(key.name.as_bytes())
+        && files.map(|version| version.dot).eq(objects.iter().map(|(dot, _)| *dot))
+}
+
+/// Stores a page that continues the round. Gives `Invalid`, and changes nothing, if its records are out of order.
+pub(in crate::op::install) fn store(
+    t: &mut Tables,
+    source: CellId,
+    round: &mut InboundRound,
+    (records, is_last): (&[Record], bool),
+) -> Result<(), FsError> {
+    let first = round.position.records;
+    let (known, rest) = match records {
+        [known @ Record::Known(_), rest @ ..] if first == 0 => (Some(known), rest),
+        [_, ..] if first == 0 => return Err(FsError::Invalid),
+        _ => (None, records),
+    };
+    let end = rest.iter().try_fold(Current::of(round), Current::after).ok_or(FsError::Invalid)?;
+
+    known.inspect(|known| t.rows.put(&keys::known(source), known.encode().into()));
+    let Some(remote) = Remote::of(t, source, round) else { return Ok(()) };
+    let mut current = Current::of(round).count;
+    for (number, record) in (first..).zip(records) {
+        let count = record.object().count();
+        match record {
+            Record::Known(_) => {}
+            Record::Entry(it) => {
+                t.rows.put(&keys::entry(source, &it.key), record.encode().into());
+                note_entry(t, &remote, it);
+            }
+            _ => {
+                if count != current {
+                    end_object(t, source, std::mem::replace(&mut current, count));
+                }
+                if t.rows.contains(&keys::needed(source, count)) {
+                    t.rows.put(
+                        &crate::op::install::staging::record_key(source, record, number),
+                        record.encode().into(),
+                    );
+                    if matches!(record, Record::Extents { .. }) {
+                        t.rows.put(&keys::needed(source, count), HAS_EXTENTS);
+                    }
+                }
+            }
+        }
+    }
+    round.resume = [end.count.to_be_bytes(), end.next_index.to_be_bytes()].concat().into();
+    if is_last {
+        end_object(t, source, current);
+        round.resume = Bytes::new();
+    }
+    Ok(())
+}
+
+/// Queues a staged entry, and records the objects that it needs and the inodes that it releases.
+fn note_entry(t: &mut Tables, remote: &Remote, EntryRecord { key, entry, objects }: &EntryRecord) {
+    let (source, row) = (remote.source, t.path_row(key));
+    let merged = remote.merged(t, key, &row.entry);
+    let is_new = |dot| merged.version(dot).is_some() && row.entry.version(dot).is_none();
+    let is_addition = merged.versions().iter().any(|version| is_new(version.dot));
+    t.rows.put(&keys::queued(source, is_addition, key), PRESENT);
+    if entry.directory_attributes().is_some() && !shared::is_root(key) {
+        t.rows.put(&keys::directory(source, key.path_hash()), key.encode_row().into());
+    }
+    for (_, object) in objects.iter().filter(|(dot, _)| is_new(*dot)) {
+        t.rows.put(&keys::needed(source, object.count()), PRESENT);
+    }
+    for file in row.files.iter().filter(|file| merged.version(file.dot).is_none()) {
+        if let Some(fingerprint) = fingerprint_of(t, file.inode) {
+            let key = keys::released(source, fingerprint);
+            let inode = if t.rows.contains(&key) { AMBIGUOUS } else { file.inode.raw() };
+            t.rows.put(&key, Number(inode).encode().into());
+        }
+    }
+}
+
+/// Assigns a released inode to an object whose records are complete, or else asks for all its extents. The importer
+/// clones those that this cell has.
+fn end_object(t: &mut Tables, source: CellId, count: u64) {
+    let Some(content) = ObjectId::new(count).and_then(|object| Content::staged(t, source, object)) else {
+        return;
+    };
+    let key = keys::released(source, content.fingerprint(t.cell));
+    let released = t.row(&key).map(|Number(raw)| InodeId::from_raw(raw));
+    if let Some(inode) = released.filter(|inode| content.is_held_by(t, *inode)) {
+        t.rows.delete(&key);
+        t.rows.put(&keys::reusable(source, count), Number(inode.raw()).encode().into());
+        t.rows.put(&keys::reserved(source, inode), PRESENT);
+    } else {
+        content.wanted(t.cell).for_each(|wanted| put_want(t, source, wanted));
+    }
+}

@@ -1,0 +1,139 @@
+//! Makes the names of the tree follow the map, and deletes tombstones from the map.
+
+use mooseng_types::{FileName, InodeId};
+
+use crate::crdt::{PathKey, VersionVector};
+use crate::inode::InodeRow;
+use crate::key;
+use crate::op::shared::make_directory;
+use crate::op::{links, local};
+use crate::shared::{self, PathRow, PlacedVersion};
+use crate::tables::Tables;
+
+/// Gives a path's inodes the names that its entry implies. Creates the missing directories above it, and removes those
+/// that existed only for it. The map must have the rows above a path that has a version.
+pub(crate) fn materialize(t: &mut Tables, key: &PathKey) {
+    let above = |t: &Tables, key: &PathKey| t.path_by_hash(key.parent).filter(|it| !shared::is_root(it));
+    if shared::is_root(key) {
+        return;
+    }
+    let has_version = !t.path_row(key).entry.is_tombstone();
+    if has_version {
+        let missing = std::iter::successors(above(t, key), |at| above(t, at));
+        let missing: Vec<_> = missing.take_while(|at| t.path_row(at).directory.is_none()).collect();
+        missing.iter().rev().for_each(|at| arrange(t, at, true));
+    }
+    arrange(t, key, false);
+    if has_version {
+        // It keeps the directories above it.
+        return;
+    }
+    let mut at = key.clone();
+    while let Some(parent) = above(t, &at) {
+        let row = t.path_row(&parent);
+        if row.directory.is_none() || is_directory(t, &row) {
+            break;
+        }
+        arrange(t, &parent, false);
+        at = parent;
+    }
+}
+
+/// Returns the inodes that [`materialize`] may change for a path that has all its inodes.
+pub(crate) fn touched_by(t: &Tables, key: &PathKey) -> Vec<InodeId> {
+    let (mut inodes, mut at) = (t.path_row(key).inodes().collect::<Vec<_>>(), key.clone());
+    // Only a path without versions can leave its directory empty.
+    while let Some(parent) = t.path_by_hash(at.parent) {
+        inodes.extend(t.path_row(&parent).directory);
+        if !t.path_row(&at).entry.is_tombstone() || t.path_row(&parent).entry.has_directory() {
+            break;
+        }
+        inodes.extend(t.path_row(&parent).inodes());
+        at = parent;
+    }
+    inodes
+}
+
+/// Whether the path has a directory version, or a version below it.
+fn is_directory(t: &Tables, row: &PathRow) -> bool {
+    row.entry.has_directory() || row.directory.and_then(|it| t.inode(it)).is_some_and(|it| it.size > 0)
+}
+
+/// Changes the names of one path, within one log entry, so that a replaced file is never absent.
+fn arrange(t: &mut Tables, key: &PathKey, gets_child: bool) {
+    let Some(parent) = t.directory_at(key.parent) else { return };
+    let mut row = t.path_row(key);
+    let visible = row.entry.visible(&key.name, gets_child || is_directory(t, &row));
+    let mut moves = Vec::new();
+    for (at, file) in row.files.iter().enumerate() {
+        let Some(wanted) = visible.files.iter().find(|it| it.version.dot == file.dot) else { continue };
+        if !links::is_unnamed(t, file.inode) {
+            if *file.name(key) == wanted.name {
+                continue;
+            }
+            links::unlink(t, parent, file.name(key), file.inode);
+        }
+        moves.push((at, wanted.name.clone()));
+    }
+    match (row.directory, visible.is_directory) {
+        (Some(directory), false) => {
+            remove(t, parent, &key.name, directory);
+            row.directory = None;
+        }
+        (None, true) => {
+            let attributes = row.entry.directory_attributes().cloned().unwrap_or_default();
+            row.directory = make_directory(t, parent, &key.name, &attributes).ok();
+        }
+        _ if moves.is_empty() => return,
+        _ => {}
+    }
+    for (at, name) in moves {
+        // Only a damaged source sends one tag for two paths.
+        let (name, file) = (local::free_name(t, parent, &name), &mut row.files[at]);
+        links::link(t, parent, &name, file.inode);
+        file.conflict_name = Some(name).filter(|name| *name != key.name);
+    }
+    touch(t, parent);
+    t.put_path_row(key, &row);
+}
+
+/// Makes an orphan of a superseded version. Its bytes stay as they are for the clients that have it open.
+pub(super) fn displace(t: &mut Tables, key: &PathKey, file: &PlacedVersion) {
+    let Some(parent) = t.directory_at(key.parent) else { return };
+    remove(t, parent, file.name(key), file.inode);
+    touch(t, parent);
+    if t.inode(file.inode).is_some_and(|row| row.is_file()) {
+        t.displace(file.inode, key);
+    }
+}
+
+fn remove(t: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId) {
+    links::unlink(t, parent, name, inode);
+    t.rows.delete(&key::install::unnamed(inode));
+    if let Some(row) = t.inode(inode) {
+        t.put_inode(inode, &InodeRow { nlink: 0, ctime: t.context.stamp, ..row });
+        t.add_orphan(inode);
+    }
+}
+
+/// Dates a change of a directory's entries, for programs that cache listings.
+fn touch(t: &mut Tables, directory: InodeId) {
+    if let Some(mut row) = t.inode(directory) {
+        row.touch(t.context.stamp);
+        t.put_inode(directory, &row);
+    }
+}
+
+/// Deletes a tombstone that `stable` covers and that has no row below it, and then such tombstones above it.
+pub(crate) fn collect(t: &mut Tables, stable: &VersionVector, key: &PathKey) {
+    let (stable, mut next) = (stable.meet(&t.known_vector()), Some(key.clone()));
+    while let Some(key) = next {
+        let row = t.path_row(&key);
+        if row.directory.is_some() || !row.entry.is_collectable(&stable) || t.has_rows_below(key.path_hash())
+        {
+            return;
+        }
+        t.put_path_row(&key, &PathRow::default());
+        next = t.path_by_hash(key.parent);
+    }
+}

@@ -1,0 +1,139 @@
+//! Installs the names of a round, and deletes the objects that are left without one.
+
+use bytes::Bytes;
+use mooseng_types::{FileKind, FileName, InodeId, TimeNs};
+
+use super::pass::{Progress, Run};
+use crate::codec::v1::row::decode;
+use crate::inode::{Dentry, InodeRow};
+use crate::key;
+use crate::op::{links, local};
+use crate::snapshot::Record;
+use crate::tables::Tables;
+
+/// Returns the directory, name and target of a staged name.
+fn parse(t: &Tables, record: Record) -> Option<(InodeId, FileName, Option<InodeId>)> {
+    let Record::Name { parent, name, target } = record else { return None };
+    Some((parent.in_cell(t.cell), name, target.map(|(target, _)| target.in_cell(t.cell))))
+}
+
+/// Continues a pass over the staged names.
+fn each_name(
+    run: &mut Run<'_>,
+    mut visit: impl FnMut(&mut Run<'_>, InodeId, &FileName, Option<InodeId>),
+) -> Progress {
+    run.each(&key::install::names(run.source), |run, key, value| {
+        if let Some((parent, name, target)) = parse(run.t, decode(key, value)) {
+            visit(run, parent, &name, target);
+        }
+        Ok(())
+    })
+}
+
+/// Removes the names of directories, or those of other objects, that the source does not have. A difference lists them,
+/// and a full round omits them.
+pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progress {
+    let is_due = |dentry: &Dentry| (dentry.kind == FileKind::Directory) == of_directories;
+    if !run.round.is_full() {
+        return each_name(run, |run, parent, name, target| {
+            if let Some(dentry) = run.t.dentry(parent, name).filter(is_due) {
+                remove_unless(run.t, (parent, name), dentry, target);
+            }
+        });
+    }
+    run.each(b"d", |run, key, value| {
+        if let Some((parent, name, dentry)) = links::parse_entry(key, value).filter(|it| is_due(&it.2)) {
+            let staged = run.t.row(&key::install::name(run.source, parent.count(), &name));
+            let target = staged.and_then(|record| parse(run.t, record)?.2);
+            remove_unless(run.t, (parent, &name), dentry, target);
+        }
+        Ok(())
+    })
+}
+
+/// Removes an entry, unless it is local-only or agrees with the source's `target`. The name of a file is only ever
+/// replaced, so that readers always find it.
+fn remove_unless(
+    t: &mut Tables,
+    (parent, name): (InodeId, &FileName),
+    dentry: Dentry,
+    target: Option<InodeId>,
+) {
+    let is_outdated =
+        target.is_none_or(|target| dentry.kind == FileKind::Directory && target != dentry.inode);
+    if is_outdated && !local::is_local(t, parent) && !local::is_local(t, dentry.inode) {
+        links::unlink(t, parent, name, dentry.inode);
+    }
+}
+
+pub(super) fn link_all(run: &mut Run<'_>) -> Progress {
+    each_name(run, |run, parent, name, target| {
+        let old = run.t.dentry(parent, name).map(|dentry| dentry.inode);
+        let Some(target) = target.filter(|target| Some(*target) != old) else { return };
+        if !may_link(run.t, parent, target) {
+            run.round.has_conflict = true;
+            return;
+        }
+        if let Some(old) = old {
+            links::unlink(run.t, parent, name, old);
+        }
+        links::link(run.t, parent, name, target);
+    })
+}
+
+/// Whether the namespace is still a tree of live objects with this link.
+fn may_link(t: &Tables, parent: InodeId, target: InodeId) -> bool {
+    let (Ok(dir), Some(row)) = (t.need_dir(parent), t.inode(target)) else { return false };
+    if dir.nlink == 0 {
+        return false;
+    }
+    if !row.is_dir() {
+        return row.nlink > 0 || links::is_unnamed(t, target);
+    }
+    let above = |at: &InodeId| t.inode(*at).map(|row| row.parent).filter(|above| above != at);
+    links::is_unnamed(t, target) && std::iter::successors(Some(parent), above).all(|at| at != target)
+}
+
+/// Records the directory of each renamed file, which had two names for a while.
+pub(super) fn record_directories(run: &mut Run<'_>) -> Progress {
+    each_name(run, |run, parent, name, target| {
+        let is_linked = |target: &InodeId| run.t.dentry(parent, name).is_some_and(|it| it.inode == *target);
+        if let Some(target) = target.filter(is_linked)
+            && let Some(row) = run.t.inode(target).filter(|row| row.nlink == 1 && row.parent != parent)
+        {
+            run.t.put_inode(target, &InodeRow { parent, ..row });
+        }
+    })
+}
+
+/// Makes orphans of the unnamed objects, which are reaped once no client has them open. Returns whether none is left.
+pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
+    loop {
+        let first = |from: &[u8]| {
+            run.t.rows.collect(key::install::UNNAMED, from, 1, |key, _| key::install::inode_at(key)).pop()
+        };
+        // Emptying a directory may mark objects before the position.
+        let Some(inode) = first(&run.round.resume).or_else(|| first(&[])) else { return true };
+        if run.budget == 0 {
+            return false;
+        }
+        run.spend(1);
+        run.round.resume = Bytes::from(key::install::unnamed(inode));
+        let row = run.t.inode(inode);
+        if row.is_some_and(|row| row.is_dir()) {
+            let entries = links::entries(run.t, inode, run.budget + 1);
+            if !entries.is_empty() {
+                if !local::relink(run.t, stamp, inode) {
+                    run.spend(entries.len());
+                    entries.iter().for_each(|(name, it)| links::unlink(run.t, inode, name, it.inode));
+                }
+                continue;
+            }
+        }
+        run.t.rows.delete(&key::install::unnamed(inode));
+        if let Some(row) = row {
+            run.t.put_inode(inode, &InodeRow { nlink: 0, ..row });
+            run.t.add_orphan(inode);
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Changes to the cell map that concern mirrors.
+
+use mooseng_types::region::check_name;
+use mooseng_types::{CellId, FsError};
+
+use super::cell::{check_voters, need_cell};
+use crate::cells::{CELLS_MAX, Cell, CellPhase, Junction, JunctionKind, MirrorSettings};
+use crate::response::Response;
+use crate::role::Role;
+use crate::tables::Tables;
+
+/// Adds a cell to a junction, in a region in which it has none.
+pub(crate) fn add(
+    t: &mut Tables,
+    (junction, region): (CellId, &str),
+    voters: &[u64],
+    settings: MirrorSettings,
+    after: CellId,
+) -> Result<Response, FsError> {
+    let map = &t.cell_map;
+    let junction = map.junctions.get(&junction).cloned().ok_or(FsError::NotFound)?;
+    check_voters(voters)?;
+    if check_name(region).is_err() || !settings.is_valid() {
+        return Err(FsError::Invalid);
+    }
+    let primary = junction.primary.and_then(|cell| map.cell(cell));
+    let is_open = match junction.kind {
+        JunctionKind::Local => primary.is_some_and(|cell| cell.phase == CellPhase::Active),
+        JunctionKind::Shared => map.accepts_member(junction.id),
+    };
+    if !is_open || map.cells_of(junction.id).any(|cell| cell.region == region) {
+        return Err(FsError::Stale);
+    }
+    let id = map.next_id(after).filter(|_| map.cells.len() < CELLS_MAX).ok_or(FsError::NoSpace)?;
+    let slot = u8::try_from(junction.next_slot).map_err(|_| FsError::NoSpace)?;
+
+    t.cell_map.last_id = id.raw();
+    let (region, voters) = (region.to_owned(), voters.to_vec());
+    t.put_cell(Cell {
+        id,
+        junction: junction.id,
+        slot,
+        region,
+        voters,
+        phase: CellPhase::Creating,
+        settings,
+    });
+    t.put_junction(Junction { next_slot: junction.next_slot + 1, ..junction });
+    Ok(Response::Done)
+}
+
+/// Replaces the settings with which a cell pulls rounds.
+pub(crate) fn set(t: &mut Tables, cell: CellId, settings: MirrorSettings) -> Result<Response, FsError> {
+    let cell = need_cell(t, cell)?;
+    if !settings.is_valid() {
+        return Err(FsError::Invalid);
+    }
+    t.put_cell(Cell { settings, ..cell });
+    Ok(Response::Done)
+}
+
+/// Records a role that a cell has reported, unless the map has a greater one.
+pub(crate) fn set_primary(t: &mut Tables, role: Role) -> Result<Response, FsError> {
+    let junction = t.cell_map.junction_of(role.primary).cloned().ok_or(FsError::NotFound)?;
+    if junction.role().is_none_or(|known| known >= role) {
+        return Err(FsError::Stale);
+    }
+    t.put_junction(Junction { primary: Some(role.primary), generation: role.generation, ..junction });
+    Ok(Response::Done)
+}

@@ -1,0 +1,242 @@
+//! Keeps the bytes of [pinned](crate::pin) extents until their snapshots no longer need them.
+//!
+//! | change | while the extent is pinned |
+//! |---|---|
+//! | grant, and so any write, punch or new patch | refused until a clone holds the bytes |
+//! | removal from the file | the chunk is detached |
+//! | truncation, reconciliation | the pin records the extent as it was |
+//! | encoding, decoding, merge of a patch | refused after a truncation or reconciliation |
+
+use mooseng_types::{ByteRanges, ChunkId, FsError, ServerId};
+
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::{Number, decode};
+use crate::detached::{DetachedGoal, NO_FILE};
+use crate::key::pin as key;
+use crate::pin::{ExtentId, PendingClone, Pin, PinnedExtent, UNPIN_MAX};
+use crate::response::Response;
+use crate::snapshot::SnapshotId;
+use crate::tables::Tables;
+
+impl Tables {
+    /// Returns where the bytes of an extent are as of an open snapshot, or `None` if they are gone. An extent
+    /// that the snapshot does not pin is returned as long as it is unchanged.
+    pub(crate) fn pinned_extent(&self, snapshot: SnapshotId, at: ExtentId) -> Option<PinnedExtent> {
+        match self.row(&key::pin(snapshot.raw(), at)) {
+            Some(Pin::Shared(extent) | Pin::Preserved(extent)) => Some(extent),
+            Some(Pin::Released) | None => {
+                let (chunk, row) = self.chunk_at(at.0, at.1)?;
+                self.unchanged_extent(snapshot, chunk, &row)
+            }
+        }
+    }
+
+    fn implicit_pin(&self, snapshot: SnapshotId, chunk: ChunkId, row: &ChunkRow) -> Option<PinnedExtent> {
+        let mut rounds = self.rows.snapshots().subscribers.iter().filter(|(_, it)| it.open == Some(snapshot));
+        let birth = self.birth(chunk);
+        let is_shipped = if self.is_shared() {
+            rounds.any(|(member, _)| self.ships_to_member(*member, row.inode))
+        } else {
+            // A full round has no base, which compares as older than any birth.
+            rounds.any(|(_, it)| it.base <= birth) && self.inode_as_of(snapshot, row.inode).is_some()
+        };
+        is_shipped.then(|| self.unchanged_extent(snapshot, chunk, row)).flatten()
+    }
+
+    /// Returns a file's chunk if it still is what it was at the snapshot.
+    fn unchanged_extent(&self, snapshot: SnapshotId, chunk: ChunkId, row: &ChunkRow) -> Option<PinnedExtent> {
+        // Such a lease was granted after the cut, or its chunk was a hole at the cut.
+        if row.lease.is_some() || row.is_uncommitted() {
+            return None;
+        }
+        let (old, old_row) = self.extent_as_of(snapshot, row.inode, row.index)?;
+        if old_row.valid_length != row.valid_length
+            || self.content_tag_as_of(snapshot, old, &old_row) != self.content_tag(chunk, row)
+        {
+            return None;
+        }
+        let below = row.below.clone().and_then(|below| Some((self.chunk(below.chunk)?.valid_length, below)));
+        let below = below.map(|(length, below)| (below, length));
+        Some(PinnedExtent { chunk, valid_length: row.valid_length, below })
+    }
+
+    /// Returns the open snapshots whose bytes are in a file's chunk.
+    pub(crate) fn pins_on(&self, chunk: ChunkId, row: &ChunkRow) -> Vec<(SnapshotId, PinnedExtent)> {
+        let pin = |snapshot: SnapshotId| match self.row(&key::pin(snapshot.raw(), (row.inode, row.index))) {
+            Some(Pin::Shared(extent)) => Some((snapshot, extent)),
+            Some(Pin::Released | Pin::Preserved(_)) => None,
+            None => Some((snapshot, self.implicit_pin(snapshot, chunk, row)?)),
+        };
+        self.rows.snapshots().open().filter_map(pin).collect()
+    }
+
+    /// Returns the longest pin on the chunk at a position. The others are prefixes of it.
+    pub(crate) fn longest_pin(&self, at: ExtentId) -> Option<PinnedExtent> {
+        self.rows.snapshots().open().next()?;
+        let (chunk, row) = self.chunk_at(at.0, at.1)?;
+        self.pins_on(chunk, &row).into_iter().map(|(_, extent)| extent).max_by_key(|it| it.valid_length)
+    }
+
+    /// Whether a pin depends on the present layout of this chunk, or of the patch over it.
+    pub(crate) fn is_layout_pinned(&self, row: &ChunkRow) -> bool {
+        let pin = |snapshot: SnapshotId| self.row(&key::pin(snapshot.raw(), (row.inode, row.index)));
+        row.is_detached()
+            || self.rows.snapshots().open().any(|snapshot| matches!(pin(snapshot), Some(Pin::Shared(_))))
+    }
+
+    /// Must precede a change of a chunk's length or tag that leaves its copies in place.
+    pub(crate) fn record_pins(&mut self, chunk: ChunkId, row: &ChunkRow) {
+        for (snapshot, extent) in self.pins_on(chunk, row) {
+            self.put_pin(snapshot, (row.inode, row.index), &Pin::Shared(extent));
+        }
+    }
+
+    /// Hands a chunk that leaves its file to the snapshots that pin it. Returns `false` if there are none.
+    pub(crate) fn detach_if_pinned(&mut self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        let pins = self.pins_on(chunk, row);
+        let Some((_, longest)) = pins.iter().max_by_key(|(_, it)| it.valid_length) else { return false };
+        let goal =
+            self.inode(row.inode).map_or(DetachedGoal::OneCopy, |file| DetachedGoal::Class(file.class));
+        let detached = |row: ChunkRow| ChunkRow { inode: NO_FILE, index: goal.as_index(), ..row };
+        if let Some((below, valid_length)) = longest.below.clone()
+            && let Some(base) = self.chunk(below.chunk)
+        {
+            self.put_chunk(below.chunk, &detached(ChunkRow { valid_length, ..base }));
+        }
+        self.put_chunk(chunk, &detached(longest.apply_to(row.clone())));
+        self.preserve((row.inode, row.index), chunk, pins);
+        true
+    }
+
+    /// Makes a detached chunk the holder of these pins' bytes.
+    fn preserve(&mut self, at: ExtentId, chunk: ChunkId, pins: Vec<(SnapshotId, PinnedExtent)>) {
+        self.rows.put(&key::references(chunk), Number(pins.len() as u64).encode().into());
+        for (snapshot, extent) in pins {
+            self.put_pin(snapshot, at, &Pin::Preserved(extent));
+        }
+    }
+
+    /// Returns the bytes that detached chunks hold for a snapshot.
+    pub(crate) fn preserved_bytes(&self, snapshot: SnapshotId) -> u64 {
+        self.row(&key::preserved_bytes(snapshot.raw())).map_or(0, |Number(bytes)| bytes)
+    }
+
+    /// Returns a snapshot that has pins and is no longer open.
+    pub(crate) fn snapshot_to_sweep(&self) -> Option<SnapshotId> {
+        let with_pins = self
+            .rows
+            .collect(key::PRESERVED_BYTES, &[], usize::MAX, |key, _| SnapshotId::from_raw(key::number(key)));
+        with_pins.into_iter().find(|snapshot| !self.rows.snapshots().is_open(*snapshot))
+    }
+
+    fn put_pin(&mut self, snapshot: SnapshotId, at: ExtentId, pin: &Pin) {
+        let key = key::pin(snapshot.raw(), at);
+        let freed = self.row(&key).map_or(0, |old| self.release_chunk(&old));
+        let added = if let Pin::Preserved(extent) = pin { extent.valid_length.into() } else { 0 };
+        let bytes = self.preserved_bytes(snapshot).saturating_sub(freed) + added;
+        self.rows.put(&key::preserved_bytes(snapshot.raw()), Number(bytes).encode().into());
+        self.rows.put(&key, pin.encode().into());
+    }
+
+    /// Drops a pin's reference to a detached chunk, which dies with the last one. Returns the pin's bytes in it.
+    fn release_chunk(&mut self, pin: &Pin) -> u64 {
+        let Pin::Preserved(extent) = pin else { return 0 };
+        let key = key::references(extent.chunk);
+        match self.row(&key) {
+            Some(Number(count)) if count > 1 => self.rows.put(&key, Number(count - 1).encode().into()),
+            _ => {
+                self.rows.delete(&key);
+                self.kill_detached(extent.chunk);
+            }
+        }
+        extent.valid_length.into()
+    }
+}
+
+/// Releases extents that the subscriber has fetched.
+pub(crate) fn unpin(t: &mut Tables, snapshot: SnapshotId, extents: &[ExtentId]) -> Result<Response, FsError> {
+    if !t.rows.snapshots().is_open(snapshot) {
+        return Err(FsError::Stale);
+    }
+    // Another subscriber of the same snapshot may still need them.
+    if t.rows.snapshots().subscribers.values().filter(|it| it.open == Some(snapshot)).count() > 1 {
+        return Ok(Response::Done);
+    }
+    for &at in extents {
+        if t.extent_as_of(snapshot, at.0, at.1).is_some() {
+            t.put_pin(snapshot, at, &Pin::Released);
+            // Repair may have deferred a change of its layout.
+            t.touched
+                .chunks
+                .extend(t.chunk_at(at.0, at.1).map(|(chunk, row)| row.below.map_or(chunk, |it| it.chunk)));
+        }
+    }
+    Ok(Response::Done)
+}
+
+/// Allocates the chunk into which `server` copies a pinned extent. It replaces any earlier attempt.
+pub(crate) fn begin_clone(
+    t: &mut Tables,
+    at: ExtentId,
+    server: ServerId,
+    goal: DetachedGoal,
+) -> Result<Response, FsError> {
+    let length = t.longest_pin(at).ok_or(FsError::Stale)?.valid_length;
+    let tag = t.chunk_at(at.0, at.1).map(|(chunk, row)| t.content_tag(chunk, &row)).ok_or(FsError::Stale)?;
+    let chunk = t.new_detached(goal, server)?;
+
+    if let Some(earlier) = t.row::<PendingClone>(&key::pending_clone(at)) {
+        t.kill_detached(earlier.chunk);
+    }
+    t.rows.put(&key::pending_clone(at), PendingClone { chunk, tag, length }.encode().into());
+    Ok(Response::Done)
+}
+
+/// Ends a clone. If `server` has completed it, the pins move to it, and the file's chunk may be written.
+pub(crate) fn end_clone(
+    t: &mut Tables,
+    at: ExtentId,
+    chunk: ChunkId,
+    server: Option<ServerId>,
+) -> Result<Response, FsError> {
+    let clone = t.row::<PendingClone>(&key::pending_clone(at)).filter(|it| it.chunk == chunk);
+    let clone = clone.ok_or(FsError::Stale)?;
+
+    t.rows.delete(&key::pending_clone(at));
+    let source = t.chunk_at(at.0, at.1).filter(|(source, row)| t.content_tag(*source, row) == clone.tag);
+    let mut pins = source.map_or_else(Vec::new, |(source, row)| t.pins_on(source, &row));
+    pins.retain(|(_, extent)| extent.valid_length <= clone.length);
+    match server.filter(|_| !pins.is_empty()) {
+        Some(server) => {
+            t.commit_detached(chunk, server, clone.length, ByteRanges::new());
+            for (_, extent) in &mut pins {
+                (extent.chunk, extent.below) = (chunk, None);
+            }
+            t.preserve(at, chunk, pins);
+        }
+        None => t.kill_detached(chunk),
+    }
+    Ok(Response::Done)
+}
+
+/// Removes up to [`UNPIN_MAX`] pins of a snapshot that is no longer open, and the chunks that only they hold.
+pub(crate) fn sweep(t: &mut Tables) -> Response {
+    let Some(snapshot) = t.snapshot_to_sweep() else { return Response::Done };
+    let pins = t
+        .rows
+        .collect(&key::pins(snapshot.raw()), &[], UNPIN_MAX, |key, value| (key.to_vec(), decode(key, value)));
+    let mut bytes = t.preserved_bytes(snapshot);
+    for (key, pin) in &pins {
+        bytes = bytes.saturating_sub(t.release_chunk(pin));
+        if let Pin::Shared(extent) = pin {
+            // Repair may have deferred a change of its layout.
+            t.touched.chunks.push(extent.below.as_ref().map_or(extent.chunk, |(below, _)| below.chunk));
+        }
+        t.rows.delete(key);
+    }
+    match pins.len() {
+        UNPIN_MAX => t.rows.put(&key::preserved_bytes(snapshot.raw()), Number(bytes).encode().into()),
+        _ => t.rows.delete(&key::preserved_bytes(snapshot.raw())),
+    }
+    Response::Done
+}

@@ -1,0 +1,76 @@
+//! Changes to the cell map that concern shared directories.
+
+use std::collections::BTreeSet;
+
+use mooseng_types::region::check_name;
+use mooseng_types::{CellId, FileName, FsError, InodeId, TimeNs};
+
+use super::cell;
+use crate::cells::{CELLS_MAX, Cell, CellMap, CellPhase, Junction, JunctionKind, MirrorSettings};
+use crate::members::{MEMBERS_MAX, MemberSite};
+use crate::response::Response;
+use crate::tables::Tables;
+
+/// Adds a shared junction with all its first members.
+pub(crate) fn create(
+    t: &mut Tables,
+    stamp: TimeNs,
+    path: &[(InodeId, FileName)],
+    (sites, settings): (&[MemberSite], MirrorSettings),
+    after: CellId,
+) -> Result<Response, FsError> {
+    let regions: BTreeSet<_> =
+        sites.iter().map(|it| &it.region).filter(|it| check_name(it).is_ok()).collect();
+    if !(2..=MEMBERS_MAX).contains(&sites.len()) || regions.len() != sites.len() || !settings.is_valid() {
+        return Err(FsError::Invalid);
+    }
+    sites.iter().try_for_each(|site| cell::check_voters(&site.voters))?;
+    let (count, map) = (sites.len() as u16, &t.cell_map);
+    let first =
+        map.next_id(after).filter(|_| map.cells.len() + sites.len() <= CELLS_MAX).ok_or(FsError::NoSpace)?;
+    let last = first.raw().checked_add(count - 1).ok_or(FsError::NoSpace)?;
+    let response = cell::create(t, stamp, path, &sites[0].region, &sites[0].voters, after)?;
+
+    t.cell_map.last_id = last;
+    if let Some(junction) = t.cell_map.junctions.get(&first).cloned() {
+        let kind = JunctionKind::Shared;
+        t.put_junction(Junction { kind, primary: None, generation: 0, next_slot: count, ..junction });
+    }
+    for ((id, slot), MemberSite { region, voters }) in (first.raw()..=last).zip(0..).zip(sites.to_vec()) {
+        let id = CellId::from_raw(id);
+        t.put_cell(Cell { id, junction: first, slot, region, voters, phase: CellPhase::Creating, settings });
+    }
+    Ok(response)
+}
+
+impl CellMap {
+    /// Whether a cell belongs to a shared directory.
+    #[must_use]
+    pub fn is_member(&self, cell: CellId) -> bool {
+        self.junction_of(cell).is_some_and(|it| it.kind == JunctionKind::Shared)
+    }
+
+    /// Returns the other cells of a cell's junction.
+    pub fn siblings(&self, cell: CellId) -> impl Iterator<Item = &Cell> {
+        let junction = self.cell(cell).map(|it| it.junction);
+        self.cells.values().filter(move |it| Some(it.junction) == junction && it.id != cell)
+    }
+
+    /// Returns the cells that become active or are given up together with this one: the founders of a shared directory
+    /// that is not linked yet, or else the cell alone.
+    #[must_use]
+    pub fn created_with(&self, cell: &Cell) -> Vec<CellId> {
+        if self.is_member(cell.id) && !self.is_linked(cell.junction) {
+            self.cells_of(cell.junction).map(|it| it.id).collect()
+        } else {
+            vec![cell.id]
+        }
+    }
+
+    /// Whether a shared directory is linked, has room for a member, and is not about to lose one.
+    pub(crate) fn accepts_member(&self, junction: CellId) -> bool {
+        self.is_linked(junction)
+            && self.cells_of(junction).count() < MEMBERS_MAX
+            && self.cells_of(junction).all(|it| !matches!(it.phase, CellPhase::Removing { .. }))
+    }
+}

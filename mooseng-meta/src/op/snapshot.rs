@@ -1,0 +1,238 @@
+//! Cuts, releases and merges snapshots.
+
+use mooseng_types::{CellId, ChunkId, FsError, TimeNs};
+
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::Number;
+use crate::key::{self, Versioned};
+use crate::membership::Membership;
+use crate::snapshot::{
+    Image, SNAPSHOTS_MAX, SUBSCRIBERS_MAX, Snapshot, SnapshotId, SnapshotPhase, Subscriber,
+};
+use crate::tables::Tables;
+
+/// Maximum before-images that one entry moves or deletes, which bounds the delay of other commands.
+const MERGE_ROWS_MAX: usize = 1024;
+/// A merge step also ends once it has read this many bytes.
+const MERGE_BYTES_MAX: usize = 1 << 20;
+/// Each epoch of the group has its own range of snapshot numbers, because forced recovery may lose cuts that a
+/// subscriber has seen.
+const EPOCH_SHIFT: u32 = 32;
+
+/// Takes one snapshot, and opens a round on it for each subscriber.
+pub(crate) fn cut(
+    t: &mut Tables,
+    stamp: TimeNs,
+    subscribers: &[(CellId, Option<SnapshotId>)],
+    key_limit: u64,
+) -> Result<(), FsError> {
+    let cells: Vec<_> = subscribers.iter().map(|&(cell, _)| cell).collect();
+    admit(t, &cells)?;
+    if cells.iter().any(|&cell| t.rows.snapshots().subscriber(cell).is_some_and(|it| it.open.is_some())) {
+        return Err(FsError::Exists);
+    }
+    if !t.leases_blocking_cut(1).is_empty() {
+        return Err(FsError::LeaseHeld);
+    }
+
+    let id = begin(t, stamp, SnapshotPhase::Open);
+    let all = t.rows.snapshots_mut();
+    all.key_limit = key_limit;
+    for &(cell, base) in subscribers {
+        let subscriber = all.subscribers.entry(cell).or_default();
+        subscriber.base = subscriber.base.filter(|_| subscriber.base == base);
+        subscriber.open = Some(id);
+    }
+    release_unused(t);
+    Ok(())
+}
+
+/// Declares that the subscribers have the present state, and returns their new base. Their open rounds end.
+pub(crate) fn set_base(t: &mut Tables, stamp: TimeNs, subscribers: &[CellId]) -> Result<SnapshotId, FsError> {
+    admit(t, subscribers)?;
+
+    let id = begin(t, stamp, SnapshotPhase::Base);
+    let subscriber = Subscriber { base: Some(id), open: None, acknowledged: Some((id, stamp)), allowance: 0 };
+    t.rows.snapshots_mut().subscribers.extend(subscribers.iter().map(|&cell| (cell, subscriber)));
+    release_unused(t);
+    Ok(id)
+}
+
+/// Adds subscribers that have nothing yet.
+pub(crate) fn subscribe(t: &mut Tables, subscribers: &[CellId]) -> Result<(), FsError> {
+    admit(t, subscribers)?;
+    for &cell in subscribers {
+        t.rows.snapshots_mut().subscribers.entry(cell).or_default();
+    }
+    Ok(())
+}
+
+/// Checks that there is room for another snapshot with these subscribers.
+fn admit(t: &Tables, cells: &[CellId]) -> Result<(), FsError> {
+    let all = t.rows.snapshots();
+    let new = cells.iter().filter(|cell| !all.subscribers.contains_key(cell)).count();
+    if cells.is_empty() || cells.contains(&t.cell) {
+        return Err(FsError::Invalid);
+    }
+    let is_full = all.subscribers.len() + new > SUBSCRIBERS_MAX || all.snapshots.len() >= SNAPSHOTS_MAX;
+    if is_full { Err(FsError::NoSpace) } else { Ok(()) }
+}
+
+fn begin(t: &mut Tables, cut_at: TimeNs, phase: SnapshotPhase) -> SnapshotId {
+    let epoch = t.row::<Membership>(&key::MEMBERSHIP).map_or(0, |membership| membership.epoch);
+    let all = t.rows.snapshots_mut();
+    all.last = all.last.max(epoch.saturating_sub(1) << EPOCH_SHIFT) + 1;
+    let id = SnapshotId::from_raw(all.last);
+    all.snapshots.insert(id, Snapshot { cut_at, phase, changes: 0, merge_from: Vec::new() });
+    id
+}
+
+/// Makes a subscriber's open snapshot its base. A repetition succeeds.
+pub(crate) fn acknowledge(t: &mut Tables, cell: CellId, id: SnapshotId) -> Result<(), FsError> {
+    let all = t.rows.snapshots();
+    let subscriber = all.subscriber(cell).ok_or(FsError::NotFound)?;
+    if subscriber.open != Some(id) {
+        return if subscriber.base == Some(id) { Ok(()) } else { Err(FsError::NotFound) };
+    }
+
+    let acknowledged = all.cut_at(id).map(|cut_at| (id, cut_at));
+    let subscriber = Subscriber { base: Some(id), open: None, acknowledged, allowance: all.backlog(id) };
+    t.rows.snapshots_mut().subscribers.insert(cell, subscriber);
+    release_unused(t);
+    Ok(())
+}
+
+/// Ends the open round on this snapshot of one subscriber, or of all. They keep their bases.
+pub(crate) fn abandon(t: &mut Tables, cell: Option<CellId>, id: SnapshotId) {
+    if !t.rows.snapshots().is_open(id) {
+        return;
+    }
+    for (&other, subscriber) in &mut t.rows.snapshots_mut().subscribers {
+        if subscriber.open == Some(id) && cell.is_none_or(|cell| cell == other) {
+            subscriber.open = None;
+        }
+    }
+    release_unused(t);
+}
+
+/// Releases a subscriber's base if it is this snapshot and no round is open.
+pub(crate) fn drop_base(t: &mut Tables, cell: CellId, id: SnapshotId) {
+    if t.rows.snapshots().subscriber(cell).is_some_and(|it| it.base == Some(id) && it.open.is_none()) {
+        t.rows.snapshots_mut().subscribers.entry(cell).and_modify(|subscriber| subscriber.base = None);
+        release_unused(t);
+    }
+}
+
+/// Removes a subscriber, if it exists.
+pub(crate) fn unsubscribe(t: &mut Tables, cell: CellId) {
+    if t.rows.snapshots().subscribers.contains_key(&cell) {
+        t.rows.snapshots_mut().subscribers.remove(&cell);
+        release_unused(t);
+    }
+}
+
+/// Moves each snapshot to the phase that the subscribers require. This is the only place where a snapshot stops being
+/// open.
+fn release_unused(t: &mut Tables) {
+    let all = t.rows.snapshots();
+    let phases: Vec<_> =
+        all.snapshots.iter().map(|(&id, it)| (id, it.phase, all.required_phase(id))).collect();
+    for (id, _, phase) in phases.into_iter().filter(|(_, old, new)| old != new) {
+        t.rows.snapshots_mut().snapshots.entry(id).and_modify(|snapshot| snapshot.phase = phase);
+    }
+}
+
+/// Does one bounded step of merging released snapshots, oldest first.
+pub(crate) fn merge(t: &mut Tables) {
+    merge_rows(t, MERGE_ROWS_MAX);
+}
+
+/// Like [`merge`], for at most this many before-images.
+pub(crate) fn merge_rows(t: &mut Tables, mut rows_left: usize) {
+    let mut bytes = 0;
+    loop {
+        let all = t.rows.snapshots();
+        let Some(id) = all.in_phase(SnapshotPhase::Released).next() else { return };
+        let previous = all.snapshots.range(..id).next_back().map(|(&previous, _)| previous);
+        let keeps_values = all.open().any(|open| open < id);
+        let from = key::image(id.raw(), &all.snapshots[&id].merge_from);
+        let (mut keys, mut rest) = (Vec::new(), None);
+        t.rows.scan(&key::image(id.raw(), &[]), &from, &mut |key, value| {
+            let key = key::imaged(key).to_vec();
+            if rows_left == 0 || bytes >= MERGE_BYTES_MAX {
+                rest = Some(key);
+                return false;
+            }
+            (rows_left, bytes) = (rows_left - 1, bytes + value.len());
+            keys.push(key);
+            true
+        });
+        for key in keys {
+            if let Some(previous) = previous {
+                pass_image(t, &key, (id, previous), keeps_values);
+            }
+            t.rows.delete_image(id, &key);
+        }
+        let snapshots = &mut t.rows.snapshots_mut().snapshots;
+        if let Some(rest) = rest {
+            snapshots.entry(id).and_modify(|snapshot| snapshot.merge_from = rest);
+            return;
+        }
+        snapshots.remove(&id);
+    }
+}
+
+/// Copies an image to the previous table, unless that has an older one or no use for it.
+fn pass_image(t: &mut Tables, key: &[u8], (from, to): (SnapshotId, SnapshotId), keeps_values: bool) {
+    let is_needed = keeps_values || key::versioned(key) == Some(Versioned::Listed);
+    if !is_needed || t.rows.image(to, key).is_some() {
+        return;
+    }
+    match t.rows.image(from, key) {
+        Some(Image::Value(_)) if !keeps_values => t.rows.put_image(to, key, &Image::KeyOnly),
+        Some(image) => t.rows.put_image(to, key, &image),
+        None => {}
+    }
+}
+
+/// Completes an entry: applies the key limit, and stores the snapshots' row if it has changed.
+pub(crate) fn end_entry(t: &mut Tables) {
+    if !t.rows.has_unsaved_snapshots() {
+        return;
+    }
+    let all = t.rows.snapshots();
+    let is_over = |it: &Subscriber| {
+        let limit = all.key_limit.saturating_add(it.allowance);
+        it.open.is_none() && it.base.is_some_and(|base| all.backlog(base) > limit)
+    };
+    let over: Vec<_> = all.subscribers.iter().filter(|(_, it)| is_over(it)).map(|(&cell, _)| cell).collect();
+    for cell in over {
+        t.rows.snapshots_mut().subscribers.entry(cell).and_modify(|subscriber| subscriber.base = None);
+        release_unused(t);
+    }
+    t.rows.save_snapshots();
+}
+
+impl Tables {
+    /// Returns up to `limit` committed chunks that have a write lease. Their bytes may change at any moment.
+    pub(crate) fn leases_blocking_cut(&self, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
+        let leased =
+            self.rows.collect(b"l", &[], usize::MAX, |key, _| Number(key::number_at(key, 9)).chunk());
+        let rows = leased.into_iter().filter_map(|chunk| Some((chunk, self.chunk(chunk)?)));
+        rows.filter(|(_, row)| !row.is_uncommitted() || row.below.is_some()).take(limit).collect()
+    }
+
+    /// Marks a file as changed if this new row of one of its chunks changes its extent or lets a writer do so. A new
+    /// layout alone is not a change.
+    pub(crate) fn note_extent_change(&mut self, chunk: ChunkId, new: &ChunkRow) {
+        if self.rows.snapshots().snapshots.is_empty() || new.is_uncommitted() {
+            return;
+        }
+        let placed = self.row::<Number>(&key::file_chunk(new.inode, new.index)).map(Number::chunk);
+        let Some(old) = self.chunk(chunk).filter(|_| placed == Some(chunk)) else { return };
+        let is_new = old.is_uncommitted() || old.is_detached();
+        if is_new || (old.lease, old.valid_length, &old.holes) != (new.lease, new.valid_length, &new.holes) {
+            self.mark_chunk_changed(chunk, new);
+        }
+    }
+}

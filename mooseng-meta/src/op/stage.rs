@@ -1,0 +1,193 @@
+//! Keeps the [staged chunks](crate::staged_chunks), and the index that finds an imported chunk by its tag.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use mooseng_types::{ByteRanges, CellId, ChunkId, ChunkIndex, ChunkVersion, InodeId, ServerId};
+
+use crate::chunk::{ChunkRow, FULL_LENGTH};
+use crate::codec::v1::row::{Number, decode};
+use crate::detached::{DetachedGoal, NO_FILE};
+use crate::key;
+use crate::layout::Layout;
+use crate::snapshot::ContentTag;
+use crate::staged_chunks::{Position, StagedChunk, WantedExtent};
+use crate::tables::Tables;
+
+/// The prefixes of the tables: positions, the tag with which a chunk was imported, and the reverse of that.
+const POSITIONS: &[u8] = b"Fp";
+pub(crate) const IMPORTED: &[u8] = b"Fc";
+pub(crate) const BY_TAG: &[u8] = b"Ft";
+
+/// How many chunks that were imported with one tag a lookup examines.
+const CANDIDATES_MAX: usize = 16;
+
+fn position_key(source: CellId, (inode, index): Position) -> Vec<u8> {
+    [&key::of_cell(POSITIONS, source)[..], &inode.raw().to_be_bytes(), &index.raw().to_be_bytes()].concat()
+}
+
+fn imported_key(chunk: ChunkId) -> Vec<u8> {
+    [IMPORTED, &chunk.raw().to_be_bytes()].concat()
+}
+
+fn tag_bytes(tag: ContentTag) -> Vec<u8> {
+    [tag.chunk.raw().to_be_bytes(), tag.change.to_be_bytes()].concat()
+}
+
+/// Returns the key in the index for the value of a chunk's `Fc` row.
+pub(crate) fn index_key(tag: &[u8], chunk: ChunkId) -> Vec<u8> {
+    [BY_TAG, tag, &chunk.raw().to_be_bytes()].concat()
+}
+
+fn parse(key: &[u8], value: &[u8]) -> StagedChunk {
+    StagedChunk {
+        source: CellId::from_raw(key::short_number_at(key, 0) as u16),
+        position: (
+            InodeId::from_raw(key::number_at(key, 4)),
+            ChunkIndex::from_raw(key::short_number_at(key, 12)),
+        ),
+        chunk: decode::<Number>(key, value).chunk(),
+    }
+}
+
+pub(crate) fn allocate(t: &mut Tables, source: CellId, wanted: &WantedExtent, servers: &[ServerId]) {
+    let is_distinct = servers.iter().collect::<BTreeSet<_>>().len() == servers.len();
+    if servers.is_empty() || !is_distinct || wanted.valid_length > FULL_LENGTH {
+        return;
+    }
+    let Ok(chunk) = t.new_chunk() else { return };
+    if let Some((old, row)) = t.staged_at(source, wanted.position()) {
+        t.kill_row(old, row);
+    }
+    let none = ChunkVersion::from_raw(0);
+    let row = ChunkRow {
+        inode: NO_FILE,
+        index: DetachedGoal::Class(wanted.class).as_index(),
+        committed: none,
+        granted: none.next(),
+        lease: None,
+        layout: Layout::Copies(servers.to_vec()),
+        valid_length: wanted.valid_length,
+        differs: false,
+        below: None,
+        holes: ByteRanges::new(),
+    };
+    t.put_chunk(chunk, &row);
+    t.rows.put(&position_key(source, wanted.position()), Number(chunk.raw()).encode().into());
+    let tag = tag_bytes(wanted.tag);
+    t.rows.put(&index_key(&tag, chunk), Bytes::from_static(&[1]));
+    t.rows.put(&imported_key(chunk), tag.into());
+}
+
+pub(crate) fn commit(t: &mut Tables, (source, at): (CellId, Position), chunk: ChunkId, stored: &[ServerId]) {
+    let Some((_, mut row)) = t.staged_at(source, at).filter(|(it, row)| *it == chunk && row.is_uncommitted())
+    else {
+        return;
+    };
+    let servers = row.layout.replicas(chunk).map(|(server, _)| server);
+    let servers: Vec<_> = servers.filter(|server| stored.contains(server)).collect();
+    if !servers.is_empty() {
+        (row.layout, row.committed) = (Layout::Copies(servers), row.granted);
+        t.put_chunk(chunk, &row);
+    }
+}
+
+pub(crate) fn drop_chunk(t: &mut Tables, (source, at): (CellId, Position), chunk: ChunkId) {
+    if let Some((_, row)) = t.staged_at(source, at).filter(|(it, _)| *it == chunk) {
+        t.rows.delete(&position_key(source, at));
+        t.kill_row(chunk, row);
+    }
+}
+
+impl Tables {
+    fn staged_at(&self, source: CellId, at: Position) -> Option<(ChunkId, ChunkRow)> {
+        let chunk = self.row::<Number>(&position_key(source, at))?.chunk();
+        Some((chunk, self.chunk(chunk)?))
+    }
+
+    /// Returns the chunk that is staged for this content, committed or not.
+    pub(crate) fn staged_for(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+        self.staged_at(source, wanted.position()).filter(|(chunk, row)| {
+            row.valid_length >= wanted.valid_length
+                && self.rows.contains(&index_key(&tag_bytes(wanted.tag), *chunk))
+        })
+    }
+
+    /// Whether [`Self::attach_staged`] would succeed.
+    pub(crate) fn is_staged(&self, source: CellId, wanted: &WantedExtent) -> bool {
+        self.staged_for(source, wanted).is_some_and(|(_, row)| !row.is_uncommitted())
+    }
+
+    /// Gives a staged chunk to its file, in place of the chunk that is there. Returns `None`, and changes nothing, if
+    /// it is not ready. The caller updates the file's inode.
+    pub(crate) fn attach_staged(
+        &mut self,
+        source: CellId,
+        wanted: &WantedExtent,
+        holes: ByteRanges,
+    ) -> Option<ChunkId> {
+        self.attach_staged_to(wanted.inode, source, wanted, holes)
+    }
+
+    /// Like [`Self::attach_staged`], for a file whose id is not the one in the chunk's position.
+    pub(crate) fn attach_staged_to(
+        &mut self,
+        inode: InodeId,
+        source: CellId,
+        wanted: &WantedExtent,
+        holes: ByteRanges,
+    ) -> Option<ChunkId> {
+        let (chunk, mut row) = self.staged_for(source, wanted).filter(|(_, row)| !row.is_uncommitted())?;
+        if let Some((old, old_row)) = self.chunk_at(inode, wanted.index) {
+            self.kill_chunk(old, old_row);
+        }
+        self.rows.delete(&position_key(source, wanted.position()));
+        (row.inode, row.index, row.valid_length, row.holes) =
+            (inode, wanted.index, wanted.valid_length, holes);
+        self.place_chunk(chunk, inode, wanted.index);
+        self.put_chunk(chunk, &row);
+        self.set_content_tag(chunk, &row, wanted.tag);
+        Some(chunk)
+    }
+
+    /// Deletes up to `limit` of a source's staged chunks. Returns whether none is left.
+    pub(crate) fn discard_staged(&mut self, source: CellId, limit: usize) -> bool {
+        let staged = self.rows.collect(&key::of_cell(POSITIONS, source), &[], limit.saturating_add(1), parse);
+        for it in staged.iter().take(limit) {
+            drop_chunk(self, (source, it.position), it.chunk);
+        }
+        staged.len() <= limit
+    }
+
+    /// Returns up to `limit` staged chunks of all sources, starting at `from`.
+    pub(crate) fn staged_chunks(&self, from: Option<&StagedChunk>, limit: usize) -> Vec<StagedChunk> {
+        let from = from.map_or_else(Vec::new, |it| position_key(it.source, it.position));
+        self.rows.collect(POSITIONS, &from, limit, parse)
+    }
+
+    /// Returns the idle chunks of this cell that hold the wanted bytes: staged ones, and those of files.
+    pub(crate) fn chunks_with(&self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
+        let prefix = [BY_TAG, &tag_bytes(wanted.tag)].concat();
+        let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, prefix.len()));
+        let candidates =
+            self.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().chain([wanted.tag.chunk]);
+        let holds = |(chunk, row): &(ChunkId, ChunkRow)| {
+            // A staged chunk is never written, and gets its tag only when it is attached.
+            let is_staged = || row.is_detached() && *chunk != wanted.tag.chunk && row.committed.raw() == 1;
+            row.is_quiet()
+                && row.valid_length >= wanted.valid_length
+                && (is_staged() || (!row.is_detached() && self.content_tag(*chunk, row) == wanted.tag))
+        };
+        candidates.filter_map(|chunk| Some((chunk, self.chunk(chunk)?))).filter(holds).collect()
+    }
+
+    /// Removes a dying chunk from the index of imported chunks.
+    pub(crate) fn forget_import(&mut self, chunk: ChunkId) {
+        if self.cell != CellId::ROOT
+            && let Some(tag) = self.rows.get(&imported_key(chunk))
+        {
+            self.rows.delete(&index_key(&tag, chunk));
+            self.rows.delete(&imported_key(chunk));
+        }
+    }
+}

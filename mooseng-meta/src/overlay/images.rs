@@ -1,0 +1,193 @@
+//! Before-images: written below all commands, so that none can miss one, and read to see the rows as of a snapshot.
+//!
+//! They are ordinary rows, so the rolling hash covers them, and restarts and Raft snapshots keep them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::Overlay;
+use crate::codec::v1::row::decode;
+use crate::key::{self, Versioned};
+use crate::snapshot::{Image, SnapshotId, SnapshotPhase, Snapshots};
+
+/// Consecutive rows. `None` stands for a key that did not exist at the snapshot.
+pub(crate) struct RowPage {
+    pub(crate) rows: BTreeMap<Vec<u8>, Option<Bytes>>,
+    /// The key at which the scan continues; `None` at its end.
+    pub(crate) next: Option<Vec<u8>>,
+}
+
+impl RowPage {
+    /// Merges the first `limit` rows of several sources; later sources take precedence. The page ends where the first
+    /// source was cut off.
+    fn merged(sources: impl Iterator<Item = Vec<(Vec<u8>, Option<Bytes>)>>, limit: usize) -> Self {
+        let (mut rows, mut end) = (BTreeMap::new(), None::<Vec<u8>>);
+        for source in sources {
+            if let Some((last, _)) = source.get(limit - 1) {
+                end = end.into_iter().chain([key::after(last)]).min();
+            }
+            rows.extend(source);
+        }
+        if let Some(end) = &end {
+            rows.split_off(end);
+        }
+        Self { rows, next: end }
+    }
+}
+
+/// Returns the value in an image that an open snapshot reads. Stops the process if it was not kept.
+fn value_of(image: Image, key: &[u8]) -> Option<Bytes> {
+    match image {
+        Image::Absent => None,
+        Image::Value(value) => Some(value),
+        Image::KeyOnly => panic!("an open snapshot lacks the value of row {}", key.escape_ascii()),
+    }
+}
+
+impl Overlay {
+    pub(crate) fn snapshots(&self) -> &Snapshots {
+        &self.snapshots
+    }
+
+    /// Returns the snapshots for a change, which [`Overlay::save_snapshots`] stores.
+    pub(crate) fn snapshots_mut(&mut self) -> &mut Snapshots {
+        self.snapshots_changed = true;
+        &mut self.snapshots
+    }
+
+    /// Sets the snapshots from their stored row.
+    pub(crate) fn load_snapshots(&mut self, snapshots: Snapshots) {
+        self.snapshots = snapshots;
+    }
+
+    pub(crate) fn has_unsaved_snapshots(&self) -> bool {
+        self.snapshots_changed
+    }
+
+    pub(crate) fn save_snapshots(&mut self) {
+        self.snapshots_changed = false;
+        self.put(key::SNAPSHOTS, self.snapshots.encode().into());
+    }
+
+    /// Stores what the snapshots need of a row that is about to be written or deleted.
+    #[inline]
+    pub(super) fn before_change(&mut self, key: &[u8], deletes: bool) {
+        if self.snapshots.snapshots.is_empty() {
+            return;
+        }
+        let Some(kind) = key::versioned(key) else { return };
+        if let Versioned::PartOf(inode) = kind {
+            self.mark_changed(&key::inode(inode));
+        }
+        self.capture(key, kind == Versioned::Listed, deletes);
+    }
+
+    /// Makes the next difference include an inode or a directory entry, even if its row stays the same.
+    pub(crate) fn mark_changed(&mut self, key: &[u8]) {
+        self.capture(key, true, false);
+    }
+
+    fn capture(&mut self, key: &[u8], is_listed: bool, deletes: bool) {
+        let keeps_value = self.snapshots.open().next().is_some();
+        let kept = self.snapshots.snapshots.iter().rev().find(|(_, it)| it.phase != SnapshotPhase::Released);
+        let Some((&table, _)) = kept.filter(|_| is_listed || keeps_value) else { return };
+        // Later tables are released, and will be merged into this one.
+        match self.first_image(table, key) {
+            // A temporary file leaves nothing behind.
+            Some((found, Image::Absent)) if deletes && self.snapshots.tables_from(table).eq([found]) => {
+                self.delete_image(table, key);
+            }
+            Some(_) => {}
+            None => match self.get(key) {
+                None if deletes => {}
+                None => self.put_image(table, key, &Image::Absent),
+                Some(value) if keeps_value => self.put_image(table, key, &Image::Value(value)),
+                Some(_) => self.put_image(table, key, &Image::KeyOnly),
+            },
+        }
+    }
+
+    /// Adds an image that the table does not have.
+    pub(crate) fn put_image(&mut self, table: SnapshotId, key: &[u8], image: &Image) {
+        self.put(&key::image(table.raw(), key), image.encode());
+        self.count_image(table, key, 1);
+    }
+
+    /// Deletes an image that the table has.
+    pub(crate) fn delete_image(&mut self, table: SnapshotId, key: &[u8]) {
+        self.delete(&key::image(table.raw(), key));
+        self.count_image(table, key, -1);
+    }
+
+    fn count_image(&mut self, table: SnapshotId, key: &[u8], change: i64) {
+        if key::versioned(key) == Some(Versioned::Listed)
+            && let Some(snapshot) = self.snapshots_mut().snapshots.get_mut(&table)
+        {
+            snapshot.changes = snapshot.changes.saturating_add_signed(change);
+        }
+    }
+
+    pub(crate) fn image(&self, table: SnapshotId, key: &[u8]) -> Option<Image> {
+        let key = key::image(table.raw(), key);
+        self.read(&key, |value| decode(&key, value))
+    }
+
+    /// Returns the image of a row's first change since a snapshot, and the table that has it.
+    pub(crate) fn first_image(&self, since: SnapshotId, key: &[u8]) -> Option<(SnapshotId, Image)> {
+        self.snapshots.tables_from(since).find_map(|table| Some((table, self.image(table, key)?)))
+    }
+
+    /// Returns up to `limit` images of a table whose keys have this prefix, starting at `from`.
+    pub(crate) fn images(
+        &self,
+        table: SnapshotId,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> Vec<(Vec<u8>, Image)> {
+        let (prefix, from) = (key::image(table.raw(), prefix), key::image(table.raw(), from));
+        self.collect(&prefix, &from, limit, |key, value| (key::imaged(key).to_vec(), decode(key, value)))
+    }
+
+    /// Returns a row as of an open snapshot.
+    pub(crate) fn get_as_of(&self, snapshot: SnapshotId, key: &[u8]) -> Option<Bytes> {
+        match self.first_image(snapshot, key) {
+            Some((_, image)) => value_of(image, key),
+            None => self.get(key),
+        }
+    }
+
+    /// Scans the rows with this prefix as of an open snapshot. It reads up to `limit` rows of each table.
+    pub(crate) fn page_as_of(
+        &self,
+        snapshot: SnapshotId,
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> RowPage {
+        let live = self
+            .collect(prefix, from, limit, |key, value| (key.to_vec(), Some(Bytes::copy_from_slice(value))));
+        let newest_first = self.snapshots.snapshots.range(snapshot..).rev().map(|(&table, _)| {
+            let images = self.images(table, prefix, from, limit).into_iter();
+            images.map(|(key, image)| (key.clone(), value_of(image, &key))).collect()
+        });
+        RowPage::merged(std::iter::once(live).chain(newest_first), limit)
+    }
+
+    /// Scans the keys with this prefix that changed after snapshot `since` and before `until`, or up to now. The page has
+    /// no values.
+    pub(crate) fn changed_page(
+        &self,
+        (since, until): (SnapshotId, Option<SnapshotId>),
+        prefix: &[u8],
+        from: &[u8],
+        limit: usize,
+    ) -> RowPage {
+        let tables =
+            self.snapshots.tables_from(since).take_while(|&table| until.is_none_or(|end| table < end));
+        let keys =
+            |table| self.images(table, prefix, from, limit).into_iter().map(|(key, _)| (key, None)).collect();
+        RowPage::merged(tables.map(keys), limit)
+    }
+}

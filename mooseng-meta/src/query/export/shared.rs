@@ -1,0 +1,36 @@
+//! Exports the round of a shared directory's member: its known vector, its changed entries, and then their objects.
+
+use std::ops::ControlFlow::Continue;
+
+use mooseng_types::InodeId;
+
+use super::{ENTRIES, Export, Flow, HEAD, SKIP_BYTES};
+use crate::codec::v1::row::decode;
+use crate::key::shared as keys;
+use crate::shared::PathRow;
+use crate::snapshot::{EntryRecord, ExportCursor, ObjectId, Record};
+
+impl Export<'_> {
+    pub(super) fn member(&mut self) -> Flow {
+        self.push(Record::Known(self.t.row_as_of(self.snapshot, keys::KNOWN).unwrap_or_default()));
+        self.entries(&[])
+    }
+
+    /// Exports the entries from this key on, and then the objects.
+    pub(super) fn entries(&mut self, from: &[u8]) -> Flow {
+        self.each_listed(keys::PATHS, from, |export, key, value| {
+            export.stop_if_full(|| ExportCursor([&[ENTRIES], key].concat()))?;
+            // A row is deleted only when all members know what it said.
+            let Some((path, value)) = keys::parse_path(key).zip(value) else {
+                export.spend(SKIP_BYTES);
+                return Continue(());
+            };
+            let row: PathRow = decode(key, &value);
+            let files = row.entry.versions().iter().filter_map(|version| row.placed(version.dot));
+            let objects = files.map(|file| (file.dot, ObjectId::of(file.inode))).collect();
+            export.push(Record::Entry(Box::new(EntryRecord { key: path, entry: row.entry, objects })));
+            Continue(())
+        })?;
+        self.all(InodeId::from_raw(0), (HEAD, &[]))
+    }
+}

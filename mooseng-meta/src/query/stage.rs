@@ -1,0 +1,27 @@
+//! Queries about staged chunks.
+
+use mooseng_types::{CellId, ChunkId};
+
+use crate::chunk::ChunkRow;
+use crate::staged_chunks::{StagedChunk, WantedExtent};
+use crate::state::MetaState;
+
+impl MetaState {
+    /// Returns the chunk that is staged for this content at its position, committed or not.
+    #[must_use]
+    pub fn staged_for(&self, source: CellId, wanted: &WantedExtent) -> Option<(ChunkId, ChunkRow)> {
+        self.tables.staged_for(source, wanted)
+    }
+
+    /// Returns up to `limit` staged chunks of all sources, starting at `from`.
+    #[must_use]
+    pub fn staged_chunks(&self, from: Option<&StagedChunk>, limit: usize) -> Vec<StagedChunk> {
+        self.tables.staged_chunks(from, limit)
+    }
+
+    /// Returns chunks of this cell from which the wanted bytes can be cloned.
+    #[must_use]
+    pub fn chunks_with(&self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
+        self.tables.chunks_with(wanted)
+    }
+}

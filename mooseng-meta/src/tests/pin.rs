@@ -1,0 +1,293 @@
+//! Tests of content tags and pins, against a model of the bytes on the chunkservers.
+
+use std::collections::BTreeMap;
+
+use mooseng_types::{CellId, ChunkId, ChunkIndex, FileKind, FormatVersion, FsError, InodeId, ServerId};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use crate::check::check;
+use crate::command::{ClusterCommand, PinCommand, RepairCommand, SnapshotCommand};
+use crate::detached::DetachedGoal;
+use crate::layout::{Layout, Stripe};
+use crate::pin::{ExtentId, PinnedExtent};
+use crate::response::Response;
+use crate::snapshot::{ContentTag, KEY_LIMIT_DEFAULT, SnapshotId};
+use crate::testing::World;
+
+const FIRST: ChunkIndex = ChunkIndex::from_raw(0);
+const SERVER: ServerId = ServerId::from_raw(1);
+const MIRRORS: [CellId; 2] = [CellId::from_raw(1), CellId::from_raw(2)];
+/// The most bytes that a file has.
+const LENGTH: usize = 8;
+
+type Files = BTreeMap<InodeId, (ContentTag, Vec<u8>)>;
+
+/// One file, the bytes of all chunks, and two subscribers.
+struct Model {
+    world: World,
+    file: InodeId,
+    disks: BTreeMap<ChunkId, Vec<u8>>,
+    /// What each subscriber has, and what its open round must deliver.
+    mirrors: [(Files, Option<Files>); 2],
+}
+
+impl Model {
+    fn new() -> Self {
+        let mut world = World::new();
+        world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CELLS });
+        let file = world.make(InodeId::ROOT, "f", FileKind::File);
+        let mut model = Self { world, file, disks: BTreeMap::new(), mirrors: Default::default() };
+        assert!(model.write(0..8, 1));
+        model
+    }
+
+    fn at(&self) -> ExtentId {
+        (self.file, FIRST)
+    }
+
+    fn read(&self, extent: &PinnedExtent) -> Vec<u8> {
+        let byte = |chunk, at: u32| {
+            assert!(self.world.state.chunk(chunk).is_some(), "{chunk} is dead");
+            self.disks[&chunk].get(at as usize).copied().unwrap_or(0)
+        };
+        let read = |at| match &extent.below {
+            Some((below, length)) if !below.patched.iter().any(|range| range.contains(&at)) => {
+                if at < *length { byte(below.chunk, at) } else { 0 }
+            }
+            _ => byte(extent.chunk, at),
+        };
+        (0..extent.valid_length).map(read).collect()
+    }
+
+    /// Returns the tag and the bytes of the file's chunk.
+    fn live(&self) -> Option<(ContentTag, Vec<u8>)> {
+        let state = &self.world.state;
+        let (chunk, row) = state.tables.chunk_at(self.file, FIRST)?;
+        let below = row.below.clone().map(|it| (it.clone(), state.chunk(it.chunk).unwrap().valid_length));
+        let extent = PinnedExtent { chunk, valid_length: row.valid_length, below };
+        Some((state.content_tag(chunk, &row), self.read(&extent)))
+    }
+
+    /// Returns `false` if the grant is refused.
+    fn write(&mut self, range: std::ops::Range<u32>, value: u8) -> bool {
+        let Response::Grant(grant) = self.world.run(World::grant_by(self.world.session, self.file, 0, &[]))
+        else {
+            assert!(self.world.state.extent_to_clone(self.at()).is_some());
+            return false;
+        };
+        let bytes = self.disks.entry(grant.chunk).or_default();
+        bytes.truncate(grant.valid_length as usize);
+        bytes.resize(LENGTH, 0);
+        bytes[range.start as usize..range.end as usize].fill(value);
+        let (size, written) = (range.end.into(), std::iter::once(range).collect());
+        self.world.attr(self.world.commit_written(self.file, size, 0, &grant, (true, &written)));
+        true
+    }
+
+    /// Encodes the chunk, or merges it with its patch into copies. Returns whether that was accepted.
+    fn reshape(&mut self) -> bool {
+        let Some((tag, bytes)) = self.live() else { return false };
+        let chunk = *self.world.state.chunks_of(self.file, FIRST, 1).unwrap().last().unwrap();
+        let row = self.world.state.chunk(chunk).unwrap();
+        let layout = match row.layout.code() {
+            Some(_) => Layout::Copies(vec![SERVER]),
+            None => Layout::Striped(Stripe::new(1, 1, vec![SERVER, ServerId::from_raw(2)]).unwrap()),
+        };
+        self.world.done(RepairCommand::BeginSettle { chunk, granted: row.granted });
+        let version = row.granted.next();
+        let is_done = self.world.run(RepairCommand::Reshape { chunk, version, layout }) == Response::Done;
+        if is_done {
+            self.disks.insert(chunk, bytes.clone());
+        }
+        let has_subscribers = !self.world.state.snapshots().subscribers.is_empty();
+        assert!(!has_subscribers || self.live() == Some((tag, bytes)), "a new layout is not a change");
+        is_done
+    }
+
+    fn settle(&mut self) {
+        let Some((chunk, row)) = self.world.state.tables.chunk_at(self.file, FIRST) else { return };
+        if row.layout.code().is_none() {
+            let before = self.live().unwrap().0;
+            self.world.done(RepairCommand::BeginSettle { chunk, granted: row.granted });
+            self.world.done(RepairCommand::EndSettle { chunk, version: row.granted.next() });
+            assert_ne!(self.live().unwrap().0, before);
+        }
+    }
+
+    fn replace_file(&mut self) {
+        self.world.run(World::unlink(InodeId::ROOT, "f"));
+        self.world.run(crate::TrashCommand::Purge { inodes: vec![self.file] });
+        self.world.done(RepairCommand::ReapOrphans { inodes: vec![self.file] });
+        assert!(self.world.state.getattr(self.file).is_err());
+        self.file = self.world.make(InodeId::ROOT, "f", FileKind::File);
+    }
+
+    fn begin_clone(&mut self) {
+        let Some(source) = self.world.state.extent_to_clone(self.at()) else { return };
+        self.world.done(PinCommand::BeginClone {
+            extent: self.at(),
+            server: SERVER,
+            goal: DetachedGoal::OneCopy,
+        });
+        self.disks.insert(self.world.state.pending_clone(self.at()).unwrap().chunk, self.read(&source));
+    }
+
+    fn end_clones(&mut self) {
+        for (extent, clone) in self.world.state.pending_clones(usize::MAX) {
+            self.world.done(PinCommand::EndClone { extent, chunk: clone.chunk, server: Some(SERVER) });
+        }
+    }
+
+    fn open(&self, mirror: usize) -> Option<SnapshotId> {
+        self.world.state.snapshots().subscriber(MIRRORS[mirror])?.open
+    }
+
+    fn cut(&mut self, mirrors: &[usize]) {
+        if mirrors.iter().all(|it| self.open(*it).is_none()) {
+            let all = self.world.state.snapshots();
+            let subscriber = |it: &usize| (MIRRORS[*it], all.subscriber(MIRRORS[*it]).and_then(|it| it.base));
+            let subscribers = mirrors.iter().map(subscriber).collect();
+            self.world.done(SnapshotCommand::Cut { subscribers, key_limit: KEY_LIMIT_DEFAULT });
+            for mirror in mirrors {
+                self.mirrors[*mirror].1 = Some(self.live().map(|it| (self.file, it)).into_iter().collect());
+            }
+        }
+    }
+
+    /// Fetches what the subscriber lacks, and checks that it then has the bytes of the cut.
+    fn fetch(&mut self, mirror: usize) {
+        let Some(snapshot) = self.open(mirror) else { return };
+        for (inode, (tag, bytes)) in self.mirrors[mirror].1.clone().unwrap() {
+            let (chunk, row) = self.world.state.extent_as_of(snapshot, inode, FIRST).unwrap();
+            assert_eq!(self.world.state.tables.content_tag_as_of(snapshot, chunk, &row), tag);
+            match self.mirrors[mirror].0.get(&inode).filter(|it| it.0 == tag) {
+                Some((_, present)) => assert!(present.starts_with(&bytes), "a stale tag"),
+                None => {
+                    let pinned = self.world.state.pinned_extent(snapshot, (inode, FIRST)).unwrap();
+                    assert_eq!(self.read(&pinned), bytes);
+                    self.mirrors[mirror].0.insert(inode, (tag, bytes));
+                }
+            }
+            self.world.done(PinCommand::Unpin { snapshot, extents: vec![(inode, FIRST)] });
+        }
+    }
+
+    fn acknowledge(&mut self, mirror: usize) {
+        self.fetch(mirror);
+        if let Some(snapshot) = self.open(mirror) {
+            self.world.done(SnapshotCommand::Acknowledge { subscriber: MIRRORS[mirror], snapshot });
+        }
+    }
+
+    fn abandon(&mut self, mirror: usize) {
+        if let Some(snapshot) = self.open(mirror) {
+            self.world.done(SnapshotCommand::Abandon { subscriber: Some(MIRRORS[mirror]), snapshot });
+        }
+    }
+
+    fn assert_nothing_leaks(&mut self) {
+        self.end_clones();
+        while self.world.state.has_pins_to_sweep() {
+            self.world.done(PinCommand::Sweep);
+        }
+        let chunks = self.world.state.chunks(ChunkId::from_raw(0), usize::MAX);
+        assert!(chunks.iter().all(|(_, row)| !row.is_detached()));
+        assert!(self.world.rows().0.keys().all(|key| key[0] != b'P'));
+        assert_eq!(check(&self.world.state), []);
+    }
+
+    fn step(&mut self, (kind, a, b): (u8, u8, u8)) {
+        let mirror = usize::from(a % 2);
+        match kind {
+            0..=3 => _ = self.write(a.min(b).into()..u32::from(a.max(b)) + 1, kind * 64 + a * 8 + b),
+            4 | 5 => _ = self.world.attr(World::truncate(self.file, a.into(), None)),
+            6..=8 => _ = self.reshape(),
+            9 => self.settle(),
+            10 => self.replace_file(),
+            11 | 12 => self.begin_clone(),
+            13 | 14 => self.end_clones(),
+            15..=17 => self.cut(&[mirror]),
+            18 => self.cut(&[0, 1]),
+            19 => self.fetch(mirror),
+            20 | 21 => self.acknowledge(mirror),
+            22 => self.abandon(mirror),
+            _ => self.world.done(PinCommand::Sweep),
+        }
+    }
+}
+
+proptest! {
+    #[test]
+    fn rounds_get_the_bytes_of_their_cut_and_nothing_leaks(steps in vec((0..24u8, 0..8u8, 0..8u8), 0..80)) {
+        let mut model = Model::new();
+        for step in steps {
+            model.step(step);
+            prop_assert_eq!(check(&model.world.state), []);
+        }
+        (0..2).for_each(|mirror| model.acknowledge(mirror));
+        model.assert_nothing_leaks();
+    }
+}
+
+#[test]
+fn only_changed_chunks_are_pinned() {
+    let mut model = Model::new();
+    model.cut(&[0]);
+    assert!(!model.write(0..1, 2), "a full round ships everything");
+    model.acknowledge(0);
+    let other = model.world.grant(model.file, 1);
+    model.world.attr(model.world.commit(model.file, 1 << 27, 1, &other, true));
+    model.world.done(SnapshotCommand::Cut {
+        subscribers: vec![(MIRRORS[0], model.world.state.snapshots().subscriber(MIRRORS[0]).unwrap().base)],
+        key_limit: KEY_LIMIT_DEFAULT,
+    });
+    model.world.grant(model.file, 0);
+    model.world.refused(FsError::LeaseHeld, World::grant_by(model.world.session, model.file, 1, &[]));
+}
+
+#[test]
+fn encoding_waits_after_a_truncation() {
+    let mut model = Model::new();
+    assert!(model.reshape() && model.write(2..6, 7));
+    model.cut(&[0]);
+    model.world.attr(World::truncate(model.file, 3, None));
+    assert!(!model.reshape());
+    model.fetch(0);
+    assert!(model.reshape());
+}
+
+#[test]
+fn late_clone_does_not_serve_a_later_snapshot() {
+    let mut model = Model::new();
+    model.cut(&[0]);
+    model.begin_clone();
+    model.abandon(0);
+    assert!(model.write(0..8, 2));
+    model.cut(&[0]);
+    model.end_clones();
+    assert!(!model.write(0..8, 3));
+    model.acknowledge(0);
+    model.assert_nothing_leaks();
+}
+
+#[test]
+fn new_patch_prevents_a_cut() {
+    let mut model = Model::new();
+    assert!(model.reshape());
+    model.world.grant(model.file, 1);
+    assert_eq!(model.world.state.cut_blockers(9), [], "a new chunk is a hole until its commit");
+    model.world.grant(model.file, 0);
+    let cut = SnapshotCommand::Cut { subscribers: vec![(MIRRORS[0], None)], key_limit: KEY_LIMIT_DEFAULT };
+    model.world.refused(FsError::LeaseHeld, cut);
+}
+
+#[test]
+fn forced_recovery_changes_tags_and_ends_rounds() {
+    let mut model = Model::new();
+    model.cut(&[0]);
+    let (before, state) = (model.live().unwrap().0, &mut model.world.state);
+    let membership = crate::Membership { epoch: state.membership().epoch + 1, ..state.membership().clone() };
+    state.force_recover(state.applied_index() + 1, 2, membership);
+    assert!(model.live().unwrap().0 != before && model.open(0).is_none());
+}
