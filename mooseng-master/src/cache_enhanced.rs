@@ -8,6 +8,8 @@
 //!
 //! All stores of a process share one [`RowCache`], so a busy cell can use space that an idle one does not.
 
+mod fences;
+mod queues;
 mod warm_up;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,6 +21,8 @@ use mooseng_meta::{Batch, MetaStore, Row, StoreCache, StoreView, TableCounts};
 use quick_cache::sync::Cache;
 use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
 
+use self::fences::Fences;
+use self::queues::Queues;
 use crate::cache_config::{CacheConfig, Table};
 
 pub use warm_up::HotRows;
@@ -139,7 +143,13 @@ impl RowCache {
     #[must_use]
     pub fn wrap<S: MetaStore>(&self, store: S) -> CachedStore<S> {
         let number = self.0.stores.fetch_add(1, Ordering::Relaxed);
-        CachedStore { store, number, cache: self.clone() }
+        CachedStore {
+            store,
+            number,
+            cache: self.clone(),
+            fences: Fences::default(),
+            queues: Queues::default(),
+        }
     }
 
     fn table(&self, key: &[u8]) -> &TableCache {
@@ -179,6 +189,8 @@ pub struct CachedStore<S> {
     store: S,
     number: u64,
     cache: RowCache,
+    fences: Fences,
+    queues: Queues,
 }
 
 impl<S> CachedStore<S> {
@@ -217,7 +229,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
 
     fn row(&self, key: &[u8]) -> Option<Row> {
         let TableCache { rows, hits, misses, load_ns, .. } = self.cache.table(key);
-        if let Some(row) = rows.get(&self.wanted(key)) {
+        if let Some(row) = rows.get(&self.wanted(key)).or_else(|| self.fences.excludes(key).then_some(None)) {
             hits.fetch_add(1, Ordering::Relaxed);
             return row;
         }
@@ -226,11 +238,17 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         let row = self.store.row(key);
         load_ns.fetch_add(u64::try_from(begun.elapsed().as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
         self.keep(key.into(), row.clone());
+        if row.is_none() {
+            self.fences.offer(&self.store, key);
+        }
         row
     }
 
     /// Also caches the entries of a listed directory.
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
+        if self.queues.scan(&self.store, (prefix, from), visit) {
+            return;
+        }
         let is_directory = prefix.len() == DIRECTORY_PREFIX && Table::of(prefix) == Table::Entries;
         let Some(writes) = self.writes().filter(|_| is_directory) else {
             return self.store.scan(prefix, from, visit);
@@ -257,6 +275,8 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
         let writes = || self.cache.0.writes.lock().unwrap_or_else(PoisonError::into_inner);
         writes().begun += 1;
         self.store.write(batch);
+        self.fences.written(batch);
+        self.queues.written(batch);
         // A changed row is likely to be read again, but only rows that were already cached are worth the space.
         for (key, value) in &batch.rows {
             if self.cache.table(key).rows.remove(&self.wanted(key)).is_some() {

@@ -43,6 +43,10 @@ pub struct ConfigFile {
     pub cluster_id: String,
     /// File with the secret that masters and chunkservers share: 64 hexadecimal digits.
     pub key_file: PathBuf,
+    /// The file with this master's private key and certificate; empty for `node.pem` in `data`.
+    pub certificate_file: PathBuf,
+    /// Accept shared keys that are revoked, to recover from a lock-out.
+    pub accept_revoked_keys: bool,
     /// For a new cluster, all masters that bootstrap the group, including this one. Later, only addresses for finding
     /// the group, which stores its own membership.
     pub peers: Vec<Peer>,
@@ -85,6 +89,8 @@ impl Default for ConfigFile {
             metrics_listen: Daemon::Master.default_listen().into(),
             cluster_id: String::new(),
             key_file: "/etc/mooseng/cluster.key".into(),
+            certificate_file: PathBuf::new(),
+            accept_revoked_keys: false,
             peers: Vec::new(),
             bootstrap: true,
             copies: 2,
@@ -121,6 +127,10 @@ pub struct Config {
     pub cluster: ClusterId,
     /// The secret that masters and chunkservers share.
     pub secret: Secret,
+    /// The file with this master's private key and certificate, unless it is the default.
+    pub certificate_file: Option<PathBuf>,
+    /// Accept shared keys that are revoked.
+    pub accept_revoked_keys: bool,
     /// The masters of a new cluster, or addresses for finding the group. Includes this master; sorted by number.
     pub peers: Vec<Peer>,
     /// Whether this master may take part in creating a new file system.
@@ -179,6 +189,18 @@ impl Config {
         } else {
             config::warn_if_unreachable(&self.listen, &own.address);
         }
+    }
+
+    /// Returns the path of this master's private key and certificate.
+    pub(crate) fn identity_file(&self) -> PathBuf {
+        self.certificate_file.clone().unwrap_or_else(|| self.data.join("node.pem"))
+    }
+
+    /// Returns the host to which others connect; empty if that is a wildcard address.
+    pub(crate) fn announced_host(&self) -> String {
+        let own = self.peers.iter().find(|peer| peer.id == u64::from(self.number));
+        let address = own.and_then(|own| Address::parse(&own.address, 0).ok());
+        address.filter(|it| !it.is_wildcard()).map(|it| it.host().to_owned()).unwrap_or_default()
     }
 
     /// Returns the core's configuration. `lost_group` means that this master belonged to a group whose state it has
@@ -254,6 +276,8 @@ impl ConfigFile {
         })?;
         Ok(Config {
             secret: Secret::load(&self.key_file, secret::REMEDY)?,
+            certificate_file: Some(self.certificate_file).filter(|path| !path.as_os_str().is_empty()),
+            accept_revoked_keys: self.accept_revoked_keys,
             name: self.name,
             number,
             data: self.data,

@@ -5,6 +5,8 @@
 //! [`MasterCore::end_turn`] combines the accumulated work into one log batch and one message per peer. The core only
 //! routes events: to a cell's [`Group`] for consensus, or to the service ([`crate::service`]), which replies.
 
+mod hosting;
+mod security;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -26,6 +28,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::{CellId, MasterId};
 
+pub use self::hosting::StoreEffect;
 pub use crate::conn::ConnId;
 pub use crate::group::{Group, GroupConfig, Groups, Now, PeerHello};
 pub use crate::service::{Limits, RepairProgress, Service, ServiceConfig};
@@ -34,6 +37,7 @@ pub use crate::service::{Limits, RepairProgress, Service, ServiceConfig};
 #[expect(deprecated, reason = "released names")]
 pub use crate::compat::{Desk, DeskConfig, Greeting, Healing};
 
+use self::hosting::Hosting;
 use crate::group::PeerMessages;
 use crate::lease::WaitingRequest;
 use crate::raft::{Message, Node, Recovered};
@@ -61,6 +65,8 @@ pub enum Effect {
     Send(MasterId, Vec<PeerMessages>),
     /// Keep connections to exactly these masters, at these addresses.
     Link(BTreeMap<MasterId, String>),
+    /// Open, close or move this master's store of a cell.
+    Store(CellId, StoreEffect),
 }
 
 /// The master without its runtime.
@@ -75,6 +81,9 @@ pub struct MasterCore {
     outgoing: BTreeMap<MasterId, Vec<PeerMessages>>,
     /// The masters that the runtime was last asked to connect to.
     linked: BTreeMap<MasterId, String>,
+    hosting: Hosting,
+    /// The cells whose groups must stop at the end of this turn, and why.
+    failed: BTreeMap<CellId, String>,
 }
 
 impl MasterCore {
@@ -89,34 +98,44 @@ impl MasterCore {
         entropy: &Arc<dyn Entropy>,
     ) -> Self {
         let service = Service::new(config.desk.clone(), key, &root.0, now, Arc::clone(entropy));
+        let hosting = Hosting::new(&root.0, Arc::clone(entropy));
         let group =
             |(state, recovered)| Group::new(config.group.clone(), state, recovered, now, Arc::clone(entropy));
         let groups = Groups::new(group(root), others.into_iter().map(group));
         let touched = groups.iter().map(Group::cell).collect();
-        Self {
+        let mut core = Self {
             groups,
             service,
             touched,
             effects: Vec::new(),
             outgoing: BTreeMap::new(),
             linked: BTreeMap::new(),
-        }
+            hosting,
+            failed: BTreeMap::new(),
+        };
+        core.adopt_groups(now);
+        core
     }
 
     /// Advances timers. Must be called at least every 10 ms.
     pub fn tick(&mut self, now: Now) {
+        self.poll_hosting(now);
+        if !self.groups.root().state().cell_map().is_empty() {
+            self.service.send_cell_reports(&self.groups, self.groups.root().agreed(now));
+        }
         let (rtt, agreed) = (self.groups.root().rtt_max(), self.groups.root().agreed(now));
-        for group in self.groups.iter_mut() {
+        let reports = self.groups.reports().clone();
+        self.groups.each_with_root(|group, root| {
             if group.cell() != CellId::ROOT {
                 group.inherit_rtt(rtt);
             }
             group.tick(now);
             if !group.is_removed() {
                 group.poll_clock(agreed);
-                self.service.tick(group, agreed);
+                self.service.tick(group, root, &reports, agreed);
             }
             self.touched.insert(group.cell());
-        }
+        });
     }
 
     /// Processes the results of this turn's events. All proposals of the turn become one batch.
@@ -125,6 +144,7 @@ impl MasterCore {
         for WaitingRequest { conn, header, payload: (from, body), .. } in self.service.take_ready(now.mono) {
             self.request(now, &from, conn, header, body);
         }
+        self.route_cell_messages(now);
         let due = |group: &&Group| group.node().deferred_until().is_some_and(|until| until <= now.mono);
         self.touched.extend(self.groups.iter().filter(due).map(Group::cell));
         while let Some(cell) = self.touched.pop_first() {
@@ -139,6 +159,21 @@ impl MasterCore {
                 }
             }
             self.drain(cell);
+        }
+        self.stop_failed_groups(now);
+        // The events above may have caused further messages.
+        self.route_cell_messages(now);
+    }
+
+    /// Passes the service's cell messages to other masters, or back to the service.
+    fn route_cell_messages(&mut self, now: Now) {
+        for (to, bytes) in self.service.take_cell_messages(&self.groups) {
+            if to.number() == self.id().number() {
+                self.touched.extend(self.service.receive_cell_message(&mut self.groups, now, bytes));
+            } else {
+                let batch = PeerMessages { cell_message: Some(bytes), ..PeerMessages::of(CellId::ROOT) };
+                self.outgoing.entry(to).or_default().push(batch);
+            }
         }
     }
 
@@ -164,15 +199,26 @@ impl MasterCore {
             match effect {
                 group::Effect::Relink => relink = true,
                 group::Effect::Send(to, batch) => self.outgoing.entry(to).or_default().push(batch),
+                group::Effect::LeftBehind(why)
+                | group::Effect::LostLog(why)
+                | group::Effect::OutOfService(why)
+                    if group.is_assigned() =>
+                {
+                    self.failed.insert(cell, why);
+                }
                 effect => self.effects.push(Effect::Group(cell, effect)),
             }
         }
         if relink {
-            let links = self.links();
-            if self.linked != links {
-                self.linked.clone_from(&links);
-                self.effects.push(Effect::Link(links));
-            }
+            self.relink();
+        }
+    }
+
+    fn relink(&mut self) {
+        let links = self.links();
+        if self.linked != links {
+            self.linked.clone_from(&links);
+            self.effects.push(Effect::Link(links));
         }
     }
 
@@ -199,14 +245,18 @@ impl MasterCore {
 
     /// Reports that the last flushed rows are durable in a cell's store.
     pub fn flushed(&mut self, now: Now, cell: CellId) {
-        if let Some(group) = self.touch(cell) {
-            group.flushed(now);
+        match self.touch(cell) {
+            Some(group) => group.flushed(now),
+            None => self.stopped_group_flushed(now, cell),
         }
     }
 
     /// Handles messages from another master.
     pub fn peer_messages(&mut self, now: Now, batch: PeerMessages) {
-        if let Some(group) = self.touch(batch.cell) {
+        if let Some(bytes) = batch.cell_message {
+            let now = self.groups.root().agreed(now);
+            self.touched.extend(self.service.receive_cell_message(&mut self.groups, now, bytes));
+        } else if let Some(group) = self.touch(batch.cell) {
             group.receive(now.mono, batch);
         }
     }
@@ -297,9 +347,8 @@ impl MasterCore {
 
     /// Handles the result of a scan, or its failure.
     pub fn scanned(&mut self, now: Now, found: Result<ScanResult, CallError>) {
-        let root = self.groups.root_mut();
-        self.touched.insert(root.cell());
-        self.service.scanned(root, now, found);
+        self.touched.extend(self.groups.iter().map(Group::cell));
+        self.service.scanned(&mut self.groups, now, found);
     }
 
     /// Transfers leadership to the most up-to-date voters before this master stops. Returns the successor, or `None` if
@@ -317,7 +366,8 @@ impl MasterCore {
     #[must_use]
     pub fn awaits_leaders(&self) -> bool {
         let id = self.id();
-        self.groups.iter().any(|group| group.node().leader().is_none_or(|leader| leader == id))
+        let mut joined = self.groups.iter().filter(|group| !group.is_outside());
+        joined.any(|group| group.node().leader().is_none_or(|leader| leader == id))
     }
 
     /// Returns the masters that this one must connect to. Addresses known to the root group take precedence.

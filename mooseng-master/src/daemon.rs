@@ -89,7 +89,7 @@ fn serve_once(config: &Config, endpoint: &Endpoint) -> anyhow::Result<Ended> {
     let server = Server::open(config, clock, &threads)?;
     endpoint.attach(server.monitor());
     let inbox = server.inbox();
-    let stop_grpc = start_grpc(config, &threads, Arc::clone(&inbox))?;
+    let stop_grpc = start_grpc(config, &threads, &server)?;
     let on_signal = Arc::clone(&inbox);
     let handle = signals.handle();
     threads.spawn("signals", move || {
@@ -125,14 +125,15 @@ pub(crate) fn claim(dir: &Path) -> anyhow::Result<DirLock> {
 fn start_grpc(
     config: &Config,
     threads: &Threads,
-    inbox: Arc<crate::server::Inbox>,
+    server: &Server,
 ) -> anyhow::Result<Option<oneshot::Sender<()>>> {
     let Some(address) = &config.grpc_listen else { return Ok(None) };
     let listener =
         grpc::bind(address).with_context(|| format!("listen on {address} for gRPC: is the port in use?"))?;
     let (stop, stopped) = oneshot::channel();
+    let (inbox, relay) = (server.inbox(), server.relay());
     threads.spawn("grpc-facade", move || {
-        if let Err(error) = grpc::serve(listener, inbox, stopped) {
+        if let Err(error) = grpc::serve(listener, inbox, relay, stopped) {
             tracing::error!(%error, "gRPC has stopped");
         }
     })?;

@@ -6,11 +6,13 @@
 //! DATA/log/             the Raft log
 //! DATA/store*           the namespace's rows
 //! DATA/cell-XXXX/       the stores of a cell other than the root cell
+//! DATA/removed-cell-*/  the stores of a cell that this master no longer hosts
 //! DATA/out-of-service   why this master must not be started again, if so
 //! DATA/lost-log         why the next start must create a new incarnation, if so
 //! DATA/damaged-N/       the files of an earlier incarnation, kept for inspection
 //! ```
 
+pub(crate) mod cells;
 mod identity;
 mod legacy;
 #[cfg(test)]
@@ -29,7 +31,7 @@ use mooseng_types::{CellId, FormatVersions, MasterId};
 
 use crate::cache_enhanced::{HotRows, RowCache};
 use crate::config::Config;
-use crate::group::required_version;
+use crate::group::{follows_map, required_version};
 use crate::raft::log::{LogFormatError, LogOpenError, LogOptions, Segments};
 use crate::raft::{LogEntry, Recovered};
 use crate::store::{FjallStore, StorePlace};
@@ -54,6 +56,8 @@ pub(crate) struct Opened {
     pub(crate) root: (MetaState, Recovered),
     /// The states and recovered logs of the other cells.
     pub(crate) others: Vec<(MetaState, Recovered)>,
+    /// The cells whose replicas are out of service. Their stores are not open.
+    pub(crate) closed: Vec<CellId>,
     pub(crate) segments: Segments,
     pub(crate) place: StorePlace,
     /// The row cache shared by all stores.
@@ -187,7 +191,10 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
     let (mut segments, mut recovered) = Segments::open(Arc::new(FsDisk), options)?;
     let root = reconcile_log(data, config.levels, state, &mut segments, &mut recovered)?;
     let mut others = Vec::new();
-    for cell in (1..config.cells).map(CellId::from_raw) {
+    let cells::Found { mut in_service, closed } =
+        cells::find(&place, &root.0, &mut segments, &mut recovered)?;
+    in_service.extend((1..config.cells).map(CellId::from_raw).filter(|cell| !follows_map(&root.0, *cell)));
+    for &cell in &in_service {
         let state = open_store(&cache, &place.of(cell), cell, &mut hot)?;
         others.push(reconcile_log(data, config.levels, state, &mut segments, &mut recovered)?);
     }
@@ -198,11 +205,11 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
         );
     }
     // The log has confirmed that the current stores are the right ones. Until now, another one could have been the only copy.
-    for place in (0..config.cells.max(1)).map(|cell| place.of(CellId::from_raw(cell))) {
+    for place in in_service.into_iter().chain([CellId::ROOT]).map(|cell| place.of(cell)) {
         place.tidy().with_context(|| format!("remove unused stores in {}", place.dir().display()))?;
     }
     let lost_group = has_moved_aside(data).with_context(|| format!("list {}", data.display()))?;
-    Ok(Opened { id, root, others, segments, place, cache, hot, lost_group })
+    Ok(Opened { id, root, others, closed, segments, place, cache, hot, lost_group })
 }
 
 /// Opens the store of a cell, creating it if needed.

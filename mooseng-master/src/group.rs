@@ -5,7 +5,9 @@
 //! network I/O from the runtime as an [`Effect`].
 
 mod apply;
+mod assignment;
 mod clock;
+mod dependencies;
 mod divergence;
 mod effect;
 mod event;
@@ -19,6 +21,9 @@ mod peer;
 mod propose;
 mod read_index;
 mod regions;
+mod reports;
+mod role_report;
+mod supersede;
 #[cfg(test)]
 pub(crate) mod testing;
 mod unready;
@@ -32,21 +37,26 @@ use mooseng_meta::{Command, Membership, MetaState};
 use mooseng_types::{CellId, FormatVersions, MasterId, TimeNs};
 
 pub use self::apply::required_version;
+pub use self::dependencies::Dependencies;
 pub use self::effect::Effect;
 pub use self::groups::Groups;
 pub use self::membership::{Acknowledged, PeerHello};
 pub use self::message::{DivergenceNotice, Join, PeerMessages, ReadIndex, View};
 pub use self::peer::Peer;
+pub use self::reports::{CellMaster, CellReport, CellReports, REPORT_EVERY, REPORT_STALE_AFTER};
+pub use self::role_report::RoleReport;
 pub use self::unready::Unready;
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]
 pub use crate::compat::{Differing, Greeting, level_needed};
 
+pub(crate) use self::assignment::{Assignment, follows_map};
 pub(crate) use self::event::Event;
 pub(crate) use self::membership::change::known_group;
 pub(crate) use self::membership::{JoinRequest, MembershipState};
 pub(crate) use self::propose::{ENTRY_MAX, Proposal, Ticket};
+pub(crate) use self::supersede::first_term;
 
 use self::clock::Clocks;
 use self::divergence::digests::Digests;
@@ -119,6 +129,10 @@ pub struct Group {
     own_command: Option<Command>,
     clocks: Clocks,
     regional: Regional,
+    /// The parameters from the cell map, if the cell is in it.
+    assignment: Option<Assignment>,
+    /// The latest epoch of a forced recovery that another master has confirmed; 0 if there is none.
+    recovered_epoch: u64,
 }
 
 impl Group {
@@ -158,6 +172,8 @@ impl Group {
             own_command: None,
             clocks,
             regional,
+            assignment: None,
+            recovered_epoch: 0,
         };
         group.relink();
         group
@@ -169,7 +185,9 @@ impl Group {
             return;
         }
         self.poll_regions(now);
-        self.node.tick(now.mono);
+        if !self.is_superseded() {
+            self.node.tick(now.mono);
+        }
         self.check_leader(now.mono);
         self.poll_membership(now.mono);
         self.flush_if_due(now.mono);
@@ -185,6 +203,7 @@ impl Group {
             // Such a batch has nothing else.
             return self.receive_read_index(now, read_index);
         }
+        self.withhold_votes(&mut batch);
         self.receive_digest(&batch);
         if let Some(probe) = batch.probe.take() {
             self.regional.manager.receive(now, *probe);
@@ -275,7 +294,7 @@ impl Group {
         }
         let all_have = if self.node.role() == Role::Leader { self.node.all_have() } else { 0 };
         for (to, messages) in by_peer {
-            let (digest, epoch) = (self.digests.latest(), self.members.epoch);
+            let (digest, epoch) = (self.digests.latest(), self.peer_epoch());
             let promise = Some(self.node.timers().promise());
             let batch = PeerMessages { messages, all_have, digest, epoch, promise, ..self.empty_batch() };
             self.effects.push(Effect::Send(MasterId::from_raw(to), batch));

@@ -2,8 +2,12 @@
 //! the master and the simulator run the same code.
 
 pub mod consistency;
+pub mod crdt;
+pub(crate) mod extent_source;
 pub mod failover;
 pub mod hybrid_clock;
+pub(crate) mod importer;
 pub mod placement;
 pub mod raft_multiregion;
 pub mod region_manager;
+pub mod replication;

@@ -1,4 +1,4 @@
-//! Force-recovers the group from one master's data directory, after the permanent loss of a majority.
+//! Force-recovers a cell's group from one master's data directory, after the permanent loss of a majority.
 //!
 //! ```text
 //! before   store: applied a, epoch e         log: .. entries up to n, term t
@@ -12,22 +12,26 @@
 //!
 //! The terms of a later epoch are above all terms of an earlier one (there is no time for 2³² elections in one epoch),
 //! so no member of the new group accepts a leader of the old one.
+//!
+//! Each cell has its own epoch, and a recovery changes no other cell. In a cluster with cells, the root group keeps its
+//! other masters as learners, and its base is far beyond `n`, so that its snapshot replaces whatever they have
+//! (`group/supersede.rs`).
 
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::SystemEntropy;
 use mooseng_meta::legacy::LoggedEntry;
-use mooseng_meta::{Member, Membership, MetaState};
+use mooseng_meta::{ClusterCommand, Command, Member, Membership, MetaState};
 use mooseng_protocol::group_entry::MemberNote;
-use mooseng_types::{ClusterId, MasterId, TimeNs};
+use mooseng_types::{CellId, ClusterId, MasterId, TimeNs};
 
 use crate::config::Config;
 use crate::daemon::claim;
 use crate::data_dir::{Opened, open_undamaged};
-use crate::group::known_group;
+use crate::group::{first_term, known_group};
 use crate::raft::{LogEntry, MembershipChange, Recovered};
 
-/// How many terms one epoch has, as a power of two.
-const TERM_BITS: u32 = 32;
+/// More entries than any master of the old group can be ahead of the surviving one.
+const INDEX_LEAP: u64 = 1 << 40;
 /// The kind of an entry that carries a command; the others change the group.
 const COMMAND: u8 = 0;
 
@@ -36,6 +40,10 @@ const COMMAND: u8 = 0;
 pub struct Plan {
     /// The cluster.
     pub cluster: ClusterId,
+    /// The cell.
+    pub cell: CellId,
+    /// Whether the other masters stay as learners, because they may host other cells.
+    pub keeps_members: bool,
     /// This master.
     pub id: MasterId,
     /// Index and term of the last entry of its log.
@@ -70,29 +78,32 @@ impl Plan {
 
     /// Returns the index and term of the entry with which the recovered group starts.
     fn base(&self) -> (u64, u64) {
-        (self.last.0 + 1, (self.group.epoch << TERM_BITS).max(self.term + 1))
+        let leap = if self.keeps_members { INDEX_LEAP } else { 1 };
+        (self.last.0 + leap, first_term(self.next_epoch()).max(self.term + 1))
     }
 }
 
 /// Reads the recovery plan from the data directory of `config`. The master must be stopped. The directory is opened as
 /// at startup, with no other changes.
 pub fn plan(config: &Config) -> anyhow::Result<Plan> {
-    with_directory(config, |config, opened| read_plan(config, &opened))
+    plan_cell(config, CellId::ROOT)
+}
+
+/// Like [`plan`], for any cell that the master hosts.
+pub fn plan_cell(config: &Config, cell: CellId) -> anyhow::Result<Plan> {
+    with_directory(config, |config, opened| read_plan(config, &opened, cell))
 }
 
 /// Force-recovers the group according to `plan`, which must still match the directory. The result is durable on return.
 /// After a crash, the directory is either unchanged or recovery completes at the next start.
 pub fn recover(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     with_directory(config, |config, opened| {
-        let found = read_plan(config, &opened)?;
+        let found = read_plan(config, &opened, plan.cell)?;
         ensure!(found == *plan, "{} has changed meanwhile: review the plan again", config.data.display());
         ensure!(!plan.is_alone(), "this master is alone in its group: there is nothing to recover");
-        ensure!(
-            opened.others.is_empty(),
-            "{} holds groups of several cells: only a single cell can be force-recovered",
-            config.data.display()
-        );
-        let Opened { root: (mut state, mut recovered), mut segments, .. } = opened;
+        let Opened { root, others, mut segments, .. } = opened;
+        let found = std::iter::once(root).chain(others).find(|(state, _)| state.cell() == plan.cell);
+        let (mut state, mut recovered) = found.context("find the cell of the plan")?;
         write_new_group(config, plan, &mut state, &recovered)?;
         segments.align_with_store(state.cell(), state.base(), &mut recovered).context("restart the log")
     })
@@ -112,8 +123,13 @@ fn with_directory<T>(
     f(config, opened)
 }
 
-fn read_plan(config: &Config, opened: &Opened) -> anyhow::Result<Plan> {
-    let Opened { id, root: (state, recovered), .. } = opened;
+fn read_plan(config: &Config, opened: &Opened, cell: CellId) -> anyhow::Result<Plan> {
+    let Opened { id, root, others, .. } = opened;
+    let Some((state, recovered)) =
+        std::iter::once(root).chain(others).find(|(state, _)| state.cell() == cell)
+    else {
+        bail!("{} holds no replica of {cell}: run this on one of that cell's masters", config.data.display());
+    };
     let Recovered { hard_state, purged, entries } = recovered;
     let last = entries.last().map_or(*purged, |entry| (entry.index, entry.term));
     ensure!(last.0 > 0, "{} holds no group of masters: this master never joined one", config.data.display());
@@ -124,9 +140,14 @@ fn read_plan(config: &Config, opened: &Opened) -> anyhow::Result<Plan> {
         }
     }
     let left_out = group.members.iter().filter(|it| it.voter && it.id != *id).cloned().collect();
+    let mut unapplied = entries.iter().filter(|entry| entry.index > state.applied_index());
+    let keeps_members =
+        cell == CellId::ROOT && (!state.cell_map().is_empty() || unapplied.any(changes_cells));
     let stamp = entries.iter().rev().find_map(stamp_of);
     Ok(Plan {
         cluster: config.cluster,
+        cell,
+        keeps_members,
         id: *id,
         last,
         applied: state.applied_index(),
@@ -136,6 +157,12 @@ fn read_plan(config: &Config, opened: &Opened) -> anyhow::Result<Plan> {
         left_out,
         term: hard_state.term.max(last.1),
     })
+}
+
+fn changes_cells(entry: &LogEntry) -> bool {
+    entry.kind == COMMAND
+        && LoggedEntry::decode(&entry.data)
+            .is_ok_and(|logged| matches!(logged.entry.command, Command::Cluster(ClusterCommand::Cell(_))))
 }
 
 fn stamp_of(entry: &LogEntry) -> Option<TimeNs> {
@@ -181,15 +208,22 @@ fn write_new_group(
         }
     }
     let own = config.peers.iter().find(|peer| peer.id == plan.id.number());
+    let logged = plan.group.get(plan.id).map(|member| &member.address);
     let member = Member {
         id: plan.id,
         name: config.name.clone(),
-        address: own.map_or_else(|| config.listen.clone(), |peer| peer.address.clone()),
+        address: own.map(|peer| &peer.address).or(logged).unwrap_or(&config.listen).clone(),
         voter: true,
         wants_vote: true,
     };
     let (index, term) = plan.base();
-    state.force_recover(index, term, Membership { epoch: plan.next_epoch(), members: vec![member] });
+    let mut membership = Membership { epoch: plan.next_epoch(), members: vec![member] };
+    for other in
+        plan.group.members.iter().filter(|it| plan.keeps_members && it.id.number() != plan.id.number())
+    {
+        membership.put(Member { voter: false, ..other.clone() });
+    }
+    state.force_recover(index, term, membership);
     let Some(batch) = state.freeze() else { bail!("failed to flush the recovered state") };
     state.store().write(&batch);
     state.flushed();

@@ -4,10 +4,13 @@
 //! [`sessions`] tracks clients in the same way, and `versions` the format versions that connected nodes support.
 
 mod capacity;
+mod cells;
 mod chunkserver;
 pub(crate) mod lag;
 mod regions;
+pub(crate) mod security;
 pub mod sessions;
+mod sources;
 pub(crate) mod versions;
 
 use std::collections::BTreeMap;
@@ -106,6 +109,9 @@ pub struct Registry {
     placement_version: u64,
     /// The links between regions, as last seen by this master as leader; empty without regions.
     pub(crate) links: Links,
+    /// The credentials of this master and its peers.
+    pub(crate) credentials: security::Credentials,
+    kept: cells::Kept,
 }
 
 impl Registry {
@@ -194,6 +200,7 @@ impl Registry {
             // A new connection may be a new process, which must report its copies again.
             server.conn = Some(conn);
             server.has_placed = false;
+            server.coverage = cells::Coverage::default();
             server.reported = false;
             server.partial_report.clear();
             server.deleting.clear();
@@ -241,6 +248,7 @@ impl Registry {
     pub fn report(&mut self, id: ServerId, report: Report) -> bool {
         let Some(server) = self.servers.get_mut(&id) else { return false };
         if report.full {
+            server.coverage.page(report.last);
             server.partial_report.extend(report.copies);
             if report.last {
                 server.copies = std::mem::take(&mut server.partial_report);
@@ -317,7 +325,9 @@ impl Registry {
     #[must_use]
     pub fn up_with(&self, chunk: ChunkId, sure: bool, servers: &[ServerId], now: Duration) -> Vec<ServerId> {
         let replica = ReplicaId::full_copy(chunk);
-        let has = |server: &KnownServer| !sure || (server.reported && server.copies.contains_key(&replica));
+        let has = |server: &KnownServer| {
+            !sure || (server.has_reported(chunk.cell()) && server.copies.contains_key(&replica))
+        };
         let is_up =
             |id: &ServerId| self.servers.get(id).is_some_and(|server| server.is_up(now) && has(server));
         servers.iter().copied().filter(is_up).collect()

@@ -7,6 +7,7 @@
 //!
 //! This file has the loop; `input` feeds the core, and `effects` performs its effects.
 
+mod authentication;
 mod connection;
 mod connections;
 mod direct_write;
@@ -18,13 +19,16 @@ pub(crate) mod grpc;
 mod in_flight;
 mod inbox;
 mod input;
+mod link;
 mod listener;
 mod lookup;
 mod metrics;
 mod outgoing;
 mod peers;
 mod scan;
+mod security;
 mod snapshots;
+mod stores;
 mod stream;
 mod warm_up;
 
@@ -41,8 +45,8 @@ use mio::{Events, Poll, Token};
 use mooseng_env::metrics::Source;
 use mooseng_env::{Clock, Entropy, SystemEntropy, Threads, nonce};
 use mooseng_meta::StoreCache as _;
+use mooseng_meta::cells::CELLS_MAX;
 use mooseng_protocol::grpc::{ADMIN, Gateway, Relay};
-use mooseng_protocol::principal::Keyring;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::{CellId, RTT_MAX, Tuning};
@@ -52,14 +56,17 @@ use self::direct_write::LoadTracker;
 use self::disk_space::DiskSpace;
 use self::facade::Facade;
 use self::flusher::Flush;
+use self::link::LocalState;
 use self::listener::Listener;
 use self::metrics::Monitor;
-use self::peers::{LocalState, Peers};
+use self::peers::Peers;
+use self::security::Security;
 use self::snapshots::{Incoming, Snapshots};
+use self::stores::Stores;
 use self::warm_up::Hot;
 use crate::cache_enhanced::RowCache;
 use crate::config::Config;
-use crate::core::{ConnId, MasterCore, Now};
+use crate::core::{ConnId, MasterCore, Now, StoreEffect};
 use crate::data_dir::{Opened, SEGMENT_BYTES, open};
 use crate::multiregion::raft_multiregion::{KEEP_FACTOR, exchange_limit};
 use crate::raft::Persist;
@@ -93,7 +100,7 @@ pub struct Server {
     poll: Poll,
     listener: Listener,
     connections: Connections,
-    keys: Keyring,
+    security: Security,
     /// Connections that have something to read.
     readable: BTreeSet<Token>,
     peers: Peers,
@@ -104,6 +111,7 @@ pub struct Server {
     /// The error from a turn run by the standby thread.
     failed: Option<io::Error>,
     flusher: SyncSender<Flush>,
+    stores: SyncSender<(CellId, StoreEffect)>,
     snapshots: Snapshots,
     place: StorePlace,
     cache: RowCache,
@@ -146,7 +154,8 @@ impl Server {
     /// [`Server::run`].
     pub fn open(config: &Config, clock: Arc<dyn Clock>, threads: &Arc<Threads>) -> anyhow::Result<Self> {
         let opened = open(config, &SystemEntropy)?;
-        Self::start(config, opened, clock, threads).with_context(|| {
+        let security = Security::open(config)?;
+        Self::start(config, (opened, security), clock, threads).with_context(|| {
             format!("listen on {}: is the port in use, or the address not of this machine?", config.listen)
         })
     }
@@ -154,11 +163,11 @@ impl Server {
     /// Binds the listener and starts the threads of log, store and snapshots in `threads`.
     fn start(
         config: &Config,
-        opened: Opened,
+        (opened, security): (Opened, Security),
         clock: Arc<dyn Clock>,
         threads: &Arc<Threads>,
     ) -> io::Result<Self> {
-        let Opened { id, root, others, segments, place, cache, hot, lost_group } = opened;
+        let Opened { id, root, others, closed, segments, place, cache, hot, lost_group } = opened;
         let poll = Poll::new()?;
         let address = mooseng_env::config::listen_address(&config.listen)?;
         let listener = Listener::bind(address, poll.registry(), LISTENER)?;
@@ -169,9 +178,16 @@ impl Server {
         let full_max = keep_bytes.div_ceil(SEGMENT_BYTES as usize) + FULL_SPARE;
         let done = move |written| done.written(written);
         let log = LogWriter::start(threads, (segments, full_max), Arc::clone(&clock), done)?;
-        let (flusher, flushes) = flusher::start(threads, &inbox, &clock, 1 + others.len())?;
-        let keys = Keyring::derive(config.secret.bytes());
-        let to_peer = peers::caller(config, id, &keys);
+        let (flusher, flushes) = flusher::start(threads, &inbox, &clock, 1 + others.len() + CELLS_MAX)?;
+        let stores = Stores {
+            place: place.clone(),
+            cache: cache.clone(),
+            log: log.log(),
+            clock: Arc::clone(&clock),
+            inbox: Arc::clone(&inbox),
+        };
+        let stores = stores.start(threads)?;
+        let to_peer = peers::caller(config, id, &security);
         let incoming = Incoming { place: place.clone(), cache: cache.clone(), levels: config.levels };
         let snapshots = Snapshots::start(threads, &inbox, &clock, to_peer.clone(), incoming)?;
         let hot = Arc::new(hot);
@@ -179,22 +195,22 @@ impl Server {
         let key = TokenKey::new(config.secret.bytes());
         let now = clock.monotonic();
         let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
-        let core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
+        let mut core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
+        core.enable_authority(config.secret.bytes());
+        closed.into_iter().for_each(|cell| core.store_closed(Now { mono: now, wall: clock.wall() }, cell));
+        let (metrics, node) = (core.service.metrics(), Arc::clone(security.node()));
+        let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);
+        let monitor = Monitor::new(Arc::clone(&clock), Arc::clone(&metrics), log.latency(), flushes);
         Ok(Self {
-            gateway: Gateway::new(Relay::new(ADMIN, &keys, config.levels, core.service.metrics(), nonce)),
-            metrics: core.service.metrics(),
-            monitor: Arc::new(Monitor::new(
-                Arc::clone(&clock),
-                core.service.metrics(),
-                log.latency(),
-                flushes,
-            )),
+            gateway: Gateway::new(relay),
+            metrics,
+            monitor: Arc::new(monitor),
             core,
             clock,
             poll,
             listener,
             connections: Connections::new(FIRST_CONNECTION),
-            keys,
+            security,
             readable: BTreeSet::new(),
             peers: Peers::new(to_peer, Arc::clone(threads)),
             log,
@@ -202,6 +218,7 @@ impl Server {
             load: LoadTracker::default(),
             failed: None,
             flusher,
+            stores,
             snapshots,
             place,
             cache,
@@ -235,6 +252,11 @@ impl Server {
     #[must_use]
     pub fn inbox(&self) -> Arc<Inbox> {
         Arc::clone(&self.inbox)
+    }
+
+    /// The relay of the gRPC gateway.
+    pub(crate) fn relay(&self) -> Arc<Relay> {
+        self.gateway.relay()
     }
 
     /// Serves until stopped, then transfers leadership and flushes the dirty rows to the store.
@@ -278,6 +300,7 @@ impl Server {
     }
 
     fn turn(&mut self, events: &mut Events) -> io::Result<()> {
+        self.follow_policy();
         let next_tick = self.last_tick + MasterCore::next_tick();
         let due = self.core.deferred_until().map_or(next_tick, |held| held.min(next_tick));
         let due = due.saturating_sub(self.clock.monotonic());
@@ -327,7 +350,7 @@ impl Server {
                 self.accept();
             }
             self.core.tick(now);
-            self.check_sizes(now.mono);
+            self.check_each_second(now.mono);
             self.monitor.tick(&mut self.core, now);
         }
         self.core.end_turn(now);
@@ -342,12 +365,14 @@ impl Server {
         if is_joining { RTT_MAX } else { root.rtt_max() }
     }
 
-    /// Resizes the cache to the cluster setting, if there is one, and passes on the disk's free space.
-    fn check_sizes(&mut self, now: Duration) {
+    /// Resizes the cache to the cluster setting, if there is one, passes on the disk's free space, and renews the
+    /// master's certificate.
+    fn check_each_second(&mut self, now: Duration) {
         if now.saturating_sub(self.cache_checked) < CACHE_CHECK_EVERY {
             return;
         }
         self.cache_checked = now;
+        self.security.renew(&mut self.core);
         self.core.set_disk_space(self.disk_space.latest());
         let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
         self.cache.resize((wanted > 0).then_some(wanted));

@@ -4,17 +4,28 @@
 //! - `dispatch`: routes requests; `pending`: the proposals in flight; `events`: their outcome; `reply`: builds the replies.
 //! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
 //! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
-//! - `locks`: file locks.
+//! - `binding`: the Hello, which binds a connection to a cell, and redirects to that cell's masters.
+//! - `locks`: file locks; `confine`: screens the requests of an export's clients.
+//! - `cell_messages`: messages between masters about cells; `cell_reports`: the reports of their leaders.
+//! - `rounds`: replication between the cells of a junction.
+//! - `dependencies`: what cells need of servers, classes and clients, and the root cell's decisions on it.
 //! - `follower_reads`: reads at the weaker consistency levels, which any master answers.
 //! - `join`: join tokens, and the machines that present them.
 //! - `audit`: records administrators' changes as events; `eviction`: ends sessions at their request.
+//! - `security`: the TLS policy, certificate authorities and the nodes' certificates.
 //! - `protection`: the rule of regions for write grants.
+//! - `snapshots`: cuts, and clones of pinned chunks.
 //! - `report`: the state that monitoring exports.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
 mod admin;
 mod audit;
+mod binding;
+mod cell_messages;
+mod cell_reports;
 mod chunkserver;
+mod confine;
+mod dependencies;
 mod dispatch;
 mod effect;
 mod events;
@@ -29,7 +40,12 @@ mod pending;
 mod protection;
 mod reply;
 mod report;
+mod role_reports;
+mod roles;
+mod rounds;
 mod scans;
+mod security;
+mod snapshots;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -45,16 +61,14 @@ use bytes::Bytes;
 use mooseng_env::Entropy;
 use mooseng_meta::{Command, MetaState, Request};
 use mooseng_protocol::frame::Header;
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
-use mooseng_protocol::transport::greet;
-use mooseng_types::{CellId, ChunkId, ClusterId, FormatVersions, FsError, MasterId, ServerId, SessionId};
+use mooseng_types::{CellId, ChunkId, ClusterId, FsError, ServerId, SessionId};
 
 use self::chunkserver::ReportScope;
-use self::dispatch::{Action, Context};
+use self::dispatch::Action;
 use self::eviction::Eviction;
 use self::follower_reads::FollowerReads;
 use self::outbox::Outbox;
@@ -62,23 +76,26 @@ use self::pending::{PendingProposals, Proposer};
 use self::scans::Scans;
 use self::tokens::Tokens;
 use crate::conn::ConnId;
-use crate::group::{Acknowledged, Group, Groups, Now, Proposal};
+use crate::group::{CellReports, Group, Groups, Now, Proposal};
 use crate::lease::{LeaseTable, Reservations, Waiters};
 use crate::lock::{Arbiter, Survey as LockSurvey};
+use crate::multiregion::importer::Imports;
 use crate::multiregion::placement::Place;
 use crate::registry::Registry;
 use crate::registry::lag::CommitHistory;
 use crate::registry::sessions::Sessions;
 use crate::registry::versions::{NodeVersions, Survey};
 use crate::repair::{Ledger, Urgency};
-use crate::worker::{Supervisor, WorkerContext};
-use crate::write_lease::{Parked, Recalls, blocking_lease};
+use crate::worker::{LocalRoot, Supervisor, WorkerContext};
+use crate::write_lease::{Parked, Recalls};
 
+pub use self::cell_messages::Recipient;
 pub use self::effect::Effect;
 
 pub(crate) use self::outbox::reply_frame;
 pub(crate) use self::report::Report;
 pub use self::scans::{Scan, ScanResult};
+pub(crate) use self::security::policy_version;
 
 pub use crate::repair::Limits;
 
@@ -118,17 +135,23 @@ pub struct Service {
     tokens: Tokens,
     entropy: Arc<dyn Entropy>,
     registry: Registry,
+    /// An index of the root cell since which no row that other cells inherit has changed.
+    root_unchanged_since: u64,
+    /// When that index was applied.
+    root_changed_at: Duration,
     versions: NodeVersions,
     pending: PendingProposals,
     scans: Scans,
-    follower_reads: FollowerReads,
-    /// The root group's commit index over time, while this master leads it.
-    commits: CommitHistory,
+    audit: audit::AuditState,
+    security: security::SecurityWork,
     cells: BTreeMap<CellId, CellState>,
+    cell_messages: cell_messages::CellMessages,
     out: Outbox,
     /// RPC metrics, which the runtime updates.
     metrics: Arc<RpcMetrics>,
     started: Duration,
+    /// The time of the last tick, for events that carry none.
+    last_tick: Duration,
 }
 
 /// The per-cell state of the service.
@@ -137,6 +160,7 @@ pub(crate) struct CellState {
     sessions: Sessions,
     evictions: VecDeque<Eviction>,
     parked: Parked,
+    snapshots: snapshots::SnapshotWork,
     recalls: Recalls,
     leases: LeaseTable,
     reservations: Reservations,
@@ -144,8 +168,14 @@ pub(crate) struct CellState {
     arbiter: Arbiter,
     survey: LockSurvey,
     workers: Supervisor,
+    follower_reads: FollowerReads,
+    /// The group's commit index over time, while this master leads.
+    commits: CommitHistory,
     /// The state of the cell's chunks, while this master leads.
     ledger: Ledger,
+    /// The data that inbound rounds are waiting for, while this master leads.
+    imports: Imports,
+    rounds: rounds::Rounds,
     /// Whether this master leads the cell's group, according to the events processed so far.
     leads: bool,
 }
@@ -157,6 +187,7 @@ impl CellState {
             sessions: Sessions::default(),
             evictions: VecDeque::new(),
             parked: Parked::default(),
+            snapshots: snapshots::SnapshotWork::default(),
             recalls: Recalls::default(),
             leases: LeaseTable::default(),
             reservations: Reservations::default(),
@@ -164,7 +195,11 @@ impl CellState {
             arbiter: Arbiter::default(),
             survey: LockSurvey::default(),
             workers,
+            follower_reads: FollowerReads::default(),
+            commits: CommitHistory::default(),
             ledger: Ledger::default(),
+            imports: Imports::default(),
+            rounds: rounds::Rounds::default(),
             leads: false,
         }
     }
@@ -182,18 +217,22 @@ impl Service {
     ) -> Self {
         Self {
             config,
-            tokens: Tokens::new(key),
+            tokens: Tokens::new(key, state.format_version()),
             entropy,
             registry: Registry::of_state(state),
+            root_unchanged_since: state.applied_index(),
+            root_changed_at: now,
             versions: NodeVersions::default(),
             pending: PendingProposals::default(),
             scans: Scans::default(),
-            follower_reads: FollowerReads::default(),
-            commits: CommitHistory::default(),
+            audit: audit::AuditState::default(),
+            security: security::SecurityWork::default(),
             cells: BTreeMap::new(),
+            cell_messages: cell_messages::CellMessages::default(),
             out: Outbox::default(),
             metrics: Arc::default(),
             started: now,
+            last_tick: now,
         }
     }
 
@@ -208,80 +247,48 @@ impl Service {
     }
 
     /// Advances the timers for a group.
-    pub(crate) fn tick(&mut self, group: &mut Group, now: Now) {
+    pub(crate) fn tick(&mut self, group: &mut Group, root: Option<&Group>, reports: &CellReports, now: Now) {
+        self.last_tick = now.mono;
+        self.tokens.observe(group.state().format_version());
         let cell = self.cells.entry(group.cell()).or_insert_with(|| CellState::new(&self.config));
         (cell.leases.rtt, cell.recalls.rtt) = (group.rtt_max(), group.rtt_max());
         if cell.leads {
             let context = WorkerContext {
+                root: root.map(|group| LocalRoot { group, unchanged_since: self.root_unchanged_since }),
+                reports,
                 versions: &self.versions,
                 registry: &mut self.registry,
                 sessions: &mut cell.sessions,
                 awaited: &cell.leases.awaited(),
                 ledger: &mut cell.ledger,
+                imports: &mut cell.imports,
             };
             let work = cell.workers.turn(now, group, context);
             for (worker, command) in work.commands {
-                let ticket = self.pending.enter(Proposer::Worker(group.cell(), worker));
-                group.enqueue(Proposal { request: None, command, ticket });
+                self.propose_for_worker(group, worker, command, now);
             }
             for command in work.server_commands {
                 self.send_command(now, command);
             }
         }
+        if let Some(root) = root {
+            self.tick_rounds(group, root, reports, now);
+        } else {
+            self.tick_security(group, now);
+            self.tick_audit(group, now);
+        }
         self.poll_evictions(group, now.mono);
+        self.prompt_successor(group);
         self.tick_locks(group, now.mono);
         self.recall_for_quiesce(group.state(), now.mono);
+        self.poll_snapshots(group, now);
         self.poll_parked(group, now.mono);
         self.poll_recalls(group.cell(), now.mono);
         self.poll_invalidations(group.cell(), now.mono);
-        if group.cell() == CellId::ROOT {
-            self.tick_follower_reads(group, now.mono);
-            if group.leads() {
-                self.commits.sample(now.mono, group.node().commit_index());
-            }
+        self.tick_follower_reads(group, now.mono);
+        if group.leads() {
+            self.cell(group.cell()).commits.sample(now.mono, group.node().commit_index());
         }
-    }
-
-    /// Handles the Hello of an authenticated node. Returns this master's description, or the reason why the two are
-    /// incompatible, in which case the connection is unusable.
-    pub(crate) fn welcome(
-        &mut self,
-        groups: &mut Groups,
-        conn: ConnId,
-        hello: &pb::Hello,
-    ) -> Result<pb::HelloReply, CallError> {
-        let root = groups.root_mut();
-        let own = pb::HelloReply::new(&root.config().name, self.config.cluster, root.config().levels);
-        let own = pb::HelloReply { level: root.state().format_version().raw().into(), ..own };
-        greet(hello, &own)?;
-        let (is_master, epoch) = (hello.role() == pb::Role::Master, root.members().epoch);
-        if root.is_of_an_earlier_epoch(hello.epoch) && !is_master {
-            let message = format!("this master's group has epoch {epoch}, not {}", hello.epoch);
-            return Err(CallError::Rejected { message });
-        }
-        let leader_address = root.leader_address().unwrap_or_default();
-        let id = MasterId::from_raw(hello.node_id);
-        // Invalid format versions were refused above.
-        if let Some(levels) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) {
-            self.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
-            self.versions.set_region(conn, &hello.region);
-        }
-        if hello.wants_index {
-            self.out.append_index(conn);
-        }
-        let acknowledged = |group: &Group| {
-            let Acknowledged { index, term } = group.acknowledged_by(id).filter(|_| is_master)?;
-            Some(pb::Acknowledged { index, term, cell: group.cell().raw().into() })
-        };
-        Ok(pb::HelloReply {
-            leader_address,
-            epoch,
-            acknowledged: acknowledged(groups.root()),
-            acknowledged_cells: groups.others().filter_map(acknowledged).collect(),
-            region: groups.root().config().region.clone(),
-            regions: reply::region_map(groups.root()),
-            ..own
-        })
     }
 
     /// Records the source address of an accepted node.
@@ -312,14 +319,15 @@ impl Service {
     /// Handles a closed connection.
     pub(crate) fn closed(&mut self, now: Duration, conn: ConnId) {
         self.registry.closed(conn);
+        let credential = self.registry.credentials.peers.remove(&conn).map(|peer| peer.credential);
         for cell in self.cells.values_mut() {
-            cell.sessions.remember_address(conn, self.versions.address(conn));
+            cell.sessions.remember_peer(conn, self.versions.address(conn), credential.as_ref());
             cell.sessions.disconnected(conn, now);
             cell.parked.retain(|ticket| !self.pending.remove_if_from(ticket, conn));
             cell.waiters.disconnected(conn);
+            cell.follower_reads.disconnected(conn);
         }
         self.versions.disconnected(conn);
-        self.follower_reads.disconnected(conn);
         self.out.disconnected(conn);
     }
 
@@ -337,9 +345,14 @@ impl Service {
         let may = from
             .may_send(header.kind)
             .inspect_err(|error| self.metrics.rejections().forbidden(&from.name, error));
-        let dispatch = |()| dispatch::dispatch(self, groups, now, from, conn, header, body.clone());
+        let dispatch = |()| match from.export() {
+            None => dispatch::dispatch(self, groups, now, from, conn, header, body.clone()),
+            Some(export) => {
+                confine::dispatch(self, groups, now, (from, export), (conn, header), body.clone())
+            }
+        };
         let result = may.and_then(dispatch);
-        match result {
+        match result.map(|action| self.audited(groups, now, from, (conn, header, &body), action)) {
             Ok(Action::Reply(body)) => {
                 self.out.reply(conn, header, Ok(&body));
                 None
@@ -356,18 +369,18 @@ impl Service {
                     self.defer_request(cell, now.mono, from, (conn, header, body), waits);
                     return None;
                 }
-                let context = audit::audited(from, groups.root().state(), &command, context);
                 let proposer = Proposer::Client { conn, header, context };
                 self.propose(groups.get_mut(cell)?, now.mono, proposer, request, *command);
                 Some(cell)
             }
-            Ok(Action::MembershipChange(change, member, done)) => {
-                let context = Context::Changed(done);
+            Ok(Action::MembershipChange(cell, change, member, done)) => {
+                let group = groups.get_mut(cell)?;
+                let context = audit::changed_membership(from, cell, &member.name, done);
                 let ticket = self.pending.enter(Proposer::Client { conn, header, context });
-                if let Err(error) = groups.root_mut().propose_change(change, &member, Some(ticket)) {
+                if let Err(error) = group.propose_change(change, &member, Some(ticket)) {
                     self.refuse(ticket, &error);
                 }
-                Some(groups.root().cell())
+                Some(cell)
             }
             Err(error) => {
                 self.out.reply(conn, header, Err(&error));
@@ -394,8 +407,7 @@ impl Service {
             return self.fail(ticket, &error.into());
         }
         let proposal = Proposal { request, command, ticket };
-        let quiescer = &self.cell(group.cell()).ledger.quiescer;
-        let Some(lease) = blocking_lease(group.state(), quiescer, &proposal) else {
+        let Some(lease) = self.cell(group.cell()).blocking_lease(group.state(), &proposal) else {
             return group.enqueue(proposal);
         };
         if self.cannot_merge_patch(group.state(), lease, now) {
@@ -413,14 +425,16 @@ impl Service {
         for cell in self.cells.values_mut().filter(|cell| cell.leads && scope.everything) {
             cell.ledger.sweep_server(server);
         }
-        for &chunk in &scope.chunks {
-            if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
+        for &(owner, chunk) in &scope.chunks {
+            if let Some(cell) = self.cells.get_mut(&owner).filter(|cell| cell.leads) {
                 cell.ledger.mark(chunk, now);
             }
         }
-        for &chunk in &scope.failed {
+        for &(chunk, is_full) in &scope.failed {
             if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
+                cell.snapshots.cloner.failed(chunk);
                 cell.workers.failed(now, chunk);
+                cell.imports.failed(now, server, chunk, is_full);
             }
         }
     }
@@ -452,9 +466,13 @@ impl Service {
     }
 
     /// Handles the result of a scan, or its failure.
-    pub(crate) fn scanned(&mut self, group: &mut Group, now: Now, found: Result<ScanResult, CallError>) {
+    pub(crate) fn scanned(&mut self, groups: &mut Groups, now: Now, found: Result<ScanResult, CallError>) {
         self.scans.done(found, &mut self.out);
-        self.scans.begin(group, now.mono, &mut self.out);
+        for cell in self.scans.waiting_cells() {
+            if let Some(group) = groups.get_mut(cell) {
+                self.scans.begin(group, now.mono, &mut self.out);
+            }
+        }
     }
 
     /// Whether this master started so recently that chunkservers may not have found it yet.

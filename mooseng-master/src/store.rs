@@ -11,6 +11,7 @@ mod place;
 mod tests;
 
 use std::io;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -123,14 +124,29 @@ impl FjallStore {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), fjall::Error> {
         let engine = self.engine();
-        for row in engine.rows.range(from.max(prefix)..) {
+        let Some(range) = prefix_range(prefix, from) else { return Ok(()) };
+        for row in engine.rows.range(range) {
             let (key, value) = row.into_inner()?;
-            if !key.starts_with(prefix) || !visit(&key, &value) {
+            if !visit(&key, &value) {
                 break;
             }
         }
         Ok(())
     }
+}
+
+type KeyRange = (Bound<Vec<u8>>, Bound<Vec<u8>>);
+
+/// Returns the keys with this prefix from `from` on, or `None` if there can be none. Without an upper bound the engine
+/// would skip all tombstones up to the next live row, in whichever table that is.
+fn prefix_range(prefix: &[u8], from: &[u8]) -> Option<KeyRange> {
+    let start = from.max(prefix);
+    let end = prefix.iter().rposition(|byte| *byte < u8::MAX).map_or(Bound::Unbounded, |last| {
+        let mut end = prefix[..=last].to_vec();
+        end[last] += 1;
+        Bound::Excluded(end)
+    });
+    start.starts_with(prefix).then(|| (Bound::Included(start.to_vec()), end))
 }
 
 /// Aborts the process on a store error.

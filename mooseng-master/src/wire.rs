@@ -99,6 +99,7 @@ fn envelope_to_wire(batch: PeerMessages) -> pb::RaftMessages {
         epoch,
         promise,
         probe,
+        cell_message,
     } = batch;
     let (digest_index, digest) = digest.unwrap_or_default();
     pb::RaftMessages {
@@ -125,6 +126,7 @@ fn envelope_to_wire(batch: PeerMessages) -> pb::RaftMessages {
         }),
         epoch,
         cell: cell.raw().into(),
+        cell_message,
         promise_ms: promise.map_or(0, |promise| u32::try_from(promise.as_millis()).unwrap_or(u32::MAX)),
         probe: probe.map(|probe| probe::to_wire(*probe)),
         read_index: read_index.map(|it| pb::ReadIndex {
@@ -159,6 +161,7 @@ fn read_group(batch: pb::RaftMessages) -> Result<PeerMessages, BadMessage> {
     } = batch;
     Ok(PeerMessages {
         cell: read_cell(cell)?,
+        cell_message: batch.cell_message,
         promise: (batch.promise_ms > 0).then(|| Duration::from_millis(batch.promise_ms.into())),
         probe: batch.probe.map(probe::read).transpose()?.map(Box::new),
         read_index: read_index.map(|it| ReadIndex {
@@ -318,6 +321,7 @@ mod tests {
             view: Some(View { epoch: 2, index: 9, members: vec![member] }),
             read_index: Some(ReadIndex { from: id, number: 8, index: Some(0) }),
             epoch: 3,
+            cell_message: Some("report".into()),
             promise: Some(Duration::from_millis(150)),
             probe: Some(Box::new(RegionManager::new(2, "a".into()).probe(
                 1,

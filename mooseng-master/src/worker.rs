@@ -6,15 +6,21 @@
 
 mod balance;
 mod bootstrap;
+mod cells;
+mod certificates;
 mod delete_dead_chunks;
 mod empty_trash;
 mod end_maintenance;
 mod expire_sessions;
 mod failover;
 mod heal;
+mod import_chunks;
 mod index_chunks;
+mod inherit;
+mod members;
 mod reap_orphans;
 mod record_events;
+mod roles;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -23,11 +29,16 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use mooseng_meta::{Command, MetaState, Response};
-use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code, InodeId, ReplicaId, ServerId, TimeNs};
+use mooseng_types::{ChunkId, ChunkVersion, Code, InodeId, ReplicaId, ServerId, TimeNs};
 
+pub(crate) use self::expire_sessions::REVOKED_SILENCE;
+pub(crate) use self::import_chunks::StagedExtents;
+pub(crate) use self::inherit::LocalRoot;
 pub(crate) use self::supervisor::{Supervisor, WorkerId, WorkerStatus};
 
-use crate::group::Group;
+use crate::group::{CellReports, Group};
+use crate::multiregion::extent_source::{ExtentSource, Patch};
+use crate::multiregion::importer::Imports;
 use crate::registry::Registry;
 use crate::registry::sessions::Sessions;
 use crate::registry::versions::NodeVersions;
@@ -61,12 +72,16 @@ pub(crate) trait Worker: std::fmt::Debug {
 /// The state that workers read and update, other than the group.
 #[derive(Debug)]
 pub(crate) struct WorkerContext<'a> {
+    /// This master's copy of the root cell; `None` in the root cell itself.
+    pub(crate) root: Option<LocalRoot<'a>>,
+    pub(crate) reports: &'a CellReports,
     pub(crate) versions: &'a NodeVersions,
     pub(crate) registry: &'a mut Registry,
     pub(crate) sessions: &'a mut Sessions,
     /// Inodes that sessions may have open but have not reported yet.
     pub(crate) awaited: &'a BTreeSet<InodeId>,
     pub(crate) ledger: &'a mut Ledger,
+    pub(crate) imports: &'a mut Imports,
 }
 
 /// A worker's inputs and outputs for one round.
@@ -75,11 +90,15 @@ pub(crate) struct Round<'a> {
     pub(crate) now: Duration,
     pub(crate) wall: TimeNs,
     pub(crate) group: &'a Group,
+    /// This master's copy of the root cell; `None` in the root cell itself.
+    pub(crate) root: Option<LocalRoot<'a>>,
+    pub(crate) reports: &'a CellReports,
     pub(crate) versions: &'a NodeVersions,
     pub(crate) registry: &'a mut Registry,
     pub(crate) sessions: &'a mut Sessions,
     pub(crate) awaited: &'a BTreeSet<InodeId>,
     pub(crate) ledger: &'a mut Ledger,
+    pub(crate) imports: &'a mut Imports,
     /// Limits, including the cluster's current settings.
     pub(crate) limits: Limits,
     /// Output for the supervisor.
@@ -100,6 +119,8 @@ pub(crate) enum ServerCommand {
     Delete(ServerId, Vec<ReplicaId>),
     /// Fetch a copy from a server that has an intact one.
     Fetch(ServerId, Fetch),
+    /// Create a chunk from the bytes of another.
+    Clone(ServerId, CloneChunk),
     /// Make this server's copy authoritative among copies that may differ, and give it this version.
     Reconcile(ServerId, ReplicaId, ChunkVersion),
     /// Read and verify every block of these copies.
@@ -114,6 +135,7 @@ impl ServerCommand {
         match self {
             Self::Delete(server, _)
             | Self::Fetch(server, _)
+            | Self::Clone(server, _)
             | Self::Reconcile(server, ..)
             | Self::Verify(server, _)
             | Self::Quarantine(server, ..) => *server,
@@ -140,6 +162,8 @@ pub(crate) struct Fetch {
 pub(crate) enum Source {
     /// The server at this address has the same copy or shard.
     Same(String),
+    /// The server at this address has a staged chunk of this length. The limits of repair do not apply.
+    Staged { address: String, length: u32 },
     /// The server at this address has a full copy at this version, of which the first `length_bytes` are valid.
     Copy { address: String, version: ChunkVersion, code: Code, length_bytes: u64 },
     /// These servers have shards at this version, each with its index, optionally overlaid by a patch. The `others`
@@ -153,17 +177,18 @@ pub(crate) enum Source {
     },
 }
 
-/// A patch overlaid on the shards from which a full copy is decoded.
+/// A full copy to be made from a chunk with another id.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(crate) struct Patch {
+pub(crate) struct CloneChunk {
+    /// The chunk to create.
     pub(crate) chunk: ChunkId,
+    /// The version that it gets.
     pub(crate) version: ChunkVersion,
-    /// Servers that hold the patch; any one suffices.
-    pub(crate) addresses: Vec<String>,
-    /// The valid ranges of the patch.
-    pub(crate) patched: ByteRanges,
-    /// The number of valid bytes in the underlying shards.
-    pub(crate) below_length: u32,
+    pub(crate) source: ExtentSource,
+    /// Whether writes are blocked until the copy exists.
+    pub(crate) awaited: bool,
+    /// For an import, the limit in bytes per second, or 0 for none. The limits of repair do not apply.
+    pub(crate) import_rate: Option<u64>,
 }
 
 impl Round<'_> {

@@ -2,6 +2,8 @@
 //!
 //! The leases themselves are replicated in the chunk rows and fence by version, unlike the inode leases of `lease`.
 
+pub(crate) mod clones;
+pub(crate) mod cut;
 pub(crate) mod parked;
 pub(crate) mod recalls;
 

@@ -20,18 +20,23 @@ fn sums(cache: &RowCache) -> (u64, u64, u64) {
 }
 
 fn scanned(store: &dyn MetaStore, prefix: &[u8], max: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
+    scanned_from(store, prefix, b"", max)
+}
+
+fn scanned_from(store: &dyn MetaStore, prefix: &[u8], from: &[u8], max: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut rows = Vec::new();
-    store.scan(prefix, b"", &mut |key, value| {
+    store.scan(prefix, from, &mut |key, value| {
         rows.push((key.to_vec(), value.to_vec()));
         rows.len() < max
     });
     rows
 }
 
-/// Returns the key of an entry in one of three directories, or of an inode.
+/// Returns the key of an entry in one of two directories, of an inode or of a dead chunk.
 fn key(number: u8) -> Vec<u8> {
     match number % 4 {
         0 => vec![b'i', number],
+        3 => vec![b'g', number],
         directory => [&directory_of(directory)[..], &[number]].concat(),
     }
 }
@@ -59,6 +64,8 @@ proptest! {
                 2 => {
                     let prefix = directory_of(number % 4);
                     prop_assert_eq!(scanned(plain, &prefix, size), scanned(cached, &prefix, size));
+                    let from = key(number);
+                    prop_assert_eq!(scanned_from(plain, b"g", &from, size), scanned_from(cached, b"g", &from, size));
                 }
                 3 => {
                     capacity = 2000 + 20 * size as u64;
@@ -82,6 +89,74 @@ fn rows_and_negative_entries_are_fetched_once() {
     let cached = cache.wrap(MemoryStore::new());
     assert_eq!((cached.get(b"k"), cached.get(b"k")), (None, None));
     assert_eq!((sums(&cache).0, sums(&cache).1), (1, 1));
+}
+
+/// Counts the reads that reach a store.
+#[derive(Debug, Default)]
+struct Counting {
+    store: MemoryStore,
+    reads: AtomicU64,
+}
+
+impl MetaStore for Counting {
+    fn get(&self, key: &[u8]) -> Option<Bytes> {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.store.get(key)
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        self.store.scan(prefix, from, visit);
+    }
+
+    fn write(&self, batch: &Batch) {
+        self.store.write(batch);
+    }
+
+    fn view(&self) -> Box<dyn StoreView> {
+        self.store.view()
+    }
+}
+
+fn numbered(tag: u8, number: usize) -> Vec<u8> {
+    [&[tag][..], &number.to_be_bytes()].concat()
+}
+
+fn write(store: &dyn MetaStore, tag: u8, numbers: std::ops::Range<usize>, value: Option<&'static [u8]>) {
+    let rows = numbers.map(|number| (numbered(tag, number), value.map(Bytes::from_static))).collect();
+    store.write(&Batch { applied_index: 1, rows });
+}
+
+#[test]
+fn polling_a_queue_reads_the_store_only_while_the_queue_is_too_long() {
+    let cached = RowCache::new(CacheConfig::new(1 << 20)).wrap(Counting::default());
+    let poll_thrice = |rows: usize| {
+        (0..3).for_each(|_| assert_eq!(scanned(&cached, b"g", usize::MAX).len(), rows));
+        cached.store.reads.swap(0, Ordering::Relaxed)
+    };
+    write(&cached, b'g', 0..100, Some(b"x"));
+    assert_eq!(poll_thrice(100), 1);
+    write(&cached, b'g', 0..60, None);
+    assert_eq!(poll_thrice(40), 0);
+    write(&cached, b'g', 100..100 + queues::ROWS_MAX, Some(b"x"));
+    assert_eq!(poll_thrice(40 + queues::ROWS_MAX), 3);
+    write(&cached, b'g', 60..queues::ROWS_MAX, None);
+    assert_eq!(poll_thrice(100), 1);
+}
+
+#[test]
+fn lookups_of_new_ids_do_not_reach_the_store() {
+    let cached = RowCache::new(CacheConfig::new(1 << 20)).wrap(Counting::default());
+    let found = |numbers: std::ops::Range<usize>| {
+        let found = numbers.filter(|number| cached.get(&numbered(b'n', *number)).is_some()).count();
+        (found, cached.store.reads.swap(0, Ordering::Relaxed))
+    };
+    write(&cached, b'n', 10..20, Some(b"x"));
+    assert_eq!(found(0..5), (0, 6), "a gap is no fence, and is tried only once");
+    write(&cached, b'n', 20..30, Some(b"x"));
+    assert_eq!(found(30..1000), (0, 2));
+    write(&cached, b'n', 500..510, Some(b"x"));
+    assert_eq!(found(500..1000), (10, 10));
 }
 
 /// Returns a store with this many inodes, and a directory with an entry for each.

@@ -48,7 +48,7 @@ pub(crate) fn frame_of(effect: Effect) -> Option<(ConnId, frame::Frame)> {
 
 /// Returns a principal with this role.
 pub(crate) fn principal(role: Role) -> Principal {
-    Principal { role, name: role.name().into(), node: 0, client: None }
+    Principal::internal(role, role.name())
 }
 
 /// Returns the connection with this number.
@@ -100,11 +100,17 @@ impl Leader {
 
     /// Restarts this leader from its store, which must have been flushed. It serves once time has passed.
     pub(crate) fn restarted(self) -> Self {
+        let config = self.core.groups.root().config().clone();
+        self.restarted_with(config)
+    }
+
+    /// Like [`Leader::restarted`], with another configuration.
+    pub(crate) fn restarted_with(self, config: GroupConfig) -> Self {
         let state = MetaState::open(Arc::clone(self.core.state().store()), CellId::ROOT).unwrap();
         let (commit, term) = (state.applied_index(), self.core.node().term());
         let hard_state = HardState { term, vote: 0, commit };
         let recovered = Recovered { hard_state, purged: (commit, term), entries: Vec::new() };
-        let core = core_of(self.core.groups.root().config().clone(), (state, recovered), self.now.mono);
+        let core = core_of(config, (state, recovered), self.now.mono);
         Self { core, ..self }
     }
 
@@ -245,6 +251,7 @@ pub(crate) fn findings(
         status,
         chunks: Some(chunks),
         classes: None,
+        cells: None,
         regions: Some(regions),
         now_unix_s: 0,
     })

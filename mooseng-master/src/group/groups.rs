@@ -2,23 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_types::{CellId, InodeId, SessionId};
+use mooseng_types::{CellId, InodeId, MasterId, SessionId};
 
-use super::{Group, Unready};
+use super::{CellReports, Group, Unready};
 
 /// The groups that a process hosts, by their cells. The root's is always among them.
 #[derive(Debug)]
 pub struct Groups {
     root: Group,
     others: BTreeMap<CellId, Group>,
+    reports: CellReports,
 }
 
 impl Groups {
     /// Creates the set from the root group and the others.
     #[must_use]
     pub fn new(root: Group, others: impl IntoIterator<Item = Group>) -> Self {
-        let mut groups =
-            Self { root, others: others.into_iter().map(|group| (group.cell(), group)).collect() };
+        let mut groups = Self {
+            root,
+            others: others.into_iter().map(|group| (group.cell(), group)).collect(),
+            reports: CellReports::default(),
+        };
         if groups.root.was_stretched() {
             groups.iter_mut().for_each(Group::outwait_promises);
         }
@@ -60,6 +64,54 @@ impl Groups {
     /// Iterates mutably over all groups.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Group> {
         std::iter::once(&mut self.root).chain(self.others.values_mut())
+    }
+
+    /// Returns the latest reports of all cells, also of those that this master does not host.
+    #[must_use]
+    pub fn reports(&self) -> &CellReports {
+        &self.reports
+    }
+
+    /// Adds the group of a cell other than the root cell.
+    pub(crate) fn insert(&mut self, group: Group) {
+        self.others.insert(group.cell(), group);
+    }
+
+    /// Removes and returns the group of a cell other than the root cell.
+    pub(crate) fn remove(&mut self, cell: CellId) -> Option<Group> {
+        self.others.remove(&cell)
+    }
+
+    /// Drops the reports of the cells that the map lists as removed.
+    pub(crate) fn forget_removed_cells(&mut self) {
+        let map = self.root.state().cell_map();
+        self.reports.retain(|cell| !map.was_removed(cell));
+    }
+
+    pub(crate) fn reports_mut(&mut self) -> &mut CellReports {
+        &mut self.reports
+    }
+
+    /// Returns the last known leader of a cell.
+    #[must_use]
+    pub fn leader_of(&self, cell: CellId) -> Option<MasterId> {
+        let known =
+            self.get(cell).filter(|group| !group.is_removed()).and_then(|group| group.node().leader());
+        known.or_else(|| Some(self.reports.latest(cell)?.leader))
+    }
+
+    /// Returns this master and the members of all its groups, with one incarnation of each.
+    pub(crate) fn all_masters(&self) -> Vec<MasterId> {
+        let members = self.iter().flat_map(|group| &group.members().members).map(|member| member.id);
+        let by_number: BTreeMap<u64, MasterId> =
+            members.chain([self.root.config().id]).map(|id| (id.number(), id)).collect();
+        by_number.into_values().collect()
+    }
+
+    /// Calls `with` for each group, the root's first. The others come with the root group.
+    pub(crate) fn each_with_root(&mut self, mut with: impl FnMut(&mut Group, Option<&Group>)) {
+        with(&mut self.root, None);
+        self.others.values_mut().for_each(|group| with(group, Some(&self.root)));
     }
 
     /// Returns the group that serves a cell.

@@ -45,6 +45,8 @@ pub struct Acknowledged {
     pub index: u64,
     /// The leader's term.
     pub term: u64,
+    /// The epoch of the leader's group; 0 from a release without cells.
+    pub epoch: u64,
 }
 
 /// Another master's reply to this master's Hello.
@@ -99,14 +101,14 @@ impl MembershipState {
 
 impl Group {
     /// Whether this master is in no group.
-    pub(super) fn is_outside(&self) -> bool {
+    pub(crate) fn is_outside(&self) -> bool {
         self.members.members.is_empty()
     }
 
     pub(super) fn poll_membership(&mut self, now: Duration) {
         if self.is_outside() {
             self.send_join_requests(now);
-            if self.all_are_joining(now) {
+            if self.assignment.is_none_or(|it| it.may_bootstrap) && self.all_are_joining(now) {
                 self.bootstrap_unless_lost(now);
             }
         }
@@ -143,7 +145,9 @@ impl Group {
 
     fn bootstrap_unless_lost(&mut self, now: Duration) {
         let lost = |join_request: &JoinRequest| join_request.lost_group;
-        if self.config.lost_group || self.membership.pending_joins(now).any(lost) {
+        let has_lost = self.config.lost_group || self.membership.pending_joins(now).any(lost);
+        // A cell that the map lists as being created has no data to lose.
+        if has_lost && !self.is_assigned() {
             if !std::mem::replace(&mut self.membership.logged_lost, true) {
                 tracing::error!(
                     "all masters have lost their data, and at least one moved its data aside as damaged or has `bootstrap = false`; refusing to bootstrap an empty file system in its place; if other masters still run, add them to `peers`; see docs/masters.md"
@@ -159,7 +163,7 @@ impl Group {
 
     /// Bootstraps a group of only this master. The others are admitted in the usual way.
     fn bootstrap(&mut self, now: Duration) {
-        tracing::info!("bootstrapping the master group");
+        tracing::info!(cell = %self.cell(), "bootstrapping the master group");
         self.membership.bootstrapping = true;
         let (index, term) = BOOTSTRAP_BASE;
         self.state.bootstrap(index, term, Membership { epoch: 1, members: vec![self.own_member()] });
@@ -275,7 +279,7 @@ impl Group {
     /// Returns what a master has acknowledged, if this master leads.
     pub(crate) fn acknowledged_by(&self, id: MasterId) -> Option<Acknowledged> {
         let (index, term) = (self.node.matched(id), self.node.term());
-        (self.node.role() == Role::Leader).then_some(Acknowledged { index, term })
+        (self.node.role() == Role::Leader).then_some(Acknowledged { index, term, epoch: self.members.epoch })
     }
 
     /// Logs an unconfirmed claim of a later epoch. Any peer could make one; a master of that epoch confirms it in its
@@ -293,7 +297,7 @@ impl Group {
     /// Whether the messages are of this epoch. A sender of an earlier epoch is sent the current view; messages of a
     /// later epoch are ignored.
     pub(super) fn is_of_this_epoch(&mut self, batch: &PeerMessages) -> bool {
-        let (own, theirs) = (self.members.epoch, batch.epoch);
+        let (own, theirs) = (self.peer_epoch(), batch.epoch);
         if own == 0 || theirs == 0 || own == theirs {
             return true;
         }
@@ -314,13 +318,15 @@ impl Group {
         if self.is_outside() || !known {
             return;
         }
-        // The epochs of the other groups rise with the root's.
+        // Each cell has its own epoch. Those of the other cells are confirmed by their reports.
         if self.cell() == CellId::ROOT && hello.epoch > self.members.epoch {
-            return self.leave_permanently(hello.epoch);
+            return self.follow_recovery(hello.epoch);
         }
-        let Some(&Acknowledged { index, term }) = hello.acknowledged.get(&self.cell()) else { return };
-        let had = hello.had.get(&self.cell()).copied().unwrap_or(0);
-        if hello.epoch == self.members.epoch && term >= self.node.term() && index > had {
+        let Some(&Acknowledged { index, term, epoch }) = hello.acknowledged.get(&self.cell()) else { return };
+        // The group may have been started after the connection was made.
+        let Some(&had) = hello.had.get(&self.cell()) else { return };
+        let epoch = if epoch == 0 { hello.epoch } else { epoch };
+        if epoch == self.members.epoch && term >= self.node.term() && index > had {
             self.lose_log(index, had);
         }
     }
@@ -329,16 +335,25 @@ impl Group {
     /// it vote and count toward a majority without the acknowledged entries.
     fn lose_log(&mut self, acknowledged: u64, had: u64) {
         if !std::mem::replace(&mut self.membership.removed, true) {
+            let next = if self.is_assigned() {
+                "Remove it from the cell and add it again"
+            } else {
+                "It moves its state aside and rejoins as a new master"
+            };
             let why = format!(
-                "this master had acknowledged the log up to entry {acknowledged}, and its log ends at {had}: its data directory is out of date, perhaps restored from a backup. It moves its state aside and rejoins as a new master"
+                "this master had acknowledged the log up to entry {acknowledged}, and its log ends at {had}: its data directory is out of date, perhaps restored from a backup. {next}"
             );
-            tracing::error!("{why}");
+            tracing::error!(cell = %self.cell(), "{why}");
             self.effects.push(Effect::LostLog(why));
         }
     }
 
     pub(crate) fn leave_permanently(&mut self, epoch: u64) {
         if !std::mem::replace(&mut self.membership.removed, true) {
+            if self.is_assigned() {
+                let why = format!("the cell's group continues without this master (epoch {epoch})");
+                return self.effects.push(Effect::LeftBehind(why));
+            }
             let number = self.config.id.number();
             let why = format!(
                 "the group of masters continues without master {number}: it was removed, or excluded when the group was force-recovered (epoch {epoch}). Stop it; it can rejoin with an empty data directory"
@@ -351,7 +366,9 @@ impl Group {
     /// Returns the masters to connect to: the configured ones, the members, and those owed a reply. Addresses in the
     /// membership take precedence over configured ones.
     pub fn links(&self) -> BTreeMap<MasterId, String> {
-        let configured = self.config.peers.iter().map(|peer| (peer.id, peer.id, peer.address.clone()));
+        // The cell map may name a master that has left the cluster, and so has no address.
+        let reachable = self.config.peers.iter().filter(|peer| !peer.address.is_empty());
+        let configured = reachable.map(|peer| (peer.id, peer.id, peer.address.clone()));
         let of = |id: MasterId, address: &String| (id.number(), id.raw(), address.clone());
         let join_requests = self
             .membership

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use mooseng_meta::Member;
 use mooseng_types::{CellId, MasterId};
 
@@ -33,6 +34,8 @@ pub struct PeerMessages {
     pub promise: Option<Duration>,
     /// A measurement of the link.
     pub probe: Option<Box<Probe>>,
+    /// An encoded cell message. It is for the service, and the batch has nothing else.
+    pub cell_message: Option<Bytes>,
 }
 
 impl PeerMessages {
@@ -51,6 +54,7 @@ impl PeerMessages {
             epoch: 0,
             promise: None,
             probe: None,
+            cell_message: None,
         }
     }
 }

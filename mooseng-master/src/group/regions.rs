@@ -92,7 +92,9 @@ impl Group {
 
     /// Updates the timers and, when a round of probes is due, does the other work. `now` is this master's own time.
     pub(super) fn poll_regions(&mut self, now: Now) {
-        self.node.set_timers(raft_multiregion::timers(self.local_timers(), self.rtt_max()));
+        // Only Raft's timers: the mounts of a local cell may be in any region.
+        let rtt = if self.assignment.is_some_and(|it| it.is_local) { Duration::ZERO } else { self.rtt_max() };
+        self.node.set_timers(raft_multiregion::timers(self.local_timers(), rtt));
         let regions = self.state.regions();
         // The probes also carry the clocks and the free space that the health check compares.
         let is_needed = self.knows_regions() || self.state.format_version() >= FormatVersion::OPERATIONS;

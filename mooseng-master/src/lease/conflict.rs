@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::MetaState;
-use mooseng_types::{Attr, CellId, FileKind, FormatVersion, InodeId, SessionId, TimeNs};
+use mooseng_types::{Attr, CellId, FileKind, FormatVersion, InodeFlags, InodeId, SessionId, TimeNs};
 
 use super::{LeaseTable, Rights, Waits};
 use crate::group::Now;
@@ -80,10 +80,12 @@ impl<'a> Access<'a> {
         let level = self.state.format_version();
         let wanted = match attr.kind {
             FileKind::File => Rights::BUFFER_ATTRIBUTES.when(level >= FormatVersion::DELEGATED_ATTRS),
-            FileKind::Directory => Rights::BUFFER_ENTRIES.when(level >= FormatVersion::DELEGATED_DIRS),
+            FileKind::Directory if !attr.flags().has(InodeFlags::PINNED) => {
+                Rights::BUFFER_ENTRIES.when(level >= FormatVersion::DELEGATED_DIRS)
+            }
             _ => Rights::NONE,
         };
-        let by = self.by.filter(|_| delegate && leased && attr.nlink > 0);
+        let by = self.by.filter(|_| delegate && leased && attr.nlink > 0 && !self.state.is_read_only());
         let delegated =
             by.map_or(Rights::NONE, |by| self.leases.delegate(by, attr.inode, wanted, self.now.mono));
         Rights::CACHE.when(leased) | delegated
@@ -126,6 +128,20 @@ impl LeaseTable {
         }
     }
 
+    /// Recalls the buffer rights on inodes that the leader itself will change. Returns whether it must wait. Meanwhile none
+    /// of them is delegated again, so that busy clients cannot prolong the wait.
+    pub(crate) fn recall_all(&mut self, inodes: &[InodeId], now: Duration) -> bool {
+        let (mut waits, is_new) = (Waits::default(), self.awaits_inherited(now));
+        for &inode in inodes {
+            self.check_conflict((inode, is_new), None, now, &mut waits);
+        }
+        for &inode in inodes.iter().filter(|_| !waits.is_empty()) {
+            self.record_directory_access(inode, now);
+            self.record_file_access(inode, now);
+        }
+        !waits.is_empty()
+    }
+
     /// Records that a directory is being returned to a client without a read lease.
     pub(crate) fn record_directory_access(&mut self, directory: InodeId, now: Duration) {
         self.directory_backoff.extend(directory, now);
@@ -134,5 +150,61 @@ impl LeaseTable {
     /// Records that a file is being returned to a client without a read lease.
     pub(crate) fn record_file_access(&mut self, file: InodeId, now: Duration) {
         self.file_backoff.extend(file, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use mooseng_meta::{
+        ClusterCommand, Command, Entry, InheritCommand, MemoryStore, Response, Role, RootPosition,
+    };
+    use mooseng_types::ClusterId;
+
+    use super::*;
+
+    fn state_of(cell: CellId) -> MetaState {
+        let mut state = MetaState::open(Arc::new(MemoryStore::new()), cell).unwrap();
+        apply(&mut state, ClusterCommand::RaiseLevel { level: FormatVersion::CELLS });
+        state
+    }
+
+    fn apply(state: &mut MetaState, command: impl Into<Command>) {
+        let entry = Entry { stamp: TimeNs::from_raw(1), request: None, command: command.into() };
+        assert_eq!(state.apply(state.applied_index() + 1, &entry), Response::Done);
+    }
+
+    /// Returns the rights of a session that asks for the delegation of a new cell's root directory.
+    fn rights_in(mirror_of: Option<Role>) -> Rights {
+        let (mut root, mut cell) = (state_of(CellId::ROOT), state_of(CellId::from_raw(2)));
+        apply(&mut root, ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([7; 16]), copies: 2 });
+        let rows = cell.rows_to_inherit(&root);
+        apply(&mut cell, InheritCommand::Rows { from: RootPosition { epoch: 1, index: 2 }, rows });
+        let (settings, directory) =
+            (root.settings().unwrap(), root.root_directory_from(InodeId::ROOT).unwrap());
+        apply(
+            &mut cell,
+            InheritCommand::Bootstrap {
+                settings,
+                region: String::new(),
+                slot: 1,
+                directory,
+                mirror_of,
+                member: None,
+            },
+        );
+
+        let (mut leases, session) = (LeaseTable::default(), SessionId::from_raw(1));
+        let now = Now { mono: Duration::from_millis(1), wall: TimeNs::from_raw(1) };
+        assert_eq!([1, 2].map(|epoch| leases.resumed(session, epoch, now.mono)), [false, true]);
+        let attr = cell.getattr(cell.cell().root()).unwrap();
+        Access::new(&mut leases, &cell, Some(session), now).attributes(&attr, true)
+    }
+
+    #[test]
+    fn mirror_grants_read_leases_but_no_delegations() {
+        assert_eq!(rights_in(None), Rights::CACHE | Rights::BUFFER_ENTRIES);
+        assert_eq!(rights_in(Some(Role { generation: 1, primary: CellId::from_raw(1) })), Rights::CACHE);
     }
 }

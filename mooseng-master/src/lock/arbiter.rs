@@ -245,7 +245,8 @@ impl Arbiter {
         to: SessionId,
         now: Duration,
     ) -> bool {
-        state.locks().usage(to).delegations < DELEGATIONS_MAX
+        !state.is_read_only()
+            && state.locks().usage(to).delegations < DELEGATIONS_MAX
             && self.users.get(&inode).is_none_or(|user| now >= user.shared_until)
             && state.locks().file(inode).is_none_or(|file| file.table.owners().all(|it| it.session == to))
             && self.waiters_of(inode).all(|waiter| waiter.lock.owner.session == to)

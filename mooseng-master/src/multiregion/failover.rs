@@ -12,6 +12,7 @@
 //! Safety does not depend on this module: the state machine refuses any layout that the logged state forbids. A new
 //! leader starts with no memory, which can only delay a decision.
 
+pub mod promotion;
 #[cfg(test)]
 mod tests;
 

@@ -48,6 +48,16 @@ pub(crate) fn later(time: TimeNs, by: Duration) -> TimeNs {
     TimeNs::from_raw(time.raw().saturating_add(i64::try_from(by.as_nanos()).unwrap_or(i64::MAX)))
 }
 
+/// Returns by how much another cell's stamp is ahead of the wall clock, if that is more than [`AHEAD_MAX`].
+///
+/// Such a stamp is reported. No clock adopts another cell's stamp, which would spread a wrong clock to every region's
+/// file times. Causal order does not need it: a change ranks above what it was made on (`mooseng_meta::crdt`).
+#[must_use]
+pub fn far_ahead(stamp: TimeNs, wall: TimeNs) -> Option<Duration> {
+    let ahead = Duration::from_nanos(u64::try_from(stamp.raw().saturating_sub(wall.raw())).ok()?);
+    (ahead > AHEAD_MAX).then_some(ahead)
+}
+
 impl HybridClock {
     /// Resumes after the entry that left the log's clock in this state. The time since then is unknown and does not count.
     #[must_use]

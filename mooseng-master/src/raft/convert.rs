@@ -12,6 +12,14 @@ use raft::eraftpb::{self, ConfState, Entry, EntryType, MessageType, Snapshot, Sn
 
 use super::{LogEntry, Message, SnapshotMeta};
 
+impl Message {
+    /// Whether this message asks for a vote or a pre-vote.
+    pub(crate) fn is_vote_request(&self) -> bool {
+        let kind = i32::try_from(self.kind).ok().and_then(MessageType::from_i32);
+        matches!(kind, Some(MessageType::MsgRequestVote | MessageType::MsgRequestPreVote))
+    }
+}
+
 pub(super) fn from_library(message: eraftpb::Message) -> Message {
     Message {
         kind: u32::try_from(message.msg_type.value()).unwrap_or(u32::MAX),

@@ -14,7 +14,8 @@ use raft::eraftpb::{self, EntryType, MessageType};
 const COUNTER_MAX: u64 = 1 << 62;
 
 /// The largest accepted jump in terms; no master misses this many elections. (A force-recovered group continues 2^32
-/// terms later, which only a master without a log sees.) Without a limit, a forged message could exhaust the terms.
+/// terms later, which only a master without a log, or one that has stepped down for it, sees.)
+/// Without a limit, a forged message could exhaust the terms.
 const TERM_LEAP_MAX: u64 = 1 << 31;
 
 /// Validates a message addressed to `own`. The sender need not be a known member: the local log may lack the entry that

@@ -39,6 +39,8 @@ fn config(data: &std::path::Path) -> Config {
         cells: 1,
         metrics_listen: String::new(),
         json_logs: false,
+        certificate_file: None,
+        accept_revoked_keys: false,
     }
 }
 

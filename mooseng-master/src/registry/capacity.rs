@@ -9,9 +9,16 @@ impl Registry {
     /// Returns the total and the free bytes of all working disks.
     #[must_use]
     pub fn capacity(&self, now: Duration) -> (u64, u64) {
+        self.capacity_in("", now)
+    }
+
+    /// Like [`Registry::capacity`], for the servers of a region, or of all regions if it is empty.
+    #[must_use]
+    pub fn capacity_in(&self, region: &str, now: Duration) -> (u64, u64) {
         sum(self
             .servers
             .values()
+            .filter(|server| region.is_empty() || server.place.region == region)
             .flat_map(|server| server.disks.iter().map(move |disk| (server.is_up(now), disk))))
     }
 }

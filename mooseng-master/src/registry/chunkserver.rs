@@ -53,7 +53,7 @@ pub struct KnownServer {
     pub(super) latency: Option<Duration>,
     /// Whether its full report has arrived.
     pub reported: bool,
-    /// Its copies and shards, once it has reported.
+    /// Its copies and shards of the cells that this master leads, once it has reported.
     pub copies: BTreeMap<ReplicaId, Copy>,
     /// The damaged replicas of which it can still read the intact blocks.
     pub(super) damaged: damaged::DamagedReplicas,
@@ -61,6 +61,7 @@ pub struct KnownServer {
     pub deleting: BTreeSet<ReplicaId>,
     /// Deletions that were sent and confirmed.
     pub confirmed: BTreeSet<ReplicaId>,
+    pub(super) coverage: super::cells::Coverage,
     pub(super) recently_given: u64,
     pub(super) partial_report: BTreeMap<ReplicaId, Copy>,
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use mooseng_meta::{Layout, Protection, ServerMode};
-use mooseng_types::{ChunkId, ReplicaId, ServerId};
+use mooseng_types::{CellId, ChunkId, ReplicaId, ServerId};
 
 use super::{KnownServer, Registry};
 use crate::multiregion::failover::RegionView;
@@ -58,8 +58,9 @@ impl Registry {
     /// Returns the data regions that have chunkservers.
     pub(crate) fn regions<'a>(&self, rule: Protection<'a>, now: Duration) -> Vec<RegionView<'a>> {
         let is_up = |name| self.in_region(name).any(|known| known.is_up(now));
-        let serves =
-            |known: &KnownServer| known.is_up(now) && known.reported && known.mode == ServerMode::Normal;
+        let serves = |known: &KnownServer| {
+            known.is_up(now) && known.has_reported(CellId::ROOT) && known.mode == ServerMode::Normal
+        };
         let view = |name| RegionView {
             name,
             heard: self.in_region(name).filter_map(|known| known.heard).max(),

@@ -2,21 +2,24 @@
 //! leader change every session reports its open files again, and no unlinked file is reaped until all have done so or
 //! timed out. A session that times out lapses: it keeps its open files and write leases, but delays no other client.
 
+mod exports;
 mod open_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use mooseng_protocol::principal::Credential;
 use mooseng_types::{ChunkIndex, InodeId, SessionId};
 
+pub(crate) use self::exports::{export_of, stored_client};
 use self::open_files::OpenFiles;
 use crate::conn::ConnId;
 
 /// How long a mount reported as dead has to show activity. A live one reconnects well within this time.
 const REPLACED_AFTER: Duration = Duration::from_secs(2);
 
-/// The most lapsed sessions that are kept. Beyond it the oldest ones end.
+/// The most lapsed sessions that are kept, for each export and for unconfined clients. Beyond it the oldest ones end.
 const LAPSED_MAX: usize = 1024;
 /// The most revocations that are queued. A request that still waits queues its revocation again.
 const REVOCATIONS_MAX: usize = 1024;
@@ -50,6 +53,8 @@ struct Session {
     losses: u64,
     /// The source address of its last closed connection.
     address: Option<IpAddr>,
+    /// The credential of that connection.
+    credential: Option<Credential>,
     /// Whether it is about to be evicted, so that its leases must not be renewed.
     evicted: bool,
     traffic: Option<Traffic>,
@@ -88,6 +93,7 @@ impl Session {
             lapse: None,
             losses: 0,
             address: None,
+            credential: None,
             evicted: false,
             traffic: None,
         }
@@ -207,8 +213,25 @@ impl Sessions {
 
     /// Keeps the source address of a connection that is closing, for the sessions that use it.
     pub fn remember_address(&mut self, conn: ConnId, address: Option<IpAddr>) {
+        self.remember_peer(conn, address, None);
+    }
+
+    /// Returns the credentials of the sessions that have been disconnected and silent for longer than `silence`.
+    pub(crate) fn departed(&self, now: Duration, silence: Duration) -> Vec<(SessionId, Credential)> {
+        let gone = self.sessions.iter().filter(|(_, it)| it.conn.is_none() && it.is_silent(now, silence));
+        gone.filter_map(|(id, it)| Some((*id, it.credential.clone()?))).collect()
+    }
+
+    /// Like [`Sessions::remember_address`], and keeps the peer's credential too.
+    pub(crate) fn remember_peer(
+        &mut self,
+        conn: ConnId,
+        address: Option<IpAddr>,
+        credential: Option<&Credential>,
+    ) {
         for session in self.sessions.values_mut().filter(|session| session.conn == Some(conn)) {
             session.address = address.or(session.address);
+            session.credential = credential.cloned();
         }
     }
 
@@ -313,13 +336,14 @@ impl Sessions {
     pub fn due_to_end(&self, now: Duration, timeout: Duration, reclaim: Duration) -> Vec<SessionId> {
         let mut by_age: Vec<_> = self.sessions.iter().collect();
         by_age.sort_by_key(|(_, session)| session.lapse.map(|_| session.lapsed_for(now)));
-        let active = by_age.iter().filter(|(_, session)| session.lapse.is_none()).count();
-        let is_over = |rank: usize, session: &Session| {
-            let is_too_old = session.lapsed_for(now) >= reclaim || rank >= active + LAPSED_MAX;
+        let mut lapsed = BTreeMap::new();
+        let mut is_over = |session: &Session| {
+            let rank: &mut usize = lapsed.entry(export_of(&session.client)).or_default();
+            *rank += usize::from(session.lapse.is_some());
+            let is_too_old = session.lapsed_for(now) >= reclaim || *rank > LAPSED_MAX;
             session.is_replaced(now) || (session.is_silent(now, timeout) && is_too_old)
         };
-        let over = by_age.into_iter().enumerate().filter(|(rank, (_, session))| is_over(*rank, session));
-        over.map(|(_, (id, _))| *id).collect()
+        by_age.into_iter().filter(|(_, session)| is_over(session)).map(|(id, _)| *id).collect()
     }
 
     /// Sessions that have lapsed, or have been silent for `timeout` and should.
@@ -328,10 +352,10 @@ impl Sessions {
         self.sessions.iter().filter(|(_, session)| is_out(session)).map(|(id, _)| *id).collect()
     }
 
-    /// Whether the open files of every active session are known.
-    #[must_use]
-    pub fn all_confirmed(&self) -> bool {
-        self.sessions.values().all(|session| session.confirmed || session.lapse.is_some())
+    /// Whether the open files of every active, unconfined session are known.
+    #[cfg(test)]
+    pub(crate) fn all_confirmed(&self) -> bool {
+        !self.unconfirmed().is_unconfined
     }
 
     /// Whether every session, lapsed ones too, has sent this leader its open files.

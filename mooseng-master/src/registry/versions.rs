@@ -16,6 +16,8 @@ use crate::registry::sessions::Sessions;
 
 /// The maximum number of nodes named as blocking an upgrade. The others are only counted.
 const NAMED_MAX: usize = 20;
+/// How long the bootstrap waits for chunkservers whose format versions are not in the survey.
+const BOOTSTRAP_GRACE: Duration = Duration::from_secs(10);
 
 /// The node at the other end of a connection, as described by its Hello.
 #[derive(Debug)]
@@ -152,27 +154,54 @@ impl NodeVersions {
         sessions: Option<&Sessions>,
         now: Duration,
     ) -> Survey {
+        let mut survey = self.survey_servers(group, registry, now);
+        self.note_sessions(&mut survey, group, sessions);
+        survey
+    }
+
+    /// Surveys the format versions supported by a group's masters and all registered chunkservers.
+    pub(crate) fn survey_servers(&self, group: &Group, registry: &Registry, now: Duration) -> Survey {
         let own = group.config().levels;
         let mut survey = self.survey_masters(group);
         for (id, server) in registry.iter() {
             let levels = self.levels(server.conn).filter(|_| server.is_up(now));
             survey.note(own, levels, || format!("{} (chunkserver {id} at {})", server.name, server.address));
         }
+        survey
+    }
+
+    /// Surveys the format versions supported by this master and a group's sessions.
+    pub(crate) fn survey_sessions(&self, group: &Group, sessions: &Sessions) -> Survey {
+        let (level, highest) = (group.state().format_version(), group.config().levels.highest());
+        let mut survey = Survey { level, highest, missing: Vec::new(), behind: Vec::new() };
+        self.note_sessions(&mut survey, group, Some(sessions));
+        survey
+    }
+
+    fn note_sessions(&self, survey: &mut Survey, group: &Group, sessions: Option<&Sessions>) {
+        let own = group.config().levels;
         // A dead mount must not delay an upgrade for the whole reclaim time.
         for row in group.state().sessions().iter().filter(|row| group.state().session_is_active(row.session))
         {
             let levels = self.levels(sessions.and_then(|sessions| sessions.conn(row.session)));
             survey.note(own, levels, || format!("{} (client, session {})", row.name, row.session));
         }
-        survey
     }
 
     /// Returns the highest format version at which a new cluster can start, or `None` until all bootstrapping masters have
     /// connected, since only an explicit command raises the format version later. Chunkservers may have registered before that.
-    /// One that has not reconnected, or supports less, keeps the cluster at its first format version.
-    pub(crate) fn initial_version(&self, survey: &Survey, group: &Group) -> Option<FormatVersion> {
-        let initial_masters = self.survey_masters(group);
-        initial_masters.missing.is_empty().then(|| survey.target().unwrap_or(survey.level))
+    /// One that supports less limits the version. One that has not reconnected or finished registering is ignored once the
+    /// leader has `waited` long enough: it holds no data, and a low version would leave the cluster without TLS.
+    pub(crate) fn initial_version(
+        &self,
+        survey: &Survey,
+        group: &Group,
+        waited: Duration,
+    ) -> Option<FormatVersion> {
+        let is_complete =
+            survey.missing.is_empty() && self.0.values().all(|node| node.levels.highest() >= survey.highest);
+        let has_masters = self.survey_masters(group).missing.is_empty();
+        (has_masters && (is_complete || waited >= BOOTSTRAP_GRACE)).then(|| survey.highest.max(survey.level))
     }
 
     /// Removes and returns the connections of nodes that connected after the survey and do not support the new format version.

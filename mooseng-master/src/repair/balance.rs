@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::ServerMode;
+use mooseng_meta::{MetaState, ServerMode};
 use mooseng_types::{CHUNK_SIZE, ServerId};
 
 use super::{Availabilities, Availability};
@@ -65,9 +65,9 @@ impl Fills {
         Self(servers.filter(|(_, fill)| fill.total_bytes > 0).collect())
     }
 
-    /// Collects the servers that are up and accept new copies.
-    pub(crate) fn of(registry: &Registry, availabilities: &Availabilities) -> Self {
-        let eligible = registry.iter().filter(|(server, known)| {
+    /// Collects the servers of a cell that are up and accept new copies.
+    pub(crate) fn of(state: &MetaState, registry: &Registry, availabilities: &Availabilities) -> Self {
+        let eligible = registry.of_cell(state).filter(|(server, known)| {
             known.mode == ServerMode::Normal && availabilities.of(*server) == Availability::Serving
         });
         Self::new(eligible.map(|(server, known)| {

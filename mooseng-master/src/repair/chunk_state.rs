@@ -54,7 +54,10 @@ impl Inspector<'_> {
         let Some(row) = state.chunk(chunk) else {
             // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
             // the masters may have been rolled back, and its file may still exist somewhere.
-            if state.is_dead(chunk) || !state.has_issued(chunk) {
+            // A chunk of another cell is never touched, unless the cell map records that cell's removal.
+            let is_own = state.has_issued(chunk) || state.cell_map().was_removed(chunk.cell());
+            // The copies of a reserved id wait for its commit or the end of its reservation, which both mark it.
+            if replicas.is_empty() || !is_own || state.is_dead(chunk) || state.is_reserved(chunk) {
                 return ChunkState::Nothing;
             }
             let serving = replicas
@@ -70,7 +73,8 @@ impl Inspector<'_> {
         let patch = state.patch_over(chunk, &row).map(|(_, patch)| patch);
         let rule = state.regions().protection();
         let shards = || {
-            let mut view = shard_view(registry, ledger, (chunk, &row), &goal, &replicas);
+            let mut view =
+                shard_view((registry, state.home_region()), ledger, (chunk, &row), &goal, &replicas);
             if let Some(rule) = rule {
                 view.limit_per_region(rule, registry);
             }
@@ -78,6 +82,9 @@ impl Inspector<'_> {
                 view.is_patched_now = !patch.is_quiet();
                 // Once the file is no longer changing, the chunk and its patch are merged.
                 view.wanted.take_if(|_| state.is_idle(row.inode, now));
+            }
+            if state.is_layout_pinned(&row) {
+                view.wanted = code;
             }
             view
         };
@@ -109,7 +116,7 @@ impl Inspector<'_> {
         let leaving: Vec<_> =
             reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
         view.find_moves(|listed, unlisted| {
-            let moves = Moves::of(&full, listed, unlisted, &leaving, registry);
+            let moves = Moves::of(&full, listed, unlisted, &leaving, (registry, state.home_region()));
             let moves =
                 moves.or_transfer(transfer(registry, ledger, chunk, &replicas), wanted, listed, unlisted);
             rule.into_iter()
@@ -144,7 +151,7 @@ fn transfer<'a>(
 
 /// Combines a chunk's row with all reported replicas.
 fn shard_view(
-    registry: &Registry,
+    (registry, home): (&Registry, &str),
     ledger: &Ledger,
     (chunk, row): (ChunkId, &ChunkRow),
     goal: &Goal,
@@ -165,7 +172,7 @@ fn shard_view(
     let state = |(server, index, copy): (ServerId, u8, Copy)| {
         (server, index, CopyState::from_report(Some(copy), row.committed))
     };
-    let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode);
+    let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode_for(home));
     let takes = |(server, _): &(ServerId, _)| {
         mode(server) == Some(ServerMode::Normal) && availability(*server) == Availability::Serving
     };

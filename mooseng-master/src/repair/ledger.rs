@@ -48,6 +48,10 @@ impl Mark {
 pub(crate) struct Ledger {
     /// The standing of each server at the last check.
     pub(crate) availabilities: Availabilities,
+    /// The latest position of the root cell whose rows this cell is known to have inherited.
+    pub(crate) inherited: mooseng_meta::RootPosition,
+    /// The servers that the root cell has removed although this cell lists copies on them.
+    pub(crate) forgotten: Vec<ServerId>,
     /// The actively written chunks that must be quiesced.
     pub(crate) quiescer: Quiescer,
     /// Copies that go to emptier servers.
@@ -56,6 +60,8 @@ pub(crate) struct Ledger {
     pub(crate) dependent: BTreeSet<ChunkId>,
     /// The failures of regions and of write chains that this leader has seen.
     pub(crate) failover: Failover,
+    /// The timer and the mounts' answers in a promotion.
+    pub(crate) promotion: crate::multiregion::failover::promotion::Promotion,
     tallies: BTreeMap<ChunkId, Tally>,
     /// Chunks by copies wanted and live.
     matrix: BTreeMap<(u8, u8), u64>,

@@ -34,16 +34,16 @@ pub(crate) struct Moves {
 
 impl Moves {
     /// Returns the moves of a chunk with good listed copies on `listed` and unlisted ones on `unlisted`; those on
-    /// `drained` are on draining disks. Liveness is ignored, because it changes constantly and a move waits for its
-    /// target.
+    /// `drained` are on draining disks. Copies stay in the region `home`, if it is not empty. Liveness is ignored,
+    /// because it changes constantly and a move waits for its target.
     pub(crate) fn of(
         goal: &Goal,
         listed: &[ServerId],
         unlisted: &[ServerId],
         drained: &[ServerId],
-        registry: &Registry,
+        (registry, home): (&Registry, &str),
     ) -> Self {
-        let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode);
+        let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode_for(home));
         let is_drained =
             |server: &ServerId| mode(server) == Some(ServerMode::Draining) || drained.contains(server);
         // The cheapest move is to another disk of the same server.
@@ -236,7 +236,8 @@ mod tests {
     fn drained_and_mislabelled_copies_move() {
         let all = registry(&[("A", ServerMode::Draining), ("A", NORMAL), ("B", NORMAL), ("A", NORMAL)]);
         let moves = |goal: &str, listed: &[u32], unlisted: &[u32]| {
-            let moves = Moves::of(&goal.parse().unwrap(), &servers(listed), &servers(unlisted), &[], &all);
+            let moves =
+                Moves::of(&goal.parse().unwrap(), &servers(listed), &servers(unlisted), &[], (&all, ""));
             (moves.leaving, moves.welcome, moves.only_matching)
         };
         let none = Vec::new;
@@ -252,8 +253,13 @@ mod tests {
     #[test]
     fn copy_leaves_drained_disk() {
         let all = registry(&[("A", NORMAL), ("A", NORMAL), ("B", NORMAL), ("B", NORMAL)]);
-        let moves =
-            Moves::of(&"A,B".parse().unwrap(), &servers(&[1, 3]), &servers(&[2, 4]), &servers(&[1, 4]), &all);
+        let moves = Moves::of(
+            &"A,B".parse().unwrap(),
+            &servers(&[1, 3]),
+            &servers(&[2, 4]),
+            &servers(&[1, 4]),
+            (&all, ""),
+        );
         assert_eq!((moves.leaving, moves.welcome), (servers(&[1]), servers(&[2])));
         assert!(!moves.only_matching, "it moves even if no server matches");
     }
@@ -307,7 +313,7 @@ mod tests {
         let all = registry(&[("B", NORMAL), ("A", NORMAL), ("A", NORMAL), ("A", ServerMode::Draining)]);
         let first = |goal: &str, good: &[u32]| {
             let good = servers(good);
-            Moves::of(&goal.parse().unwrap(), &good, &[], &[], &all).first_to_remove(&good)
+            Moves::of(&goal.parse().unwrap(), &good, &[], &[], (&all, "")).first_to_remove(&good)
         };
         assert_eq!(first("2A", &[1, 2, 3]), Some(server(1)));
         assert_eq!(first("2A", &[4, 1, 2, 3]), Some(server(4)));

@@ -1,20 +1,20 @@
 //! Repair across regions: finds the chunks that depend on one region, and the moves that end or avoid that.
 
 use mooseng_meta::{ChunkRow, Protection, ServerMode};
-use mooseng_types::{ChunkId, Goal, ReplicaId, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, Goal, ReplicaId, ServerId};
 
 use super::moves::{Moves, placed};
 use super::{Availability, CopyState, ShardView};
 use crate::multiregion::placement::protection::{ShardRoom, takes_data};
 use crate::registry::Registry;
 
-/// Whether a chunk would not survive the loss of some region. A briefly absent server counts as having its copy, and
-/// so does every server that is up unless the reports `are_current`.
+/// Whether a chunk would not survive the loss of some region. A briefly absent server counts as having its copy.
+/// For a server that is up, `has_copy` decides, given the version that the server has reported.
 pub(crate) fn is_dependent(
     (rule, registry): (Protection<'_>, &Registry),
     availability: impl Fn(ServerId) -> Availability,
     (chunk, row): (ChunkId, &ChunkRow),
-    are_current: impl Fn(ServerId) -> bool,
+    has_copy: impl Fn(ServerId, Option<ChunkVersion>) -> bool,
 ) -> bool {
     // The writer of new shards may commit without some of them.
     if row.is_uncommitted() && row.layout.code().is_some() {
@@ -22,9 +22,9 @@ pub(crate) fn is_dependent(
     }
     let is_present = |server: ServerId, replica: ReplicaId| match availability(server) {
         Availability::Missed | Availability::Gone => false,
-        Availability::Serving if !row.is_uncommitted() && are_current(server) => {
+        Availability::Serving if !row.is_uncommitted() => {
             let reported = registry.get(server).and_then(|known| known.copies.get(&replica));
-            reported.is_some_and(|copy| copy.version >= row.committed)
+            has_copy(server, reported.map(|copy| copy.version))
         }
         Availability::Serving | Availability::Away => true,
     };

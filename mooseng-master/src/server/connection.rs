@@ -1,5 +1,6 @@
 //! An accepted connection: its principal, incoming frames and shutdown.
 
+use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,10 +11,12 @@ use mio::event::Event;
 use mio::{Registry, Token};
 use mooseng_protocol::frame::{BODY_MAX, Frame};
 use mooseng_protocol::grpc::is_http2;
-use mooseng_protocol::handshake::{Acceptor, HandshakeStep, OPENING_MAX};
-use mooseng_protocol::principal::{Keyring, Principal, Role};
+use mooseng_protocol::handshake::{Acceptor, Admitted, HandshakeStep, OPENING_MAX, Verifier};
+use mooseng_protocol::principal::{Principal, Role};
+use mooseng_protocol::rpc_metrics::RejectionCounters;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Socket;
+use mooseng_types::CellId;
 
 use super::in_flight::InFlight;
 use super::stream::{ReadState, Stream};
@@ -28,9 +31,15 @@ pub(super) struct Connection {
     opening: Acceptor,
     /// The peer's identity, once authenticated.
     principal: Option<Arc<Principal>>,
+    /// What the security policy judges, once authenticated.
+    admitted: Option<Admitted>,
+    /// The cell that the peer's Hello names.
+    cell: u32,
     in_flight: InFlight,
     /// Whether the peer has sent a join request instead of authenticating.
     joining: bool,
+    /// Whether its refusal has been counted with a reason.
+    denied: bool,
     ending: bool,
     broken: bool,
 }
@@ -51,8 +60,11 @@ impl Connection {
             peer,
             opening,
             principal: None,
+            admitted: None,
+            cell: 0,
             in_flight: InFlight::default(),
             joining: false,
+            denied: false,
             ending: false,
             broken: false,
         })
@@ -86,8 +98,39 @@ impl Connection {
     }
 
     /// Handles a handshake frame from an unauthenticated peer.
-    pub(super) fn hear(&mut self, keys: &Keyring, frame: &Frame) -> Result<HandshakeStep, CallError> {
-        self.opening.receive(keys, frame.header.kind, &frame.body)
+    pub(super) fn receive_handshake(
+        &mut self,
+        verifier: &Verifier<'_>,
+        frame: &Frame,
+    ) -> Result<HandshakeStep, CallError> {
+        verifier.receive(&mut self.opening, self.stream.socket(), frame.header.kind, &frame.body)
+    }
+
+    pub(super) fn socket(&self) -> &Socket {
+        self.stream.socket()
+    }
+
+    pub(super) fn admitted(&self) -> Option<&Admitted> {
+        self.admitted.as_ref()
+    }
+
+    /// Counts the connection as denied for `reason`, at most once.
+    pub(super) fn deny(&mut self, rejections: &RejectionCounters, reason: &str, why: &dyn Display) {
+        if !std::mem::replace(&mut self.denied, true) {
+            rejections.denied(reason, &self.peer, why);
+        }
+    }
+
+    /// Returns the error that ended its input, if any.
+    pub(super) fn take_error(&mut self) -> Option<io::Error> {
+        self.stream.take_error()
+    }
+
+    /// Notes that a handshake reply is queued. If it is the last, the connection may continue in plaintext.
+    pub(super) fn reply_queued(&mut self) {
+        if self.admitted.as_ref().is_some_and(|it| it.peer.tls && !it.peer.encrypted) {
+            self.stream.continue_in_plaintext();
+        }
     }
 
     /// Notes a join request. Returns `false` for any but the first, which bounds the work that a peer can cause.
@@ -95,8 +138,9 @@ impl Connection {
         !std::mem::replace(&mut self.joining, true)
     }
 
-    pub(super) fn is_joining(&self) -> bool {
-        self.joining
+    /// Whether the peer has neither authenticated, nor asked to join, nor been counted as denied.
+    pub(super) fn is_stranger(&self) -> bool {
+        self.principal.is_none() && !self.joining && !self.denied
     }
 
     /// Whether the handshake has timed out.
@@ -104,15 +148,18 @@ impl Connection {
         self.principal.is_none() && self.opening.is_overdue(now)
     }
 
-    pub(super) fn welcome(&mut self, principal: Principal) {
+    pub(super) fn welcome(&mut self, (principal, admitted): (Arc<Principal>, Admitted), cell: u32) {
+        self.cell = cell;
         tracing::debug!(peer = %self.peer, ?principal, "connected");
-        self.principal = Some(Arc::new(principal));
+        self.principal = Some(principal);
+        self.admitted = Some(admitted);
     }
 
-    /// Whether a client's session receives pushes on this connection. The client's other connections only receive
+    /// Whether a client's session receives a cell's pushes on this connection. The client's other connections only receive
     /// replies.
-    pub(super) fn takes_pushes(&self) -> bool {
-        self.principal.as_ref().is_some_and(|it| it.role == Role::Client && it.node != 0)
+    pub(super) fn takes_pushes(&self, cell: CellId) -> bool {
+        self.cell == u32::from(cell.raw())
+            && self.principal.as_ref().is_some_and(|it| it.role == Role::Client && it.node != 0)
     }
 
     /// Reads as [`Stream::fill`] does.

@@ -33,6 +33,8 @@ impl Server {
                 Effect::Send(to, batch) => {
                     wire::frames(batch).iter().for_each(|frame| self.peers.send(to, frame));
                 }
+                // The queue holds one item per cell, and a cell submits one at a time.
+                Effect::Store(cell, effect) => drop(self.stores.send((cell, effect))),
                 Effect::Link(masters) => self.peers.relink(&masters, self.poll.registry()),
             }
         }
@@ -87,9 +89,9 @@ impl Server {
                     service::reply_frame(header, reply.as_deref()),
                 ));
             }
-            service::Effect::Announce(bytes) => self.connections.announce(&bytes),
-            service::Effect::Scan(store, scan, rows) => {
-                scan::start(&self.threads, &self.inbox, store, scan, rows, self.core.state().cell());
+            service::Effect::Announce(cell, bytes) => self.connections.announce(cell, &bytes),
+            service::Effect::Scan(store, scan, rows, cell) => {
+                scan::start(&self.threads, &self.inbox, store, scan, rows, cell);
             }
         }
     }
@@ -124,7 +126,7 @@ impl Server {
             if connection.is_master() {
                 self.snapshots.closed(token);
             }
-            if connection.principal().is_none() && !connection.is_joining() {
+            if connection.is_stranger() {
                 self.metrics.rejections().unauthenticated(&connection.peer(), &"it did not authenticate");
             }
             let now = self.now();

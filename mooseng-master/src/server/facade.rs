@@ -21,7 +21,7 @@ pub(super) struct Facade {
 impl Facade {
     /// Creates a facade with no pending requests.
     pub(super) fn new() -> Self {
-        let principal = Principal { role: Role::Client, name: "gRPC".into(), node: 0, client: None };
+        let principal = Principal::internal(Role::Client, "gRPC");
         Self { principal, waiting: HashMap::new(), next: 0 }
     }
 

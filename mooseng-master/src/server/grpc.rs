@@ -1,11 +1,12 @@
 //! The unauthenticated gRPC facade at `grpc_listen`. It serves a fixed set of methods, as a client that may use any
-//! session. Each call goes into the loop as the frame would have.
+//! session. Each call goes into the loop as the frame would have. It has no TLS, so it refuses every call while the
+//! cluster requires TLS.
 //!
 //! The authenticated service on the master's own port is [`mooseng_protocol::grpc::Gateway`].
 
 use std::sync::Arc;
 
-use mooseng_protocol::grpc::{ADMIN, Backend, Handler, METADATA, Method, Router};
+use mooseng_protocol::grpc::{ADMIN, Backend, Handler, METADATA, Method, Relay, Router, status_of};
 use mooseng_protocol::status::CallError;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -17,6 +18,8 @@ use tonic::transport::Server;
 
 use crate::server::Inbox;
 
+/// How logs name a caller.
+pub(super) const CALLER: &str = "a caller at grpc_listen";
 /// The methods that the facade was released with. Anyone on the machine can call them, so the lists never grow, even if
 /// the client role gains a request.
 const METADATA_METHODS: &str = "OpenSession ResumeSession CloseSession Lookup GetAttr SetAttr Create Link Unlink \
@@ -28,11 +31,16 @@ const ADMIN_METHODS: &str = "ClusterStatus Check ChunkHealth ListChunks BalanceS
 #[derive(Debug)]
 struct Facade {
     inbox: Arc<Inbox>,
+    relay: Arc<Relay>,
 }
 
 impl Backend for Facade {
     fn services(&self) -> Vec<&'static str> {
         vec![ADMIN, METADATA]
+    }
+
+    fn check_transport(&self, _: &http::Request<Body>) -> Result<(), Status> {
+        self.relay.refuse_plaintext(CALLER).map_err(|error| status_of(&error))
     }
 
     /// The handler is cancellation safe: an abandoned call is still executed, as on any lost connection.
@@ -66,13 +74,14 @@ impl Backend for Facade {
 pub(crate) fn serve(
     listener: std::net::TcpListener,
     inbox: Arc<Inbox>,
+    relay: Arc<Relay>,
     stop: oneshot::Receiver<()>,
 ) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async move {
         listener.set_nonblocking(true)?;
         let incoming = TcpListenerStream::new(TcpListener::from_std(listener)?);
-        let router = Router::new(Arc::new(Facade { inbox })).await?;
+        let router = Router::new(Arc::new(Facade { inbox, relay })).await?;
         // A dropped sender also means stop.
         let stopped = async move { drop(stop.await) };
         Ok(Server::builder().serve_with_incoming_shutdown(router, incoming, stopped).await?)

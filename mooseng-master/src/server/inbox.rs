@@ -15,6 +15,7 @@ use mooseng_types::{CellId, MasterId};
 use prost::Message;
 
 use super::snapshots::Arrived;
+use super::stores::StoreEvent;
 use crate::raft::log::Written;
 use crate::service::ScanResult;
 
@@ -32,6 +33,8 @@ pub struct Inbox {
     waker: Waker,
     written: Mutex<Written>,
     flushed: Mutex<Vec<CellId>>,
+    /// At most one for each cell.
+    stores: Mutex<Vec<(CellId, StoreEvent)>>,
     stop: AtomicBool,
     requests: SyncSender<FacadeRequest>,
     taken: Mutex<Receiver<FacadeRequest>>,
@@ -60,6 +63,7 @@ impl Inbox {
             waker,
             written: Mutex::default(),
             flushed: Mutex::default(),
+            stores: Mutex::default(),
             stop: AtomicBool::new(false),
             requests,
             taken: Mutex::new(taken),
@@ -86,6 +90,15 @@ impl Inbox {
     pub(super) fn flushed(&self, cell: CellId) {
         self.flushed.lock().unwrap_or_else(PoisonError::into_inner).push(cell);
         self.wake();
+    }
+
+    pub(super) fn store_event(&self, cell: CellId, event: StoreEvent) {
+        self.stores.lock().unwrap_or_else(PoisonError::into_inner).push((cell, event));
+        self.wake();
+    }
+
+    pub(super) fn take_store_events(&self) -> Vec<(CellId, StoreEvent)> {
+        std::mem::take(&mut self.stores.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Ends the loop.

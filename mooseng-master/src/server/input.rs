@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mio::Token;
 use mooseng_env::nonce;
 use mooseng_protocol::frame::{FLAG_ONE_WAY, Frame};
-use mooseng_protocol::handshake::{Acceptor, HandshakeStep, OPENING_MAX};
+use mooseng_protocol::handshake::{Acceptor, OPENING_MAX, PENDING_LIMIT};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::Outcome;
@@ -14,7 +14,7 @@ use prost::Message as _;
 use super::connection::Connection;
 use super::snapshots::Snapshots;
 use super::stream::{READ_MAX, ReadState};
-use super::{Server, conn_of};
+use super::{Server, conn_of, grpc};
 use crate::core::{ConnId, Now};
 use crate::raft::log::Written;
 use crate::service::reply_frame;
@@ -28,11 +28,24 @@ impl Server {
                 continue;
             }
             let opening = Acceptor::new(self.clock.monotonic(), nonce());
-            match self.connections.add((socket, peer), self.poll.registry(), opening) {
-                Ok(displaced) => displaced.into_iter().for_each(|token| self.close(token)),
+            let secured = socket.accept_tls(&self.security.node().server_config());
+            match secured.and_then(|()| self.connections.add((socket, peer), self.poll.registry(), opening)) {
+                Ok(displaced) => displaced.into_iter().for_each(|token| self.displace(token)),
                 Err(error) => tracing::warn!(%error, %peer, "failed to register a connection; closing it"),
             }
         }
+    }
+
+    fn displace(&mut self, token: Token) {
+        if let Some(connection) = self.connections.get(token) {
+            // Closing it also counts it as unauthenticated.
+            self.metrics.rejections().denied(
+                PENDING_LIMIT,
+                &connection.peer(),
+                &"too many handshakes are pending",
+            );
+        }
+        self.close(token);
     }
 
     pub(super) fn serve(&mut self, now: Now, token: Token) {
@@ -48,7 +61,10 @@ impl Server {
         match rest {
             ReadState::Nothing => {}
             ReadState::More => drop(self.readable.insert(token)),
-            ReadState::End => self.close(token),
+            ReadState::End => {
+                self.count_tls_failure(token);
+                self.close(token);
+            }
         }
     }
 
@@ -79,7 +95,7 @@ impl Server {
     fn frame(&mut self, now: Now, token: Token, frame: Frame) {
         let Some(connection) = self.connections.get(token) else { return };
         let Some(principal) = connection.principal().map(Arc::clone) else {
-            return self.greet(now, token, &frame);
+            return self.authenticate(now, token, &frame);
         };
         let header = frame.header;
         let is_peer = connection.is_master();
@@ -100,36 +116,10 @@ impl Server {
         }
     }
 
-    /// Handles a frame from an unauthenticated peer.
-    fn greet(&mut self, now: Now, token: Token, frame: &Frame) {
-        let Some(connection) = self.connections.get(token) else { return };
-        if frame.header.kind == pb::JoinClusterRequest::KIND && connection.begin_join() {
-            return self.core.join(now, conn_of(token), frame.header, frame.body.clone());
-        }
-        let peer = connection.peer();
-        let result = match connection.hear(&self.keys, frame) {
-            Ok(HandshakeStep::Challenge(challenge)) => Ok(challenge.encode_to_vec()),
-            Ok(HandshakeStep::Proven(proven)) => {
-                connection.welcome(proven.principal().clone());
-                let reply = self.core.welcome(conn_of(token), proven.hello());
-                self.core.located(conn_of(token), peer.ip());
-                reply.map(|reply| proven.welcome(&reply).encode_to_vec()).inspect_err(|error| {
-                    tracing::warn!(%error, %peer, "a connection was rejected");
-                })
-            }
-            Err(error) => Err(error),
-        };
-        self.send(token, &reply_frame(frame.header, result.as_deref()));
-        if result.is_err()
-            && let Some(connection) = self.connections.get(token)
-        {
-            connection.close_when_sent();
-        }
-    }
-
     pub(super) fn take_inbox(&mut self, now: Now) {
         let written = self.inbox.take_written();
         self.written(now, written);
+        self.take_store_events(now);
         let flushed = self.inbox.take_flushed();
         let events = self.inbox.take_snapshot_events();
         for (token, header, done) in events.answers {
@@ -151,6 +141,12 @@ impl Server {
             self.core.scanned(now, found);
         }
         while let Some((kind, body, reply)) = self.inbox.take_request() {
+            // The policy may have changed since the call's headers were checked, even in this turn.
+            self.security.load(&mut self.core);
+            if let Err(refusal) = self.gateway.relay().refuse_plaintext(grpc::CALLER) {
+                drop(reply.send(Err(refusal)));
+                continue;
+            }
             let header = self.facade.enter(&self.metrics, kind, reply, now.mono);
             self.core.request(now, &self.facade.principal, ConnId::Facade(header.request), header, body);
         }

@@ -3,6 +3,7 @@
 //! The event loop publishes its readiness on every tick. A scrape asks it for a [`Report`], and reports only the atomic
 //! counters if the loop does not answer in time.
 
+mod cells;
 mod cluster;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -143,9 +144,11 @@ impl Source for Monitor {
             export_raft(&report, samples);
             export_leases(&report, samples);
             export_locks(&report, samples);
+            let map = decode::<pb::CellMap>(report.cells.as_deref()).unwrap_or_default();
+            cells::export(&map, &report.led, samples);
             if let Some(status) = decode::<pb::ClusterStatusReply>(report.status.as_deref()) {
                 export_cache(&status.cache, samples);
-                cluster::export(&report, &status, samples);
+                cluster::export(&report, status, &map, samples);
             }
         }
         self.rpc.snapshot().export(Daemon::Master.name(), samples);

@@ -133,7 +133,9 @@ impl Snapshots {
         if !leads || applied_index_of(&*view) != message.snapshot_index() {
             return false;
         }
-        let Some(address) = core.links().remove(&to) else { return false };
+        let Some(address) = group.links().remove(&to).or_else(|| core.links().remove(&to)) else {
+            return false;
+        };
         self.send(cell, to, address, view, message, group.rtt_max())
     }
 

@@ -1,5 +1,6 @@
 //! A buffered non-blocking stream for accepted and dialed connections. It reads and writes what it can without
-//! blocking, and resumes when the poll reports readiness.
+//! blocking, and resumes when the poll reports readiness. If TLS was started on the socket, reading and flushing
+//! also advance its handshake.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsFd as _, AsRawFd as _, RawFd};
@@ -41,6 +42,10 @@ pub(super) struct Stream {
     waits_to_write: bool,
     /// Whether the poll has reported that the peer closed its sending side.
     read_closed: bool,
+    /// The queued bytes after which the connection continues in plaintext.
+    plaintext_after: Option<usize>,
+    /// Why the input ended.
+    error: Option<io::Error>,
 }
 
 impl Stream {
@@ -58,7 +63,17 @@ impl Stream {
         let waits_to_write = !may_write;
         registry.register(&mut SourceFd(&fd(&socket)), token, interest(waits_to_write))?;
         let (input, output) = (BytesMut::new(), BytesMut::new());
-        Ok(Self { socket, token, input, output, may_write, waits_to_write, read_closed: false })
+        Ok(Self {
+            socket,
+            token,
+            input,
+            output,
+            may_write,
+            waits_to_write,
+            read_closed: false,
+            plaintext_after: None,
+            error: None,
+        })
     }
 
     /// Deregisters the socket from the poll.
@@ -81,6 +96,26 @@ impl Stream {
         (self.socket, self.input)
     }
 
+    /// Whether the TLS handshake has not ended. Queued bytes wait for it.
+    pub(super) fn is_handshaking(&self) -> bool {
+        self.socket.is_handshaking()
+    }
+
+    /// Returns the error behind [`ReadState::End`]; `None` after an ordinary close.
+    pub(super) fn take_error(&mut self) -> Option<io::Error> {
+        self.error.take()
+    }
+
+    /// Ends encryption after the bytes that are queued now. The peer's last encrypted frame must have been read.
+    pub(super) fn continue_in_plaintext(&mut self) {
+        self.plaintext_after = Some(self.output.len());
+    }
+
+    fn switch_if_due(&mut self) -> io::Result<()> {
+        let due = self.plaintext_after.take_if(|left| *left == 0);
+        due.map_or(Ok(()), |_| self.socket.continue_in_plaintext())
+    }
+
     /// Handles a poll event.
     pub(super) fn event(&mut self, event: &Event) {
         self.may_write |= event.is_writable();
@@ -89,25 +124,37 @@ impl Stream {
 
     /// Reads the available data through `scratch`, up to `limit` bytes or slightly more.
     pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> ReadState {
+        self.try_fill(scratch, limit).unwrap_or_else(|error| {
+            self.error = Some(error);
+            ReadState::End
+        })
+    }
+
+    fn try_fill(&mut self, scratch: &mut [u8], limit: usize) -> io::Result<ReadState> {
+        if self.is_handshaking() && !self.socket.handshake()? {
+            return Ok(ReadState::Nothing);
+        }
+        self.switch_if_due()?;
         let mut taken = 0;
         while taken < limit {
             match (&self.socket).read(scratch) {
-                Ok(0) => return ReadState::End,
+                Ok(0) => return Ok(ReadState::End),
                 Ok(count) => {
                     self.input.extend_from_slice(&scratch[..count]);
                     taken += count;
                     // A short read has drained the socket, so another read would only cost a system call. But the poll
                     // does not repeat a close that it has already reported.
-                    if count < scratch.len() && !self.read_closed {
-                        return ReadState::Nothing;
+                    if count < scratch.len() && self.socket.is_drained() && !self.read_closed {
+                        return Ok(ReadState::Nothing);
                     }
                 }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return ReadState::Nothing,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return ReadState::End,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(ReadState::Nothing),
+                // Plaintext follows the encrypted bytes, and the caller must first see the frame that announces it.
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => break,
+                Err(error) => return Err(error),
             }
         }
-        ReadState::More
+        Ok(ReadState::More)
     }
 
     /// Returns the next complete frame from the input.
@@ -127,6 +174,9 @@ impl Stream {
 
     /// Whether a flush has something to do.
     pub(super) fn wants_flush(&self) -> bool {
+        if self.is_handshaking() {
+            return self.may_write && self.socket.handshake_wants_write();
+        }
         self.may_write && !self.output.is_empty()
     }
 
@@ -135,14 +185,24 @@ impl Stream {
     pub(super) fn flush(&mut self, registry: &Registry) -> io::Result<()> {
         let was_short = self.output.len() <= BUFFER_KEPT;
         while self.wants_flush() {
-            match (&self.socket).write(&self.output) {
+            if self.is_handshaking() {
+                self.may_write = self.socket.handshake()? || !self.socket.handshake_wants_write();
+                continue;
+            }
+            self.switch_if_due()?;
+            let end = self.plaintext_after.unwrap_or(self.output.len());
+            match (&self.socket).write(&self.output[..end]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(sent) => self.output.advance(sent),
+                Ok(sent) => {
+                    self.output.advance(sent);
+                    self.plaintext_after = self.plaintext_after.map(|left| left - sent);
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.may_write = false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
+        self.switch_if_due()?;
         if self.output.is_empty() && !was_short {
             self.output = BytesMut::new();
         }
@@ -169,6 +229,8 @@ mod tests {
     use std::time::Duration;
 
     use mio::{Events, Poll};
+    use mooseng_protocol::tls::{NodeTls, unverified_client_config};
+    use mooseng_protocol::transport::ALPN_FRAMES;
 
     use super::*;
 
@@ -260,5 +322,60 @@ mod tests {
         assert!(!stream.waits_to_write);
         let (mut peer, _) = listener.accept().unwrap();
         peer.read_exact(&mut [0; 5]).unwrap();
+    }
+
+    /// Moves data between two streams, reading only after an edge or [`ReadState::More`], until `done` returns `true`.
+    fn run(poll: &mut Poll, streams: &mut [Stream; 2], mut done: impl FnMut(&mut [Stream; 2]) -> bool) {
+        let (mut events, mut unread) = (Events::with_capacity(8), [false; 2]);
+        while !done(streams) || unread != [false; 2] {
+            streams.iter_mut().for_each(|stream| stream.flush(poll.registry()).unwrap());
+            let is_idle = unread == [false; 2];
+            poll.poll(&mut events, Some(if is_idle { LIMIT } else { Duration::ZERO })).unwrap();
+            assert!(!is_idle || !events.is_empty(), "data is stranded");
+            for event in &events {
+                streams[event.token().0].event(event);
+                unread[event.token().0] |= event.is_readable();
+            }
+            for (stream, unread) in streams.iter_mut().zip(&mut unread).filter(|(_, unread)| **unread) {
+                let state = stream.fill(&mut [0; 5000], 100_000);
+                assert_ne!(state, ReadState::End, "{:?}", stream.take_error());
+                *unread = state == ReadState::More;
+            }
+        }
+    }
+
+    #[test]
+    fn tls_streams_exchange_data_and_continue_in_plaintext() {
+        let mut poll = Poll::new().unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let (caller, acceptor) =
+            (Socket::dial(address).unwrap(), Socket::accepted(listener.accept().unwrap().0));
+        acceptor.set_nonblocking(true).unwrap();
+        caller.start_tls(&unverified_client_config(), address, ALPN_FRAMES).unwrap();
+        acceptor.accept_tls(&NodeTls::in_memory().server_config()).unwrap();
+        let mut streams = [
+            Stream::dialled(caller, poll.registry(), Token(0)).unwrap(),
+            Stream::connected(acceptor, poll.registry(), Token(1)).unwrap(),
+        ];
+        // 2026 bytes make a record that exactly fills the socket's small buffer.
+        for length in [5, 2026, 2027, 5000, 16_384, 12_000_000] {
+            let sent: Vec<u8> = (0..length).map(|i| (i % 251) as u8).collect();
+            streams[0].send(&sent);
+            run(&mut poll, &mut streams, |streams| streams[1].input().len() == length);
+            assert!(streams[1].input.split() == sent && streams[1].socket().is_encrypted());
+        }
+        streams[1].send(b"welcome");
+        streams[1].continue_in_plaintext();
+        streams[1].send(b"MNG1");
+        run(&mut poll, &mut streams, |[caller, _]| {
+            if caller.input() == b"welcome" {
+                caller.continue_in_plaintext();
+            }
+            caller.input() == b"welcomeMNG1"
+        });
+        streams[0].send(b"bare");
+        run(&mut poll, &mut streams, |streams| streams[1].input() == b"bare");
+        assert!(streams.iter().all(|stream| !stream.socket().is_encrypted()));
     }
 }

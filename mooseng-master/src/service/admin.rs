@@ -1,9 +1,13 @@
-//! Administrative requests: cluster status and membership changes of the master group.
+//! Administrative requests: cluster status and upgrades.
 
 pub(crate) mod balance;
+pub(crate) mod cells;
 pub(crate) mod classes;
+pub(crate) mod conflicts;
 pub(crate) mod event_log;
+pub(crate) mod exports;
 pub(crate) mod health;
+pub(crate) mod masters;
 pub(crate) mod regions;
 pub(crate) mod rescue;
 pub(crate) mod servers;
@@ -22,23 +26,22 @@ use mooseng_types::{FormatVersion, MasterId, ServerId};
 
 use super::Service;
 
-use super::dispatch::{Action, Context, rejected, respond};
+use super::dispatch::{Action, Context, respond};
 use crate::group::{Group, Groups, Now};
-use crate::raft::MembershipChange;
 use crate::registry::KnownServer;
 use crate::worker::WorkerStatus;
 
 /// The maximum number of orphans counted. Counting more would take too long between two heartbeats.
 const ORPHANS_COUNTED: usize = 10_000;
 
-/// Returns the cluster status as seen by this master. Any master replies: a follower knows the masters and the servers
+/// Returns the status of a cell's group and of the chunkservers, as seen by this master. Any master replies: a follower knows the masters and the servers
 /// connected to it, and the leader knows everything.
 pub(super) fn cluster_status(
     service: &Service,
     groups: &Groups,
+    group: &Group,
     Now { mono: now, wall }: Now,
 ) -> Result<Action, CallError> {
-    let group = groups.root();
     let cell = service.cells.get(&group.cell());
     let state = group.state();
     let totals = state.totals();
@@ -48,10 +51,11 @@ pub(super) fn cluster_status(
         if group.leads() { cell.map_or(0, |cell| cell.sessions.len()) } else { state.sessions().len() };
     respond(&pb::ClusterStatusReply {
         cluster_id: Bytes::copy_from_slice(&service.config.cluster.bytes()),
-        masters: masters(service, group, now),
+        masters: masters(service, groups.root(), group, now),
         total_bytes: Some(total_bytes),
         free_bytes: Some(free_bytes),
         wall_ns: Some(wall.raw()),
+        security: super::security::summary(service, groups.root(), Now { mono: now, wall }),
         servers,
         sessions: sessions as u64,
         inodes: totals.inodes,
@@ -62,7 +66,7 @@ pub(super) fn cluster_status(
         joining: joining(group, now),
         level: state.format_version().raw().into(),
         workers: cell.iter().flat_map(|cell| cell.workers.status()).map(worker).collect(),
-        scan: service.scans.progress(),
+        scan: service.scans.progress(group.cell()),
         cells: groups.iter().map(cell_status).collect(),
         door: Some((&service.metrics.snapshot()).into()),
         cache: state.cache().map(StoreCache::counts).unwrap_or_default().into_iter().map(cache).collect(),
@@ -101,7 +105,7 @@ fn server_status(
             ServerMode::Maintenance { until } => until.raw(),
             ServerMode::Normal | ServerMode::Draining => 0,
         },
-        empty: servers::is_empty(service, groups, id),
+        empty: servers::is_empty(service, groups, id, now),
         scrub: Some(pb::ScrubStatus {
             period_s: server.scrubbed.period_s,
             since_unix_s: server.scrubbed.since_unix_s,
@@ -138,7 +142,7 @@ fn worker(status: &WorkerStatus) -> pb::WorkerStatus {
     }
 }
 
-fn masters(service: &Service, group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
+fn masters(service: &Service, root: &Group, group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
     let leader = group.node().leader();
     let leads = group.leads();
     let status = |member: &Member| {
@@ -152,9 +156,12 @@ fn masters(service: &Service, group: &Group, now: Duration) -> Vec<pb::MasterSta
             _ => "follower",
         };
         let own = id == group.config().id;
-        let (disk_total_bytes, disk_free_bytes) = group.region_manager().disk_space(id.number(), now);
-        let lag =
-            if leads && !own { service.commits.lag(now, group.node().matched(id)) } else { Duration::ZERO };
+        let (disk_total_bytes, disk_free_bytes) = root.region_manager().disk_space(id.number(), now);
+        let lag = service
+            .cells
+            .get(&group.cell())
+            .filter(|_| leads && !own)
+            .map_or(Duration::ZERO, |cell| cell.commits.lag(now, group.node().matched(id)));
         pb::MasterStatus {
             id: id.number(),
             name: member.name.clone(),
@@ -167,7 +174,7 @@ fn masters(service: &Service, group: &Group, now: Duration) -> Vec<pb::MasterSta
             disk_total_bytes,
             disk_free_bytes,
             lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
-            region: group.state().regions().of_master(id.number()).to_owned(),
+            region: root.state().regions().of_master(id.number()).to_owned(),
         }
     };
     group.members().members.iter().map(status).collect()
@@ -191,121 +198,16 @@ fn joining(group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
         .collect()
 }
 
-/// Admits a master with a pending join request as a learner. It is promoted to voter automatically, unless it is to
-/// stay a learner.
-pub(super) fn add_master(
-    group: &Group,
-    now: Duration,
-    it: &pb::AddMasterRequest,
-) -> Result<Action, CallError> {
-    group.must_lead()?;
-    let named = |name: &str, id: MasterId| is_named(&it.master, name, id);
-    if let Some(member) = group.members().members.iter().find(|member| named(&member.name, member.id)) {
-        return rejected(format!("{} is in the group already", member.name));
-    }
-    let Some(request) =
-        group.membership().pending_joins(now).find(|request| named(&request.name, request.id))
-    else {
-        return rejected(format!(
-            "no master called {} has asked to join: start it with an empty data directory, this cluster's id and key, and `peers` that name a master of this cluster",
-            it.master
-        ));
-    };
-    let member = Member {
-        id: request.id,
-        name: request.name.clone(),
-        address: request.address.clone(),
-        voter: false,
-        wants_vote: !it.learner,
-    };
-    let what = if it.learner {
-        "a learner: a copy of the metadata, without a vote"
-    } else {
-        "a voter once it has caught up"
-    };
-    let done = format!("{} at {} becomes {what}", member.name, member.address);
-    change(it.dry_run, MembershipChange::Learner(request.id), member, done)
-}
-
-/// Removes a master from the group.
-pub(super) fn remove_master(
-    service: &Service,
-    group: &Group,
-    now: Duration,
-    it: &pb::RemoveMasterRequest,
-) -> Result<Action, CallError> {
-    group.must_lead()?;
-    let member = find(group, &it.master)?;
-    if member.id == group.config().id {
-        return rejected(format!(
-            "{} leads: first transfer the leadership (mooseng cluster transfer-leader), then remove it",
-            member.name
-        ));
-    }
-    let left: Vec<MasterId> = group.node().voters().into_iter().filter(|id| *id != member.id).collect();
-    let answering =
-        left.iter().filter(|id| **id == group.config().id || group.node().is_active(**id)).count();
-    let needed = left.len() / 2 + 1;
-    if answering < needed {
-        return rejected(format!(
-            "without {} the group would have {} voters, of which {answering} respond and {needed} are needed: repair one of them first",
-            member.name,
-            left.len()
-        ));
-    }
-    let warning = regions::removal_warning(service, group, member, now).unwrap_or_default();
-    let done =
-        format!("{} leaves; {} voters stay, {needed} of them needed{warning}", member.name, left.len());
-    change(it.dry_run, MembershipChange::Remove(member.id), member.clone(), done)
-}
-
-fn change(
-    dry_run: bool,
-    change: MembershipChange,
-    member: Member,
-    done: String,
-) -> Result<Action, CallError> {
-    if dry_run {
-        respond(&pb::MembershipReply { done })
-    } else {
-        Ok(Action::MembershipChange(change, member, done))
-    }
-}
-
-/// Transfers leadership to another master.
-pub(super) fn transfer_leader(
-    group: &mut Group,
-    now: Duration,
-    it: &pb::TransferLeaderRequest,
-) -> Result<Action, CallError> {
-    group.must_lead()?;
-    let to = if it.master.is_empty() { group.node().successor() } else { Some(find(group, &it.master)?.id) };
-    let Some(member) = to.and_then(|to| group.members().get(to)).cloned() else {
-        return rejected("no other voter responds".into());
-    };
-    match () {
-        () if member.id == group.config().id => return rejected(format!("{} leads already", member.name)),
-        () if !member.voter => return rejected(format!("{} is a learner and cannot lead", member.name)),
-        () if !group.node().has_caught_up(member.id) => {
-            return rejected(format!("{} does not respond, or lags behind", member.name));
-        }
-        () => {}
-    }
-    if !it.dry_run {
-        group.hand_over_to(now, member.id);
-    }
-    respond(&pb::TransferLeaderReply { to: member.name })
-}
-
 /// Raises the cluster's format version to the highest that all nodes support.
 pub(super) fn upgrade(
     service: &Service,
-    group: &Group,
+    groups: &Groups,
     now: Duration,
     it: &pb::UpgradeRequest,
 ) -> Result<Action, CallError> {
+    let group = groups.root();
     group.must_serve_reads(now)?;
-    let survey = service.survey(group, now);
+    let survey = service.survey_cluster(groups, now);
     let command = survey.raise_level()?;
     let reply = upgraded(survey.level, survey.highest);
     if it.dry_run {
@@ -318,21 +220,4 @@ pub(super) fn upgrade(
 
 fn upgraded(before: FormatVersion, level: FormatVersion) -> pb::UpgradeReply {
     pb::UpgradeReply { level_before: before.raw().into(), level: level.raw().into() }
-}
-
-fn is_named(word: &str, name: &str, id: MasterId) -> bool {
-    word == name || word.strip_prefix("id:").unwrap_or(word) == id.number().to_string()
-}
-
-fn find<'a>(group: &'a Group, master: &str) -> Result<&'a Member, CallError> {
-    let named = |member: &&Member| is_named(master, &member.name, member.id);
-    let found: Vec<&Member> = group.members().members.iter().filter(named).collect();
-    if found.windows(2).any(|pair| pair[0].id.number() != pair[1].id.number()) {
-        return rejected(format!("{master} names several masters: give a number as id:N"));
-    }
-    let names =
-        || group.members().members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
-    found.first().copied().ok_or_else(|| CallError::Rejected {
-        message: format!("no master of the group is called {master}: there are {}", names()),
-    })
 }

@@ -2,30 +2,31 @@
 //!
 //! A change is described before it is proposed, while the state still has the names that it removes. Once it has been
 //! applied, its event is proposed, and the reply waits for that.
+//!
+//! - `requests`: gives each change its event and actor; `bursts`: bounds the events of bulk requests.
+//! - `relay`: the actions that need no command, on any master or on a chunkserver.
 
+mod bursts;
+mod relay;
+mod requests;
+
+use mooseng_meta::NameCommand;
 use mooseng_meta::event::{Event, EventRecord};
 use mooseng_meta::{
     ClassCommand, ClusterCommand, Command, MetaState, RegionCommand, ServerMode, TokenCommand, TrashCommand,
 };
-use mooseng_protocol::principal::{Principal, Role};
 use mooseng_types::{FormatVersion, ServerId};
+
+pub(super) use self::relay::{AuditState, master_subject};
+pub(super) use self::requests::changed_membership;
 
 use super::dispatch::{Action, Context};
 use crate::group::Group;
 use crate::multiregion::region_manager::layout;
 
-/// Adds the event that describes a requested command to its context, if the command deserves one.
-pub(super) fn audited(from: &Principal, state: &MetaState, command: &Command, context: Context) -> Context {
-    let described = if from.role == Role::Admin { describe(state, command) } else { None };
-    match described {
-        Some((subject, message)) => Context::Audited(Box::new((event("admin", &subject, &message), context))),
-        None => context,
-    }
-}
-
-/// Creates the event of an administrator's request.
+/// Creates the event of an administrator's request. `requests` adds the actor.
 pub(super) fn event(kind: &str, subject: &str, message: &str) -> Event {
-    Event { actor: Role::Admin.name().into(), ..Event::new(kind, subject, message) }
+    Event::new(kind, subject, message)
 }
 
 /// Returns the command that records an event, unless the cluster has no event log yet.
@@ -45,7 +46,7 @@ pub(super) fn reply_after(root: &Group, event: Event, body: Vec<u8>) -> Action {
     }
 }
 
-/// Returns the subject and the message. Changes to single files have none, because they would flood the log.
+/// Returns the subject and the message.
 fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
     let class = |name: String, done: &str| Some((name.clone(), format!("storage class {name} was {done}")));
     match command {
@@ -62,6 +63,17 @@ fn describe(state: &MetaState, command: &Command) -> Option<(String, String)> {
             }
         },
         Command::Class(ClassCommand::Remove { id }) => class(state.class(*id)?.name.to_string(), "removed"),
+        Command::Class(ClassCommand::Set { id, inodes }) => class(
+            state.class(*id)?.name.to_string(),
+            &format!("assigned to {} objects, the first {}", inodes.len(), inodes.first()?),
+        ),
+        Command::Trash(TrashCommand::Restore { inode, parent, .. }) => {
+            Some(("trash".into(), format!("{inode} was restored into {parent}")))
+        }
+        Command::Name(NameCommand::Resolve(it)) => Some((
+            "conflict".into(),
+            format!("a conflict in {} was resolved, discarding {} versions", it.parent, it.discard.len()),
+        )),
         Command::Trash(TrashCommand::Purge { inodes }) => {
             Some(("trash".into(), format!("a purge of {} deleted objects was requested", inodes.len())))
         }
@@ -78,6 +90,10 @@ fn describe_cluster(state: &MetaState, command: &ClusterCommand) -> Option<(Stri
         ClusterCommand::SetValue { name, value } => {
             (name.clone(), format!("setting {name} was set to {}", value.as_deref().unwrap_or("its default")))
         }
+        ClusterCommand::Security(command) => super::security::describe(state, command)?,
+        ClusterCommand::Role(command) => super::roles::describe(state, command)?,
+        ClusterCommand::Cell(command) => super::admin::cells::describe(state, command)?,
+        ClusterCommand::Export(command) => super::admin::exports::describe(state, command)?,
         ClusterCommand::SetTopology { .. } => ("topology".into(), "the topology was replaced".into()),
         ClusterCommand::RaiseLevel { level } => (
             "cluster".into(),

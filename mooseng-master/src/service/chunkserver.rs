@@ -11,9 +11,10 @@ use mooseng_protocol::limits::{DISKS_MAX, TEXT_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, Labels, ReplicaId, ServerId, Tuning};
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, Labels, ReplicaId, ServerId};
 use prost::Message as _;
 
+use super::Service;
 use super::dispatch::{Action, Context, at_most, respond};
 use super::reply::{master_addresses, region_map};
 use crate::conn::ConnId;
@@ -80,16 +81,23 @@ pub(super) fn registered(
 
 /// Handles a chunkserver's heartbeat.
 pub(super) fn heartbeat(
-    registry: &mut Registry,
-    groups: &Groups,
-    tuning: Tuning,
+    service: &mut Service,
+    groups: &mut Groups,
     Now { mono: now, wall }: Now,
     conn: ConnId,
     it: pb::HeartbeatRequest,
 ) -> Result<Action, CallError> {
     at_most(it.disks.len(), DISKS_MAX, "disks")?;
     let id = ServerId::from_raw(it.server);
-    let leader = groups.lead_any();
+    let is_known = service.registry.get(id).is_some();
+    let recorded = it.actions.filter(|batch| {
+        is_known
+            && service.record_actions(groups.root_mut(), now, format!("server/{}/audit", id.raw()), batch)
+    });
+    let (groups, registry) = (&*groups, &mut service.registry);
+    let tuning = groups.root().state().tuning(service.config.repair.tuning);
+    let (leader, root) = (groups.lead_any(), groups.root());
+    registry.follow_cells(root.state().cell_map(), |cell| groups.get(cell).is_some());
     let Some(server) = registry.heartbeat(id, conn, now, disks(&it.disks)) else {
         return Err(CallError::Unavailable {
             message: format!("server {id} is not known here yet: register first"),
@@ -102,13 +110,18 @@ pub(super) fn heartbeat(
     if let Some(metrics) = it.door {
         server.record_metrics(metrics.into(), pb::ReadChunkRequest::KIND);
     }
-    let want_full_report = leader && !server.reported;
+    let want_full_report = leader && server.owes_report();
     let can_keep_more =
         !server.has_placed && groups.root().state().format_version() >= FormatVersion::CLASSES;
     let register_again = can_keep_more && groups.root().must_lead().is_ok();
+    if let Some(policy) = it.policy {
+        registry.credentials.confirmed.insert(id, (policy.epoch, policy.number));
+    }
     let masters = if leader { master_addresses(groups.root()) } else { Vec::new() };
     let epoch = groups.root().members().epoch;
     respond(&pb::HeartbeatReply {
+        policy: super::policy_version(root.state()),
+        recorded_actions: recorded.map_or(0, |batch| batch.id),
         leader,
         want_full_report,
         masters,
@@ -119,6 +132,13 @@ pub(super) fn heartbeat(
         balance_percent: if tuning.balance { tuning.balance_percent } else { 0 },
         regions: region_map(groups.root()),
         wall_ns: Some(wall.raw()),
+        cells: groups
+            .others()
+            .map(|group| pb::CellEpoch { cell: group.cell().raw().into(), epoch: group.members().epoch })
+            .collect(),
+        root_index: root.state().applied_index(),
+        follows_root: !root.leads(),
+        packing: root.state().format_version() >= FormatVersion::PACKED,
     })
 }
 
@@ -127,10 +147,10 @@ pub(super) fn heartbeat(
 pub(crate) struct ReportScope {
     /// Whether it covers all copies on the server.
     pub(super) everything: bool,
-    /// The chunks that it covers.
-    pub(super) chunks: Vec<ChunkId>,
-    /// The chunks whose copies could not be fetched.
-    pub(super) failed: Vec<ChunkId>,
+    /// The chunks that it covers, each with the cell that is responsible for it.
+    pub(super) chunks: Vec<(CellId, ChunkId)>,
+    /// The chunks whose copies could not be fetched, each with whether the server lacked space.
+    pub(super) failed: Vec<(ChunkId, bool)>,
 }
 
 /// Handles a server's report of its copies.
@@ -151,7 +171,7 @@ pub(super) fn report(
     };
     let lost = it.lost.iter().map(|chunk| replica(*chunk, 0));
     let lost = lost.chain(it.lost_parts.iter().map(|lost| ReplicaId::try_from(*lost)));
-    let report = Report {
+    let mut report = Report {
         full: it.full,
         last: it.last,
         copies: it.chunks.iter().map(copy).collect::<Result<_, _>>()?,
@@ -161,17 +181,28 @@ pub(super) fn report(
         replica(it.chunk, it.index)
             .map(|part| (part, (ChunkVersion::from_raw(it.version), it.bad_blocks.clone())))
     };
-    let damaged = it.damaged.iter().map(damaged).collect::<Result<_, _>>()?;
+    let mut damaged: Vec<_> = it.damaged.iter().map(damaged).collect::<Result<_, _>>()?;
+    let map = groups.root().state().cell_map();
+    let is_kept = |replica: &ReplicaId| registry.keeps(replica.chunk().cell(), map);
+    report.copies.retain(|(replica, _)| is_kept(replica));
+    report.lost.retain(is_kept);
+    damaged.retain(|(replica, _)| is_kept(replica));
+    let owned =
+        |chunk: ChunkId| (if map.was_removed(chunk.cell()) { CellId::ROOT } else { chunk.cell() }, chunk);
     if let Some(server) = registry.get_mut(ServerId::from_raw(it.server)) {
         server.report_damaged(&report, damaged);
     }
     let named = report.copies.iter().map(|(part, _)| part).chain(&report.lost).map(|part| part.chunk());
     let scope = ReportScope {
         everything: report.full && report.last,
-        chunks: if report.full { Vec::new() } else { named.collect() },
-        failed: it.failed.iter().map(|failure| ChunkId::from_raw(failure.chunk)).collect(),
+        chunks: if report.full { Vec::new() } else { named.map(owned).collect() },
+        failed: it
+            .failed
+            .iter()
+            .map(|it| (ChunkId::from_raw(it.chunk), it.reason() == pb::FetchFailureReason::NoSpace))
+            .collect(),
     };
-    for failure in &it.failed {
+    for failure in it.failed.iter().filter(|it| registry.keeps(ChunkId::from_raw(it.chunk).cell(), map)) {
         let (reason, source) = (failure.reason().as_str_name(), &failure.source);
         tracing::warn!(
             server = it.server,

@@ -20,7 +20,7 @@ use super::locks::{self, LockAttempt};
 use super::scans::Scan;
 use super::{Service, chunkserver, metadata};
 use crate::conn::ConnId;
-use crate::group::{Groups, Now};
+use crate::group::{Group, Groups, Now, Unready};
 use crate::lease::{Creation, EntryChange, Waits};
 use crate::raft::MembershipChange;
 use crate::registry::sessions::ClientId;
@@ -46,8 +46,8 @@ pub(crate) enum Action {
         /// The data needed to build the reply.
         context: Context,
     },
-    /// A membership change of the root group that must be committed first, with a human-readable description.
-    MembershipChange(MembershipChange, Member, String),
+    /// A membership change of a cell's group that must be committed first, with a human-readable description.
+    MembershipChange(CellId, MembershipChange, Member, String),
 }
 
 /// The data needed to reply once the command is applied.
@@ -69,8 +69,8 @@ pub(crate) enum Context {
     Resized(InodeId, u64),
     /// A write lease.
     Grant(SessionId, InodeId, ChunkIndex),
-    /// A new session, with its read lease epoch.
-    OpenedSession(ClientId, u64),
+    /// A new session, with its read lease epoch and the regions to tell its client.
+    OpenedSession(ClientId, u64, Option<Box<pb::RegionMap>>),
     /// The end of a session.
     ClosedSession(SessionId),
     /// A chunkserver's number.
@@ -89,10 +89,16 @@ pub(crate) enum Context {
     Setting(&'static Setting),
     /// A join token was created, used or revoked.
     JoinToken(TokenReply),
+    /// The security policy or a certificate was changed.
+    Security(Box<super::security::SecurityReply>),
+    /// An export was created, changed or removed, as planned here.
+    Export(pb::Export),
     /// The topology was changed.
     Topology,
     /// The regions were changed, as these notes describe.
     Regions(Vec<String>),
+    /// The cell map was changed. The reply lacks only a created cell.
+    Cells(pb::ChangeCellsReply),
     /// The cluster's format version was raised.
     Upgraded(pb::UpgradeReply),
     /// The context of each change in a batch.
@@ -101,8 +107,12 @@ pub(crate) enum Context {
     Audited(Box<(Event, Context)>),
     /// The finished reply to a change, which waits only until its event is recorded.
     Recorded(Vec<u8>),
+    /// A request with this sender and body is dispatched again.
+    Again(Box<(Principal, Bytes)>),
     /// Reserved inode numbers.
     Reserved,
+    /// A chunk reservation of this session, which asked for this many ids.
+    ReservedChunks(SessionId, u32),
     /// A lock was requested or released.
     Lock(LockAttempt),
     /// The revocations that this session has yet to acknowledge.
@@ -148,34 +158,19 @@ pub(super) fn dispatch(
     header: Header,
     body: Bytes,
 ) -> Result<Action, CallError> {
+    if header.kind == pb::GetExportRequest::KIND {
+        return admin::exports::get(groups.root().state(), from);
+    }
+    if header.kind & 0xff00 == 0x0100 || is_in_cell(header.kind) {
+        service.must_host(groups, conn, now.mono)?;
+    }
+    if header.kind & 0xff00 == 0x0100 {
+        service.must_know_role(groups, service.out.cell_of(conn), now.mono)?;
+    }
     match header.kind {
-        pb::ClusterStatusRequest::KIND => admin::cluster_status(service, groups, now),
-        pb::CheckRequest::KIND | pb::FindNamesRequest::KIND | pb::ListTrashRequest::KIND => {
-            let scan = match header.kind {
-                pb::CheckRequest::KIND => Scan::Check,
-                pb::FindNamesRequest::KIND => Scan::for_names(&decode(body)?)?,
-                _ => Scan::Trash(InodeId::from_raw(decode::<pb::ListTrashRequest>(body)?.from)),
-            };
-            service.scans.request(groups.root_mut(), now.mono, (conn, header), scan, &mut service.out)?;
-            Ok(Action::Later(CellId::ROOT))
-        }
-        pb::RestoreTrashRequest::KIND => trash::restore(groups.root(), now.mono, decode(body)?),
-        pb::PurgeTrashRequest::KIND => trash::purge(groups.root(), decode(body)?),
-        pb::AddMasterRequest::KIND => admin::add_master(groups.root(), now.mono, &decode(body)?),
-        pb::RemoveMasterRequest::KIND => {
-            admin::remove_master(service, groups.root(), now.mono, &decode(body)?)
-        }
-        pb::TransferLeaderRequest::KIND => {
-            admin::transfer_leader(groups.root_mut(), now.mono, &decode(body)?)
-        }
-        pb::UpgradeRequest::KIND => admin::upgrade(service, groups.root(), now.mono, &decode(body)?),
-        pb::ChunkHealthRequest::KIND => health::chunk_health(service, groups, now.mono),
-        pb::RescueChunkRequest::KIND => rescue::accept(service, groups, now, &decode(body)?),
-        pb::BalanceStatusRequest::KIND => balance::status(service, groups, now, &decode(body)?),
-        pb::ListChunksRequest::KIND => health::list_chunks(service, groups, now, &decode(body)?),
-        kind if (0x0520..=0x052f).contains(&kind) => {
-            classes::dispatch(service, groups.root(), now.mono, kind, body)
-        }
+        kind if is_in_cell(kind) => dispatch_in_cell(service, groups, now, (conn, header), body),
+        pb::UpgradeRequest::KIND => admin::upgrade(service, groups, now.mono, &decode(body)?),
+        kind if (0x0520..=0x052f).contains(&kind) => classes::dispatch(service, groups, now.mono, kind, body),
         kind if (0x0530..=0x053f).contains(&kind) => servers::dispatch(service, groups, now, kind, body),
         kind if (0x0550..=0x055f).contains(&kind) => {
             settings::dispatch(service, groups.root(), now.mono, kind, body)
@@ -186,16 +181,16 @@ pub(super) fn dispatch(
         kind if (0x0570..=0x057f).contains(&kind) => {
             regions::dispatch(service, groups.root(), now, kind, body)
         }
-        0x05b0..=0x05b7 => join::dispatch(groups.root(), now, header.kind, body),
+        0x05d0..=0x05d7 | 0x05e4..=0x05e5 => admin::cells::dispatch(service, groups, now, header.kind, body),
+        0x05a0..=0x05a7 => super::security::dispatch(service, groups, now, from, header.kind, body),
+        0x05a8..=0x05aa => admin::exports::dispatch(service, groups, now, header.kind, body),
+        0x05b0..=0x05b7 => join::dispatch(groups.root(), now, from, header.kind, body),
         pb::RestartRequest::KIND => {
-            service.out.restart(conn, header, decode::<pb::RestartRequest>(body)?.instance);
+            let instance = decode::<pb::RestartRequest>(body)?.instance;
+            service.restart(groups.root(), now.mono, from, (conn, header), instance);
             Ok(Action::Later(CellId::ROOT))
         }
-        kind if (0x0590..=0x059f).contains(&kind) => activity(service, groups, now, (conn, header), body),
-        pb::HeartbeatRequest::KIND => {
-            let tuning = groups.root().state().tuning(service.config.repair.tuning);
-            chunkserver::heartbeat(&mut service.registry, groups, tuning, now, conn, decode(body)?)
-        }
+        pb::HeartbeatRequest::KIND => chunkserver::heartbeat(service, groups, now, conn, decode(body)?),
         pb::ChunkReportRequest::KIND => {
             let report: pb::ChunkReportRequest = decode(body)?;
             let scope = chunkserver::report(&mut service.registry, groups, &report)?;
@@ -205,10 +200,7 @@ pub(super) fn dispatch(
         pb::RegisterServerRequest::KIND => {
             chunkserver::register(&mut service.registry, groups.root(), now.mono, conn, decode(body)?)
         }
-        pb::FollowerReadRequest::KIND => {
-            service.follower_read(groups.root(), now.mono, (conn, header), decode(body)?)
-        }
-        0x0130..=0x0134 | 0x05c0..=0x05c1 => locks::dispatch(service, groups, now, from, header.kind, body),
+        0x0130..=0x0134 => locks::dispatch(service, groups, now, from, header.kind, body),
         kind if kind & 0xff00 == 0x0100 => metadata::dispatch(service, groups, now, from, conn, kind, body),
         kind => Err(CallError::Rejected {
             message: format!("a master does not serve {} ({kind:#x})", rpc::name(kind)),
@@ -216,22 +208,101 @@ pub(super) fn dispatch(
     }
 }
 
-/// Routes the requests about sessions and events.
-fn activity(
+/// Routes the requests that refer to the cell of their connection, except for the namespace and locks.
+fn dispatch_in_cell(
     service: &mut Service,
-    groups: &Groups,
+    groups: &mut Groups,
     now: Now,
     (conn, header): (ConnId, Header),
     body: Bytes,
 ) -> Result<Action, CallError> {
-    match header.kind {
-        pb::ListSessionsRequest::KIND => admin::sessions::list(service, groups, now.mono, &decode(body)?),
-        pb::EvictSessionRequest::KIND => {
-            service.begin_eviction(groups, now.mono, (conn, header), &decode(body)?)
+    let cell = service.out.cell_of(conn);
+    let group = groups.of(cell)?;
+    let scan = match header.kind {
+        pb::CheckRequest::KIND => Scan::Check,
+        pb::FindNamesRequest::KIND => Scan::for_names(cell, &decode(body)?)?,
+        pb::ListTrashRequest::KIND => {
+            Scan::Trash(InodeId::from_raw(decode::<pb::ListTrashRequest>(body)?.from))
         }
-        pb::ListEventsRequest::KIND => admin::event_log::list(groups.root(), now.mono, &decode(body)?),
-        kind => rejected(format!("a master does not serve {kind:#x}")),
+        pb::TransferLeaderRequest::KIND => {
+            let group = groups.get_mut(cell).ok_or(Unready::OtherCell(cell))?;
+            return admin::masters::transfer_leader(group, now.mono, &decode(body)?);
+        }
+        _ => return ask_group(service, (groups, group), now, (conn, header), body),
+    };
+    let group = groups.get_mut(cell).ok_or(Unready::OtherCell(cell))?;
+    service.scans.request(group, now.mono, (conn, header), scan, &mut service.out)?;
+    Ok(Action::Later(cell))
+}
+
+/// Routes the requests that only read the group of their connection's cell.
+fn ask_group(
+    service: &mut Service,
+    (groups, group): (&Groups, &Group),
+    now: Now,
+    caller: (ConnId, Header),
+    body: Bytes,
+) -> Result<Action, CallError> {
+    match caller.1.kind {
+        pb::ClusterStatusRequest::KIND => admin::cluster_status(service, groups, group, now),
+        pb::RestoreTrashRequest::KIND => trash::restore(group, now.mono, decode(body)?),
+        pb::FindDirectoryRequest::KIND => admin::exports::find_directory(service, group, now, &decode(body)?),
+        pb::PurgeTrashRequest::KIND => trash::purge(group, decode(body)?),
+        pb::ListConflictsRequest::KIND => admin::conflicts::list(group, now.mono, &decode(body)?),
+        pb::ResolveConflictRequest::KIND => admin::conflicts::resolve(group, now.mono, &decode(body)?),
+        pb::AddMasterRequest::KIND => admin::masters::add_master(groups, group, now.mono, &decode(body)?),
+        pb::RemoveMasterRequest::KIND => {
+            admin::masters::remove_master(service, groups, group, now.mono, &decode(body)?)
+        }
+        pb::ChunkHealthRequest::KIND => health::chunk_health(service, group, now.mono),
+        pb::RescueChunkRequest::KIND => rescue::accept(service, group, now, &decode(body)?),
+        pb::BalanceStatusRequest::KIND => balance::status(service, group, now, &decode(body)?),
+        pb::ListChunksRequest::KIND => health::list_chunks(service, group, now, &decode(body)?),
+        pb::ListSessionsRequest::KIND => admin::sessions::list(service, group, now.mono, &decode(body)?),
+        pb::EvictSessionRequest::KIND => service.begin_eviction(groups, now.mono, caller, &decode(body)?),
+        pb::ListEventsRequest::KIND => admin::event_log::list(group, now.mono, &decode(body)?),
+        pb::PromoteRequest::KIND => super::roles::promote(groups, group, now, &decode(body)?),
+        pb::GetRoleRequest::KIND => super::roles::get(service, group, now.mono),
+        pb::ListLocksRequest::KIND => locks::admin::list(service, group, now, &decode(body)?),
+        pb::BreakLocksRequest::KIND => locks::admin::break_locks(groups, now.mono, &decode(body)?),
+        pb::AwaitRoundRequest::KIND => respond(&service.await_round((groups, group), now, &decode(body)?)?),
+        pb::FollowerReadRequest::KIND => service.follower_read(group, now.mono, caller, decode(body)?, None),
+        kind => classes::dispatch_for_objects(service, group, now.mono, kind, body),
     }
+}
+
+/// Whether [`dispatch_in_cell`] routes a request.
+fn is_in_cell(kind: u16) -> bool {
+    matches!(
+        kind,
+        pb::CheckRequest::KIND
+            | pb::FindNamesRequest::KIND
+            | pb::FindDirectoryRequest::KIND
+            | pb::ListTrashRequest::KIND
+            | pb::TransferLeaderRequest::KIND
+            | pb::ClusterStatusRequest::KIND
+            | pb::RestoreTrashRequest::KIND
+            | pb::PurgeTrashRequest::KIND
+            | pb::ListConflictsRequest::KIND
+            | pb::ResolveConflictRequest::KIND
+            | pb::AddMasterRequest::KIND
+            | pb::RemoveMasterRequest::KIND
+            | pb::ChunkHealthRequest::KIND
+            | pb::RescueChunkRequest::KIND
+            | pb::BalanceStatusRequest::KIND
+            | pb::ListChunksRequest::KIND
+            | pb::ListSessionsRequest::KIND
+            | pb::EvictSessionRequest::KIND
+            | pb::ListEventsRequest::KIND
+            | pb::ListLocksRequest::KIND
+            | pb::PromoteRequest::KIND
+            | pb::GetRoleRequest::KIND
+            | pb::BreakLocksRequest::KIND
+            | pb::FollowerReadRequest::KIND
+            | pb::AwaitRoundRequest::KIND
+            | pb::SetClassRequest::KIND
+            | pb::ExplainClassRequest::KIND
+    )
 }
 
 /// Converts the request's identity to the form that the state uses.

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 
 use mooseng_meta::MetaStore;
 use mooseng_protocol::frame::Header;
+use mooseng_types::CellId;
 
 use super::Scan;
 use crate::conn::ConnId;
@@ -18,9 +19,9 @@ pub enum Effect {
     Restart(ConnId, Header, u64),
     /// Close this connection.
     Cut(ConnId),
-    /// Notify every connected client that this master has become the leader.
-    Announce(Vec<u8>),
-    /// Run this scan on a current or later view of the store, and report the result. The counter takes the number of
+    /// Notify every client of a cell that this master has become its leader.
+    Announce(CellId, Vec<u8>),
+    /// Run this scan on a current or later view of a cell's store, and report the result. The counter takes the number of
     /// rows read for which [`Scan::counts`] holds.
-    Scan(Arc<dyn MetaStore>, Scan, Arc<AtomicU64>),
+    Scan(Arc<dyn MetaStore>, Scan, Arc<AtomicU64>, CellId),
 }

@@ -9,10 +9,10 @@ use mooseng_types::{CellId, ChunkId, FormatVersion, InodeId, SessionId};
 
 use super::dispatch::Context;
 use super::pending::Proposer;
+use super::rounds::Failure;
 use super::{Service, audit, reply};
 use crate::group::{Event, Group, Now, Proposal, Ticket, Unready};
 use crate::lease::{Reservations, Waits};
-use crate::registry::Registry;
 use crate::registry::lag::CommitHistory;
 use crate::repair::{Ledger, ReservedVersion};
 
@@ -20,11 +20,11 @@ impl Service {
     /// Handles an event of the group.
     pub(crate) fn handle_event(&mut self, group: &mut Group, now: Now, event: Event) {
         let is_root = group.cell() == CellId::ROOT;
-        if is_root {
-            self.out.set_index(group.members().epoch, group.state().applied_index());
-        }
+        self.out.set_index(group.cell(), group.members().epoch, group.state().applied_index());
         match event {
-            Event::ReadIndex { number, index } if is_root => self.follower_reads.confirmed(number, index),
+            Event::ReadIndex { number, index } => {
+                self.cell(group.cell()).follower_reads.confirmed(number, index)
+            }
             Event::Applied { command, response, session, ticket, touched } => {
                 self.touched(group, &touched.chunks, now.mono);
                 let waits = self.invalidate_changed(group.cell(), &touched, session, now.mono);
@@ -40,23 +40,25 @@ impl Service {
                 self.complete(group, now, ticket, (Response::Done, None, &[]), Waits::default());
             }
             Event::Refused(ticket, why) => self.refuse(ticket, &why),
-            // Only the root group stores the chunkservers and is scanned.
+            // The registry follows the root group's rows.
             Event::Installed if is_root => {
-                self.registry = Registry::of_state(group.state());
+                self.registry.set_topology(group.state().topology(), &group.state().servers());
+                (self.root_unchanged_since, self.root_changed_at) = (group.state().applied_index(), now.mono);
                 // The snapshot may cover the entry that raised the format version.
                 self.disconnect_below(group.state().format_version());
             }
-            Event::Flushed if is_root => self.scans.begin(group, now.mono, &mut self.out),
-            Event::Installed | Event::Flushed | Event::ReadIndex { .. } => {}
+            Event::Flushed => self.scans.begin(group, now.mono, &mut self.out),
+            Event::Installed => {}
             Event::BecameLeader => self.become_leader(group, now),
             Event::LostLeadership => {
+                self.registry.end_leading(group.cell());
                 let error = Unready::LeaderChanged.into();
-                if is_root {
-                    self.scans.refuse_waiting(&error, &mut self.out);
-                }
+                self.scans.refuse_waiting(group.cell(), &error, &mut self.out);
                 let cell = self.cell(group.cell());
                 cell.leads = false;
                 cell.ledger = Ledger::default();
+                cell.snapshots = super::snapshots::SnapshotWork::default();
+                cell.rounds = Default::default();
                 cell.recalls.end();
                 cell.arbiter.reset();
                 let evictions = std::mem::take(&mut cell.evictions).into_iter().map(|it| it.caller);
@@ -69,13 +71,14 @@ impl Service {
                 }
             }
         }
-        if is_root {
-            self.poll_follower_reads(group, now.mono);
-        }
+        self.poll_follower_reads(group, now.mono);
     }
 
     /// Handles an applied command, regardless of which master proposed it.
     fn applied(&mut self, group: &mut Group, now: Now, command: &Command, response: &Response, mine: bool) {
+        if group.cell() == CellId::ROOT && command.changes_inherited_rows() {
+            (self.root_unchanged_since, self.root_changed_at) = (group.state().applied_index(), now.mono);
+        }
         match command {
             // A follower may become leader before a server registered through another master contacts it. A copy on a
             // server without an address would be left out of the next write.
@@ -104,7 +107,9 @@ impl Service {
                     cell.ledger.reserve_version(*chunk, reserved);
                 }
             }
-            Command::Cluster(ClusterCommand::CloseSession { session }) => {
+            Command::Cluster(ClusterCommand::CloseSession { session })
+                if !group.state().session_exists(*session) =>
+            {
                 let cell = self.cell(group.cell());
                 cell.sessions.closed(*session);
                 cell.leases.closed(*session);
@@ -122,7 +127,9 @@ impl Service {
             }
             Command::Lock(command) => self.lock_applied(group, now.mono, command, response),
             // The goals of chunks may have changed.
-            Command::Class(_) => self.cell(group.cell()).ledger.sweep_rows(),
+            Command::Class(_) | Command::Cluster(ClusterCommand::Inherit(_)) => {
+                self.cell(group.cell()).ledger.sweep_rows()
+            }
             _ => {}
         }
         // Track a session that an earlier leader opened and that was applied only now.
@@ -133,6 +140,7 @@ impl Service {
             cell.sessions.known(*session, *client, now.mono);
             cell.leases.inherit(*session);
         }
+        self.snapshot_applied(group, now, command, response);
         self.leases_moved(group, command.lease_changes(), now.mono);
     }
 
@@ -166,17 +174,22 @@ impl Service {
         group: &mut Group,
         now: Now,
         ticket: Ticket,
-        applied: (Response, Option<SessionId>, &[InodeId]),
+        mut applied: (Response, Option<SessionId>, &[InodeId]),
         waits: Waits,
     ) {
         match self.pending.leave(ticket) {
-            Some(Proposer::Client { conn, header, context }) => {
+            Some(Proposer::Client { conn, header, context: Context::Again(request) }) => {
+                let (from, body) = *request;
+                self.defer_request(group.cell(), now.mono, &from, (conn, header, body), Waits::default());
+            }
+            Some(Proposer::Client { conn, header, mut context }) => {
+                self.confine_reply(group.state(), applied.1, &mut context, &mut applied.0);
                 let (record, context) = match context {
                     Context::Audited(audited) => (audit::command(group.state(), audited.0), audited.1),
                     context => (None, context),
                 };
                 let reply = reply::complete(self, group, now, conn, context, applied);
-                match (record.filter(|_| group.cell() == CellId::ROOT), reply) {
+                match (record, reply) {
                     (Some(command), Ok(body)) if waits.is_empty() => {
                         let ticket = self.pending.enter(Proposer::Client {
                             conn,
@@ -194,6 +207,9 @@ impl Service {
                 }
             }
             Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.applied(worker, &applied.0),
+            Some(Proposer::Round(leader, purpose)) => {
+                self.round_proposal_ended(leader, purpose, Failure::of(&applied.0))
+            }
             None => {}
         }
     }
@@ -209,6 +225,9 @@ impl Service {
                 self.out.reply(conn, header, Err(&why.clone().into()));
             }
             Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.refused(worker, why),
+            Some(Proposer::Round(leader, purpose)) => {
+                self.round_proposal_ended(leader, purpose, Some(Failure::Unready(why.clone())));
+            }
             None => {}
         }
     }
@@ -227,7 +246,7 @@ impl Service {
 
     fn become_leader(&mut self, group: &Group, Now { mono: now, wall }: Now) {
         let steady = group.steady_time(Now { mono: now, wall });
-        self.registry.clear_reports();
+        self.registry.begin_leading(group.cell());
         let cell = self.cell(group.cell());
         cell.leads = true;
         let sessions = group.state().sessions();
@@ -239,13 +258,13 @@ impl Service {
             cell.sessions.lapsed(id, Duration::from_secs(steady.seconds_since(at)), now);
         }
         cell.reservations = Reservations::default();
+        cell.snapshots = super::snapshots::SnapshotWork::default();
         cell.workers.begin();
         cell.ledger.begin();
+        cell.imports = Default::default();
         cell.recalls.begin(group.node().term());
-        if group.cell() == CellId::ROOT {
-            self.commits = CommitHistory::default();
-            let leader_address = group.config().address.clone();
-            self.out.announce(&pb::LeaderChanged { leader_address });
-        }
+        cell.commits = CommitHistory::default();
+        let leader_address = group.config().address.clone();
+        self.out.announce(group.cell(), &pb::LeaderChanged { leader_address });
     }
 }

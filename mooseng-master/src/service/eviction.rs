@@ -21,6 +21,9 @@ use crate::group::{Group, Groups};
 use crate::lease::FENCE;
 use crate::registry::sessions::display_name;
 
+// The worker that ends the sessions of revoked clients must wait as long as an eviction.
+const _: () = assert!(crate::worker::REVOKED_SILENCE.as_millis() >= FENCE.as_millis());
+
 /// The most evictions that wait at a time, per cell.
 const EVICTIONS_MAX: usize = 256;
 
@@ -29,7 +32,7 @@ const EVICTIONS_MAX: usize = 256;
 pub(super) struct Eviction {
     session: SessionId,
     due: Duration,
-    event: Event,
+    pub(super) event: Event,
     pub(super) caller: (ConnId, Header),
 }
 

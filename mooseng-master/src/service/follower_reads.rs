@@ -1,4 +1,4 @@
-//! Follower reads: names and attributes of the root cell from this master's own state, without a lease, at the
+//! Follower reads: names and attributes of a cell from this master's own state, without a lease, at the
 //! consistency level that the client asks for ([`crate::multiregion::consistency`]).
 
 use std::time::Duration;
@@ -9,11 +9,13 @@ use mooseng_protocol::frame::Header;
 use mooseng_protocol::limits::LISTING_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::follower_read_request::Query;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{Consistency, FileName, FsError, InodeId, NAME_MAX};
 use prost::Message as _;
 
 use super::Service;
+use super::confine::{Guest, answer_for_follower};
 use super::dispatch::Action;
 use super::reply::attr_reply;
 use crate::conn::ConnId;
@@ -30,9 +32,10 @@ struct Waiting {
     header: Header,
     read: Read,
     query: Query,
+    guest: Option<Guest>,
 }
 
-/// The waiting reads, and how current the state is.
+/// A cell's waiting reads, and how current the state is.
 #[derive(Debug, Default)]
 pub(super) struct FollowerReads {
     freshness: Freshness,
@@ -51,15 +54,15 @@ impl FollowerReads {
     }
 
     /// Describes the state; `None` if it is not that of a member of the group.
-    fn replica(&mut self, root: &Group, now: Duration) -> Option<Replica> {
-        if root.is_removed() || root.state().settings().is_none() {
+    fn replica(&mut self, group: &Group, now: Duration) -> Option<Replica> {
+        if group.is_removed() || group.state().settings().is_none() {
             return None;
         }
-        let applied = Position { epoch: root.members().epoch, index: root.state().applied_index() };
-        let is_leaseholder = root.leads() && root.must_serve_reads(now).is_ok();
+        let applied = Position { epoch: group.members().epoch, index: group.state().applied_index() };
+        let is_leaseholder = group.leads() && group.must_serve_reads(now).is_ok();
         let current_at = if is_leaseholder { Some(now) } else { self.freshness.current_at(applied.index) };
-        let has_leader = root.node().leader().is_some();
-        Some(Replica { applied, current_at, has_leader, rtt_max: root.rtt_max() })
+        let has_leader = group.node().leader().is_some();
+        Some(Replica { applied, current_at, has_leader, rtt_max: group.rtt_max() })
     }
 }
 
@@ -67,10 +70,11 @@ impl Service {
     /// Answers a follower read, redirects it, or keeps it until this master has caught up.
     pub(super) fn follower_read(
         &mut self,
-        root: &Group,
+        group: &Group,
         now: Duration,
         (conn, header): (ConnId, Header),
         request: pb::FollowerReadRequest,
+        guest: Option<Guest>,
     ) -> Result<Action, CallError> {
         let level = match request.consistency() {
             pb::Consistency::Strong => Consistency::Strong,
@@ -83,38 +87,47 @@ impl Service {
         let read = Read { level, seen: Position { epoch, index }, max_staleness, arrived: now };
         let query = request.query.ok_or(BadMessage { field: "query" })?;
         let (object, name_bytes) = subject(&query);
-        let replica = self.follower_reads.replica(root, now).filter(|_| object.cell() == root.cell());
-        if let Some(result) = resolve(root, replica.as_ref(), &read, &query, now) {
+        let replica = self
+            .cell(group.cell())
+            .follower_reads
+            .replica(group, now)
+            .filter(|_| object.cell() == group.cell());
+        let waiting = Waiting { conn, header, read, query, guest };
+        if let Some(result) = resolve(group, replica.as_ref(), &waiting, &self.metrics, now) {
             return result.map(Action::Reply);
         }
-        if self.follower_reads.waiting.len() >= WAITING_MAX || name_bytes > NAME_MAX {
-            return Err(root.not_leader().into());
+        let reads = &mut self.cell(group.cell()).follower_reads;
+        if reads.waiting.len() >= WAITING_MAX || name_bytes > NAME_MAX {
+            return Err(group.not_leader().into());
         }
-        self.follower_reads.waiting.push(Waiting { conn, header, read, query });
-        Ok(Action::Later(root.cell()))
+        reads.waiting.push(waiting);
+        Ok(Action::Later(group.cell()))
     }
 
     /// Asks for the commit index while a client may read at a weaker level, and ends the waits that are over.
-    pub(super) fn tick_follower_reads(&mut self, root: &mut Group, now: Duration) {
-        let reads = &mut self.follower_reads;
-        let is_wanted = self.out.has_indexed() || !reads.waiting.is_empty();
-        if is_wanted
+    pub(super) fn tick_follower_reads(&mut self, group: &mut Group, now: Duration) {
+        let is_indexed = self.out.has_indexed(group.cell());
+        let reads = &mut self.cell(group.cell()).follower_reads;
+        if (is_indexed || !reads.waiting.is_empty())
             && reads.freshness.is_due(now)
-            && let Some(number) = root.request_read_index()
+            && let Some(number) = group.request_read_index()
         {
             reads.freshness.requested(number, now);
         }
-        self.poll_follower_reads(root, now);
+        self.poll_follower_reads(group, now);
     }
 
     /// Replies to the reads that no longer need to wait.
-    pub(super) fn poll_follower_reads(&mut self, root: &Group, now: Duration) {
-        if self.follower_reads.waiting.is_empty() {
+    pub(super) fn poll_follower_reads(&mut self, group: &Group, now: Duration) {
+        let Some(reads) = self.cells.get_mut(&group.cell()).map(|cell| &mut cell.follower_reads) else {
+            return;
+        };
+        if reads.waiting.is_empty() {
             return;
         }
-        let replica = self.follower_reads.replica(root, now);
-        self.follower_reads.waiting.retain(|waiting| {
-            let result = resolve(root, replica.as_ref(), &waiting.read, &waiting.query, now);
+        let replica = reads.replica(group, now);
+        reads.waiting.retain(|waiting| {
+            let result = resolve(group, replica.as_ref(), waiting, &self.metrics, now);
             if let Some(result) = &result {
                 self.out.reply(waiting.conn, waiting.header, result.as_deref());
             }
@@ -138,23 +151,29 @@ fn subject(query: &Query) -> (InodeId, usize) {
 
 /// Returns the reply to a read, or `None` if it must wait.
 fn resolve(
-    root: &Group,
+    group: &Group,
     replica: Option<&Replica>,
-    read: &Read,
-    query: &Query,
+    Waiting { read, query, guest, .. }: &Waiting,
+    metrics: &RpcMetrics,
     now: Duration,
 ) -> Option<Result<Vec<u8>, CallError>> {
     let age = match replica.map_or(Decision::Redirect, |replica| decide(read, replica, now)) {
         Decision::Answer { age } => age,
         Decision::Wait => return None,
-        Decision::Redirect => return Some(Err(root.not_leader().into())),
+        Decision::Redirect => return Some(Err(group.not_leader().into())),
     };
-    let (reply, refusal) = match answer(root.state(), query) {
-        Ok(reply) => (reply, 0),
-        Err(error) => (Vec::new(), error.code()),
+    let state = group.state();
+    let answered = match guest {
+        Some(guest) => answer_for_follower((state, metrics), guest, query, |query| answer(state, query)),
+        None => Some(answer(state, query)),
+    };
+    let (reply, refusal) = match answered {
+        Some(Ok(reply)) => (reply, 0),
+        Some(Err(error)) => (Vec::new(), error.code()),
+        None => return Some(Err(group.not_leader().into())),
     };
     let reply = pb::FollowerReadReply {
-        applied: Some(pb::ReplyIndex { epoch: root.members().epoch, index: root.state().applied_index() }),
+        applied: Some(pb::ReplyIndex { epoch: group.members().epoch, index: group.state().applied_index() }),
         age_us: age.map(|age| u64::try_from(age.as_micros()).unwrap_or(u64::MAX)),
         refusal,
         reply: reply.into(),

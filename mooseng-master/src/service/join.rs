@@ -3,16 +3,19 @@
 //! A join request arrives on an unauthenticated connection. Until it has proved its token, its sender learns nothing,
 //! not even who leads. Keys are released only after the use of the token is committed.
 
+mod certificates;
+
 use bytes::Bytes;
 use mooseng_meta::join_token::{JOIN_HOST_MAX, JOIN_TOKENS_MAX, JOIN_USES_MAX};
-use mooseng_meta::{JoinToken, Member, TokenCommand, TokenUse};
+use mooseng_meta::security::{SharedKey, TlsMode};
+use mooseng_meta::{JoinToken, Member, MetaState, TokenCommand, TokenUse};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::join::{Application, Issuer, Roles};
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Role;
+use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{FormatVersion, FsError, TimeNs};
+use mooseng_types::{ExportId, FormatVersion, FsError, TimeNs};
 use prost::Message as _;
 
 use super::Service;
@@ -31,13 +34,19 @@ const REMEDY: &str = "create a new one with `mooseng cluster token`";
 #[derive(Debug)]
 pub(crate) enum TokenReply {
     /// The status of this token.
-    Status(u64),
-    /// This machine's keys.
-    Grant(Box<Application>),
+    Status { id: u64, with_secret: bool },
+    /// This machine's keys, and its certificates unless it gets shared keys in their place.
+    Grant(Box<Application>, Option<Vec<pb::JoinCertificate>>),
 }
 
 /// Replies to an administrator's request, or returns the command to propose.
-pub(super) fn dispatch(group: &Group, now: Now, kind: u16, body: Bytes) -> Result<Action, CallError> {
+pub(super) fn dispatch(
+    group: &Group,
+    now: Now,
+    from: &Principal,
+    kind: u16,
+    body: Bytes,
+) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::OPERATIONS, "join tokens")?;
     let (id, command) = match kind {
@@ -49,6 +58,7 @@ pub(super) fn dispatch(group: &Group, now: Now, kind: u16, body: Bytes) -> Resul
         }
         pb::CreateJoinTokenRequest::KIND => {
             let token = new_token(&decode(body)?, now.wall)?;
+            check_export(group.state(), token.export)?;
             (token.id, TokenCommand::Create(token))
         }
         pb::RevokeJoinTokenRequest::KIND => {
@@ -60,14 +70,32 @@ pub(super) fn dispatch(group: &Group, now: Now, kind: u16, body: Bytes) -> Resul
         }
         kind => return rejected(format!("a master does not serve {kind:#x}")),
     };
-    let (command, context) = (Box::new(command.into()), Context::JoinToken(TokenReply::Status(id)));
+    let with_secret = kind == pb::CreateJoinTokenRequest::KIND && from.is_encrypted();
+    let (command, context) =
+        (Box::new(command.into()), Context::JoinToken(TokenReply::Status { id, with_secret }));
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
+}
+
+fn check_export(state: &MetaState, export: u32) -> Result<(), CallError> {
+    match export {
+        0 => Ok(()),
+        _ if state.export_by_id(ExportId::from_raw(export)).is_none() => {
+            rejected(format!("there is no export {export}: see mooseng export list"))
+        }
+        _ if state.security().mode == TlsMode::Off => {
+            rejected("exports need TLS: run mooseng tls set optional first".into())
+        }
+        _ => Ok(()),
+    }
 }
 
 fn new_token(it: &pb::CreateJoinTokenRequest, now: TimeNs) -> Result<JoinToken, CallError> {
     let Some(roles) = Roles::from_wire(&it.roles) else {
         return rejected("a token needs one or more of the roles master, chunkserver and client".into());
     };
+    if it.export != 0 && roles.needs_cluster_key() {
+        return rejected("a token for an export allows only the role client".into());
+    }
     if !(1..=TTL_MAX_S).contains(&it.ttl_s) {
         return rejected("a token lasts from a second to 30 days".into());
     }
@@ -77,6 +105,7 @@ fn new_token(it: &pb::CreateJoinTokenRequest, now: TimeNs) -> Result<JoinToken, 
     Ok(JoinToken {
         id: it.id,
         roles: roles.bits(),
+        export: it.export,
         created: now,
         expires: now.plus_ms(it.ttl_s * 1000),
         uses_max: it.uses,
@@ -102,6 +131,8 @@ fn status(token: &JoinToken, now: TimeNs) -> pb::JoinTokenStatus {
         uses: u32::try_from(token.uses.len()).unwrap_or(u32::MAX),
         uses_max: token.uses_max,
         hosts: listed.iter().map(|used| used.host.clone()).collect(),
+        export: token.export,
+        secret: Bytes::new(),
     }
 }
 
@@ -140,9 +171,15 @@ pub(super) fn reply(
     wanted: &TokenReply,
 ) -> Result<Vec<u8>, CallError> {
     let token = |id| group.state().join_token(id).ok_or_else(|| refusal(FsError::NotFound));
-    let application = match wanted {
-        TokenReply::Status(id) => return Ok(status(&token(*id)?, now.wall).encode_to_vec()),
-        TokenReply::Grant(application) => application,
+    let issuer = service.join_issuer(group.state());
+    let (application, certificates) = match wanted {
+        TokenReply::Status { id, with_secret } => {
+            let token = token(*id)?;
+            let roles = Roles::from_bits(token.roles.into()).filter(|_| *with_secret);
+            let secret = roles.map(|roles| issuer.secret(*id, roles)).unwrap_or_default();
+            return Ok(pb::JoinTokenStatus { secret, ..status(&token, now.wall) }.encode_to_vec());
+        }
+        TokenReply::Grant(application, certificates) => (application, certificates),
     };
     let token = token(application.token.id)?;
     let used = admit(&token, &application.node_key, now.wall)?.ok_or_else(|| refusal(FsError::InUse))?;
@@ -156,10 +193,13 @@ pub(super) fn reply(
         masters: group.members().members.iter().map(peer).collect(),
         master_id: used.master.into(),
         rtt_max_ms: group.rtt_max().as_millis() as u32,
+        certificates: certificates.clone().unwrap_or_default(),
+        // A grant without a policy would get shared keys.
+        policy: certificates.as_ref().map(|_| service.policy(group.state()).unwrap_or_default()),
         ..Default::default()
     };
     tracing::info!(id = format!("{:016x}", token.id), host = ?used.host, roles = %application.wanted, "a machine joins");
-    Ok(Issuer::new(service.tokens.key()).seal(application, grant)?.encode_to_vec())
+    Ok(issuer.seal(application, grant)?.encode_to_vec())
 }
 
 /// Returns a number above that of every master known here.
@@ -174,14 +214,21 @@ fn unused_number(group: &Group, now: Now) -> Result<u16, CallError> {
 }
 
 impl Service {
+    fn join_issuer(&self, state: &MetaState) -> Issuer<'_> {
+        Issuer::new(self.tokens.key(), state.security().revoked_keys.contains(&SharedKey::Admin))
+    }
+
     /// Handles a join request from an unauthenticated peer.
     pub(crate) fn join(&mut self, group: &mut Group, now: Now, conn: ConnId, header: Header, body: Bytes) {
-        let verified = decode(body).and_then(|request| Issuer::new(self.tokens.key()).verify(&request));
-        if let Err(error) = &verified {
+        let verified = decode(body).and_then(|request| self.join_issuer(group.state()).verify(&request));
+        let decided = verified.and_then(|application| {
+            let (token, command) = redemption(group, now, &application)?;
+            let certificates = self.certify(group.state(), &application, &token, now.wall)?;
+            Ok((command, TokenReply::Grant(Box::new(application), certificates)))
+        });
+        if let Some(error) = decided.as_ref().err().filter(|error| !error.is_retryable()) {
             self.metrics.rejections().unauthenticated(&"a joining machine", error);
         }
-        let decided =
-            verified.and_then(|it| Ok((redemption(group, now, &it)?, TokenReply::Grant(Box::new(it)))));
         match decided {
             Ok((Some(command), wanted)) => {
                 let proposer = Proposer::Client { conn, header, context: Context::JoinToken(wanted) };
@@ -196,19 +243,24 @@ impl Service {
     }
 }
 
-/// Returns the command that records the use; `None` if an earlier request has recorded it.
-fn redemption(group: &Group, now: Now, application: &Application) -> Result<Option<TokenCommand>, CallError> {
+/// Returns the token, and the command that records the use; `None` if an earlier request has recorded it.
+fn redemption(
+    group: &Group,
+    now: Now,
+    application: &Application,
+) -> Result<(JoinToken, Option<TokenCommand>), CallError> {
     group.must_serve_reads(now.mono)?;
     let id = application.token.id;
     let token = group.state().join_token(id).filter(|it| it.roles == application.token.roles.bits());
     let token = token.ok_or_else(|| refusal(FsError::NotFound))?;
-    let is_master = application.wanted.has(Role::Master);
+    let is_master = application.wanted.has(Role::Master) && !application.renews;
     if admit(&token, &application.node_key, now.wall)?.is_some_and(|used| used.master > 0 || !is_master) {
-        return Ok(None);
+        return Ok((token, None));
     }
     let master = if is_master { unused_number(group, now)? } else { 0 };
     let host = application.host[..application.host.floor_char_boundary(JOIN_HOST_MAX)].to_owned();
-    Ok(Some(TokenCommand::Redeem { id, by: TokenUse { node_key: application.node_key, host, master } }))
+    let by = TokenUse { node_key: application.node_key, host, master };
+    Ok((token, Some(TokenCommand::Redeem { id, by })))
 }
 
 #[cfg(test)]
@@ -216,7 +268,7 @@ mod tests {
     use super::*;
 
     fn request() -> pb::CreateJoinTokenRequest {
-        pb::CreateJoinTokenRequest { id: 1, roles: Roles::ALL.to_wire(), ttl_s: 60, uses: 1 }
+        pb::CreateJoinTokenRequest { id: 1, roles: Roles::ALL.to_wire(), ttl_s: 60, uses: 1, export: 0 }
     }
 
     #[test]
@@ -245,6 +297,7 @@ mod tests {
             pb::CreateJoinTokenRequest { roles: Vec::new(), ..request() },
             pb::CreateJoinTokenRequest { ttl_s: 0, ..request() },
             pb::CreateJoinTokenRequest { ttl_s: u64::MAX, ..request() },
+            pb::CreateJoinTokenRequest { export: 1, ..request() },
             pb::CreateJoinTokenRequest { uses: 0, ..request() },
             pb::CreateJoinTokenRequest { uses: JOIN_USES_MAX + 1, ..request() },
         ] {

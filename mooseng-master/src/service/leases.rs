@@ -7,7 +7,7 @@ mod invalidate;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_meta::{Command, MetaState};
+use mooseng_meta::{ClusterCommand, Command, MetaState};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
@@ -17,9 +17,11 @@ use prost::Message;
 use super::Service;
 use super::dispatch::{Action, respond};
 use super::metadata::changes;
+use super::pending::Proposer;
 use crate::conn::ConnId;
-use crate::group::Now;
+use crate::group::{Group, Now, Proposal};
 use crate::lease::{Access, WaitingRequest, Waits, may_be_delegated};
+use crate::worker::WorkerId;
 
 /// The maximum number of requests that wait for write-back. Further ones are refused, and their senders retry.
 const REQUESTS_MAX: usize = 4096;
@@ -90,6 +92,25 @@ impl Service {
             }
         });
         waits
+    }
+
+    /// Proposes a worker's command. Of these, only the sealing of a cell depends on entries that sessions may have buffered.
+    pub(super) fn propose_for_worker(
+        &mut self,
+        group: &mut Group,
+        worker: WorkerId,
+        command: Command,
+        now: Now,
+    ) {
+        let is_about_cell = matches!(command, Command::Cluster(ClusterCommand::Cell(_)));
+        if is_about_cell && !self.delegation_conflicts(group.state(), &command, None, now).is_empty() {
+            return self.cell(group.cell()).workers.deferred(worker);
+        }
+        let ticket = self.pending.enter(Proposer::Worker(group.cell(), worker));
+        if is_about_cell {
+            self.pending.track(ticket, None, &command);
+        }
+        group.enqueue(Proposal { request: None, command, ticket });
     }
 
     /// Defers a request until no session has buffered changes that affect it.

@@ -1,7 +1,7 @@
 //! Handlers of lock requests. No reply waits for another client: a request that cannot proceed is *pending*, and its
 //! client repeats it when notified.
 
-mod admin;
+pub(super) mod admin;
 mod notify;
 #[cfg(test)]
 mod tests;
@@ -53,8 +53,6 @@ pub(super) fn dispatch(
         pb::AcknowledgeRevocationRequest::KIND => acknowledge(&decode(body)?)?,
         pb::QueryLockRequest::KIND => return query(service, groups, now, from, &decode(body)?),
         pb::ReportLocksRequest::KIND => return admin::report(service, groups, now, from, &decode(body)?),
-        pb::ListLocksRequest::KIND => return admin::list(service, groups, now, &decode(body)?),
-        pb::BreakLocksRequest::KIND => return admin::break_locks(groups, now.mono, &decode(body)?),
         _ => return rejected(format!("a master does not serve {kind:#x}")),
     };
     propose_change(service, groups, now.mono, from, change)

@@ -1,6 +1,6 @@
 //! The queue of outgoing frames.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
@@ -9,6 +9,7 @@ use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_ONE_WAY, FLAG_PUSH, FLAG_RE
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
+use mooseng_types::CellId;
 use prost::Message;
 
 use super::{Effect, Scan};
@@ -18,46 +19,67 @@ use crate::conn::ConnId;
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     effects: Vec<Effect>,
-    /// The connections whose replies end with `index`.
-    indexed: BTreeSet<ConnId>,
-    /// The last entry of the root cell that a reply can reflect.
-    index: pb::ReplyIndex,
+    /// The cell of each connection that is bound to another than the root cell.
+    bound: BTreeMap<ConnId, CellId>,
+    /// The connections whose replies end with their cell's log position.
+    indexed: BTreeSet<(CellId, ConnId)>,
+    /// The last entry of each cell that a reply can reflect.
+    indexes: BTreeMap<CellId, pb::ReplyIndex>,
 }
 
 impl Outbox {
     pub(super) fn reply(&mut self, conn: ConnId, to: Header, result: Result<&[u8], &CallError>) {
         if to.flags & FLAG_ONE_WAY == 0 {
-            let index = self.indexed.contains(&conn).then_some(&self.index);
+            let cell = self.cell_of(conn);
+            let index = self.indexes.get(&cell).filter(|_| self.indexed.contains(&(cell, conn)));
             self.effects.push(Effect::Frame(conn, indexed_reply_frame(to, result, index)));
         }
     }
 
-    /// Appends the root cell's log position to all further replies on a connection.
-    pub(super) fn append_index(&mut self, conn: ConnId) {
-        self.indexed.insert(conn);
+    /// Binds a connection to a cell. With `wants_index`, its replies end with that cell's log position.
+    pub(super) fn bind(&mut self, conn: ConnId, cell: CellId, wants_index: bool) {
+        if cell != CellId::ROOT {
+            self.bound.insert(conn, cell);
+        }
+        if wants_index {
+            self.indexed.insert((cell, conn));
+        }
     }
 
-    /// Whether some connection wants the log position, as those of clients with a weaker consistency level do.
-    pub(super) fn has_indexed(&self) -> bool {
-        !self.indexed.is_empty()
+    /// Returns the cell to which a connection is bound.
+    pub(super) fn cell_of(&self, conn: ConnId) -> CellId {
+        self.bound.get(&conn).copied().unwrap_or(CellId::ROOT)
     }
 
-    /// Records the last entry applied, before any reply reflects it.
-    pub(super) fn set_index(&mut self, epoch: u64, index: u64) {
-        self.index = pb::ReplyIndex { epoch, index };
+    /// Whether some connection wants a cell's log position, as those of clients with a weaker consistency level do.
+    pub(super) fn has_indexed(&self, cell: CellId) -> bool {
+        self.indexed.range((cell, ConnId::Framed(0))..).next().is_some_and(|(first, _)| *first == cell)
+    }
+
+    /// Records the last entry that a cell has applied, before any reply reflects it.
+    pub(super) fn set_index(&mut self, cell: CellId, epoch: u64, index: u64) {
+        self.indexes.insert(cell, pb::ReplyIndex { epoch, index });
+    }
+
+    /// Closes the connections that are bound to a cell whose group has stopped.
+    pub(super) fn cut_cell(&mut self, cell: CellId) {
+        self.indexes.remove(&cell);
+        let bound = self.bound.iter().filter(|(_, to)| **to == cell);
+        self.effects.extend(bound.map(|(conn, _)| Effect::Cut(*conn)));
     }
 
     pub(super) fn disconnected(&mut self, conn: ConnId) {
-        self.indexed.remove(&conn);
+        let cell = self.bound.remove(&conn).unwrap_or(CellId::ROOT);
+        self.indexed.remove(&(cell, conn));
     }
 
     pub(super) fn push<R: Rpc>(&mut self, conn: ConnId, message: &R) {
         self.effects.push(Effect::Frame(conn, push_frame(message)));
     }
 
-    /// Pushes a message to every connected client.
-    pub(super) fn announce<R: Rpc>(&mut self, message: &R) {
-        self.effects.push(Effect::Announce(push_frame(message)));
+    /// Pushes a message to every client of a cell.
+    pub(super) fn announce<R: Rpc>(&mut self, cell: CellId, message: &R) {
+        self.effects.push(Effect::Announce(cell, push_frame(message)));
     }
 
     pub(super) fn restart(&mut self, conn: ConnId, to: Header, instance: u64) {
@@ -68,8 +90,8 @@ impl Outbox {
         self.effects.push(Effect::Cut(conn));
     }
 
-    pub(super) fn scan(&mut self, store: Arc<dyn MetaStore>, scan: Scan, rows: Arc<AtomicU64>) {
-        self.effects.push(Effect::Scan(store, scan, rows));
+    pub(super) fn scan(&mut self, store: Arc<dyn MetaStore>, scan: Scan, rows: Arc<AtomicU64>, cell: CellId) {
+        self.effects.push(Effect::Scan(store, scan, rows, cell));
     }
 
     pub(super) fn take(&mut self) -> Vec<Effect> {

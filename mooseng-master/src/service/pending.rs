@@ -9,6 +9,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, InodeId, SessionId};
 
 use super::dispatch::Context;
+use super::rounds::Purpose;
 use crate::conn::ConnId;
 use crate::group::{Ticket, Unready};
 use crate::worker::WorkerId;
@@ -27,6 +28,8 @@ pub(crate) enum Proposer {
     },
     /// A worker of the leader of a cell's group.
     Worker(CellId, WorkerId),
+    /// The replication rounds of a cell's leader in a term.
+    Round((CellId, u64), Purpose),
 }
 
 impl Proposer {
@@ -34,7 +37,7 @@ impl Proposer {
     pub(super) fn deadline(&self) -> Duration {
         match self {
             Self::Client { header, .. } => Duration::from_millis(header.deadline_ms.into()),
-            Self::Worker(..) => Duration::ZERO,
+            Self::Worker(..) | Self::Round(..) => Duration::ZERO,
         }
     }
 }
@@ -70,6 +73,13 @@ impl PendingProposals {
         });
     }
 
+    /// Like [`Self::track`], for a proposal of the leader whose objects depend on the state.
+    pub(super) fn track_objects(&mut self, ticket: Ticket, inodes: &[InodeId]) {
+        let Some((_, changes)) = self.waiting.get_mut(&ticket) else { return };
+        changes
+            .extend(inodes.iter().map(|inode| (*inode, None, ticket)).filter(|it| self.changing.insert(*it)));
+    }
+
     /// Whether a pending proposal of anyone but this session changes the object. It must then not be delegated: that
     /// change has passed the conflict check, and would void what the session does under the delegation.
     pub(super) fn is_changed_by_other(&self, inode: InodeId, session: SessionId) -> bool {
@@ -85,6 +95,14 @@ impl PendingProposals {
             self.changing.remove(change);
         }
         Some(proposer)
+    }
+
+    /// Removes the waiters for which `is_abandoned` holds.
+    pub(super) fn abandon(&mut self, is_abandoned: impl Fn(&Proposer) -> bool) {
+        let abandoned = self.waiting.extract_if(.., |_, (proposer, _)| is_abandoned(proposer));
+        for change in abandoned.flat_map(|(_, (_, changes))| changes) {
+            self.changing.remove(&change);
+        }
     }
 
     /// Removes the waiter with this ticket if it waits on `conn`. Returns whether it did.

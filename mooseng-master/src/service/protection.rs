@@ -160,7 +160,10 @@ impl Service {
         let has_failed = match known.copies.get(&ReplicaId::full_copy(chunk)) {
             Some(copy) => copy.in_doubt,
             // A new copy is reported late, or was never created because the link is down.
-            None => known.reported && (!row.is_uncommitted() || known.disks.iter().any(|disk| disk.failed)),
+            None => {
+                known.has_reported(chunk.cell())
+                    && (!row.is_uncommitted() || known.disks.iter().any(|disk| disk.failed))
+            }
         };
         let mut chain =
             row.layout.replicas(chunk).map(|(other, _)| self.registry.region_of(other)).chain([writer]);

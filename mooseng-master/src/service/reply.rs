@@ -10,11 +10,11 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ChunkIndex, FsError, InodeId, ReplicaId, ServerId, SessionId};
 use prost::Message as _;
 
-use super::admin::{classes, regions, settings, topology};
+use super::admin::{cells, classes, exports, regions, settings, topology};
 use super::dispatch::Context;
 use super::join;
 use super::metadata::{self, batch};
-use super::{Service, chunkserver, locks};
+use super::{Service, chunkserver, locks, security};
 use crate::conn::ConnId;
 use crate::group::{Group, Now};
 use crate::lease::{self, Creation, CreatorRights, Rights};
@@ -22,6 +22,7 @@ use crate::multiregion::placement::Place;
 use crate::registry::sessions::ClientId;
 
 /// Builds the reply to an applied command, given the response, the requesting session, if any, and the changed inodes.
+#[expect(clippy::too_many_lines, reason = "one arm for each reply")]
 pub(super) fn complete(
     service: &mut Service,
     group: &Group,
@@ -57,6 +58,10 @@ pub(super) fn complete(
         (Context::Reserved, Response::Inodes(first)) => {
             pb::ReserveInodesReply { first: first.raw(), count: RESERVED_INODES as u32 }.encode_to_vec()
         }
+        (Context::ReservedChunks(session, count), response) => {
+            metadata::packed::reply(service, group.state(), now, (session, conn), (count, &response))?
+                .encode_to_vec()
+        }
         (Context::EntryChange(names), _) => {
             let both = &names.directories;
             let directories = directories(group, if both[0] == both[1] { &both[..1] } else { both }, changed);
@@ -69,8 +74,9 @@ pub(super) fn complete(
         (Context::Grant(session, ..), Response::Grant(grant)) => {
             grant_reply(service, group.state(), now, (session, conn), grant)?.encode_to_vec()
         }
-        (Context::OpenedSession(client, read_epoch), Response::Session(session)) => {
-            opened_session(service, group, now.mono, (session, client, conn), read_epoch).encode_to_vec()
+        (Context::OpenedSession(client, read_epoch, regions), Response::Session(session)) => {
+            let reply = opened_session(service, group, now.mono, (session, client, conn), read_epoch);
+            pb::OpenSessionReply { regions: regions.map(|it| *it), ..reply }.encode_to_vec()
         }
         (Context::PutClass, Response::Class(id)) => {
             classes::put_reply(service, group, now.mono, id)?.encode_to_vec()
@@ -88,6 +94,9 @@ pub(super) fn complete(
         }
         (Context::Regions(notes), Response::Done) => regions::changed(service, group, now, notes),
         (Context::JoinToken(wanted), Response::Done) => join::reply(service, group, now, &wanted)?,
+        (Context::Cells(reply), response) => cells::changed(group.state(), reply, &response),
+        (Context::Security(wanted), Response::Done) => security::reply(service, group, now, *wanted),
+        (Context::Export(planned), Response::Done) => exports::changed(group.state(), planned),
         (Context::Recorded(body), _) => body,
         (Context::Revocations(session), _) => locks::revocations(group.state(), session),
         (Context::Upgraded(reply), Response::Done) => reply.encode_to_vec(),
@@ -112,10 +121,10 @@ fn opened_session(
     here.sessions.resumed(session, conn, now);
     let epoch = lease::epoch_at(group.state().format_version(), read_epoch);
     here.leases.opened(session, epoch, now);
-    let reply = metadata::session_reply(&service.config, group.state(), session);
+    let reply = metadata::sessions::session_reply(&service.config, group.state(), session);
     let read_lease_ms = (epoch > 0).then_some(lease::TERM.as_millis() as u32);
     let write_back_bytes = Some(service.reserve(group.state(), session, now));
-    pb::OpenSessionReply { read_lease_ms, write_back_bytes, regions: region_map(group), ..reply }
+    pb::OpenSessionReply { read_lease_ms, write_back_bytes, ..reply }
 }
 
 /// Applies the side effects of a response to the service.
@@ -142,7 +151,10 @@ pub(super) fn apply_side_effects(
         (Context::Creation(Creation { session, open: Some(number), .. }), Response::Attr(attr)) => {
             service.cell(group.cell()).sessions.open(*session, attr.inode, *number);
         }
-        (Context::ClosedSession(session), _) => service.cell(group.cell()).sessions.closed(*session),
+        // The request may have been refused, or have got the stored reply of another. The session must then still expire.
+        (Context::ClosedSession(session), _) if !group.state().session_exists(*session) => {
+            service.cell(group.cell()).sessions.closed(*session)
+        }
         _ => {}
     }
 }
@@ -154,7 +166,14 @@ fn unrefused(context: Context, response: Response) -> Result<(Context, Response)
             Err(regions::not_applied(error))
         }
         Response::Refused(error) if matches!(context, Context::JoinToken(_)) => Err(join::refusal(error)),
-        Response::Refused(error) => Err(CallError::Refused(error)),
+        Response::Refused(error) if matches!(context, Context::Cells(_)) => Err(cells::not_applied(error)),
+        Response::Refused(error) if matches!(context, Context::Security(_)) => {
+            Err(security::not_applied(error))
+        }
+        Response::Refused(error) => Err(match context {
+            Context::Export(planned) => exports::not_applied(error, &planned.name),
+            _ => CallError::Refused(error),
+        }),
         other => Ok((context, other)),
     }
 }
@@ -243,7 +262,11 @@ fn below(
     Ok(Some(pb::Below { chunk: Some(Box::new(chunk)), patched: ranges_to_wire(&below.patched) }))
 }
 
-fn addresses(service: &Service, state: &MetaState, known: Vec<(ServerId, String)>) -> Vec<pb::ServerAddress> {
+pub(super) fn addresses(
+    service: &Service,
+    state: &MetaState,
+    known: Vec<(ServerId, String)>,
+) -> Vec<pb::ServerAddress> {
     let has_regions = state.regions().is_enabled();
     let address = |(server, address): (ServerId, String)| pb::ServerAddress {
         server: server.raw(),
@@ -320,4 +343,11 @@ pub(super) fn region_map(group: &Group) -> Option<pb::RegionMap> {
         masters: group.members().members.iter().map(site).collect(),
         generation: regions.generation,
     })
+}
+
+/// Returns the cluster's regions for a client of `group`. It lists only that group's masters.
+pub(super) fn region_map_for(root: &Group, group: &Group) -> Option<pb::RegionMap> {
+    let mut map = region_map(root)?;
+    map.masters.retain(|site| group.members().members.iter().any(|member| member.address == site.address));
+    Some(map)
 }

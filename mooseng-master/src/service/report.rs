@@ -6,11 +6,14 @@ use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc::Rpc;
+use mooseng_types::{CellId, MasterId};
+use prost::Message as _;
 
 use super::Service;
+use super::admin::health::chunk_health;
 use super::dispatch::{Action, dispatch};
 use crate::conn::ConnId;
-use crate::group::{Groups, Now};
+use crate::group::{Group, Groups, Now};
 use crate::lease::LeaseCounts;
 use crate::lock::LockCounts;
 
@@ -36,12 +39,33 @@ pub(crate) struct Report {
     pub(crate) chunks: Option<Vec<u8>>,
     pub(crate) classes: Option<Vec<u8>>,
     pub(crate) regions: Option<Vec<u8>>,
+    /// The encoded cell map, which every master has.
+    pub(crate) cells: Option<Vec<u8>>,
+    /// The cells that this master leads.
+    pub(crate) led: Vec<CellId>,
+}
+
+/// The most clients whose losses a cell's report lists. The map with all reports must fit in one reply.
+const REPORTED_LOSSES_MAX: usize = 4;
+
+/// Returns the encoded chunk totals for the report of a cell that this master leads.
+pub(super) fn chunk_summary(service: &Service, group: &Group, now: Now) -> Option<Bytes> {
+    let Ok(Action::Reply(reply)) = chunk_health(service, group, now.mono) else { return None };
+    let mut totals = pb::ChunkHealthReply::decode(&reply[..]).ok()?;
+    totals.losses.truncate(REPORTED_LOSSES_MAX);
+    Some(totals.encode_to_vec().into())
+}
+
+/// Returns the node numbers of the members that do not answer this leader.
+pub(super) fn unreachable_members(group: &Group) -> Vec<u64> {
+    let ids = group.members().members.iter().map(|member| member.id);
+    ids.filter(|id| *id != group.config().id && !group.node().is_active(*id)).map(MasterId::number).collect()
 }
 
 impl Service {
     /// Returns a report. It changes nothing, and does not count in the RPC metrics.
     pub(crate) fn report(&mut self, groups: &mut Groups, now: Now) -> Report {
-        let from = Principal { role: Role::Admin, name: "metrics".into(), node: 0, client: None };
+        let from = Principal::internal(Role::Admin, "metrics");
         let mut ask = |kind: u16| {
             // These requests have empty bodies, and are answered at once.
             let header = Header { kind, ..Header::default() };
@@ -52,6 +76,7 @@ impl Service {
         };
         let (status, chunks) = (ask(pb::ClusterStatusRequest::KIND), ask(pb::ChunkHealthRequest::KIND));
         let (classes, regions) = (ask(pb::ListClassesRequest::KIND), ask(pb::ListRegionsRequest::KIND));
+        let cells = ask(pb::ListCellsRequest::KIND);
         let (group, node) = (groups.root(), groups.root().node());
         let cell = self.cell(group.cell());
         Report {
@@ -70,6 +95,8 @@ impl Service {
             chunks,
             classes,
             regions,
+            cells,
+            led: groups.iter().filter(|group| group.leads()).map(Group::cell).collect(),
         }
     }
 }

@@ -52,14 +52,14 @@ pub enum ScanResult {
 }
 
 impl Scan {
-    pub(super) fn for_names(it: &pb::FindNamesRequest) -> Result<Self, CallError> {
+    pub(super) fn for_names(cell: CellId, it: &pb::FindNamesRequest) -> Result<Self, CallError> {
         let inodes: Vec<InodeId> = it.inodes.iter().copied().map(InodeId::from_raw).collect();
         let rejected = |message: String| Err(CallError::Rejected { message });
         if inodes.len() > NAMED_MAX {
             return rejected(format!("a request can look up the names of at most {NAMED_MAX} objects"));
         }
-        match inodes.iter().find(|inode| inode.cell() != CellId::ROOT) {
-            Some(other) => rejected(format!("{other} is in {}, whose names are not searched", other.cell())),
+        match inodes.iter().find(|inode| inode.cell() != cell) {
+            Some(other) => rejected(format!("{other} is in {}: select it with --cell", other.cell())),
             None => Ok(Self::Names(inodes)),
         }
     }
@@ -90,7 +90,7 @@ impl ScanResult {
     }
 }
 
-/// The requests that wait for a scan.
+/// The requests that wait for a scan. All cells of a master share one scan at a time.
 #[derive(Debug, Default)]
 pub(crate) struct Scans {
     waiting: Vec<Waiting>,
@@ -98,11 +98,14 @@ pub(crate) struct Scans {
     running: Vec<(ConnId, Header)>,
     /// The kind of the running scan and the rows that it will read, if they can be estimated.
     expected: Option<(&'static str, u64)>,
+    /// The cell of the running scan.
+    cell: Option<CellId>,
     rows: Arc<AtomicU64>,
 }
 
 #[derive(Debug)]
 struct Waiting {
+    cell: CellId,
     conn: ConnId,
     header: Header,
     /// The last entry applied when the request arrived. The store must contain it.
@@ -126,23 +129,36 @@ impl Scans {
                 message: "too many requests are waiting for a metadata scan".into(),
             });
         }
-        self.waiting.push(Waiting { conn, header, index: group.state().applied_index(), scan });
+        self.waiting.push(Waiting {
+            cell: group.cell(),
+            conn,
+            header,
+            index: group.state().applied_index(),
+            scan,
+        });
         self.begin(group, now, out);
         Ok(())
     }
 
-    /// Starts the oldest requested scan, unless one is running or the store lacks entries that must be scanned.
+    /// Returns the cells of the waiting requests, the oldest first.
+    pub(super) fn waiting_cells(&self) -> Vec<CellId> {
+        self.waiting.iter().map(|it| it.cell).collect()
+    }
+
+    /// Starts a group's oldest requested scan, unless one is running or the store lacks entries that must be scanned.
     pub(super) fn begin(&mut self, group: &mut Group, now: Duration, out: &mut Outbox) {
-        let Some(index) = self.waiting.iter().map(|it| it.index).max() else { return };
+        let cell = group.cell();
+        let own = || self.waiting.iter().filter(|it| it.cell == cell);
+        let Some(index) = own().map(|it| it.index).max() else { return };
         if !self.running.is_empty() {
             return;
         }
         if group.durable_index() < index {
             return group.flush(now);
         }
-        let Some(scan) = self.waiting.first().map(|first| first.scan.clone()) else { return };
+        let Some(scan) = own().next().map(|first| first.scan.clone()) else { return };
         // Identical requests share one scan.
-        let served = self.waiting.extract_if(.., |it| it.scan == scan);
+        let served = self.waiting.extract_if(.., |it| it.cell == cell && it.scan == scan);
         self.running = served.map(|it| (it.conn, it.header)).collect();
         let totals = group.state().totals();
         self.expected = match scan {
@@ -150,13 +166,14 @@ impl Scans {
             Scan::Names(_) => Some(("names", totals.inodes)),
             Scan::Trash(_) => None,
         };
-        self.rows = Arc::default();
-        out.scan(Arc::clone(group.state().store()), scan, Arc::clone(&self.rows));
+        (self.cell, self.rows) = (Some(cell), Arc::default());
+        out.scan(Arc::clone(group.state().store()), scan, Arc::clone(&self.rows), cell);
     }
 
-    /// Returns the progress of the running scan.
-    pub(super) fn progress(&self) -> Option<pb::ScanProgress> {
-        let (kind, rows_expected) = self.expected.filter(|_| !self.running.is_empty())?;
+    /// Returns the progress of the running scan, if it is of this cell.
+    pub(super) fn progress(&self, cell: CellId) -> Option<pb::ScanProgress> {
+        let (kind, rows_expected) =
+            self.expected.filter(|_| !self.running.is_empty() && self.cell == Some(cell))?;
         Some(pb::ScanProgress { kind: kind.into(), rows: self.rows.load(Ordering::Relaxed), rows_expected })
     }
 
@@ -168,9 +185,9 @@ impl Scans {
         }
     }
 
-    /// Refuses the waiting requests when this master loses leadership, so that they go to the next leader.
-    pub(super) fn refuse_waiting(&mut self, error: &CallError, out: &mut Outbox) {
-        for it in std::mem::take(&mut self.waiting) {
+    /// Refuses a cell's waiting requests when this master loses leadership, so that they go to the next leader.
+    pub(super) fn refuse_waiting(&mut self, cell: CellId, error: &CallError, out: &mut Outbox) {
+        for it in self.waiting.extract_if(.., |it| it.cell == cell) {
             out.reply(it.conn, it.header, Err(error));
         }
     }
@@ -294,7 +311,7 @@ mod tests {
         let [needed] = &effects[..] else { panic!("{effects:?}") };
         flush(&mut core, now, needed);
         let begun = end_turn(&mut core, now);
-        let [ForService(service::Effect::Scan(store, scan, _))] = &begun[..] else { panic!("{begun:?}") };
+        let [ForService(service::Effect::Scan(store, scan, ..))] = &begun[..] else { panic!("{begun:?}") };
         assert_eq!(request(&mut core, now, 2, &pb::CheckRequest {}).len(), 0);
         core.scanned(now, Ok(scan.read(store.view().into(), CellId::ROOT).unwrap()));
         let after = end_turn(&mut core, now);
@@ -321,12 +338,12 @@ mod tests {
         let [needed] = &effects[..] else { panic!("{effects:?}") };
         flush(&mut core, now, needed);
         let begun = end_turn(&mut core, now);
-        let [ForService(service::Effect::Scan(store, scan, _))] = &begun[..] else { panic!("{begun:?}") };
+        let [ForService(service::Effect::Scan(store, scan, ..))] = &begun[..] else { panic!("{begun:?}") };
         assert!(request(&mut core, now, 2, &pb::CheckRequest {}).is_empty());
         assert!(request(&mut core, now, 3, &names(2)).is_empty());
         core.scanned(now, Ok(scan.read(store.view().into(), CellId::ROOT).unwrap()));
         let after = end_turn(&mut core, now);
-        assert!(matches!(after[1], ForService(service::Effect::Scan(_, Scan::Check, _))), "{after:?}");
+        assert!(matches!(after[1], ForService(service::Effect::Scan(_, Scan::Check, ..))), "{after:?}");
 
         let one =
             |length| Names { inode: InodeId::ROOT, exists: true, links: 1, paths: vec![vec![b'x'; length]] };
@@ -338,6 +355,9 @@ mod tests {
             (3, 1, 2)
         );
         let many = pb::FindNamesRequest { inodes: vec![1; NAMED_MAX + 1] };
-        assert!(Scan::for_names(&many).is_err() && Scan::for_names(&names(1 << 48)).is_err());
+        assert!(
+            Scan::for_names(CellId::ROOT, &many).is_err()
+                && Scan::for_names(CellId::ROOT, &names(1 << 48)).is_err()
+        );
     }
 }

@@ -29,10 +29,11 @@ impl Service {
     /// How many copies of a new chunk the class would place on the servers that `is_usable` accepts, whatever their space and load.
     fn placeable(
         &self,
+        state: &MetaState,
         class: Option<&StorageClass>,
         is_usable: impl Fn(ServerId, &KnownServer) -> bool,
     ) -> usize {
-        let usable = self.registry.iter().filter(|(id, server)| is_usable(*id, server));
+        let usable = self.registry.of_cell(state).filter(|(id, server)| is_usable(*id, server));
         let idle = |(id, server)| Candidate {
             free_bytes: 2 * CHUNK_SIZE,
             total_bytes: 2 * CHUNK_SIZE,
@@ -61,6 +62,13 @@ impl Service {
             .is_some_and(|cell| cell.ledger.availabilities.of(server) == Availability::Gone)
     }
 
+    /// How many copies of a new chunk the class could have once absent servers return.
+    pub(super) fn copies_possible(&self, state: &MetaState, class: &StorageClass) -> usize {
+        self.placeable(state, Some(class), |id, server| {
+            server.mode != ServerMode::Draining && !self.is_gone(state, id)
+        })
+    }
+
     /// Whether a chunkserver of the class is up and has space for all reservations.
     fn has_space(&mut self, state: &MetaState, class: ClassId, now: Duration) -> bool {
         let reservations = &self.cell(state.cell()).reservations;
@@ -68,10 +76,16 @@ impl Service {
             return has_space;
         }
         let needed = reservations.needed_bytes(now);
-        let has_space = self.placeable(state.class(class).as_ref(), |_, server| {
-            let headroom = (server.total_bytes() / 50).clamp(HEADROOM_BYTES, HEADROOM_MAX_BYTES);
-            server.is_up(now) && server.mode == ServerMode::Normal && server.free_bytes() >= needed + headroom
-        }) > 0;
+        let has_space = self.placeable(
+            state,
+            state.class(class).map(|class| state.at_home(class)).as_ref(),
+            |_, server| {
+                let headroom = (server.total_bytes() / 50).clamp(HEADROOM_BYTES, HEADROOM_MAX_BYTES);
+                server.is_up(now)
+                    && server.mode == ServerMode::Normal
+                    && server.free_bytes() >= needed + headroom
+            },
+        ) > 0;
         self.cell(state.cell()).reservations.set_checked(class, has_space, now);
         has_space
     }
@@ -109,8 +123,8 @@ impl Service {
     pub(super) fn awaits_servers(&self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
         let class = state.class_for(inode);
         let is_serving = |server: &KnownServer| server.is_up(now) && server.mode == ServerMode::Normal;
-        let none_serves = self.placeable(class.as_ref(), |_, server| is_serving(server)) == 0;
-        self.placeable(class.as_ref(), |id, server| {
+        let none_serves = self.placeable(state, class.as_ref(), |_, server| is_serving(server)) == 0;
+        self.placeable(state, class.as_ref(), |id, server| {
             let may_have_space = server.heard.is_none() || server.free_bytes() > 0;
             let is_away = !is_serving(server) && server.mode != ServerMode::Draining;
             is_away && (none_serves || (may_have_space && !self.is_gone(state, id)))
@@ -125,11 +139,11 @@ impl Service {
         let is_usable = |id: ServerId, server: &KnownServer| {
             server.mode != ServerMode::Draining
                 && !self.is_gone(state, id)
-                && (!is_strict || self.placeable(class.as_ref(), |other, _| other == id) > 0)
+                && (!is_strict || self.placeable(state, class.as_ref(), |other, _| other == id) > 0)
         };
         let usable: Vec<_> = self
             .registry
-            .iter()
+            .of_cell(state)
             .filter(|(id, server)| is_usable(*id, server))
             .map(|(_, server)| server)
             .collect();
@@ -153,10 +167,10 @@ impl Service {
         let (class, length) = (state.class_for(row.inode), state.copy_length(row));
         let counts =
             |id, server: &KnownServer| server.mode != ServerMode::Draining && !self.is_gone(state, id);
-        let fitting = self.placeable(class.as_ref(), |id, server| {
+        let fitting = self.placeable(state, class.as_ref(), |id, server| {
             let has_copy = server.copies.contains_key(&ReplicaId::full_copy(chunk));
             counts(id, server) && (has_copy || !server.is_up(now) || server.space_for_copies() >= length)
         });
-        fitting >= self.placeable(class.as_ref(), counts)
+        fitting >= self.placeable(state, class.as_ref(), counts)
     }
 }

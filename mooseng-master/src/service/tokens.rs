@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use mooseng_meta::Grant;
-use mooseng_protocol::token::{Token, TokenKey};
-use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
+use mooseng_meta::chunk_reservation::{ChunkReservation, RESERVED_VERSION};
+use mooseng_protocol::token::{ReservationToken, Token, TokenKey};
+use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, ReplicaId, SessionId};
 
 use crate::group::Now;
 
@@ -17,8 +18,18 @@ pub(crate) struct Tokens {
 }
 
 impl Tokens {
-    pub(super) fn new(key: TokenKey) -> Self {
-        Self { key }
+    pub(super) fn new(key: TokenKey, format: FormatVersion) -> Self {
+        let mut tokens = Self { key };
+        tokens.observe(format);
+        tokens
+    }
+
+    /// Switches to the token key, for good, once every chunkserver is known to accept it. The TLS mode plays no part,
+    /// because a chunkserver without the cluster key stays in the cluster when TLS is switched off.
+    pub(super) fn observe(&mut self, format: FormatVersion) {
+        if format >= FormatVersion::SECURITY {
+            self.key.sign_with_derived();
+        }
     }
 
     /// Returns the cluster key.
@@ -65,6 +76,17 @@ impl Tokens {
             session,
             expiry_unix_s: expiry(now),
         })
+    }
+
+    /// Returns a token for a session to create the chunks of its reservation.
+    pub(super) fn for_reservation(&self, now: Now, first: ChunkId, row: &ChunkReservation) -> Bytes {
+        Bytes::copy_from_slice(&self.key.sign_reservation(&ReservationToken {
+            first,
+            count: row.count,
+            version: RESERVED_VERSION,
+            session: row.session,
+            expiry_unix_s: expiry(now),
+        }))
     }
 
     /// Returns a token for a chunkserver to create a shard on another one.

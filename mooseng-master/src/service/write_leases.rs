@@ -9,12 +9,19 @@ use mooseng_meta::{LeaseChanges, LeaseConflict, MetaState};
 use mooseng_protocol::status::CallError;
 use mooseng_types::{FsError, InodeId};
 
-use super::Service;
-use crate::group::Group;
+use super::{CellState, Service};
+use crate::group::{Group, Proposal};
 use crate::write_lease::{NO_SESSION, Waiting, blocking_lease, chunk_to_decode, is_held};
 
 /// The interval for rechecking whether leases still conflict and their recalls are still needed.
 const RECHECK_EVERY: Duration = Duration::from_millis(250);
+
+impl CellState {
+    /// Returns what keeps a proposal from being made now.
+    pub(super) fn blocking_lease(&self, state: &MetaState, proposal: &Proposal) -> Option<LeaseConflict> {
+        blocking_lease(state, (&self.ledger.quiescer, &self.snapshots.cutter), proposal)
+    }
+}
 
 impl Service {
     /// Handles an applied entry. Of the requests that wait for a lease on the same file, proposes the first unblocked
@@ -33,7 +40,7 @@ impl Service {
                 self.cell(cell).parked.requests.push(waiting);
                 continue;
             }
-            match blocking_lease(group.state(), &self.cell(cell).ledger.quiescer, &waiting.proposal) {
+            match self.cell(cell).blocking_lease(group.state(), &waiting.proposal) {
                 None => {
                     proposed.push(inode);
                     group.enqueue(waiting.proposal);

@@ -138,3 +138,20 @@ fn newest_batch_wins_across_reopens() {
         assert_eq!(super::tests::rows(&store, b"k"), live, "round {round}");
     }
 }
+
+#[test]
+fn scan_range_holds_exactly_the_keys_of_the_prefix() {
+    use std::ops::RangeBounds as _;
+
+    let bytes = [0, 1, 0xfe, 0xff];
+    let mut keys = vec![Vec::new()];
+    keys.extend(bytes.map(|a| vec![a]));
+    keys.extend(bytes.iter().flat_map(|&a| bytes.map(|b| vec![a, b])));
+    for (prefix, from) in keys.iter().flat_map(|prefix| keys.iter().map(move |from| (prefix, from))) {
+        let range = super::prefix_range(prefix, from);
+        for key in &keys {
+            let is_inside = range.as_ref().is_some_and(|range| range.contains(key));
+            assert_eq!(is_inside, key.starts_with(prefix) && key >= from, "{prefix:?} {from:?} {key:?}");
+        }
+    }
+}

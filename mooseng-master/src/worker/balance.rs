@@ -39,7 +39,7 @@ impl Balance {
         });
         let (place, after) = from_here.unwrap_or_default();
         let Some(&from) = overfull.get(place) else { return false };
-        let replicas = round.registry.replicas_of(from, after, EXAMINED_MAX);
+        let replicas = round.registry.replicas_in(round.group.cell(), from, after, EXAMINED_MAX);
         for replica in &replicas {
             if round.ledger.transfers.len() >= TRANSFERS_MAX {
                 return true;
@@ -82,7 +82,7 @@ impl Worker for Balance {
         if !tuning.balance || round.ledger.needs_repair() || is_recovering {
             return;
         }
-        let mut fills = Fills::of(round.registry, &round.ledger.availabilities);
+        let mut fills = Fills::of(round.state(), round.registry, &round.ledger.availabilities);
         for transfer in round.ledger.transfers.values() {
             fills.transfer(transfer.from, transfer.to, transfer.bytes);
         }

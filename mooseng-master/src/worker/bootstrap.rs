@@ -1,8 +1,14 @@
 //! Bootstraps a new cluster once all initial masters are voters, at the highest format version that all of them support.
+//! A cell of the cell map first inherits, and then creates its root directory from its junction.
 
-use mooseng_meta::ClusterCommand;
-use mooseng_types::ClusterId;
+use std::time::Duration;
 
+use mooseng_meta::members::NewMember;
+use mooseng_meta::security::TlsMode;
+use mooseng_meta::{Cell, ClusterCommand, InheritCommand, MetaState, RootPosition, SecurityCommand};
+use mooseng_types::{CellId, ClusterId, FormatVersion};
+
+use super::certificates::ensure_authority;
 use super::{Round, Worker};
 
 /// Proposes the first entry of a new cluster.
@@ -10,6 +16,8 @@ use super::{Round, Worker};
 pub(super) struct Bootstrap {
     pub(super) cluster: ClusterId,
     pub(super) copies: u8,
+    /// When this master first surveyed the nodes.
+    pub(super) first_survey: Option<Duration>,
 }
 
 impl Worker for Bootstrap {
@@ -25,11 +33,48 @@ impl Worker for Bootstrap {
         if round.state().settings().is_some() || !round.group.is_complete() {
             return;
         }
-        let survey = round.versions.survey(round.group, round.registry, Some(round.sessions), round.now);
-        let Some(level) = round.versions.initial_version(&survey, round.group) else { return };
+        if let Some(root) = round.root.map(|root| root.group.state())
+            && let Some(cell) = root.cell_map().cell(round.group.cell())
+        {
+            let has_inherited = round.ledger.inherited != RootPosition::default();
+            if let Some(command) = cell_bootstrap(root, cell).filter(|_| has_inherited) {
+                round.propose(command);
+            }
+            return;
+        }
+        if round.root.is_some_and(|root| root.group.state().cell_map().was_removed(round.group.cell())) {
+            return;
+        }
+        let survey = round.versions.survey_servers(round.group, round.registry, round.now);
+        let waited = round.now.saturating_sub(*self.first_survey.get_or_insert(round.now));
+        let Some(level) = round.versions.initial_version(&survey, round.group, waited) else { return };
         if level > survey.level {
             round.propose(ClusterCommand::RaiseLevel { level });
         }
+        // These precede the bootstrap, so that the first policy already requires TLS.
+        if level >= FormatVersion::SECURITY && round.group.cell() == CellId::ROOT {
+            round.propose(SecurityCommand::SetMode(TlsMode::Required));
+            ensure_authority(round, self.cluster);
+        }
         round.propose(ClusterCommand::Bootstrap { cluster: self.cluster, copies: self.copies });
     }
+}
+
+/// Returns the command that creates a cell's root directory.
+fn cell_bootstrap(root: &MetaState, cell: &Cell) -> Option<InheritCommand> {
+    let map = root.cell_map();
+    let junction = map.junction_of(cell.id)?;
+    let directory = root.root_directory_from(junction.inode)?;
+    Some(InheritCommand::Bootstrap {
+        settings: root.settings()?,
+        region: cell.region.clone(),
+        slot: cell.slot,
+        directory,
+        mirror_of: junction.role().filter(|role| role.primary != cell.id),
+        member: map.is_member(cell.id).then(|| NewMember {
+            peers: map.siblings(cell.id).map(|it| it.id).collect(),
+            // A directory is linked only after all its founders have bootstrapped.
+            is_founder: !map.is_linked(junction.id),
+        }),
+    })
 }

@@ -30,7 +30,7 @@ impl Worker for DeleteDeadChunks {
     fn work(&mut self, round: &mut Round<'_>) {
         if round.now.saturating_sub(self.repeated) >= RESEND_EVERY {
             self.repeated = round.now;
-            round.registry.clear_deletions();
+            round.registry.clear_deletions_of(round.group.cell());
         }
         let dead = round.state().dead_chunks(ChunkId::from_raw(self.from), DEAD_MAX);
         self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |dead| dead.0.raw() + 1) };

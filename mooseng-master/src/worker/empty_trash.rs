@@ -29,7 +29,7 @@ fn cluster_fill(round: &Round<'_>) -> Option<(u64, u64)> {
     // A removed disk has no size.
     let is_unknown = |disk: &Disk| disk.failed || (disk.closed && disk.total_bytes > 0);
     let (mut used, mut total) = (0u64, 0u64);
-    for (_, server) in round.registry.iter() {
+    for (_, server) in round.registry.of_cell(round.state()) {
         if !server.is_up(round.now) || server.disks.is_empty() || server.disks.iter().any(is_unknown) {
             return None;
         }

@@ -3,14 +3,44 @@
 use std::time::Duration;
 
 use mooseng_meta::ClusterCommand;
-use mooseng_types::FormatVersion;
+use mooseng_meta::security::SharedKey;
+use mooseng_protocol::principal::Role;
+use mooseng_protocol::tls::shared_key_of;
+use mooseng_types::{ExportId, FormatVersion};
 
 use super::{Round, Worker};
+
+/// How long a revoked client must be silent before its session ends. Its read leases expire within this time.
+pub(crate) const REVOKED_SILENCE: Duration = Duration::from_millis(2500);
 
 /// A session that is silent for longer than `timeout` lapses.
 #[derive(Debug)]
 pub(super) struct ExpireSessions {
     pub(super) timeout: Duration,
+}
+
+/// Ends the sessions of revoked nodes and removed exports, once their read leases have expired. Those of the revoked
+/// client key only lapse, because the key may be allowed again and their unwritten data would be lost.
+fn expel_revoked(round: &mut Round<'_>) {
+    let root = round.root.map_or(round.group, |root| root.group).state();
+    let security = root.security();
+    for (session, credential) in round.sessions.departed(round.now, REVOKED_SILENCE) {
+        let is_revoked = credential.certificate.as_ref().is_some_and(|it| {
+            security.revoked_nodes.contains_key(&it.node)
+                || (it.export != 0 && root.export_by_id(ExportId::from_raw(it.export)).is_none())
+        });
+        if is_revoked {
+            tracing::warn!(%session, "closing the session of a revoked client; its uncommitted data is lost");
+            round.sessions.closed(session);
+            round.propose(ClusterCommand::CloseSession { session });
+        } else if credential.shared_key == shared_key_of(Role::Client)
+            && security.revoked_keys.contains(&SharedKey::Client)
+            && !round.sessions.is_lapsed(session)
+        {
+            // The caller proposes the lapse.
+            round.sessions.lapsed(session, Duration::ZERO, round.now);
+        }
+    }
 }
 
 impl Worker for ExpireSessions {
@@ -21,6 +51,7 @@ impl Worker for ExpireSessions {
     fn work(&mut self, round: &mut Round<'_>) {
         let can_lapse = round.state().format_version() >= FormatVersion::RECLAIM;
         let reclaim = if can_lapse { round.limits.tuning.session_reclaim } else { Duration::ZERO };
+        expel_revoked(round);
         for session in round.sessions.due_to_end(round.now, self.timeout, reclaim) {
             tracing::info!(%session, "closing an expired session");
             round.sessions.closed(session);

@@ -86,7 +86,7 @@ fn chunks(round: &Round<'_>, rule: Protection<'_>) -> Chunks {
     let is_undecided = round.registry.iter().any(|(server, known)| {
         let is_excused = matches!(known.mode, ServerMode::Maintenance { .. });
         let is_undecided = match round.ledger.availabilities.of(server) {
-            Availability::Serving => !(known.is_up(round.now) && known.reported),
+            Availability::Serving => !(known.is_up(round.now) && known.has_reported(round.group.cell())),
             Availability::Away => !is_excused,
             Availability::Missed | Availability::Gone => false,
         };

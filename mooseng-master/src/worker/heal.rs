@@ -41,15 +41,16 @@ pub(super) struct Heal {
 
 impl Heal {
     fn follow_servers(&mut self, round: &mut Round<'_>, led_since: Duration) {
-        let (now, limits) = (round.now, round.limits);
+        let (now, limits, cell) = (round.now, round.limits, round.group.cell());
         let with_patience = regions::with_patience(round, led_since);
         let availability = move |(id, server): (ServerId, &KnownServer)| {
             let in_maintenance = matches!(server.mode, ServerMode::Maintenance { .. });
-            let serving = server.is_up(now) && server.reported;
+            let serving = server.is_up(now) && server.has_reported(cell);
             let seen = Seen { serving, heard: server.heard, in_maintenance };
             (id, with_patience(&server.place.region, &|since| Availability::of(seen, now, since, &limits)))
         };
-        let standings: Vec<_> = round.registry.iter().map(availability).collect();
+        let forgotten = round.ledger.forgotten.iter().map(|server| (*server, Availability::Gone));
+        let standings: Vec<_> = round.registry.iter().map(availability).chain(forgotten).collect();
         for server in round.ledger.availabilities.follow(standings.into_iter()) {
             self.jobs.forget_server(server);
             round.ledger.sweep_server(server);
@@ -115,7 +116,11 @@ impl Heal {
             }
             Sweep::Server(server, after) => {
                 // The server-to-chunk index supplies the copies that a server should have but has not reported.
-                let mut replicas = round.registry.replicas_of(server, after, EXAMINED_MAX);
+                // The root cell is also responsible for the chunks of removed cells.
+                let mut replicas = match round.state().cell_map().removed.is_empty() {
+                    true => round.registry.replicas_in(round.group.cell(), server, after, EXAMINED_MAX),
+                    false => round.registry.replicas_of(server, after, EXAMINED_MAX),
+                };
                 match round.state().replicas_on(server, after, EXAMINED_MAX) {
                     Some(held) => replicas.extend(held),
                     // Without the index, only the chunk rows show what the server should have.
@@ -203,7 +208,7 @@ impl Heal {
             return;
         }
         let step = match chunk_state(round, chunk) {
-            ChunkState::Known { view, shards, .. } => {
+            ChunkState::Known { row, view, shards } => {
                 if view.is_quiet() {
                     round.ledger.release_version(chunk);
                 }
@@ -227,6 +232,8 @@ impl Heal {
                     Some(_) => {}
                     None => round.ledger.quiescer.end(chunk),
                 }
+                // Health counts the chunks of files. The loss of a detached one only repeats a transfer.
+                let tally = tally.filter(|_| !row.is_detached());
                 round.ledger.note(chunk, tally, next.as_ref().map(|(urgency, _)| *urgency));
                 if !awaits_report && view.listed.iter().any(|copy| !has_reported(round, copy)) {
                     round.ledger.mark(chunk, round.now + round.limits.report_lag / 2);
@@ -240,13 +247,17 @@ impl Heal {
             {
                 return;
             }
-            ChunkState::Encoded { view, code, .. } => {
+            ChunkState::Encoded { row, view, code } => {
                 round.ledger.quiescer.end(chunk);
                 if view.committed == view.granted {
                     round.ledger.release_version(chunk);
                 }
                 let (tally, next) = assess_shards(&view, code);
-                round.ledger.note(chunk, Some(tally), next.as_ref().map(|(urgency, _)| *urgency));
+                round.ledger.note(
+                    chunk,
+                    Some(tally).filter(|_| !row.is_detached()),
+                    next.as_ref().map(|(urgency, _)| *urgency),
+                );
                 next.map(|(_, step)| step)
             }
             ChunkState::Unknown(copies) => {

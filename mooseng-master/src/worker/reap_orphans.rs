@@ -14,7 +14,7 @@ const ORPHANS_MAX: usize = 4096;
 /// The most unlinked files of an earlier leader that are tracked one by one.
 const INHERITED_MAX: usize = 1 << 16;
 
-/// Nothing is reaped before every active session has listed its open files.
+/// Nothing is reaped before every active session that can see it has listed its open files.
 #[derive(Debug, Default)]
 pub(super) struct ReapOrphans {
     /// The unlinked files that the previous leader had not reaped. A session that lapsed without listing its open files to this leader may
@@ -39,15 +39,24 @@ impl Worker for ReapOrphans {
         }
         let inherited =
             self.inherited.get_or_insert_with(|| round.state().orphans(INHERITED_MAX).into_iter().collect());
-        if !round.sessions.all_confirmed() || inherited.len() == INHERITED_MAX {
+        let (unconfirmed, unlisted) = (round.sessions.unconfirmed(), round.sessions.unlisted());
+        let is_incomplete = inherited.len() == INHERITED_MAX;
+        if unconfirmed.is_unconfined || (is_incomplete && unlisted.is_unconfined) {
             return;
         }
         let orphans = round.state().orphans_from(InodeId::from_raw(self.next), ORPHANS_MAX);
         let may_be_open = |inode: &InodeId| {
-            round.sessions.is_open(*inode) || round.awaited.contains(inode) || inherited.contains(inode)
+            round.sessions.is_open(*inode)
+                || round.awaited.contains(inode)
+                || unconfirmed.may_hold(round.state(), *inode)
+                || ((is_incomplete || inherited.contains(inode)) && unlisted.may_hold(round.state(), *inode))
         };
-        let inodes: Vec<InodeId> =
-            orphans.iter().copied().filter(|inode| !may_be_open(inode)).take(REAP_MAX).collect();
+        let is_unused = |inode: &InodeId| {
+            !may_be_open(inode)
+                && !round.state().is_expected_by_round(*inode)
+                && !round.state().awaits_commit(*inode)
+        };
+        let inodes: Vec<InodeId> = orphans.iter().copied().filter(is_unused).take(REAP_MAX).collect();
         if inodes.is_empty() {
             self.next = orphans.get(ORPHANS_MAX - 1).map_or(0, |last| last.raw() + 1);
         } else {

@@ -46,16 +46,19 @@ impl Worker for RecordEvents {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        let has_log =
-            round.group.cell() == CellId::ROOT && round.state().format_version() >= FormatVersion::OPERATIONS;
+        let has_log = round.state().format_version() >= FormatVersion::OPERATIONS;
         if !has_log || round.now < self.next {
             return;
         }
         self.next = round.now + OBSERVE_EVERY;
         let recorded = self.recorded.get_or_insert_with(|| round.state().event_subjects());
-        let mut seen = vec![leader(round), regions(round)];
+        let mut seen = vec![leader(round)];
+        let is_root = round.group.cell() == CellId::ROOT;
+        seen.extend(is_root.then(|| regions(round)));
         seen.extend(masters(round));
-        seen.extend(servers(round));
+        if is_root {
+            seen.extend(servers(round));
+        }
         let mut records = departures(recorded, &seen);
         records.extend(self.changes.due(round.now, recorded, seen, RECORDS_MAX - records.len()));
         if !records.is_empty() {

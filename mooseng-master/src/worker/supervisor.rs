@@ -7,15 +7,21 @@ use mooseng_types::{ChunkId, ClusterId};
 
 use super::balance::Balance;
 use super::bootstrap::Bootstrap;
+use super::cells::ManageCells;
+use super::certificates::ManageCertificates;
 use super::delete_dead_chunks::DeleteDeadChunks;
 use super::empty_trash::EmptyTrash;
 use super::end_maintenance::EndMaintenance;
 use super::expire_sessions::ExpireSessions;
 use super::failover::FollowRegions;
 use super::heal::Heal;
+use super::import_chunks::ImportChunks;
 use super::index_chunks::IndexChunks;
+use super::inherit::Inherit;
+use super::members::FollowMembers;
 use super::reap_orphans::ReapOrphans;
 use super::record_events::RecordEvents;
+use super::roles::FollowRoles;
 use super::{Jobs, Round, ServerCommand, Worker, WorkerContext, refusal};
 use crate::group::{Group, Now, Unready};
 use crate::repair::Limits;
@@ -75,17 +81,23 @@ impl Supervisor {
     /// Creates a supervisor with idle workers.
     pub(crate) fn new(cluster: ClusterId, copies: u8, session_timeout: Duration, limits: Limits) -> Self {
         let workers: Vec<Box<dyn Worker + Send>> = vec![
-            Box::new(Bootstrap { cluster, copies }),
+            Box::new(Bootstrap { cluster, copies, first_survey: None }),
+            Box::new(Inherit::default()),
             Box::new(ExpireSessions { timeout: session_timeout }),
             Box::new(ReapOrphans::default()),
             Box::new(EmptyTrash::default()),
             Box::new(IndexChunks),
             Box::new(Heal::default()),
+            Box::new(ImportChunks::default()),
             Box::new(DeleteDeadChunks::default()),
             Box::new(EndMaintenance),
             Box::new(Balance::default()),
             Box::new(FollowRegions::default()),
             Box::new(RecordEvents::default()),
+            Box::new(ManageCells::default()),
+            Box::new(FollowRoles),
+            Box::new(FollowMembers),
+            Box::new(ManageCertificates::default()),
         ];
         let slot = |worker: Box<dyn Worker + Send>| {
             let status = WorkerStatus { name: worker.name(), ..WorkerStatus::default() };
@@ -112,11 +124,11 @@ impl Supervisor {
         &mut self,
         Now { mono: now, wall }: Now,
         group: &mut Group,
-        WorkerContext { versions, registry, sessions, awaited, ledger }: WorkerContext<'_>,
+        WorkerContext { imports, root, reports, versions, registry, sessions, awaited, ledger }: WorkerContext<'_>,
     ) -> Work {
         let mut work = Work::default();
         let applied = group.state().applied_index();
-        let idle_at = self.idle_at == Some(applied) && !ledger.is_due(now);
+        let idle_at = self.idle_at == Some(applied) && !ledger.is_due(now) && imports.is_idle();
         let interval = if idle_at { IDLE_INTERVAL } else { INTERVAL };
         if now.saturating_sub(self.last) < interval {
             return work;
@@ -137,8 +149,21 @@ impl Supervisor {
                 continue;
             }
             let jobs = Jobs::default();
-            let mut round =
-                Round { now, wall, group, versions, registry, sessions, awaited, ledger, limits, jobs };
+            let mut round = Round {
+                root,
+                reports,
+                now,
+                wall,
+                group,
+                versions,
+                registry,
+                sessions,
+                awaited,
+                ledger,
+                imports,
+                limits,
+                jobs,
+            };
             slot.worker.work(&mut round);
             let Jobs { commands, server_commands } = round.jobs;
             slot.status.pending = commands.len() as u64;
@@ -168,6 +193,13 @@ impl Supervisor {
     pub(crate) fn refused(&mut self, id: WorkerId, why: &Unready) {
         if let Some(slot) = self.workers.get_mut(id.0) {
             slot.refused(why.to_string());
+        }
+    }
+
+    /// Records that a worker's command must wait for a recall. The worker finds the work again.
+    pub(crate) fn deferred(&mut self, id: WorkerId) {
+        if let Some(slot) = self.workers.get_mut(id.0) {
+            slot.status.pending = slot.status.pending.saturating_sub(1);
         }
     }
 

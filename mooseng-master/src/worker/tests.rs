@@ -22,6 +22,7 @@ mod balance;
 mod disks;
 mod drain;
 mod health;
+mod packed;
 mod quiesce;
 mod reconcile;
 mod regions;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use mooseng_meta::{ChunkRow, Command, ContentCommand, LeaseConflict, MetaState};
 use mooseng_types::{ChunkId, FormatVersion, SessionId};
 
+use super::cut::Cutter;
 use crate::group::{Proposal, Ticket};
 use crate::repair::Quiescer;
 
@@ -61,26 +62,33 @@ impl Parked {
     }
 }
 
-/// Returns what blocks a command from being proposed: a lease, or a held or erasure-coded chunk (which has no lease
-/// holder). A request that already has a stored reply is never blocked.
+/// Returns what blocks a command from being proposed: a lease, or else a cut or the state of a chunk, which have no
+/// lease holder. A request that already has a stored reply is never blocked.
 pub(crate) fn blocking_lease(
     state: &MetaState,
-    quiescer: &Quiescer,
+    (quiescer, cutter): (&Quiescer, &Cutter),
     proposal: &Proposal,
 ) -> Option<LeaseConflict> {
     let id = proposal.request?.id;
     if !state.session_is_active(id.session) || state.stored_response(id).is_some() {
         return None;
     }
-    state.lease_conflict(&proposal.command).or_else(|| blocking_chunk(state, quiescer, &proposal.command))
+    state
+        .lease_conflict(&proposal.command)
+        .or_else(|| blocking_chunk(state, (quiescer, cutter), &proposal.command))
 }
 
 /// Blocks new writers of a chunk that is being quiesced; the current writer may continue until its lease is recalled. A
 /// chunk whose patch is full is first decoded into full copies, as is any erasure-coded chunk in a cluster without
-/// patch support.
-fn blocking_chunk(state: &MetaState, quiescer: &Quiescer, command: &Command) -> Option<LeaseConflict> {
+/// patch support. A cut blocks all new leases, and a pinned chunk is cloned first.
+fn blocking_chunk(
+    state: &MetaState,
+    (quiescer, cutter): (&Quiescer, &Cutter),
+    command: &Command,
+) -> Option<LeaseConflict> {
     let Command::Content(
-        ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
+        ContentCommand::GrantWrite { session, inode, index, .. }
+        | ContentCommand::GrantParts { session, inode, index, .. },
     ) = *command
     else {
         return None;
@@ -89,9 +97,16 @@ fn blocking_chunk(state: &MetaState, quiescer: &Quiescer, command: &Command) -> 
         return None;
     }
     let found = state.locate(inode, index, 1).ok()?;
-    let (_, chunk, row) = found.first().filter(|(at, ..)| *at == index)?;
-    let is_held =
-        row.lease.is_none() && (chunk_to_decode(state, *chunk, row).is_some() || quiescer.is_held(*chunk));
+    let is_held = match found.first().filter(|(at, ..)| *at == index) {
+        None => cutter.holds(session),
+        Some((_, _, row)) if row.lease.is_some() => false,
+        Some((_, chunk, row)) => {
+            cutter.holds(session)
+                || chunk_to_decode(state, *chunk, row).is_some()
+                || quiescer.is_held(*chunk)
+                || state.extent_to_clone((inode, index)).is_some()
+        }
+    };
     is_held.then_some(LeaseConflict { inode, index, holder: NO_SESSION })
 }
 

@@ -21,7 +21,7 @@ use mooseng_types::ClusterId;
 use mooseng_types::format_version::SUPPORTED;
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
-const CLUSTER_KEY: [u8; 32] = [7; 32];
+pub(crate) const CLUSTER_KEY: [u8; 32] = [7; 32];
 const LIMIT: Duration = Duration::from_secs(20);
 
 struct Running {
@@ -100,6 +100,8 @@ impl TestCluster {
             cells: self.cells,
             metrics_listen: String::new(),
             json_logs: false,
+            certificate_file: None,
+            accept_revoked_keys: false,
         }
     }
 
@@ -153,13 +155,14 @@ impl TestCluster {
 
     /// Returns a client that contacts only this master.
     pub(crate) fn client_of(&self, id: u64) -> Client {
-        Client { addresses: vec![self.address(id)], id: 1, links: BTreeMap::new() }
+        Client { addresses: vec![self.address(id)], id: 1, cell: 0, links: BTreeMap::new() }
     }
 
     pub(crate) fn client(&self) -> Client {
         Client {
             addresses: self.peers.iter().map(|peer| peer.address.clone()).collect(),
             id: 1,
+            cell: 0,
             links: BTreeMap::new(),
         }
     }
@@ -193,6 +196,7 @@ pub(crate) struct Client {
     addresses: Vec<String>,
     /// The byte that is repeated to form its client id.
     id: u8,
+    cell: u32,
     links: BTreeMap<Role, Link>,
 }
 
@@ -204,6 +208,11 @@ struct Link {
 }
 
 impl Client {
+    /// Binds its connections to a cell.
+    pub(crate) fn in_cell(self, cell: u16) -> Self {
+        Self { cell: cell.into(), links: BTreeMap::new(), ..self }
+    }
+
     /// Switches to another client id.
     pub(crate) fn become_client(&mut self, id: u8) {
         if std::mem::replace(&mut self.id, id) != id {
@@ -235,7 +244,8 @@ impl Client {
         let link = self.links.entry(R::SENDERS[0]).or_default();
         if link.stream.is_none() {
             let address = &self.addresses[link.next % self.addresses.len()];
-            let hello = pb::Hello { client_id: vec![self.id; 16].into(), ..hello(R::SENDERS[0]) };
+            let hello =
+                pb::Hello { client_id: vec![self.id; 16].into(), cell: self.cell, ..hello(R::SENDERS[0]) };
             link.stream = Some(FrameStream::connect(address, &saying(hello), second)?.0);
         }
         link.stream.as_mut().unwrap().call(request, &[], second)

@@ -6,12 +6,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use mooseng_env::{Clock as _, SystemClock};
+use mooseng_protocol::grpc::METADATA;
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::admin_client::AdminClient;
 use mooseng_protocol::pb::metadata_client::MetadataClient;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::Snapshot;
 use mooseng_types::FileKind;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -24,7 +26,7 @@ struct Master {
 }
 
 impl Master {
-    fn start() -> Self {
+    fn start(settings: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let held: Vec<_> = (0..2).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let address = |i: usize| held[i].local_addr().unwrap().to_string();
@@ -33,7 +35,7 @@ impl Master {
         let key = dir.path().join("key");
         std::fs::write(&key, "ab".repeat(32)).unwrap();
         let config = format!(
-            "data = \"{0}/data\"\nlisten = \"{listen}\"\ngrpc_listen = \"{grpc}\"\ncluster_id = \"{1}\"\nkey_file = \"{0}/key\"\n",
+            "data = \"{0}/data\"\nlisten = \"{listen}\"\ngrpc_listen = \"{grpc}\"\ncluster_id = \"{1}\"\nkey_file = \"{0}/key\"\n{settings}",
             dir.path().display(),
             "12".repeat(16),
         );
@@ -127,7 +129,39 @@ async fn works(master: &Master) {
 
 #[test]
 fn grpc_matches_framed_replies() {
-    let master = Master::start();
+    // The last format version without TLS.
+    let master = Master::start("format_version_max = 17");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(works(&master));
+}
+
+#[test]
+fn new_cluster_refuses_the_plaintext_listener() {
+    let master = Master::start("");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let channel = master.channel().await;
+        let open = pb::OpenSessionRequest { client_id: vec![1; 16].into(), ..Default::default() };
+        // This call sends its headers before the bootstrap, and its message after it.
+        let (message, body) = tokio::sync::mpsc::channel(1);
+        let mut raw = tonic::client::Grpc::new(channel.clone());
+        let mut straddling = tokio::task::JoinSet::new();
+        straddling.spawn(async move {
+            raw.ready().await.unwrap();
+            let path = format!("/{METADATA}/OpenSession").parse().unwrap();
+            let codec = tonic_prost::ProstCodec::<pb::OpenSessionRequest, pb::OpenSessionReply>::default();
+            raw.client_streaming(tonic::Request::new(ReceiverStream::new(body)), path, codec).await
+        });
+        let opened = settled(|| {
+            let (mut metadata, open) = (MetadataClient::new(channel.clone()), open.clone());
+            async move { metadata.open_session(open).await }
+        });
+        let refused = opened.await.unwrap_err();
+        assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
+        // The call has ended already if the bootstrap was faster than its headers.
+        drop(message.send(open).await);
+        drop(message);
+        let refused = straddling.join_next().await.unwrap().unwrap().unwrap_err();
+        assert_eq!(refused.code(), Code::Unauthenticated, "{refused}");
+    });
 }

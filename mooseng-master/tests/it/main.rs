@@ -4,9 +4,11 @@
 mod authentication;
 mod cache;
 mod cells;
+mod certificates;
 mod cluster;
 mod facade;
 mod failover;
 mod group;
+mod hosting;
 mod recover;
 mod rpc_metrics;

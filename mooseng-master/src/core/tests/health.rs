@@ -1,6 +1,8 @@
 //! Provokes the health conditions and the events that need several masters.
 
 use mooseng_protocol::health::Finding;
+use mooseng_protocol::principal::{Certified, Role};
+use mooseng_protocol::tls;
 
 use super::*;
 use crate::core::testing::{assert_provoked, findings};
@@ -60,11 +62,28 @@ fn faults_of_regions_are_reported() {
 }
 
 #[test]
+fn leader_transfer_and_a_certificate_seen_by_a_follower_are_recorded() {
+    let mut wan = Wan::new(20, 0);
+    wan.cores.iter_mut().for_each(|core| core.enable_authority(&[0; 32]));
+    wan.call(0, &pb::TransferLeaderRequest { master: "m2".into(), dry_run: false }).unwrap();
+    wan.pass(3 * SECOND);
+    let transfers = wan.events(2).into_iter().filter(|it| it.message.contains("transferred to m2"));
+    assert_eq!(transfers.count(), 1);
+    let authority = tls::fingerprint(wan.cores[2].issuer().unwrap().certificate());
+    let mut from = principal(Role::Client);
+    from.credential.certificate =
+        Some(Arc::new(Certified { authority, expires_ns: i64::MAX, ..Default::default() }));
+    wan.cores[2].admitted(framed(9), &from);
+    wan.pass(3 * SECOND);
+    assert!(wan.cores.iter().all(|core| core.state().node_certificates().len() == 1));
+}
+
+#[test]
 fn new_leader_continues_the_event_log() {
     let mut wan = Wan::new(20, 0);
     wan.stamp();
     let before = wan.events(0);
-    assert_eq!(before.last().map(|it| (&*it.kind, &*it.actor)), Some(("admin", "admin")));
+    assert_eq!(before.last().map(|it| (&*it.kind, &*it.actor)), Some(("admin", "admin admin")));
     wan.cut = vec![(0, 1), (0, 2), (1, 0), (2, 0)];
     wan.pass(15 * SECOND);
     wan.cut.clear();

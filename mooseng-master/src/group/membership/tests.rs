@@ -22,7 +22,7 @@ fn only_known_masters_can_report_epoch_or_lost_log() {
         number: 2,
         address: "elsewhere:1".into(),
         epoch: 9,
-        acknowledged: [(CellId::ROOT, Acknowledged { index: 50, term: 9 })].into(),
+        acknowledged: [(CellId::ROOT, Acknowledged { index: 50, term: 9, epoch: 0 })].into(),
         had: [(CellId::ROOT, 40)].into(),
     };
     let mut it = in_group();
@@ -35,7 +35,7 @@ fn only_known_masters_can_report_epoch_or_lost_log() {
     let known = PeerHello { address: "m2:1".into(), ..unknown };
     it.hello_received(&PeerHello {
         epoch: 1,
-        acknowledged: [(CellId::ROOT, Acknowledged { index: 40, term: 9 })].into(),
+        acknowledged: [(CellId::ROOT, Acknowledged { index: 40, term: 9, epoch: 0 })].into(),
         ..known.clone()
     });
     assert!(!it.membership.removed, "it has what it had acknowledged");

@@ -75,7 +75,9 @@ impl Segments {
         disk.sync_dir(&options.dir).map_err(io)?;
         let replay = recover::replay(&*disk, &options.dir, owner)?;
         let mut full: VecDeque<_> = replay.segments.into();
-        let recovered = replay.recovered;
+        let mut recovered = replay.recovered;
+        // The log of a removed cell is empty, and needs no further records.
+        recovered.retain(|_, it| *it != Recovered::default());
         let highest = |cell| replay.highest.get(&cell).copied().unwrap_or(0);
         let kept = |(&cell, it): (&CellId, &Recovered)| {
             let Recovered { hard_state, purged, .. } = *it;
@@ -169,6 +171,26 @@ impl Segments {
             if hard_state.term == before.term { hard_state } else { HardState { vote: 0, ..hard_state } };
         let snapshot = Some((index, term));
         self.append(&[(cell, Persist { number: 0, snapshot, entries: Vec::new(), hard_state })])
+    }
+
+    /// Durably empties a group's log, so that it pins no segment. Its term and vote are kept unless `is_final`.
+    pub fn reset(&mut self, cell: CellId, is_final: bool) -> io::Result<()> {
+        let kept = if is_final { HardState::default() } else { self.hard_state(cell) };
+        let hard_state = HardState { commit: 0, ..kept };
+        self.append(&[(
+            cell,
+            Persist { number: 0, snapshot: Some((0, 0)), entries: Vec::new(), hard_state },
+        )])?;
+        if is_final {
+            self.groups.remove(&cell);
+        }
+        Ok(())
+    }
+
+    /// Returns a group's last durable hard state.
+    #[must_use]
+    pub fn hard_state(&self, cell: CellId) -> HardState {
+        self.groups.get(&cell).copied().unwrap_or_default().hard_state
     }
 
     /// Records that a group no longer needs entries up to `index` (of `term`). This is made durable if it frees a

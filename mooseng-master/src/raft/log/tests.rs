@@ -437,3 +437,25 @@ proptest! {
         prop_assert_eq!(again.entries.len(), recovered.entries.len() + 1);
     }
 }
+
+#[test]
+fn reset_group_pins_no_segment() {
+    for is_final in [false, true] {
+        let (disk, cell) = (disk(), CellId::from_raw(3));
+        let (mut log, _) = open(&disk).unwrap();
+        for index in 1..=20 {
+            let entries = || vec![entry(index, 5, 500)];
+            log.append(&[batch(index, entries()), (cell, persist(index, entries()))]).unwrap();
+        }
+        log.purge(ROOT, 20, 5).unwrap();
+        assert_eq!(log.holders(0).first().map(|holder| holder.0), Some(cell));
+        log.reset(cell, is_final).unwrap();
+        assert_eq!(log.holders(0), []);
+        drop(log);
+        let (log, recovered) = Segments::open(Arc::new(disk.clone()), options()).unwrap();
+        let kept =
+            Recovered { hard_state: HardState { term: 5, vote: 1, commit: 0 }, ..Recovered::default() };
+        assert_eq!(recovered.get(&cell), (!is_final).then_some(&kept));
+        assert_eq!((log.holders(0), recovered[&ROOT].purged), (Vec::new(), (20, 5)));
+    }
+}

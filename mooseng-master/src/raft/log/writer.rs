@@ -15,7 +15,7 @@ use mooseng_types::CellId;
 use mooseng_types::metrics::Histogram;
 
 use super::segments::{Holder, Segments};
-use crate::raft::Persist;
+use crate::raft::{HardState, Persist};
 
 /// The queue length. The core submits one item per turn of its loop, and a turn takes a round trip.
 const QUEUE_MAX: usize = 4096;
@@ -36,6 +36,13 @@ pub enum Work {
         /// Its term.
         term: u64,
     },
+    /// Empty the log of a group that has stopped.
+    Reset {
+        /// Whether its term and vote are dropped too.
+        is_final: bool,
+        /// Called once the reset is durable, and the group's earlier batches have been reported.
+        done: Box<dyn FnOnce() + Send>,
+    },
 }
 
 /// A progress report of the writer.
@@ -53,6 +60,7 @@ impl std::fmt::Debug for Work {
             Self::Append(batch) => f.debug_tuple("Append").field(batch).finish(),
             Self::Install(_, batch) => f.debug_tuple("Install").field(batch).finish_non_exhaustive(),
             Self::Purge { index, term } => f.debug_tuple("Purge").field(index).field(term).finish(),
+            Self::Reset { is_final, .. } => f.debug_tuple("Reset").field(is_final).finish_non_exhaustive(),
         }
     }
 }
@@ -148,6 +156,12 @@ impl DirectWriter<'_> {
 }
 
 impl Log {
+    /// Returns a group's last durable hard state. Waits for a write in progress.
+    #[must_use]
+    pub fn hard_state(&self, cell: CellId) -> HardState {
+        self.segments.lock().unwrap_or_else(PoisonError::into_inner).hard_state(cell)
+    }
+
     /// Returns direct access to the log if the thread is idle and the disk is fast. Only the thread that submits work
     /// may call this.
     #[must_use]
@@ -173,6 +187,7 @@ impl Log {
     fn write_until_closed(&self, work: &Receiver<(CellId, Work)>, done: impl Fn(Written)) -> io::Result<()> {
         let mut batches = Vec::new();
         let mut purge = BTreeMap::new();
+        let mut resets = Vec::new();
         while let Ok(first) = work.recv() {
             let mut segments = self.segments.lock().unwrap_or_else(PoisonError::into_inner);
             let (mut written, mut taken) = (Written::default(), 0);
@@ -191,6 +206,7 @@ impl Log {
                         batches.push((cell, batch));
                     }
                     Work::Purge { index, term } => drop(purge.insert(cell, (index, term))),
+                    Work::Reset { is_final, done } => resets.push((cell, is_final, done)),
                 }
             }
             if !batches.is_empty() {
@@ -202,6 +218,11 @@ impl Log {
             }
             for (cell, (index, term)) in std::mem::take(&mut purge) {
                 segments.purge(cell, index, term)?;
+            }
+            // A group submits nothing after a reset until it is done, so the order is kept.
+            for (cell, is_final, done) in resets.drain(..) {
+                segments.reset(cell, is_final)?;
+                done();
             }
             drop(segments);
             self.waiting.fetch_sub(taken, Ordering::AcqRel);

@@ -26,6 +26,11 @@ impl Node {
         }
     }
 
+    /// Becomes a follower without a leader, in at least this term, to await the snapshot of a force-recovered group.
+    pub fn step_down(&mut self, term: u64) {
+        self.raw.raft.become_follower(term.max(self.term()), raft::INVALID_ID);
+    }
+
     /// Whether an accepted snapshot has yet to be reported in [`Output::install`](super::Output::install).
     #[must_use]
     pub fn has_accepted_snapshot(&self) -> bool {

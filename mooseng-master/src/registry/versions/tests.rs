@@ -164,7 +164,7 @@ fn bootstrap_waits_for_all_initial_masters() {
 }
 
 #[test]
-fn disconnected_chunkserver_limits_bootstrap_version() {
+fn disconnected_chunkserver_delays_bootstrap_without_lowering_its_version() {
     let mut initial_masters = InitialMasters::new([NEW; 3]);
     let row = ServerRow {
         server: ServerId::from_raw(1),
@@ -177,7 +177,9 @@ fn disconnected_chunkserver_limits_bootstrap_version() {
     initial_masters.masters.iter_mut().for_each(|core| core.service.upsert(&row));
     initial_masters.greet();
     initial_masters.pass(BOOTSTRAP);
-    assert_eq!(initial_masters.levels(), [Some(1); 3]);
+    assert_eq!(initial_masters.levels(), [None; 3]);
+    initial_masters.pass(super::BOOTSTRAP_GRACE);
+    assert_eq!(initial_masters.levels(), [Some(2); 3]);
 }
 
 #[test]

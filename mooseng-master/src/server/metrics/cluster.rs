@@ -18,6 +18,9 @@ mooseng_types::define_metrics! {
     INODES = Gauge "mooseng_cluster_inodes" [] "Inodes.";
     SESSIONS = Gauge "mooseng_cluster_sessions" [] "Client sessions.";
     FORMAT = Gauge "mooseng_cluster_format_version" [] "The [format version](upgrading.md#format-versions).";
+    TLS_MODE = Gauge "mooseng_cluster_tls_mode" [mode] "1 for the current mode, `off`, `optional` or `required`, and 0 for the others.";
+    PLAINTEXT = Gauge "mooseng_cluster_plaintext_regions" [] "Regions within which traffic is plaintext by choice.";
+    EXPIRY = Gauge "mooseng_cluster_certificate_expiry_seconds" [kind] "The Unix time at which the issuing `authority` expires, and the first certificate on which a `node` relies.";
     SERVERS = Gauge "mooseng_cluster_chunkservers" [state] "Chunkservers that are `up` or `down`.";
     VOTERS = Gauge "mooseng_raft_voters" [state] "Voting masters that are `up` or `down`.";
     LAG = Gauge "mooseng_raft_follower_lag_entries" [master] "Committed entries that are not known to be on that master's disk.";
@@ -35,12 +38,18 @@ mooseng_types::define_metrics! {
 }
 
 /// Adds the cluster's metrics if the report comes from a leader that may serve reads.
-pub(super) fn export(report: &Report, status: &pb::ClusterStatusReply, samples: &mut Samples) {
-    let Some(chunks) = decode::<pb::ChunkHealthReply>(report.chunks.as_deref()) else { return };
+pub(super) fn export(
+    report: &Report,
+    mut status: pb::ClusterStatusReply,
+    map: &pb::CellMap,
+    samples: &mut Samples,
+) {
+    let Some(mut chunks) = decode::<pb::ChunkHealthReply>(report.chunks.as_deref()) else { return };
     let classes = decode::<pb::ListClassesReply>(report.classes.as_deref());
     let regions = decode::<pb::RegionsReply>(report.regions.as_deref());
     let findings = health::findings(&health::Replies {
-        status,
+        status: &status,
+        cells: Some(map),
         chunks: Some(&chunks),
         classes: classes.as_ref(),
         regions: regions.as_ref(),
@@ -52,8 +61,10 @@ pub(super) fn export(report: &Report, status: &pb::ClusterStatusReply, samples: 
             samples.set(&HEALTH, &[condition.id, severity.name()], found.count());
         }
     }
-    export_totals(status, samples);
-    export_nodes(status, samples);
+    health::add_reports(map, &mut status, Some(&mut chunks));
+    export_totals(&status, samples);
+    export_nodes(&status, samples);
+    export_security(&status.security.unwrap_or_default(), samples);
     export_chunks(&chunks, samples);
     if let Some(regions) = regions.filter(|it| !it.regions.is_empty()) {
         export_regions(&regions, samples);
@@ -86,6 +97,22 @@ fn export_nodes(status: &pb::ClusterStatusReply, samples: &mut Samples) {
     }
     for master in status.masters.iter().filter(|master| master.role != "leader") {
         samples.set(&LAG, &[&master.name], master.commit_index.saturating_sub(master.applied_index));
+    }
+}
+
+fn export_security(security: &pb::SecuritySummary, samples: &mut Samples) {
+    for (name, mode) in
+        [("off", pb::TlsMode::Off), ("optional", pb::TlsMode::Optional), ("required", pb::TlsMode::Required)]
+    {
+        samples.set(&TLS_MODE, &[name], mode == security.mode());
+    }
+    samples.set(&PLAINTEXT, &[], security.plaintext_regions.len());
+    for (kind, expires_ns) in
+        [("authority", security.authority_expires_ns), ("node", security.first_expiry_ns)]
+    {
+        if let Some(seconds) = expires_ns.and_then(|ns| u64::try_from(ns / 1_000_000_000).ok()) {
+            samples.set(&EXPIRY, &[kind], seconds);
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::ServerId;
 
 use super::health::led;
-use crate::group::{Groups, Now};
+use crate::group::{Group, Now};
 use crate::repair::{Fill, Fills};
 use crate::service::Service;
 use crate::service::dispatch::{Action, respond};
@@ -13,21 +13,17 @@ use crate::service::dispatch::{Action, respond};
 /// Returns the current utilization, and the projected one for the requested threshold.
 pub(crate) fn status(
     service: &Service,
-    groups: &Groups,
+    group: &Group,
     now: Now,
     it: &pb::BalanceStatusRequest,
 ) -> Result<Action, CallError> {
-    let tuning = groups.root().state().tuning(service.config.repair.tuning);
+    let tuning = group.state().tuning(service.config.repair.tuning);
     let percent = if it.percent == 0 { tuning.balance_percent } else { it.percent.min(100) };
     let mut reply = pb::BalanceStatusReply { on: tuning.balance, percent, ..Default::default() };
-    let mut fills = None;
-    for (_, cell) in led(service, groups, now.mono)? {
-        reply.under_way += cell.ledger.transfers.len() as u64;
-        reply.waits |= cell.ledger.needs_repair();
-        // All cells see the same servers.
-        fills.get_or_insert_with(|| Fills::of(&service.registry, &cell.ledger.availabilities));
-    }
-    let fills = fills.unwrap_or_default();
+    let cell = led(service, group, now.mono)?;
+    reply.under_way = cell.ledger.transfers.len() as u64;
+    reply.waits = cell.ledger.needs_repair();
+    let fills = Fills::of(group.state(), &service.registry, &cell.ledger.availabilities);
     let after = fills.balanced(percent);
     let status = |((server, now), (_, after)): ((ServerId, Fill), (_, Fill))| {
         let name = service.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();

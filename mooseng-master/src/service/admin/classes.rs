@@ -9,7 +9,7 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CLASSES_MAX, ClassId, ClassName, ClassState, FormatVersion, InodeId, StorageClass};
 
-use crate::group::Group;
+use crate::group::{Group, Groups};
 use crate::multiregion::placement::protection::check_goal;
 use crate::multiregion::placement::{Fit, Placed};
 use crate::service::Service;
@@ -19,6 +19,26 @@ use crate::service::metadata::changes::place;
 /// Replies to a storage class request, or returns the command to propose. Only the leader knows which servers are up.
 pub(crate) fn dispatch(
     service: &Service,
+    groups: &Groups,
+    now: Duration,
+    kind: u16,
+    body: Bytes,
+) -> Result<Action, CallError> {
+    let group = groups.root();
+    group.must_serve_reads(now)?;
+    require_version(group.state(), FormatVersion::CLASSES, "storage classes")?;
+    match kind {
+        pb::ListClassesRequest::KIND => list(service, groups, now, &decode(body)?),
+        pb::PutClassRequest::KIND => put(service, group, now, &decode(body)?),
+        pb::ImportClassesRequest::KIND => import(service, group, now, &decode(body)?),
+        pb::RemoveClassRequest::KIND => remove(service, groups, now, &decode(body)?),
+        kind => rejected(format!("a master does not serve {kind:#x}")),
+    }
+}
+
+/// Like [`dispatch`], for the requests about the classes of a cell's objects.
+pub(crate) fn dispatch_for_objects(
+    service: &Service,
     group: &Group,
     now: Duration,
     kind: u16,
@@ -27,10 +47,6 @@ pub(crate) fn dispatch(
     group.must_serve_reads(now)?;
     require_version(group.state(), FormatVersion::CLASSES, "storage classes")?;
     match kind {
-        pb::ListClassesRequest::KIND => list(service, group.state(), now, &decode(body)?),
-        pb::PutClassRequest::KIND => put(service, group, now, &decode(body)?),
-        pb::ImportClassesRequest::KIND => import(service, group, now, &decode(body)?),
-        pb::RemoveClassRequest::KIND => remove(group, &decode(body)?),
         pb::SetClassRequest::KIND => set(group, decode(body)?),
         pb::ExplainClassRequest::KIND => explain(service, group.state(), now, &decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
@@ -39,12 +55,24 @@ pub(crate) fn dispatch(
 
 fn list(
     service: &Service,
-    state: &MetaState,
+    groups: &Groups,
     now: Duration,
     it: &pb::ListClassesRequest,
 ) -> Result<Action, CallError> {
+    let state = groups.root().state();
     let classes = if it.name.is_empty() { state.classes() } else { vec![find(state, &it.name)?] };
-    let status = |(id, class): &(ClassId, StorageClass)| status(service, state, now, Some(*id), class);
+    let status = |(id, class): &(ClassId, StorageClass)| {
+        let mut status = status(service, state, now, Some(*id), class);
+        // The last reports suffice for display.
+        let cells = state
+            .cell_map()
+            .cells
+            .keys()
+            .filter_map(|cell| groups.reports().latest(*cell)?.dependencies.as_ref());
+        let counts = cells.filter_map(|it| it.class_objects.get(id).copied());
+        status.objects = status.objects.map(|own| counts.fold(own, u64::saturating_add));
+        status
+    };
     respond(&pb::ListClassesReply { classes: classes.iter().map(status).collect() })
 }
 
@@ -167,9 +195,21 @@ pub(crate) fn put_reply(
     Ok(pb::PutClassReply { class: Some(status(service, group.state(), now, Some(id), &class)) })
 }
 
-fn remove(group: &Group, it: &pb::RemoveClassRequest) -> Result<Action, CallError> {
+fn remove(
+    service: &Service,
+    groups: &Groups,
+    now: Duration,
+    it: &pb::RemoveClassRequest,
+) -> Result<Action, CallError> {
+    let group = groups.root();
     let (id, class) = find(group.state(), &it.name)?;
-    match group.state().objects_of(id) {
+    let in_cells = |own: u64| {
+        let others = service.objects_in_cells(groups, id, now);
+        others
+            .map(|others| others.saturating_add(own))
+            .map_err(|unknown| unknown.error(&format!("whether class {} is in use", class.name)))
+    };
+    match group.state().objects_of(id).map(in_cells).transpose()? {
         None => rejected(format!("class {} stays: it is the default class", class.name)),
         Some(objects) if objects > 0 => rejected(format!(
             "{objects} objects have class {}: give them another with `mooseng file class --set` first",
@@ -184,10 +224,13 @@ fn remove(group: &Group, it: &pb::RemoveClassRequest) -> Result<Action, CallErro
 fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
     at_most(it.inodes.len(), SET_CLASS_MAX, "inodes")?;
     let (id, class) = find(group.state(), &it.name)?;
-    must_survive_regions(group.state(), &class)?;
+    // Other cells confine the goals to their own region.
+    if group.cell() == mooseng_types::CellId::ROOT {
+        must_survive_regions(group.state(), &class)?;
+    }
     let inodes: Vec<InodeId> = it.inodes.into_iter().map(InodeId::from_raw).collect();
     if let Some(other) = inodes.iter().find(|inode| inode.cell() != group.cell()) {
-        return rejected(format!("{other} is in {}, which has no classes yet", other.cell()));
+        return rejected(format!("{other} is in {}: select that cell with --cell", other.cell()));
     }
     if it.dry_run {
         let differs = |inode: &&InodeId| group.state().class_of(**inode).is_ok_and(|class| class != id);

@@ -6,54 +6,42 @@ use std::time::Duration;
 use mooseng_meta::{ChunkRow, SessionRow};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkId, ChunkIndex, InodeId, ServerId};
+use mooseng_types::{ChunkId, ChunkIndex, InodeId, ServerId};
 
-use crate::group::{Group, Groups, Now, Unready};
+use crate::group::{Group, Now, Unready};
 use crate::registry::Registry;
 use crate::repair::{ChunkState, Condition, CopyState, Inspector, Tally, assess, assess_shards};
-use crate::service::dispatch::{Action, respond};
+use crate::service::dispatch::{Action, rejected, respond};
 use crate::service::{CellState, Service};
 
 /// The maximum number of chunks in one reply.
 const LIST_MAX: u32 = 1000;
 
-/// Returns the cells that this master leads, which include the root cell.
-pub(crate) fn led<'a>(
-    service: &'a Service,
-    groups: &'a Groups,
-    now: Duration,
-) -> Result<impl Iterator<Item = (&'a Group, &'a CellState)>, Unready> {
-    groups.root().must_serve_reads(now)?;
-    let cell = |group: &'a Group| Some((group, service.cells.get(&group.cell()).filter(|cell| cell.leads)?));
-    Ok(groups.iter().filter_map(cell))
+/// Returns the state of a group's cell, if this master may serve reads of it.
+pub(crate) fn led<'a>(service: &'a Service, group: &Group, now: Duration) -> Result<&'a CellState, Unready> {
+    group.must_serve_reads(now)?;
+    service.cells.get(&group.cell()).filter(|cell| cell.leads).ok_or(Unready::NoMajority)
 }
 
-/// Returns health totals over all chunks.
-pub(crate) fn chunk_health(service: &Service, groups: &Groups, now: Duration) -> Result<Action, CallError> {
-    let mut matrix: BTreeMap<(u8, u8), u64> = BTreeMap::new();
-    let mut conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, 0)));
+/// Returns health totals over a cell's chunks.
+pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> Result<Action, CallError> {
     // A new leader, or one to which a server has returned, lacks the copies that have not been reported yet.
     let all_up = service.registry.iter().all(|(_, server)| server.is_up(now));
     let provisional = all_up && service.registry.iter().any(|(_, server)| !server.reported);
-    let mut reply = pb::ChunkHealthReply { complete: true, provisional, ..Default::default() };
-    for (group, cell) in led(service, groups, now)? {
-        reply.lost_and_found += group.state().lost_and_found_entries();
-        let losses =
-            |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
-        reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|it| it.count > 0));
-        let ledger = &cell.ledger;
-        for (place, chunks) in ledger.matrix() {
-            *matrix.entry(place).or_default() += chunks;
-        }
-        for (condition, chunks) in &mut conditions {
-            *chunks += ledger.count(*condition);
-        }
-        reply.unknown += ledger.unknown();
-        reply.todo += ledger.todo_len() as u64;
-        reply.complete &= ledger.is_complete();
-        reply.provisional |= all_up && (ledger.is_sweeping_a_server() || ledger.availabilities.away() > 0);
-        reply.marked += ledger.marked_len() as u64;
-    }
+    let mut reply = pb::ChunkHealthReply { provisional, ..Default::default() };
+    let cell = led(service, group, now)?;
+    reply.lost_and_found = group.state().lost_and_found_entries();
+    let losses =
+        |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
+    reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|it| it.count > 0));
+    let ledger = &cell.ledger;
+    let matrix: BTreeMap<(u8, u8), u64> = ledger.matrix().collect();
+    let conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, ledger.count(condition))));
+    reply.unknown = ledger.unknown();
+    reply.todo = ledger.todo_len() as u64;
+    reply.complete = ledger.is_complete();
+    reply.provisional |= all_up && (ledger.is_sweeping_a_server() || ledger.availabilities.away() > 0);
+    reply.marked = ledger.marked_len() as u64;
     let count = |((wanted, live), chunks): ((u8, u8), u64)| pb::ChunkCount {
         wanted: wanted.into(),
         live: live.into(),
@@ -68,7 +56,7 @@ pub(crate) fn chunk_health(service: &Service, groups: &Groups, now: Duration) ->
 /// Lists the chunks in a condition, or a single chunk, each with its copies.
 pub(crate) fn list_chunks(
     service: &Service,
-    groups: &Groups,
+    group: &Group,
     now: Now,
     it: &pb::ListChunksRequest,
 ) -> Result<Action, CallError> {
@@ -76,27 +64,20 @@ pub(crate) fn list_chunks(
     let condition = Condition::ALL.into_iter().find(|&condition| named(condition) == it.condition());
     let condition = condition.ok_or_else(|| CallError::Rejected { message: "no such condition".into() })?;
     let (only, after) = (ChunkId::from_raw(it.only), ChunkId::from_raw(it.after));
-    let (mut chunks, mut named) = (Vec::new(), 0);
-    // Cells are iterated in the order of their chunk ids.
-    for (group, cell) in led(service, groups, now.mono)? {
-        let wanted: Vec<ChunkId> = match () {
-            () if it.only != 0 => (only.cell() == group.cell()).then_some(only).into_iter().collect(),
-            () if it.inode != 0 => match InodeId::from_raw(it.inode) {
-                inode if inode.cell() == group.cell() => {
-                    group.state().chunks_of(inode, ChunkIndex::from_raw(it.from_index), limit)?
-                }
-                _ => Vec::new(),
-            },
-            () => cell.ledger.by_condition(condition, Some(after)).take(limit - named).collect(),
-        };
-        named += wanted.len();
-        let status = |chunk| status(group, &service.registry, cell, now, chunk);
-        chunks.extend(wanted.into_iter().filter_map(status));
-    }
+    let (cell, inode) = (led(service, group, now.mono)?, InodeId::from_raw(it.inode));
+    let elsewhere = |cell| rejected(format!("it is in {cell}: select that cell with --cell"));
+    let wanted: Vec<ChunkId> = match () {
+        () if it.only != 0 && only.cell() != group.cell() => return elsewhere(only.cell()),
+        () if it.only != 0 => vec![only],
+        () if it.inode != 0 && inode.cell() != group.cell() => return elsewhere(inode.cell()),
+        () if it.inode != 0 => group.state().chunks_of(inode, ChunkIndex::from_raw(it.from_index), limit)?,
+        () => cell.ledger.by_condition(condition, Some(after)).take(limit).collect(),
+    };
+    let named = wanted.len();
+    let chunks: Vec<_> =
+        wanted.into_iter().filter_map(|chunk| status(group, &service.registry, cell, now, chunk)).collect();
     if it.only != 0 && chunks.is_empty() {
-        let why = if only.cell() == CellId::ROOT { "" } else { ", or its cell has another leader" };
-        let message = format!("no file has {only}{why}");
-        return Err(CallError::Rejected { message });
+        return rejected(format!("no file has {only}"));
     }
     // Some chunks may have been deleted since they were listed. The caller resumes after the last one returned.
     respond(&pb::ListChunksReply { end: it.only != 0 || named < limit || chunks.is_empty(), chunks })
@@ -163,7 +144,7 @@ fn described(chunk: ChunkId, row: &ChunkRow, tally: Option<Tally>) -> pb::ChunkS
     pb::ChunkStatus {
         chunk: chunk.raw(),
         inode: row.inode.raw(),
-        index: row.index.raw(),
+        index: if row.is_detached() { 0 } else { row.index.raw() },
         live: tally.map_or(0, |tally| tally.live.into()),
         version: row.committed.raw(),
         conditions: tally

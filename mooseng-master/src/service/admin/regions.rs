@@ -66,6 +66,7 @@ fn change(
             let notes = layout::describe(&old.layout, &layout);
             let new = old.configured(layout.clone(), group.state().totals().chunks > 0);
             check_classes(group.state(), &new)?;
+            check_cells(group.state(), &new)?;
             (RegionCommand::Configure { generation, layout }, new, notes)
         }
         _ => return rejected("a failover or failback cannot be combined with another change".into()),
@@ -109,6 +110,17 @@ fn check_classes(state: &MetaState, new: &Regions) -> Result<(), CallError> {
     Ok(())
 }
 
+/// Refuses regions that no longer include the one in which a cell keeps its chunks.
+fn check_cells(state: &MetaState, new: &Regions) -> Result<(), CallError> {
+    let mut cells = state.cell_map().cells.values();
+    match cells.find(|cell| !cell.region.is_empty() && !new.layout.holds_data(&cell.region)) {
+        Some(cell) => {
+            rejected(format!("cell {} is in region {}: remove the cell first", cell.id.raw(), cell.region))
+        }
+        None => Ok(()),
+    }
+}
+
 fn read_change(it: &pb::ChangeRegionsRequest) -> Result<Change, BadMessage> {
     at_most(it.add.len(), 2 * REGIONS_MAX, "add")?;
     at_most(it.remove.len(), 2 * REGIONS_MAX, "remove")?;
@@ -140,7 +152,7 @@ pub(crate) fn not_applied(error: FsError) -> CallError {
 }
 
 /// Returns the region of a master: the one that it states now, or else the recorded one.
-fn region_of<'a>(group: &'a Group, member: &Member, now: Duration) -> &'a str {
+pub(super) fn region_of<'a>(group: &'a Group, member: &Member, now: Duration) -> &'a str {
     let number = member.id.number();
     group.region_manager().stated_region(number, now).unwrap_or(group.state().regions().of_master(number))
 }

@@ -6,7 +6,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ServerId};
 use prost::Message as _;
 
-use crate::group::{Groups, Now};
+use crate::group::{Group, Now};
 use crate::registry::Registry;
 use crate::repair::{ChunkState, ChunkView, CopyState, Inspector, ShardView};
 use crate::service::dispatch::{Action, rejected, require_version, respond};
@@ -38,14 +38,14 @@ pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: pb:
 /// is lost.
 pub(crate) fn accept(
     service: &mut Service,
-    groups: &Groups,
+    group: &Group,
     now: Now,
     it: &pb::RescueChunkRequest,
 ) -> Result<Action, CallError> {
     let chunk = ChunkId::from_raw(it.chunk);
-    let Some(group) = groups.iter().find(|group| group.cell() == chunk.cell()) else {
-        return rejected(format!("this master does not host the cell of {chunk}"));
-    };
+    if chunk.cell() != group.cell() {
+        return rejected(format!("{chunk} is in {}: select that cell with --cell", chunk.cell()));
+    }
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::CLASSES, "chunk repairs")?;
     let Some(cell) = service.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) else {
@@ -68,13 +68,13 @@ pub(crate) fn accept(
     let version = state.version().map_or(0, |version| version.raw());
     let in_doubt = matches!(state, CopyState::InDoubt { .. });
     let reply = pb::RescueChunkReply { server: server.raw(), version, in_doubt };
-    if it.dry_run || groups.root().must_take_changes().is_err() {
+    if it.dry_run {
         return respond(&reply);
     }
     let message =
         format!("version {version} of {chunk} on {} was accepted for lack of a good copy", name(server));
     let event = audit::event("admin", &chunk.to_string(), &message);
-    Ok(audit::reply_after(groups.root(), event, reply.encode_to_vec()))
+    Ok(audit::reply_after(group, event, reply.encode_to_vec()))
 }
 
 /// Chooses the most complete copy. A copy in doubt has all synced data, and the first such copy is the one that readers

@@ -1,11 +1,13 @@
 //! Chunkserver administration: draining, maintenance mode and removal.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use mooseng_meta::{ClusterCommand, Command, ServerMode};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CHUNK_SIZE, ClassState, FormatVersion, ServerId, TimeNs};
+use mooseng_types::{CHUNK_SIZE, CellId, ClassId, ClassState, FormatVersion, ServerId, TimeNs};
 
 use crate::group::{Groups, Now};
 use crate::multiregion::placement::Fit;
@@ -51,7 +53,7 @@ fn set_mode(
             return rejected("maintenance lasts from a second to 30 days".into());
         }
     };
-    if mode == ServerMode::Draining && known.is_up(now.mono) && !known.reported {
+    if mode == ServerMode::Draining && known.is_up(now.mono) && !known.has_reported(CellId::ROOT) {
         let message = format!("{} has not reported its copies to this master yet", known.name);
         return Err(CallError::Unavailable { message });
     }
@@ -65,9 +67,50 @@ fn set_mode(
         ));
     }
     if it.dry_run {
-        return respond(&pb::SetServerModeReply { copies: known.copies.len() as u64, warnings });
+        return respond(&pb::SetServerModeReply { copies: copies_on(groups, known), warnings });
     }
     propose(groups, ClusterCommand::SetServerMode { server, mode })
+}
+
+/// Returns the number of a server's copies. The registry lists only those of the cells that this master leads.
+fn copies_on(groups: &Groups, known: &KnownServer) -> u64 {
+    if groups.root().state().cell_map().is_empty() {
+        return known.copies.len() as u64;
+    }
+    known.disks.iter().map(|disk| disk.copies).fold(0, u64::saturating_add)
+}
+
+/// Returns the reasons why other cells could not meet their goals without a server.
+fn cells_that_need(
+    service: &Service,
+    groups: &Groups,
+    now: Duration,
+    (server, known): (ServerId, &KnownServer),
+) -> Vec<String> {
+    let (state, region) = (groups.root().state(), known.place.region.as_str());
+    let mut found = Vec::new();
+    for cell in state.cell_map().cells.values().filter(|cell| cell.region.is_empty() || cell.region == region)
+    {
+        let report = groups.reports().fresh(cell.id, now).and_then(|report| report.dependencies.as_ref());
+        let Some(report) = report else {
+            found.push(format!("cell {} may need it, and does not report", cell.id.raw()));
+            continue;
+        };
+        let mut all = service.registry.candidates(now, &[]);
+        all.retain(|it| cell.region.is_empty() || it.region == region);
+        let others: Vec<_> = all.iter().filter(|it| it.server != server).copied().collect();
+        let in_use = [ClassId::from_raw(0)].into_iter().chain(report.class_objects.keys().copied());
+        for class in in_use.filter_map(|id| state.class(id)) {
+            let goal =
+                if cell.region.is_empty() { class.keep.clone() } else { class.keep.clone().within(region) };
+            let (before, after) =
+                (Fit::of(&goal, class.strictness, &all), Fit::of(&goal, class.strictness, &others));
+            if (before.is_met() && !after.is_met()) || (before.placed > 0 && after.placed == 0) {
+                found.push(format!("class {} ({goal}) needs it in cell {}", class.name, cell.id.raw()));
+            }
+        }
+    }
+    found
 }
 
 /// Returns the reasons why a server's copies cannot be moved elsewhere.
@@ -85,8 +128,9 @@ fn blocking_lease(service: &Service, groups: &Groups, now: Now, server: ServerId
         }
     }
     let Some(known) = service.registry.get(server) else { return found };
+    found.extend(cells_that_need(service, groups, now.mono, (server, known)));
     // Other data on its disks is not moved.
-    let most = (known.copies.len() as u64).saturating_mul(CHUNK_SIZE);
+    let most = copies_on(groups, known).saturating_mul(CHUNK_SIZE);
     let used = known.total_bytes().saturating_sub(known.free_bytes()).min(most);
     let free_space = others.iter().map(|other| other.free_bytes).fold(0, u64::saturating_add);
     if used > free_space {
@@ -111,26 +155,42 @@ fn forget(
     if known.is_up(now.mono) {
         return rejected(format!("{name} is up: stop it first"));
     }
-    match is_empty(service, groups, server) {
+    if !groups.root().state().cell_map().is_empty() && known.mode != ServerMode::Draining {
+        return rejected(format!(
+            "other cells may still place copies on {name}: drain it first: mooseng server drain {name}"
+        ));
+    }
+    if let Some(unknown) = service.dependents(groups, now.mono).find_map(Result::err) {
+        return Err(unknown.error(&format!("whether {name} is empty")));
+    }
+    match is_empty(service, groups, server, now.mono) {
         Some(true) => propose(groups, ClusterCommand::ForgetServer { server }),
         Some(false) => rejected(format!(
             "chunks count copies that only {name} may have: bring it back, or wait until they are re-replicated: mooseng chunk matrix"
         )),
         None => rejected(format!(
-            "this master cannot list the copies on {name}: another master leads a cell, or the server-to-chunk index is incomplete; retry later"
+            "this master cannot list the copies on {name}: the server-to-chunk index is incomplete; retry later"
         )),
     }
 }
 
-/// Whether no chunk counts a copy on this server; `None` if this master cannot determine that.
-pub(crate) fn is_empty(service: &Service, groups: &Groups, server: ServerId) -> Option<bool> {
-    for group in groups.iter() {
+/// Whether no chunk of any cell counts a copy on this server; `None` if this master cannot determine that. Other cells
+/// tell only for a draining server, since their answer for any other could be outdated at once.
+pub(crate) fn is_empty(service: &Service, groups: &Groups, server: ServerId, now: Duration) -> Option<bool> {
+    let map = groups.root().state().cell_map();
+    // The groups of the setting `cells` are not in the map.
+    for group in
+        groups.iter().filter(|group| map.cell(group.cell()).is_none() && !map.was_removed(group.cell()))
+    {
         service.cells.get(&group.cell()).filter(|cell| cell.leads)?;
         if !group.state().replicas_on(server, None, 1)?.is_empty() {
             return Some(false);
         }
     }
-    Some(true)
+    service.registry.get(server).filter(|known| map.is_empty() || known.mode == ServerMode::Draining)?;
+    service
+        .dependents(groups, now)
+        .try_fold(true, |is_empty, dependent| Some(is_empty && dependent.ok()?.1.drained.contains(&server)))
 }
 
 fn find(service: &Service, raw: u32) -> Result<(ServerId, &KnownServer), CallError> {

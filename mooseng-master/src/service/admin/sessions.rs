@@ -9,7 +9,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::InodeId;
 
 use super::health::led;
-use crate::group::Groups;
+use crate::group::Group;
 use crate::registry::sessions::display_name;
 use crate::service::dispatch::{Action, respond};
 use crate::service::{CellState, Service};
@@ -17,23 +17,22 @@ use crate::service::{CellState, Service};
 /// The maximum number of sessions in one reply, and of inodes and write leases per session.
 const LIST_MAX: usize = 1000;
 
-/// Returns a page of the sessions of the cells that this master leads.
+/// Returns a page of a cell's sessions.
 pub(crate) fn list(
     service: &Service,
-    groups: &Groups,
+    group: &Group,
     now: Duration,
     it: &pb::ListSessionsRequest,
 ) -> Result<Action, CallError> {
     let is_wanted =
         |row: &SessionRow| row.session.raw() > it.after && (it.only == 0 || row.session.raw() == it.only);
     let mut sessions = Vec::new();
-    for (group, cell) in led(service, groups, now)? {
-        let delegations = cell.leases.delegations_by_session(now);
-        for row in group.state().sessions().into_iter().filter(is_wanted).take(LIST_MAX - sessions.len()) {
-            let delegations = delegations.get(&row.session).copied().unwrap_or(0);
-            let status = status(service, (group.state(), cell), now, row, it.only != 0);
-            sessions.push(pb::SessionStatus { delegations, ..status });
-        }
+    let cell = led(service, group, now)?;
+    let delegations = cell.leases.delegations_by_session(now);
+    for row in group.state().sessions().into_iter().filter(is_wanted).take(LIST_MAX) {
+        let delegations = delegations.get(&row.session).copied().unwrap_or(0);
+        let status = status(service, (group.state(), cell), now, row, it.only != 0);
+        sessions.push(pb::SessionStatus { delegations, ..status });
     }
     respond(&pb::ListSessionsReply { end: sessions.len() < LIST_MAX, sessions })
 }

@@ -5,9 +5,14 @@ use mooseng_protocol::pb;
 use mooseng_types::{ChunkVersion, Code, ReplicaId, SessionId};
 
 use crate::group::Now;
+use crate::multiregion::extent_source::{ExtentSource, Patch, SourceReplicas};
 use crate::service::Service;
 use crate::service::admin::rescue;
-use crate::worker::{Fetch, ServerCommand, Source};
+use crate::worker::{CloneChunk, Fetch, ServerCommand, Source};
+
+fn part_source((address, index): (String, u8)) -> pb::PartSource {
+    pb::PartSource { address, index: index.into() }
+}
 
 impl Service {
     pub(crate) fn send_command(&mut self, now: Now, command: ServerCommand) {
@@ -22,6 +27,10 @@ impl Service {
             }
             ServerCommand::Fetch(_, fetch) => {
                 let copy = rescue::with_spare_sources(&self.registry, now, self.copy_command(now, fetch));
+                self.out.push(conn, &copy);
+            }
+            ServerCommand::Clone(_, clone) => {
+                let copy = self.clone_command(now, clone);
                 self.out.push(conn, &copy);
             }
             ServerCommand::Reconcile(_, replica, version) => {
@@ -41,6 +50,46 @@ impl Service {
                 let copies = copies.into_iter().map(condemned).collect();
                 self.out.push(conn, &pb::QuarantineChunks { copies, keep_s });
             }
+        }
+    }
+
+    fn clone_command(&self, now: Now, clone: CloneChunk) -> pb::CopyChunk {
+        let ExtentSource { chunk, version, length, replicas } = clone.source;
+        let mut command = pb::CopyChunk {
+            chunk: clone.chunk.raw(),
+            version: clone.version.raw(),
+            awaited: clone.awaited,
+            source_chunk: chunk.raw(),
+            made_of: version.raw(),
+            length,
+            token: self.tokens.for_reading(now, SessionId::from_raw(0), chunk, version),
+            is_import: clone.import_rate.is_some(),
+            bytes_per_s: clone.import_rate.unwrap_or(0),
+            ..Default::default()
+        };
+        match replicas {
+            SourceReplicas::Copies(addresses) => {
+                let mut addresses = addresses.into_iter();
+                command.source = addresses.next().unwrap_or_default();
+                command.fallbacks = addresses.collect();
+            }
+            SourceReplicas::Shards { code, shards, patch } => {
+                (command.data_parts, command.parity_parts) = (code.data().into(), code.parity().into());
+                command.parts = shards.into_iter().map(part_source).collect();
+                command.patch = patch.map(|patch| self.patch_source(now, patch));
+            }
+        }
+        command
+    }
+
+    fn patch_source(&self, now: Now, patch: Patch) -> pb::PatchSource {
+        pb::PatchSource {
+            addresses: patch.addresses,
+            chunk: patch.chunk.raw(),
+            version: patch.version.raw(),
+            token: self.tokens.for_reading(now, SessionId::from_raw(0), patch.chunk, patch.version),
+            patched: ranges_to_wire(&patch.patched),
+            below_length: patch.below_length,
         }
     }
 
@@ -64,6 +113,9 @@ impl Service {
         };
         match source {
             Source::Same(source) => pb::CopyChunk { source, token: token(version), ..command },
+            Source::Staged { address, length } => {
+                pb::CopyChunk { source: address, length, is_import: true, token: token(version), ..command }
+            }
             Source::Copy { address, version, code, length_bytes } => pb::CopyChunk {
                 source: address,
                 length: u32::try_from(length_bytes).unwrap_or(u32::MAX),
@@ -76,17 +128,9 @@ impl Service {
                     token: self.tokens.for_delivering(now, replica, version),
                 };
                 let others = others.into_iter().map(other).collect();
-                let shard = |(address, index): (String, u8)| pb::PartSource { address, index: index.into() };
-                let patch = patch.map(|patch| pb::PatchSource {
-                    addresses: patch.addresses,
-                    chunk: patch.chunk.raw(),
-                    version: patch.version.raw(),
-                    token: self.tokens.for_reading(now, SessionId::from_raw(0), patch.chunk, patch.version),
-                    patched: ranges_to_wire(&patch.patched),
-                    below_length: patch.below_length,
-                });
+                let patch = patch.map(|patch| self.patch_source(now, patch));
                 pb::CopyChunk {
-                    parts: shards.into_iter().map(shard).collect(),
+                    parts: shards.into_iter().map(part_source).collect(),
                     patch,
                     others,
                     ..made(made_of, code)

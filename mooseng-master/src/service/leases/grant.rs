@@ -3,10 +3,16 @@
 use std::time::Duration;
 
 use mooseng_meta::MetaState;
-use mooseng_types::{Attr, FileKind, FormatVersion};
+use mooseng_types::{Attr, FileKind, FormatVersion, InodeFlags, InodeId};
 
 use crate::lease::{Creation, CreatorRights, EntryChange, Rights};
 use crate::service::Service;
+
+/// Whether a directory leads to a cell. It is not delegated, because the masters may refuse changes of its entries.
+fn is_pinned(state: &MetaState, directory: InodeId) -> bool {
+    !state.cell_map().is_empty()
+        && state.getattr(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED))
+}
 
 impl Service {
     /// Grants the creator of an object its rights on the object and on the parent directory.
@@ -19,7 +25,8 @@ impl Service {
     ) -> CreatorRights {
         let wants = creation.wants_content || creation.wants_entries;
         let has_space = wants && self.may_delegate(state, creation.session, creation.parent, now);
-        let is_parent_quiet = !self.pending.is_changed_by_other(creation.parent, creation.session);
+        let is_parent_free = !self.pending.is_changed_by_other(creation.parent, creation.session)
+            && !is_pinned(state, creation.parent);
         let leases = &mut self.cell(state.cell()).leases;
         if !leases.grant(creation.session, attr.inode, now) {
             return CreatorRights::default();
@@ -36,17 +43,21 @@ impl Service {
             _ => Rights::NONE,
         };
         let object = Rights::CACHE | leases.delegate(creation.session, attr.inode, wanted, now);
-        let parent = leases.delegate(creation.session, creation.parent, entries.when(is_parent_quiet), now);
+        let parent = leases.delegate(creation.session, creation.parent, entries.when(is_parent_free), now);
         CreatorRights { object, parent }
     }
 
     /// Handles a change of entries. Returns whether all these directories are delegated to the session.
     pub(crate) fn delegate_entries(&mut self, state: &MetaState, now: Duration, names: &EntryChange) -> bool {
+        if state.is_read_only() {
+            return false;
+        }
         let right = Rights::BUFFER_ENTRIES;
         names.delegate_to.filter(|_| state.format_version() >= FormatVersion::DELEGATED_OPS).is_some_and(
             |session| {
                 names.directories.iter().all(|directory| {
                     !self.pending.is_changed_by_other(*directory, session)
+                        && !is_pinned(state, *directory)
                         && self.may_delegate(state, session, *directory, now)
                         && self.cell(state.cell()).leases.delegate(session, *directory, right, now) == right
                 })

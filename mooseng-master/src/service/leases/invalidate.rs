@@ -13,6 +13,7 @@ use mooseng_types::{CellId, InodeId, SessionId};
 use crate::conn::ConnId;
 use crate::group::Groups;
 use crate::lease::{InvalidationBatch, WaitingReply, Waits};
+use crate::registry::sessions::export_of;
 use crate::service::dispatch::{Action, at_most, respond};
 use crate::service::metadata::changes;
 use crate::service::{CellState, Service};
@@ -76,10 +77,13 @@ impl Service {
         cell.mark_unresponsive();
         for (conn, invalidation) in due {
             let InvalidationBatch { session, epoch, number, inodes, changed } = invalidation;
-            let changed = changed.into_iter().map(|(directory, names)| pb::ChangedNames {
-                directory: directory.raw(),
-                names: names.into_iter().map(|name| name.into_bytes().into()).collect(),
-            });
+            // The directory may have left the session's export, so its names are not sent.
+            let is_confined = cell.sessions.client(session).is_some_and(|it| export_of(&it).is_some());
+            let changed =
+                changed.into_iter().filter(|_| !is_confined).map(|(directory, names)| pb::ChangedNames {
+                    directory: directory.raw(),
+                    names: names.into_iter().map(|name| name.into_bytes().into()).collect(),
+                });
             let inodes = inodes.iter().map(|inode| inode.raw()).collect();
             self.out.push(
                 conn,

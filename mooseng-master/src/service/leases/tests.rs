@@ -234,6 +234,26 @@ fn delegated_operation_skips_invalidation_wait() {
 }
 
 #[test]
+fn delegated_operation_behind_content_skips_invalidation_wait() {
+    let (mut leader, new) = delegated();
+    let (parent, name, kind) = (1, "old".into(), FileKind::File.raw().into());
+    let create = pb::CreateRequest { meta: meta(1, 2), parent, name, kind, ..Default::default() };
+    let inode = leader.call(1, &create).unwrap().attr.unwrap().inode;
+    assert!(leader.call(2, &pb::GetAttrRequest { inode, session: 2, delegate: false }).unwrap().leased);
+    leader.pushed.clear();
+    let remove = pb::UnlinkRequest { parent, name: "old".into(), ..Default::default() };
+    let mut batch = pb::BatchRequest { meta: meta(1, 3), ..save(new) };
+    batch.changes.push(pb::BatchChange {
+        change: Some(pb::batch_change::Change::Unlink(remove)),
+        made_ns: Some(i64::MAX / 2),
+        inode: Some(inode),
+        ..Default::default()
+    });
+    assert_eq!(answered(&leader.send(1, 9, &batch)), [(1, 9)], "the other client may wait for this one");
+    assert_eq!(invalidated(&mut leader), [2]);
+}
+
+#[test]
 fn delegated_operation_skips_inherited_lease_wait() {
     let mut leader = Leader::new();
     let session = leader.open(1);

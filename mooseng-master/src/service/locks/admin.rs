@@ -8,10 +8,10 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
 use mooseng_types::lock::{LOCKS_MAX, Lock};
-use mooseng_types::{CellId, FormatVersion, InodeId, SessionId};
+use mooseng_types::{FormatVersion, InodeId, SessionId};
 
 use super::{locks_of, state_for};
-use crate::group::{Groups, Now};
+use crate::group::{Group, Groups, Now};
 use crate::lock::Reported;
 use crate::registry::sessions::display_name;
 use crate::service::dispatch::{Action, Context, rejected, require_version, respond};
@@ -47,46 +47,42 @@ fn entries(
     all
 }
 
-pub(super) fn list(
+pub(crate) fn list(
     service: &mut Service,
-    groups: &Groups,
+    group: &Group,
     now: Now,
     it: &pb::ListLocksRequest,
 ) -> Result<Action, CallError> {
-    groups.root().must_serve_reads(now.mono)?;
-    require_version(groups.root().state(), FormatVersion::POSIX, "cluster-wide locks")?;
-    let survey = if it.survey == 0 { service.cell(CellId::ROOT).arbiter.ticket(now.wall) } else { it.survey };
+    group.must_serve_reads(now.mono)?;
+    require_version(group.state(), FormatVersion::POSIX, "cluster-wide locks")?;
+    let survey = if it.survey == 0 { service.cell(group.cell()).arbiter.ticket(now.wall) } else { it.survey };
     let mut reply = pb::ListLocksReply { survey, end: true, ..Default::default() };
     let mut asked = BTreeSet::new();
-    for group in groups.iter().filter(|group| group.leads()) {
-        let (state, cell) = (group.state(), service.cell(group.cell()));
-        cell.survey.extend(now.mono);
-        let names: BTreeMap<_, _> = state.sessions().into_iter().map(|row| (row.session, row.name)).collect();
-        let files = state.locks().files_after(inode(it.after.max(it.inode.saturating_sub(1))));
-        for (inode, file) in files.take_while(|(inode, _)| it.inode == 0 || inode.raw() == it.inode) {
-            if reply.locks.len() >= LIST_MAX {
-                reply.end = false;
-                break;
+    let (state, cell) = (group.state(), service.cell(group.cell()));
+    cell.survey.extend(now.mono);
+    let names: BTreeMap<_, _> = state.sessions().into_iter().map(|row| (row.session, row.name)).collect();
+    let files = state.locks().files_after(inode(it.after.max(it.inode.saturating_sub(1))));
+    for (inode, file) in files.take_while(|(inode, _)| it.inode == 0 || inode.raw() == it.inode) {
+        if reply.locks.len() >= LIST_MAX {
+            reply.end = false;
+            break;
+        }
+        let entries = entries(cell, (inode, file), survey).into_iter();
+        for (session, lock, waiting) in entries.filter(|(id, ..)| it.session == 0 || id.raw() == it.session) {
+            let lapsed = !state.session_is_active(session);
+            if lock.is_none() && !lapsed && cell.sessions.conn(session).is_some() {
+                asked.insert(session);
+                reply.unreported += 1;
             }
-            let entries = entries(cell, (inode, file), survey).into_iter();
-            for (session, lock, waiting) in
-                entries.filter(|(id, ..)| it.session == 0 || id.raw() == it.session)
-            {
-                let lapsed = !state.session_is_active(session);
-                if lock.is_none() && !lapsed && cell.sessions.conn(session).is_some() {
-                    asked.insert(session);
-                    reply.unreported += 1;
-                }
-                reply.locks.push(pb::LockStatus {
-                    inode: inode.raw(),
-                    session: session.raw(),
-                    client: names.get(&session).map_or("", |name| display_name(name)).into(),
-                    lock: lock.map(Into::into),
-                    waiting,
-                    delegated: file.delegate == Some(session),
-                    lapsed,
-                });
-            }
+            reply.locks.push(pb::LockStatus {
+                inode: inode.raw(),
+                session: session.raw(),
+                client: names.get(&session).map_or("", |name| display_name(name)).into(),
+                lock: lock.map(Into::into),
+                waiting,
+                delegated: file.delegate == Some(session),
+                lapsed,
+            });
         }
     }
     asked
@@ -116,7 +112,7 @@ pub(super) fn report(
     respond(&pb::Empty {})
 }
 
-pub(super) fn break_locks(
+pub(crate) fn break_locks(
     groups: &Groups,
     now: Duration,
     it: &pb::BreakLocksRequest,

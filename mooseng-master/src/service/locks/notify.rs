@@ -7,7 +7,7 @@ use mooseng_meta::event::Event;
 use mooseng_meta::{LockCommand, MetaState, Response};
 use mooseng_protocol::limits::LOCK_FILES_MAX;
 use mooseng_protocol::pb;
-use mooseng_types::{CellId, InodeId, SessionId};
+use mooseng_types::{InodeId, SessionId};
 
 use super::admin::client_name;
 use crate::group::{Group, Proposal, Ticket};
@@ -100,7 +100,7 @@ impl Service {
 fn record_revocation(group: &mut Group, inode: InodeId, session: SessionId) {
     let state = group.state();
     // Further files of the same absence would flood the event log.
-    if state.cell() != CellId::ROOT || state.locks().revoked(session).nth(1).is_some() {
+    if state.locks().revoked(session).nth(1).is_some() {
         return;
     }
     let (name, id, inode) = (client_name(state, session), session.raw(), inode.raw());

@@ -42,6 +42,7 @@ impl TryFrom<pb::BatchRequest> for ChangeRequest {
                     Item::RemoveXattr(it) => pb::RemoveXattrRequest { meta, ..it }.try_into()?,
                     Item::WriteInline(it) => pb::WriteInlineRequest { meta, ..it }.try_into()?,
                     Item::CommitWrite(it) => pb::CommitWriteRequest { meta, ..it }.try_into()?,
+                    Item::CommitPacked(it) => super::packed::commit(meta, it),
                 };
             commands.push(match (change.made_ns.map(TimeNs::from_raw), change.inode) {
                 (Some(made_at), Some(inode)) => {

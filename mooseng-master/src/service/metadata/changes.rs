@@ -13,7 +13,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
     AclKind, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassState, FileKind, FileName, FormatVersion,
-    FsError, Goal, InodeFlags, InodeId, ServerId, SessionId, SetAttr, Strictness, TimeNs,
+    FsError, Goal, InodeFlags, InodeId, ServerId, SessionId, SetAttr, StorageClass, Strictness, TimeNs,
 };
 
 use crate::conn::ConnId;
@@ -339,8 +339,18 @@ pub(crate) fn place(
     (inode, writer): (InodeId, Option<Place<'_>>),
     leave_out: &[ServerId],
 ) -> Choice {
-    let class = state.class_for(inode);
-    let goal = class.as_ref().map_or_else(
+    place_in(service, state, now, (state.class_for(inode).as_ref(), writer), leave_out)
+}
+
+/// Returns the placement of a new chunk of a class, as full copies.
+pub(super) fn place_in(
+    service: &Service,
+    state: &MetaState,
+    now: Duration,
+    (class, writer): (Option<&StorageClass>, Option<Place<'_>>),
+    leave_out: &[ServerId],
+) -> Choice {
+    let goal = class.map_or_else(
         || Goal::any(copies(&service.config, state)),
         |class| class.goal(ClassState::Create).while_written(),
     );
@@ -385,7 +395,7 @@ fn choose_for(
     let request = PlacementRequest {
         goal,
         strictness,
-        candidates: &service.registry.candidates(now, leave_out),
+        candidates: &service.registry.candidates_for(state, now, leave_out),
         taken: &[],
         writer,
         seed: service.entropy.next_u64(),

@@ -20,7 +20,7 @@ pub(super) struct RoundView<'a, 'b>(pub(super) &'a Round<'b>);
 impl<'a> RoundView<'a, '_> {
     /// Returns the eligible target servers, excluding those in `has_one`.
     fn candidates(&self, has_one: &[ServerId], usable: &dyn Fn(ServerId) -> bool) -> Vec<Candidate<'a>> {
-        let mut candidates = self.0.registry.candidates(self.0.now, has_one);
+        let mut candidates = self.0.registry.candidates_for(self.0.group.state(), self.0.now, has_one);
         let rule = self.0.state().regions().protection();
         candidates.retain(|candidate| {
             self.0.ledger.availabilities.of(candidate.server) == Availability::Serving

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::Layout;
-use mooseng_types::{ChunkId, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
 use crate::repair::{Availability, Step, is_dependent};
 use crate::worker::Round;
@@ -46,25 +46,27 @@ pub(super) fn note_dependence(round: &mut Round<'_>, chunk: ChunkId, is_settled:
         return;
     };
     let (registry, lag) = (&*round.registry, round.limits.report_lag);
-    let check = |are_current: &dyn Fn(ServerId) -> bool| {
+    let check = |has_copy: &dyn Fn(ServerId, Option<ChunkVersion>) -> bool| {
         is_dependent(
             (rule, registry),
             |server| round.ledger.availabilities.of(server),
             (chunk, &row),
-            are_current,
+            has_copy,
         )
     };
     let is_recent = |server: ServerId| {
         let heard = registry.get(server).and_then(|known| known.heard);
         is_settled && heard.is_some_and(|heard| round.now.saturating_sub(heard) < lag / 2)
     };
-    if !check(&|_| true) {
+    let is_current = |version: Option<ChunkVersion>| version.is_some_and(|version| version >= row.committed);
+    if !check(&|_, version| is_current(version)) {
         round.ledger.dependent.remove(&chunk);
-    } else if check(&is_recent) {
+    } else if check(&|server, version| !is_recent(server) || is_current(version)) {
         round.ledger.dependent.insert(chunk);
     } else {
-        // Reports may be on their way. A chain that is being written has all its copies, or it would have failed.
-        if row.lease.is_some() {
+        // Reports may be on their way. The reported versions of a chunk that is being written always lag, but a lease
+        // does not prove that a copy exists: its holder may not have written since the copy was lost.
+        if row.lease.is_some() && !check(&|_, version| version.is_some()) {
             round.ledger.dependent.remove(&chunk);
         }
         if !round.ledger.is_marked(chunk) {

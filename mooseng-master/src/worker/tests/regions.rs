@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_meta::{Command, RegionCommand};
-use mooseng_types::{FsError, LossPolicy, Region, RegionLayout, RegionState};
+use mooseng_protocol::principal::{Certified, Principal};
+use mooseng_types::{Export, FsError, InodeId, LossPolicy, Region, RegionLayout, RegionState};
 
 use super::*;
 use crate::core::testing::assert_provoked;
@@ -187,6 +188,30 @@ fn one_failed_server_stalls_no_writer_for_good() {
 }
 
 #[test]
+fn lease_does_not_hide_a_lost_copy() {
+    let mut sites = Sites::stretched("ab", LossPolicy::Auto);
+    sites.write(0, &[]);
+    let pb::GrantWriteReply { chunk, version, .. } = sites.grant(0, &[]).unwrap();
+    sites.copies = [((1, chunk), version)].into();
+    let extend = |sites: &mut Sites| {
+        let chunks = vec![pb::CommittedChunk { chunk, version, ..Default::default() }];
+        let (meta, inode) = (sites.meta(), sites.inode);
+        let commit =
+            pb::CommitWriteRequest { meta, inode, size_at_least: 10 + sites.seq, chunks, mtime_ns: None };
+        sites.leader.call(1, &commit).unwrap();
+    };
+    extend(&mut sites);
+    sites.pass(6);
+    assert_eq!(sites.state(), RegionState::Recovering);
+    let generation = sites.leader.core.state().regions().generation;
+    for _ in 0..8 {
+        extend(&mut sites);
+        sites.pass(1);
+        assert_eq!(sites.leader.core.state().regions().generation, generation, "{:?}", sites.state());
+    }
+}
+
+#[test]
 fn chain_that_keeps_failing_degrades_the_region() {
     let mut sites = Sites::stretched("ab", LossPolicy::Auto);
     sites.write(0, &[]);
@@ -197,6 +222,41 @@ fn chain_that_keeps_failing_degrades_the_region() {
     assert_eq!(sites.state().degraded(), Some("b"));
     assert_eq!(sites.grant(0, &[1]).unwrap().servers.len(), 2, "there is one loser");
     assert_eq!(sites.write(0, &[2]), [1]);
+}
+
+#[test]
+fn client_that_may_not_write_cannot_degrade_a_region() {
+    // The file is root's, with mode 0, so a squashed client may not write it.
+    for (read_only, error) in [(true, FsError::ReadOnly), (false, FsError::AccessDenied)] {
+        let mut sites = Sites::stretched("ab", LossPolicy::Auto);
+        sites.write(0, &[]);
+        let squash = mooseng_types::Squash::All;
+        let export = Export { read_only, squash, ..Export::new("all", b"/", InodeId::ROOT) };
+        let put = pb::PutExportRequest { export: Some((&export).into()), dry_run: false };
+        let export = sites.leader.call(99, &put).unwrap().id;
+        let mut from = Principal { client: Some([2; 16]), ..principal(Role::Client) };
+        from.credential.certificate = Some(Certified { export, ..Default::default() }.into());
+        let open = pb::OpenSessionRequest { client_id: vec![2; 16].into(), ..Default::default() };
+        let session = call_as(&mut sites.leader, &from, &open).unwrap().session;
+        for seq in 1..=3 {
+            let meta = Some(pb::RequestMeta { session, seq, acked_below: seq });
+            let (inode, failed_servers) = (sites.inode, vec![2]);
+            let grant = pb::GrantWriteRequest { meta, inode, failed_servers, ..Default::default() };
+            let reply = call_as(&mut sites.leader, &from, &grant);
+            assert!(matches!(reply, Err(CallError::Refused(it)) if it == error), "{seq}: {reply:?}");
+            sites.pass(3);
+            assert_eq!(sites.state(), RegionState::Protected);
+        }
+    }
+}
+
+fn call_as<R: Rpc>(leader: &mut Leader, from: &Principal, request: &R) -> Result<R::Reply, CallError> {
+    let mut replies =
+        leader.send_as(from, 2, Header { kind: R::KIND, request: 1, ..Header::default() }, request);
+    if replies.is_empty() {
+        replies = leader.pass(MasterCore::next_tick());
+    }
+    Leader::read::<R>(&replies[0].1)
 }
 
 #[test]

@@ -1,0 +1,61 @@
+//! The runtime's access to the security policy. All of it reads this master's copy of the root cell, so it works on
+//! followers and without a leader. After a restart that copy may be older than the policy in the identity file.
+
+use std::time::Duration;
+
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::tls::{Authority, Identity};
+use mooseng_types::FormatVersion;
+
+use super::{ConnId, MasterCore};
+use crate::service;
+
+impl MasterCore {
+    /// Lets this master create certificate authorities and issue certificates. Without it the core creates no random
+    /// keys, so a simulation stays deterministic.
+    pub fn enable_authority(&mut self, cluster_key: &[u8; 32]) {
+        self.service.enable_authority(cluster_key);
+    }
+
+    /// Returns the policy's version, or `None` if there is no policy yet. It is cheap, and changes whenever the policy,
+    /// the issuer or the certificate lifetime does.
+    #[must_use]
+    pub fn policy_version(&self) -> Option<pb::PolicyVersion> {
+        service::policy_version(self.state())
+    }
+
+    /// Whether this master has a file system whose format version has no security policy.
+    #[must_use]
+    pub fn predates_security(&self) -> bool {
+        self.state().settings().is_some() && self.state().format_version() < FormatVersion::SECURITY
+    }
+
+    /// Returns the policy, if there is one.
+    #[must_use]
+    pub fn policy(&self) -> Option<pb::SecurityPolicy> {
+        self.service.policy(self.state())
+    }
+
+    /// Unseals the authority that issues certificates.
+    pub fn issuer(&self) -> Result<Authority, CallError> {
+        self.service.issuer(self.state())
+    }
+
+    /// Returns the lifetime of new certificates.
+    #[must_use]
+    pub fn certificate_lifetime(&self) -> Duration {
+        self.service.certificate_lifetime(self.state())
+    }
+
+    /// Records the verified sender of a connection, and its certificate, until [`MasterCore::closed`].
+    pub fn admitted(&mut self, conn: ConnId, from: &Principal) {
+        self.service.admitted(self.groups.root().state(), conn, from);
+    }
+
+    /// Notes a certificate that this master has issued. The leader records it soon afterwards.
+    pub fn certificate_seen(&mut self, identity: &Identity) {
+        self.service.certificate_seen(self.groups.root().state(), identity);
+    }
+}

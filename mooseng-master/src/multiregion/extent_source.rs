@@ -1,0 +1,64 @@
+//! Describes where the bytes of one extent are, so that a chunkserver can copy them into a chunk with another id.
+
+use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code};
+
+/// The stored form of an extent. It holds no token: the leader that sends the command signs them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ExtentSource {
+    /// The chunk to read. With a patch, this is the erasure-coded chunk underneath it.
+    pub(crate) chunk: ChunkId,
+    /// The version that every piece must have.
+    pub(crate) version: ChunkVersion,
+    /// The valid bytes of the extent; no more are copied.
+    pub(crate) length: u32,
+    pub(crate) replicas: SourceReplicas,
+}
+
+/// The servers that can supply an extent, by address, in order of preference.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum SourceReplicas {
+    /// Each has a full copy.
+    Copies(Vec<String>),
+    /// Each has the shard with the given index. At least as many as the code has data shards are needed.
+    Shards { code: Code, shards: Vec<(String, u8)>, patch: Option<Patch> },
+}
+
+/// A patch overlaid on the shards from which a full copy is decoded.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Patch {
+    pub(crate) chunk: ChunkId,
+    pub(crate) version: ChunkVersion,
+    /// Servers that hold the patch; any one suffices.
+    pub(crate) addresses: Vec<String>,
+    /// The valid ranges of the patch.
+    pub(crate) patched: ByteRanges,
+    /// The number of valid bytes in the underlying shards.
+    pub(crate) below_length: u32,
+}
+
+impl ExtentSource {
+    /// Whether it lists enough servers to be read.
+    pub(crate) fn is_readable(&self) -> bool {
+        match &self.replicas {
+            SourceReplicas::Copies(addresses) => !addresses.is_empty(),
+            SourceReplicas::Shards { code, shards, patch } => {
+                shards.len() >= code.data().into() && patch.iter().all(|patch| !patch.addresses.is_empty())
+            }
+        }
+    }
+
+    /// Moves the first `steps` servers of each list to its end, to spread the load and to vary retries.
+    pub(crate) fn rotated(mut self, steps: usize) -> Self {
+        fn rotate<T>(list: &mut [T], steps: usize) {
+            list.rotate_left(steps % list.len().max(1));
+        }
+        match &mut self.replicas {
+            SourceReplicas::Copies(addresses) => rotate(addresses, steps),
+            SourceReplicas::Shards { shards, patch, .. } => {
+                rotate(shards, steps);
+                patch.iter_mut().for_each(|patch| rotate(&mut patch.addresses, steps));
+            }
+        }
+        self
+    }
+}

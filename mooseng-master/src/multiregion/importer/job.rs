@@ -1,0 +1,291 @@
+//! The import of one extent.
+
+use std::time::Duration;
+
+use mooseng_meta::StageStep;
+use mooseng_meta::staged_chunks::WantedExtent;
+use mooseng_types::{ChunkId, ServerId};
+
+use super::{Holding, IN_FLIGHT_BYTES_MAX, ImportProblem, ImportView, Link, Plan, Staged, Transfer};
+use crate::multiregion::extent_source::ExtentSource;
+
+/// A command without a result is sent again after this time. A server ignores it while it is working on it.
+const RESEND: Duration = Duration::from_secs(5);
+/// The pause after the first failure, and the limit to which it doubles.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Another server is chosen after this many failures.
+const FAILURES_PER_SERVER: u32 = 3;
+/// After this many failures, local chunks are no longer used and the failures are reported.
+const FAILURES_TOLERATED: u32 = 2;
+/// A clone that takes this much longer than its limit requires has failed. Its server reports other failures itself.
+const CLONE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Repair makes the further copies if they take this long.
+const COPY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A clone that a server is making.
+#[derive(Debug)]
+struct Running {
+    server: ServerId,
+    source: ExtentSource,
+    /// Set if the source is in the other cell.
+    rate: Option<u64>,
+    since: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) wanted: WantedExtent,
+    /// The staged chunk, once seen.
+    pub(super) chunk: Option<ChunkId>,
+    /// When to ask the source for the location, while one is needed.
+    pub(super) locate_at: Option<Duration>,
+    pub(super) retry_at: Duration,
+    pub(super) problem: Option<ImportProblem>,
+    location: Option<ExtentSource>,
+    running: Option<Running>,
+    /// When the first copy was seen.
+    copying_since: Option<Duration>,
+    resend_at: Duration,
+    /// The servers that were last sent a command, until something changes.
+    targets: Vec<ServerId>,
+    failures: u32,
+    /// The servers that have failed, each listed once.
+    avoid: Vec<ServerId>,
+}
+
+impl Job {
+    pub(super) fn new(wanted: WantedExtent) -> Self {
+        Self {
+            wanted,
+            chunk: None,
+            locate_at: None,
+            retry_at: Duration::ZERO,
+            problem: None,
+            location: None,
+            running: None,
+            copying_since: None,
+            resend_at: Duration::ZERO,
+            targets: Vec::new(),
+            failures: 0,
+            avoid: Vec::new(),
+        }
+    }
+
+    pub(super) fn length(&self) -> u64 {
+        self.wanted.valid_length.into()
+    }
+
+    pub(super) fn bytes_in_flight(&self) -> u64 {
+        if self.running.as_ref().is_some_and(|it| it.rate.is_some()) { self.length() } else { 0 }
+    }
+
+    /// Whether another job is fetching the same bytes.
+    pub(super) fn waits_for_another(&self, link: &Link) -> bool {
+        link.fetching.get(&self.wanted.tag).is_some_and(|at| *at != self.wanted.position())
+    }
+
+    pub(super) fn located(&mut self, source: Option<ExtentSource>) {
+        if self.locate_at.is_none() {
+            return;
+        }
+        self.location = source.filter(|it| it.is_readable() && it.length >= self.wanted.valid_length);
+        if self.location.is_some() {
+            self.locate_at = None;
+            self.problem.take_if(|problem| *problem == ImportProblem::SourceLost);
+        } else {
+            self.problem = Some(ImportProblem::SourceLost);
+        }
+    }
+
+    /// Takes the next step. Returns whether the extent is staged.
+    pub(super) fn advance(
+        &mut self,
+        now: Duration,
+        view: &mut impl ImportView,
+        link: &mut Link,
+        plan: &mut Plan,
+    ) -> bool {
+        if self.is_transferring(now, view) {
+            return false;
+        }
+        self.targets.clear();
+        let (chunk, servers) = match view.staged(&self.wanted) {
+            Staged::Committed => return true,
+            Staged::Allocated(chunk, servers) => (chunk, servers),
+            Staged::None => {
+                self.allocate(now, view, link, plan);
+                return false;
+            }
+        };
+        self.chunk = Some(chunk);
+        let with = |holding| -> Vec<ServerId> {
+            servers.iter().copied().filter(|server| view.holding(*server, chunk) == holding).collect()
+        };
+        let (present, mut absent, unknown) =
+            (with(Holding::Present), with(Holding::Absent), with(Holding::Unknown));
+        absent.retain(|server| !self.avoid.contains(server));
+        if !present.is_empty() {
+            link.fetched_bytes += self.bytes_in_flight();
+            self.spread(now, chunk, (present, &absent), plan);
+        } else if unknown.is_empty() {
+            self.copying_since = None;
+            let current = self.running.as_ref().map(|it| it.server);
+            if current.is_some_and(|server| !absent.contains(&server)) {
+                self.stop(now, link);
+            }
+            match absent.first() {
+                Some(server) => self.clone_to(now, (*server, chunk), view, link, plan),
+                None => self.allocate(now, view, link, plan),
+            }
+        }
+        false
+    }
+
+    /// Whether the last commands are still without a result. This reads no rows, because it holds in most turns.
+    fn is_transferring(&self, now: Duration, view: &impl ImportView) -> bool {
+        let Some(chunk) = self.chunk.filter(|_| now < self.resend_at && !self.targets.is_empty()) else {
+            return false;
+        };
+        self.targets.iter().all(|server| view.holding(*server, chunk) == Holding::Absent)
+    }
+
+    fn allocate(&mut self, now: Duration, view: &mut impl ImportView, link: &mut Link, plan: &mut Plan) {
+        self.stop(now, link);
+        (self.chunk, self.copying_since) = (None, None);
+        match view.place(&self.wanted, &self.avoid) {
+            Ok(servers) => {
+                self.problem.take_if(|problem| *problem == ImportProblem::NoServer || self.failures == 0);
+                plan.steps.push(StageStep::Allocate(self.wanted, servers));
+            }
+            Err(problem) => {
+                // If only failed servers remain, their failure is the problem, and they get another chance.
+                if std::mem::take(&mut self.avoid).is_empty() {
+                    self.problem = Some(problem);
+                }
+                self.retry_at = now + BACKOFF.1 / 5;
+            }
+        }
+    }
+
+    /// Starts or repeats the command that creates the first copy.
+    fn clone_to(
+        &mut self,
+        now: Duration,
+        (server, chunk): (ServerId, ChunkId),
+        view: &impl ImportView,
+        link: &mut Link,
+        plan: &mut Plan,
+    ) {
+        if self.running.is_none() {
+            let Some((source, rate)) = self.choose_source(now, view, link) else { return };
+            let source = ExtentSource { length: self.wanted.valid_length, ..source };
+            let source = source.rotated(self.failures as usize);
+            (self.running, self.resend_at) = (Some(Running { server, source, rate, since: now }), now);
+        }
+        let Some(Running { server, source, rate, since }) = &self.running else { return };
+        let limited_s = self.length().checked_div(rate.unwrap_or(0)).unwrap_or(0);
+        if now.saturating_sub(*since) > CLONE_TIMEOUT + Duration::from_secs(limited_s) {
+            let server = *server;
+            self.failed(now, server, false, link);
+            self.avoid_server(server);
+        } else if self.resend_at <= now {
+            self.resend_at = now + RESEND;
+            self.targets = vec![*server];
+            plan.transfers.push(Transfer::Clone {
+                server: *server,
+                chunk,
+                source: source.clone(),
+                rate: *rate,
+            });
+        }
+    }
+
+    /// Returns the source of a clone that may start now, and its rate if it is in the other cell.
+    fn choose_source(
+        &mut self,
+        now: Duration,
+        view: &impl ImportView,
+        link: &mut Link,
+    ) -> Option<(ExtentSource, Option<u64>)> {
+        if self.failures < FAILURES_TOLERATED
+            && let Some(source) = view.local_source(&self.wanted)
+        {
+            self.locate_at = None;
+            return Some((source, None));
+        }
+        if self.waits_for_another(link) {
+            return None;
+        }
+        if self.location.is_none() {
+            self.locate_at.get_or_insert(now);
+            return None;
+        }
+        if !link.budget.is_open(now) || link.in_flight_bytes >= IN_FLIGHT_BYTES_MAX {
+            return None;
+        }
+        link.fetching.insert(self.wanted.tag, self.wanted.position());
+        link.budget.charge(now, self.length().into());
+        link.in_flight_bytes += self.length();
+        Some((self.location.take()?, Some(link.budget.bytes_per_s)))
+    }
+
+    /// Has the other servers copy the chunk, and commits it once they have finished or failed.
+    fn spread(
+        &mut self,
+        now: Duration,
+        chunk: ChunkId,
+        (present, absent): (Vec<ServerId>, &[ServerId]),
+        plan: &mut Plan,
+    ) {
+        (self.running, self.problem, self.locate_at) = (None, None, None);
+        if self.copying_since.is_none() {
+            self.resend_at = now;
+        }
+        let since = *self.copying_since.get_or_insert(now);
+        if absent.is_empty() || now.saturating_sub(since) >= COPY_TIMEOUT {
+            plan.steps.push(StageStep::Commit(self.wanted.position(), chunk, present));
+        } else if self.resend_at <= now {
+            self.resend_at = now + RESEND;
+            self.targets = absent.to_vec();
+            plan.transfers.extend(absent.iter().map(|&server| Transfer::Copy {
+                server,
+                chunk,
+                from: present[0],
+                length: self.wanted.valid_length,
+            }));
+        }
+    }
+
+    /// Forgets the running clone, and returns to the budget what it cannot have transferred.
+    fn stop(&mut self, now: Duration, link: &mut Link) {
+        if let Some(Running { since, rate: Some(_), .. }) = self.running.take() {
+            let unused = i128::from(self.length()) - link.budget.bytes_in(now.saturating_sub(since));
+            link.budget.charge(now, -unused.max(0));
+        }
+        link.fetching.retain(|_, at| *at != self.wanted.position());
+    }
+
+    fn avoid_server(&mut self, server: ServerId) {
+        if !self.avoid.contains(&server) {
+            self.avoid.push(server);
+        }
+    }
+
+    pub(super) fn failed(&mut self, now: Duration, server: ServerId, is_full: bool, link: &mut Link) {
+        self.targets.clear();
+        if self.copying_since.is_some() {
+            return self.avoid_server(server);
+        }
+        if self.running.as_ref().is_none_or(|it| it.server != server) {
+            return;
+        }
+        self.stop(now, link);
+        self.retry_at = now + BACKOFF.0.saturating_mul(1 << self.failures.min(8)).min(BACKOFF.1);
+        self.failures += 1;
+        if is_full || self.failures.is_multiple_of(FAILURES_PER_SERVER) {
+            self.avoid_server(server);
+        }
+        let problem = if is_full { ImportProblem::NoSpace } else { ImportProblem::SourceUnreachable };
+        self.problem = (is_full || self.failures > FAILURES_TOLERATED).then_some(problem);
+    }
+}

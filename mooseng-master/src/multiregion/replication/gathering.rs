@@ -1,0 +1,55 @@
+//! Lets the peers of a member share a cut, because each cut recalls the write leases.
+
+use std::time::Duration;
+
+/// A cut waits for prompted peers for a round trip plus this time.
+const WAIT_MARGIN: Duration = Duration::from_millis(50);
+/// The longest wait. It bounds the delay that a dead peer causes.
+const WAIT_MAX: Duration = Duration::from_millis(350);
+
+/// What to do about the subscribers that ask for a cut.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Gather {
+    /// Prompt the others to ask too.
+    Prompt,
+    /// Wait for them.
+    Wait,
+    /// Cut.
+    Cut,
+}
+
+/// The wait before one cut. Reset it once no subscriber asks.
+#[derive(Debug, Default)]
+pub struct Gathering {
+    until: Option<Duration>,
+}
+
+impl Gathering {
+    /// Returns the next step. `is_worthwhile` tells whether there are write leases, and other peers that could use the cut.
+    pub fn poll(&mut self, now: Duration, rtt: Duration, is_worthwhile: impl FnOnce() -> bool) -> Gather {
+        if self.until.is_some_and(|until| until <= now) || !is_worthwhile() {
+            self.until = Some(now);
+            return Gather::Cut;
+        }
+        if self.until.is_some() {
+            return Gather::Wait;
+        }
+        self.until = Some(now + (rtt + WAIT_MARGIN).min(WAIT_MAX));
+        Gather::Prompt
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cut_waits_once_and_briefly() {
+        let (mut it, rtt) = (Gathering::default(), Duration::from_secs(9));
+        let steps = [0, 100, 350, 400].map(|ms| it.poll(Duration::from_millis(ms), rtt, || true));
+        assert_eq!(steps, [Gather::Prompt, Gather::Wait, Gather::Cut, Gather::Cut]);
+        let mut it = Gathering::default();
+        let steps = [true, false, true].map(|is_missing| it.poll(Duration::ZERO, rtt, || is_missing));
+        assert_eq!(steps, [Gather::Prompt, Gather::Cut, Gather::Cut]);
+    }
+}

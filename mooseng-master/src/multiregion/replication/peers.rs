@@ -1,0 +1,58 @@
+//! Decides which cells a cell pulls from, and which may pull from it.
+
+use std::time::Duration;
+
+use mooseng_meta::{CellMap, CellPhase, MetaState, Role, RoleStage};
+use mooseng_types::CellId;
+
+/// The time between the cuts of two rounds, unless it is configured.
+pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A cell to pull from.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Source {
+    /// The cell.
+    pub cell: CellId,
+    /// The time between the cuts of two rounds.
+    pub interval: Duration,
+    /// Bytes per second, for records and data together; 0 for no limit.
+    pub bandwidth_limit: u64,
+}
+
+/// The cells that a cell exchanges rounds with.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Peers {
+    /// The cells that it pulls from.
+    pub sources: Vec<Source>,
+    /// The cells that may pull from it.
+    pub subscribers: Vec<CellId>,
+}
+
+/// Returns the peers of `cell`, whose own state is `state`; `None` if this copy of the map does not have the cell.
+#[must_use]
+pub fn peers(cell: CellId, state: &MetaState, map: &CellMap) -> Option<Peers> {
+    let (junction, settings, own) = (map.junction_of(cell)?, map.cell(cell)?.settings, state.role());
+    let mut peers = Peers::default();
+    if let Some(members) = state.members() {
+        // A new member would pass a partial tree off as the directory, and one that leaves must stop changing.
+        let (interval, bandwidth_limit) = (settings.interval, settings.bandwidth_limit);
+        let sources = members.peers.iter().filter(|_| own.stage != RoleStage::Frozen);
+        peers.sources.extend(sources.map(|&cell| Source { cell, interval, bandwidth_limit }));
+        peers.subscribers.extend(members.peers.iter().filter(|_| own.is_complete));
+        return Some(peers);
+    }
+    // The cell's own log decides: the map may lag, and a primary must have recorded its role before it ships a round.
+    if own.role == Role::NONE
+        || matches!(own.stage, RoleStage::TakingOver | RoleStage::Yielding | RoleStage::Preserving)
+    {
+        return Some(peers);
+    }
+    if own.role.primary == cell {
+        let others = map.cells_of(junction.id).filter(|it| it.id != cell && it.phase != CellPhase::Creating);
+        peers.subscribers.extend(others.map(|it| it.id));
+    } else if !own.awaits_base(cell) {
+        let (interval, bandwidth_limit) = (settings.interval, settings.bandwidth_limit);
+        peers.sources.push(Source { cell: own.role.primary, interval, bandwidth_limit });
+    }
+    Some(peers)
+}

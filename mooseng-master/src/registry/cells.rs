@@ -1,0 +1,239 @@
+//! The registry's view of cells: whose chunk reports this master keeps, and which servers a cell may use.
+//!
+//! A server sends the same report to every master that leads a cell. Each keeps the part for its own cells, so a master
+//! that wins another cell needs a new full report, while what it knows about its other cells stays valid.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included};
+use std::time::Duration;
+
+use mooseng_meta::{CellMap, MetaState, ServerMode};
+use mooseng_types::{CellId, ChunkId, ReplicaId, ServerId};
+
+use super::{KnownServer, Registry};
+use crate::multiregion::placement::Candidate;
+
+/// The cells whose reports are kept.
+#[derive(Debug, Default)]
+pub(super) struct Kept {
+    led: BTreeSet<CellId>,
+    /// The number of removed cells at the last heartbeat.
+    removed: usize,
+}
+
+/// The cells that a server's last full report did not cover.
+#[derive(Debug, Default)]
+pub(super) struct Coverage {
+    awaited: BTreeSet<CellId>,
+    /// While a full report arrives: the cells that became awaited after its first page, and that it cannot cover.
+    late: Option<BTreeSet<CellId>>,
+}
+
+impl Coverage {
+    /// Records a page of a full report.
+    pub(super) fn page(&mut self, is_last: bool) {
+        self.late.get_or_insert_default();
+        if is_last {
+            self.awaited = self.late.take().unwrap_or_default();
+        }
+    }
+
+    fn await_cell(&mut self, cell: CellId) {
+        self.awaited.insert(cell);
+        if let Some(late) = &mut self.late {
+            late.insert(cell);
+        }
+    }
+}
+
+/// Returns the lowest replica id of a cell.
+fn first_of(cell: CellId) -> ReplicaId {
+    ReplicaId::full_copy(ChunkId::from_raw(cell.root().raw() - 1))
+}
+
+fn drop_cell<T>(replicas: &mut BTreeMap<ReplicaId, T>, cell: CellId) {
+    if replicas.range(first_of(cell)..).next().is_some_and(|(replica, _)| replica.chunk().cell() == cell) {
+        replicas.retain(|replica, _| replica.chunk().cell() != cell);
+    }
+}
+
+impl KnownServer {
+    /// Whether this master knows all of the server's copies of a cell that it leads.
+    #[must_use]
+    pub fn has_reported(&self, cell: CellId) -> bool {
+        self.reported && !self.coverage.awaited.contains(&cell)
+    }
+
+    /// Whether a leader needs a full report from it.
+    pub(crate) fn owes_report(&self) -> bool {
+        !self.reported || !self.coverage.awaited.is_empty()
+    }
+
+    /// Returns its mode for a cell with this home region. A server outside that region is drained of the cell's chunks.
+    pub(crate) fn mode_for(&self, home: &str) -> ServerMode {
+        if home.is_empty() || self.place.region == home { self.mode } else { ServerMode::Draining }
+    }
+
+    fn drop_cell(&mut self, cell: CellId) {
+        drop_cell(&mut self.copies, cell);
+        drop_cell(&mut self.partial_report, cell);
+        self.deleting.retain(|replica| replica.chunk().cell() != cell);
+        self.confirmed.retain(|replica| replica.chunk().cell() != cell);
+    }
+}
+
+impl Registry {
+    /// Starts to keep a cell's reports. Earlier ones are void, because another leader may have deleted copies.
+    pub(crate) fn begin_leading(&mut self, cell: CellId) {
+        self.end_leading(cell);
+        self.kept.led.insert(cell);
+        self.servers.values_mut().for_each(|server| server.coverage.await_cell(cell));
+    }
+
+    /// Drops a cell's reports.
+    pub(crate) fn end_leading(&mut self, cell: CellId) {
+        self.kept.led.remove(&cell);
+        if self.kept.led.is_empty() {
+            self.clear_reports();
+        } else {
+            self.servers.values_mut().for_each(|server| server.drop_cell(cell));
+        }
+    }
+
+    /// Drops the reports of the cells whose groups have stopped. The root cell's leader asks again for those of a
+    /// removed cell, whose chunks it quarantines.
+    pub(crate) fn follow_cells(&mut self, map: &CellMap, is_hosted: impl Fn(CellId) -> bool) {
+        let stopped: Vec<CellId> = self.kept.led.iter().copied().filter(|cell| !is_hosted(*cell)).collect();
+        stopped.iter().for_each(|cell| self.end_leading(*cell));
+        let has_changed = std::mem::replace(&mut self.kept.removed, map.removed.len()) != map.removed.len();
+        let is_due = (has_changed || !stopped.is_empty()) && self.kept.led.contains(&CellId::ROOT);
+        // Any removed cell stands for all of them, because a full report covers them all.
+        if let Some(&cell) = map.removed.last().filter(|_| is_due) {
+            self.servers.values_mut().for_each(|server| server.coverage.await_cell(cell));
+        }
+    }
+
+    /// Whether this master keeps the reports on a cell's chunks.
+    pub(crate) fn keeps(&self, cell: CellId, map: &CellMap) -> bool {
+        self.kept.led.contains(&if map.was_removed(cell) { CellId::ROOT } else { cell })
+    }
+
+    /// Clears a cell's unconfirmed deletions, so that they are sent again.
+    pub(crate) fn clear_deletions_of(&mut self, cell: CellId) {
+        for server in self.servers.values_mut() {
+            server.deleting.retain(|replica| replica.chunk().cell() != cell);
+        }
+    }
+
+    /// Like [`Registry::replicas_of`], for the replicas of one cell.
+    pub(crate) fn replicas_in(
+        &self,
+        cell: CellId,
+        id: ServerId,
+        after: Option<ReplicaId>,
+        limit: usize,
+    ) -> Vec<ReplicaId> {
+        let from = after.map_or(Included(first_of(cell)), Excluded);
+        let range = (from, std::ops::Bound::Unbounded);
+        let copies = self.servers.get(&id).into_iter().flat_map(|server| server.copies.range(range));
+        copies.map(|(replica, _)| *replica).take_while(|it| it.chunk().cell() == cell).take(limit).collect()
+    }
+
+    /// Iterates over the servers in the region that holds a cell's chunks.
+    pub(crate) fn of_cell<'a>(
+        &'a self,
+        state: &'a MetaState,
+    ) -> impl Iterator<Item = (ServerId, &'a KnownServer)> {
+        self.iter().filter(|(_, server)| state.stores_in(&server.place.region))
+    }
+
+    /// Returns the servers that could take new copies of a cell.
+    pub(crate) fn candidates_for(
+        &self,
+        state: &MetaState,
+        now: Duration,
+        leave_out: &[ServerId],
+    ) -> Vec<Candidate<'_>> {
+        let mut candidates = self.candidates(now, leave_out);
+        candidates.retain(|it| state.stores_in(it.region) && state.admits(it.server));
+        candidates
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_meta::{ServerPlace, ServerRow};
+    use mooseng_types::ChunkVersion;
+
+    use super::*;
+    use crate::registry::{Copy, Report};
+
+    const SERVER: ServerId = ServerId::from_raw(1);
+    const CELLS: [CellId; 3] = [CellId::ROOT, CellId::from_raw(1), CellId::from_raw(2)];
+
+    fn registry() -> Registry {
+        let (name, address, place) = (String::new(), String::new(), ServerPlace::default());
+        Registry::of(&[ServerRow {
+            server: SERVER,
+            uuid: [1; 16],
+            name,
+            address,
+            place,
+            mode: ServerMode::Normal,
+        }])
+    }
+
+    /// Reports a page with one chunk of each cell.
+    fn page(registry: &mut Registry, map: &CellMap, last: bool) {
+        let copy = Copy {
+            version: ChunkVersion::from_raw(1),
+            in_doubt: false,
+            verified: false,
+            leaving: false,
+            sketch: None,
+        };
+        let kept = CELLS.into_iter().filter(|cell| registry.keeps(*cell, map));
+        let copies =
+            kept.map(|cell| (ReplicaId::full_copy(ChunkId::of_cell(cell, 1).unwrap()), copy)).collect();
+        registry.report(SERVER, Report { full: true, last, copies, lost: Vec::new() });
+    }
+
+    fn known(registry: &Registry) -> [usize; 3] {
+        CELLS.map(|cell| registry.replicas_in(cell, SERVER, None, 9).len())
+    }
+
+    #[test]
+    fn winning_a_cell_keeps_the_reports_of_others() {
+        let (mut registry, map) = (registry(), CellMap::default());
+        let reported =
+            |registry: &Registry| [1, 2].map(|at| registry.get(SERVER).unwrap().has_reported(CELLS[at]));
+        registry.begin_leading(CELLS[1]);
+        page(&mut registry, &map, true);
+        assert_eq!(known(&registry), [0, 1, 0]);
+
+        page(&mut registry, &map, false);
+        registry.begin_leading(CELLS[2]);
+        assert_eq!((known(&registry), reported(&registry)), ([0, 1, 0], [true, false]));
+        page(&mut registry, &map, true);
+        assert_eq!(reported(&registry), [true, false], "the first page was filtered without the cell");
+        page(&mut registry, &map, true);
+        assert_eq!((known(&registry), reported(&registry)), ([0, 1, 1], [true, true]));
+
+        registry.end_leading(CELLS[1]);
+        assert_eq!(known(&registry), [0, 0, 1]);
+        assert!(!registry.get(SERVER).unwrap().owes_report());
+    }
+
+    #[test]
+    fn root_leader_asks_for_the_chunks_of_a_removed_cell() {
+        let (mut registry, mut map) = (registry(), CellMap::default());
+        registry.begin_leading(CellId::ROOT);
+        page(&mut registry, &map, true);
+        map.removed.insert(CELLS[2]);
+        registry.follow_cells(&map, |cell| cell == CellId::ROOT);
+        let server = registry.get(SERVER).unwrap();
+        assert!(server.owes_report() && server.has_reported(CellId::ROOT));
+        page(&mut registry, &map, true);
+        assert_eq!(known(&registry), [1, 0, 1]);
+    }
+}

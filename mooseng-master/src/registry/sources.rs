@@ -1,0 +1,68 @@
+//! Finds the servers from which a committed chunk can be cloned.
+
+use std::time::Duration;
+
+use mooseng_meta::{ChunkRow, MetaState};
+use mooseng_types::{ChunkId, ChunkVersion};
+
+use super::Registry;
+use crate::multiregion::extent_source::{ExtentSource, Patch, SourceReplicas};
+
+impl Registry {
+    /// Returns the source for a committed chunk or patch, or `None` if too few of its servers are up. Servers that
+    /// have reported the committed version come first.
+    pub(crate) fn extent_source(
+        &self,
+        state: &MetaState,
+        (chunk, row): (ChunkId, &ChunkRow),
+        now: Duration,
+    ) -> Option<ExtentSource> {
+        let (length, mut patch) = (row.valid_length, None);
+        let (chunk, row) = match &row.below {
+            None => (chunk, row.clone()),
+            Some(below) => {
+                let base = state.chunk(below.chunk)?;
+                patch = (!row.is_uncommitted()).then(|| Patch {
+                    chunk,
+                    version: self.stored_version(chunk, row, now),
+                    addresses: self.holders(chunk, row, now).into_iter().map(|it| it.0).collect(),
+                    patched: below.patched.clone(),
+                    below_length: base.valid_length,
+                });
+                (below.chunk, base)
+            }
+        };
+        let length = if patch.is_some() { length } else { row.valid_length };
+        let holders = self.holders(chunk, &row, now);
+        let replicas = match row.layout.code() {
+            Some(code) => SourceReplicas::Shards { code, shards: holders, patch },
+            None => SourceReplicas::Copies(holders.into_iter().map(|it| it.0).collect()),
+        };
+        let source = ExtentSource { chunk, version: self.stored_version(chunk, &row, now), length, replicas };
+        (!row.is_uncommitted() && source.is_readable()).then_some(source)
+    }
+
+    /// Returns the version to read. Until the copies that a writer left without a commit are reconciled, it is that of
+    /// the copy which readers get.
+    fn stored_version(&self, chunk: ChunkId, row: &ChunkRow, now: Duration) -> ChunkVersion {
+        let mut reported = row.layout.replicas(chunk).filter_map(|(server, replica)| {
+            let copy = self.get(server).filter(|server| server.is_up(now))?.copies.get(&replica)?;
+            Some(copy.version).filter(|version| (row.committed..=row.granted).contains(version))
+        });
+        reported.next().unwrap_or(row.committed)
+    }
+
+    /// Returns the address and shard index of each server of a row that is up.
+    fn holders(&self, chunk: ChunkId, row: &ChunkRow, now: Duration) -> Vec<(String, u8)> {
+        let version = self.stored_version(chunk, row, now);
+        let holders = row.layout.replicas(chunk).filter_map(|(server, replica)| {
+            let server = self.get(server).filter(|server| server.is_up(now))?;
+            let copy = server.copies.get(&replica);
+            let is_good = copy.is_some_and(|copy| copy.version == version && !copy.in_doubt);
+            Some((!is_good, server.address.clone(), replica.index()))
+        });
+        let mut holders: Vec<_> = holders.collect();
+        holders.sort_by_key(|(is_doubtful, ..)| *is_doubtful);
+        holders.into_iter().map(|(_, address, index)| (address, index)).collect()
+    }
+}

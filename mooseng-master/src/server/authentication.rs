@@ -1,0 +1,88 @@
+//! Serves a connection until its peer is authenticated: the handshake, or a request to join.
+
+use std::sync::Arc;
+
+use mio::Token;
+use mooseng_protocol::frame::Frame;
+use mooseng_protocol::handshake::{CONNECTION_LIMIT, HandshakeStep, Proven};
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::tls::{self, Refusal};
+use prost::Message as _;
+
+use super::{Server, conn_of};
+use crate::core::Now;
+use crate::service::reply_frame;
+
+impl Server {
+    /// Handles a frame from an unauthenticated peer.
+    pub(super) fn authenticate(&mut self, now: Now, token: Token, frame: &Frame) {
+        let Some(connection) = self.connections.get(token) else { return };
+        let verifier = self.security.verifier();
+        let step = if frame.header.kind == pb::JoinClusterRequest::KIND && connection.begin_join() {
+            match verifier.check_transport(connection.socket()) {
+                Ok(()) => return self.core.join(now, conn_of(token), frame.header, frame.body.clone()),
+                Err(error) => Err(error),
+            }
+        } else {
+            connection.receive_handshake(&verifier, frame)
+        };
+        let result = step.and_then(|step| match step {
+            HandshakeStep::Challenge(challenge) => Ok(challenge.encode_to_vec()),
+            HandshakeStep::Proven(proven) => self.welcome(token, &proven),
+        });
+        self.send(token, &reply_frame(frame.header, result.as_deref()));
+        let Some(connection) = self.connections.get(token) else { return };
+        match result {
+            Ok(_) => connection.reply_queued(),
+            Err(error) => {
+                if let CallError::Denied { reason, message } = &error {
+                    connection.deny(self.metrics.rejections(), reason, message);
+                }
+                connection.close_when_sent();
+            }
+        }
+    }
+
+    /// Admits an authenticated peer. Returns the body of the handshake's last frame.
+    fn welcome(&mut self, token: Token, proven: &Proven) -> Result<Vec<u8>, CallError> {
+        let (hello, conn, node) = (proven.hello(), conn_of(token), Arc::clone(self.security.node()));
+        // Until a new master has joined its group, it does not know whether the cluster will have a policy.
+        let predates_tls = self.core.predates_security();
+        let mut admitted = self.security.verifier().admit(proven, predates_tls)?;
+        let mut granted = pb::HelloReply::default();
+        self.security.registrar.serve(&node, &mut admitted, hello, &mut granted, tls::now())?;
+        let principal = Arc::new(admitted.principal(proven));
+        let max = node.policy().map_or(0, |policy| policy.message().principal_connections_max);
+        let counted =
+            self.connections.welcome(token, (Arc::clone(&principal), admitted.clone()), hello.cell, max);
+        if let (Err(error), Some(connection)) = (&counted, self.connections.get(token)) {
+            connection.deny(self.metrics.rejections(), CONNECTION_LIMIT, error);
+        }
+        counted?;
+        let reply = self.core.welcome(conn, hello);
+        principal.credential.address.into_iter().for_each(|address| self.core.located(conn, address));
+        let reply = reply
+            .inspect_err(|error| tracing::warn!(%error, peer = %principal, "a connection was rejected"))?;
+        self.core.admitted(conn, &principal);
+        if let Some(issued) = admitted.peer.certificate.as_ref().filter(|_| !granted.chain.is_empty()) {
+            self.core.certificate_seen(issued);
+        }
+        let pb::HelloReply { chain, policy, token_key, .. } = granted;
+        let mut reply = pb::HelloReply { chain, policy, token_key, ..reply };
+        admitted.conclude(&mut reply);
+        Ok(match proven.skip_proof(&reply) {
+            Some(challenge) => challenge.encode_to_vec(),
+            None => proven.welcome(&reply).encode_to_vec(),
+        })
+    }
+
+    /// Counts a connection that TLS has ended because of a certificate.
+    pub(super) fn count_tls_failure(&mut self, token: Token) {
+        let Some(connection) = self.connections.get(token) else { return };
+        if let Some(refusal) = connection.take_error().as_ref().and_then(Refusal::of_io) {
+            connection.deny(self.metrics.rejections(), refusal.label(), &refusal);
+        }
+    }
+}

@@ -1,0 +1,368 @@
+//! The non-blocking connection to one other master: dialling, TLS, the handshake, and then Raft messages.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use mio::event::Event;
+use mio::{Registry, Token};
+use mooseng_env::Threads;
+use mooseng_protocol::frame::{self, BODY_MAX, FLAG_ERROR, FLAG_ONE_WAY, Frame, Header};
+use mooseng_protocol::handshake::{
+    Admitted, AwaitingChallenge, AwaitingWelcome, Caller, CallerStep, Dial, HANDSHAKE_MAX,
+};
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::{CallError, TransportError};
+use mooseng_protocol::tls::NodeTls;
+use mooseng_protocol::transport::Socket;
+use mooseng_types::{CellId, MasterId};
+use prost::Message;
+
+use super::lookup::Lookup;
+use super::stream::{READ_MAX, ReadState, Stream};
+use crate::group::{Acknowledged, PeerHello};
+use crate::multiregion::raft_multiregion::exchange_limit;
+use crate::wire;
+
+/// Bytes that may wait for a peer.
+const OUTPUT_MAX: usize = 32 << 20;
+/// The interval between connection attempts.
+pub(super) const RETRY: Duration = Duration::from_millis(100);
+/// The timeout of a connection attempt. The kernel would retry with growing delays, and reach a returned peer only much
+/// later.
+pub(super) const DIAL_MAX: Duration = Duration::from_secs(1);
+/// The connection is closed if the peer's kernel leaves data unacknowledged for this long, for the same reason.
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(2);
+/// The reads per event. A peer that needs more is not following the handshake.
+const FILLS_MAX: usize = 4;
+
+/// This master's state at the time of a handshake.
+#[derive(Clone, Debug)]
+pub(super) struct LocalState {
+    /// The epoch of the root group.
+    pub(super) epoch: u64,
+    /// The last entry of each group's log.
+    pub(super) last: BTreeMap<CellId, u64>,
+}
+
+/// The handshake stage of a connection.
+#[derive(Debug)]
+enum Stage {
+    /// The socket is still connecting.
+    Dialled,
+    /// The TLS handshake has not ended.
+    Securing,
+    /// The Hello has been sent.
+    AwaitingChallenge(Box<AwaitingChallenge>),
+    /// The Proof has been sent.
+    AwaitingWelcome(AwaitingWelcome),
+    /// Both sides are authenticated as masters of this cluster.
+    Welcome(Admitted),
+}
+
+#[derive(Debug)]
+struct Connection {
+    stream: Stream,
+    stage: Stage,
+    dial: Dial,
+    /// The last entry of this master's log when it sent its last handshake frame.
+    had: BTreeMap<CellId, u64>,
+}
+
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) id: MasterId,
+    pub(super) address: String,
+    pub(super) token: Token,
+    /// The peer's last handshake reply, until it is taken.
+    pub(super) peer_hello: Option<PeerHello>,
+    lookup: Lookup,
+    connection: Option<Connection>,
+    /// The next attempt, if the last has failed in a way that another transport or credential may avoid.
+    next_attempt: Option<Dial>,
+    /// When to dial, or to dial again, unless it is connected.
+    try_again: Duration,
+    lost: bool,
+    logged_unreachable: bool,
+}
+
+impl Link {
+    pub(super) fn new(id: MasterId, address: String, token: Token) -> Self {
+        Self {
+            id,
+            address,
+            token,
+            peer_hello: None,
+            lookup: Lookup::default(),
+            connection: None,
+            next_attempt: None,
+            try_again: Duration::ZERO,
+            lost: false,
+            logged_unreachable: false,
+        }
+    }
+
+    /// Ends an overdue handshake. Returns whether the peer was lost since the last call.
+    pub(super) fn take_loss(&mut self, now: Duration, registry: &Registry) -> bool {
+        let is_overdue = self.connection.as_ref().is_some_and(|connection| match connection.stage {
+            Stage::Dialled => now >= self.try_again,
+            Stage::Welcome(_) => false,
+            _ => now >= self.try_again + HANDSHAKE_MAX,
+        });
+        if is_overdue {
+            self.log_unreachable("the handshake timed out");
+            self.close(registry);
+        }
+        if self.lost {
+            self.try_again = now + RETRY;
+        }
+        std::mem::take(&mut self.lost)
+    }
+
+    pub(super) fn dial_if_due(
+        &mut self,
+        now: Duration,
+        registry: &Registry,
+        caller: &Caller,
+        threads: &Arc<Threads>,
+        rtt: Duration,
+    ) {
+        if self.connection.is_some() || now < self.try_again {
+            return;
+        }
+        let dialled = match self.lookup.next(&self.address, now, threads) {
+            Ok(Some(address)) => self.dial(address, registry, caller, rtt),
+            Ok(None) => Ok(()),
+            Err(error) => Err(io::Error::other(error.to_string())),
+        };
+        if let Err(error) = dialled {
+            self.log_unreachable(&error.to_string());
+        }
+        self.try_again = now + if self.connection.is_some() { exchange_limit(DIAL_MAX, rtt) } else { RETRY };
+    }
+
+    fn dial(
+        &mut self,
+        address: SocketAddr,
+        registry: &Registry,
+        caller: &Caller,
+        rtt: Duration,
+    ) -> io::Result<()> {
+        let mut dial =
+            self.next_attempt.take().map_or_else(|| Dial::new(caller), Ok).map_err(io::Error::other)?;
+        let socket = Socket::dial(address)?;
+        socket.set_user_timeout(exchange_limit(UNACKNOWLEDGED_MAX, rtt))?;
+        dial.start(&socket, address)?;
+        let stream = Stream::dialled(socket, registry, self.token)?;
+        self.connection = Some(Connection { stream, stage: Stage::Dialled, dial, had: BTreeMap::new() });
+        Ok(())
+    }
+
+    fn log_unreachable(&mut self, why: &str) {
+        if !std::mem::replace(&mut self.logged_unreachable, true) {
+            let address = &self.address;
+            tracing::warn!(peer = %self.id, address, why, "a master cannot be reached; retrying");
+        }
+    }
+
+    pub(super) fn event(&mut self, event: &Event, registry: &Registry, own: &dyn Fn() -> LocalState) {
+        let Some(connection) = &mut self.connection else { return };
+        let mut welcome = None;
+        let advanced = connection.advance(event, registry, (&self.address, own), &mut welcome);
+        if let Some(reply) = welcome {
+            self.logged_unreachable = false;
+            self.peer_hello = Some(PeerHello {
+                number: self.id.number(),
+                address: self.address.clone(),
+                epoch: reply.epoch,
+                acknowledged: acknowledged(&reply),
+                had: connection.had.clone(),
+            });
+            let encrypted = connection.stream.socket().is_encrypted();
+            tracing::info!(peer = %self.id, encrypted, "connected to a master");
+        }
+        if let Err(error) = advanced {
+            self.fail(error, registry);
+        }
+    }
+
+    fn fail(&mut self, error: CallError, registry: &Registry) {
+        let Some(Connection { stream, stage, mut dial, .. }) = self.connection.take() else { return };
+        stream.deregister(registry);
+        if matches!(stage, Stage::Welcome(_)) {
+            self.lost = true;
+            return;
+        }
+        match dial.retry(&self.address, error) {
+            Ok(()) => (self.next_attempt, self.try_again) = (Some(dial), Duration::ZERO),
+            Err(error) => {
+                self.log_unreachable(&format!("{:#}", anyhow::Error::new(error)));
+                self.lost = true;
+            }
+        }
+    }
+
+    /// Queues messages, unless the peer is unreachable or too many bytes are queued.
+    pub(super) fn send(&mut self, message: &pb::RaftFrame) {
+        let Some(Connection { stream, stage: Stage::Welcome(_), .. }) = &mut self.connection else { return };
+        if stream.unsent() > OUTPUT_MAX {
+            return;
+        }
+        let header = Header { kind: pb::RaftFrame::KIND, flags: FLAG_ONE_WAY, ..Header::default() };
+        // Proposals are bounded so that they fit. A message that does not is dropped like any lost one.
+        match frame::encode(header, &message.encode_to_vec(), 0) {
+            Ok(bytes) => stream.send(&bytes),
+            Err(error) => {
+                tracing::error!(%error, peer = %self.id, "dropped a message for another master that exceeds the frame size")
+            }
+        }
+    }
+
+    /// Sends as many queued messages as the socket accepts.
+    pub(super) fn flush(&mut self, registry: &Registry) {
+        if let Some(Connection { stream, stage: Stage::Welcome(_), .. }) = &mut self.connection
+            && stream.flush(registry).is_err()
+        {
+            self.close(registry);
+        }
+    }
+
+    /// Closes the connection if the node's current policy refuses it.
+    pub(super) fn check(&mut self, node: &NodeTls, registry: &Registry) {
+        if let Some(Connection { stage: Stage::Welcome(admitted), .. }) = &self.connection
+            && let Err(refusal) = admitted.check(node)
+        {
+            tracing::info!(peer = %self.id, %refusal, "closing the connection to a master");
+            self.close(registry);
+        }
+    }
+
+    pub(super) fn close(&mut self, registry: &Registry) {
+        if let Some(connection) = self.connection.take() {
+            connection.stream.deregister(registry);
+            self.lost = true;
+        }
+    }
+}
+
+impl Connection {
+    /// Handles a poll event. Sets `welcome` if it completes the handshake.
+    fn advance(
+        &mut self,
+        event: &Event,
+        registry: &Registry,
+        (peer, own): (&str, &dyn Fn() -> LocalState),
+        welcome: &mut Option<pb::HelloReply>,
+    ) -> Result<(), CallError> {
+        let failed = |source| TransportError::Io { action: "connect to", peer: peer.to_owned(), source };
+        self.stream.event(event);
+        if matches!(self.stage, Stage::Dialled) {
+            if !self.stream.socket().is_connected().map_err(failed)? {
+                return Ok(());
+            }
+            // Failing to set the option only costs latency.
+            drop(self.stream.socket().set_nodelay());
+            self.stage = Stage::Securing;
+        }
+        if event.is_readable() {
+            self.read(peer, own, welcome)?;
+        }
+        self.stream.flush(registry).map_err(failed)?;
+        if matches!(self.stage, Stage::Securing) && !self.stream.is_handshaking() {
+            let LocalState { epoch, last } = own();
+            let asking = self.dial.hello(self.stream.socket(), epoch)?;
+            self.send_step(asking.hello());
+            (self.stage, self.had) = (Stage::AwaitingChallenge(Box::new(asking)), last);
+            self.stream.flush(registry).map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// Queues a step of the handshake.
+    fn send_step<R: Rpc>(&mut self, message: &R) {
+        let header = Header { kind: R::KIND, request: 1, ..Header::default() };
+        // It is a few hundred bytes.
+        if let Ok(bytes) = frame::encode(header, &message.encode_to_vec(), 0) {
+            self.stream.send(&bytes);
+        }
+    }
+
+    /// Reads from the peer, which sends only handshake replies on this connection.
+    fn read(
+        &mut self,
+        peer: &str,
+        own: &dyn Fn() -> LocalState,
+        welcome: &mut Option<pb::HelloReply>,
+    ) -> Result<(), CallError> {
+        let peer = || peer.to_owned();
+        for _ in 0..FILLS_MAX {
+            let rest = self.stream.fill(&mut [0; 4096], READ_MAX);
+            let frame = self
+                .stream
+                .next_frame(BODY_MAX)
+                .map_err(|source| TransportError::Frame { peer: peer(), source })?;
+            if let Some(frame) = frame {
+                *welcome = self.receive(&frame, own)?;
+            }
+            match (rest, self.stream.take_error()) {
+                (ReadState::Nothing, _) => return Ok(()),
+                (ReadState::More, _) => {}
+                (ReadState::End, None) => return Err(TransportError::Closed { peer: peer() }.into()),
+                (ReadState::End, Some(source)) => {
+                    return Err(TransportError::Io { action: "receive from", peer: peer(), source }.into());
+                }
+            }
+        }
+        Err(CallError::Rejected { message: "it sent too much".into() })
+    }
+
+    /// Handles a handshake reply. Returns the peer's description if it is the last.
+    fn receive(
+        &mut self,
+        frame: &Frame,
+        own: &dyn Fn() -> LocalState,
+    ) -> Result<Option<pb::HelloReply>, CallError> {
+        let mut reply = match std::mem::replace(&mut self.stage, Stage::Dialled) {
+            Stage::AwaitingChallenge(asking) => match asking.receive(&read_reply::<pb::Hello>(frame)?)? {
+                CallerStep::Welcomed(reply) => *reply,
+                CallerStep::Prove(proving) => {
+                    self.send_step(&proving.proof());
+                    (self.stage, self.had) = (Stage::AwaitingWelcome(proving), own().last);
+                    return Ok(None);
+                }
+            },
+            Stage::AwaitingWelcome(proving) => proving.welcomed(&read_reply::<pb::Proof>(frame)?)?,
+            Stage::Dialled | Stage::Securing | Stage::Welcome(_) => {
+                return Err(CallError::Rejected { message: "it sent an unsolicited frame".into() });
+            }
+        };
+        let admitted = self.dial.finish(self.stream.socket(), &mut reply)?;
+        if admitted.peer.tls && !admitted.peer.encrypted {
+            self.stream.continue_in_plaintext();
+        }
+        self.stage = Stage::Welcome(admitted);
+        Ok(Some(reply))
+    }
+}
+
+/// Decodes the reply to a handshake step.
+fn read_reply<R: Rpc>(frame: &Frame) -> Result<R::Reply, CallError> {
+    let bad = |_| CallError::Rejected { message: format!("malformed reply to {}", R::NAME) };
+    if frame.header.flags & FLAG_ERROR != 0 {
+        return Err(CallError::from_reply(pb::ErrorReply::decode(frame.body.clone()).map_err(bad)?));
+    }
+    R::Reply::decode(frame.body.clone()).map_err(bad)
+}
+
+/// Returns what this master has acknowledged, according to the leader of each cell's group.
+fn acknowledged(reply: &pb::HelloReply) -> BTreeMap<CellId, Acknowledged> {
+    let message = reply.acknowledged.iter().chain(&reply.acknowledged_cells);
+    let of = |it: &pb::Acknowledged| {
+        let pb::Acknowledged { index, term, cell, epoch } = *it;
+        Some((wire::read_cell(cell).ok()?, Acknowledged { index, term, epoch }))
+    };
+    message.filter_map(of).collect()
+}

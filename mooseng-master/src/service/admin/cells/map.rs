@@ -1,0 +1,134 @@
+//! Converts the cell map, with the latest reports, to its wire form.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{Cell, CellPhase, Junction, JunctionKind, MetaState};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, FsError, InodeId};
+
+use crate::group::{Groups, Now, Unready};
+use crate::service::dispatch::{Action, respond};
+use crate::service::{Service, cell_reports};
+
+const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
+
+/// Replies with this master's copy of the map.
+pub(super) fn list(
+    service: &Service,
+    groups: &Groups,
+    now: Now,
+    it: &pb::ListCellsRequest,
+) -> Result<Action, CallError> {
+    let (root, state) = (groups.root(), groups.root().state());
+    if it.current {
+        root.must_serve_reads(now.mono)?;
+    }
+    // An empty state must not pass for a cluster without cells.
+    if state.settings().is_none() {
+        return Err(Unready::Founding.into());
+    }
+    let members = root.members().members.iter();
+    let masters = members.map(|member| master(state, member.id.number(), member.voter)).collect();
+    let mut first =
+        with_report(groups, now.mono, CellId::ROOT, pb::CellInfo { masters, ..Default::default() });
+    // A cluster without cells exchanges no reports.
+    if state.cell_map().is_empty() && root.leads() {
+        first.report = Some(cell_reports::to_wire(&service.build_cell_report(groups, root, now)));
+        first.report_age_ms = Some(0);
+    }
+    let others = state.cell_map().cells.values().map(|cell| info(groups, now.mono, cell));
+    respond(&pb::CellMap {
+        epoch: root.members().epoch,
+        index: state.applied_index(),
+        junctions: state.cell_map().junctions.values().map(|it| junction(groups, it)).collect(),
+        cells: std::iter::once(first).chain(others).collect(),
+        directories: directories(state)?,
+    })
+}
+
+fn master(state: &MetaState, number: u64, voter: bool) -> pb::CellMaster {
+    let member = state.membership().by_number(number);
+    pb::CellMaster {
+        number,
+        name: member.map(|member| member.name.clone()).unwrap_or_default(),
+        address: member.map(|member| member.address.clone()).unwrap_or_default(),
+        region: state.regions().of_master(number).into(),
+        voter,
+    }
+}
+
+/// Describes a cell by the map alone.
+pub(super) fn unreported(state: &MetaState, cell: &Cell) -> pb::CellInfo {
+    let phase = match cell.phase {
+        CellPhase::Creating => pb::CellPhase::Creating,
+        CellPhase::Active => pb::CellPhase::Active,
+        CellPhase::Removing { .. } => pb::CellPhase::Removing,
+    };
+    pb::CellInfo {
+        cell: cell.id.raw().into(),
+        junction: cell.junction.raw().into(),
+        region: cell.region.clone(),
+        phase: phase.into(),
+        bandwidth_limit: cell.settings.bandwidth_limit,
+        interval_ms: cell.settings.interval_ms(),
+        masters: cell.voters.iter().map(|number| master(state, *number, true)).collect(),
+        ..Default::default()
+    }
+}
+
+/// Describes a cell. Once it is active, a fresh report knows its masters better than the map does.
+pub(super) fn info(groups: &Groups, now: Duration, cell: &Cell) -> pb::CellInfo {
+    let mut info = with_report(groups, now, cell.id, unreported(groups.root().state(), cell));
+    let is_current = cell.phase != CellPhase::Creating && groups.reports().fresh(cell.id, now).is_some();
+    if let Some(report) = info.report.as_ref().filter(|_| is_current) {
+        info.masters = report.masters.clone();
+    }
+    info
+}
+
+fn with_report(groups: &Groups, now: Duration, cell: CellId, info: pb::CellInfo) -> pb::CellInfo {
+    let age = groups.reports().age(cell, now);
+    pb::CellInfo {
+        report: groups.reports().latest(cell).map(cell_reports::to_wire),
+        report_age_ms: age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+        ..info
+    }
+}
+
+/// Describes a junction. The reports show a promotion before the map does, and without a leader of the root cell.
+fn junction(groups: &Groups, junction: &Junction) -> pb::Junction {
+    let role = groups.reports().greatest_role(groups.root().state().cell_map(), junction);
+    let kind = match junction.kind {
+        JunctionKind::Local => pb::JunctionKind::Local,
+        JunctionKind::Shared => pb::JunctionKind::Shared,
+    };
+    pb::Junction {
+        id: junction.id.raw().into(),
+        inode: junction.inode.raw(),
+        path: junction.path().into(),
+        kind: kind.into(),
+        primary: role.map_or(0, |role| role.primary.raw().into()),
+        generation: role.map_or(junction.generation, |role| role.generation),
+    }
+}
+
+/// Returns the root directory and the pinned directories, parents first.
+fn directories(state: &MetaState) -> Result<Vec<pb::PinnedDirectory>, FsError> {
+    let directory = |parent: InodeId, name: &[u8], inode| {
+        Ok(pb::PinnedDirectory {
+            attr: Some(state.getattr(inode)?.into()),
+            parent: parent.raw(),
+            name: Bytes::copy_from_slice(name),
+            access_acl: state.getxattr(inode, ACCESS_ACL).unwrap_or_default(),
+        })
+    };
+    let mut seen = BTreeSet::new();
+    let below = state.cell_map().junctions.values().flat_map(|it| it.pinned().zip(&it.components));
+    let below = below.filter(|(_, component)| seen.insert(component.inode));
+    let below =
+        below.map(|(parent, component)| directory(parent, component.name.as_bytes(), component.inode));
+    std::iter::once(directory(InodeId::ROOT, b"", InodeId::ROOT)).chain(below).collect()
+}

@@ -1,0 +1,163 @@
+//! The checks for creating a shared directory, and for adding and removing its members.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mooseng_meta::cells::CELLS_MAX;
+use mooseng_meta::members::{MEMBERS_MAX, MemberSite};
+use mooseng_meta::shared::ACL_BYTES_MAX;
+use mooseng_meta::{Cell, CellCommand, CellMap, CellPhase, Junction, MirrorSettings};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::CellId;
+
+use super::{Path, candidates, check_region, map, mirrors, propose, shown, voters};
+use crate::group::{Group, Groups};
+use crate::service::Service;
+use crate::service::dispatch::{Action, rejected, respond};
+
+/// Creates a shared directory at a free path.
+pub(super) fn create(
+    service: &Service,
+    groups: &Groups,
+    now: Duration,
+    path: Path,
+    it: &pb::CreateCellRequest,
+) -> Result<Action, CallError> {
+    let (root, state) = (groups.root(), groups.root().state());
+    let count = it.regions.len();
+    if !(2..=MEMBERS_MAX).contains(&count) || it.regions.iter().any(String::is_empty) {
+        return rejected(format!(
+            "a shared directory needs 2 to {MEMBERS_MAX} regions: name them with --regions"
+        ));
+    }
+    if BTreeSet::from_iter(&it.regions).len() < count {
+        return rejected("a region is named twice".into());
+    }
+    if !it.masters.is_empty() {
+        return rejected("the leader chooses the voters of a shared directory: omit --masters".into());
+    }
+    let existing = path.last().and_then(|(parent, name)| state.lookup(*parent, name).ok());
+    // A new directory inherits its parent's default ACL.
+    let origin = existing.map(|attr| attr.inode).or(path.last().map(|(parent, _)| *parent));
+    if origin.and_then(|inode| state.root_directory_from(inode)).is_some_and(|it| {
+        it.default_acl.len().max(existing.map_or(0, |_| it.access_acl.len())) > ACL_BYTES_MAX
+    }) {
+        return rejected(format!(
+            "an ACL in a shared directory has at most {ACL_BYTES_MAX} bytes: shorten the directory's ACL first"
+        ));
+    }
+    let settings = mirrors::changed(MirrorSettings::default(), it.bandwidth_limit, it.interval_ms)?;
+    if state.cell_map().cells.len() + count > CELLS_MAX {
+        return rejected(format!("the cluster would have more than {CELLS_MAX} cells: remove some first"));
+    }
+    let after = groups.iter().map(Group::cell).max().unwrap_or(CellId::ROOT);
+    let Some(first) =
+        state.cell_map().next_id(after).filter(|id| usize::from(u16::MAX - id.raw()) >= count - 1)
+    else {
+        return rejected("all cell numbers have been used, and none is used twice".into());
+    };
+    let (mut sites, mut notes) = (Vec::new(), Vec::new());
+    for region in &it.regions {
+        notes.extend(check_region(service, state, region)?);
+        let choice = voters::choose(&candidates(root, now), region, &[]).or_else(rejected)?;
+        notes.extend(choice.notes);
+        sites.push(MemberSite { region: region.clone(), voters: choice.voters });
+    }
+    if !it.dry_run {
+        return Ok(propose(CellCommand::CreateShared { path, sites, settings, after }, Vec::new(), notes));
+    }
+    let cells = sites.into_iter().zip(0..).map(|(MemberSite { region, voters }, slot)| {
+        let id = CellId::from_raw(first.raw() + u16::from(slot));
+        map::unreported(
+            state,
+            &Cell { id, junction: first, slot, region, voters, phase: CellPhase::Creating, settings },
+        )
+    });
+    respond(&pb::ChangeCellsReply { cells: cells.collect(), notes })
+}
+
+/// Answers a request for a junction that exists. A creation that is still under way may be repeated.
+pub(super) fn repeated(
+    groups: &Groups,
+    now: Duration,
+    junction: &Junction,
+    it: &pb::CreateCellRequest,
+) -> Result<Action, CallError> {
+    let cells = groups.root().state().cell_map();
+    if cells.is_linked(junction.id)
+        || !it.shared
+        || !cells.cells_of(junction.id).map(|cell| &cell.region).eq(&it.regions)
+    {
+        return rejected(format!(
+            "{} is a shared directory already: add regions with `mooseng cell add`",
+            shown(&junction.path())
+        ));
+    }
+    let cells = cells.cells_of(junction.id).map(|cell| map::info(groups, now, cell)).collect();
+    respond(&pb::ChangeCellsReply { cells, notes: Vec::new() })
+}
+
+/// Refuses a new member while the directory cannot take one.
+pub(super) fn check_addition(cells: &CellMap, junction: &Junction) -> Result<(), CallError> {
+    let path = shown(&junction.path());
+    if cells.cells_of(junction.id).count() >= MEMBERS_MAX {
+        return rejected(format!("{path} has {MEMBERS_MAX} regions, which is the limit"));
+    }
+    if !cells.is_linked(junction.id) || cells.cells_of(junction.id).any(is_leaving) {
+        return rejected(format!(
+            "{path} is being created, or a member is being removed: see `mooseng cell list`"
+        ));
+    }
+    Ok(())
+}
+
+fn is_leaving(cell: &Cell) -> bool {
+    matches!(cell.phase, CellPhase::Removing { .. })
+}
+
+/// Starts the removal of an active member that is not the last. Without `force`, the member has the last word.
+pub(super) fn remove(
+    groups: &Groups,
+    now: Duration,
+    cell: &Cell,
+    it: &pb::RemoveCellRequest,
+) -> Result<Action, CallError> {
+    let (cells, reports, region) = (groups.root().state().cell_map(), groups.reports(), &cell.region);
+    let others = || cells.siblings(cell.id).filter(|other| other.phase != CellPhase::Creating);
+    let may_be_complete = |other: &Cell| reports.latest(other.id).is_none_or(|it| it.role.state.is_complete);
+    let answers = |other: &Cell| reports.fresh(other.id, now).is_some();
+    let refusal = if !others().any(may_be_complete) {
+        format!(
+            "no region but {region} has the whole directory yet: wait for the new members, or remove them first"
+        )
+    } else if it.force {
+        String::new()
+    } else if !answers(cell) {
+        format!(
+            "the member in {region} does not answer, and may have changes that no other member has: start it, or discard them with --force"
+        )
+    } else if !others().any(answers) {
+        format!(
+            "no other member answers, so only {region} may have its latest changes: start one, or discard them with --force"
+        )
+    } else if others().any(is_leaving) {
+        "another member is being removed: see `mooseng cell list`".to_owned()
+    } else {
+        String::new()
+    };
+    if !refusal.is_empty() {
+        return rejected(refusal);
+    }
+    let cells = vec![map::info(groups, now, cell)];
+    if it.dry_run {
+        return respond(&pb::ChangeCellsReply { cells, notes: Vec::new() });
+    }
+    let cell = cell.id;
+    let command = if it.force {
+        CellCommand::Remove { cell, only_if_creating: false }
+    } else {
+        CellCommand::BeginRemoval { cell }
+    };
+    Ok(propose(command, cells, Vec::new()))
+}

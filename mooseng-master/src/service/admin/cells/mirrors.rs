@@ -1,0 +1,172 @@
+//! Requests that add a mirror to a junction and change its settings, and the rules for removing a junction's cells.
+
+use std::time::Duration;
+
+use mooseng_meta::cells::CELLS_MAX;
+use mooseng_meta::{Cell, CellCommand, CellMap, CellPhase, Junction, JunctionKind, MirrorSettings};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, FormatVersion, size, time};
+
+use super::{candidates, check_region, map, members, propose, shown, voters};
+use crate::group::{Group, Groups, Now};
+use crate::service::Service;
+use crate::service::dispatch::{Action, rejected, require_version, respond};
+
+pub(super) fn add(
+    service: &Service,
+    groups: &Groups,
+    now: Now,
+    it: &pb::AddMirrorRequest,
+) -> Result<Action, CallError> {
+    let (root, state) = (groups.root(), groups.root().state());
+    root.must_serve_reads(now.mono)?;
+    require_version(state, FormatVersion::CELLS, "mirrors")?;
+    let cells = state.cell_map();
+    let junction = junction_for(cells, it)?;
+    let (path, region) = (shown(&junction.path()), it.region.clone());
+    let peer = cells.cells_of(junction.id).next().filter(|_| it.member);
+    let settings =
+        changed(peer.map(|cell| cell.settings).unwrap_or_default(), it.bandwidth_limit, it.interval_ms)?;
+    let mut notes = check_region(service, state, &region)?;
+    if let Some(cell) = cells.cells_of(junction.id).find(|cell| cell.region == region) {
+        // An addition that is still under way may be repeated.
+        let has_voters = it.masters.is_empty() || voters::sorted(&it.masters) == cell.voters;
+        if cell.phase == CellPhase::Creating
+            && cell.id != junction.id
+            && cell.settings == settings
+            && has_voters
+        {
+            return respond(&pb::ChangeCellsReply { cells: vec![map::info(groups, now.mono, cell)], notes });
+        }
+        return rejected(format!(
+            "{path} has cell {} in that region already, and each of its cells needs a region of its own",
+            cell.id.raw()
+        ));
+    }
+    if it.member {
+        members::check_addition(cells, junction)?;
+    } else if junction
+        .primary
+        .and_then(|cell| cells.cell(cell))
+        .is_none_or(|it| it.phase != CellPhase::Active)
+    {
+        return rejected(format!("the cell at {path} is being created or removed: see `mooseng cell list`"));
+    }
+    if cells.cells.len() >= CELLS_MAX {
+        return rejected(format!("the cluster has {CELLS_MAX} cells, which is the limit: remove one first"));
+    }
+    let after = groups.iter().map(Group::cell).max().unwrap_or(CellId::ROOT);
+    let (Some(id), Ok(slot)) = (cells.next_id(after), u8::try_from(junction.next_slot)) else {
+        return rejected(format!("{path} has used all its cell numbers, and none is used twice"));
+    };
+    let choice = voters::choose(&candidates(root, now.mono), &region, &it.masters).or_else(rejected)?;
+    notes.extend(choice.notes);
+    let (junction, voters) = (junction.id, choice.voters);
+    let cell = Cell { id, junction, slot, region, voters, phase: CellPhase::Creating, settings };
+    if it.dry_run {
+        return respond(&pb::ChangeCellsReply { cells: vec![map::unreported(state, &cell)], notes });
+    }
+    let Cell { region, voters, .. } = cell;
+    Ok(propose(CellCommand::AddMirror { junction, region, voters, settings, after }, Vec::new(), notes))
+}
+
+fn junction_for<'a>(cells: &'a CellMap, it: &pb::AddMirrorRequest) -> Result<&'a Junction, CallError> {
+    let number = it.junction;
+    match u16::try_from(number).ok().and_then(|id| cells.junctions.get(&CellId::from_raw(id))) {
+        Some(junction) if (junction.kind == JunctionKind::Shared) == it.member => Ok(junction),
+        Some(junction) if it.member => rejected(format!(
+            "{} is not shared: add a read-only copy with `mooseng mirror add`",
+            shown(&junction.path())
+        )),
+        Some(junction) => rejected(format!(
+            "{} is shared, and has no mirrors: add a region with `mooseng cell add`",
+            shown(&junction.path())
+        )),
+        None => rejected(format!("there is no junction {number}: see `mooseng cell list`")),
+    }
+}
+
+pub(super) fn set(groups: &Groups, now: Now, it: &pb::SetMirrorRequest) -> Result<Action, CallError> {
+    groups.root().must_serve_reads(now.mono)?;
+    let cells = groups.root().state().cell_map();
+    let Some(cell) = u16::try_from(it.cell).ok().and_then(|id| cells.cell(CellId::from_raw(id))) else {
+        return rejected(format!("there is no cell {}: see `mooseng cell list`", it.cell));
+    };
+    let settings = changed(cell.settings, it.bandwidth_limit, it.interval_ms)?;
+    let is_primary = cells.junction_of(cell.id).is_some_and(|it| it.primary == Some(cell.id));
+    let notes = Vec::from_iter(
+        is_primary.then(|| "this cell is the primary: the settings apply once it is a mirror".to_owned()),
+    );
+    let cells = vec![map::info(groups, now.mono, &Cell { settings, ..cell.clone() })];
+    if it.dry_run {
+        return respond(&pb::ChangeCellsReply { cells, notes });
+    }
+    Ok(propose(CellCommand::SetMirror { cell: cell.id, settings }, cells, notes))
+}
+
+pub(super) fn changed(
+    old: MirrorSettings,
+    limit: Option<u64>,
+    interval_ms: Option<u64>,
+) -> Result<MirrorSettings, CallError> {
+    let new = MirrorSettings {
+        bandwidth_limit: limit.unwrap_or(old.bandwidth_limit),
+        interval: interval_ms.map_or(old.interval, Duration::from_millis),
+    };
+    if new.is_valid() {
+        return Ok(new);
+    }
+    let (least, most) = MirrorSettings::INTERVALS.into_inner();
+    rejected(if MirrorSettings::INTERVALS.contains(&new.interval) {
+        format!(
+            "the bandwidth must be at least {}, or 0 for no limit",
+            size::show(MirrorSettings::BANDWIDTH_MIN)
+        )
+    } else {
+        format!("the interval must be between {} and {}", time::show(least), time::show(most))
+    })
+}
+
+/// Checks the removal of a cell whose junction has others. Returns `None` for any other cell.
+pub(super) fn check_removal(
+    groups: &Groups,
+    now: Duration,
+    cell: &Cell,
+    force: bool,
+) -> Option<Result<(), CallError>> {
+    let cells = groups.root().state().cell_map();
+    let junction = cells.junction_of(cell.id).filter(|it| cells.cells_of(it.id).count() > 1)?;
+    let (role, path) = (groups.reports().greatest_role(cells, junction)?, shown(&junction.path()));
+    let reported = |cell| groups.reports().fresh(cell, now).map(|report| report.role.state);
+    let own = reported(cell.id);
+    let (number, region) = (cell.id.raw(), &cell.region);
+    let refusal = if role.primary == cell.id {
+        format!(
+            "cell {number} is the primary of {path}: remove its mirrors first with `mooseng mirror remove`, or promote one with `mooseng mirror promote`"
+        )
+    } else if junction.primary == Some(cell.id)
+        || reported(role.primary).is_some_and(|it| it.successor == Some(cell.id))
+    {
+        format!("a promotion at {path} is under way: try again when `mooseng mirror status` shows its end")
+    } else if force || cell.phase == CellPhase::Creating {
+        return Some(Ok(()));
+    } else if own.is_none() {
+        format!(
+            "the mirror in {region} does not answer, and may have been promoted: start it, or destroy it with --force"
+        )
+    } else if reported(role.primary).is_none() {
+        format!(
+            "the primary of {path} does not answer, so the mirror in {region} may be the only copy: start the primary, or destroy the mirror with --force"
+        )
+    } else if groups.reports().latest(cell.id).is_some_and(|it| it.role.has_own_files)
+        || own.is_some_and(|it| it.role != role || it.stage != mooseng_meta::RoleStage::Steady)
+    {
+        format!(
+            "the mirror in {region} may have files that the primary lacks: copy and delete those in its lost+found, or destroy them with --force"
+        )
+    } else {
+        return Some(Ok(()));
+    };
+    Some(rejected(refusal))
+}

@@ -1,0 +1,201 @@
+//! Requests about the export table. The leader of the root cell changes it, and every master reads its own copy.
+
+#[cfg(test)]
+mod tests;
+
+use bytes::Bytes;
+use mooseng_meta::security::{SharedKey, TlsMode};
+use mooseng_meta::{ExportCommand, Junction, MetaState, ObjectId};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_types::export::{EXPORT_NETWORKS_TOTAL_MAX, EXPORT_PATH_MAX, EXPORTS_MAX};
+use mooseng_types::{CellId, Export, ExportId, FileKind, FileName, FormatVersion, FsError, InodeId};
+use prost::Message as _;
+
+use crate::group::{Group, Groups, Now};
+use crate::lease::Access;
+use crate::service::Service;
+use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+
+/// Replies to a request about exports, or returns the command to propose.
+pub(crate) fn dispatch(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    kind: u16,
+    body: Bytes,
+) -> Result<Action, CallError> {
+    let root = groups.root();
+    root.must_serve_reads(now.mono)?;
+    match kind {
+        pb::ListExportsRequest::KIND => respond(&pb::ListExportsReply {
+            exports: root.state().exports().map(|export| (&**export).into()).collect(),
+            client_key_revoked: root.state().security().revoked_keys.contains(&SharedKey::Client),
+        }),
+        pb::PutExportRequest::KIND => put(service, root, now, &decode(body)?),
+        pb::RemoveExportRequest::KIND => remove(root.state(), &decode(body)?),
+        kind => rejected(format!("a master does not serve {kind:#x}")),
+    }
+}
+
+/// Returns the caller's export.
+pub(crate) fn get(state: &MetaState, from: &Principal) -> Result<Action, CallError> {
+    let Some(id) = from.export() else { return respond(&pb::GetExportReply { export: None }) };
+    match state.export_by_id(ExportId::from_raw(id)) {
+        Some(export) => respond(&pb::GetExportReply { export: Some((&**export).into()) }),
+        // This master lags. After a removal the policy closes the connection instead.
+        None => Err(CallError::Unavailable { message: format!("this master does not know export {id}") }),
+    }
+}
+
+/// Returns the directory at a path from the root of the group's cell.
+pub(crate) fn find_directory(
+    service: &mut Service,
+    group: &Group,
+    now: Now,
+    it: &pb::FindDirectoryRequest,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    at_most(it.path.len(), EXPORT_PATH_MAX, "path")?;
+    let mut access = Access::new(&mut service.cell(group.cell()).leases, group.state(), None, now);
+    let found = walk(group.state(), &it.path, &mut access);
+    if access.must_wait() {
+        return Ok(access.wait());
+    }
+    respond(&pb::FindDirectoryReply { inode: found?.0.raw() })
+}
+
+/// Follows a path until it ends or reaches a junction, and returns whether it ended. Symbolic links are not followed. The
+/// result is valid only if the access need not wait for clients' delegated operations.
+fn walk(state: &MetaState, path: &[u8], access: &mut Access<'_>) -> Result<(InodeId, bool), FsError> {
+    let mut at = state.cell().root();
+    for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
+        if state.cell_map().junction_at(at).is_some() {
+            return Ok((at, false));
+        }
+        access.entries(at);
+        let attr = state.lookup(at, &FileName::parse(name).map_err(|_| FsError::Invalid)?)?;
+        if attr.kind != FileKind::Directory {
+            return Err(FsError::NotDirectory);
+        }
+        at = attr.inode;
+    }
+    Ok((at, true))
+}
+
+fn put(
+    service: &mut Service,
+    root: &Group,
+    now: Now,
+    it: &pb::PutExportRequest,
+) -> Result<Action, CallError> {
+    let state = root.state();
+    require_version(state, FormatVersion::SECURITY, "exports")?;
+    let Some(wire) = &it.export else { return rejected("the request has no export".into()) };
+    let mut export = Export::try_from(wire).or_else(|error| rejected(error.to_string()))?;
+    export.networks.sort();
+    export.networks.dedup();
+    if export.id == ExportId::NEW {
+        if state.security().mode == TlsMode::Off {
+            return rejected("exports need TLS, which is off: run `mooseng tls set optional`".into());
+        }
+        let mut access = Access::new(&mut service.cell(CellId::ROOT).leases, state, None, now);
+        let found = walk(state, &export.path, &mut access);
+        if access.must_wait() {
+            return Ok(access.wait());
+        }
+        let (at, is_whole) = found.or_else(|error| rejected(format!("{}: {error}", shown(&export.path))))?;
+        export.root = match state.cell_map().junction_at(at) {
+            Some(junction) => root_in_junction(state, junction, is_whole, &export)?,
+            None => at,
+        };
+        export.cell = export.root.cell();
+    }
+    let planned = state.plan_export(&export).map_err(|error| not_applied(error, &export.name))?;
+    if it.dry_run || state.export_by_id(planned.id).is_some_and(|old| **old == planned) {
+        return respond(&pb::Export::from(&planned));
+    }
+    let context = Context::Export((&planned).into());
+    Ok(propose(ExportCommand::Put(Box::new(export)), context))
+}
+
+/// Returns the root of an export at or below a junction. The root cell does not know the directories below, so the
+/// request names the inode.
+fn root_in_junction(
+    state: &MetaState,
+    junction: &Junction,
+    is_junction: bool,
+    export: &Export,
+) -> Result<InodeId, CallError> {
+    let is_attached = state.cell_map().junction_of(export.root.cell()).is_some_and(|it| it.id == junction.id);
+    match junction.primary {
+        _ if is_junction => Ok(junction.id.root()),
+        _ if !is_attached || ObjectId::of(export.root) == ObjectId::ROOT => rejected(format!(
+            "{} is inside a cell: set `root` to the inode that FindDirectory returns in that cell",
+            shown(&export.path)
+        )),
+        // The junction's id outlives every promotion.
+        Some(_) => Ok(ObjectId::of(export.root).in_cell(junction.id)),
+        None => Ok(export.root),
+    }
+}
+
+fn remove(state: &MetaState, it: &pb::RemoveExportRequest) -> Result<Action, CallError> {
+    Export::check_name(&it.name).or_else(|error| rejected(error.to_string()))?;
+    let export = state.export_by_name(&it.name).ok_or_else(|| not_applied(FsError::NotFound, &it.name))?;
+    let reply = pb::Export::from(&**export);
+    if it.dry_run {
+        respond(&reply)
+    } else {
+        Ok(propose(ExportCommand::Remove(export.id), Context::Export(reply)))
+    }
+}
+
+fn propose(command: ExportCommand, context: Context) -> Action {
+    Action::Propose { cell: CellId::ROOT, request: None, command: Box::new(command.into()), context }
+}
+
+/// Returns the reply to an applied change. Another creation may have taken the planned id.
+pub(crate) fn changed(state: &MetaState, planned: pb::Export) -> Vec<u8> {
+    state.export_by_name(&planned.name).map_or(planned, |export| (&**export).into()).encode_to_vec()
+}
+
+/// Explains why the state refuses a change of an export.
+pub(crate) fn not_applied(error: FsError, name: &str) -> CallError {
+    let message = match error {
+        FsError::Exists => format!("an export named {name} exists: choose another name, or change it"),
+        FsError::NotFound => format!("there is no export {name}: see `mooseng export list`"),
+        FsError::Stale => format!("export {name} was changed meanwhile: repeat the command"),
+        FsError::Invalid => "the name and directory of an export never change: create another export".into(),
+        FsError::NoSpace => format!(
+            "a cluster has at most {EXPORTS_MAX} exports with {EXPORT_NETWORKS_TOTAL_MAX} networks in all: remove some first"
+        ),
+        error => return error.into(),
+    };
+    CallError::Rejected { message }
+}
+
+/// Describes an administrator's command for the event log, as its subject and message.
+pub(crate) fn describe(state: &MetaState, command: &ExportCommand) -> Option<(String, String)> {
+    let (name, done) = match command {
+        ExportCommand::Remove(id) => (&state.export_by_id(*id)?.name, "removed".to_owned()),
+        ExportCommand::Put(export) => {
+            let done = if export.id == ExportId::NEW { "created" } else { "changed" };
+            let access = if export.read_only { "read-only" } else { "writable" };
+            let networks = match export.networks.as_slice() {
+                [] => "any address".into(),
+                [only] => only.to_string(),
+                several => format!("{} networks", several.len()),
+            };
+            let (squash, path) = (export.squash.name(), shown(&export.path));
+            (&export.name, format!("{done}: {access}, squash {squash}, from {networks}, at {path}"))
+        }
+    };
+    Some((name.clone(), format!("export {name} was {done}")))
+}
+
+fn shown(path: &[u8]) -> String {
+    String::from_utf8_lossy(path).escape_debug().to_string()
+}

@@ -1,0 +1,138 @@
+//! Brings the actions that followers and chunkservers execute into the root cell's event log.
+//!
+//! A node repeats its batch until the log has the batch's id as the state of the node's subject.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use mooseng_meta::event::{Event, EventRecord, SubjectState};
+use mooseng_meta::{ClusterCommand, MetaState};
+use mooseng_protocol::audit::{self, ActionQueue, BATCH_MAX};
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+use mooseng_types::{CellId, MasterId};
+
+use super::bursts::Bursts;
+use super::event;
+use super::requests::cut;
+use crate::conn::ConnId;
+use crate::group::{Group, Now, Proposal, Ticket};
+use crate::service::Service;
+use crate::service::cell_messages::Recipient;
+
+/// The interval at which a master repeats its batch.
+const RESEND_EVERY: Duration = Duration::from_millis(250);
+/// The leader proposes at most one batch of a node in this time, unless the previous one has been applied.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a restart waits for its event.
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(1);
+/// The most restart requests that wait.
+const RESTARTS_MAX: usize = 16;
+
+/// The events that are not in the log yet.
+#[derive(Debug, Default)]
+pub(crate) struct AuditState {
+    pub(super) bursts: Bursts,
+    queue: ActionQueue,
+    next_send: Duration,
+    /// By subject: the last batch that this master proposed, and when.
+    proposed: BTreeMap<String, (u64, Duration)>,
+    /// Restart requests, each with its instance and the time until which it waits.
+    restarts: VecDeque<(ConnId, Header, u64, Duration)>,
+}
+
+/// Returns the key under which the log keeps a master's last batch.
+pub(crate) fn master_subject(id: MasterId) -> String {
+    format!("master/{}/audit", id.number())
+}
+
+fn is_recorded(state: &MetaState, subject: &str, id: u64) -> bool {
+    state.event_subject(subject).is_some_and(|recorded| recorded == id.to_string())
+}
+
+impl Service {
+    /// Queues an action of this master. Below the format version, the leader might not understand it.
+    pub(super) fn relay(&mut self, root: &Group, action: pb::AdminAction) {
+        if root.state().policy_version().is_some() {
+            self.audit.queue.push(action);
+        }
+    }
+
+    /// Restarts this master if it is this instance, once the event log has the request.
+    pub(in crate::service) fn restart(
+        &mut self,
+        root: &Group,
+        now: Duration,
+        from: &Principal,
+        (conn, header): (ConnId, Header),
+        instance: u64,
+    ) {
+        if instance == 0 || self.audit.restarts.len() >= RESTARTS_MAX {
+            return self.out.restart(conn, header, instance);
+        }
+        let (subject, actor) = (root.config().name.clone(), audit::actor(from));
+        let message = format!("a restart of {subject} was requested");
+        self.relay(root, pb::AdminAction { subject, message, actor });
+        self.audit.restarts.push_back((conn, header, instance, now + RESTART_DELAY_MAX));
+    }
+
+    /// Sends this master's actions to the leader, and releases the restarts that have waited for them.
+    pub(in crate::service) fn tick_audit(&mut self, root: &Group, now: Now) {
+        for summary in self.audit.bursts.close(now.mono) {
+            self.relay(root, summary);
+        }
+        if let Some(batch) = self.audit.queue.batch(|| self.entropy.next_u64()) {
+            if is_recorded(root.state(), &master_subject(root.config().id), batch.id) {
+                self.audit.queue.recorded(batch.id);
+                self.audit.next_send = now.mono;
+            } else if now.mono >= self.audit.next_send {
+                self.audit.next_send = now.mono + RESEND_EVERY;
+                self.send_cell_message(
+                    Recipient::Leader(CellId::ROOT),
+                    pb::cell_message::Body::Actions(batch),
+                );
+            }
+        }
+        let is_done = self.audit.queue.is_empty();
+        while let Some((conn, header, instance, _)) =
+            self.audit.restarts.pop_front_if(|it| is_done || it.3 <= now.mono)
+        {
+            self.out.restart(conn, header, instance);
+        }
+    }
+
+    /// Proposes a node's batch if this master leads. Returns whether the log has it already.
+    pub(in crate::service) fn record_actions(
+        &mut self,
+        root: &mut Group,
+        now: Duration,
+        subject: String,
+        batch: &pb::AdminActions,
+    ) -> bool {
+        if is_recorded(root.state(), &subject, batch.id) {
+            return true;
+        }
+        self.audit.proposed.retain(|subject, (id, at)| {
+            now < *at + PROPOSAL_TIMEOUT && !is_recorded(root.state(), subject, *id)
+        });
+        // A leader that serves reads has applied what its predecessors proposed.
+        let may_record = root.state().policy_version().is_some() && root.must_serve_reads(now).is_ok();
+        if !may_record || self.audit.proposed.contains_key(&subject) {
+            return false;
+        }
+        self.audit.proposed.insert(subject.clone(), (batch.id, now));
+        let record = |it: &pb::AdminAction| EventRecord {
+            event: Some(Event { actor: cut(&it.actor), ..event("admin", &it.subject, &it.message) }),
+            subject: None,
+        };
+        let mut records: Vec<_> = batch.actions.iter().take(BATCH_MAX).map(record).collect();
+        records.push(EventRecord {
+            event: None,
+            subject: Some(SubjectState { key: subject, state: batch.id.to_string() }),
+        });
+        let command = ClusterCommand::RecordEvents { records }.into();
+        root.enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
+        false
+    }
+}

@@ -1,0 +1,109 @@
+//! The administrative requests that a mount sends for itself or relays for `mooseng file`.
+
+use bytes::Bytes;
+use mooseng_meta::confinement::nowhere;
+use mooseng_meta::{Confinement, SET_CLASS_MAX};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, ChunkId, FsError, InodeId};
+use prost::Message;
+
+use super::requests::Screened;
+use super::{Call, Screen};
+use crate::service::dispatch::{Action, at_most, rejected, respond};
+use crate::service::metadata::changes::inode;
+
+/// Passes on a request whose reply is immediate, and returns that reply.
+fn ask<M: Message + Default>(call: &mut Call<'_>, body: Bytes) -> Result<M, CallError> {
+    let Action::Reply(reply) = call.forward(body)? else { return Err(FsError::Io.into()) };
+    Ok(M::decode(Bytes::from(reply)).map_err(|_| FsError::Io)?)
+}
+
+/// Replies with the machines of the cluster, which a client learns anyway, and without the state of its work.
+pub(super) fn cluster_status(call: &mut Call<'_>, body: Bytes) -> Result<Action, CallError> {
+    let pb::ClusterStatusReply { cluster_id, masters, servers, epoch, level, .. } = ask(call, body)?;
+    let server = |pb::ServerStatus { id, name, address, state, .. }| pb::ServerStatus {
+        id,
+        name,
+        address,
+        state,
+        ..Default::default()
+    };
+    let servers = servers.into_iter().map(server).collect();
+    respond(&pb::ClusterStatusReply { cluster_id, masters, servers, epoch, level, ..Default::default() })
+}
+
+/// Replies with the part of the cell map that the export reaches.
+pub(super) fn list_cells(call: &mut Call<'_>, body: Bytes) -> Result<Action, CallError> {
+    let mut map: pb::CellMap = ask(call, body)?;
+    let state = call.groups.root().state();
+    let export = state.export_by_id(call.guest.confinement.export).ok_or(FsError::NotFound)?;
+    let is_reached = |cell: u32| {
+        let cell = u16::try_from(cell).map(CellId::from_raw);
+        cell.is_ok_and(|cell| Confinement::of(export, cell, state).root != nowhere(cell))
+    };
+    let reached: Vec<u32> = map.cells.iter().filter(|it| is_reached(it.cell)).map(|it| it.junction).collect();
+    map.junctions.retain(|junction| reached.contains(&junction.id));
+    map.cells.retain(|cell| cell.junction == 0 || reached.contains(&cell.junction));
+    for report in map.cells.iter_mut().filter_map(|cell| cell.report.as_mut()) {
+        // These name other clients, whose names are their mount points.
+        (report.chunk_health, report.dependencies) = (None, None);
+    }
+    let view = state.view(Confinement::of(export, CellId::ROOT, state), None);
+    map.directories.retain(|it| it.attr.as_ref().is_some_and(|attr| view.sees(inode(attr.inode))));
+    respond(&map)
+}
+
+impl Screen<'_> {
+    /// Returns the file of a chunk, if the client sees it.
+    fn file_of(&self, chunk: u64) -> Result<InodeId, CallError> {
+        let chunk = ChunkId::from_raw(chunk);
+        match self.state.chunk(chunk).filter(|row| self.admits(row.inode.raw())) {
+            Some(row) => Ok(row.inode),
+            None => rejected(format!("no file has {chunk}")),
+        }
+    }
+}
+
+impl Screened for pb::ExplainClassRequest {
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        at_most(self.inodes.len(), SET_CLASS_MAX, "inodes")?;
+        self.inodes.iter_mut().for_each(|raw| screen.mask(raw));
+        Ok(())
+    }
+}
+
+impl Screened for pb::SetClassRequest {
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        at_most(self.inodes.len(), SET_CLASS_MAX, "inodes")?;
+        screen.view.check_writable()?;
+        for raw in &mut self.inodes {
+            screen.mask(raw);
+            if screen.view.sees(inode(*raw)) {
+                screen.view.check_owner(inode(*raw))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Screened for pb::ListChunksRequest {
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        match *self {
+            Self { only: 1.., .. } => screen.file_of(self.only).map(drop),
+            Self { inode: 1.., .. } => {
+                screen.mask(&mut self.inode);
+                Ok(())
+            }
+            _ => Err(CallError::Forbidden { role: Role::Client, kind: Self::KIND }),
+        }
+    }
+}
+
+impl Screened for pb::RescueChunkRequest {
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        Ok(screen.view.check_write(screen.file_of(self.chunk)?)?)
+    }
+}

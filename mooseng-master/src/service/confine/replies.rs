@@ -1,0 +1,74 @@
+//! Limits the reply to a confined session's change.
+//!
+//! A reply is built from the request's context and the state's response. The two need not match: a client can repeat a
+//! number with another request, and an object can leave the export in between.
+
+use mooseng_meta::confinement::nowhere;
+use mooseng_meta::{MetaState, Response, View};
+use mooseng_types::{FsError, InodeId, SessionId};
+
+use super::is_denial;
+use crate::service::Service;
+use crate::service::dispatch::Context;
+
+impl Service {
+    /// Removes the attributes, delegations and tokens that a confined session may not get, and counts a denial.
+    pub(in crate::service) fn confine_reply(
+        &self,
+        state: &MetaState,
+        session: Option<SessionId>,
+        context: &mut Context,
+        response: &mut Response,
+    ) {
+        let Some((session, confinement)) = session.and_then(|it| Some((it, state.confinement(it)?))) else {
+            return;
+        };
+        restrict((state, &state.view(confinement, Some(session))), context, response);
+        let last =
+            if let Response::Batch(responses) = &*response { responses.last() } else { Some(&*response) };
+        if let Some(Response::Refused(error)) = last
+            && is_denial(*error)
+        {
+            let client = format_args!("session {session} of export {}", confinement.export.raw());
+            self.metrics.rejections().confined(&client, error);
+        }
+    }
+}
+
+fn restrict((state, view): (&MetaState, &View<'_>), context: &mut Context, response: &mut Response) {
+    let mask = |directory: &mut InodeId| {
+        if *directory != InodeId::LOST_AND_FOUND && !view.sees(*directory) {
+            *directory = nowhere(state.cell());
+        }
+    };
+    match (context, response) {
+        (Context::Batch(contexts), Response::Batch(responses)) => {
+            contexts
+                .iter_mut()
+                .zip(responses)
+                .for_each(|(context, response)| restrict((state, view), context, response));
+        }
+        (Context::Linked(directory), _) => mask(directory),
+        (Context::EntryChange(change), _) => {
+            let may_change = |directory: &InodeId| view.check_entries(*directory).is_ok();
+            change.delegate_to.take_if(|_| !change.directories.iter().all(may_change));
+            change.directories.iter_mut().for_each(mask);
+        }
+        (Context::Creation(creation), Response::Attr(attr)) => {
+            let is_owner = view.check_owner(attr.inode).is_ok();
+            creation.wants_content &= is_owner;
+            creation.wants_entries &= is_owner && view.check_entries(creation.parent).is_ok();
+            mask(&mut creation.parent);
+        }
+        // Each reply to a grant or a reservation has new tokens.
+        (_, response @ Response::Grant(_)) => {
+            if let Response::Grant(grant) = &*response
+                && let Err(error) = view.check_write(grant.attr.inode)
+            {
+                *response = Response::Refused(if is_denial(error) { error } else { FsError::NotFound });
+            }
+        }
+        (_, response @ Response::Chunks(_)) if view.check_writable().is_err() => *response = Response::Done,
+        _ => {}
+    }
+}

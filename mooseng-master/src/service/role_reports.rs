@@ -1,0 +1,76 @@
+//! Builds the role in a cell's report, and converts it to and from the schema.
+
+use mooseng_meta::{MetaState, Role, RoleStage, RoleState};
+use mooseng_protocol::pb;
+use mooseng_types::CellId;
+
+use crate::group::RoleReport;
+use crate::wire::read_cell;
+
+pub(super) fn build(state: &MetaState) -> RoleReport {
+    let own = state.role();
+    let bases = if own.is_planned { state.subscriber_bases() } else { Vec::new() };
+    RoleReport {
+        state: own,
+        is_member: state.members().is_some(),
+        has_own_files: own.was_primary() && state.has_local_files(),
+        bases,
+    }
+}
+
+/// Returns `None` for a cell that is not shared and never had a mirror.
+pub(super) fn to_wire(cell: CellId, report: &RoleReport) -> Option<pb::CellRole> {
+    let state = report.state;
+    let stage = match state.stage {
+        RoleStage::Steady => pb::RoleStage::Steady,
+        RoleStage::Flushing => pb::RoleStage::Flushing,
+        RoleStage::Frozen => pb::RoleStage::Frozen,
+        RoleStage::TakingOver => pb::RoleStage::TakingOver,
+        RoleStage::Yielding => pb::RoleStage::Yielding,
+        RoleStage::Preserving => pb::RoleStage::Preserving,
+    };
+    (state.role != Role::NONE || report.is_member).then(|| pb::CellRole {
+        generation: state.role.generation,
+        primary: state.role.primary.raw().into(),
+        read_only: state.is_read_only(cell),
+        flush_attempt: state.flush_attempt().unwrap_or(0),
+        has_data: state.is_complete,
+        stage: stage.into(),
+        successor: state.successor.map_or(0, |cell| cell.raw().into()),
+        attempt: state.attempt,
+        planned: state.is_planned,
+        has_own_files: report.has_own_files,
+        bases: report
+            .bases
+            .iter()
+            .map(|&(cell, snapshot)| pb::SubscriberBase { cell: cell.raw().into(), snapshot })
+            .collect(),
+    })
+}
+
+/// Returns `None` if the role is invalid.
+pub(super) fn from_wire(role: Option<pb::CellRole>) -> Option<RoleReport> {
+    let Some(it) = role else { return Some(RoleReport::default()) };
+    let state = RoleState {
+        role: Role { generation: it.generation, primary: read_cell(it.primary).ok()? },
+        stage: match pb::RoleStage::try_from(it.stage).ok()? {
+            pb::RoleStage::Steady => RoleStage::Steady,
+            pb::RoleStage::Flushing => RoleStage::Flushing,
+            pb::RoleStage::Frozen => RoleStage::Frozen,
+            pb::RoleStage::TakingOver => RoleStage::TakingOver,
+            pb::RoleStage::Yielding => RoleStage::Yielding,
+            pb::RoleStage::Preserving => RoleStage::Preserving,
+        },
+        successor: Some(read_cell(it.successor).ok()?).filter(|cell| *cell != CellId::ROOT),
+        attempt: it.attempt,
+        is_complete: it.has_data,
+        is_planned: it.planned,
+    };
+    let bases = it.bases.iter().map(|base| Some((read_cell(base.cell).ok()?, base.snapshot)));
+    Some(RoleReport {
+        state,
+        is_member: state.role == Role::NONE,
+        has_own_files: it.has_own_files,
+        bases: bases.collect::<Option<_>>()?,
+    })
+}

@@ -1,0 +1,157 @@
+//! Requests that start a promotion, and the wait of a restarted primary. The role worker does the rest.
+
+mod loss;
+
+use std::time::Duration;
+
+use mooseng_meta::{MetaState, Role, RoleCommand, RoleStage, SnapshotId};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::CellId;
+use prost::Message as _;
+
+use super::dispatch::{Action, Context, rejected, respond};
+use super::{Service, role_reports};
+use crate::group::{Group, Groups, Now};
+
+pub(super) fn get(service: &mut Service, group: &Group, now: Duration) -> Result<Action, CallError> {
+    group.must_serve_reads(now)?;
+    let role = role_reports::to_wire(group.cell(), &role_reports::build(group.state()));
+    respond(&pb::GetRoleReply { role, failure: service.cell(group.cell()).ledger.promotion.failure().into() })
+}
+
+pub(super) fn promote(
+    groups: &Groups,
+    group: &Group,
+    now: Now,
+    it: &pb::PromoteRequest,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    let (map, own) = (groups.root().state().cell_map(), group.state().role());
+    let junction = map.junction_of(group.cell());
+    let target = junction
+        .and_then(|junction| map.cells_of(junction.id).find(|cell| u32::from(cell.id.raw()) == it.cell));
+    let (Some(heard), Some(target)) =
+        (junction.and_then(|it| groups.reports().greatest_role(map, it)), target)
+    else {
+        return rejected(format!(
+            "cell {} is not a mirror of {}: see `mooseng mirror status`",
+            it.cell,
+            group.cell()
+        ));
+    };
+    let role = heard.max(own.role);
+    if role.primary == target.id {
+        return respond(&pb::PromoteReply {
+            generation: role.generation,
+            is_primary: true,
+            ..Default::default()
+        });
+    }
+    if role > own.role {
+        return Err(CallError::Unavailable {
+            message: "the cell is recording a change of the primary".into(),
+        });
+    }
+    let mut reply = pb::PromoteReply { generation: role.generation.saturating_add(1), ..Default::default() };
+    let command = if it.force {
+        check_forced(group, target.id)?;
+        loss::describe(groups, group.state(), now, &mut reply);
+        RoleCommand::Force { generation: reply.generation }
+    } else if own.successor == Some(target.id) {
+        return respond(&reply);
+    } else {
+        check_planned(groups, group, now.mono, target.id)?;
+        RoleCommand::Begin { successor: target.id }
+    };
+    if it.dry_run {
+        return respond(&reply);
+    }
+    let (command, context) = (Box::new(command.into()), Context::Recorded(reply.encode_to_vec()));
+    Ok(Action::Propose { cell: group.cell(), request: None, command, context })
+}
+
+fn check_planned(groups: &Groups, group: &Group, now: Duration, target: CellId) -> Result<(), CallError> {
+    let own = group.state().role();
+    let mirror = groups.reports().fresh(target, now).map(|report| report.role.state);
+    rejected(match mirror {
+        _ if own.role.primary != group.cell() => {
+            format!("cell {} is the primary now: repeat the command", own.role.primary.raw())
+        }
+        _ if own.stage != RoleStage::Steady => {
+            "another promotion is under way: see `mooseng mirror status`".into()
+        }
+        None => "the mirror does not answer: see `mooseng health`".into(),
+        Some(it) if !it.is_complete || it.role != own.role => {
+            "the mirror has no complete round from this primary yet: see `mooseng mirror status`".into()
+        }
+        Some(_) => return Ok(()),
+    })
+}
+
+fn check_forced(group: &Group, target: CellId) -> Result<(), CallError> {
+    let (state, own) = (group.state(), group.state().role());
+    let is_published = state.sources().iter().any(|(_, source)| source.published().is_some());
+    rejected(match () {
+        () if target != group.cell() => "a forced promotion must be sent to the mirror's own leader".into(),
+        () if own.stage != RoleStage::Steady => "the cell is moving its changed files to lost+found: try again shortly".into(),
+        () if !own.is_complete && !own.was_primary() && !is_published => {
+            "the mirror has no complete round, so it has nothing to serve: restore the primary, or promote another mirror".into()
+        }
+        () => return Ok(()),
+    })
+}
+
+/// Describes an administrator's command for the event log.
+pub(super) fn describe(state: &MetaState, command: &RoleCommand) -> Option<(String, String)> {
+    let subject = format!("cell {}", state.cell().raw());
+    let message = match command {
+        RoleCommand::Force { generation } => {
+            format!("{subject} was promoted by force, as generation {generation}")
+        }
+        RoleCommand::Begin { successor } => format!("a promotion of cell {} was started", successor.raw()),
+        _ => return None,
+    };
+    Some((subject, message))
+}
+
+impl Service {
+    /// Asks for the last round of a planned promotion or of a member that leaves, without waiting for the interval.
+    pub(super) fn prompt_successor(&mut self, group: &Group) {
+        let own = group.state().role();
+        if own.stage != RoleStage::Frozen || !group.leads() {
+            return;
+        }
+        let peers = group.state().members().into_iter().flat_map(|it| it.peers.iter().copied());
+        for successor in own.successor.into_iter().chain(peers) {
+            let base = group.state().snapshots().subscriber(successor).and_then(|it| it.base);
+            self.has_shipped(group, successor, base.map_or(0, SnapshotId::raw) + 1);
+        }
+    }
+
+    /// Delays a primary's clients just after this master's start, until it has heard every mirror: one of them may
+    /// have been promoted. An isolated primary waits only for the start-up grace.
+    pub(super) fn must_know_role(
+        &self,
+        groups: &Groups,
+        cell: CellId,
+        now: Duration,
+    ) -> Result<(), CallError> {
+        if !self.is_young(now) {
+            return Ok(());
+        }
+        let (map, own) =
+            (groups.root().state().cell_map(), groups.get(cell).map(|it| it.state().role().role));
+        let (Some(own), Some(junction)) =
+            (own.filter(|it| *it != Role::NONE && it.primary == cell), map.junction_of(cell))
+        else {
+            return Ok(());
+        };
+        let has_heard_all =
+            map.cells_of(junction.id).all(|it| it.id == cell || groups.reports().latest(it.id).is_some());
+        if has_heard_all && groups.reports().greatest_role(map, junction) <= Some(own) {
+            return Ok(());
+        }
+        Err(CallError::Unavailable { message: "the cell waits to hear whether a mirror was promoted".into() })
+    }
+}

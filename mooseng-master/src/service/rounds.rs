@@ -1,0 +1,186 @@
+//! Connects the [replication rounds](crate::multiregion::replication) to the log, the importer and cell messages.
+//!
+//! - `outbound`: the source's side; `inbound`: the subscriber's side.
+//! - `waiting`: callers that wait for a round; `messages`: the wire forms; `merging`: shared directories.
+
+mod inbound;
+mod merging;
+mod messages;
+mod outbound;
+mod waiting;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::{Command, Response, RoleState};
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::round_message::Body;
+use mooseng_types::{CellId, FsError, TimeNs};
+
+use self::inbound::Inbound;
+use self::merging::Merging;
+pub(super) use self::merging::shared_status;
+use self::outbound::Outbound;
+use super::pending::Proposer;
+use super::{Recipient, Service};
+use crate::group::{CellReports, Group, Groups, Now, Proposal, Unready};
+use crate::multiregion::replication::{Gathering, Peers, peers};
+
+/// Rounds pause while a cell has more dirty rows than this, so that they never cause clients' changes to be refused.
+const UNFLUSHED_MAX: usize = 32 << 20;
+
+/// The replication state of a cell's leader in one term.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    term: u64,
+    peers: Peers,
+    role: RoleState,
+    inbound: BTreeMap<CellId, Inbound>,
+    outbound: BTreeMap<CellId, Outbound>,
+    gathering: Gathering,
+    merging: Merging,
+    /// The pending proposals that release or merge snapshots.
+    releases: u64,
+    /// Whether a step for a former source is pending.
+    is_retiring: bool,
+    /// Whether the log is known to need no step for a former source.
+    is_retired: bool,
+}
+
+/// The purpose of a proposal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// It releases or merges snapshots.
+    Release,
+    /// It advances the round from this source.
+    Step(CellId),
+    /// It publishes the round from this source.
+    Publish(CellId),
+    /// It ends the round of a former source.
+    Retire,
+    /// It merges a part of the round from this member, which may be a former one.
+    Merge(CellId),
+    /// It updates outdated names.
+    Materialize,
+    /// It collects tombstones.
+    Collect,
+}
+
+/// Why a proposal had no effect.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// Apply refused it.
+    Refused(FsError),
+    /// It was not committed.
+    Unready(Unready),
+}
+
+impl Failure {
+    /// Returns the failure that a response stands for, if any.
+    pub(super) fn of(response: &Response) -> Option<Self> {
+        if let Response::Refused(error) = response { Some(Self::Refused(*error)) } else { None }
+    }
+}
+
+impl Service {
+    /// Advances the rounds of a cell that this master leads.
+    pub(super) fn tick_rounds(&mut self, group: &mut Group, root: &Group, reports: &CellReports, now: Now) {
+        let (cell, map) = (group.cell(), root.state().cell_map());
+        if !self.cell(cell).leads || !group.node().may_serve_reads(now.mono) {
+            return;
+        }
+        let Some(peers) = peers(cell, group.state(), map) else { return };
+        let mut rounds = std::mem::take(&mut self.cell(cell).rounds);
+        if rounds.term != group.node().term() {
+            rounds = Rounds { term: group.node().term(), ..Rounds::default() };
+        }
+        let role = group.state().role();
+        rounds.is_retired &= rounds.peers == peers && rounds.role == role;
+        (rounds.peers, rounds.role) = (peers, role);
+        self.tick_outbound(&mut rounds, group, map, now);
+        self.tick_inbound(&mut rounds, group, root.state(), now);
+        self.tick_member(&mut rounds, group, reports, now);
+        self.cell(cell).rounds = rounds;
+    }
+
+    /// Handles a message for the leader of `cell`.
+    pub(super) fn round_message(
+        &mut self,
+        groups: &mut Groups,
+        cell: CellId,
+        now: Now,
+        message: pb::RoundMessage,
+    ) {
+        let (Ok(from), Some(body)) = (crate::wire::read_cell(message.cell), message.body) else { return };
+        let is_replaced = groups.reports().latest(from).is_some_and(|report| report.epoch > message.epoch);
+        let Some(group) = groups.get_mut(cell).filter(|_| !is_replaced) else { return };
+        if self.cell(cell).rounds.term != group.node().term() {
+            return;
+        }
+        let mut rounds = std::mem::take(&mut self.cell(cell).rounds);
+        match body {
+            Body::Ask(_) | Body::Read(_) | Body::Locate(_) => {
+                self.subscriber_message(
+                    &mut rounds,
+                    group,
+                    now.mono,
+                    (from, message.epoch, message.peer_epoch),
+                    body,
+                );
+            }
+            Body::Answer(_) | Body::Page(_) | Body::Located(_) | Body::Prompt(_) => {
+                if let Some(inbound) = rounds.inbound.get_mut(&from) {
+                    inbound.receive(self.cell(cell).imports.of(from), group, message.epoch, body, now.mono);
+                }
+            }
+        }
+        self.cell(cell).rounds = rounds;
+    }
+
+    /// Handles the outcome of a proposal.
+    pub(super) fn round_proposal_ended(
+        &mut self,
+        (cell, term): (CellId, u64),
+        purpose: Purpose,
+        failure: Option<Failure>,
+    ) {
+        let now: Duration = self.last_tick;
+        let rounds = &mut self.cell(cell).rounds;
+        match purpose {
+            _ if rounds.term != term => {}
+            Purpose::Release => rounds.releases = rounds.releases.saturating_sub(1),
+            Purpose::Retire => rounds.is_retiring = false,
+            Purpose::Materialize => rounds.merging.gate.ended(),
+            Purpose::Collect => rounds.merging.is_collecting = false,
+            Purpose::Step(source) | Purpose::Publish(source) | Purpose::Merge(source) => {
+                if purpose == Purpose::Merge(source) {
+                    rounds.merging.gate.ended();
+                }
+                if let Some(inbound) = rounds.inbound.get_mut(&source) {
+                    inbound.step_ended(purpose == Purpose::Publish(source), failure, now);
+                }
+            }
+        }
+    }
+
+    fn propose_for_round(&mut self, group: &mut Group, purpose: Purpose, command: impl Into<Command>) {
+        let ticket = self.pending.enter(Proposer::Round((group.cell(), group.node().term()), purpose));
+        group.enqueue(Proposal { request: None, command: command.into(), ticket });
+    }
+
+    fn send_round_message(&mut self, group: &Group, (to, peer_epoch): (CellId, u64), body: Body) {
+        let (cell, epoch) = (group.cell().raw().into(), group.members().epoch);
+        let message = pb::RoundMessage { cell, epoch, peer_epoch, body: Some(body) };
+        self.send_cell_message(Recipient::Leader(to), pb::cell_message::Body::Round(message));
+    }
+}
+
+/// Whether the log accepts bulk work.
+fn may_log(group: &Group) -> bool {
+    group.state().unflushed_bytes() <= UNFLUSHED_MAX
+}
+
+/// Returns the time since a stamp of this cell's log.
+fn age_of(stamp: TimeNs, now: Now) -> Duration {
+    Duration::from_nanos(now.wall.raw().saturating_sub(stamp.raw()).try_into().unwrap_or(0))
+}

@@ -1,0 +1,457 @@
+//! The subscriber's side: logs the steps of a round, has its data fetched, and reports the progress.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{
+    InboundPhase, InboundRound, InstallCommand, InstallStep, MetaState, Record, RoleStage, RoleState,
+    SourceCut, StagePosition,
+};
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::round_message::Body;
+use mooseng_types::{CellId, ClassId, FsError, TimeNs};
+use prost::Message as _;
+
+use super::messages::{self, EXTENTS_MAX};
+use super::{Failure, Purpose, Rounds, age_of, may_log};
+use crate::group::{Group, Now};
+use crate::multiregion::importer::{Feed, Importer};
+use crate::multiregion::replication::{
+    Cut, Inputs, MergeGate, PAGE_BYTES, Position, Source, Stage, Step, Subject, Subscriber,
+};
+use crate::service::Service;
+use crate::worker::StagedExtents;
+
+/// Only extents of at least this length are worth a log entry of the source that unpins them.
+const UNPIN_BYTES_MIN: u32 = 1 << 20;
+/// The interval at which the source hears that a long installation continues.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(10);
+/// The pages in flight are at most this fraction of a second's bandwidth limit.
+const WINDOWS_PER_SECOND: u64 = 2;
+
+const SKIPPED: &str =
+    "the last round skipped some files, so there is no recovery point until a full round has ended";
+
+/// The soft state for one source.
+#[derive(Debug)]
+pub(super) struct Inbound {
+    pub(super) subscriber: Subscriber,
+    /// The number of pending proposals.
+    pending: u64,
+    round: Option<Progress>,
+    /// The figures of the rounds that this leader has finished.
+    totals: pb::SourceStatus,
+}
+
+/// This leader's part of the current round.
+#[derive(Debug)]
+struct Progress {
+    cut: SourceCut,
+    base: Option<u64>,
+    is_published: bool,
+    began_at: Duration,
+    kept_alive_at: Duration,
+    feed: Feed,
+    objects: u64,
+    /// The importer's total of fetched bytes at the start.
+    fetched_before: u64,
+}
+
+impl Inbound {
+    fn new(term: u64, now: Duration) -> Self {
+        Self { subscriber: Subscriber::new(term, now), pending: 0, round: None, totals: Default::default() }
+    }
+
+    /// Handles a message from the source, whose epoch is `epoch`.
+    pub(super) fn receive(
+        &mut self,
+        importer: &mut Importer,
+        group: &Group,
+        epoch: u64,
+        body: Body,
+        now: Duration,
+    ) {
+        if !self.subscriber.hears_epoch(epoch) {
+            return;
+        }
+        match body {
+            Body::Answer(answer) => self.subscriber.answered(messages::read_answer(answer), now),
+            Body::Prompt(prompt) => self.subscriber.prompt(prompt.snapshot),
+            Body::Page(page) => {
+                importer.charge(now, page.encoded_len() as u64);
+                self.subscriber.receive(messages::read_page(page));
+            }
+            Body::Located(pb::RoundLocated { snapshot, extents })
+                if self
+                    .round
+                    .as_ref()
+                    .is_some_and(|it| (it.cut.epoch, it.cut.snapshot) == (epoch, snapshot)) =>
+            {
+                for extent in extents {
+                    let Some(position) = messages::read_position(&extent, group.cell()) else { continue };
+                    if extent.released && importer.is_wanted(position) {
+                        self.subscriber
+                            .give_up(snapshot, "the source no longer has data of the round".into());
+                    }
+                    importer.located(position, extent.source.and_then(messages::read_extent_source));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Handles the outcome of a step.
+    pub(super) fn step_ended(&mut self, is_publish: bool, failure: Option<Failure>, now: Duration) {
+        self.pending = self.pending.saturating_sub(1);
+        let why = match (failure, &mut self.round) {
+            (None, _) => return,
+            // Another member's round is being merged.
+            (Some(Failure::Refused(FsError::InUse)), _) if is_publish => String::new(),
+            (Some(Failure::Refused(FsError::WouldBlock)), Some(round)) if is_publish => {
+                round.feed = Feed::default();
+                "a fetched chunk is missing, and is fetched again".into()
+            }
+            (Some(Failure::Refused(FsError::Invalid)), Some(round)) => {
+                self.subscriber.give_up(round.cut.snapshot, String::new());
+                self.subscriber.distrust(round.base.unwrap_or(0));
+                "the records of a round contradict this cell's files; the next round is full".into()
+            }
+            (Some(Failure::Refused(error)), _) => format!("the log refused a step of the round: {error}"),
+            (Some(Failure::Unready(why)), _) => format!("a step of the round was not logged: {why}"),
+        };
+        self.subscriber.refused(why, now);
+    }
+
+    /// Returns the log's form of a step, or `None` if the round was given up or must wait instead.
+    fn convert(
+        &mut self,
+        step: Step,
+        (state, root): (&MetaState, &MetaState),
+        now: Now,
+    ) -> Option<InstallStep> {
+        Some(match step {
+            Step::Begin { cut: Cut { epoch, snapshot, age }, base } => {
+                let age = age.as_nanos().try_into().unwrap_or(i64::MAX);
+                let time = TimeNs::from_raw(now.wall.raw().saturating_sub(age));
+                InstallStep::Begin {
+                    cut: SourceCut { epoch, snapshot, time },
+                    base: (base != 0).then_some(base),
+                }
+            }
+            Step::Stage(start, page) => {
+                let decoded: Result<Vec<_>, _> =
+                    page.records.iter().map(|bytes| Record::decode(bytes)).collect();
+                let why = |error| {
+                    let oversized = page.records.iter().find_map(|bytes| state.oversized_path(bytes));
+                    oversized.map_or_else(
+                        || format!("a record of the source cannot be decoded: {error}"),
+                        |path| too_many_versions(&path),
+                    )
+                };
+                let records =
+                    decoded.map_err(|error| self.subscriber.give_up(page.snapshot, why(error))).ok()?;
+                if let Some(class) = awaited_class(&records, |class| state.awaits_class(root, class)) {
+                    let why = format!(
+                        "the round waits until this cell has inherited storage class {}: check that its masters reach cell 0",
+                        class.raw()
+                    );
+                    self.subscriber.refused(why, now.mono);
+                    return None;
+                }
+                let is_object = |record: &&Record| matches!(record, Record::Object(_) | Record::Gone { .. });
+                self.round.as_mut()?.objects += records.iter().filter(is_object).count() as u64;
+                let Position { cursor, records: count, hash } = page.end;
+                InstallStep::Stage {
+                    snapshot: page.snapshot,
+                    records_before: start.records,
+                    records,
+                    position: StagePosition { cursor, records: count, hash },
+                    is_last: page.is_last,
+                }
+            }
+            Step::Publish => InstallStep::Publish { snapshot: self.round.as_ref()?.cut.snapshot },
+            Step::Install => InstallStep::Install,
+            Step::Discard => InstallStep::Discard,
+        })
+    }
+}
+
+impl Service {
+    pub(super) fn tick_inbound(
+        &mut self,
+        rounds: &mut Rounds,
+        group: &mut Group,
+        root: &MetaState,
+        now: Now,
+    ) {
+        let imports = &mut self.cell(group.cell()).imports;
+        rounds.inbound.retain(|cell, inbound| {
+            let is_source = rounds.peers.sources.iter().any(|source| source.cell == *cell);
+            if !is_source {
+                imports.cancel(*cell);
+                // A pending step may still begin a round.
+                rounds.is_retired = false;
+            }
+            is_source || inbound.pending > 0
+        });
+        if !rounds.is_retired {
+            self.retire_sources(rounds, group, now);
+            // A mirror has one source at a time, whereas a member's rounds are independent.
+            if !group.state().is_shared() {
+                return;
+            }
+        }
+        for source in &rounds.peers.sources {
+            let inbound =
+                rounds.inbound.entry(source.cell).or_insert_with(|| Inbound::new(rounds.term, now.mono));
+            self.pull((inbound, &mut rounds.merging.gate), group, root, source, now);
+        }
+    }
+
+    /// Installs the published rounds of former sources, and deletes what else is staged of them.
+    fn retire_sources(&mut self, rounds: &mut Rounds, group: &mut Group, now: Now) {
+        let is_former = |cell: &CellId| rounds.peers.sources.iter().all(|source| source.cell != *cell);
+        if rounds.is_retiring || rounds.inbound.keys().any(is_former) || !may_log(group) {
+            return;
+        }
+        let RoleState { role, stage, .. } = rounds.role;
+        let step = |cell, source: mooseng_meta::Source| match source.round.map(|round| round.phase) {
+            Some(InboundPhase::Installing) => Some(InstallStep::Install),
+            // During a promotion, a cell may be about to become a source.
+            _ if stage == RoleStage::Steady && cell != role.primary => Some(InstallStep::Forget),
+            phase => phase.map(|_| InstallStep::Discard),
+        };
+        let mut former = group.state().sources().into_iter().filter(|(cell, _)| is_former(cell));
+        let Some((source, step)) = former.find_map(|(cell, it)| Some((cell, step(cell, it)?))) else {
+            rounds.is_retired = true;
+            return;
+        };
+        if step == InstallStep::Install && group.state().is_shared() {
+            self.merge(&mut rounds.merging.gate, group, source, now);
+            return;
+        }
+        rounds.is_retiring = true;
+        self.propose_for_round(group, Purpose::Retire, InstallCommand { source, step });
+    }
+
+    /// Proposes the next part of a member's published round, if it may. Returns whether it did.
+    fn merge(&mut self, gate: &mut MergeGate, group: &mut Group, source: CellId, now: Now) -> bool {
+        let step = (Purpose::Merge(source), InstallCommand { source, step: InstallStep::Install }.into());
+        self.propose_merge((gate, Subject::Round(source)), group, now, step, |state| {
+            state.merge_touches(source)
+        })
+    }
+
+    fn pull(
+        &mut self,
+        (inbound, gate): (&mut Inbound, &mut MergeGate),
+        group: &mut Group,
+        root: &MetaState,
+        source: &Source,
+        now: Now,
+    ) {
+        let logged = group.state().source(source.cell).unwrap_or_default();
+        self.follow_log(inbound, (group.cell(), source.cell), &logged, now.mono);
+        let Some(cell) = self.cells.get_mut(&group.cell()) else { return };
+        let importer = cell.imports.of(source.cell);
+        importer.set_rate(source.bandwidth_limit);
+        let (mut is_fetched, mut locate) = (false, None);
+        if let (Some(round), Some(progress)) = (&logged.round, &mut inbound.round) {
+            if matches!(round.phase, InboundPhase::Staging | InboundPhase::Staged) {
+                let extents = StagedExtents {
+                    state: group.state(),
+                    registry: &self.registry,
+                    source: source.cell,
+                    now: now.mono,
+                };
+                // A check that cannot lead to a publication would be wasted.
+                let is_complete = round.phase == InboundPhase::Staged && inbound.pending == 0;
+                is_fetched = progress.feed.advance(&extents, (round.position.records, is_complete), importer);
+            }
+            locate = progress.locate(importer, now.mono);
+        }
+        let pages_allowed = match source.bandwidth_limit {
+            0 => u64::MAX,
+            _ if !importer.may_transfer(now.mono) => 0,
+            limit => (limit / WINDOWS_PER_SECOND / PAGE_BYTES as u64).max(1),
+        };
+        let inputs = Inputs {
+            published: logged.published().map(|it| cut(it, now)),
+            stage: logged.round.as_ref().map_or(Stage::Idle, |round| stage(round, now)),
+            pending: inbound.pending,
+            may_log: may_log(group),
+            pages_allowed,
+            is_fetched,
+            interval: source.interval,
+        };
+        let out = inbound.subscriber.poll(&inputs, now.mono);
+        for body in [out.ask.map(messages::ask), out.read.map(messages::read), locate].into_iter().flatten() {
+            self.send_round_message(group, (source.cell, inbound.subscriber.source_epoch()), body);
+        }
+        for step in out.steps {
+            if step == Step::Install && group.state().is_shared() {
+                inbound.pending += u64::from(self.merge(gate, group, source.cell, now));
+                continue;
+            }
+            let purpose = if step == Step::Publish { Purpose::Publish } else { Purpose::Step }(source.cell);
+            let Some(step) = inbound.convert(step, (group.state(), root), now) else {
+                break;
+            };
+            inbound.pending += 1;
+            self.propose_for_round(group, purpose, InstallCommand { source: source.cell, step });
+        }
+    }
+
+    /// Notices the start and the end of a round in the log of `cell`.
+    fn follow_log(
+        &mut self,
+        inbound: &mut Inbound,
+        (cell, source): (CellId, CellId),
+        logged: &mooseng_meta::Source,
+        now: Duration,
+    ) {
+        let is_over = |cut: SourceCut| {
+            logged.round.as_ref().is_none_or(|it| it.cut != cut || it.phase == InboundPhase::Discarding)
+        };
+        let imports = &mut self.cell(cell).imports;
+        if let Some(ended) = inbound.round.take_if(|it| is_over(it.cut)) {
+            imports.cancel(source);
+            if logged.installed == Some(ended.cut) {
+                inbound.totals = pb::SourceStatus {
+                    full: ended.base.is_none(),
+                    last_round_objects: ended.objects,
+                    last_round_bytes: imports
+                        .status(source)
+                        .fetched_bytes
+                        .saturating_sub(ended.fetched_before),
+                    last_round_ms: millis(now.saturating_sub(ended.began_at)),
+                    rounds: inbound.totals.rounds + 1,
+                    ..Default::default()
+                };
+            } else if ended.is_published {
+                // The same snapshot would fail in the same way.
+                inbound.subscriber.give_up(
+                    ended.cut.snapshot,
+                    format!(
+                        "a round could not be installed completely; the next {}",
+                        if logged.installed.is_some() { "repeats its changes" } else { "is full" }
+                    ),
+                );
+            }
+        }
+        if let Some(round) = logged.round.as_ref().filter(|it| !is_over(it.cut)) {
+            let progress = inbound.round.get_or_insert_with(|| Progress {
+                is_published: false,
+                cut: round.cut,
+                base: round.base,
+                began_at: now,
+                kept_alive_at: now,
+                feed: Feed::default(),
+                objects: 0,
+                fetched_before: imports.status(source).fetched_bytes,
+            });
+            progress.is_published = round.phase == InboundPhase::Installing;
+        }
+    }
+
+    /// Returns an encoded `SourceStatus` for each source of a cell that this master leads.
+    pub(in crate::service) fn source_statuses(&self, group: &Group, root: &Group, now: Now) -> Vec<Bytes> {
+        // The report of a new leader precedes its first tick.
+        let peers =
+            crate::multiregion::replication::peers(group.cell(), group.state(), root.state().cell_map());
+        let sources = peers.into_iter().flat_map(|peers| peers.sources);
+        sources.map(|source| self.source_status(group, &source, now).encode_to_vec().into()).collect()
+    }
+
+    fn source_status(&self, group: &Group, source: &Source, now: Now) -> pb::SourceStatus {
+        let logged = group.state().source(source.cell).unwrap_or_default();
+        let cell = self.cells.get(&group.cell()).filter(|cell| cell.rounds.term == group.node().term());
+        let fresh = Inbound::new(0, now.mono);
+        let inbound = cell.and_then(|cell| cell.rounds.inbound.get(&source.cell)).unwrap_or(&fresh);
+        let import = cell.map(|cell| cell.imports.status(source.cell)).unwrap_or_default();
+        let phase =
+            match logged.round.as_ref().map(|round| (round.phase, Some(round.cut) == logged.installed)) {
+                None if inbound.subscriber.is_asking() => pb::RoundPhase::Asking,
+                None => pb::RoundPhase::Idle,
+                Some((InboundPhase::Staging, _)) => pb::RoundPhase::Receiving,
+                Some((InboundPhase::Staged, _)) => pb::RoundPhase::Fetching,
+                Some((InboundPhase::Installing, _) | (_, true)) => pb::RoundPhase::Installing,
+                Some((InboundPhase::Discarding, false)) => pb::RoundPhase::Discarding,
+            };
+        let (read, passed) =
+            inbound.round.as_ref().map_or((0, 0), |it| (it.feed.read_bytes, it.feed.passed_bytes));
+        let bytes_done = passed.saturating_sub(import.pending_bytes);
+        // A partly installed round does not count: readers still see older files.
+        let age = inbound.subscriber.age(logged.installed.map(|it| cut(it, now)), now.mono);
+        let problem = match inbound.subscriber.problem() {
+            "" if logged.has_skipped => SKIPPED,
+            problem => problem,
+        };
+        pb::SourceStatus {
+            source: source.cell.raw().into(),
+            phase: phase.into(),
+            recovery_point_age_ms: age.map(millis),
+            full: logged.round.as_ref().map_or(inbound.totals.full || age.is_none(), InboundRound::is_full),
+            records_done: logged.round.as_ref().map_or(0, |round| round.position.records),
+            bytes_done,
+            bytes_to_do: read.saturating_sub(bytes_done),
+            fetched_bytes: import.fetched_bytes,
+            last_error: import.problem.map_or_else(|| problem.into(), |it| it.to_string()),
+            bandwidth_limit: source.bandwidth_limit,
+            interval_ms: millis(source.interval),
+            snapshot: logged.installed.map_or(0, |it| it.snapshot),
+            ..inbound.totals.clone()
+        }
+    }
+}
+
+impl Progress {
+    /// Returns the message that asks for locations and releases fetched extents, if one is due.
+    fn locate(&mut self, importer: &mut Importer, now: Duration) -> Option<Body> {
+        let extents: Vec<_> =
+            importer.take_to_locate(now, EXTENTS_MAX).iter().map(messages::extent).collect();
+        let finished = importer.take_finished();
+        let fetched: Vec<_> =
+            finished.iter().filter(|it| it.valid_length >= UNPIN_BYTES_MIN).map(messages::extent).collect();
+        if extents.is_empty() && fetched.is_empty() && now < self.kept_alive_at + KEEP_ALIVE_EVERY {
+            return None;
+        }
+        self.kept_alive_at = now;
+        Some(Body::Locate(pb::RoundLocate { snapshot: self.cut.snapshot, extents, fetched }))
+    }
+}
+
+fn too_many_versions(path: &[u8]) -> String {
+    format!(
+        "{:?} has too many conflicting versions for a round: run `mooseng conflict resolve` on it, with the source's region as --region",
+        String::from_utf8_lossy(path)
+    )
+}
+
+/// Returns a class of these records that the cell has yet to inherit.
+fn awaited_class(records: &[Record], is_awaited: impl Fn(ClassId) -> bool) -> Option<ClassId> {
+    let class = |record: &Record| if let Record::Object(it) = record { Some(it.class) } else { None };
+    records.iter().filter_map(class).collect::<BTreeSet<_>>().into_iter().find(|class| is_awaited(*class))
+}
+
+pub(super) fn cut(SourceCut { epoch, snapshot, time }: SourceCut, now: Now) -> Cut {
+    Cut { epoch, snapshot, age: age_of(time, now) }
+}
+
+fn stage(round: &InboundRound, now: Now) -> Stage {
+    let StagePosition { cursor, records, hash } = round.position.clone();
+    match round.phase {
+        InboundPhase::Staging | InboundPhase::Staged => Stage::Receiving {
+            cut: cut(round.cut, now),
+            base: round.base.unwrap_or(0),
+            position: (round.phase == InboundPhase::Staging).then_some(Position { cursor, records, hash }),
+        },
+        InboundPhase::Installing => Stage::Installing,
+        InboundPhase::Discarding => Stage::Discarding,
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
+}

@@ -1,0 +1,158 @@
+//! What only a member of a shared directory does: it recalls delegations before a merge, updates outdated names,
+//! collects tombstones, and reports.
+
+use std::time::Duration;
+
+use mooseng_meta::crdt::PathKey;
+use mooseng_meta::{Command, MERGE_PATHS_MAX, MergeCommand, MetaState, RoleStage};
+use mooseng_protocol::pb;
+use mooseng_types::{CellId, InodeId, TimeNs};
+use prost::Message as _;
+
+use super::{Purpose, Rounds, may_log};
+use crate::group::{CellReports, Group, Now, Proposal};
+use crate::multiregion::crdt::{Collector, Peer, Tombstone, largest_skew, stable_vector};
+use crate::multiregion::replication::{MergeGate, Subject};
+use crate::service::Service;
+use crate::service::pending::Proposer;
+
+/// A name stays outdated for at least this time, so that a conflict file does not move during `rm -r`, or between an
+/// editor's rename and create.
+const MATERIALIZE_AFTER: Duration = Duration::from_secs(2);
+/// The maximum number of paths that wait for that time together.
+const OUTDATED_MAX: usize = 16 * MERGE_PATHS_MAX;
+/// The interval at which idle members look for outdated names and for tombstones.
+const SCAN_EVERY: Duration = Duration::from_millis(250);
+
+/// A leader's soft state as a member.
+#[derive(Debug, Default)]
+pub(super) struct Merging {
+    pub(super) gate: MergeGate,
+    /// Paths with outdated names, and when they may be updated.
+    outdated: (Vec<PathKey>, Duration),
+    /// The path after which the next scan for them starts.
+    cursor: Option<PathKey>,
+    /// The applied index at which a whole scan found none.
+    clean_at: Option<u64>,
+    collector: Collector,
+    collect_at: Duration,
+    pub(super) is_collecting: bool,
+}
+
+impl Service {
+    /// Proposes a change of the tree once no client has buffered changes of the inodes that `touches` lists. Returns
+    /// whether it did; if not, call again.
+    pub(super) fn propose_merge(
+        &mut self,
+        (gate, subject): (&mut MergeGate, Subject),
+        group: &mut Group,
+        now: Now,
+        (purpose, command): (Purpose, Command),
+        touches: impl FnOnce(&MetaState) -> Vec<InodeId>,
+    ) -> bool {
+        if !gate.is_due(subject, now.mono) {
+            return false;
+        }
+        let (cell, inodes) = (group.cell(), touches(group.state()));
+        let must_wait = self.cell(cell).leases.recall_all(&inodes, now.mono);
+        self.send_invalidations(cell, now.mono);
+        if !gate.admits(subject, must_wait, now.mono) {
+            return false;
+        }
+        let ticket = self.pending.enter(Proposer::Round((cell, group.node().term()), purpose));
+        self.pending.track_objects(ticket, &inodes);
+        group.enqueue(Proposal { request: None, command, ticket });
+        true
+    }
+
+    /// Updates outdated names and collects tombstones.
+    pub(super) fn tick_member(
+        &mut self,
+        rounds: &mut Rounds,
+        group: &mut Group,
+        reports: &CellReports,
+        now: Now,
+    ) {
+        // A member that leaves must stop changing.
+        if group.state().is_shared() && rounds.role.stage != RoleStage::Frozen && may_log(group) {
+            self.materialize(&mut rounds.merging, group, now);
+            self.collect(&mut rounds.merging, group, reports, now.mono);
+        }
+    }
+
+    fn materialize(&mut self, it: &mut Merging, group: &mut Group, now: Now) {
+        let (paths, due) = &mut it.outdated;
+        let applied = Some(group.state().applied_index());
+        if now.mono < *due || it.clean_at == applied {
+            return;
+        }
+        if paths.is_empty() {
+            *paths = group.state().paths_to_materialize(it.cursor.as_ref(), OUTDATED_MAX);
+            it.clean_at = applied.filter(|_| paths.is_empty() && it.cursor.is_none());
+            it.cursor = paths.last().filter(|_| paths.len() == OUTDATED_MAX).cloned();
+            *due = now.mono + if paths.is_empty() { SCAN_EVERY } else { MATERIALIZE_AFTER };
+            return;
+        }
+        let batch = &paths[..paths.len().min(MERGE_PATHS_MAX)];
+        let step = (Purpose::Materialize, MergeCommand::Materialize { paths: batch.to_vec() }.into());
+        if self.propose_merge((&mut it.gate, Subject::Names), group, now, step, |state| {
+            state.materialize_touches(batch)
+        }) {
+            paths.drain(..batch.len());
+        }
+    }
+
+    fn collect(&mut self, it: &mut Merging, group: &mut Group, reports: &CellReports, now: Duration) {
+        if it.is_collecting || now < it.collect_at {
+            return;
+        }
+        it.collect_at = now + SCAN_EVERY;
+        let state = group.state();
+        let Some(members) = state.members().filter(|_| state.shared_counts().tombstones > 0) else { return };
+        let peer = |cell| Peer {
+            acknowledged: state.acknowledged(cell),
+            peers: reported(reports, cell)
+                .map(|it| it.peers.into_iter().filter_map(|id| crate::wire::read_cell(id).ok()).collect()),
+        };
+        let Ok(stable) = stable_vector(group.cell(), &state.known_vector(), members, peer) else { return };
+        let tombstone = |key: PathKey| Tombstone {
+            entry: state.path_row(&key).entry,
+            has_entries_below: state.has_paths_below(&key),
+            key,
+        };
+        let paths = it.collector.step(&stable, |after, limit| {
+            state.tombstone_paths(after, limit).into_iter().map(tombstone).collect()
+        });
+        if !paths.is_empty() {
+            (it.is_collecting, it.collect_at) = (true, now);
+            self.propose_for_round(group, Purpose::Collect, MergeCommand::Collect { stable, paths });
+        }
+    }
+}
+
+/// Returns a member's latest report, however old.
+fn reported(reports: &CellReports, cell: CellId) -> Option<pb::SharedStatus> {
+    pb::SharedStatus::decode(reports.latest(cell)?.shared.clone()?).ok()
+}
+
+/// Builds the report of a member; `None` for any other cell.
+pub(in crate::service) fn shared_status(
+    state: &MetaState,
+    reports: &CellReports,
+    now: Now,
+) -> Option<pb::SharedStatus> {
+    let (peers, counts) = (&state.members()?.peers, state.shared_counts());
+    let stamps =
+        peers.iter().filter_map(|&cell| Some((cell, TimeNs::from_raw(reported(reports, cell)?.clock_ns))));
+    let skew = largest_skew(stamps, now.wall).map(|it| pb::ClockSkew {
+        cell: it.cell.raw().into(),
+        ahead_ms: it.ahead.as_millis().try_into().unwrap_or(u64::MAX),
+    });
+    Some(pb::SharedStatus {
+        peers: peers.iter().map(|it| it.raw().into()).collect(),
+        conflicts: counts.conflicts,
+        tombstones: counts.tombstones,
+        skew: skew.into_iter().collect(),
+        clock_ns: now.wall.max(state.clock().last).raw(),
+    })
+}

@@ -1,0 +1,146 @@
+//! Converts the messages of rounds to and from the schema.
+
+use std::time::Duration;
+
+use mooseng_meta::ObjectId;
+use mooseng_meta::staged_chunks::{self, WantedExtent};
+use mooseng_protocol::pb::round_message::Body;
+use mooseng_protocol::{convert, pb};
+use mooseng_types::{CHUNK_SIZE, CellId, ChunkId, ChunkIndex, ChunkVersion, ID_COUNT_MAX, InodeId};
+
+use crate::multiregion::extent_source::{ExtentSource, Patch, SourceReplicas};
+use crate::multiregion::replication::{Answer, Ask, AskId, Held, Page, Position, Read, StreamId};
+
+/// The maximum number of extents in a list.
+pub(super) const EXTENTS_MAX: usize = 256;
+
+pub(super) fn micros(time: Duration) -> u64 {
+    time.as_micros().try_into().unwrap_or(u64::MAX)
+}
+
+pub(super) fn ask(Ask { id, base, wants_round, unusable, missing_base, .. }: Ask) -> Body {
+    Body::Ask(pb::RoundAsk {
+        term: id.term,
+        sent_us: micros(id.sent),
+        base,
+        wants_round,
+        unusable,
+        missing_base,
+    })
+}
+
+pub(super) fn read_ask(ask: pb::RoundAsk, source_epoch: u64) -> Ask {
+    let pb::RoundAsk { term, sent_us, base, wants_round, unusable, missing_base } = ask;
+    let id = AskId { term, sent: Duration::from_micros(sent_us) };
+    Ask { id, source_epoch, base, wants_round, unusable, missing_base }
+}
+
+pub(super) fn answer(Answer { to, held }: Answer) -> Body {
+    let refused = held.is_none();
+    let Held { base, open, open_age, is_unchanged: unchanged, problem } = held.unwrap_or_default();
+    let (term, sent_us, open_age_us) = (to.term, micros(to.sent), micros(open_age));
+    Body::Answer(pb::RoundAnswer { term, sent_us, base, open, open_age_us, unchanged, problem, refused })
+}
+
+pub(super) fn read_answer(answer: pb::RoundAnswer) -> Answer {
+    let pb::RoundAnswer { term, sent_us, base, open, open_age_us, unchanged, problem, refused } = answer;
+    let held =
+        Held { base, open, open_age: Duration::from_micros(open_age_us), is_unchanged: unchanged, problem };
+    Answer { to: AskId { term, sent: Duration::from_micros(sent_us) }, held: (!refused).then_some(held) }
+}
+
+fn round_position(Position { cursor, records, hash }: Position) -> pb::RoundPosition {
+    pb::RoundPosition { cursor, records, hash }
+}
+
+fn read_round_position(position: Option<pb::RoundPosition>) -> Position {
+    let pb::RoundPosition { cursor, records, hash } = position.unwrap_or_default();
+    Position { cursor, records, hash }
+}
+
+pub(super) fn read(Read { stream, snapshot, base, first, start, limit }: Read) -> Body {
+    let (StreamId { term, number: stream }, start) = (stream, Some(round_position(start)));
+    Body::Read(pb::RoundRead { snapshot, base, term, stream, first, start, pages: limit })
+}
+
+pub(super) fn read_read(read: pb::RoundRead) -> Read {
+    let pb::RoundRead { snapshot, base, term, stream, first, start, pages } = read;
+    let (stream, start) = (StreamId { term, number: stream }, read_round_position(start));
+    Read { stream, snapshot, base, first, start, limit: pages }
+}
+
+pub(super) fn page(Page { stream, snapshot, number, records, end, is_last, checksum }: Page) -> Body {
+    let (StreamId { term, number: stream }, end) = (stream, Some(round_position(end)));
+    Body::Page(pb::RoundPage { snapshot, term, stream, number, records, end, last: is_last, checksum })
+}
+
+pub(super) fn read_page(page: pb::RoundPage) -> Page {
+    let pb::RoundPage { snapshot, term, stream, number, records, end, last, checksum } = page;
+    let (stream, end) = (StreamId { term, number: stream }, read_round_position(end));
+    Page { stream, snapshot, number, records, end, is_last: last, checksum }
+}
+
+pub(super) fn extent(wanted: &WantedExtent) -> pb::RoundExtent {
+    pb::RoundExtent {
+        object: wanted.inode.raw() & ID_COUNT_MAX,
+        index: wanted.index.raw(),
+        ..Default::default()
+    }
+}
+
+/// Returns an extent's position in `cell`.
+pub(super) fn read_position(extent: &pb::RoundExtent, cell: CellId) -> Option<staged_chunks::Position> {
+    let object = (extent.object <= ID_COUNT_MAX).then(|| ObjectId::of(InodeId::from_raw(extent.object)))?;
+    Some((object.in_cell(cell), ChunkIndex::from_raw(extent.index)))
+}
+
+pub(super) fn extent_source(
+    ExtentSource { chunk, version, length, replicas }: ExtentSource,
+) -> pb::ExtentSource {
+    let whole = pb::ExtentSource { chunk: chunk.raw(), version: version.raw(), length, ..Default::default() };
+    match replicas {
+        SourceReplicas::Copies(addresses) => pb::ExtentSource { addresses, ..whole },
+        SourceReplicas::Shards { code, shards, patch } => pb::ExtentSource {
+            data_shards: code.data().into(),
+            parity_shards: code.parity().into(),
+            shards: shards.iter().map(|(_, index)| u32::from(*index)).collect(),
+            addresses: shards.into_iter().map(|(address, _)| address).collect(),
+            patch: patch.map(|Patch { chunk, version, addresses, patched, below_length }| pb::ExtentPatch {
+                chunk: chunk.raw(),
+                version: version.raw(),
+                addresses,
+                patched: convert::ranges_to_wire(&patched),
+                below_length,
+            }),
+            ..whole
+        },
+    }
+}
+
+/// Returns `None` if the source is invalid.
+pub(super) fn read_extent_source(source: pb::ExtentSource) -> Option<ExtentSource> {
+    let pb::ExtentSource { chunk, version, length, addresses, data_shards, parity_shards, shards, patch } =
+        source;
+    let read_patch = |it: pb::ExtentPatch| {
+        let (chunk, version) = (ChunkId::from_raw(it.chunk), ChunkVersion::from_raw(it.version));
+        let patched = convert::ranges(&it.patched).ok()?;
+        Some(Patch { chunk, version, addresses: it.addresses, patched, below_length: it.below_length })
+    };
+    let replicas = if data_shards == 0 {
+        SourceReplicas::Copies(addresses)
+    } else {
+        let shard = |(address, index): (String, u32)| Some((address, index.try_into().ok()?));
+        SourceReplicas::Shards {
+            code: convert::code(data_shards, parity_shards).ok()?,
+            shards: addresses.into_iter().zip(shards).map(shard).collect::<Option<_>>()?,
+            patch: patch.map_or(Some(None), |it| read_patch(it).map(Some))?,
+        }
+    };
+    let source = ExtentSource {
+        chunk: ChunkId::from_raw(chunk),
+        version: ChunkVersion::from_raw(version),
+        length,
+        replicas,
+    };
+    (u64::from(length) <= CHUNK_SIZE && source.is_readable()).then_some(source)
+}

@@ -1,0 +1,243 @@
+//! The source's side: answers asks, exports pages, locates extents and releases snapshots.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{CellMap, ExportCursor, MetaState, PinCommand, RoleStage, SnapshotCommand, SnapshotId};
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::round_message::Body;
+use mooseng_types::CellId;
+
+use super::messages::{self, EXTENTS_MAX};
+use super::{Purpose, Rounds, age_of, may_log};
+use crate::group::{Group, Now};
+use crate::multiregion::replication::{
+    Answer, Exported, Gather, Gathering, Held, PAGE_BYTES, Publisher, Release,
+};
+use crate::service::Service;
+use crate::write_lease::cut::CutStatus;
+
+/// An open round is abandoned once its subscriber has been silent for this time. It is long, because a subscriber that
+/// has meanwhile installed the round then needs a full one.
+const SILENCE_MAX: Duration = Duration::from_secs(600);
+/// The same for a member of a shared directory. Its snapshot is often shared, and then keeps the pins of all peers.
+const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(45);
+/// A cut waits for no peer that has been silent for this time.
+const GATHER_SILENCE_MAX: Duration = Duration::from_secs(10);
+
+/// The soft state for one subscriber.
+#[derive(Debug)]
+pub(super) struct Outbound {
+    publisher: Publisher,
+    /// The subscriber's epoch.
+    epoch: u64,
+    heard_at: Duration,
+}
+
+impl Outbound {
+    fn new(epoch: u64, now: Duration) -> Self {
+        Self { publisher: Publisher::default(), epoch, heard_at: now }
+    }
+}
+
+impl Service {
+    pub(super) fn tick_outbound(&mut self, rounds: &mut Rounds, group: &mut Group, map: &CellMap, now: Now) {
+        rounds.outbound.retain(|cell, _| rounds.peers.subscribers.contains(cell));
+        let (mut releases, mut asking) = (Vec::new(), Vec::new());
+        for &subscriber in &rounds.peers.subscribers {
+            let it = rounds.outbound.entry(subscriber).or_insert_with(|| Outbound::new(0, now.mono));
+            if it.publisher.is_asked() {
+                let duties = it.publisher.poll(&self.held(group, subscriber, now), now.mono);
+                releases.extend(duties.release.map(|release| command(subscriber, release)));
+                asking.extend(duties.cut.then_some(subscriber));
+                if let Some(answer) = duties.answer {
+                    self.send_round_message(group, (subscriber, it.epoch), messages::answer(answer));
+                }
+            }
+            // One page per tick bounds the delay of other requests.
+            let state = group.state();
+            let page =
+                it.publisher.next_page(snapshots_of(state, subscriber), |at| export(state, subscriber, at));
+            if let Some(page) = page {
+                self.send_round_message(group, (subscriber, it.epoch), messages::page(page));
+            }
+        }
+        self.request_cuts(rounds, group, &asking, now);
+        if rounds.releases > 0 {
+            return;
+        }
+        let (snapshots, members) = (group.state().snapshots(), group.state().members());
+        let silence_max = members.map_or(SILENCE_MAX, |_| MEMBER_SILENCE_MAX);
+        for (&subscriber, logged) in &snapshots.subscribers {
+            let is_heard =
+                rounds.outbound.get(&subscriber).is_some_and(|it| now.mono < it.heard_at + silence_max);
+            // A failback needs all bases, because the new primary may have followed a mirror that is gone.
+            let is_gone = members.map_or_else(
+                || map.was_removed(subscriber) && rounds.role.stage == RoleStage::Steady,
+                |it| it.evicted.contains(&subscriber),
+            );
+            if is_gone {
+                releases.push(SnapshotCommand::Unsubscribe { subscriber });
+            } else if let Some(snapshot) = logged.open.filter(|_| !is_heard) {
+                releases.push(SnapshotCommand::Abandon { subscriber: Some(subscriber), snapshot });
+            }
+        }
+        if releases.is_empty() && snapshots.needs_merge() && may_log(group) {
+            releases.push(SnapshotCommand::Merge);
+        }
+        rounds.releases = releases.len() as u64;
+        releases.into_iter().for_each(|command| self.propose_for_round(group, Purpose::Release, command));
+    }
+
+    /// Asks for a cut for these subscribers. A member with writers first invites its other peers to share it.
+    fn request_cuts(&mut self, rounds: &mut Rounds, group: &mut Group, asking: &[CellId], now: Now) {
+        if asking.is_empty() {
+            rounds.gathering = Gathering::default();
+            return;
+        }
+        let state = group.state();
+        let could_share = |(cell, it): &(&CellId, &Outbound)| {
+            let (base, open) = snapshots_of(state, **cell);
+            !asking.contains(cell)
+                && open == 0
+                && now.mono < it.heard_at + GATHER_SILENCE_MAX
+                && state.has_changes_since(SnapshotId::from_raw(base))
+        };
+        let mut others = rounds.outbound.iter().filter(could_share).map(|(cell, _)| *cell).peekable();
+        let is_worthwhile =
+            || state.members().is_some() && others.peek().is_some() && !state.cut_blockers(1).is_empty();
+        match rounds.gathering.poll(now.mono, group.rtt_max(), is_worthwhile) {
+            Gather::Prompt => {
+                let next = state.snapshots().snapshots.keys().next_back().map_or(0, |id| id.raw()) + 1;
+                for cell in others {
+                    self.has_shipped(group, cell, next);
+                }
+            }
+            Gather::Wait => {}
+            Gather::Cut => self.request_cut(group, asking, now),
+        }
+    }
+
+    /// Handles a message from a cell, given with its epoch and the epoch that it assumes for this cell.
+    pub(super) fn subscriber_message(
+        &mut self,
+        rounds: &mut Rounds,
+        group: &mut Group,
+        now: Duration,
+        (from, epoch, assumed_epoch): (CellId, u64, u64),
+        body: Body,
+    ) {
+        let Some(it) = rounds.outbound.get_mut(&from) else {
+            if let Body::Ask(ask) = body {
+                // A member that is joining, or has yet to admit the sender, merely has no round for it.
+                let held =
+                    group.state().members().filter(|it| !it.evicted.contains(&from)).map(|_| Held::default());
+                let answer = Answer { to: messages::read_ask(ask, assumed_epoch).id, held };
+                self.send_round_message(group, (from, epoch), messages::answer(answer));
+            }
+            return;
+        };
+        if epoch < it.epoch {
+            return;
+        }
+        if epoch > it.epoch {
+            *it = Outbound::new(epoch, now);
+        }
+        it.heard_at = now;
+        let own_epoch = group.members().epoch;
+        match body {
+            Body::Ask(ask) => it.publisher.asked(messages::read_ask(ask, assumed_epoch), own_epoch, now),
+            _ if assumed_epoch != own_epoch => {}
+            Body::Read(read) => it.publisher.read(messages::read_read(read)),
+            Body::Locate(locate) if group.node().may_serve_reads(now) => {
+                rounds.releases += u64::from(self.unpin(group, from, &locate));
+                self.locate_for(group, (from, epoch), locate, now);
+            }
+            _ => {}
+        }
+    }
+
+    fn held(&self, group: &Group, subscriber: CellId, now: Now) -> Held {
+        let state = group.state();
+        let (base, open) = snapshots_of(state, subscriber);
+        let problem =
+            match (self.cut_status(group.cell(), subscriber), self.abandonment(group.cell(), subscriber)) {
+                (CutStatus::Waiting { attempts: 1.., blocker: Some(lease) }, _) => format!(
+                    "no snapshot can be cut while session {} keeps its write lease on inode {}",
+                    lease.holder, lease.inode
+                ),
+                (_, Some(it)) => {
+                    format!("the source abandoned a round ({} in a row): {}", it.count, it.reason)
+                }
+                _ => String::new(),
+            };
+        let cut_at = state.snapshots().cut_at(SnapshotId::from_raw(open));
+        Held {
+            base,
+            open,
+            open_age: cut_at.map_or(Duration::ZERO, |stamp| age_of(stamp, now)),
+            is_unchanged: !state.has_changes_since(SnapshotId::from_raw(base)),
+            problem,
+        }
+    }
+
+    /// Releases the extents that a subscriber has fetched, unless another one shares the snapshot. Returns whether that
+    /// takes a proposal.
+    fn unpin(&mut self, group: &mut Group, from: CellId, locate: &pb::RoundLocate) -> bool {
+        let snapshot = Some(SnapshotId::from_raw(locate.snapshot));
+        let users = group.state().snapshots().subscribers.iter().filter(|(_, it)| it.open == snapshot);
+        if locate.fetched.is_empty() || !users.map(|(cell, _)| *cell).eq([from]) || !may_log(group) {
+            return false;
+        }
+        let fetched = locate.fetched.iter().take(EXTENTS_MAX);
+        let extents = fetched.filter_map(|extent| messages::read_position(extent, group.cell())).collect();
+        self.propose_for_round(
+            group,
+            Purpose::Release,
+            PinCommand::Unpin { snapshot: SnapshotId::from_raw(locate.snapshot), extents },
+        );
+        true
+    }
+
+    fn locate_for(&mut self, group: &Group, to: (CellId, u64), locate: pb::RoundLocate, now: Duration) {
+        let pb::RoundLocate { snapshot, mut extents, .. } = locate;
+        if extents.is_empty() || snapshots_of(group.state(), to.0).1 != snapshot {
+            return;
+        }
+        extents.truncate(EXTENTS_MAX);
+        for extent in &mut extents {
+            // The subscriber gives up the round if it needs a released extent. A late request may name a fetched one.
+            let found = messages::read_position(extent, group.cell())
+                .and_then(|at| self.locate_pinned(group.state(), now, SnapshotId::from_raw(snapshot), at));
+            extent.released = found.is_none();
+            extent.source = found.flatten().map(messages::extent_source);
+        }
+        self.send_round_message(group, to, Body::Located(pb::RoundLocated { snapshot, extents }));
+    }
+}
+
+/// Returns the numbers of a subscriber's base and open snapshot.
+pub(super) fn snapshots_of(state: &MetaState, subscriber: CellId) -> (u64, u64) {
+    let logged = state.snapshots().subscriber(subscriber).unwrap_or_default();
+    (logged.base.map_or(0, SnapshotId::raw), logged.open.map_or(0, SnapshotId::raw))
+}
+
+fn export(state: &MetaState, subscriber: CellId, cursor: &[u8]) -> Option<Exported> {
+    let page = state.export(subscriber, &ExportCursor::from_bytes(cursor)?, PAGE_BYTES).ok()?;
+    let records = page.records.iter().map(|record| record.encode_to_ship().into()).collect();
+    Some((records, page.next.map(|next| Bytes::copy_from_slice(next.as_bytes()))))
+}
+
+fn command(subscriber: CellId, release: Release) -> SnapshotCommand {
+    match release {
+        Release::Acknowledge(number) => {
+            SnapshotCommand::Acknowledge { subscriber, snapshot: SnapshotId::from_raw(number) }
+        }
+        Release::Abandon(number) => {
+            SnapshotCommand::Abandon { subscriber: Some(subscriber), snapshot: SnapshotId::from_raw(number) }
+        }
+        Release::DropBase(number) => {
+            SnapshotCommand::DropBase { subscriber, snapshot: SnapshotId::from_raw(number) }
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Tells a caller whether a round has carried the changes made before its first request.
+//!
+//! The leader keeps nothing for a caller. The token holds the condition, so any later leader can check it.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{CellPhase, SnapshotId};
+use mooseng_protocol::convert::BadMessage;
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::round_message::Body;
+use mooseng_protocol::status::CallError;
+use mooseng_types::CellId;
+
+use super::inbound::cut;
+use super::outbound::snapshots_of;
+use crate::group::{Group, Groups, Now};
+use crate::multiregion::replication::peers;
+use crate::service::Service;
+use crate::service::dispatch::rejected;
+
+/// The state of a cell at a caller's first request.
+#[derive(Clone, Copy, Debug)]
+struct Token {
+    epoch: u64,
+    generation: u64,
+    /// Snapshots with at least this number were cut later.
+    snapshot: u64,
+    /// The leader's term, and the time on its monotonic clock in microseconds.
+    term: u64,
+    time_us: u64,
+}
+
+impl Token {
+    fn of(group: &Group, now: Duration) -> Self {
+        let newest = group.state().snapshots().snapshots.keys().next_back();
+        Self {
+            epoch: group.members().epoch,
+            generation: group.state().role().role.generation,
+            snapshot: newest.map_or(0, |id| id.raw()) + 1,
+            term: group.node().term(),
+            time_us: super::messages::micros(now),
+        }
+    }
+
+    fn encode(self) -> Bytes {
+        let words = [self.epoch, self.generation, self.snapshot, self.term, self.time_us];
+        words.into_iter().flat_map(u64::to_le_bytes).collect()
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, BadMessage> {
+        let (&[a, b, c, d, e], []) = bytes.as_chunks::<8>() else {
+            return Err(BadMessage { field: "token" });
+        };
+        let [epoch, generation, snapshot, term, time_us] = [a, b, c, d, e].map(u64::from_le_bytes);
+        Ok(Self { epoch, generation, snapshot, term, time_us })
+    }
+}
+
+impl Service {
+    /// Answers an `AwaitRoundRequest` for the cell of `group`.
+    pub(in crate::service) fn await_round(
+        &mut self,
+        (groups, group): (&Groups, &Group),
+        now: Now,
+        request: &pb::AwaitRoundRequest,
+    ) -> Result<pb::AwaitRoundReply, CallError> {
+        group.must_serve_reads(now.mono)?;
+        let current = Token::of(group, now.mono);
+        let mut token = if request.token.is_empty() { current } else { Token::decode(&request.token)? };
+        if !request.inbound && (token.epoch, token.generation) != (current.epoch, current.generation) {
+            return rejected("the cell was recovered or its primary changed during the wait: check `mooseng mirror status`".into());
+        }
+        if (token.epoch, token.term) != (current.epoch, current.term) || token.time_us > current.time_us {
+            token = Token { snapshot: token.snapshot, ..current };
+        }
+        token.snapshot = token.snapshot.min(current.snapshot);
+        let peers = match peers(group.cell(), group.state(), groups.root().state().cell_map()) {
+            None if group.cell() != CellId::ROOT => {
+                return Err(CallError::Unavailable {
+                    message: "this master's cell map lacks the cell".into(),
+                });
+            }
+            peers => peers.unwrap_or_default(),
+        };
+        let mut cells = if request.inbound {
+            peers.sources.iter().map(|it| it.cell).collect()
+        } else if let Some(members) = group.state().members() {
+            // A member that has just become active may not be in the log yet.
+            let listed = groups
+                .root()
+                .state()
+                .cell_map()
+                .siblings(group.cell())
+                .filter(|it| it.phase != CellPhase::Creating);
+            listed.map(|it| it.id).filter(|it| !members.evicted.contains(it)).collect()
+        } else {
+            peers.subscribers
+        };
+        if let Some(other) =
+            request.cells.iter().find(|id| cells.iter().all(|it| u32::from(it.raw()) != **id))
+        {
+            let relation = if request.inbound { "source" } else { "subscriber" };
+            return rejected(format!(
+                "cell {other} is not a {relation} of this cell: see `mooseng mirror status`"
+            ));
+        }
+        cells.retain(|it| request.cells.is_empty() || request.cells.contains(&it.raw().into()));
+        let mut reply = pb::AwaitRoundReply { token: token.encode(), ..Default::default() };
+        for cell in cells {
+            let is_reached = if request.inbound {
+                self.has_caught_up(group, cell, Duration::from_micros(token.time_us), now)
+            } else {
+                self.has_shipped(group, cell, token.snapshot)
+            };
+            if is_reached { &mut reply.reached } else { &mut reply.pending }.push(cell.raw().into());
+        }
+        reply.done = reply.pending.is_empty();
+        Ok(reply)
+    }
+
+    /// Whether a subscriber has installed the present state, or a snapshot with at least this number. If not, it is
+    /// prompted to start a round.
+    pub(in crate::service) fn has_shipped(
+        &mut self,
+        group: &Group,
+        subscriber: CellId,
+        snapshot: u64,
+    ) -> bool {
+        let (base, _) = snapshots_of(group.state(), subscriber);
+        let is_reached =
+            base != 0 && (base >= snapshot || !group.state().has_changes_since(SnapshotId::from_raw(base)));
+        if !is_reached {
+            self.send_round_message(group, (subscriber, 0), Body::Prompt(pb::RoundPrompt { snapshot }));
+        }
+        is_reached
+    }
+
+    /// Whether this cell has installed a state that its source had at `time` or later. If not, a round starts.
+    fn has_caught_up(&mut self, group: &Group, source: CellId, time: Duration, now: Now) -> bool {
+        let installed = group.state().source(source).and_then(|it| it.installed);
+        let rounds = &mut self.cell(group.cell()).rounds;
+        let Some(inbound) = rounds.inbound.get_mut(&source).filter(|_| rounds.term == group.node().term())
+        else {
+            return false;
+        };
+        let age = installed.and_then(|it| inbound.subscriber.measured_age(cut(it, now), now.mono));
+        let is_reached = age.is_some_and(|age| age <= now.mono.saturating_sub(time));
+        if !is_reached {
+            inbound.subscriber.hurry(time);
+        }
+        is_reached
+    }
+}

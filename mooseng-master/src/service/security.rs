@@ -1,0 +1,120 @@
+//! The security policy and the nodes' certificates. See `docs/design/tls.md`.
+//!
+//! - `convert`: between rows, certificates and messages.
+//! - `census`: which nodes hold which credentials; `guards`: refuses changes that would lock some of them out.
+//! - `requests`: the administrators' requests; `status`: their replies.
+
+mod census;
+mod convert;
+mod guards;
+mod requests;
+mod status;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use mooseng_meta::MetaState;
+use mooseng_meta::security::{NODE_BATCH_MAX, NodeCertificate, NodeRole};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::tls::{self, Identity};
+use mooseng_types::{CellId, Tuning};
+
+pub(crate) use self::convert::policy_version;
+pub(super) use self::requests::{describe, dispatch, must_be_issuable, not_applied};
+pub(crate) use self::status::SecurityReply;
+pub(super) use self::status::{reply, summary};
+
+use super::Service;
+use super::cell_messages::Recipient;
+use crate::conn::ConnId;
+use crate::group::{Group, Now};
+
+/// The interval at which a follower sends the leader the certificates that are not recorded yet.
+const FORWARD_EVERY: Duration = Duration::from_secs(1);
+
+/// The state of the periodic work.
+#[derive(Debug, Default)]
+pub(super) struct SecurityWork {
+    next_forward: Duration,
+    /// The policy's version, and an index of the root cell at which it was in force.
+    applied: (Option<(u64, u64)>, u64),
+}
+
+impl Service {
+    fn tuning(&self, root: &MetaState) -> Tuning {
+        root.tuning(self.config.repair.tuning)
+    }
+
+    /// Returns the policy in this copy of the root cell, if it has one.
+    pub(crate) fn policy(&self, root: &MetaState) -> Option<pb::SecurityPolicy> {
+        convert::policy(root, root.security(), self.tuning(root))
+    }
+
+    /// Returns the lifetime of new certificates.
+    pub(crate) fn certificate_lifetime(&self, root: &MetaState) -> Duration {
+        self.tuning(root).certificate_lifetime
+    }
+
+    /// Lets this master create certificate authorities and issue certificates.
+    pub(crate) fn enable_authority(&mut self, cluster_key: &[u8; 32]) {
+        self.registry.credentials.set_cluster_key(cluster_key);
+    }
+
+    /// Returns the authority that issues certificates.
+    pub(crate) fn issuer(&self, root: &MetaState) -> Result<tls::Authority, CallError> {
+        let message = match self.registry.credentials.issuer(root.security()) {
+            Some(Ok(authority)) => return Ok(authority),
+            Some(Err(error)) => format!("this master cannot use the certificate authority: {error}"),
+            None => "the cluster has no certificate authority: mooseng tls set optional creates one".into(),
+        };
+        Err(CallError::Rejected { message })
+    }
+
+    /// Records the verified sender of a connection.
+    pub(crate) fn admitted(&mut self, root: &MetaState, conn: ConnId, from: &Principal) {
+        self.registry.credentials.peers.insert(conn, from.clone());
+        if let Some(seen) = convert::presented(from) {
+            self.notice(root, seen);
+        }
+    }
+
+    /// Notes a certificate that this master has issued or verified. The leader records it soon afterwards.
+    pub(crate) fn certificate_seen(&mut self, root: &MetaState, identity: &Identity) {
+        self.notice(root, convert::issued(identity));
+    }
+
+    fn notice(&mut self, root: &MetaState, seen: NodeCertificate) {
+        // A command line that holds the admin key may enrol anew for every command.
+        if seen.role != NodeRole::Admin || seen.enrolled_with.is_none() {
+            self.registry.credentials.notice(root, seen);
+        }
+    }
+
+    /// Handles the certificates that another master has seen.
+    pub(super) fn certificates_forwarded(&mut self, root: &MetaState, seen: &pb::SeenCertificates) {
+        for seen in seen.certificates.iter().take(NODE_BATCH_MAX).filter_map(convert::from_status) {
+            self.notice(root, seen);
+        }
+    }
+
+    /// Advances the periodic work of the root cell.
+    pub(super) fn tick_security(&mut self, root: &Group, now: Now) {
+        let state = root.state();
+        if self.security.applied.0 != state.policy_version() {
+            self.security.applied = (state.policy_version(), state.applied_index());
+        }
+        if root.leads() || now.mono < self.security.next_forward || state.policy_version().is_none() {
+            return;
+        }
+        self.security.next_forward = now.mono + FORWARD_EVERY;
+        let seen = self.registry.credentials.unrecorded(state, now.wall, NODE_BATCH_MAX);
+        if !seen.is_empty() {
+            let certificates = seen.iter().map(convert::to_status).collect();
+            let body = pb::cell_message::Body::Certificates(pb::SeenCertificates { certificates });
+            self.send_cell_message(Recipient::Leader(CellId::ROOT), body);
+        }
+    }
+}

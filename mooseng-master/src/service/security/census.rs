@@ -1,0 +1,151 @@
+//! Relates the recorded certificates to the policy and to the peers that are connected to this master.
+
+use std::collections::BTreeSet;
+
+use mooseng_meta::MetaState;
+use mooseng_meta::security::{NodeCertificate, NodeId, NodeRole, SharedKey};
+use mooseng_protocol::principal::{Principal, Protection, Role};
+use mooseng_types::{ExportId, TimeNs};
+
+use super::convert::{self, node_role};
+use crate::group::{Group, Now};
+use crate::registry::security::fingerprints;
+use crate::service::Service;
+
+/// The state of a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Validity {
+    Valid,
+    /// Two thirds of its lifetime have passed, so its renewal is overdue.
+    Expiring,
+    Expired,
+    /// The node, the key that it enrolled with, its export or its authority is no longer accepted.
+    Revoked,
+}
+
+impl Validity {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Valid => "valid",
+            Self::Expiring => "expiring",
+            Self::Expired => "expired",
+            Self::Revoked => "revoked",
+        }
+    }
+
+    pub(super) fn is_accepted(self) -> bool {
+        matches!(self, Self::Valid | Self::Expiring)
+    }
+}
+
+/// A view of the cluster's nodes at one moment.
+pub(super) struct Census<'a> {
+    pub(super) service: &'a Service,
+    pub(super) root: &'a Group,
+    pub(super) state: &'a MetaState,
+    pub(super) now: Now,
+    /// The fingerprints of the trusted authorities, newest first.
+    pub(super) authorities: Vec<[u8; 32]>,
+    connected: BTreeSet<NodeId>,
+}
+
+impl<'a> Census<'a> {
+    pub(super) fn new(service: &'a Service, root: &'a Group, now: Now) -> Self {
+        let (state, peers) = (root.state(), service.registry.credentials.peers.values());
+        let mut connected: BTreeSet<NodeId> = peers.clone().filter_map(Principal::node_id).collect();
+        // A node stays on the connection over which it enrolled. Of several with its name, it is the newest.
+        let by_key = peers.filter(|peer| peer.node_id().is_none());
+        let mut unmatched: BTreeSet<_> =
+            by_key.map(|it| (it.name.as_str(), node_role(it.role) as u8)).collect();
+        unmatched.insert((&root.config().name, NodeRole::Master as u8));
+        let is_candidate = |it: &&NodeCertificate| {
+            (it.enrolled_with.is_some() || it.role == NodeRole::Master)
+                && unmatched.contains(&(it.name.as_str(), it.role as u8))
+        };
+        let mut candidates: Vec<_> = state.node_certificates().values().filter(is_candidate).collect();
+        candidates.sort_by_key(|it| std::cmp::Reverse(it.issued));
+        let newest = candidates.into_iter().filter(|it| unmatched.remove(&(it.name.as_str(), it.role as u8)));
+        connected.extend(newest.map(|it| it.node));
+        Self { service, root, state, now, authorities: fingerprints(state.security()), connected }
+    }
+
+    pub(super) fn certificates(&self) -> impl Iterator<Item = &'a NodeCertificate> + use<'a> {
+        self.state.node_certificates().values()
+    }
+
+    pub(super) fn peers(&self) -> impl Iterator<Item = &'a Principal> + use<'a> {
+        self.service.registry.credentials.peers.values()
+    }
+
+    pub(super) fn is_connected(&self, node: &NodeId) -> bool {
+        self.connected.contains(node)
+    }
+
+    pub(super) fn validity(&self, it: &NodeCertificate) -> Validity {
+        let security = self.state.security();
+        // Revoking the server key stops only enrolment.
+        let is_key_revoked =
+            |key: SharedKey| key != SharedKey::Server && security.revoked_keys.contains(&key);
+        let is_revoked = security.revoked_nodes.contains_key(&it.node)
+            || it.enrolled_with.is_some_and(is_key_revoked)
+            || (it.export != 0 && self.state.export_by_id(ExportId::from_raw(it.export)).is_none())
+            || !self.authorities.contains(&it.authority);
+        let third = it.expires.raw().saturating_sub(it.issued.raw()) / 3;
+        match self.now.wall {
+            _ if is_revoked => Validity::Revoked,
+            now if now >= it.expires => Validity::Expired,
+            now if now >= TimeNs::from_raw(it.expires.raw().saturating_sub(third)) => Validity::Expiring,
+            _ => Validity::Valid,
+        }
+    }
+
+    /// Whether a node relies on this certificate. One that is away and can enrol again does not; most such records
+    /// belong to mounts that have ended.
+    pub(super) fn is_needed(&self, it: &NodeCertificate) -> bool {
+        self.validity(it) != Validity::Revoked
+            && (self.is_connected(&it.node) || !self.state.security().can_enrol(it))
+    }
+
+    /// Returns the nodes that are connected without a TLS handshake. Administrators reconnect for each command.
+    pub(super) fn plaintext_peers(&self) -> BTreeSet<String> {
+        let is_plain =
+            |it: &&Principal| it.role != Role::Admin && it.credential.protection == Protection::Plaintext;
+        self.peers().filter(is_plain).map(ToString::to_string).collect()
+    }
+
+    /// Returns the chunkservers that are not known to have a certificate. Clients could not verify them.
+    pub(super) fn uncertified_servers(&self) -> BTreeSet<String> {
+        let is_usable =
+            |it: &&NodeCertificate| it.role == NodeRole::Chunkserver && self.validity(it).is_accepted();
+        let certified: BTreeSet<&str> =
+            self.certificates().filter(is_usable).map(|it| it.name.as_str()).collect();
+        let peers = &self.service.registry.credentials.peers;
+        let lacking = self.service.registry.iter().filter(|(_, server)| {
+            let presented = server.conn.and_then(|conn| peers.get(&conn)?.node_id());
+            presented.is_none() && !certified.contains(server.name.as_str())
+        });
+        lacking.map(|(_, server)| format!("chunkserver {} at {}", server.name, server.address)).collect()
+    }
+
+    /// Returns the masters and chunkservers that are not known to have the current policy.
+    pub(super) fn outdated_servers(&self) -> BTreeSet<String> {
+        let (root, registry, version) = (self.root, &self.service.registry, self.state.policy_version());
+        let index = match self.service.security.applied {
+            (applied, index) if applied == version => index,
+            _ => self.state.applied_index(),
+        };
+        let others = root.members().members.iter().filter(|it| it.id != root.config().id);
+        let masters = others.filter(|it| root.node().matched(it.id) < index);
+        let servers =
+            registry.iter().filter(|(id, _)| registry.credentials.confirmed.get(id).copied() < version);
+        masters
+            .map(|it| format!("master {} at {}", it.name, it.address))
+            .chain(servers.map(|(_, it)| format!("chunkserver {} at {}", it.name, it.address)))
+            .collect()
+    }
+}
+
+/// Names the holder of a certificate in messages.
+pub(super) fn holder(it: &NodeCertificate) -> String {
+    format!("{} {} (node {})", convert::role_name(it.role), it.name.escape_debug(), convert::shown(&it.node))
+}

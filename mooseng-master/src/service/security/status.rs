@@ -1,0 +1,139 @@
+//! Builds the replies about the security policy and certificates.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+use mooseng_meta::security::{NodeCertificate, NodeId, Security};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::tls::{self, AuthorityInfo};
+use prost::Message as _;
+
+use super::census::{Census, Validity};
+use super::convert;
+use crate::group::{Group, Now};
+use crate::service::Service;
+use crate::service::dispatch::rejected;
+
+/// The most entries in each list of the status.
+const LISTED_MAX: usize = 100;
+/// The most certificates of each kind that the summary names.
+const SUMMARIZED_MAX: usize = 10;
+/// The most certificates in one page.
+const PAGE_MAX: usize = 500;
+
+/// The reply that follows a security command.
+#[derive(Debug)]
+pub(crate) enum SecurityReply {
+    /// The new status.
+    Status,
+    /// The state of a revoked node.
+    Revoked(NodeId),
+    /// A new certificate, which is handed out only once it is recorded.
+    Issued(Vec<Bytes>, NodeCertificate),
+}
+
+/// Encodes the reply to an applied command.
+pub(crate) fn reply(service: &Service, root: &Group, now: Now, wanted: SecurityReply) -> Vec<u8> {
+    let census = Census::new(service, root, now);
+    match wanted {
+        SecurityReply::Status => status(&census, root.state().security(), true).encode_to_vec(),
+        SecurityReply::Revoked(node) => revoked(&census, &node).encode_to_vec(),
+        SecurityReply::Issued(chain, row) => {
+            let status = Some(certificate(&census, &row));
+            pb::IssuedCertificate { chain, policy: service.policy(root.state()), status }.encode_to_vec()
+        }
+    }
+}
+
+/// Returns the status under this policy. Only administrators learn about other nodes and about exports.
+pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -> pb::SecurityStatus {
+    let tuning = census.service.tuning(census.state);
+    let authority = |certificate: &Bytes| {
+        let (fingerprint, info) = (tls::fingerprint(certificate), AuthorityInfo::of(certificate).ok());
+        let is_its = |it: &&NodeCertificate| it.authority == fingerprint && census.validity(it).is_accepted();
+        pb::AuthorityStatus {
+            expires_ns: info.as_ref().map_or(0, |it| it.expires.raw()),
+            subject: info.map(|it| it.subject).unwrap_or_default(),
+            fingerprint: Bytes::copy_from_slice(&fingerprint),
+            certificates: census.certificates().filter(is_its).count() as u32,
+        }
+    };
+    let mut status = pb::SecurityStatus {
+        policy: convert::policy(census.state, security, tuning),
+        authorities: security.authorities.iter().map(|it| authority(&it.certificate)).collect(),
+        certificate_lifetime_s: tuning.certificate_lifetime.as_secs(),
+        now_ns: census.now.wall.raw(),
+        ..Default::default()
+    };
+    if !is_admin {
+        status.policy.iter_mut().for_each(|policy| policy.exports.clear());
+    } else if status.policy.is_some() {
+        status.plaintext_peers = census.plaintext_peers().into_iter().take(LISTED_MAX).collect();
+        status.outdated_peers = census.outdated_servers().into_iter().take(LISTED_MAX).collect();
+        let overdue = needed(census).into_iter().filter(|it| census.validity(it) != Validity::Valid);
+        status.expiring = overdue.take(LISTED_MAX).map(|it| certificate(census, it)).collect();
+    }
+    status
+}
+
+/// Returns the part of the cluster status from which health and metrics follow; `None` without a policy.
+pub(crate) fn summary(service: &Service, root: &Group, now: Now) -> Option<pb::SecuritySummary> {
+    root.state().policy_version()?;
+    let (census, security) = (Census::new(service, root, now), root.state().security());
+    let needed = needed(&census);
+    let those = |validity| {
+        let census = &census;
+        needed.iter().filter(move |it| census.validity(it) == validity)
+    };
+    let named =
+        [Validity::Expired, Validity::Expiring].into_iter().flat_map(|it| those(it).take(SUMMARIZED_MAX));
+    let issuer = security.authorities.first().and_then(|it| AuthorityInfo::of(&it.certificate).ok());
+    Some(pb::SecuritySummary {
+        mode: convert::mode_to_wire(security.mode).into(),
+        plaintext_regions: security.plaintext_regions.iter().cloned().collect(),
+        authority_expires_ns: issuer.map(|it| it.expires.raw()),
+        first_expiry_ns: needed.first().map(|it| it.expires.raw()),
+        expiring: those(Validity::Expiring).count() as u32,
+        expired: those(Validity::Expired).count() as u32,
+        overdue: named.map(|it| certificate(&census, it)).collect(),
+    })
+}
+
+/// Returns the certificates on which nodes rely, by expiry.
+fn needed<'a>(census: &Census<'a>) -> Vec<&'a NodeCertificate> {
+    let mut needed: Vec<_> = census.certificates().filter(|it| census.is_needed(it)).collect();
+    needed.sort_by_key(|it| it.expires);
+    needed
+}
+
+fn certificate(census: &Census<'_>, it: &NodeCertificate) -> pb::CertificateStatus {
+    let (state, connected) = (census.validity(it).name().into(), census.is_connected(&it.node));
+    pb::CertificateStatus { state, connected, ..convert::to_status(it) }
+}
+
+/// Returns the state of a node once it is revoked. It need not have a record.
+pub(super) fn revoked(census: &Census<'_>, node: &NodeId) -> pb::CertificateStatus {
+    let known = census.state.node_certificates().get(node).map(|it| certificate(census, it));
+    let (node, state) = (Bytes::copy_from_slice(node), Validity::Revoked.name().into());
+    pb::CertificateStatus { node, state, ..known.unwrap_or_default() }
+}
+
+/// Returns a page of the recorded certificates and the revoked nodes, by node id.
+pub(super) fn list(census: &Census<'_>, after: &[u8]) -> Result<pb::ListCertificatesReply, CallError> {
+    let from = match NodeId::try_from(after) {
+        Ok(after) => Excluded(after),
+        Err(_) if after.is_empty() => Unbounded,
+        Err(_) => return rejected("`after` must be the `next` of the previous page".into()),
+    };
+    let (records, revocations) = (census.state.node_certificates(), &census.state.security().revoked_nodes);
+    let mut nodes: Vec<&NodeId> =
+        records.range((from, Unbounded)).map(|it| it.0).take(PAGE_MAX + 1).collect();
+    nodes.extend(revocations.range((from, Unbounded)).map(|it| it.0).filter(|it| !records.contains_key(*it)));
+    nodes.sort_unstable();
+    let next = nodes.get(PAGE_MAX).map(|_| Bytes::copy_from_slice(nodes[PAGE_MAX - 1])).unwrap_or_default();
+    let status =
+        |node: &NodeId| records.get(node).map_or_else(|| revoked(census, node), |it| certificate(census, it));
+    let certificates = nodes.into_iter().take(PAGE_MAX).map(status).collect();
+    Ok(pb::ListCertificatesReply { certificates, next, now_ns: census.now.wall.raw() })
+}

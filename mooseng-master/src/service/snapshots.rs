@@ -1,0 +1,187 @@
+//! Cuts snapshots, and has pinned chunks cloned before they are written (docs/design/mirrors.md).
+
+mod clones;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::snapshot::KEY_LIMIT_DEFAULT;
+use mooseng_meta::{
+    ClusterCommand, Command, LeaseChanges, LeaseConflict, PinCommand, Response, SnapshotCommand, SnapshotId,
+};
+use mooseng_protocol::recall::Recalled;
+use mooseng_types::{CellId, FormatVersion, FsError};
+
+use super::Service;
+use crate::group::{Group, Now, Proposal, Ticket};
+use crate::write_lease::clones::{CLONES_MAX, Cloner, budget};
+use crate::write_lease::cut::{CutStatus, Cutter};
+use crate::write_lease::recalls::RECALLS_MAX;
+
+/// The interval at which budgets are checked, and leftovers of ended snapshots are looked for.
+const REVIEW_EVERY: Duration = Duration::from_millis(250);
+
+/// Why a subscriber's last round was abandoned in favor of writers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Abandonment {
+    /// The cause, for display.
+    pub(crate) reason: String,
+    /// The rounds abandoned under this leader since the subscriber last completed one.
+    pub(crate) count: u32,
+    snapshot: SnapshotId,
+}
+
+/// A leader's work for the snapshots of its cell.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotWork {
+    pub(super) cutter: Cutter,
+    pub(super) cloner: Cloner,
+    abandonments: BTreeMap<CellId, Abandonment>,
+    review_at: Duration,
+    /// Whether the last review found no open snapshot, pin or clone.
+    is_clean: bool,
+}
+
+fn propose(group: &mut Group, command: impl Into<Command>) {
+    group.enqueue(Proposal { request: None, command: command.into(), ticket: Ticket::UNAWAITED });
+}
+
+impl Service {
+    /// Asks for one snapshot for subscribers. The result is each one's open snapshot in the state. The request
+    /// must be repeated until then, and is ignored while the subscriber has an open snapshot.
+    pub(crate) fn request_cut(&mut self, group: &mut Group, subscribers: &[CellId], now: Now) {
+        let cell = self.cell(group.cell());
+        if cell.leads && group.state().format_version() >= FormatVersion::CELLS {
+            subscribers.iter().for_each(|it| cell.snapshots.cutter.request(*it, now.mono));
+            self.poll_cut(group, now.mono);
+        }
+    }
+
+    /// Returns the progress of a subscriber's request for a cut.
+    pub(crate) fn cut_status(&self, cell: CellId, subscriber: CellId) -> CutStatus {
+        self.cells.get(&cell).map_or(CutStatus::Idle, |cell| cell.snapshots.cutter.status(subscriber))
+    }
+
+    /// Returns why a subscriber's last round was abandoned, unless it has completed one since.
+    pub(crate) fn abandonment(&self, cell: CellId, subscriber: CellId) -> Option<&Abandonment> {
+        self.cells.get(&cell)?.snapshots.abandonments.get(&subscriber)
+    }
+
+    /// Advances the cut, the clones and the release of pins.
+    pub(super) fn poll_snapshots(&mut self, group: &mut Group, now: Now) {
+        if self.cell(group.cell()).leads && group.state().format_version() >= FormatVersion::CELLS {
+            self.poll_cut(group, now.mono);
+            self.review_snapshots(group, now.mono);
+            self.poll_clones(group, now);
+        }
+    }
+
+    /// Continues at once after a command on snapshots or pins, since writers may be waiting.
+    pub(super) fn snapshot_applied(
+        &mut self,
+        group: &mut Group,
+        now: Now,
+        command: &Command,
+        response: &Response,
+    ) {
+        let Command::Cluster(command @ (ClusterCommand::Snapshot(_) | ClusterCommand::Pin(_))) = command
+        else {
+            return;
+        };
+        let work = &mut self.cell(group.cell()).snapshots;
+        work.is_clean = false;
+        match (command, response) {
+            (
+                ClusterCommand::Snapshot(SnapshotCommand::Cut { .. }),
+                Response::Refused(FsError::LeaseHeld),
+            ) => {
+                work.cutter.overtaken();
+            }
+            (
+                ClusterCommand::Snapshot(
+                    SnapshotCommand::Acknowledge { subscriber, .. }
+                    | SnapshotCommand::Unsubscribe { subscriber },
+                ),
+                Response::Done,
+            ) => drop(work.abandonments.remove(subscriber)),
+            _ => {}
+        }
+        self.poll_snapshots(group, now);
+    }
+
+    fn poll_cut(&mut self, group: &mut Group, now: Duration) {
+        let (state, cell) = (group.state(), self.cell(group.cell()));
+        let cutter = &mut cell.snapshots.cutter;
+        if !cutter.is_active() || !cutter.is_due(now) {
+            return;
+        }
+        let was_holding = cutter.is_holding();
+        cutter.retain(now, |it| state.snapshots().subscriber(it).is_none_or(|it| it.open.is_none()));
+        if cutter.is_active() {
+            for LeaseConflict { inode, index, holder } in
+                cutter.turn(now, group.rtt_max(), &state.cut_blockers(RECALLS_MAX))
+            {
+                cell.recalls.want(Recalled::Chunk { inode, index }, holder, now);
+            }
+        }
+        let releases = (was_holding && !cutter.is_holding()) || cutter.has_exemptions();
+        if let Some(subscribers) = cutter.take_proposal(now) {
+            let with_base = |cell| (cell, state.snapshots().subscriber(cell).and_then(|it| it.base));
+            let subscribers = subscribers.into_iter().map(with_base).collect();
+            propose(group, SnapshotCommand::Cut { subscribers, key_limit: KEY_LIMIT_DEFAULT });
+        }
+        self.send_recalls(group.cell(), now);
+        if releases {
+            self.leases_moved(group, LeaseChanges::Any, now);
+        }
+    }
+
+    /// Enforces the budget, and finds the clones and pins that no waiting writer leads to.
+    fn review_snapshots(&mut self, group: &mut Group, now: Duration) {
+        let work = &mut self.cell(group.cell()).snapshots;
+        if work.is_clean || now < work.review_at {
+            return;
+        }
+        let state = group.state();
+        let (open, must_sweep): (Vec<_>, _) = (state.snapshots().open().collect(), state.has_pins_to_sweep());
+        let pending = state.pending_clones(CLONES_MAX);
+        work.is_clean = open.is_empty() && pending.is_empty() && !must_sweep;
+        work.review_at = now + REVIEW_EVERY;
+        pending.into_iter().for_each(|(extent, _)| work.cloner.want(extent, now));
+        if must_sweep {
+            propose(group, PinCommand::Sweep);
+        }
+        if open.is_empty() || self.is_young(now) {
+            return;
+        }
+        let (total, free) = self.registry.capacity_in(group.state().home_region(), now);
+        for snapshot in open {
+            let (bytes, limit) = (group.state().preserved_bytes(snapshot), budget(total, free));
+            if bytes > limit {
+                let [bytes, limit] = [bytes, limit].map(|it| it.div_ceil(1 << 20));
+                let reason = format!(
+                    "{bytes} MiB of its data was overwritten or deleted before it was fetched, and the free space allows \
+                     keeping {limit} MiB; add space, or raise the mirror's bandwidth limit"
+                );
+                self.abandon_snapshot(group, snapshot, &reason);
+            }
+        }
+    }
+
+    /// Ends the rounds on a snapshot, so that writers may continue or space is freed.
+    fn abandon_snapshot(&mut self, group: &mut Group, snapshot: SnapshotId, reason: &str) {
+        let abandonments = &mut self.cell(group.cell()).snapshots.abandonments;
+        let subscribers = group.state().snapshots().subscribers.iter();
+        for (subscriber, _) in subscribers.filter(|(_, it)| it.open == Some(snapshot)) {
+            let last = abandonments.get(subscriber);
+            if last.is_none_or(|last| last.snapshot != snapshot) {
+                let count = last.map_or(1, |last| last.count.saturating_add(1));
+                tracing::warn!(cell = %group.cell(), %subscriber, count, reason, "abandoning a replication round");
+                abandonments.insert(*subscriber, Abandonment { reason: reason.to_owned(), count, snapshot });
+            }
+        }
+        propose(group, SnapshotCommand::Abandon { subscriber: None, snapshot });
+    }
+}

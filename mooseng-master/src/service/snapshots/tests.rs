@@ -1,0 +1,229 @@
+//! Tests of cuts and clones on a leader with two chunkservers.
+
+use mooseng_meta::{ExtentId, check};
+use mooseng_protocol::frame::Frame;
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_types::{ChunkId, ChunkIndex, InodeId};
+use prost::Message;
+
+use super::*;
+use crate::conn::ConnId;
+use crate::core::testing::{Leader, number};
+use crate::service::tests::leases::{grant, held, meta};
+use crate::write_lease::clones::CLONE_WAIT;
+use crate::write_lease::cut::HOLD;
+
+const MIRROR: CellId = CellId::from_raw(2);
+const TICKS: Duration = Duration::from_millis(30);
+
+struct Fixture {
+    leader: Leader,
+    inode: u64,
+    lease: pb::GrantWriteReply,
+}
+
+impl Fixture {
+    /// Session 1 holds the lease of a committed chunk on server 1.
+    fn new() -> Self {
+        let (mut leader, inode, lease) = held();
+        leader.serve_chunks(2);
+        let mut it = Self { leader, inode, lease };
+        it.commit(3, false);
+        it
+    }
+
+    /// The lease has ended, and a snapshot pins the chunk.
+    fn pinned() -> Self {
+        let mut it = Self::new();
+        it.commit(4, true);
+        it.request_cut();
+        assert!(it.open().is_some());
+        it
+    }
+
+    fn commit(&mut self, seq: u64, release: bool) {
+        let (chunk, version) = (self.lease.chunk, self.lease.version);
+        let chunks = vec![pb::CommittedChunk { chunk, version, release, ..Default::default() }];
+        let (meta, inode) = (meta(1, seq), self.inode);
+        let commit = pb::CommitWriteRequest { meta, inode, size_at_least: 1000, chunks, mtime_ns: None };
+        self.leader.call(1, &commit).unwrap();
+    }
+
+    fn request_cut(&mut self) {
+        let core = &mut self.leader.core;
+        core.service.request_cut(core.groups.get_mut(CellId::ROOT).unwrap(), &[MIRROR], self.leader.now);
+        self.pass(TICKS);
+    }
+
+    /// Advances time with the chunkservers up. Returns the connections whose grants succeeded.
+    fn pass(&mut self, time: Duration) -> Vec<u64> {
+        let mut replies: Vec<(ConnId, Frame)> = Vec::new();
+        for _ in 0..time.div_duration_f32(TICKS).ceil() as u32 {
+            replies.extend(self.leader.pass(TICKS));
+            for server in [1, 2] {
+                let disks =
+                    vec![pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() }];
+                let heartbeat = pb::HeartbeatRequest { server, disks, ..Default::default() };
+                self.leader.call(100 + u64::from(server), &heartbeat).unwrap();
+            }
+        }
+        replies.retain(|(_, frame)| Leader::read::<pb::GrantWriteRequest>(frame).is_ok());
+        replies.into_iter().map(|(conn, _)| number(conn)).collect()
+    }
+
+    fn pushed<R: Rpc + Message + Default>(&mut self) -> Vec<(u64, R)> {
+        let pushed = self.leader.pushed.extract_if(.., |(_, frame)| frame.header.kind == R::KIND);
+        pushed.map(|(conn, frame)| (number(conn), R::decode(frame.body).unwrap())).collect()
+    }
+
+    /// Has session 2 ask for the lease, and returns the clone that this starts.
+    fn start_clone(&mut self) -> (u64, pb::CopyChunk) {
+        assert_eq!(self.leader.send(2, 7, &grant(2, 1, self.inode)), []);
+        assert!(self.pass(TICKS).is_empty());
+        let [copy] = self.pushed().try_into().unwrap();
+        copy
+    }
+
+    fn report(&mut self, (conn, copy): &(u64, pb::CopyChunk), is_made: bool) {
+        let mut report = pb::ChunkReportRequest { server: *conn as u32 - 100, ..Default::default() };
+        match is_made {
+            true => report.chunks.push(pb::CopyStatus {
+                chunk: copy.chunk,
+                version: copy.version,
+                ..Default::default()
+            }),
+            false => report.failed.push(pb::FetchFailure { chunk: copy.chunk, ..Default::default() }),
+        }
+        self.leader.call(*conn, &report).unwrap();
+    }
+
+    fn open(&self) -> Option<SnapshotId> {
+        self.leader.core.state().snapshots().open().next()
+    }
+
+    fn extent(&self) -> ExtentId {
+        (InodeId::from_raw(self.inode), ChunkIndex::from_raw(0))
+    }
+
+    fn located(&self) -> Option<u64> {
+        let (core, now) = (&self.leader.core, self.leader.now.mono);
+        Some(core.service.locate_pinned(core.state(), now, self.open()?, self.extent())??.chunk.raw())
+    }
+
+    fn assert_abandoned(&mut self, reason: &str) {
+        self.pass(REVIEW_EVERY * 2);
+        let core = &self.leader.core;
+        let abandonment = core.service.abandonment(CellId::ROOT, MIRROR).unwrap();
+        assert!(abandonment.count == 1 && abandonment.reason.contains(reason), "{abandonment:?}");
+        assert!(core.state().chunks(ChunkId::from_raw(0), 9).iter().all(|(_, row)| !row.is_detached()));
+        assert_eq!((self.open(), check(core.state())), (None, Vec::new()));
+    }
+
+    fn other_chunk(&self, session: u64, seq: u64) -> pb::GrantWriteRequest {
+        pb::GrantWriteRequest { index: 1, ..grant(session, seq, self.inode) }
+    }
+}
+
+#[test]
+fn cut_recalls_leases_and_parks_new_writers() {
+    let mut it = Fixture::new();
+    it.request_cut();
+    assert_eq!(it.pushed::<pb::Recall>().len(), 1);
+    assert_eq!(it.leader.send(2, 7, &it.other_chunk(2, 1)), []);
+    let renewal = pb::GrantWriteRequest { renew: true, ..grant(1, 4, it.inode) };
+    it.lease = it.leader.call(1, &renewal).unwrap();
+    assert_eq!(it.open(), None);
+    it.commit(5, true);
+    assert_eq!(it.pass(TICKS), [2]);
+    assert_eq!(it.located(), Some(it.lease.chunk));
+    assert_eq!(it.leader.core.service.cut_status(CellId::ROOT, MIRROR), CutStatus::Idle);
+}
+
+#[test]
+fn holder_that_needs_another_grant_gets_it() {
+    let mut it = Fixture::new();
+    it.request_cut();
+    assert_eq!(it.leader.send(1, 7, &it.other_chunk(1, 4)), []);
+    assert_eq!(it.pass(HOLD / 2), [1]);
+}
+
+#[test]
+fn frozen_writer_is_named_and_others_continue() {
+    let mut it = Fixture::new();
+    it.request_cut();
+    it.pass(HOLD * 5);
+    let status = it.leader.core.service.cut_status(CellId::ROOT, MIRROR);
+    assert!(matches!(status, CutStatus::Waiting { attempts: 1, blocker: Some(it) } if it.holder.raw() == 1));
+    it.leader.call(2, &it.other_chunk(2, 1)).unwrap();
+    it.commit(4, true);
+    it.pass(TICKS);
+    assert!(it.open().is_some());
+}
+
+#[test]
+fn writer_waits_for_a_local_clone() {
+    let mut it = Fixture::pinned();
+    let copy = it.start_clone();
+    assert_eq!(
+        (copy.0, copy.1.source_chunk, copy.1.length, copy.1.awaited),
+        (101, it.lease.chunk, 1000, true)
+    );
+    it.report(&copy, true);
+    assert_eq!(it.pass(TICKS), [2]);
+    assert_eq!(it.located(), Some(copy.1.chunk));
+    assert_eq!(check(it.leader.core.state()), []);
+}
+
+#[test]
+fn new_leader_continues_a_clone() {
+    let mut it = Fixture::pinned();
+    let copy = it.start_clone();
+    it.leader.core.service.cell(CellId::ROOT).snapshots = SnapshotWork::default();
+    it.leader.core.closed(it.leader.now, ConnId::Framed(2));
+    it.pass(TICKS);
+    assert_eq!(it.pushed::<pb::CopyChunk>().pop().map(|it| it.1.chunk), Some(copy.1.chunk));
+    it.report(&copy, true);
+    it.pass(TICKS);
+    assert_eq!(it.located(), Some(copy.1.chunk));
+}
+
+#[test]
+fn failed_clone_moves_to_another_server_and_then_ends_the_round() {
+    let mut it = Fixture::pinned();
+    let first = it.start_clone();
+    it.report(&first, false);
+    it.pass(TICKS);
+    let [second] = it.pushed().try_into().unwrap();
+    assert_eq!(second.0, 102);
+    it.report(&second, false);
+    assert_eq!(it.pass(TICKS), [2]);
+    it.assert_abandoned("no chunkserver has made a copy");
+}
+
+#[test]
+fn slow_clone_ends_the_round() {
+    let mut it = Fixture::pinned();
+    it.start_clone();
+    it.pass(CLONE_WAIT);
+    it.assert_abandoned("took too long");
+    it.leader.call(2, &grant(2, 1, it.inode)).unwrap();
+}
+
+#[test]
+fn deleted_data_is_kept_until_space_is_short() {
+    let mut it = Fixture::pinned();
+    let truncate =
+        pb::SetAttrRequest { meta: meta(1, 5), inode: it.inode, size: Some(0), ..Default::default() };
+    it.leader.call(1, &truncate).unwrap();
+    it.pass(HOLD * 5);
+    assert_eq!(it.located(), Some(it.lease.chunk));
+    for server in [1, 2] {
+        let disks = vec![pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 100, ..Default::default() }];
+        it.leader
+            .call(100 + u64::from(server), &pb::HeartbeatRequest { server, disks, ..Default::default() })
+            .unwrap();
+    }
+    it.leader.pass(REVIEW_EVERY * 2);
+    it.assert_abandoned("add space");
+}

@@ -1,0 +1,96 @@
+//! Completes the creation and removal of cells, and keeps the voters in the map current.
+//!
+//! The root cell's leader follows the cells' reports. The leader of any other cell follows its copy of the map.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mooseng_meta::cells::CELL_VOTERS_MAX;
+use mooseng_meta::{Cell, CellCommand, CellPhase, RoleStage};
+use mooseng_types::CellId;
+
+use super::{Round, Worker};
+use crate::group::CellReport;
+
+/// How long a cell that is to be removed waits for files that were just deleted to be reaped.
+const REAP_WAIT: Duration = Duration::from_secs(5);
+
+/// The cell worker.
+#[derive(Debug, Default)]
+pub(super) struct ManageCells {
+    /// The attempt at removal that this cell has yet to answer, and when it was first seen.
+    unanswered: Option<(u64, Duration)>,
+}
+
+impl Worker for ManageCells {
+    fn name(&self) -> &'static str {
+        "manage-cells"
+    }
+
+    fn work(&mut self, round: &mut Round<'_>) {
+        if round.group.cell() != CellId::ROOT {
+            return self.answer_removal(round);
+        }
+        let map = round.group.state().cell_map();
+        let is_ready = |id| round.reports.fresh(id, round.now).is_some_and(|report| report.ready);
+        let cells = map.cells.values().filter(|cell| {
+            cell.phase != CellPhase::Creating || map.created_with(cell).into_iter().all(is_ready)
+        });
+        let steps: Vec<_> =
+            cells.filter_map(|cell| next_step(cell, round.reports.fresh(cell.id, round.now)?)).collect();
+        let promotions = map
+            .junctions
+            .values()
+            .filter_map(|it| round.reports.greatest_role(map, it).filter(|role| Some(*role) > it.role()));
+        for step in promotions.map(|role| CellCommand::SetPrimary { role }).chain(steps) {
+            tracing::info!(?step, "updating the cell map");
+            round.propose(step);
+        }
+    }
+}
+
+impl ManageCells {
+    fn answer_removal(&mut self, round: &mut Round<'_>) {
+        let cell = round.group.cell();
+        let known = round.root.as_ref().and_then(|root| root.group.state().cell_map().cell(cell));
+        let Some(CellPhase::Removing { attempt }) = known.map(|it| it.phase) else {
+            return;
+        };
+        // The member worker answers for a member that has peers.
+        let has_peers = |it: &mooseng_meta::members::Members| {
+            !it.peers.is_empty() || round.state().role().stage != RoleStage::Steady
+        };
+        let is_alone =
+            round.root.is_some_and(|root| root.group.state().cell_map().siblings(cell).next().is_none());
+        if attempt <= round.state().cell_state().answered_attempt
+            || round.state().members().is_some_and(|it| has_peers(it) || !is_alone)
+        {
+            return;
+        }
+        let since = self.unanswered.filter(|(known, _)| *known == attempt).map_or(round.now, |(_, at)| at);
+        self.unanswered = Some((attempt, since));
+        if round.state().orphans(1).is_empty() || round.now >= since + REAP_WAIT {
+            round.propose(CellCommand::Seal { cell, attempt });
+        }
+    }
+}
+
+/// Returns the change of the map that a fresh report calls for.
+fn next_step(known: &Cell, report: &CellReport) -> Option<CellCommand> {
+    let cell = known.id;
+    match known.phase {
+        CellPhase::Creating => report.ready.then_some(CellCommand::Activate { cell }),
+        CellPhase::Removing { .. } if report.is_sealed => {
+            Some(CellCommand::Remove { cell, only_if_creating: false })
+        }
+        CellPhase::Removing { attempt } if report.answered_attempt >= attempt => {
+            Some(CellCommand::CancelRemoval { cell, attempt })
+        }
+        CellPhase::Active | CellPhase::Removing { .. } => {
+            let voters: BTreeSet<u64> =
+                report.masters.iter().filter(|it| it.voter).map(|it| it.number).collect();
+            let voters: Vec<u64> = voters.into_iter().take(CELL_VOTERS_MAX).collect();
+            (!voters.is_empty() && voters != known.voters).then_some(CellCommand::SetVoters { cell, voters })
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Runs the [importers](crate::multiregion::importer), and keeps their unfinished chunks from blocking a drain.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::staged_chunks::{Position, StagedChunk, WantedExtent};
+use mooseng_meta::{MetaState, STAGE_STEPS_MAX, ServerMode, StageCommand, StageStep};
+use mooseng_types::{CHUNK_SIZE, CellId, ChunkId, ChunkVersion, ReplicaId, ServerId};
+
+use super::{CloneChunk, Fetch, Round, ServerCommand, Source, Worker};
+use crate::multiregion::extent_source::ExtentSource;
+use crate::multiregion::importer::{Holding, ImportProblem, ImportView, RoundExtents, Staged, Transfer};
+use crate::multiregion::placement::{PlacementRequest, choose};
+use crate::registry::Registry;
+use crate::repair::Availability;
+
+/// The version of a staged chunk.
+const VERSION: ChunkVersion = ChunkVersion::from_raw(1);
+/// The interval at which the next [`STAGE_STEPS_MAX`] staged chunks are examined.
+const SWEEP_EVERY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Default)]
+pub(super) struct ImportChunks {
+    sweep_at: Duration,
+    sweep_from: Option<StagedChunk>,
+}
+
+impl ImportChunks {
+    /// Drops the uncommitted chunks that a drain would wait for.
+    fn sweep(&mut self, round: &mut Round<'_>) {
+        self.sweep_at = round.now + SWEEP_EVERY;
+        let mut staged = round.state().staged_chunks(self.sweep_from.as_ref(), STAGE_STEPS_MAX + 1);
+        self.sweep_from = if staged.len() > STAGE_STEPS_MAX { staged.pop() } else { None };
+        let mut dropped: BTreeMap<CellId, Vec<StageStep>> = BTreeMap::new();
+        for StagedChunk { source, position, chunk } in staged {
+            let Some(row) = round.state().chunk(chunk).filter(|row| row.is_uncommitted()) else { continue };
+            let is_leaving = |(server, replica): (ServerId, ReplicaId)| {
+                round.registry.get(server).is_none_or(|it| {
+                    it.mode == ServerMode::Draining
+                        || it.copies.get(&replica).is_some_and(|copy| copy.leaving)
+                })
+            };
+            if row.layout.replicas(chunk).any(is_leaving) {
+                dropped.entry(source).or_default().push(StageStep::Drop(position, chunk));
+            }
+        }
+        dropped.into_iter().for_each(|(source, steps)| round.propose(StageCommand { source, steps }));
+    }
+}
+
+impl Worker for ImportChunks {
+    fn name(&self) -> &'static str {
+        "import-chunks"
+    }
+
+    fn begin(&mut self) {
+        *self = Self::default();
+    }
+
+    fn work(&mut self, round: &mut Round<'_>) {
+        if round.group.cell() == CellId::ROOT {
+            return;
+        }
+        let mut imports = std::mem::take(round.imports);
+        for (source, importer) in imports.iter_mut() {
+            let plan = importer.turn(round.now, &mut View { round, source });
+            for transfer in plan.transfers {
+                send(round, transfer);
+            }
+            if !plan.steps.is_empty() {
+                round.propose(StageCommand { source, steps: plan.steps });
+            }
+        }
+        *round.imports = imports;
+        if self.sweep_at <= round.now {
+            self.sweep(round);
+        }
+    }
+}
+
+/// Local transfers are sent as awaited, so that they do not queue behind those from the source.
+fn send(round: &mut Round<'_>, transfer: Transfer) {
+    let command = match transfer {
+        Transfer::Clone { server, chunk, source, rate } => ServerCommand::Clone(
+            server,
+            CloneChunk {
+                chunk,
+                version: VERSION,
+                source,
+                awaited: rate.is_none(),
+                import_rate: rate.or(Some(0)),
+            },
+        ),
+        Transfer::Copy { server, chunk, from, length } => {
+            let Some(from) = round.registry.get(from) else { return };
+            let (replica, source) =
+                (ReplicaId::full_copy(chunk), Source::Staged { address: from.address.clone(), length });
+            ServerCommand::Fetch(
+                server,
+                Fetch { replica, version: VERSION, source, replace: false, awaited: true },
+            )
+        }
+    };
+    round.send_command(command);
+}
+
+/// The extents of a source's round, according to the rows and the chunkservers' reports.
+#[derive(Debug)]
+pub(crate) struct StagedExtents<'a> {
+    pub(crate) state: &'a MetaState,
+    pub(crate) registry: &'a Registry,
+    pub(crate) source: CellId,
+    pub(crate) now: Duration,
+}
+
+impl StagedExtents<'_> {
+    fn staged(&self, wanted: &WantedExtent) -> Staged {
+        let Some((chunk, row)) = self.state.staged_for(self.source, wanted) else {
+            return Staged::None;
+        };
+        let servers: Vec<_> = row.layout.replicas(chunk).map(|(server, _)| server).collect();
+        let is_lost = |server: &ServerId| match self.holding(*server, chunk) {
+            Holding::Absent | Holding::Unavailable => true,
+            Holding::Present | Holding::Unknown => false,
+        };
+        match () {
+            () if row.is_uncommitted() => Staged::Allocated(chunk, servers),
+            () if row.layout.code().is_none() && servers.iter().all(is_lost) => Staged::None,
+            () => Staged::Committed,
+        }
+    }
+
+    fn holding(&self, id: ServerId, chunk: ChunkId) -> Holding {
+        let Some(server) = self.registry.get(id) else { return Holding::Unavailable };
+        let copy = server.copies.get(&ReplicaId::full_copy(chunk));
+        match () {
+            () if !server.is_up(self.now) => Holding::Unavailable,
+            () if !server.has_reported(chunk.cell()) => Holding::Unknown,
+            () if copy.is_some_and(|copy| !copy.in_doubt) => Holding::Present,
+            () => Holding::Absent,
+        }
+    }
+}
+
+impl RoundExtents for StagedExtents<'_> {
+    fn wanted(&self, after: Option<Position>, limit: usize) -> Vec<WantedExtent> {
+        self.state.wanted_extents(self.source, after, limit)
+    }
+
+    fn is_staged(&self, wanted: &WantedExtent) -> bool {
+        self.staged(wanted) == Staged::Committed
+    }
+}
+
+struct View<'a, 'b> {
+    round: &'a mut Round<'b>,
+    source: CellId,
+}
+
+impl View<'_, '_> {
+    fn extents(&self) -> StagedExtents<'_> {
+        let Self { round, source } = self;
+        StagedExtents { state: round.state(), registry: round.registry, source: *source, now: round.now }
+    }
+}
+
+impl ImportView for View<'_, '_> {
+    fn staged(&self, wanted: &WantedExtent) -> Staged {
+        self.extents().staged(wanted)
+    }
+
+    fn holding(&self, server: ServerId, chunk: ChunkId) -> Holding {
+        self.extents().holding(server, chunk)
+    }
+
+    fn local_source(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
+        let (state, round) = (self.round.state(), &*self.round);
+        let chunks = state.chunks_with(wanted);
+        chunks.iter().find_map(|(chunk, row)| round.registry.extent_source(state, (*chunk, row), round.now))
+    }
+
+    fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {
+        let (state, round) = (self.round.state(), &*self.round);
+        let class = state.class_or_default(wanted.class).ok_or(ImportProblem::NoServer)?;
+        let mut candidates = round.registry.candidates_for(state, round.now, avoid);
+        candidates.retain(|it| round.ledger.availabilities.of(it.server) == Availability::Serving);
+        let seed = wanted.tag.chunk.raw() ^ wanted.inode.raw().rotate_left(32) ^ round.now.as_millis() as u64;
+        let (goal, strictness) = (&class.keep.while_written(), class.strictness);
+        let choice = choose(&PlacementRequest {
+            goal,
+            strictness,
+            candidates: &candidates,
+            taken: &[],
+            writer: None,
+            seed,
+        });
+        let servers: Vec<_> = choice.placed.iter().map(|placed| placed.server).collect();
+        if servers.is_empty() {
+            let is_full = candidates.iter().any(|it| it.free_bytes < CHUNK_SIZE * (1 + it.recently_given));
+            return Err(if is_full { ImportProblem::NoSpace } else { ImportProblem::NoServer });
+        }
+        // An assignment counts as a whole chunk, so many small ones would make a server look full.
+        if u64::from(wanted.valid_length) >= CHUNK_SIZE / 4 {
+            servers.iter().for_each(|server| self.round.registry.record_assignment(*server));
+        }
+        Ok(servers)
+    }
+}

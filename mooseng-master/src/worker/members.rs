@@ -1,0 +1,92 @@
+//! Makes a member of a shared directory follow the cell map: it admits and evicts peers, and leaves when it is asked to.
+
+use mooseng_meta::event::{Event, EventRecord};
+use mooseng_meta::members::Members;
+use mooseng_meta::{CellMap, CellPhase, ClusterCommand, MemberCommand, RoleStage};
+use mooseng_types::CellId;
+
+use super::{Round, Worker};
+use crate::multiregion::failover::promotion::Departure;
+
+/// The member worker.
+#[derive(Debug)]
+pub(super) struct FollowMembers;
+
+impl Worker for FollowMembers {
+    fn name(&self) -> &'static str {
+        "follow-members"
+    }
+
+    fn work(&mut self, round: &mut Round<'_>) {
+        let (cell, state) = (round.group.cell(), round.group.state());
+        let (Some(members), Some(map)) =
+            (state.members(), round.root.map(|root| root.group.state().cell_map()))
+        else {
+            return;
+        };
+        let (Some(junction), Some(listed)) = (map.junction_of(cell), map.cell(cell)) else { return };
+        if let Some(step) = next_change(cell, members, map) {
+            if let MemberCommand::Evict(peer) = step {
+                let path = String::from_utf8_lossy(&junction.path()).into_owned();
+                let message =
+                    format!("{path}: cell {} accepts no more changes from cell {}", cell.raw(), peer.raw());
+                let event = Some(Event::new("cell", &path, &message));
+                round.propose(ClusterCommand::RecordEvents {
+                    records: vec![EventRecord { event, subject: None }],
+                });
+            }
+            return round.propose(step);
+        }
+        let (own, seal) = (state.role(), state.cell_state());
+        // The last member is removed like any other cell: only if it is empty.
+        let is_last = own.stage == RoleStage::Steady && map.siblings(cell).next().is_none();
+        if seal.is_sealed || is_last {
+            return;
+        }
+        let attempt = match listed.phase {
+            CellPhase::Removing { attempt } if attempt > seal.answered_attempt => Some(attempt),
+            _ => None,
+        };
+        let sessions = if own.flush_attempt().is_some() { state.sessions() } else { Vec::new() };
+        let has_nothing_unique = own.stage == RoleStage::Frozen
+            && state.has_nothing_unique()
+            && state.sources().iter().all(|(_, source)| !source.is_installing());
+        let view = Departure { own, attempt, sessions: &sessions, has_nothing_unique };
+        if let Some(step) = round.ledger.promotion.next_departure(round.now, &view) {
+            round.propose(step);
+        }
+    }
+}
+
+/// Returns a step that brings the logged peers closer to the map. Only a tombstone evicts, since the map may lag.
+fn next_change(cell: CellId, members: &Members, map: &CellMap) -> Option<MemberCommand> {
+    let is_new = |id: &CellId| !members.peers.contains(id) && !members.evicted.contains(id);
+    let admission = map.siblings(cell).map(|it| it.id).find(is_new).map(MemberCommand::Admit);
+    admission
+        .or_else(|| members.peers.iter().copied().find(|it| map.was_removed(*it)).map(MemberCommand::Evict))
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_meta::{Cell, MirrorSettings};
+
+    use super::*;
+
+    #[test]
+    fn outdated_map_neither_evicts_nor_readmits() {
+        let [own, old, new] = [1, 2, 3].map(CellId::from_raw);
+        let cell = |id| {
+            let (region, voters, settings) = (String::new(), vec![1], MirrorSettings::default());
+            (id, Cell { id, junction: own, slot: 0, region, voters, phase: CellPhase::Active, settings })
+        };
+        let earlier = CellMap { cells: [own, old].map(cell).into(), ..CellMap::default() };
+        let later =
+            CellMap { cells: [own, new].map(cell).into(), removed: [old].into(), ..CellMap::default() };
+        let mut members = Members { peers: [old].into(), ..Members::default() };
+        assert_eq!(next_change(own, &members, &later), Some(MemberCommand::Admit(new)));
+        members.peers.insert(new);
+        assert_eq!(next_change(own, &members, &later), Some(MemberCommand::Evict(old)));
+        let members = Members { peers: [new].into(), evicted: [old].into() };
+        assert_eq!([&earlier, &later].map(|map| next_change(own, &members, map)), [None, None]);
+    }
+}

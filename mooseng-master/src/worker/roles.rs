@@ -1,0 +1,103 @@
+//! Logs the steps of promotions and failbacks.
+
+use mooseng_meta::event::{Event, EventRecord};
+use mooseng_meta::mirror::SourceCut;
+use mooseng_meta::{ClusterCommand, InstallCommand, InstallStep, MetaState, Role, RoleCommand, RoleStage};
+use mooseng_types::size;
+
+use super::{Round, Worker};
+use crate::multiregion::failover::promotion::{Step, View};
+
+/// The role worker.
+#[derive(Debug)]
+pub(super) struct FollowRoles;
+
+impl Worker for FollowRoles {
+    fn name(&self) -> &'static str {
+        "follow-roles"
+    }
+
+    fn work(&mut self, round: &mut Round<'_>) {
+        let (cell, state) = (round.group.cell(), round.group.state());
+        let Some(map) = round.root.map(|root| root.group.state().cell_map()) else { return };
+        let Some(junction) = map.junction_of(cell) else { return };
+        let Some(heard) = round.reports.greatest_role(map, junction) else { return };
+        let others: Vec<_> = map.cells_of(junction.id).map(|it| it.id).filter(|it| *it != cell).collect();
+        let own = state.role();
+        if own.role == Role::NONE && others.is_empty() {
+            return;
+        }
+        let sessions = if own.flush_attempt().is_some() { state.sessions() } else { Vec::new() };
+        let reported = |cell| {
+            Some((round.reports.fresh(cell, round.now)?.role.state, round.reports.age(cell, round.now)?))
+        };
+        let view = View {
+            cell,
+            own,
+            heard,
+            others: &others,
+            sessions: &sessions,
+            successor: own.successor.and_then(reported),
+            is_caught_up: own.successor.is_some_and(|it| state.is_caught_up(it)),
+            has_old_round: own.stage != RoleStage::Steady
+                && state.sources().iter().any(|(_, it)| it.round.is_some()),
+            is_preserved: state.failback().is_some_and(|it| it.is_done()),
+        };
+        let step = round.ledger.promotion.next(round.now, &view);
+        match step {
+            Some(step) => {
+                let path = String::from_utf8_lossy(&junction.path()).into_owned();
+                if let Some(message) = describe(state, &step) {
+                    tracing::info!(%cell, "{}", message.escape_debug());
+                    let event = Some(Event::new("mirror", &path, &format!("{path}: {message}")));
+                    round.propose(ClusterCommand::RecordEvents {
+                        records: vec![EventRecord { event, subject: None }],
+                    });
+                }
+                round.propose(step.command);
+            }
+            None if own.awaits_base(cell) => adopt_base(round),
+            None => {}
+        }
+    }
+}
+
+/// After a handover, records that this cell holds the base that its successor has taken, so that nothing is sent back.
+fn adopt_base(round: &mut Round<'_>) {
+    let (cell, role) = (round.group.cell(), round.state().role().role);
+    let Some(report) = round.reports.fresh(role.primary, round.now) else { return };
+    if report.role.state.role != role || report.role.state.stage == RoleStage::TakingOver {
+        return;
+    }
+    let time = round.state().handed_over_at().unwrap_or_default();
+    let base = report.role.bases.iter().find(|(subscriber, _)| *subscriber == cell);
+    let cut = base.map(|&(_, snapshot)| SourceCut { epoch: report.epoch, snapshot, time });
+    round.propose(InstallCommand { source: role.primary, step: InstallStep::SetInstalled { cut } });
+    round.propose(RoleCommand::Settle(role));
+}
+
+/// Words the event of a step.
+fn describe(state: &MetaState, Step { command, problem }: &Step) -> Option<String> {
+    let (own, cell) = (state.role(), state.cell().raw());
+    Some(match (command, problem) {
+        (RoleCommand::Abort(_), Some(why)) => {
+            format!("the promotion was aborted, and cell {cell} accepts writes again: {why}")
+        }
+        (RoleCommand::Freeze(_), Some(why)) => {
+            format!("cell {cell} became read-only, and unsaved writes will fail; {why}")
+        }
+        (RoleCommand::HandOver(_), _) => format!("cell {cell} handed over to cell {}", own.successor?.raw()),
+        (RoleCommand::Follow(role), _) if own.role != Role::NONE => {
+            format!("cell {} is the primary of generation {}", role.primary.raw(), role.generation)
+        }
+        (RoleCommand::EndFailback, _) => match state.failback()? {
+            kept if kept.files == 0 => format!("failback: cell {cell} is a mirror, and had no changed files"),
+            kept => format!(
+                "failback: cell {cell} is a mirror, and kept {} changed files ({}) in its lost+found",
+                kept.files,
+                size::show(kept.bytes)
+            ),
+        },
+        _ => return None,
+    })
+}
