@@ -29,8 +29,10 @@ pub struct Config {
     pub masters: Vec<String>,
     /// The cluster id, 32 hexadecimal digits; empty for the cluster this server last belonged to.
     pub cluster_id: String,
-    /// The file with the cluster's secret, 64 hexadecimal digits.
+    /// The file with the cluster's secret, 64 hexadecimal digits. It may be missing if there is a certificate.
     pub key_file: PathBuf,
+    /// The file with this server's private key and certificate; empty for `node.pem` in `data`.
+    pub certificate_file: PathBuf,
     /// Threads for each disk.
     pub io_threads_per_disk: usize,
     /// A disk with less free space than this accepts no new data.
@@ -69,6 +71,7 @@ impl Default for Config {
             masters: vec!["127.0.0.1:9421".into()],
             cluster_id: String::new(),
             key_file: "/etc/mooseng/cluster.key".into(),
+            certificate_file: PathBuf::new(),
             io_threads_per_disk: 4,
             reserve_bytes: 256 << 20,
             scrub_days: 7,
@@ -119,7 +122,6 @@ impl Config {
 
     /// Checks the configuration against this machine, without changing anything.
     pub(crate) fn check_machine(&self) -> Result<(), ConfigError> {
-        self.read_key()?;
         if self.masters.is_empty() {
             return Err(ConfigError::value("masters", "list the masters' addresses"));
         }
@@ -192,6 +194,15 @@ impl Config {
     /// Returns the address to advertise for a server that listens on `own`.
     pub(crate) fn advertised(&self, own: SocketAddr) -> String {
         if self.advertise.is_empty() { own.to_string() } else { self.advertise.clone() }
+    }
+
+    /// Returns the path of the certificate.
+    pub(crate) fn certificate_path(&self) -> PathBuf {
+        if self.certificate_file.as_os_str().is_empty() {
+            self.data.join("node.pem")
+        } else {
+            self.certificate_file.clone()
+        }
     }
 
     /// Reads the cluster secret.

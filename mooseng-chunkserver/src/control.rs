@@ -1,6 +1,8 @@
 //! The control plane: heartbeats and reports to the masters, and the commands they send. Uses no sockets, threads or
 //! clocks.
 
+pub(crate) mod cell_epochs;
 pub(crate) mod command;
 pub(crate) mod epoch;
 pub(crate) mod heartbeat;
+pub(crate) mod master_list;

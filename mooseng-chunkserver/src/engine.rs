@@ -22,7 +22,7 @@ use crate::repair::fetch::Fetch;
 use crate::scrub::scrubber::Scrubbers;
 use crate::service::admin::{Admin, AdminReply};
 use crate::service::request::{Read, Request, Tokens, Work};
-use crate::store::{DiskState, ReadBytes, Store};
+use crate::store::{ContainerLimits, DiskState, PackedData, ReadBytes, Store};
 use crate::time::Now;
 use mooseng_env::BufferPool;
 
@@ -33,6 +33,12 @@ const PIECES_PER_ROUND: usize = 256;
 
 /// Changed chunk ranges that trigger a rewrite of a disk's catalogue. A busy server waits for more.
 const RANGES_CHANGED_MIN: usize = 1;
+
+/// Containers are small, so that short runs fill and compact them.
+const CONTAINER_LIMITS: ContainerLimits =
+    ContainerLimits { container_bytes: 128 << 10, step_bytes: 64 << 10, waste_min: 4 << 10 };
+/// Steps of compaction per disk and housekeeping round.
+const COMPACTIONS_PER_ROUND: usize = 4;
 
 /// The result of a read.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,6 +78,7 @@ impl ChunkEngine {
         }
         let events = Arc::<CopyEvents>::default();
         let store = Arc::new(Store::open(disks, cluster, 0, Arc::clone(&events))?);
+        store.limit_containers(CONTAINER_LIMITS);
         let scrubbers = Arc::new(Scrubbers::new(&store, Some(SCRUB_PERIOD)));
         let reporter = Reporter {
             store,
@@ -129,7 +136,7 @@ impl ChunkEngine {
         let Reporter { store, events, .. } = &self.reporter;
         match Command::decode(kind, body)? {
             Command::Delete(replicas) => {
-                replicas.into_iter().for_each(|id| command::delete(store, events, id));
+                command::delete_all(store, events, &replicas);
                 None
             }
             Command::Quarantine(copies, keep_s) => {
@@ -164,6 +171,18 @@ impl ChunkEngine {
             .into_iter()
             .map(|copy| (copy.replica, copy.version, copy.in_doubt))
             .collect()
+    }
+
+    /// Locates the data of the copies that are in containers.
+    #[must_use]
+    pub fn packed_copies(&self) -> Vec<PackedData> {
+        self.reporter.store.packed_data()
+    }
+
+    /// Returns the bytes that compaction has moved since the store was opened.
+    #[must_use]
+    pub fn compacted_bytes(&self) -> u64 {
+        self.reporter.store.disks().iter().map(|disk| disk.pack_totals().compacted_bytes).sum()
     }
 
     /// Starts or stops draining a disk. Disks are numbered from 0.
@@ -205,12 +224,13 @@ impl ChunkEngine {
         self.reporter.store.close(now.mono);
     }
 
-    /// Probes the disks, scrubs copies, and marks copies clean that have not been written for `idle`.
+    /// Probes the disks, compacts containers, scrubs copies, and marks copies clean that have not been written for `idle`.
     pub fn run_housekeeping(&self, now: Now, idle: Duration) {
         let store = &self.reporter.store;
         for disk in store.disks().iter().filter(|disk| !disk.failed()) {
             disk.probe();
             disk.purge_quarantine(disk.expiry_time(now));
+            (0..COMPACTIONS_PER_ROUND).all(|_| store.compact(disk, now.mono));
         }
         store.disks().iter().for_each(|disk| store.expire_deliveries(now.mono, disk));
         for scrubber in self.reporter.scrubbers.iter() {

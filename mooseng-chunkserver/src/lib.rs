@@ -43,6 +43,7 @@ pub use runtime::program::{command, run};
 pub use runtime::server::ChunkServer;
 pub use service::completion::{Completion, blame, fault};
 pub use service::request::{Request, Tokens};
+pub use store::PackedData;
 pub use store::StoreError;
 /// Public only for this decoder's fuzz target.
 #[doc(hidden)]

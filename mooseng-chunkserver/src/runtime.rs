@@ -1,10 +1,12 @@
 //! The runtime: the sockets, threads and clocks that drive the rest of the crate.
 
+mod audit;
 mod cluster_clock;
 pub(crate) mod connection;
 pub(crate) mod connection_table;
 mod copier;
 mod counters;
+mod credentials;
 pub(crate) mod descriptors;
 pub(crate) mod dispatch;
 pub(crate) mod fetcher;
@@ -13,6 +15,7 @@ pub(crate) mod io_pool;
 pub(crate) mod master_link;
 mod metrics;
 pub(crate) mod outbox;
+mod pending_reply;
 mod pipeline;
 pub(crate) mod program;
 mod round_trip;

@@ -1,8 +1,11 @@
 //! Request handling for clients, other chunkservers and administrators, shared by the runtime and the simulator.
 
 pub(crate) mod admin;
+pub(crate) mod change;
 pub(crate) mod completion;
 pub(crate) mod copy;
 pub(crate) mod disk_admin;
+mod gathered;
 pub(crate) mod request;
 pub(crate) mod short_circuit;
+mod tokens;

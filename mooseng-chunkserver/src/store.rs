@@ -11,6 +11,8 @@ mod error;
 mod hotplug;
 mod name;
 mod open_copies;
+mod pack;
+mod packed;
 mod quarantine;
 mod recovery;
 mod relocate;
@@ -47,6 +49,9 @@ pub use error::StoreError;
 pub(crate) use mooseng_env::disk::READ_MAX;
 pub(crate) use name::META;
 use open_copies::OpenCopies;
+pub(crate) use pack::Limits as ContainerLimits;
+pub(crate) use packed::PackedCopy;
+pub use packed::PackedData;
 pub(crate) use quarantine::QuarantineEntry;
 use recovery::catalogue::Catalogue;
 pub(crate) use relocate::Relocation;
@@ -427,8 +432,7 @@ fn index_disk(
             let value = |chunk: &Chunk| chunk.published().map(|(version, in_doubt)| (version, !in_doubt));
             let newer = value(&chunk) > value(other);
             let loser = if newer { other } else { &chunk };
-            loser.disk().uncount_copy();
-            loser.disk().move_duplicate_aside(found.replica);
+            loser.move_duplicate_aside();
             if !newer {
                 continue;
             }

@@ -1,5 +1,5 @@
 //! Sends file data from the page cache directly to a socket, or copies it through memory if the socket does not support
-//! that.
+//! that, as with TLS. The copy uses `pread(2)`: a disk error in a mapping would raise `SIGBUS` inside the cipher.
 
 use std::io::{self, Write as _};
 
@@ -7,8 +7,8 @@ use mooseng_env::DiskFile;
 use mooseng_protocol::transport::Socket;
 use rustix::io::Errno;
 
-/// Bytes that are copied at once.
-const COPIED_MAX: usize = 256 << 10;
+/// Bytes that are copied at once. They stay in the processor's cache until they are encrypted.
+pub(crate) const COPIED_MAX: usize = 256 << 10;
 
 /// Which side failed. Either way the number of bytes sent is unknown, so the connection is unusable.
 #[derive(Debug)]

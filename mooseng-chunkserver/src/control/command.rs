@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{convert, pb};
-use mooseng_types::{ChunkVersion, ReplicaId};
+use mooseng_types::{CellId, ChunkVersion, ReplicaId};
 use prost::Message as _;
 
 use crate::copy_events::{CopyEvent, CopyEvents};
@@ -55,6 +55,19 @@ impl Command {
             .ok()
     }
 
+    /// Returns the part of the command that concerns the cells that `is_obeyed` accepts.
+    pub(crate) fn limited_to(mut self, is_obeyed: impl Fn(CellId) -> bool) -> Option<Self> {
+        let is_kept = |replica: &ReplicaId| is_obeyed(replica.chunk().cell());
+        match &mut self {
+            Self::Delete(replicas) | Self::Verify(replicas) => replicas.retain(is_kept),
+            Self::Quarantine(copies, _) => copies.retain(|copy| is_kept(&copy.replica)),
+            Self::Reconcile(ReconcileTarget { replica, .. }) | Self::Copy(replica, _) => {
+                return is_kept(replica).then_some(self);
+            }
+        }
+        Some(self)
+    }
+
     fn decode_delete(body: &Bytes) -> Result<Self, CallError> {
         let command = pb::DeleteChunks::decode(body.clone()).map_err(malformed)?;
         let full = command.chunks.into_iter().map(|chunk| convert::replica(chunk, 0));
@@ -92,6 +105,12 @@ impl Command {
 
 fn malformed(error: prost::DecodeError) -> CallError {
     CallError::Rejected { message: error.to_string() }
+}
+
+/// Deletes copies and reports them lost. The packed ones share a sync; deleting files needs none.
+pub(crate) fn delete_all(store: &Store, events: &CopyEvents, replicas: &[ReplicaId]) {
+    store.delete_packed(replicas);
+    replicas.iter().for_each(|id| delete(store, events, *id));
 }
 
 /// Deletes a copy and reports it lost, even if it was not present.

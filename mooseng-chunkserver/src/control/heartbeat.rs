@@ -125,8 +125,10 @@ impl HeartbeatState {
                 server,
                 disks: disk_status(&reporter.store, &reporter.scrubbers),
                 address: reporter.address.clone(),
-                // The runtime, which has the clocks, fills it in.
+                // The runtime fills these in.
                 clock_skew_ms: 0,
+                policy: None,
+                actions: None,
                 door: self
                     .beats
                     .is_multiple_of(RPC_METRICS_EVERY)
@@ -233,6 +235,7 @@ impl HeartbeatState {
     pub fn on_heartbeat_reply(&mut self, reporter: &Reporter, reply: &pb::HeartbeatReply) {
         (self.beats, self.reports) = (self.beats.wrapping_add(1), 0);
         self.registered &= !reply.register_again;
+        reporter.store.set_packing(reply.packing);
         self.phase = if reply.leader { Phase::Report } else { Phase::Idle { leader: false } };
         if !reply.leader {
             self.subscription = None;

@@ -36,7 +36,9 @@ impl ClientLatency {
     /// their reads do not.
     pub(crate) fn record(&self, kind: u16, sender: Role, latency: Duration) {
         match kind {
-            pb::WriteChunkRequest::KIND => self.writes.add(latency),
+            pb::WriteChunkRequest::KIND | pb::WriteExtentsRequest::KIND | pb::WritePackedRequest::KIND => {
+                self.writes.add(latency)
+            }
             pb::ReadChunkRequest::KIND if sender == Role::Client => self.reads.add(latency),
             _ => {}
         }

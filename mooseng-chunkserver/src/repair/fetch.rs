@@ -7,6 +7,9 @@
 //! A range that is damaged on one source is read from the command's spare sources. If too few can supply all of it, it
 //! is fetched one block at a time.
 
+mod clone;
+mod error;
+
 use std::sync::Arc;
 
 use mooseng_protocol::pb;
@@ -14,7 +17,9 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, convert};
 use mooseng_types::{BLOCK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
-use crate::copy_events::{CopyEvents, FailedFetch, FetchReason};
+pub(crate) use self::clone::is_small_import;
+pub use self::error::FetchError;
+use crate::copy_events::{CopyEvents, FailedFetch};
 use crate::erasure::{ShardPieces, rows_per_request, trim_to_chunk};
 use crate::repair::delivery::Deliveries;
 use crate::repair::patch::Patch;
@@ -24,60 +29,6 @@ use crate::store::{Chunk, Relocation, StagedCopy, Store, StoreError};
 const READ_LENGTH: u32 = 256 << 10;
 /// Seconds that a copy stays in quarantine after moving to another disk; the same as for a surplus copy.
 const RETENTION_S: u64 = 24 * 3600;
-
-/// Why a copy was not fetched.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum FetchError {
-    /// The local store failed.
-    #[error(transparent)]
-    Store(#[from] StoreError),
-    /// The source failed the read.
-    #[error("from {address}")]
-    Source {
-        /// The source's address.
-        address: String,
-        /// The source's error, or the transport error.
-        source: CallError,
-    },
-    /// The source has another version, so the result would mix versions.
-    #[error("the source has version {found}, expected {wanted}")]
-    Version {
-        /// The version at the source.
-        found: u32,
-        /// The version in the command.
-        wanted: u32,
-    },
-    /// The source sent less data than its copy's length.
-    #[error("the source sent fewer bytes than its copy holds")]
-    Short,
-    /// The command is invalid.
-    #[error("the command has an invalid erasure code or shard list")]
-    Code,
-}
-
-impl FetchError {
-    /// Returns the reason to report to the leader.
-    fn reason(&self) -> FetchReason {
-        match self {
-            Self::Store(StoreError::NoSpace { .. }) => FetchReason::NoSpace,
-            Self::Version { found, wanted } if found < wanted => FetchReason::Older,
-            Self::Store(_) | Self::Version { .. } | Self::Short | Self::Code => FetchReason::Other,
-            Self::Source { source, .. } => match source {
-                CallError::Transport(_) => FetchReason::Unreachable,
-                CallError::Chunk { cause, .. } => match cause {
-                    ChunkCause::Damaged => FetchReason::Damaged,
-                    ChunkCause::Stale => FetchReason::Older,
-                    ChunkCause::Stopping | ChunkCause::Silent | ChunkCause::Unreachable => {
-                        FetchReason::Unreachable
-                    }
-                    _ => FetchReason::Other,
-                },
-                _ => FetchReason::Other,
-            },
-        }
-    }
-}
 
 /// A fetch in progress. Dropping it before completion removes its files, on the dropping thread.
 #[derive(Debug)]
@@ -135,6 +86,7 @@ impl Fetch {
         unix_s: u64,
     ) -> Result<Option<Self>, FetchError> {
         let deliveries = Deliveries::of(&command)
+            .filter(|_| clone::is_valid(&command))
             .ok_or_else(|| report_failure(events, replica, &command.source, FetchError::Code))?;
         let mut chunk = match store.find_or_place_for_fetch(replica) {
             Ok(chunk) => chunk,
@@ -237,7 +189,11 @@ impl Fetch {
 
     /// The version that the source must have.
     fn source_version(&self) -> u32 {
-        if self.command.data_parts == 0 { self.command.version } else { self.command.made_of }
+        if self.command.data_parts == 0 && !self.is_clone() {
+            self.command.version
+        } else {
+            self.command.made_of
+        }
     }
 
     /// Builds the next read request.
@@ -247,10 +203,10 @@ impl Fetch {
             return pb::ReadChunkRequest { verify: self.verify_at_source, ..patch_request };
         }
         let (offset, length) = self.shard_range().unwrap_or((self.length, self.read_length()));
-        let source_encodes = self.gathered.is_none();
+        let source_encodes = self.gathered.is_none() && !self.is_clone() && self.command.data_parts != 0;
         pb::ReadChunkRequest {
             token: self.command.token.clone(),
-            chunk: self.command.chunk,
+            chunk: self.source_chunk(),
             version: self.source_version(),
             offset: u32::try_from(offset).unwrap_or(u32::MAX),
             length: u32::try_from(length).unwrap_or(u32::MAX),
@@ -267,7 +223,7 @@ impl Fetch {
 
     /// Returns how many sources are read in turn, if the pieces after `request` are likely to be wanted next.
     pub(crate) fn sequential_sources(&self, request: &pb::ReadChunkRequest) -> Option<usize> {
-        let is_regular = request.chunk == self.command.chunk && !request.verify && !self.found_damage;
+        let is_regular = request.chunk == self.source_chunk() && !request.verify && !self.found_damage;
         is_regular.then(|| self.gathered.as_ref().map_or(1, |gathered| gathered.code().data().into()))
     }
 
@@ -305,6 +261,9 @@ impl Fetch {
         if self.gathered.is_some() {
             return self.gather(reply, piece);
         }
+        if self.is_clone() {
+            return self.take_cloned(reply, piece);
+        }
         let Some(incoming) = self.incoming.as_mut() else { return Ok(true) };
         if piece.is_empty() && incoming.length() < u64::from(reply.copy_length) {
             return Err(FetchError::Short);
@@ -340,7 +299,7 @@ impl Fetch {
     /// Adds one shard's piece of a range, and decodes the range once enough are present.
     fn gather(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
         let requested = self.shard_source().map(|shard| shard.index);
-        let source = requested.and_then(|index| convert::replica(self.command.chunk, index).ok());
+        let source = requested.and_then(|index| convert::replica(self.source_chunk(), index).ok());
         let (source, Some((from, length))) = (source.ok_or(FetchError::Code)?, self.shard_range()) else {
             return Ok(true);
         };
@@ -413,7 +372,10 @@ impl Fetch {
     }
 
     /// Appends locally decoded data. Returns `true` if the copy is complete.
-    fn append_decoded(&mut self, decoded: &[u8]) -> Result<bool, FetchError> {
+    fn append_decoded(&mut self, mut decoded: &[u8]) -> Result<bool, FetchError> {
+        if let Some(remainder) = self.clone_remainder().filter(|rest| *rest <= decoded.len() as u64) {
+            (decoded, self.is_last) = (&decoded[..remainder as usize], true);
+        }
         let replica = self.replica();
         let Some(incoming) = self.incoming.as_mut() else { return Ok(true) };
         incoming.append(decoded, &checksum::of_range(replica, self.length, decoded))?;
@@ -426,10 +388,14 @@ impl Fetch {
 
     /// Handles a failed request. Returns whether the fetch continues, with another source or a shorter range; if not,
     /// call [`Self::source_failed`]. Only damage starts a fallback: for any other failure the leader picks a new
-    /// source.
+    /// source. A clone falls back after any failure.
     pub fn fall_back(&mut self, error: &CallError) -> bool {
         self.found_damage |= matches!(error, CallError::Chunk { cause: ChunkCause::Damaged, .. });
-        if !self.found_damage || self.patch.as_ref().is_some_and(|patch| patch.source().is_some()) {
+        let is_clone = self.is_clone();
+        if let Some(patch) = self.patch.as_mut().filter(|patch| patch.source().is_some()) {
+            return is_clone && patch.drop_source();
+        }
+        if !self.found_damage && !is_clone {
             return false;
         }
         // Move the source to the back so that later ranges start with one that works.
@@ -450,7 +416,7 @@ impl Fetch {
         if self.failures <= spares {
             return true;
         }
-        if self.length < self.by_block_until {
+        if self.length < self.by_block_until || !self.found_damage {
             return false;
         }
         (self.failures, self.by_block_until) = (0, self.length + u64::from(READ_LENGTH));

@@ -63,6 +63,15 @@ impl Patch {
         self.source.addresses.first().filter(|_| is_missing).map(String::as_str)
     }
 
+    /// Moves on to the next server that has the patch. Returns `false` if there is none.
+    pub(crate) fn drop_source(&mut self) -> bool {
+        let has_another = self.source.addresses.len() > 1;
+        if has_another {
+            self.source.addresses.remove(0);
+        }
+        has_another
+    }
+
     /// The version that the source must have.
     pub(crate) fn version(&self) -> u32 {
         self.source.version

@@ -2,37 +2,43 @@
 //! on the disk's threads. The reader blocks on a full queue and for a server-side copy, never on other disk I/O.
 //! Request semantics are in `service/request.rs`.
 
+use std::cell::Cell;
 use std::io::IoSlice;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, PoisonError};
 
 use mooseng_env::{Clock, Threads, nonce};
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::grpc::{Gateway, is_http2};
+use mooseng_protocol::handshake::Verifier;
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::{Keyring, Principal, Role};
+use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::{CallError, TransportError};
-use mooseng_protocol::token::TokenKey;
 use mooseng_protocol::transport::{AcceptError, FrameReader, FrameStream, Socket, greet};
-use mooseng_types::ChunkCause;
+use mooseng_types::{ChunkCause, FsError};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::repair::client_latency::ClientLatency;
+use crate::runtime::audit::{self, AuditLog};
 use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::copier::{self, Copier};
 use crate::runtime::counters::Counters;
+use crate::runtime::credentials::Credentials;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
+use crate::runtime::pending_reply::PendingReply;
 use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
 use crate::service::admin::{self, Admin, AdminReply};
-use crate::service::completion::{Completion, fault};
+use crate::service::change::Change;
+use crate::service::completion::fault;
 use crate::service::disk_admin::{DiskAdmin, DiskReply};
-use crate::service::request::{Change, Read, Request, Tokens, Work};
+use crate::service::request::{Read, Request, Tokens, Work};
 use crate::service::short_circuit::ShortCircuitRequest;
 use crate::store::{Chunk, ReadBytes, ReadResult, Store};
 use crate::time::Now;
@@ -52,8 +58,7 @@ pub(crate) struct Service {
     pub(crate) chain: WriteChain,
     pub(crate) copier: Copier,
     pub(crate) round_trip: Arc<RoundTrip>,
-    pub(crate) key: TokenKey,
-    pub(crate) keys: Keyring,
+    pub(crate) credentials: Credentials,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) cluster_clock: ClusterClock,
     pub(crate) greeting: pb::HelloReply,
@@ -62,6 +67,8 @@ pub(crate) struct Service {
     /// RPC metrics.
     pub(crate) rpc_metrics: Arc<RpcMetrics>,
     pub(crate) counters: Counters,
+    /// Administrators' requests, on their way to the event log.
+    pub(crate) audit: AuditLog,
     /// Client request latency.
     pub(crate) clients: Arc<ClientLatency>,
     /// Allowed difference in disk usage, in percentage points, as set by the leader; 0 for unlimited.
@@ -80,43 +87,51 @@ impl Service {
     }
 }
 
-/// Serves a connection until it ends or its socket is shut down, then waits for requests in flight. Calls `on_authenticated` once
-/// the peer has authenticated.
+/// Serves a connection until it ends or its socket is shut down, then waits for requests in flight. `admit` may
+/// refuse an authenticated peer, and `on_welcomed` follows if it does not.
 pub(crate) fn serve(
     service: &Arc<Service>,
     socket: Arc<Socket>,
-    on_authenticated: impl FnOnce(Role, &Arc<Outbox>),
+    admit: impl FnOnce(&Principal) -> Result<(), CallError>,
+    on_welcomed: impl FnOnce(&Principal, &Arc<Outbox>),
 ) {
     let mut stream = match FrameStream::new(Arc::clone(&socket)) {
         Ok(stream) => stream,
         Err(error) => return tracing::debug!(%error, "connection lost before its first frame"),
     };
-    let greet = |hello: &pb::Hello| greet(hello, &service.greeting).map(|()| service.greeting.clone());
-    let principal = match stream.welcome(&service.keys, nonce(), greet) {
+    let greet = |hello: &pb::Hello, principal: &Principal| {
+        greet(hello, &service.greeting).and_then(|()| admit(principal)).map(|()| service.greeting.clone())
+    };
+    let Credentials { keys, endpoint, token_key } = &service.credentials;
+    let verifier = Verifier { keys: keys.as_ref(), endpoint, region: &service.greeting.region };
+    let principal = match stream.accept(&verifier, nonce(), greet) {
         Ok(principal) => principal,
         Err(AcceptError::Stranger(_)) if is_http2(stream.reader().buffered()) => {
             return service.gateway.adopt(socket, stream.reader().buffered());
         }
-        Err(AcceptError::Stranger(error)) => {
-            return service.rpc_metrics.rejections().unauthenticated(&stream.reader().peer(), &error);
-        }
-        Err(AcceptError::Known(error)) => {
-            return tracing::warn!(peer = stream.reader().peer(), %error, "connection refused");
-        }
+        Err(error) => return service.rpc_metrics.rejections().refused(&stream.reader().peer(), &error),
     };
     let (mut reader, writer) = stream.split();
     let (rpc_metrics, clock) = (Arc::clone(&service.rpc_metrics), Arc::clone(&service.clock));
     let clients = Arc::clone(&service.clients);
     let outbox = Arc::new(Outbox::new(writer, rpc_metrics, clock, (clients, principal.role)));
-    on_authenticated(principal.role, &outbox);
+    on_welcomed(&principal, &outbox);
     let sender = Threads::default();
     let sending = Arc::clone(&outbox);
     if let Err(error) = sender.spawn("send", move || sending.send_until_closed()) {
         return tracing::error!(%error, "failed to start a connection thread; closing the connection");
     }
-    let tokens = Tokens::new(service.key.clone());
-    let mut connection =
-        Connection { service: Arc::clone(service), outbox: Arc::clone(&outbox), principal, tokens };
+    let tokens = Tokens::new(token_key.clone());
+    let is_local = is_local(&socket);
+    let mut connection = Connection {
+        service: Arc::clone(service),
+        outbox: Arc::clone(&outbox),
+        principal,
+        is_local,
+        tokens,
+        socket,
+        accepted: Cell::new(0),
+    };
     match connection.run(&mut reader) {
         Err(TransportError::Closed { .. }) | Ok(()) => {}
         Err(error) => tracing::info!(%error, "connection ended"),
@@ -126,10 +141,25 @@ pub(crate) fn serve(
     sender.join();
 }
 
+/// Whether either side has shut the connection down, even if input is left.
+fn is_hung_up(socket: &Socket) -> bool {
+    poll(&mut [PollFd::new(socket, PollFlags::RDHUP)], Some(&Timespec::default()))
+        .is_ok_and(|ready| ready > 0)
+}
+
+fn is_local(socket: &Socket) -> bool {
+    let (Ok(peer), Ok(own)) = (socket.peer_address(), socket.local_address()) else { return false };
+    peer.ip() == own.ip() || peer.ip().to_canonical().is_loopback()
+}
+
 /// Asks the process to restart if it is the instance that the request names.
-fn restart(frame: &Frame) -> Result<pb::RestartReply, CallError> {
+fn restart(service: &Service, from: &Principal, frame: &Frame) -> Result<pb::RestartReply, CallError> {
     let request: pb::RestartRequest = admin::decode(&frame.body)?;
     let embedded = || CallError::Rejected { message: "this chunkserver is part of another program".into() };
+    if mooseng_env::restart::request(0).is_some_and(|status| status.instance == request.instance) {
+        service.audit.record(Some(audit::action(&service.greeting.name, from, "a restart was requested")));
+        service.audit.await_delivery();
+    }
     let status = mooseng_env::restart::request(request.instance).ok_or_else(embedded)?;
     let version = env!("CARGO_PKG_VERSION").into();
     Ok(pb::RestartReply { instance: status.instance, refusal: status.refusal, version })
@@ -139,7 +169,12 @@ struct Connection {
     service: Arc<Service>,
     outbox: Arc<Outbox>,
     principal: Principal,
+    /// Whether the peer is on this machine.
+    is_local: bool,
     tokens: Tokens,
+    socket: Arc<Socket>,
+    /// How many connections the server had accepted when this one was last seen to be open.
+    accepted: Cell<u64>,
 }
 
 impl Connection {
@@ -171,12 +206,35 @@ impl Connection {
         frame: &Frame,
         reader: &mut FrameReader,
     ) -> Result<Result<(), CallError>, TransportError> {
+        let handled = self.route(in_flight, frame, reader);
+        if let Ok(Err(error @ CallError::Chunk { cause: mooseng_types::ChunkCause::TokenInvalid, .. })) =
+            &handled
+        {
+            self.service.rpc_metrics.rejections().forbidden(&self.principal.to_string(), error);
+        }
+        handled
+    }
+
+    fn route(
+        &mut self,
+        in_flight: InFlight,
+        frame: &Frame,
+        reader: &mut FrameReader,
+    ) -> Result<Result<(), CallError>, TransportError> {
         if let Err(error) = self.principal.may_send(frame.header.kind) {
             self.service.rpc_metrics.rejections().forbidden(&self.principal.name, &error);
             return Ok(Err(error));
         }
+        // Every other kind counts as a change, so that a new one is refused until it is listed here.
+        let is_read = matches!(frame.header.kind, pb::ReadChunkRequest::KIND | pb::LendCopyRequest::KIND);
+        if !is_read && !self.service.credentials.may_change(&self.principal) {
+            let error = FsError::ReadOnly.into();
+            self.service.rpc_metrics.rejections().forbidden(&self.principal.to_string(), &error);
+            return Ok(Err(error));
+        }
         if frame.header.kind == pb::RestartRequest::KIND {
-            return Ok(restart(frame).map(|reply| self.outbox.reply(in_flight, Reply::Restart(reply))));
+            return Ok(restart(&self.service, &self.principal, frame)
+                .map(|reply| self.outbox.reply(in_flight, Reply::Restart(reply))));
         }
         if frame.header.kind == pb::CopyRangeRequest::KIND {
             return Ok(self.copy(in_flight, frame));
@@ -206,8 +264,9 @@ impl Connection {
             Ok((request, Work::Change(change), next)) => (request, change, next),
             Err(error) => return Ok(Err(error)),
         };
-        let Some(pool) = self.service.pool(&change.chunk) else { return Ok(Err(stopping())) };
-        let payload = if matches!(request, Request::Write(_) | Request::Deliver(_)) {
+        let (disk, id) = change.queue(store);
+        let Some(pool) = self.service.pools.get(disk) else { return Ok(Err(stopping())) };
+        let payload = if request.has_payload() {
             let mut buffer = pool.write_buffers.take(frame.payload_length);
             reader.read_payload(&mut buffer)?;
             self.service.rpc_metrics.byte_counters().received(buffer.len());
@@ -215,9 +274,12 @@ impl Connection {
         } else {
             None
         };
+        if self.is_replaced() {
+            return Err(TransportError::Closed { peer: reader.peer().to_owned() });
+        }
         let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, &request, next.is_some());
         let (service, local) = (Arc::clone(&self.service), Arc::clone(&completion));
-        let (id, bytes) = (change.chunk.id(), payload.clone());
+        let bytes = payload.clone();
         let job = move || local.finish_local(execute(&service, &change, bytes.as_deref()));
         // Queue the local write first so that it overlaps with forwarding.
         if pool.submit(Some(id), job).is_err() {
@@ -233,6 +295,13 @@ impl Connection {
         Ok(Ok(()))
     }
 
+    /// Whether this connection is closed and its sender may have opened another. Requests that were still buffered are
+    /// repeated there, so running them here too could undo a later write.
+    fn is_replaced(&self) -> bool {
+        let accepted = self.service.counters.accepted.get();
+        self.accepted.replace(accepted) != accepted && is_hung_up(&self.socket)
+    }
+
     fn copy(&mut self, in_flight: InFlight, frame: &Frame) -> Result<(), CallError> {
         let reply = copier::copy(&self.service, &mut self.tokens, admin::decode(&frame.body)?)?;
         self.outbox.reply(in_flight, Reply::Copy(reply));
@@ -242,8 +311,13 @@ impl Connection {
     fn administer(&self, in_flight: InFlight, admin: Admin) -> Result<(), CallError> {
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
         let disk = admin.disk(&service.store)?;
+        let action =
+            admin.describe().map(|what| audit::action(&service.greeting.name, &self.principal, &what));
         let job = move || match admin.execute(&service.store, &service.scrubbers, service.now()) {
-            Ok(AdminReply::Done) => outbox.reply(in_flight, Reply::Done),
+            Ok(AdminReply::Done) => {
+                service.audit.record(action);
+                outbox.reply(in_flight, Reply::Done);
+            }
             Ok(AdminReply::List(list)) => outbox.reply(in_flight, Reply::Quarantine(list)),
             Err(error) => outbox.refuse(in_flight, &error),
         };
@@ -253,8 +327,13 @@ impl Connection {
     fn administer_disk(&self, in_flight: InFlight, admin: DiskAdmin) -> Result<(), CallError> {
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
         let disk = admin.disk(&service.store)?;
+        let action =
+            admin.describe().map(|what| audit::action(&service.greeting.name, &self.principal, &what));
         let job = move || match admin.execute(&service.store, &service.scrubbers, &service.disk_set) {
-            Ok(DiskReply::Done) => outbox.reply(in_flight, Reply::Done),
+            Ok(DiskReply::Done) => {
+                service.audit.record(action);
+                outbox.reply(in_flight, Reply::Done);
+            }
             Ok(DiskReply::List(mut list)) => {
                 list.rpc_metrics = Some((&service.rpc_metrics.snapshot()).into());
                 list.repair = Some(service.counters.repair());
@@ -282,6 +361,11 @@ impl Connection {
         in_flight: InFlight,
         short_circuit: ShortCircuitRequest,
     ) -> Result<(), CallError> {
+        // A socket of that name on this machine would belong to another process.
+        if !self.is_local {
+            self.outbox.reply(in_flight, Reply::ShortCircuit(pb::LendCopyReply::default()));
+            return Ok(());
+        }
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
         let pool = self.service.pool(&short_circuit.chunk).ok_or_else(stopping)?;
         let job = move || match short_circuit.execute(service.clock.monotonic()) {
@@ -336,46 +420,6 @@ fn reply_to_read(
     };
     outbox.reply(in_flight, Reply::Read(reply, payload));
     Ok(())
-}
-
-/// Sends the reply to a modification once it has completed locally and downstream.
-struct PendingReply {
-    outbox: Arc<Outbox>,
-    in_flight: InFlight,
-    state: Mutex<(Completion, Option<Reply>)>,
-}
-
-impl PendingReply {
-    fn new(outbox: Arc<Outbox>, in_flight: InFlight, request: &Request, forwarded: bool) -> Arc<Self> {
-        let reply = match request {
-            Request::Write(_) | Request::Read(_) => Reply::Write,
-            Request::Sync(_) => Reply::Sync,
-            Request::Truncate(_) => Reply::Truncate,
-            Request::Deliver(_) => Reply::Done,
-        };
-        let state = Mutex::new((Completion::new(forwarded), Some(reply)));
-        Arc::new(Self { outbox, in_flight, state })
-    }
-
-    fn finish_local(&self, result: Result<(), CallError>) {
-        self.finish(|completion| completion.finish_local(result));
-    }
-
-    fn finish_downstream(&self, result: Result<(), CallError>) {
-        self.finish(|completion| completion.finish_downstream(result));
-    }
-
-    fn finish(&self, update: impl FnOnce(&mut Completion) -> Option<Result<(), CallError>>) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let outcome = update(&mut state.0);
-        let reply = if outcome.is_some() { state.1.take() } else { None };
-        drop(state);
-        match (outcome, reply) {
-            (Some(Ok(())), Some(reply)) => self.outbox.reply(self.in_flight, reply),
-            (Some(Err(error)), Some(_)) => self.outbox.refuse(self.in_flight, &error),
-            _ => {}
-        }
-    }
 }
 
 pub(crate) fn stopping() -> CallError {

@@ -1,18 +1,22 @@
 //! The table of open connections. Each has two threads and a descriptor, so their number is limited.
 //!
 //! Clients pool connections and reconnect if the server has closed one. An idle client connection therefore expires,
-//! and is evicted early when the table is full. Connections from other chunkservers are few and never expire.
+//! and is evicted early when the table is full. The same goes for the connections of a principal at its own limit.
+//! Connections from other chunkservers are few and never expire.
 
 use std::collections::{HashMap, VecDeque};
-use std::net::{Shutdown, TcpListener};
+use std::net::{IpAddr, Shutdown, TcpListener};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::Threads;
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
-use mooseng_protocol::principal::Role;
+use mooseng_protocol::handshake::{CONNECTION_LIMIT, Limiter, PENDING_LIMIT};
+use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc_metrics::RpcMetrics;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::tls::NodeTls;
 use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::ChunkCause;
 
@@ -43,96 +47,160 @@ pub(crate) struct Connections {
 }
 
 /// The open connections.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Open {
     sockets: HashMap<u64, Arc<Socket>>,
-    /// Unauthenticated connections, oldest first.
-    unauthenticated: VecDeque<u64>,
+    /// Unauthenticated connections and their sources, oldest first.
+    unauthenticated: VecDeque<(u64, IpAddr)>,
+    /// The connections that count towards a principal's limit.
+    principals: HashMap<u64, Principal>,
+    limiter: Limiter,
     /// Client connections.
     clients: HashMap<u64, Arc<Outbox>>,
 }
 
 impl Open {
-    /// Closes up to `count` client connections that have been idle for `timeout`, the longest idle first.
-    fn close_idle(&mut self, now: Duration, timeout: Duration, count: usize) {
-        let idle = self.clients.iter().filter_map(|(id, outbox)| Some((outbox.idle_since()?, *id)));
+    /// Closes up to `count` client connections that have been idle for `timeout`, the longest idle first. With `owner`,
+    /// only that principal's.
+    fn close_idle(&mut self, now: Duration, timeout: Duration, count: usize, owner: Option<&Principal>) {
+        let is_owned =
+            |id: &u64| owner.is_none_or(|owner| self.principals.get(id).is_some_and(|it| is_same(it, owner)));
+        let owned = self.clients.iter().filter(|(id, _)| is_owned(id));
+        let idle = owned.filter_map(|(id, outbox)| Some((outbox.idle_since()?, *id)));
         let mut idle: Vec<_> = idle.filter(|(since, _)| now.saturating_sub(*since) >= timeout).collect();
         idle.sort_unstable();
         for (_, id) in idle.into_iter().take(count) {
-            if !self.clients.get(&id).is_some_and(|outbox| outbox.retire()) {
-                continue;
-            }
-            self.clients.remove(&id);
-            if let Some(socket) = self.sockets.remove(&id) {
-                drop(socket.shutdown(Shutdown::Both));
+            if self.clients.get(&id).is_some_and(|outbox| outbox.retire()) {
+                self.shut_down(id);
+                self.remove(id);
             }
         }
     }
+
+    fn shut_down(&self, id: u64) {
+        if let Some(socket) = self.sockets.get(&id) {
+            // An error means that the connection has ended already.
+            drop(socket.shutdown(Shutdown::Both));
+        }
+    }
+
+    /// Adds a connection, and closes the oldest unauthenticated one of its source, or of all, if there are too many.
+    /// Returns whether it has closed one.
+    fn add(&mut self, id: u64, socket: Arc<Socket>, source: IpAddr, unauthenticated_max: usize) -> bool {
+        self.sockets.insert(id, socket);
+        self.unauthenticated.push_back((id, source));
+        let is_full = self.unauthenticated.len() > unauthenticated_max;
+        let oldest = self.unauthenticated.front().map(|(id, _)| *id).filter(|_| is_full);
+        let Some(evicted) = self.limiter.begin(source, id).or(oldest) else { return false };
+        self.end_handshake(evicted);
+        self.shut_down(evicted);
+        true
+    }
+
+    fn end_handshake(&mut self, id: u64) {
+        let at = self.unauthenticated.iter().position(|(other, _)| *other == id);
+        if let Some((_, source)) = at.and_then(|at| self.unauthenticated.remove(at)) {
+            self.limiter.end(source, id);
+        }
+    }
+
+    /// Counts a connection towards its principal's limit, at which it replaces that principal's idle ones.
+    fn admit(&mut self, id: u64, principal: &Principal, limit: u32, now: Duration) -> Result<(), CallError> {
+        self.end_handshake(id);
+        if self.limiter.admit(principal, limit).is_err() {
+            self.close_idle(now, IDLE_TIMEOUT_WHEN_FULL, EVICTED_AT_ONCE, Some(principal));
+            self.limiter.admit(principal, limit)?;
+        }
+        self.principals.insert(id, principal.clone());
+        Ok(())
+    }
+
+    fn remove(&mut self, id: u64) {
+        self.sockets.remove(&id);
+        self.clients.remove(&id);
+        self.end_handshake(id);
+        if let Some(principal) = self.principals.remove(&id) {
+            self.limiter.release(&principal);
+        }
+    }
+}
+
+/// Whether two connections count towards the same limit.
+fn is_same(one: &Principal, other: &Principal) -> bool {
+    one.node_id() == other.node_id()
+        && (one.node_id().is_some()
+            || (one.role, one.credential.address) == (other.role, other.credential.address))
+}
+
+fn unauthenticated_max(connections_max: usize) -> usize {
+    UNAUTHENTICATED_MAX.min(connections_max / 2)
 }
 
 impl Connections {
     /// An empty table for up to `max` connections.
     pub(crate) fn new(max: usize) -> Self {
         let (next, stopping) = (AtomicU64::new(0), AtomicBool::new(false));
-        Self { max, open: Mutex::default(), next, stopping, threads: Threads::default() }
+        // One source may have half of the unauthenticated connections.
+        let limiter = Limiter::new(max, unauthenticated_max(max).div_ceil(2));
+        let (sockets, unauthenticated, principals, clients) = Default::default();
+        let open = Mutex::new(Open { sockets, unauthenticated, principals, limiter, clients });
+        Self { max, open, next, stopping, threads: Threads::default() }
     }
 
     /// Serves an accepted connection on a thread of its own, or refuses it if the table is full of busy ones.
-    pub(crate) fn begin(self: &Arc<Self>, service: &Arc<Service>, socket: Arc<Socket>) {
+    pub(crate) fn begin(self: &Arc<Self>, service: &Arc<Service>, socket: Arc<Socket>, source: IpAddr) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        {
-            let mut open = self.lock();
-            if open.sockets.len() >= self.max {
-                let count = self.max.div_ceil(EVICTED_AT_ONCE);
-                open.close_idle(service.clock.monotonic(), IDLE_TIMEOUT_WHEN_FULL, count);
-            }
-            if open.sockets.len() >= self.max {
-                drop(open);
-                return refuse(&service.rpc_metrics, socket, self.max);
-            }
-            open.sockets.insert(id, Arc::clone(&socket));
-            open.unauthenticated.push_back(id);
-            if open.unauthenticated.len() > UNAUTHENTICATED_MAX.min(self.max / 2)
-                && let Some(oldest) = open.unauthenticated.pop_front()
-                && let Some(socket) = open.sockets.get(&oldest)
-            {
-                // An error means that the connection has ended already.
-                drop(socket.shutdown(Shutdown::Both));
-            }
+        service.counters.accepted.add(1);
+        let mut open = self.lock();
+        if open.sockets.len() >= self.max {
+            let count = self.max.div_ceil(EVICTED_AT_ONCE);
+            open.close_idle(service.clock.monotonic(), IDLE_TIMEOUT_WHEN_FULL, count, None);
+        }
+        if open.sockets.len() >= self.max {
+            drop(open);
+            return refuse(&service.rpc_metrics, service.credentials.endpoint.node(), socket, self.max);
+        }
+        let has_evicted = open.add(id, Arc::clone(&socket), source, unauthenticated_max(self.max));
+        drop(open);
+        if has_evicted {
+            service.rpc_metrics.rejections().denied(PENDING_LIMIT, &source, &"too many pending handshakes");
         }
         let (this, service) = (Arc::clone(self), Arc::clone(service));
         let spawned = self.threads.spawn("connection", move || {
-            serve(&service, socket, |role, outbox| this.mark_authenticated(id, role, outbox));
-            this.remove(id);
+            let admit = |principal: &Principal| this.admit(&service, id, principal);
+            serve(&service, socket, admit, |principal, outbox| this.track(id, principal.role, outbox));
+            this.lock().remove(id);
         });
         if let Err(error) = spawned {
             tracing::error!(%error, "failed to start a connection thread; closing the connection");
-            self.remove(id);
+            self.lock().remove(id);
         }
     }
 
     /// Closes the connections of clients that have been idle for [`IDLE_TIMEOUT`].
     pub(crate) fn expire(&self, now: Duration) {
-        self.lock().close_idle(now, IDLE_TIMEOUT, usize::MAX);
+        self.lock().close_idle(now, IDLE_TIMEOUT, usize::MAX, None);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
     }
 
-    fn mark_authenticated(&self, id: u64, role: Role, outbox: &Arc<Outbox>) {
-        let mut open = self.lock();
-        open.unauthenticated.retain(|other| *other != id);
-        if role == Role::Client {
-            open.clients.insert(id, Arc::clone(outbox));
-        }
+    fn admit(&self, service: &Service, id: u64, principal: &Principal) -> Result<(), CallError> {
+        let policy = service.credentials.endpoint.node().policy();
+        let limit = policy.map_or(0, |policy| policy.message().principal_connections_max);
+        let admitted = self.lock().admit(id, principal, limit, service.clock.monotonic());
+        admitted.map_err(|error| {
+            service.rpc_metrics.rejections().denied(CONNECTION_LIMIT, principal, &error);
+            fault(ChunkCause::Busy, error.to_string())
+        })
     }
 
-    fn remove(&self, id: u64) {
-        let mut open = self.lock();
-        open.sockets.remove(&id);
-        open.clients.remove(&id);
-        open.unauthenticated.retain(|other| *other != id);
+    /// Makes a client's connection expire when it is idle.
+    fn track(&self, id: u64, role: Role, outbox: &Arc<Outbox>) {
+        if role == Role::Client {
+            self.lock().clients.insert(id, Arc::clone(outbox));
+        }
     }
 
     /// Stops accepting connections and requests, and waits for requests in flight.
@@ -155,9 +223,13 @@ impl Connections {
 }
 
 /// Replies to the hello of an excess connection with an error, so that the peer knows the reason.
-fn refuse(rpc_metrics: &RpcMetrics, socket: Arc<Socket>, max: usize) {
-    let Ok(mut stream) = FrameStream::new(socket) else { return };
+fn refuse(rpc_metrics: &RpcMetrics, node: &NodeTls, socket: Arc<Socket>, max: usize) {
+    let Ok(mut stream) = FrameStream::new(Arc::clone(&socket)) else { return };
     rpc_metrics.rejections().unauthenticated(&stream.reader().peer(), &"too many connections are open");
+    let handshake = || socket.handshake_while(REFUSAL_TIMEOUT, REFUSAL_TIMEOUT, &mut || false);
+    if socket.accept_tls(&node.server_config()).and_then(|()| handshake()).is_err() {
+        return;
+    }
     let Ok(frame) = stream.reader().receive_within(REFUSAL_TIMEOUT) else { return };
     let message = format!("the server has {max} connections, its limit");
     let header = Header { flags: FLAG_REPLY | FLAG_ERROR, ..frame.header };
@@ -174,7 +246,6 @@ mod tests {
     use mooseng_protocol::handshake::Caller;
     use mooseng_protocol::pb;
     use mooseng_protocol::principal::PrincipalKey;
-    use mooseng_protocol::status::CallError;
 
     #[test]
     fn idle_connection_expires_but_busy_one_stays() {
@@ -187,7 +258,7 @@ mod tests {
             let times = (Arc::default(), Role::Client);
             let outbox = Arc::new(Outbox::new(writer, Arc::default(), Arc::clone(&clock) as _, times));
             connections.lock().sockets.insert(id, socket);
-            connections.mark_authenticated(id, Role::Client, &outbox);
+            connections.track(id, Role::Client, &outbox);
             (client, outbox)
         });
         outbox.begin_request(Header::default());
@@ -204,7 +275,8 @@ mod tests {
         let address = listener.local_addr().unwrap().to_string();
         let server = std::thread::spawn(move || {
             let socket = Socket::accepted(listener.accept().unwrap().0);
-            refuse(&RpcMetrics::default(), Arc::new(socket), 1024);
+            let node = NodeTls::open(mooseng_protocol::tls::NodeOptions::default()).unwrap();
+            refuse(&RpcMetrics::default(), &node, Arc::new(socket), 1024);
         });
         let caller = Caller::new(pb::Hello::default(), PrincipalKey::new(&[7; 32]), nonce);
         let refused = FrameStream::connect(&address, &caller, Duration::from_secs(5)).unwrap_err();

@@ -208,9 +208,9 @@ impl Transfer<'_> {
             let Work::Change(change) = self.admit(&request, payload.len())? else {
                 unreachable!("a write request is admitted as a change")
             };
-            let pool = self.service.pool(&change.chunk).ok_or_else(stopping)?;
+            let (disk, id) = change.queue(&self.service.store);
+            let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
             let (service, bytes, done) = (Arc::clone(self.service), Arc::clone(&payload), done.clone());
-            let id = change.chunk.id();
             let job =
                 move || drop(done.send(change.execute(&service.store, service.clock.monotonic(), &bytes)));
             pool.submit(Some(id), job).map_err(|_| stopping())?;

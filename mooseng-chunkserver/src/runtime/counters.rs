@@ -8,6 +8,7 @@ use mooseng_types::metrics::Counter;
 /// The counters of a chunkserver since it started.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
+    pub(crate) accepted: Counter,
     pub(crate) copied_bytes: Counter,
     pub(crate) fetched_bytes: Counter,
     pub(crate) fetches_done: Counter,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use mooseng_types::ReplicaId;
+use mooseng_types::{CellId, ReplicaId};
 
 use mooseng_protocol::pb;
 
@@ -20,6 +20,8 @@ use crate::store::Store;
 
 /// Copies removed per disk job: enough to be fast, few enough to let other jobs interleave.
 const REMOVE_BATCH: usize = 64;
+/// The same for deletions, which are cheaper and share a sync.
+const DELETE_BATCH: usize = 256;
 
 /// The command dispatcher.
 #[derive(Debug)]
@@ -34,11 +36,15 @@ impl Dispatcher {
         Self { service, fetcher }
     }
 
+    /// Records that the leader of some cell has replied.
+    pub(crate) fn leader_replied(&self) {
+        let now_us = self.service.clock.monotonic().as_micros() as u64;
+        self.service.counters.leader_replied_us.store(now_us, Ordering::Relaxed);
+    }
+
     /// Applies the cluster-wide settings from a heartbeat reply.
     pub(crate) fn apply_settings(&self, reply: &pb::HeartbeatReply) {
         self.learn_regions(reply.regions.as_ref());
-        let now_us = self.service.clock.monotonic().as_micros() as u64;
-        self.service.counters.leader_replied_us.store(now_us, Ordering::Relaxed);
         self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);
         self.fetcher.set_limits(ThrottleLimits {
             bytes_per_s: reply.fetch_bytes_per_s,
@@ -56,18 +62,21 @@ impl Dispatcher {
         self.service.round_trip.learn(regions);
     }
 
-    /// Dispatches a push from a master without blocking.
-    pub(crate) fn dispatch(&self, kind: u16, body: &Bytes) {
-        match Command::decode(kind, body) {
+    /// Dispatches a push from a master without blocking, for the cells in which that master is obeyed.
+    pub(crate) fn dispatch(&self, kind: u16, body: &Bytes, is_obeyed: impl Fn(CellId) -> bool) {
+        match Command::decode(kind, body).and_then(|command| command.limited_to(is_obeyed)) {
             Some(Command::Delete(replicas)) => {
-                self.run_per_disk(&replicas, |replica| *replica, command::delete)
+                self.run_per_disk(&replicas, DELETE_BATCH, |replica| *replica, command::delete_all)
             }
             Some(Command::Quarantine(copies, keep_s)) => {
                 let until_unix_s = self.service.now().unix_s.saturating_add(keep_s);
                 self.run_per_disk(
                     &copies,
+                    REMOVE_BATCH,
                     |copy| copy.replica,
-                    move |store, events, copy| command::quarantine(store, events, copy, until_unix_s),
+                    move |store, events, batch| {
+                        batch.iter().for_each(|copy| command::quarantine(store, events, *copy, until_unix_s))
+                    },
                 );
             }
             Some(Command::Verify(replicas)) => {
@@ -82,8 +91,11 @@ impl Dispatcher {
                 let now = self.service.now().mono;
                 self.run_per_disk(
                     &[copy],
+                    1,
                     |copy| copy.replica,
-                    move |store, events, copy| command::reconcile(store, events, copy, now),
+                    move |store, events, batch| {
+                        batch.iter().for_each(|copy| command::reconcile(store, events, *copy, now))
+                    },
                 );
             }
             Some(Command::Copy(replica, command)) => self.fetcher.enqueue(replica, *command),
@@ -91,12 +103,13 @@ impl Dispatcher {
         }
     }
 
-    /// Runs `act` for each copy on its disk's threads. Missing copies are reported lost.
+    /// Runs `act` for batches of up to `batch_max` copies on their disk's threads. Missing copies are reported lost.
     fn run_per_disk<T: Copy + Send + 'static>(
         &self,
         all: &[T],
+        batch_max: usize,
         replica: impl Fn(&T) -> ReplicaId,
-        act: impl Fn(&Store, &CopyEvents, T) + Copy + Send + 'static,
+        act: impl Fn(&Store, &CopyEvents, &[T]) + Copy + Send + 'static,
     ) {
         let Service { store, events, pools, .. } = &*self.service;
         let mut of_disk: Vec<Vec<T>> = pools.iter().map(|_| Vec::new()).collect();
@@ -107,11 +120,9 @@ impl Dispatcher {
             }
         }
         for (pool, of_this) in pools.iter().zip(of_disk) {
-            for batch in of_this.chunks(REMOVE_BATCH) {
+            for batch in of_this.chunks(batch_max) {
                 let (batch, service) = (batch.to_vec(), Arc::clone(&self.service));
-                let queued = pool.submit_background(move || {
-                    batch.into_iter().for_each(|one| act(&service.store, &service.events, one));
-                });
+                let queued = pool.submit_background(move || act(&service.store, &service.events, &batch));
                 if queued.is_err() {
                     tracing::warn!("a disk's queue is full; dropped a command that the leader will resend");
                     break;

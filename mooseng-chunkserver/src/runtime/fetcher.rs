@@ -1,5 +1,10 @@
 //! Runs fetches. Network threads read from the sources, and disk threads do the disk I/O as background work. A fetch
 //! alternates between them piece by piece, so network threads never block on a disk.
+//!
+//! Imports for a replication round have their own queues and limits. Each waits for its piece on a thread of its own,
+//! because their round trips are long. Those of [small] chunks also write on that thread.
+
+mod small;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,13 +17,14 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ReplicaId;
 
-use crate::repair::fetch::{Fetch, FetchError};
+use self::small::Sources;
+use crate::repair::fetch::{Fetch, FetchError, is_small_import};
 use crate::repair::queue::FetchQueue;
 use crate::repair::throttle::{Throttle, ThrottleLimits};
 use crate::runtime::connection::Service;
 use crate::runtime::pipeline::{Piece, Pipeline};
 use crate::service::completion::error_chain;
-use mooseng_env::BufferPool;
+use mooseng_env::{BufferPool, Threads};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// In a cluster with regions, a server is distant if the handshake with it takes this long.
@@ -30,6 +36,33 @@ const AHEAD_BYTES: usize = 32 << 20;
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of such connections.
 const IDLE_CONNECTIONS_MAX: usize = 64;
+/// Maximum concurrent imports of large chunks. They share one lane.
+const IMPORTS_MAX: usize = 32;
+/// Maximum concurrent imports of small chunks: 1,280 a second at 100 ms.
+const SMALL_IMPORTS_MAX: usize = 128;
+
+/// The queue to which a fetch belongs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Repair,
+    Import,
+    SmallImport,
+}
+
+impl Kind {
+    fn of(command: &pb::CopyChunk) -> Self {
+        match () {
+            () if is_small_import(command) => Self::SmallImport,
+            () if command.is_import => Self::Import,
+            () => Self::Repair,
+        }
+    }
+
+    /// Returns the lane for a fetch to this disk.
+    fn lane(self, disk: usize) -> usize {
+        if self == Self::Repair { disk } else { 0 }
+    }
+}
 
 /// What a transfer uses a connection for: reading a chunk's copy or shard, or deliveries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -54,11 +87,16 @@ pub(crate) struct Fetcher {
     /// The locally configured limit in bytes per second; 0 for unlimited.
     local_limit: u64,
     throttle: Mutex<Throttle>,
+    /// The connections and threads of small imports.
+    sources: Sources,
+    small_threads: Threads,
 }
 
 #[derive(Debug)]
 struct State {
     queue: FetchQueue<pb::CopyChunk>,
+    imports: FetchQueue<pb::CopyChunk>,
+    small_imports: FetchQueue<pb::CopyChunk>,
     /// Transfers ready to request their next piece.
     ready: VecDeque<Transfer>,
     /// Unused connections to distant servers, each with its address and the time of its last use.
@@ -70,12 +108,30 @@ struct State {
 #[derive(Debug)]
 struct Transfer {
     fetch: Fetch,
-    /// The lane in which it is counted.
+    kind: Kind,
+    /// The target disk, in whose lane it is counted unless it is an import.
     disk: usize,
     /// Connections to sources and targets, opened on first use.
     streams: Pipelines,
     /// The local copy is published; only deliveries remain.
     published: bool,
+    /// The time before which an import's limit allows no further request.
+    due: Duration,
+}
+
+impl State {
+    fn queue_of(&mut self, kind: Kind) -> &mut FetchQueue<pb::CopyChunk> {
+        match kind {
+            Kind::Repair => &mut self.queue,
+            Kind::Import => &mut self.imports,
+            Kind::SmallImport => &mut self.small_imports,
+        }
+    }
+
+    /// Frees the place of a fetch that has ended.
+    fn finished(&mut self, kind: Kind, disk: usize, replica: ReplicaId) {
+        self.queue_of(kind).finished(kind.lane(disk), replica);
+    }
 }
 
 impl Fetcher {
@@ -83,7 +139,14 @@ impl Fetcher {
     /// total (0 for unlimited).
     pub(crate) fn new(service: Arc<Service>, caller: Caller, limit: usize, bytes_per_s: u64) -> Arc<Self> {
         let queue = FetchQueue::new(service.pools.len());
-        let state = State { queue, ready: VecDeque::new(), idle: Vec::new(), stopping: false };
+        let state = State {
+            queue,
+            imports: FetchQueue::new(1),
+            small_imports: FetchQueue::new(1),
+            ready: VecDeque::new(),
+            idle: Vec::new(),
+            stopping: false,
+        };
         Arc::new(Self {
             service,
             caller,
@@ -92,6 +155,8 @@ impl Fetcher {
             limit: limit.max(1),
             local_limit: bytes_per_s,
             throttle: Mutex::new(Throttle::new(ThrottleLimits { bytes_per_s, adaptive: false })),
+            sources: Sources::default(),
+            small_threads: Threads::default(),
         })
     }
 
@@ -105,8 +170,9 @@ impl Fetcher {
     /// Queues a command without blocking. If the queue is full it is dropped, and the leader resends it.
     pub(crate) fn enqueue(self: &Arc<Self>, replica: ReplicaId, command: pb::CopyChunk) {
         let disk = self.service.store.disk_for_fetch(replica).unwrap_or_default();
-        let awaited = command.awaited;
-        if let Err(error) = self.lock().queue.push(disk, replica, command, awaited) {
+        let (kind, awaited) = (Kind::of(&command), command.awaited);
+        let queued = self.lock().queue_of(kind).push(kind.lane(disk), replica, command, awaited);
+        if let Err(error) = queued {
             return tracing::warn!(copy = %replica, %error, "dropped a fetch command; the leader will resend it");
         }
         self.start_queued();
@@ -114,21 +180,41 @@ impl Fetcher {
 
     /// Returns the numbers of queued and of running fetches.
     pub(crate) fn pending(&self) -> (usize, usize) {
-        self.lock().queue.counts()
+        let state = self.lock();
+        let counts = [&state.queue, &state.imports, &state.small_imports].map(FetchQueue::counts);
+        (counts.iter().map(|it| it.0).sum(), counts.iter().map(|it| it.1).sum())
     }
 
     /// Runs a network thread until [`Self::stop`].
     pub(crate) fn work(self: &Arc<Self>) {
-        loop {
-            let idle = |state: &mut State| state.ready.is_empty() && !state.stopping;
-            let waited = self.work.wait_while(self.lock(), idle);
-            let mut state = waited.unwrap_or_else(PoisonError::into_inner);
-            if state.stopping {
-                return;
+        std::thread::scope(|scope| {
+            loop {
+                let idle = |state: &mut State| state.ready.is_empty() && !state.stopping;
+                let waited = self.work.wait_while(self.lock(), idle);
+                let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+                if state.stopping {
+                    return;
+                }
+                let Some(transfer) = state.ready.pop_front() else { continue };
+                drop(state);
+                if transfer.fetch.is_import() {
+                    self.import_piece(scope, transfer);
+                } else {
+                    self.fetch_piece(transfer);
+                }
             }
-            let Some(transfer) = state.ready.pop_front() else { continue };
-            drop(state);
-            self.fetch_piece(transfer);
+        });
+    }
+
+    /// Fetches an import's next piece on a new thread, or on this one if none can be started.
+    fn import_piece<'s>(self: &'s Arc<Self>, scope: &'s std::thread::Scope<'s, '_>, transfer: Transfer) {
+        let slot = Arc::new(Mutex::new(Some(transfer)));
+        let run = move || {
+            let transfer = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+            transfer.into_iter().for_each(|transfer| self.fetch_piece(transfer));
+        };
+        if std::thread::Builder::new().name("import".into()).spawn_scoped(scope, run.clone()).is_err() {
+            run();
         }
     }
 
@@ -137,12 +223,17 @@ impl Fetcher {
         let mut state = self.lock();
         state.stopping = true;
         state.queue.clear();
+        state.imports.clear();
+        state.small_imports.clear();
         drop(state);
+        self.sources.close();
         self.work.notify_all();
     }
 
     /// Drops unfinished transfers. Call after the disk threads have stopped.
     pub(crate) fn clear(&self) {
+        self.small_threads.join();
+        self.sources.close();
         let ready = std::mem::take(&mut self.lock().ready);
         drop(ready);
     }
@@ -154,22 +245,34 @@ impl Fetcher {
             if throttle.must_serialize(clients) { 1 } else { self.limit }
         };
         loop {
-            let next = self.lock().queue.start(limit);
+            let mut state = self.lock();
+            let next = state.queue.start(limit).or_else(|| state.imports.start(IMPORTS_MAX));
+            let next = next.or_else(|| state.small_imports.start(SMALL_IMPORTS_MAX));
+            drop(state);
             let Some((lane, replica, command)) = next else { return };
+            let kind = Kind::of(&command);
             let (store, events) = (&self.service.store, &self.service.events);
             match Fetch::prepare(store, events, replica, command, self.service.now().unix_s) {
                 Ok(Some(fetch)) => {
                     let disk = fetch.disk();
-                    if disk != lane {
+                    if disk != lane && kind == Kind::Repair {
                         self.lock().queue.moved(lane, disk);
                     }
-                    self.open(Transfer { fetch, disk, streams: BTreeMap::new(), published: false });
+                    let transfer = Transfer {
+                        fetch,
+                        kind,
+                        disk,
+                        streams: BTreeMap::new(),
+                        published: false,
+                        due: Duration::ZERO,
+                    };
+                    if kind == Kind::SmallImport { self.start_small(transfer) } else { self.open(transfer) }
                 }
-                Ok(None) => self.lock().queue.finished(lane, replica),
+                Ok(None) => self.lock().finished(kind, lane, replica),
                 Err(error) => {
                     tracing::warn!(copy = %replica, error = error_chain(&error), "failed to fetch a copy; the leader will schedule it again");
                     self.service.counters.fetches_failed.add(1);
-                    self.lock().queue.finished(lane, replica);
+                    self.lock().finished(kind, lane, replica);
                 }
             }
         }
@@ -189,20 +292,29 @@ impl Fetcher {
             return self.on_disk(transfer, |this, transfer| this.end(transfer, Ok(())));
         }
         let Some(pool) = self.service.pools.get(transfer.disk) else { return };
+        let delay = transfer.due.saturating_sub(self.service.clock.monotonic());
+        if !delay.is_zero() {
+            self.service.events.wait_for_stop(delay);
+        }
+        let begun = self.service.clock.monotonic();
         match self.receive(&mut transfer, &pool.write_buffers) {
             Ok(piece) => {
+                let is_import = transfer.fetch.is_import();
+                let due = begun + transfer.fetch.time_for(piece.bytes.len() as u64);
                 let (bytes, awaited) = (piece.bytes.len() as u64, transfer.fetch.is_awaited());
                 self.service.counters.fetched_bytes.add(bytes);
                 self.on_disk(transfer, move |this, mut transfer| {
                     match transfer.fetch.take(&piece.reply, &piece.bytes) {
-                        Ok(false) => this.requeue(transfer),
+                        Ok(false) => this.requeue(Transfer { due, ..transfer }),
                         Ok(true) if !transfer.fetch.deliveries().is_empty() => {
                             this.requeue(Transfer { published: true, ..transfer })
                         }
                         ended => this.end(transfer, ended.map(drop)),
                     }
                 });
-                self.throttle_after(bytes, awaited);
+                if !is_import {
+                    self.throttle_after(bytes, awaited);
+                }
             }
             Err(error) => {
                 if transfer.fetch.fall_back(&error) {
@@ -246,7 +358,7 @@ impl Fetcher {
     }
 
     fn end(self: &Arc<Self>, transfer: Transfer, ended: Result<(), FetchError>) {
-        let Transfer { fetch, disk, streams, .. } = transfer;
+        let Transfer { fetch, kind, disk, streams, .. } = transfer;
         if ended.is_ok() {
             self.service.counters.fetches_done.add(1);
             self.keep_idle(streams);
@@ -256,12 +368,13 @@ impl Fetcher {
         let (copy, length, source) = (fetch.replica(), fetch.length(), fetch.source().to_owned());
         drop(fetch);
         match ended {
+            Ok(()) if kind == Kind::SmallImport => tracing::debug!(%copy, length, source, "copy fetched"),
             Ok(()) => tracing::info!(%copy, length, source, "copy fetched"),
             Err(error) => {
                 tracing::warn!(%copy, error = error_chain(&error), "failed to fetch a copy; the leader will schedule it again")
             }
         }
-        self.lock().queue.finished(disk, copy);
+        self.lock().finished(kind, disk, copy);
         self.start_queued();
     }
 
@@ -329,8 +442,10 @@ impl Fetcher {
     fn receive(&self, transfer: &mut Transfer, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
         let request = transfer.fetch.request();
         let key = (transfer.fetch.source().to_owned(), Use::Read(request.chunk, request.part));
-        let ahead_bytes =
-            transfer.fetch.sequential_sources(&request).map_or(0, |sources| AHEAD_BYTES / sources);
+        let ahead_bytes = transfer
+            .fetch
+            .sequential_sources(&request)
+            .map_or(0, |sources| AHEAD_BYTES.min(transfer.fetch.ahead_max()) / sources);
         let piece = self.pipeline(&mut transfer.streams, key.clone())?.read(&request, ahead_bytes, buffers);
         if matches!(piece, Err(CallError::Transport(_))) {
             transfer.streams.remove(&key);

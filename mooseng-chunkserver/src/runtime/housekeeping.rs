@@ -1,6 +1,6 @@
-//! Runs periodic tasks every second: probing disks and their free space, purging the quarantine, scrubbing, marking
-//! idle copies clean, balancing disks, closing idle connections and releasing memory. Anything that may block on a disk
-//! runs on that disk's threads.
+//! Runs periodic tasks every second: probing disks and their free space, purging the quarantine, scrubbing, compacting
+//! containers, marking idle copies clean, balancing disks, closing idle connections and releasing memory. Anything that
+//! may block on a disk runs on that disk's threads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +27,7 @@ const IDLE_UNDER_PRESSURE: Duration = Duration::from_millis(100);
 struct RunningTasks {
     probing: Arc<AtomicBool>,
     purging: Arc<AtomicBool>,
+    compacting: Arc<AtomicBool>,
 }
 
 /// Runs housekeeping until shutdown.
@@ -40,6 +41,7 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
         }
         for (number, running) in running.iter().enumerate() {
             probe_and_purge(service, number, running);
+            start_compaction(service, number, &running.compacting);
             // A pass that is dated by a wrong clock would hide an overdue one.
             if service.cluster_clock.has_leader_replied() {
                 start_scrubber(service, number);
@@ -91,6 +93,30 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
         if pool.submit_background(purge).is_err() {
             running.purging.store(false, Ordering::Release);
         }
+    }
+}
+
+/// Starts compacting a disk's containers on its threads unless already running.
+fn start_compaction(service: &Arc<Service>, number: usize, running: &Arc<AtomicBool>) {
+    let Some(pool) = service.pools.get(number) else { return };
+    if running.swap(true, Ordering::AcqRel) {
+        return;
+    }
+    let (for_job, done) = (Arc::clone(service), Arc::clone(running));
+    if pool.submit_background(move || compaction_step(&for_job, number, &done)).is_err() {
+        running.store(false, Ordering::Release);
+    }
+}
+
+/// Does one step of compaction and queues the next behind other waiting work.
+fn compaction_step(service: &Arc<Service>, number: usize, running: &Arc<AtomicBool>) {
+    let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
+        return;
+    };
+    let more = service.store.compact(disk, service.clock.monotonic());
+    let (for_job, done) = (Arc::clone(service), Arc::clone(running));
+    if !more || pool.continue_background(move || compaction_step(&for_job, number, &done)).is_err() {
+        running.store(false, Ordering::Release);
     }
 }
 

@@ -1,5 +1,5 @@
-//! Maintains the connections to the masters; the messages are built in `control/heartbeat.rs`. Only the leader sends commands. The
-//! leader also supplies the list of masters, which the configuration only seeds.
+//! Maintains the connections to the masters; the messages are built in `control/heartbeat.rs`. Only the cells' leaders send commands.
+//! They also supply the list of masters, which the configuration only seeds.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,15 +10,16 @@ use mooseng_env::Threads;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::Agent;
 use mooseng_protocol::transport::Mux;
 
+use crate::control::cell_epochs::{CellEpochs, StatedEpochs};
 use crate::control::epoch::Epoch;
 use crate::control::heartbeat::{HeartbeatState, MasterMessage, Reporter};
+use crate::control::master_list::MasterList;
 use crate::runtime::connection::Service;
 use crate::runtime::dispatch::Dispatcher;
 
-/// Maximum number of masters in a cluster.
-const MASTERS_MAX: usize = 16;
 /// For each step of the handshake. Both timeouts leave room for the longest round trip between regions.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,23 +36,43 @@ pub(crate) struct LinkContext {
     pub(crate) heartbeat: Duration,
     /// The masters in the configuration.
     pub(crate) configured: BTreeSet<String>,
-    /// The masters last reported by the leader.
-    pub(crate) discovered: Mutex<BTreeSet<String>>,
+    /// The masters last reported by a leader.
+    pub(crate) discovered: Mutex<MasterList>,
+    /// The master that last replied as a leader.
+    pub(crate) leader: Mutex<String>,
     pub(crate) epoch: Epoch,
+    pub(crate) cell_epochs: CellEpochs,
 }
 
 impl LinkContext {
     fn wanted(&self) -> BTreeSet<String> {
         let discovered = self.discovered.lock().unwrap_or_else(PoisonError::into_inner);
-        self.configured.union(&discovered).cloned().collect()
+        self.configured.union(discovered.addresses()).cloned().collect()
+    }
+
+    /// Returns the masters, the leader first.
+    fn leader_first(&self) -> Vec<String> {
+        let mut masters = Vec::from_iter(self.wanted());
+        let leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        masters.sort_by_key(|master| *master != *leader);
+        masters
     }
 }
 
-/// Maintains a link to every master until shutdown.
+/// Maintains a link to every master, and the certificate, until shutdown.
 pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
     let threads = Threads::default();
     let mut running = BTreeSet::new();
+    let mut agent = None;
     while !context.reporter.events.stopping() {
+        if agent.is_none() {
+            let for_agent = Arc::clone(context);
+            agent = Agent::start(context.caller.clone(), move || for_agent.leader_first())
+                .inspect_err(
+                    |error| tracing::error!(%error, "failed to start the certificate agent; retrying"),
+                )
+                .ok();
+        }
         let wanted = context.wanted();
         running.retain(|master| wanted.contains(master));
         for master in wanted {
@@ -73,13 +94,14 @@ pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
 /// Maintains the link to `master` until shutdown or until it leaves the group.
 fn run(context: &Arc<LinkContext>, master: &str) {
     let mut back_off = BACK_OFF.0;
-    let mut logged = false;
+    let mut logged = None;
     while !context.reporter.events.stopping() && context.wanted().contains(master) {
-        let reason = match connect(context, master) {
+        let stated = Arc::default();
+        let reason = match connect(context, master, &stated) {
             Ok(mux) => {
                 tracing::info!(master, "connected to master");
-                (back_off, logged) = (BACK_OFF.0, false);
-                let ended = exchange(context, &mux);
+                (back_off, logged) = (BACK_OFF.0, None);
+                let ended = exchange(context, master, &mux, &stated);
                 mux.close();
                 ended
             }
@@ -87,9 +109,17 @@ fn run(context: &Arc<LinkContext>, master: &str) {
         };
         let Err(error) = reason else { continue };
         let foreign = matches!(error, CallError::Rejected { .. });
-        if !std::mem::replace(&mut logged, true) {
+        let is_denied = matches!(error, CallError::Denied { .. });
+        let endpoint = &context.dispatcher.service().credentials.endpoint;
+        if is_denied && let Err(error) = endpoint.node().reload() {
+            tracing::debug!(%error, "failed to read certificate_file again");
+        }
+        // A revocation first closes the link, which must not hide the refusal that follows.
+        if logged.replace(is_denied) != Some(is_denied) {
             if foreign {
                 tracing::error!(master, %error, "master refuses this server: correct masters, cluster_id or key_file");
+            } else if is_denied {
+                tracing::error!(master, %error, "master refuses this server's credential; retrying");
             } else {
                 tracing::warn!(master, %error, "master is unreachable; retrying");
             }
@@ -99,9 +129,16 @@ fn run(context: &Arc<LinkContext>, master: &str) {
     }
 }
 
-fn connect(context: &Arc<LinkContext>, master: &str) -> Result<Arc<Mux>, CallError> {
-    let for_push = Arc::clone(context);
-    let on_push = move |kind: u16, body: Bytes| for_push.dispatcher.dispatch(kind, &body);
+fn connect(
+    context: &Arc<LinkContext>,
+    master: &str,
+    stated: &Arc<Mutex<StatedEpochs>>,
+) -> Result<Arc<Mux>, CallError> {
+    let (for_push, stated) = (Arc::clone(context), Arc::clone(stated));
+    let on_push = move |kind: u16, body: Bytes| {
+        let stated = stated.lock().unwrap_or_else(PoisonError::into_inner);
+        for_push.dispatcher.dispatch(kind, &body, |cell| for_push.cell_epochs.obeys(&stated, cell));
+    };
     let own = &context.caller.hello;
     let caller = context.caller.with_hello(pb::Hello { epoch: context.epoch.highest(), ..own.clone() });
     let (mux, reply) = Mux::connect(master, &caller, CONNECT_TIMEOUT, on_push)?;
@@ -118,7 +155,12 @@ fn connect(context: &Arc<LinkContext>, master: &str) -> Result<Arc<Mux>, CallErr
 }
 
 /// Sends registration, heartbeats and reports until the connection ends.
-fn exchange(context: &LinkContext, mux: &Mux) -> Result<(), CallError> {
+fn exchange(
+    context: &LinkContext,
+    master: &str,
+    mux: &Mux,
+    stated: &Mutex<StatedEpochs>,
+) -> Result<(), CallError> {
     let (mut heartbeat_state, reporter) = (HeartbeatState::default(), &context.reporter);
     while !reporter.events.stopping() {
         match heartbeat_state.next(reporter) {
@@ -126,19 +168,27 @@ fn exchange(context: &LinkContext, mux: &Mux) -> Result<(), CallError> {
                 heartbeat_state.on_register_reply(reporter, mux.call(&request, &[], CALL_TIMEOUT))?
             }
             MasterMessage::Beat(mut request) => {
-                let Service { clock, cluster_clock, .. } = context.dispatcher.service();
+                let Service { clock, cluster_clock, credentials, audit, .. } = context.dispatcher.service();
                 request.clock_skew_ms = cluster_clock.skew_ms();
+                request.policy = credentials.endpoint.node().policy().map(|policy| policy.version().into());
+                request.actions = audit.batch();
                 let sent = clock.monotonic();
-                let mut reply = mux.call(&request, &[], CALL_TIMEOUT)?;
+                let reply = mux.call(&request, &[], CALL_TIMEOUT)?;
+                audit.replied(request.actions.map(|batch| batch.id), &reply);
                 context.epoch.observe(reply.epoch)?;
+                let epochs = context.cell_epochs.observe(&reply.cells);
+                *stated.lock().unwrap_or_else(PoisonError::into_inner) = epochs;
                 if reply.leader {
                     cluster_clock.learn(&**clock, sent, reply.wall_ns);
+                    master.clone_into(&mut context.leader.lock().unwrap_or_else(PoisonError::into_inner));
                 }
+                credentials.endpoint.policy_seen(reply.policy);
                 heartbeat_state.on_heartbeat_reply(reporter, &reply);
                 if reply.leader {
-                    context.dispatcher.apply_settings(&reply);
-                    let masters = reply.masters.drain(..).take(MASTERS_MAX).collect();
-                    *context.discovered.lock().unwrap_or_else(PoisonError::into_inner) = masters;
+                    context.dispatcher.leader_replied();
+                    if context.discovered.lock().unwrap_or_else(PoisonError::into_inner).learn(&reply) {
+                        context.dispatcher.apply_settings(&reply);
+                    }
                 }
             }
             MasterMessage::Report(request) => {

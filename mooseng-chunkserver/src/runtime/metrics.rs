@@ -30,6 +30,11 @@ mooseng_types::define_metrics! {
     FREE = Gauge "mooseng_disk_free_bytes" [disk] "Its free space, excluding the reserve.";
     COPIES = Gauge "mooseng_disk_copies" [disk] "The copies and shards on it.";
     QUARANTINE = Gauge "mooseng_disk_quarantine_bytes" [disk] "The size of its quarantine.";
+    PACKED = Gauge "mooseng_disk_packed_copies" [disk] "The copies on it that are in containers.";
+    CONTAINER_BYTES = Gauge "mooseng_disk_container_bytes" [disk] "The size of its containers.";
+    CONTAINER_WASTE = Gauge "mooseng_disk_container_waste_bytes" [disk] "The part of that size that compaction can free.";
+    COMPACTED = Counter "mooseng_disk_compacted_bytes_total" [disk] "Data that compaction has moved between containers.";
+    UNPACKED = Counter "mooseng_disk_unpacked_copies_total" [disk] "Copies moved from a container to files of their own.";
     FAILED = Gauge "mooseng_disk_failed" [disk] "1 if it has failed.";
     DAMAGED = Counter "mooseng_disk_damaged_copies_total" [disk] "Copies moved aside as damaged, whether a read or a scrub found them.";
     VERIFIED = Counter "mooseng_scrub_verified_bytes_total" [disk] "Data verified by scrubbing or on the leader's request.";
@@ -91,6 +96,12 @@ impl Monitor {
             samples.set(&FREE, &labels, status.free_bytes);
             samples.set(&COPIES, &labels, status.chunks);
             samples.set(&QUARANTINE, &labels, status.quarantine_bytes);
+            let packs = disk.pack_totals();
+            samples.set(&PACKED, &labels, packs.copies);
+            samples.set(&CONTAINER_BYTES, &labels, packs.bytes);
+            samples.set(&CONTAINER_WASTE, &labels, packs.waste_bytes);
+            samples.set(&COMPACTED, &labels, packs.compacted_bytes);
+            samples.set(&UNPACKED, &labels, disk.unpacked_copies());
             samples.set(&FAILED, &labels, status.failed);
             samples.set(&DAMAGED, &labels, disk.damaged_copies.get());
             samples.set(&VERIFIED, &labels, disk.verified_bytes.get());

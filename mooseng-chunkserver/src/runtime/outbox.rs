@@ -5,7 +5,8 @@
 //! After `sendfile(2)` the socket still references the file's pages, so a later write would change data in flight. The
 //! read permit is therefore held until the receiver has consumed the bytes: it sends its next request, or its machine
 //! has acknowledged them and had [`CONSUMED_AFTER`] to copy them. Data that a local receiver has not read by then may
-//! still change; it detects that by checksum and retries with server-side verification.
+//! still change; it detects that by checksum and retries with server-side verification. An encrypted
+//! connection copies the data instead, and releases the permit at once.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,7 +27,7 @@ use mooseng_protocol::transport::FrameWriter;
 
 use crate::repair::client_latency::ClientLatency;
 use crate::store::{FileBytes, StoreError};
-use crate::zero_copy::{Failed, send_file};
+use crate::zero_copy::{COPIED_MAX, Failed, send_file};
 use mooseng_env::{Buffer, BufferPool};
 
 /// Maximum requests in flight per connection. At the limit the next request is not read.
@@ -53,6 +54,7 @@ pub(crate) struct Outbox {
     /// The server is closing the connection. Set under the lock of `state`, while no request is in flight.
     retired: AtomicBool,
     writer: Mutex<FrameWriter>,
+    encrypted: bool,
     rpc_metrics: Arc<RpcMetrics>,
     clock: Arc<dyn Clock>,
     /// The client latency counters, and the peer's role.
@@ -97,6 +99,8 @@ struct Unconsumed {
 pub(crate) enum Reply {
     /// To a write.
     Write,
+    /// To a packed write.
+    Packed,
     /// To a sync.
     Sync,
     /// To a truncate.
@@ -132,9 +136,10 @@ impl Outbox {
         clients: (Arc<ClientLatency>, Role),
     ) -> Self {
         let state = Mutex::new(State { last_active: clock.monotonic(), ..State::default() });
+        let encrypted = writer.socket().is_encrypted();
         let writer = Mutex::new(writer);
         let (ended, to_send, retired) = (Signal::default(), Signal::default(), AtomicBool::new(false));
-        Self { state, ended, to_send, retired, writer, rpc_metrics, clock, clients }
+        Self { state, ended, to_send, retired, writer, encrypted, rpc_metrics, clock, clients }
     }
 
     /// Registers a request, blocking while too many are in flight. One of the reply methods must end it.
@@ -215,7 +220,9 @@ impl Outbox {
     ) -> Result<(), StoreError> {
         let is_file = |(_, reply): &&(InFlight, Reply)| matches!(reply, Reply::File(..));
         let pending = self.lock().pending.iter().filter(is_file).count();
-        if pending < FILES_PENDING_MAX {
+        // A short encrypted reply is cheapest as one write from this thread.
+        let is_short_copy = self.encrypted && bytes.length <= COPIED_MAX;
+        if pending < FILES_PENDING_MAX && !is_short_copy {
             self.reply(request, Reply::File(reply, bytes));
             return Ok(());
         }
@@ -329,6 +336,7 @@ impl Outbox {
         let header = reply_header(request, 0);
         let sent = match reply {
             Reply::Write => self.lock_writer().send(header, &pb::WriteChunkReply {}, &[]),
+            Reply::Packed => self.lock_writer().send(header, &pb::WritePackedReply {}, &[]),
             Reply::Sync => self.lock_writer().send(header, &pb::SyncChunkReply {}, &[]),
             Reply::Truncate => self.lock_writer().send(header, &pb::TruncateChunkReply {}, &[]),
             Reply::Done => self.lock_writer().send(header, &pb::Empty {}, &[]),
@@ -363,6 +371,10 @@ impl Outbox {
         drop(writer);
         // A partial payload cannot be retracted, so a failure closes the connection and the client retries.
         let source = match sent {
+            Ok(()) if self.encrypted => {
+                self.rpc_metrics.byte_counters().sent(length);
+                return Ok(());
+            }
             Ok(()) => {
                 self.rpc_metrics.byte_counters().sent(length);
                 self.rpc_metrics.byte_counters().zero_copy(length);
@@ -435,6 +447,7 @@ impl Reply {
         match self {
             Self::Error(error) => Outcome::of_reply(error),
             Self::Write
+            | Self::Packed
             | Self::Sync
             | Self::Truncate
             | Self::Done

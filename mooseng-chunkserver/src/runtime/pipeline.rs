@@ -13,7 +13,7 @@ use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 use prost::Message;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pieces requested ahead before the length of the source's copy is known.
 const FIRST_AHEAD: usize = 16;
 /// Deliveries to a distant server that may await their replies.

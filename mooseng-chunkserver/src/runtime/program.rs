@@ -13,6 +13,7 @@ use signal_hook::iterator::Signals;
 use crate::config::Config;
 use crate::error::StartError;
 use crate::identity::first_start;
+use crate::runtime::credentials::Credentials;
 use crate::runtime::server::ChunkServer;
 
 /// Run a MooseNG chunkserver, which stores file data on local disks
@@ -61,7 +62,10 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
     let mut config = Config::read(&arguments.config)?;
     if arguments.check_config {
-        config.check_machine().map_err(|error| error.in_file(&arguments.config))?;
+        let credentials = Credentials::open(&config).and_then(|it| it.check_expiry());
+        credentials
+            .and_then(|()| config.check_machine())
+            .map_err(|error| error.in_file(&arguments.config))?;
         first_start::preview(&mooseng_env::FsDisk, &mut config)?;
         mooseng_env::config::print(&config);
         return Ok(());

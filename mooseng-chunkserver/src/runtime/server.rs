@@ -8,17 +8,17 @@ use std::time::Duration;
 use mooseng_env::daemon::{open_files_limit, raise_open_files};
 use mooseng_env::{Clock, Disk, FsDisk, SystemClock, SystemEntropy, Threads, nonce};
 use mooseng_protocol::grpc::{CHUNKSERVER_ADMIN, Gateway, Relay};
-use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
-use mooseng_protocol::token::TokenKey;
 use mooseng_protocol::transport::Socket;
 use mooseng_types::ClusterId;
 
 use crate::config::Config;
+use crate::control::cell_epochs::CellEpochs;
 use crate::control::epoch::Epoch;
 use crate::control::heartbeat::{Reporter, Topology};
+use crate::control::master_list::MasterList;
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::error::StartError;
@@ -28,6 +28,7 @@ use crate::runtime::connection::Service;
 use crate::runtime::connection_table::Connections;
 use crate::runtime::copier::Copier;
 use crate::runtime::counters::Counters;
+use crate::runtime::credentials::Credentials;
 use crate::runtime::descriptors::Descriptors;
 use crate::runtime::dispatch::Dispatcher;
 use crate::runtime::fetcher::Fetcher;
@@ -57,13 +58,18 @@ pub struct ChunkServer {
     stopped: AtomicBool,
 }
 
+/// Raises the limit on open files, and divides it.
+fn claim_descriptors() -> Descriptors {
+    raise_open_files();
+    Descriptors::of(open_files_limit())
+}
+
 impl ChunkServer {
     /// Starts a chunkserver. It is serving on return, and connects to the masters in the background.
     pub fn start(mut config: Config) -> Result<Self, StartError> {
         config.normalize()?;
         config.check()?;
-        let secret = config.read_key()?;
-        let keys = Keyring::derive(secret.bytes());
+        let credentials = open_credentials(&config)?;
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         let identity = first_start::open(&*disk, &SystemEntropy, &mut config)?;
         let epoch = Epoch::load(Arc::clone(&disk), &config.data)?;
@@ -72,8 +78,7 @@ impl ChunkServer {
             DiskSet::open(identity, Arc::clone(&disk), &SystemEntropy, &config.data, &config.disks)?;
         let listener = listen(&config.listen)?;
         let address = listener.local_addr().map_err(StartError::io("get the listen address"))?;
-        raise_open_files();
-        let descriptors = Descriptors::of(open_files_limit());
+        let descriptors = claim_descriptors();
 
         let events = Arc::<CopyEvents>::default();
         let store = open_store(&config, states, &disk, cluster, Arc::clone(&events));
@@ -82,10 +87,11 @@ impl ChunkServer {
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let (hello, greeting) = introductions(&config, cluster)?;
         let round_trip = Arc::<RoundTrip>::default();
-        let caller = Caller::new(hello, keys.of(Role::Chunkserver).clone(), nonce);
+        credentials.endpoint.node().set_cluster(cluster);
+        let caller = credentials.caller(hello.clone(), Role::Chunkserver);
         let scrubbers = Arc::new(Scrubbers::new(&store, config.scrub_period()));
         let rpc_metrics = Arc::<RpcMetrics>::default();
-        let relay = Relay::new(CHUNKSERVER_ADMIN, &keys, config.levels()?, Arc::clone(&rpc_metrics), nonce);
+        let gateway = gateway(&config, &credentials, &rpc_metrics)?;
         let service = Arc::new(Service {
             store,
             disk_set,
@@ -95,26 +101,27 @@ impl ChunkServer {
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
             copier: Copier::new(caller.clone()),
             round_trip,
-            key: TokenKey::new(secret.bytes()),
-            keys,
+            credentials,
             clock,
             greeting,
-            gateway: Gateway::new(relay),
+            gateway,
             rpc_metrics,
             counters: Counters::default(),
+            audit: Default::default(),
             clients: Arc::default(),
             cluster_clock: ClusterClock::default(),
             balance_percent: AtomicU64::new(0),
         });
-        let fetcher =
-            Fetcher::new(Arc::clone(&service), caller.clone(), config.fetches, config.fetch_bytes_per_s);
+        let fetcher = Fetcher::new(Arc::clone(&service), caller, config.fetches, config.fetch_bytes_per_s);
         let context = Arc::new(LinkContext {
             reporter: reporter(&service, &config, uuid, address),
             dispatcher: Dispatcher::new(Arc::clone(&service), Arc::clone(&fetcher)),
-            caller,
+            caller: service.credentials.caller(hello, Role::Master).enrolling(&host_of(&config, address)),
+            leader: Mutex::default(),
             heartbeat: Duration::from_millis(config.heartbeat_ms),
             configured: config.masters.iter().cloned().collect(),
-            discovered: Mutex::default(),
+            discovered: Mutex::new(MasterList::load(Arc::clone(&disk), &config.data)),
+            cell_epochs: CellEpochs::load(disk, &config.data)?,
             epoch,
         });
         let server = Self {
@@ -213,6 +220,26 @@ fn introductions(config: &Config, cluster: ClusterId) -> Result<(pb::Hello, pb::
     Ok((pb::Hello { region: region(), ..hello }, pb::HelloReply { region: region(), ..greeting }))
 }
 
+fn open_credentials(config: &Config) -> Result<Credentials, StartError> {
+    let credentials = Credentials::open(config)?;
+    // An operator can correct the clock or replace the file while the server runs.
+    if let Err(error) = credentials.check_expiry() {
+        tracing::error!(%error, "this server cannot authenticate; starting anyway");
+    }
+    Ok(credentials)
+}
+
+fn gateway(config: &Config, own: &Credentials, metrics: &Arc<RpcMetrics>) -> Result<Gateway, StartError> {
+    let (keys, node) = (own.keys.as_ref(), Arc::clone(own.endpoint.node()));
+    Ok(Gateway::new(Relay::new(CHUNKSERVER_ADMIN, keys, node, config.levels()?, Arc::clone(metrics), nonce)))
+}
+
+/// Returns the advertised host, without the brackets of an IPv6 address.
+fn host_of(config: &Config, own: SocketAddr) -> String {
+    let address = config.advertised(own);
+    address.rsplit_once(':').map_or(&*address, |(host, _)| host).trim_matches(['[', ']']).to_owned()
+}
+
 /// Builds the reporter for this server, which listens on `address`.
 fn reporter(service: &Service, config: &Config, uuid: ServerUuid, address: SocketAddr) -> Reporter {
     Reporter {
@@ -261,7 +288,7 @@ fn accept(service: &Arc<Service>, connections: &Arc<Connections>, listener: &Tcp
             return;
         }
         match accepted {
-            Ok((socket, _)) => connections.begin(service, Arc::new(Socket::accepted(socket))),
+            Ok((socket, peer)) => connections.begin(service, Arc::new(Socket::accepted(socket)), peer.ip()),
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a connection; retrying");
                 // The likely cause is a lack of descriptors, so an immediate retry would only burn CPU.

@@ -65,11 +65,15 @@ impl Timeouts {
     fn of(request: &Request) -> Duration {
         let limits = match request {
             Request::Write(it) if !it.sync => WRITE_TIMEOUTS,
+            Request::Extents(it) if !it.sync => WRITE_TIMEOUTS,
             Request::Read(_) => WRITE_TIMEOUTS,
             // A truncation is synced before it is acknowledged.
-            Request::Write(_) | Request::Sync(_) | Request::Truncate(_) | Request::Deliver(_) => {
-                SYNC_TIMEOUTS
-            }
+            Request::Write(_)
+            | Request::Sync(_)
+            | Request::Truncate(_)
+            | Request::Deliver(_)
+            | Request::Extents(_)
+            | Request::Packed(_) => SYNC_TIMEOUTS,
         };
         let downstream = u32::try_from(request.downstream_count()).unwrap_or(u32::MAX);
         (limits.base + limits.per_downstream * downstream).min(limits.max)
@@ -253,7 +257,9 @@ impl Link {
                 *slot = None;
                 Err(match error {
                     // The server refused the connection, not the request.
-                    CallError::Rejected { message } => fault(ChunkCause::Unreachable, message),
+                    CallError::Rejected { message } | CallError::Denied { message, .. } => {
+                        fault(ChunkCause::Unreachable, message)
+                    }
                     error if peer_failure(&error) == Some(PeerFailure::Silent) => {
                         silent_error("connecting to the server timed out")
                     }
@@ -293,6 +299,8 @@ impl WriteChain {
         match request {
             Request::Write(it) => self.start(&connected, id, it, payload),
             Request::Deliver(it) => self.start(&connected, id, it, payload),
+            Request::Extents(it) => self.start(&connected, id, it, payload),
+            Request::Packed(it) => self.start(&connected, id, it, payload),
             Request::Sync(it) => self.start(&connected, id, it, &[]),
             Request::Truncate(it) => self.start(&connected, id, it, &[]),
             Request::Read(it) => self.start(&connected, id, it, &[]),

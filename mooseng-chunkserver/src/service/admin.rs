@@ -80,6 +80,24 @@ impl Admin {
         }
     }
 
+    /// Describes the change for the event log; `None` for a query.
+    pub(crate) fn describe(&self) -> Option<String> {
+        match self {
+            Self::List { .. } => None,
+            Self::Restore { replica, version } => {
+                Some(format!("version {version} of {replica} was restored from quarantine"))
+            }
+            Self::Scrub { action, disk } => {
+                let done = match action {
+                    pb::ScrubAction::Pause => "paused",
+                    pb::ScrubAction::Resume => "resumed",
+                    pb::ScrubAction::Start | pb::ScrubAction::Unknown => "started",
+                };
+                Some(format!("scrubbing of {} was {done}", disk.as_deref().unwrap_or("all disks")))
+            }
+        }
+    }
+
     /// Executes the request.
     pub(crate) fn execute(
         &self,

@@ -60,6 +60,18 @@ impl DiskAdmin {
         }
     }
 
+    /// Describes the change for the event log; `None` for a query.
+    pub(crate) fn describe(&self) -> Option<String> {
+        let Self::Set { root, state, force } = self else { return None };
+        let done = match state {
+            DiskState::ReadWrite => "enabled",
+            DiskState::ReadOnly => "made read-only",
+            DiskState::Draining => "set to drain",
+            DiskState::Removed => "removed",
+        };
+        Some(format!("disk {root} was {done}{}", if *force { " by force" } else { "" }))
+    }
+
     /// Executes the request.
     pub(crate) fn execute(
         &self,

@@ -10,11 +10,14 @@ use mooseng_protocol::frame::PAYLOAD_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::token::{TOKEN_SIZE, Token, TokenError, TokenKey};
+use mooseng_protocol::token::Token;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
 use crate::erasure_storage::EncodedShard;
+use crate::service::change::{Change, ChangeKind, CopyChange};
 use crate::service::completion::fault;
+use crate::service::gathered::{PackedWrite, check_extents};
+pub use crate::service::tokens::Tokens;
 use crate::store::{
     Chunk, DeliveredPiece, READ_MAX, ReadRequest, ReadResult, Store, StoreError, WriteDependency,
 };
@@ -22,8 +25,6 @@ use mooseng_env::BufferPool;
 
 /// Maximum number of servers after the first in a chain.
 const CHAIN_MAX: usize = 15;
-/// Verified tokens cached per peer; a client writes to few chunks at a time.
-const TOKENS_CACHED: usize = 16;
 /// Maximum number of checksums in a payload split at block boundaries.
 const CHECKSUMS_MAX: usize = PAYLOAD_MAX / BLOCK_SIZE as usize + 1;
 
@@ -38,6 +39,8 @@ pub enum Request {
     Truncate(pb::TruncateChunkRequest),
     Read(pb::ReadChunkRequest),
     Deliver(pb::DeliverPartRequest),
+    Extents(pb::WriteExtentsRequest),
+    Packed(pb::WritePackedRequest),
 }
 
 impl Request {
@@ -49,10 +52,17 @@ impl Request {
             pb::TruncateChunkRequest::KIND => decode(body).map(Self::Truncate),
             pb::ReadChunkRequest::KIND => decode(body).map(Self::Read),
             pb::DeliverPartRequest::KIND => decode(body).map(Self::Deliver),
+            pb::WriteExtentsRequest::KIND => decode(body).map(Self::Extents),
+            pb::WritePackedRequest::KIND => decode(body).map(Self::Packed),
             kind => Err(CallError::Rejected {
                 message: format!("a chunkserver does not support request kind {kind:#x}"),
             }),
         }
+    }
+
+    /// Whether the request's data follows it as a payload.
+    pub(crate) fn has_payload(&self) -> bool {
+        matches!(self, Self::Write(_) | Self::Deliver(_) | Self::Extents(_) | Self::Packed(_))
     }
 
     /// Returns the number of downstream servers in the chain.
@@ -62,6 +72,8 @@ impl Request {
             Self::Write(it) => it.chain.len(),
             Self::Sync(it) => it.chain.len(),
             Self::Truncate(it) => it.chain.len(),
+            Self::Extents(it) => it.chain.len(),
+            Self::Packed(it) => it.chain.len(),
             Self::Read(_) | Self::Deliver(_) => 0,
         }
     }
@@ -72,6 +84,8 @@ impl Request {
             Self::Write(it) => &mut it.chain,
             Self::Sync(it) => &mut it.chain,
             Self::Truncate(it) => &mut it.chain,
+            Self::Extents(it) => &mut it.chain,
+            Self::Packed(it) => &mut it.chain,
             Self::Read(_) | Self::Deliver(_) => return Ok(None),
         };
         if chain.len() > CHAIN_MAX {
@@ -96,6 +110,16 @@ impl Request {
             Self::Truncate(it) => (&it.token, it.chunk, it.part, it.version),
             Self::Read(it) => (&it.token, it.chunk, it.part, it.version),
             Self::Deliver(it) => (&it.token, it.chunk, it.part, 0),
+            Self::Extents(it) => (&it.token, it.chunk, 0, it.version),
+            Self::Packed(it) => {
+                let token = tokens.check_reservation(&it.token, now_unix_s)?;
+                return Ok(Work::Change(Change::Packed(PackedWrite::admit(
+                    store,
+                    &token,
+                    it,
+                    payload_length,
+                )?)));
+            }
         };
         let id = convert::replica(chunk, index)?;
         let token = tokens.check(token, id, now_unix_s)?;
@@ -110,13 +134,15 @@ impl Request {
                     hole_length: it.hole_length as usize,
                     checksums: it.checksums.clone(),
                     sync: it.sync,
-                    dependency: match (it.continues, it.exists) {
-                        (true, _) => WriteDependency::Unsynced,
-                        (false, true) => WriteDependency::Existing,
-                        (false, false) => WriteDependency::Nothing,
-                    },
+                    dependency: dependency(it.continues, it.exists),
                 }
             }
+            Self::Extents(it) => {
+                check_extents(&it.extents, payload_length)?;
+                let dependency = dependency(it.continues, it.exists);
+                ChangeKind::Extents { extents: it.extents.clone(), sync: it.sync, dependency }
+            }
+            Self::Packed(_) => unreachable!("a packed write is admitted with its reservation's token"),
             Self::Deliver(it) => {
                 check_payload(payload_length, &it.checksums)?;
                 return admit_delivery(store, token, it).map(Work::Change);
@@ -129,19 +155,25 @@ impl Request {
             let message = "the token does not allow writing this version of the chunk";
             return Err(fault(ChunkCause::TokenInvalid, message));
         }
-        let expects_data =
-            matches!(&kind, ChangeKind::Write { dependency, .. } if *dependency != WriteDependency::Nothing);
         let chunk = match store.find(id) {
             Some(chunk) => chunk,
-            None if token.create && !expects_data => store.find_or_place(id)?,
+            None if token.create && !kind.expects_data() => store.find_or_place(id)?,
             None => return Err(StoreError::NotFound { part: id }.into()),
         };
-        Ok(Work::Change(Change { chunk, token, kind }))
+        Ok(Work::Change(Change::Copy(CopyChange { chunk, token, kind })))
     }
 }
 
 pub(crate) fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
     R::decode(body.clone()).map_err(|error| CallError::Rejected { message: format!("{}: {error}", R::NAME) })
+}
+
+fn dependency(continues: bool, exists: bool) -> WriteDependency {
+    match (continues, exists) {
+        (true, _) => WriteDependency::Unsynced,
+        (false, true) => WriteDependency::Existing,
+        (false, false) => WriteDependency::Nothing,
+    }
 }
 
 fn check_payload(length: usize, checksums: &[u32]) -> Result<(), CallError> {
@@ -172,7 +204,7 @@ fn admit_delivery(store: &Store, token: Token, it: &pb::DeliverPartRequest) -> R
     };
     let (offset, checksums) = (it.offset.into(), it.checksums.clone());
     let piece = DeliveredPiece { version: token.version, offset, checksums, is_last: it.last };
-    Ok(Change { chunk, token, kind: ChangeKind::Deliver(piece) })
+    Ok(Change::Copy(CopyChange { chunk, token, kind: ChangeKind::Deliver(piece) }))
 }
 
 fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Result<Read, CallError> {
@@ -221,48 +253,6 @@ pub(crate) enum Work {
     Read(Read),
 }
 
-/// A modification of a chunk. Modifications of one chunk must run in arrival order.
-#[derive(Debug)]
-pub(crate) struct Change {
-    pub(crate) chunk: Arc<Chunk>,
-    token: Token,
-    kind: ChangeKind,
-}
-
-#[derive(Debug)]
-enum ChangeKind {
-    Write { offset: u64, hole_length: usize, checksums: Vec<u32>, sync: bool, dependency: WriteDependency },
-    Sync,
-    Truncate { length: u64 },
-    Deliver(DeliveredPiece),
-}
-
-impl Change {
-    /// Applies the modification. `payload` is the data of a write or a delivery.
-    pub(crate) fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
-        let (chunk, token) = (&self.chunk, &self.token);
-        let done = match &self.kind {
-            ChangeKind::Write { offset, hole_length, checksums, sync, dependency } => match hole_length {
-                0 => chunk.write(now, token, *dependency, *offset, payload, checksums),
-                _ => chunk.punch(now, token, *dependency, *offset, *hole_length),
-            }
-            .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
-            // A shard is written once, so a sync finishes it. Marking it clean keeps a power cut from leaving it in
-            // doubt.
-            ChangeKind::Sync if !chunk.id().is_full_copy() => {
-                chunk.sync(now, token).and_then(|()| chunk.clean_if_idle(now, Duration::ZERO))
-            }
-            ChangeKind::Sync => chunk.sync(now, token),
-            ChangeKind::Truncate { length } => chunk.truncate(now, token, *length),
-            ChangeKind::Deliver(piece) => store.deliveries.take(now, chunk, piece, payload),
-        };
-        if done.is_err() {
-            store.remove_if_gone(chunk);
-        }
-        Ok(done?)
-    }
-}
-
 /// A read of a chunk.
 #[derive(Debug)]
 pub(crate) struct Read {
@@ -291,146 +281,15 @@ impl Read {
     }
 }
 
-/// A cache of one peer's verified tokens.
-#[derive(Debug)]
-pub struct Tokens {
-    key: TokenKey,
-    known: Vec<([u8; TOKEN_SIZE], Token)>,
-    /// The slot to evict next.
-    next: usize,
-}
-
-impl Tokens {
-    /// Creates an empty cache.
-    #[must_use]
-    pub fn new(key: TokenKey) -> Self {
-        Self { key, known: Vec::new(), next: 0 }
-    }
-
-    /// Verifies a token for `replica` and returns it.
-    pub(crate) fn check(
-        &mut self,
-        bytes: &[u8],
-        replica: ReplicaId,
-        now_unix_s: u64,
-    ) -> Result<Token, CallError> {
-        let known = self.known.iter().find(|(known, _)| known == bytes).map(|(_, token)| *token);
-        let token = match known.filter(|token| token.expiry_unix_s >= now_unix_s) {
-            Some(token) => token,
-            None => {
-                let token = self.key.verify(bytes, now_unix_s).map_err(|bad| {
-                    let expired = bad == TokenError::Expired;
-                    let cause = if expired { ChunkCause::TokenExpired } else { ChunkCause::TokenInvalid };
-                    fault(cause, bad.to_string())
-                })?;
-                self.remember(bytes, token);
-                token
-            }
-        };
-        // A read token for a full copy covers all shards of the chunk.
-        let reads_all = token.part.is_full_copy() && token.part.chunk() == replica.chunk() && !token.write;
-        if token.part != replica && !reads_all {
-            let message = format!("the token is for {}, not for {replica}", token.part);
-            return Err(fault(ChunkCause::TokenInvalid, message));
-        }
-        Ok(Token { part: replica, ..token })
-    }
-
-    fn remember(&mut self, bytes: &[u8], token: Token) {
-        let Ok(bytes) = <[u8; TOKEN_SIZE]>::try_from(bytes) else { return };
-        if self.known.len() < TOKENS_CACHED {
-            self.known.push((bytes, token));
-        } else if let Some(slot) = self.known.get_mut(self.next) {
-            *slot = (bytes, token);
-            self.next = (self.next + 1) % TOKENS_CACHED;
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use mooseng_types::{ChunkId, SessionId};
+    use mooseng_protocol::token::TokenKey;
+    use mooseng_types::ChunkId;
 
     use super::*;
 
     fn full(chunk: u64) -> ReplicaId {
         ReplicaId::full_copy(ChunkId::from_raw(chunk))
-    }
-
-    fn token(chunk: u64, expiry_unix_s: u64) -> Token {
-        Token {
-            part: full(chunk),
-            base_version: ChunkVersion::from_raw(1),
-            version: ChunkVersion::from_raw(1),
-            read: true,
-            write: true,
-            create: true,
-            session: SessionId::from_raw(1),
-            expiry_unix_s,
-        }
-    }
-
-    fn cause(error: CallError) -> ChunkCause {
-        match error {
-            CallError::Chunk { server: None, cause, .. } => cause,
-            other => panic!("{other}"),
-        }
-    }
-
-    #[test]
-    fn token_cache_distinguishes_expired_from_invalid() {
-        let key = TokenKey::new(&[1; 32]);
-        let signed = key.sign(&token(1, 100));
-        let mut tokens = Tokens::new(key);
-        let chunk = full(1);
-        for _ in 0..2 {
-            tokens.check(&signed, chunk, 100).unwrap();
-        }
-        assert_eq!(cause(tokens.check(&signed, chunk, 101).unwrap_err()), ChunkCause::TokenExpired);
-        let other = tokens.check(&signed, full(2), 100).unwrap_err();
-        assert_eq!(cause(other), ChunkCause::TokenInvalid);
-        let mut forged = signed;
-        forged[8] ^= 1;
-        assert_eq!(cause(tokens.check(&forged, chunk, 0).unwrap_err()), ChunkCause::TokenInvalid);
-        for other in 2..100 {
-            let bytes = TokenKey::new(&[1; 32]).sign(&token(other, 100));
-            tokens.check(&bytes, full(other), 1).unwrap();
-        }
-        assert_eq!(tokens.known.len(), TOKENS_CACHED);
-    }
-
-    #[test]
-    fn write_token_covers_only_its_replica() {
-        let key = TokenKey::new(&[1; 32]);
-        let replicas = [0, 1, 2].map(|index| ReplicaId::new(full(1).chunk(), index).unwrap());
-        let mut tokens = Tokens::new(key.clone());
-        for own in replicas {
-            let signed = key.sign(&Token { part: own, ..token(1, 100) });
-            for replica in replicas {
-                match tokens.check(&signed, replica, 1) {
-                    Ok(token) => assert_eq!((token.part, replica), (own, own)),
-                    Err(error) => {
-                        assert_ne!(replica, own);
-                        assert!(
-                            error
-                                .to_string()
-                                .ends_with(&format!("the token is for {own}, not for {replica}"))
-                        );
-                        assert_eq!(cause(error), ChunkCause::TokenInvalid);
-                    }
-                }
-            }
-        }
-    }
-
-    #[test]
-    fn full_copy_read_token_covers_its_shards_only() {
-        let key = TokenKey::new(&[1; 32]);
-        let reads = Token { write: false, create: false, ..token(1, 100) };
-        let (signed, mut tokens) = (key.sign(&reads), Tokens::new(key));
-        let replica = ReplicaId::new(full(1).chunk(), 3).unwrap();
-        assert_eq!(tokens.check(&signed, replica, 1).unwrap(), Token { part: replica, ..reads });
-        assert!(tokens.check(&signed, ReplicaId::new(full(2).chunk(), 3).unwrap(), 1).is_err());
     }
 
     #[test]

@@ -57,15 +57,20 @@ impl ShortCircuitRequest {
     /// Sends the descriptor and returns the copy's version, length and checksums.
     pub(crate) fn execute(&self, now: Duration) -> Result<pb::LendCopyReply, CallError> {
         let opened = self.chunk.open_short_circuit(now, self.oldest, self.not_in_doubt)?;
-        if let Err(error) = fd_passing::send(opened.file.as_fd(), &self.mailbox) {
+        let Some(opened) = opened else {
+            return Ok(pb::LendCopyReply { packed: true, ..Default::default() });
+        };
+        let sent = fd_passing::send(opened.file.as_fd(), &self.mailbox).inspect_err(|error| {
             tracing::debug!(copy = %self.chunk.id(), %error, "failed to pass a short-circuit descriptor; the client reads over the network");
-            return Ok(pb::LendCopyReply::default());
-        }
+        });
+        let Ok(receipt) = sent else { return Ok(pb::LendCopyReply::default()) };
         Ok(pb::LendCopyReply {
             lent: true,
+            packed: false,
             version: opened.version.raw(),
             copy_length: u32::try_from(opened.copy_length).unwrap_or(u32::MAX),
             checksums: opened.checksums,
+            receipt: Bytes::copy_from_slice(&receipt),
         })
     }
 }

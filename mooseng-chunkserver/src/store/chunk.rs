@@ -4,7 +4,10 @@
 //! the mutex and then reads without it. A modification waits until all permits are released, and new permits wait
 //! behind it.
 
+mod failure;
 mod open;
+mod overwrite;
+pub(super) mod packed;
 mod quarantine;
 pub(super) mod read;
 mod reconcile;
@@ -69,7 +72,13 @@ pub(super) struct State {
     pub(super) verified: bool,
     readers: u32,
     writers_waiting: u32,
-    pub(super) open: Option<OpenCopy>,
+    /// The copy has a record in a container, and no files. A broken copy keeps its record if the disk is too full to
+    /// unpack it.
+    pub(super) packed: bool,
+    /// Files have replaced the record, but its deletion is not durable yet. It must be before the files go.
+    record_remains: bool,
+    /// Boxed, because most copies are closed. A packed copy is never open.
+    pub(super) open: Option<Box<OpenCopy>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -105,6 +114,8 @@ pub(super) struct OpenCopy {
     pub(super) read_end: u64,
     /// Tracks reads that bypassed the page cache.
     pub(super) past_cache: CacheBypass,
+    /// The blocks that an overwrite need not verify again.
+    pub(super) verified: overwrite::VerifiedBlocks,
     /// The sidecar of a dirty copy, kept open for its running checksums.
     pub(super) sidecar: Option<Arc<dyn DiskFile>>,
 }
@@ -171,6 +182,8 @@ impl Chunk {
             verified: false,
             readers: 0,
             writers_waiting: 0,
+            packed: false,
+            record_remains: false,
             open: None,
         };
         Self {
@@ -204,7 +217,7 @@ impl Chunk {
     pub(super) fn adopt(&self, state: &mut State, found: &ScannedCopy, lost: bool) -> Result<(), StoreError> {
         let lost = lost && found.dirty;
         state.phase = Phase::Present;
-        state.untouched = true;
+        (state.packed, state.untouched) = (found.packed, !found.packed);
         state.interrupted = lost || found.flags.interrupted;
         state.in_doubt = lost || found.flags.in_doubt;
         state.version = found.flags.version;
@@ -281,12 +294,12 @@ impl Chunk {
         self.sketch.store(sketch.map_or(0, known), Ordering::Release);
     }
 
-    /// Returns the copy's catalogue entry, or `None` if its sidecar has more state or it is locked.
+    /// Returns the copy's catalogue entry, or `None` if it is packed or locked, or its sidecar has more state.
     pub(super) fn entry(&self) -> Option<(ReplicaId, ChunkVersion)> {
         let state = self.try_lock()?;
         let is_dirty = state.open.as_ref().is_some_and(|copy| copy.dirty);
         let is_plain = state.phase == Phase::Present && !is_dirty && !state.interrupted && !state.in_doubt;
-        is_plain.then_some((self.id, state.version))
+        (is_plain && !state.packed).then_some((self.id, state.version))
     }
 
     pub(super) fn touch(&self, now: Duration) {
@@ -397,63 +410,6 @@ impl Chunk {
             return Err(StoreError::Interrupted { part: replica, version: have });
         }
         Ok(())
-    }
-
-    /// Handles an error: moves a broken copy aside, or takes a failing disk out of service.
-    pub(super) fn handle_error<T>(
-        &self,
-        state: &mut State,
-        result: Result<T, StoreError>,
-    ) -> Result<T, StoreError> {
-        match &result {
-            Err(StoreError::Broken { why, .. }) if state.phase == Phase::Present => {
-                // With the whole disk gone, every copy looks broken.
-                if let Err(source) = self.disk.check_mounted() {
-                    self.disk.fail(&source);
-                    return Err(self.disk_failure(source));
-                }
-                // Stores the checksums of a dirty copy, without which its intact blocks could not be salvaged.
-                if let Err(StoreError::Disk { source, .. }) = self.make_clean(state) {
-                    self.disk.fail(&source);
-                    return Err(self.disk_failure(source));
-                }
-                state.phase = Phase::Broken;
-                self.close(state);
-                self.unpublish();
-                self.disk.uncount_copy();
-                self.disk.move_aside(self.id, why);
-            }
-            Err(StoreError::Disk { source, .. }) => self.disk.fail(source),
-            _ => {}
-        }
-        result
-    }
-
-    /// Handles an error from a read made without the lock. The caller must have released its permit.
-    pub(crate) fn read_failed(self: &Arc<Self>, source: std::io::Error) -> StoreError {
-        self.handle_error_unlocked(self.disk.classify_error(self.id, source))
-    }
-
-    pub(super) fn handle_error_unlocked(self: &Arc<Self>, error: StoreError) -> StoreError {
-        let mut state = match self.lock_for_write() {
-            Ok(state) => state,
-            // The next read finds the error again.
-            Err(busy) => return busy,
-        };
-        match self.handle_error::<()>(&mut state, Err(error)) {
-            Err(error) => error,
-            Ok(()) => StoreError::NotFound { part: self.id },
-        }
-    }
-
-    pub(super) fn io(&self) -> impl Fn(std::io::Error) -> StoreError + '_ {
-        |source| self.disk.classify_error(self.id, source)
-    }
-
-    /// Builds an error that fails the disk, whatever its kind. A failed sync does, because the on-disk state is then
-    /// unknown.
-    pub(super) fn disk_failure(&self, source: std::io::Error) -> StoreError {
-        StoreError::Disk { part: self.id, path: self.disk.root().to_owned(), source }
     }
 
     /// Closes the files, if they are open.

@@ -6,6 +6,7 @@ pub(super) mod create_log;
 pub(super) mod damaged;
 mod expiry;
 mod mount_marker;
+mod packs;
 mod purge;
 mod unsynced;
 
@@ -88,6 +89,7 @@ pub(crate) struct ChunkDisk {
     damaged: Damaged,
     pub(super) change_log: ChangeLog,
     pub(super) create_log: CreateLog,
+    pub(super) packs: packs::PackSlot,
     /// Copies moved aside as damaged since the server started.
     pub(crate) damaged_copies: Counter,
     /// Bytes verified by scrubbing or on request since then.
@@ -118,6 +120,7 @@ impl ChunkDisk {
             damaged: Damaged::new(Arc::clone(&disk), &root, cluster),
             change_log: ChangeLog::new(Arc::clone(&disk), root.join(INCOMING)),
             create_log: CreateLog::new(Arc::clone(&disk), root.join(INCOMING)),
+            packs: packs::PackSlot::default(),
             refused_for_space: AtomicBool::new(false),
             purge_lock: Mutex::default(),
             expiry: Mutex::default(),
@@ -144,6 +147,7 @@ impl ChunkDisk {
     /// Creates missing directories and measures free space. `recovery/scan.rs` scans the contents next.
     pub(super) fn prepare(&self) -> io::Result<()> {
         let fingerprint = self.read_fingerprint()?;
+        let identity = fingerprint.identity.clone();
         *self.lock_fingerprint() = Some(fingerprint);
         self.volume.store(self.disk.volume(&self.root).unwrap_or(0), Ordering::Relaxed);
         self.anchored.attach(&self.root.join(IDENTITY_FILE))?;
@@ -157,6 +161,7 @@ impl ChunkDisk {
         self.damaged.load()?;
         // This comes first: a copy half-way into quarantine must not look absent.
         self.quarantine.recover(|replica| self.paths(replica))?;
+        self.open_packs(&identity)?;
         self.measure()
     }
 
@@ -249,10 +254,14 @@ impl ChunkDisk {
         self.copies.load(Ordering::Relaxed)
     }
 
-    /// Bytes that may still be written before the reserve is touched. The reserve of a small disk is a twentieth of it.
+    /// Bytes that may still be written before the reserve is touched.
     pub(crate) fn free_space(&self) -> u64 {
-        let (total, free) = self.space();
-        free.saturating_sub(self.reserve_bytes.min(total / 20))
+        self.space().1.saturating_sub(self.reserve())
+    }
+
+    /// The reserve of a small disk is a twentieth of it.
+    fn reserve(&self) -> u64 {
+        self.reserve_bytes.min(self.space().0 / 20)
     }
 
     /// Probes the disk and measures its free space; an error takes it out of service. May block if the disk hangs.
@@ -293,7 +302,7 @@ impl ChunkDisk {
 
     /// Records a refusal for lack of space and returns the error.
     pub(super) fn no_space(&self, replica: ReplicaId) -> StoreError {
-        self.refused_for_space.store(true, Ordering::Relaxed);
+        self.ask_for_space();
         StoreError::NoSpace { part: replica }
     }
 

@@ -75,6 +75,7 @@ impl Store {
             }
         }
         disk.create_log.close();
+        disk.packs.close();
         disk.anchored.detach();
         disk.set_state(DiskState::Removed);
         disk.set_offline(true);
@@ -99,14 +100,14 @@ impl Store {
             } else {
                 disk.fail(&error)
             }
+            disk.packs.close();
             disk.anchored.detach();
             return Err(error);
         }
-        let mut index = self.lock();
+        let (mut index, mut duplicates) = (self.lock(), Vec::new());
         for (replica, chunk) in found {
             if index.get(&replica).is_some_and(|other| other.published().is_some()) {
-                disk.uncount_copy();
-                disk.move_duplicate_aside(replica);
+                duplicates.push(chunk);
                 continue;
             }
             if let Some((version, in_doubt)) = chunk.published() {
@@ -118,6 +119,9 @@ impl Store {
             let broken = || Arc::new(Chunk::broken(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
             index.entry(replica).or_insert_with(broken);
         }
+        drop(index);
+        // Each costs several syncs, and every request needs the index.
+        duplicates.iter().for_each(|chunk| chunk.move_duplicate_aside());
         disk.set_state(DiskState::ReadWrite);
         Ok(())
     }

@@ -12,6 +12,8 @@ mod killed;
 mod leases;
 mod new_copies;
 mod open;
+mod overwrites;
+mod packed;
 mod quarantine;
 mod shards;
 mod verify;

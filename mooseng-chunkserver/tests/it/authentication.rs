@@ -4,11 +4,12 @@ use std::io::{IoSlice, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use mooseng_protocol::frame::{FLAG_ERROR, Header};
 use mooseng_protocol::handshake::{Caller, HANDSHAKE_MAX};
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
+use mooseng_protocol::{pb, rpc};
 
 use crate::support::{TIMEOUT, caller, hello, read, start, token, write, write_request};
 
@@ -59,6 +60,24 @@ fn chunk_requests_need_client_or_chunkserver_role() {
         let error =
             stream.call(&pb::DeleteChunks { chunks: vec![1], parts: vec![] }, &[], TIMEOUT).unwrap_err();
         assert!(matches!(error, CallError::Forbidden { .. }), "{error}");
+    }
+}
+
+#[test]
+fn every_request_from_every_wrong_role_is_refused_and_counted() {
+    let (server, mut count) = (start(vec![]), 0);
+    for role in Role::ALL {
+        let mut stream = FrameStream::connect(&server.address(), &caller(role), TIMEOUT).unwrap().0;
+        for &kind in rpc::KINDS.iter().filter(|kind| !rpc::senders(**kind).contains(&role)) {
+            count += 1;
+            stream
+                .writer()
+                .send(Header { kind, request: count, ..Header::default() }, &pb::Empty {}, &[])
+                .unwrap();
+            let reply = stream.reader().receive_within(TIMEOUT).unwrap();
+            assert_ne!(reply.header.flags & FLAG_ERROR, 0, "{role} sent {}", rpc::name(kind));
+            assert_eq!(server.server.rpc_metrics().snapshot().forbidden, count);
+        }
     }
 }
 

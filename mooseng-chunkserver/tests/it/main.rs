@@ -2,10 +2,13 @@
 #![expect(clippy::unwrap_used, reason = "tests; the lint knows only functions marked as such")]
 
 mod authentication;
+mod certificates;
 mod chain;
+mod clone;
 mod descriptors;
 mod faults;
 mod fetch;
+mod gathered;
 mod master;
 mod program;
 mod quarantine;

@@ -35,7 +35,7 @@ fn local_reader_gets_read_only_descriptor_of_idle_copy() {
         }
     };
     assert_eq!((lent.lent, lent.version, lent.copy_length), (true, 1, 300_000));
-    let mut file = mailbox.take().unwrap();
+    let mut file = mailbox.take(&lent.receipt).unwrap();
     let mut read = vec![0; bytes.len()];
     file.read_exact_at(&mut read, 0).unwrap();
     assert!(

@@ -7,6 +7,7 @@ use mooseng_env::{DiskFile, disk::OpenMode};
 use mooseng_protocol::checksum;
 use mooseng_types::{BLOCK_SIZE, BLOCKS_PER_CHUNK, CHUNK_SIZE, ChunkVersion};
 
+use super::overwrite::VerifiedBlocks;
 use super::running_checksums;
 use super::{Chunk, OpenCopy, Phase, State, blocks};
 use crate::copy_events::CopyEvent;
@@ -34,13 +35,14 @@ impl OpenCopy {
             cold_range: (0, 0),
             read_end: 0,
             past_cache: CacheBypass::default(),
+            verified: VerifiedBlocks::default(),
             sidecar: None,
         }
     }
 }
 
 impl Chunk {
-    /// Returns the open copy, opening it if necessary.
+    /// Returns the open copy, unpacking and opening it if necessary.
     pub(in crate::store) fn opened<'a>(
         self: &Arc<Self>,
         state: &'a mut State,
@@ -56,10 +58,13 @@ impl Chunk {
         state: &'a mut State,
     ) -> Result<&'a mut OpenCopy, StoreError> {
         if state.open.is_none() {
+            if state.packed {
+                self.unpack(state)?;
+            }
             self.load(state)?;
             self.open_copies.opened(self);
         }
-        state.open.as_mut().ok_or(StoreError::NotFound { part: self.id() })
+        state.open.as_deref_mut().ok_or(StoreError::NotFound { part: self.id() })
     }
 
     /// Opens the files. With a dirty header the stored checksums are invalid and are recomputed. With a clean header
@@ -99,7 +104,7 @@ impl Chunk {
             }
             copy.table.extend(decode_table(&table));
         }
-        state.open = Some(copy);
+        state.open = Some(Box::new(copy));
         Ok(())
     }
 
@@ -172,7 +177,7 @@ impl Chunk {
         let mut copy = OpenCopy::new(data, 0, true, now);
         copy.sidecar = Some(meta);
         copy.table.reserve(BLOCKS_PER_CHUNK as usize);
-        state.open = Some(copy);
+        state.open = Some(Box::new(copy));
         self.set_version(state, version);
         self.touch(now);
         self.disk.count_copy();
@@ -292,6 +297,7 @@ impl Chunk {
             .map_err(|source| self.disk_failure(source))?;
         copy.dirty = false;
         copy.sidecar = None;
+        copy.verified = VerifiedBlocks::default();
         Ok(())
     }
 }

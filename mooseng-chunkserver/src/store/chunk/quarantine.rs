@@ -42,7 +42,8 @@ impl Chunk {
         let mut state = self.lock_for_write()?;
         let replica = self.id();
         match state.phase {
-            Phase::Broken => Ok(Some(state)),
+            Phase::Broken if self.disk.failed() => Ok(Some(state)),
+            Phase::Broken => self.drop_record(&mut state).map(|()| Some(state)),
             Phase::Absent | Phase::Gone => {
                 Err(StoreError::Busy { part: replica, why: "the copy is being created or removed" })
             }
@@ -86,12 +87,15 @@ impl Chunk {
     }
 
     fn move_to_quarantine(&self, state: &mut State, until_unix_s: u64) -> Result<(), StoreError> {
-        let length = self.prepare_move(state);
-        let length = self.handle_error(state, length)?;
-        let entry = QuarantineEntry { until_unix_s, replica: self.id(), version: state.version };
-        let moved = self.disk.quarantine.move_in(&self.disk.paths(self.id()), entry, length);
-        let moved = moved.map_err(|error| self.move_error(error));
-        self.handle_error(state, moved)?;
+        let has_files = self.unpack_or_delete(state);
+        if self.handle_error(state, has_files)? {
+            let length = self.prepare_move(state);
+            let length = self.handle_error(state, length)?;
+            let entry = QuarantineEntry { until_unix_s, replica: self.id(), version: state.version };
+            let moved = self.disk.quarantine.move_in(&self.disk.paths(self.id()), entry, length);
+            let moved = moved.map_err(|error| self.move_error(error));
+            self.handle_error(state, moved)?;
+        }
         self.disk.create_log.erase(self.id());
         state.phase = Phase::Gone;
         self.close(state);

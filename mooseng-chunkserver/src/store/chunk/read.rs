@@ -10,6 +10,7 @@ use mooseng_env::DiskFile;
 use mooseng_protocol::checksum;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion, ReplicaId};
 
+use super::packed::Body;
 use super::{Chunk, ReadPermit, State};
 use crate::mmap::read_cached;
 use crate::store::error::StoreError;
@@ -95,7 +96,7 @@ pub(crate) enum ReadBytes {
         /// The length in bytes.
         length: usize,
     },
-    /// In the data file, at the result's offset. The receiver verifies it.
+    /// In the data file or the container. The receiver verifies it.
     File(FileBytes),
     /// No data: the read is past the end of the copy.
     Nothing,
@@ -146,6 +147,10 @@ struct Plan {
     aligned: (u64, u64),
     checksums: Vec<u32>,
     file: Arc<dyn DiskFile>,
+    /// The offset of the copy in the file.
+    base: u64,
+    /// The file is a container, which holds other copies too.
+    packed: bool,
     hot: bool,
     /// Whether the read continues where the last one ended.
     sequential: bool,
@@ -196,7 +201,8 @@ impl Chunk {
     ) -> Result<Option<T>, StoreError> {
         let plan = self.plan_read(now, request)?;
         let ReadRequest { offset, length, .. } = *request;
-        if plan.aligned != (offset, offset + length) {
+        // A record does not begin at a page boundary, so it cannot be mapped.
+        if plan.packed || plan.aligned != (offset, offset + length) {
             return Ok(None);
         }
         let verified = |bytes: &[u8]| {
@@ -205,16 +211,20 @@ impl Chunk {
         Ok(read_cached(&*plan.file, offset, length as usize, verified).flatten())
     }
 
-    /// Opens the copy for a short-circuit read. A copy that is being written is busy.
+    /// Opens the copy for a short-circuit read. A copy that is being written is busy. Returns `None` for a packed
+    /// copy, because the descriptor of its container would expose the data of other files.
     pub(crate) fn open_short_circuit(
         self: &Arc<Self>,
         now: Duration,
         oldest: ChunkVersion,
         not_in_doubt: bool,
-    ) -> Result<ShortCircuitFile, StoreError> {
+    ) -> Result<Option<ShortCircuitFile>, StoreError> {
         let everything =
             ReadRequest { oldest, offset: 0, length: CHUNK_SIZE, verify: false, intact: false, not_in_doubt };
         let plan = self.plan_read(now, &everything)?;
+        if plan.packed {
+            return Ok(None);
+        }
         let fd = plan.file.fd().filter(|_| !plan.hot);
         let fd = fd.ok_or(StoreError::Busy { part: self.id(), why: "being written" })?;
         // Reopen the file because the existing descriptor is writable.
@@ -222,7 +232,7 @@ impl Chunk {
         let Plan { version, copy_length, checksums, permit, .. } = plan;
         drop(permit);
         let file = opened.map_err(|source| self.read_failed(source))?;
-        Ok(ShortCircuitFile { file, version, copy_length, checksums })
+        Ok(Some(ShortCircuitFile { file, version, copy_length, checksums }))
     }
 
     fn plan_read(self: &Arc<Self>, now: Duration, request: &ReadRequest) -> Result<Plan, StoreError> {
@@ -248,17 +258,20 @@ impl Chunk {
         if request.not_in_doubt && state.in_doubt {
             return Err(StoreError::InDoubt { part: replica });
         }
-        let copy = self.opened(state, now)?;
-        let from = offset.min(copy.length);
-        let to = (offset + length).min(copy.length);
-        let first = from / BLOCK_SIZE;
-        let aligned = (first * BLOCK_SIZE, to.next_multiple_of(BLOCK_SIZE).min(copy.length));
-        let last = to.div_ceil(BLOCK_SIZE).max(first);
-        let checksums = copy.table.get(first as usize..last as usize).unwrap_or_default().to_vec();
-        let sequential = from == copy.read_end && from > 0;
-        copy.read_end = to;
-        let hot = copy.dirty && now.saturating_sub(copy.last_write) < HOT_PERIOD;
-        let (file, copy_length) = (Arc::clone(&copy.data), copy.length);
+        self.touch(now);
+        let select = |copy_length: u64, table: &[u32]| {
+            let (from, to) = (offset.min(copy_length), (offset + length).min(copy_length));
+            let first = from / BLOCK_SIZE;
+            let aligned = (first * BLOCK_SIZE, to.next_multiple_of(BLOCK_SIZE).min(copy_length));
+            let last = to.div_ceil(BLOCK_SIZE).max(first);
+            ((from, to), aligned, table.get(first as usize..last as usize).unwrap_or_default().to_vec())
+        };
+        let (Body { file, base, length: copy_length }, ((from, to), aligned, checksums)) =
+            self.body(state, select)?;
+        let (sequential, hot) = state.open.as_mut().map_or((false, false), |copy| {
+            let sequential = std::mem::replace(&mut copy.read_end, to) == from && from > 0;
+            (sequential, copy.dirty && now.saturating_sub(copy.last_write) < HOT_PERIOD)
+        });
         let permit = self.permit(state);
         Ok(Plan {
             replica,
@@ -268,6 +281,8 @@ impl Chunk {
             aligned,
             checksums,
             file,
+            base,
+            packed: state.packed,
             hot,
             sequential,
             permit,
@@ -279,7 +294,7 @@ impl Chunk {
         let (start, end) = plan.aligned;
         let length = end - start;
         let is_long = CacheBypass::applies_to(length, plan.replica.is_full_copy()) || end >= plan.copy_length;
-        if !is_long || plan.file.is_cached(start, length) {
+        if plan.packed || !is_long || plan.file.is_cached(start, length) {
             return false;
         }
         self.lock().open.as_mut().is_some_and(|copy| copy.past_cache.admit(now, start, length))
@@ -305,7 +320,12 @@ impl Plan {
             copy_length: self.copy_length,
             offset,
             checksums: self.checksums,
-            bytes: ReadBytes::File(FileBytes { file: self.file, offset, length, permit: self.permit }),
+            bytes: ReadBytes::File(FileBytes {
+                file: self.file,
+                offset: self.base + offset,
+                length,
+                permit: self.permit,
+            }),
         }
     }
 
@@ -334,7 +354,7 @@ impl Plan {
     fn read_and_verify(self, buffers: &Arc<BufferPool>, exact: bool) -> Result<ReadResult, ReadFailure> {
         let (start, end) = self.aligned;
         let mut buffer = buffers.take((end - start) as usize);
-        self.file.read_exact_at(&mut buffer, start).map_err(ReadFailure::Io)?;
+        self.file.read_exact_at(&mut buffer, self.base + start).map_err(ReadFailure::Io)?;
         let mut expected = self.checksums.iter();
         for (block, section) in checksum::sections(start, &buffer) {
             if expected.next() != Some(&checksum::of_section(self.replica, block, section)) {

@@ -1,13 +1,16 @@
-//! Receives a fetched copy into staging files and publishes it atomically.
+//! Receives a fetched copy into staging files and publishes it atomically. A small full copy is kept in memory
+//! instead, and published as a record in a container.
 
 use std::sync::Arc;
 
 use mooseng_env::{DiskFile, disk::OpenMode};
 use mooseng_erasure::Sketcher;
 use mooseng_protocol::checksum;
+use mooseng_protocol::limits::PACKED_BYTES_MAX;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion};
 
-use super::{Chunk, Phase, blocks};
+use super::packed::{Content, Packing, pack};
+use super::{Chunk, Phase, State, blocks};
 use crate::store::error::StoreError;
 use crate::store::name::{DATA, META};
 use crate::store::sidecar::{SIDECAR_SIZE, TABLE_OFFSET, encode_table};
@@ -20,7 +23,10 @@ const SYNC_EVERY: u64 = 4 << 20;
 pub(crate) struct StagedCopy {
     chunk: Arc<Chunk>,
     number: u64,
-    data: Arc<dyn DiskFile>,
+    /// `None` while the copy may still be packed.
+    data: Option<Arc<dyn DiskFile>>,
+    /// The bytes received until then; at most [`PACKED_BYTES_MAX`].
+    small: Vec<u8>,
     length: u64,
     table: Vec<u32>,
     sketcher: Option<Sketcher>,
@@ -36,12 +42,30 @@ impl StagedCopy {
             return Err(chunk.disk.no_space(chunk.id()));
         }
         let number = chunk.disk.next_incoming();
-        let path = chunk.disk.incoming_path(chunk.id(), number, DATA);
-        let data = chunk.disk.disk.open(&path, OpenMode::CreateNew);
-        let data = data.map_err(|source| chunk.disk.classify_staging_error(chunk.id(), source))?;
-        let changes = chunk.lock().changes;
-        let sketcher = chunk.sketcher();
-        Ok(Self { chunk, number, data, length: 0, table: Vec::new(), sketcher, changes })
+        let state = chunk.lock();
+        let (changes, may_be_packed) = (state.changes, chunk.may_be_packed(&state));
+        drop(state);
+        let (sketcher, small, table) = (chunk.sketcher(), Vec::new(), Vec::new());
+        let mut staged = Self { chunk, number, data: None, small, length: 0, table, sketcher, changes };
+        if !may_be_packed {
+            staged.file()?;
+        }
+        Ok(staged)
+    }
+
+    /// Returns the staging file, creating it with the bytes received so far if necessary.
+    fn file(&mut self) -> Result<Arc<dyn DiskFile>, StoreError> {
+        if let Some(data) = &self.data {
+            return Ok(Arc::clone(data));
+        }
+        let disk = &self.chunk.disk;
+        let data =
+            disk.disk.open(&disk.incoming_path(self.chunk.id(), self.number, DATA), OpenMode::CreateNew);
+        let data = data.map_err(|source| self.classify_error(source))?;
+        self.data = Some(Arc::clone(&data));
+        let written = write_around_holes(&*data, 0, &std::mem::take(&mut self.small));
+        disk.consume_space(written.map_err(|source| self.classify_error(source))?);
+        Ok(data)
     }
 
     /// Bytes received so far.
@@ -63,58 +87,84 @@ impl StagedCopy {
         if !checksum::matches(replica, self.length, bytes, checksums) {
             return Err(StoreError::DamagedOnTheWay { part: replica });
         }
-        let written = self.write_around_holes(bytes).map_err(|source| self.classify_error(source))?;
+        // A sparse copy is not packed, because a record has no holes.
+        let is_dense = || !bytes.chunks_exact(BLOCK_SIZE as usize).any(is_zeros);
+        if self.data.is_none() && end <= PACKED_BYTES_MAX as u64 && is_dense() {
+            self.small.extend_from_slice(bytes);
+        } else {
+            let data = self.file()?;
+            let written = write_around_holes(&*data, self.length, bytes);
+            self.chunk.disk.consume_space(written.map_err(|source| self.classify_error(source))?);
+            if self.length / SYNC_EVERY != end / SYNC_EVERY {
+                data.sync_data().map_err(|source| self.classify_error(source))?;
+            }
+        }
         self.table.extend_from_slice(checksums);
         self.sketcher.iter_mut().for_each(|sketcher| sketcher.add(bytes));
-        if self.length / SYNC_EVERY != end / SYNC_EVERY {
-            self.data.sync_data().map_err(|source| self.classify_error(source))?;
-        }
         self.length = end;
-        self.chunk.disk.consume_space(written);
         Ok(())
     }
 
-    /// Appends data, skipping zero blocks so that sparse copies stay sparse. Returns the number of bytes written.
-    fn write_around_holes(&self, bytes: &[u8]) -> std::io::Result<u64> {
-        let (mut at, mut rest, mut written) = (self.length, bytes, 0);
-        while !rest.is_empty() {
-            let (hole, after) = rest.split_at(leading(rest, is_zeros));
-            at += hole.len() as u64;
-            if after.is_empty() {
-                self.data.set_len(at)?;
-            }
-            let (data, after) = after.split_at(leading(after, |block| !is_zeros(block)));
-            if !data.is_empty() {
-                self.data.write_bulk_at(data, at)?;
-                self.data.start_writeback(at, data.len() as u64);
-            }
-            (at, written, rest) = (at + data.len() as u64, written + data.len() as u64, after);
-        }
-        Ok(written)
-    }
-
-    /// Durably publishes the copy with `version`. An existing copy that is at least as new stays instead, unless
-    /// `replace` is set and it has the same version and is in doubt.
-    pub(crate) fn publish(self, version: ChunkVersion, replace: bool) -> Result<(), StoreError> {
-        debug_assert_eq!(self.table.len(), blocks(self.length), "a checksum for each block");
-        let (chunk, disk) = (&self.chunk, &self.chunk.disk);
-        let meta = self.write_sidecar(version).map_err(|source| self.classify_error(source))?;
-        let mut state = chunk.lock_for_write()?;
+    /// Whether the copy is to be published with `version`. If the existing one stays, it is reported again.
+    fn is_wanted(&self, state: &State, version: ChunkVersion, replace: bool) -> Result<bool, StoreError> {
+        let chunk = &self.chunk;
         if state.phase == Phase::Gone {
             return Err(StoreError::Busy { part: chunk.id(), why: "deleted while it was fetched" });
         }
-        let present = state.phase == Phase::Present;
-        if present && state.version >= version {
+        if state.phase == Phase::Present && state.version >= version {
             if !(replace && state.in_doubt && state.version == version) {
-                chunk.report_again(&state);
-                return Ok(());
+                chunk.report_again(state);
+                return Ok(false);
             }
             if state.changes != self.changes {
                 return Err(StoreError::Busy { part: chunk.id(), why: "written while it was fetched" });
             }
         }
-        let synced = self.data.sync_data().and_then(|()| meta.sync_data());
+        Ok(true)
+    }
+
+    /// Publishes the copy as a record. Returns `false` if it needs files.
+    fn publish_packed(&self, version: ChunkVersion) -> Result<bool, StoreError> {
+        if self.small.is_empty() {
+            return Ok(false);
+        }
+        let chunk = &self.chunk;
+        let state = chunk.lock_for_write()?;
+        if !self.is_wanted(&state, version, false)? && state.packed {
+            return Ok(true);
+        }
+        if !chunk.may_be_packed(&state) {
+            return Ok(false);
+        }
+        let content = Content { bytes: &self.small, checksums: &self.table };
+        let mut copy = [Packing { chunk, state, content }];
+        pack(&chunk.disk, version, &mut copy)?;
+        chunk.mark_verified(&mut copy[0].state, None);
+        Ok(true)
+    }
+
+    /// Durably publishes the copy with `version`. An existing copy that is at least as new stays instead, unless
+    /// `replace` is set and it has the same version and is in doubt.
+    pub(crate) fn publish(mut self, version: ChunkVersion, replace: bool) -> Result<(), StoreError> {
+        debug_assert_eq!(self.table.len(), blocks(self.length), "a checksum for each block");
+        if self.publish_packed(version)? {
+            return Ok(());
+        }
+        let data = self.file()?;
+        let (chunk, disk) = (&self.chunk, &self.chunk.disk);
+        let meta = self.write_sidecar(version).map_err(|source| self.classify_error(source))?;
+        let mut state = chunk.lock_for_write()?;
+        if !self.is_wanted(&state, version, replace)? {
+            return Ok(());
+        }
+        let present = state.phase == Phase::Present;
+        let synced = data.sync_data().and_then(|()| meta.sync_data());
         let placed = synced.map_err(|source| chunk.disk_failure(source)).and_then(|()| self.place());
+        let placed = placed.and_then(|()| match chunk.retire_record(&mut state) {
+            Err(failed @ StoreError::Disk { .. }) => Err(failed),
+            // The files win over a record that remains.
+            _ => Ok(()),
+        });
         chunk.handle_error(&mut state, placed)?;
         chunk.close(&mut state);
         state.phase = Phase::Present;
@@ -165,6 +215,25 @@ impl StagedCopy {
     }
 }
 
+/// Writes data at `from`, skipping zero blocks so that sparse copies stay sparse. Returns the number of bytes written.
+fn write_around_holes(file: &dyn DiskFile, from: u64, bytes: &[u8]) -> std::io::Result<u64> {
+    let (mut at, mut rest, mut written) = (from, bytes, 0);
+    while !rest.is_empty() {
+        let (hole, after) = rest.split_at(leading(rest, is_zeros));
+        at += hole.len() as u64;
+        if after.is_empty() {
+            file.set_len(at)?;
+        }
+        let (data, after) = after.split_at(leading(after, |block| !is_zeros(block)));
+        if !data.is_empty() {
+            file.write_bulk_at(data, at)?;
+            file.start_writeback(at, data.len() as u64);
+        }
+        (at, written, rest) = (at + data.len() as u64, written + data.len() as u64, after);
+    }
+    Ok(written)
+}
+
 /// Returns the length of the leading blocks that satisfy `is_like`.
 fn leading(bytes: &[u8], is_like: impl Fn(&[u8]) -> bool) -> usize {
     bytes.chunks(BLOCK_SIZE as usize).take_while(|block| is_like(block)).map(<[u8]>::len).sum()
@@ -177,7 +246,7 @@ fn is_zeros(block: &[u8]) -> bool {
 
 impl Drop for StagedCopy {
     fn drop(&mut self) {
-        for extension in [DATA, META] {
+        for extension in [DATA, META].into_iter().filter(|_| self.data.is_some()) {
             let path = self.chunk.disk.incoming_path(self.chunk.id(), self.number, extension);
             // The files are already gone if the copy was published. The next start removes any leftovers.
             drop(self.chunk.disk.remove_if_exists(&path));
@@ -186,6 +255,13 @@ impl Drop for StagedCopy {
 }
 
 impl Chunk {
+    /// Whether a fetched copy may become a record. One that replaces files or a damaged copy does not, because a power
+    /// cut could bring those files back.
+    fn may_be_packed(&self, state: &State) -> bool {
+        let has_no_files = state.phase == Phase::Absent || state.phase == Phase::Present && state.packed;
+        self.disk.packs.is_allowed() && self.id().is_full_copy() && has_no_files
+    }
+
     /// Releases the placement of a copy that was never created.
     pub(crate) fn cancel_placement(&self) {
         let mut state = self.lock();

@@ -8,6 +8,7 @@ use mooseng_erasure::{Sketch, Sketcher};
 use mooseng_protocol::checksum;
 use mooseng_types::{BLOCK_SIZE, ChunkVersion, ReplicaId};
 
+use super::packed::Body;
 use super::{Chunk, ReadPermit, State};
 use crate::copy_events::CopyEvent;
 use crate::mmap::read_cached;
@@ -61,6 +62,8 @@ struct Piece {
     copy_length: u64,
     checksums: Vec<u32>,
     file: Arc<dyn DiskFile>,
+    /// The offset of the copy in the file.
+    base: u64,
     /// Blocks writes to the copy.
     permit: ReadPermit,
 }
@@ -69,11 +72,14 @@ impl Piece {
     /// Applies `read` to the bytes. Cached data is mapped; from disk, `pread(2)` into `buffer` is faster.
     fn read<T>(&self, buffer: &mut Vec<u8>, read: impl Fn(&[u8]) -> T) -> io::Result<T> {
         let length = usize::try_from(self.to - self.from).unwrap_or(0);
-        if let Some(result) = read_cached(&*self.file, self.from, length, &read) {
+        // A record does not begin at a page boundary, so it cannot be mapped.
+        if self.base == 0
+            && let Some(result) = read_cached(&*self.file, self.from, length, &read)
+        {
             return Ok(result);
         }
         buffer.resize(length, 0);
-        self.file.read_exact_at(buffer, self.from)?;
+        self.file.read_exact_at(buffer, self.base + self.from)?;
         Ok(read(buffer))
     }
 }
@@ -115,7 +121,7 @@ impl Verification {
         }
         if self.cold && piece.from == 0 {
             // Drop cached pages so that the data comes from the disk.
-            drop_cached_pages(&*piece.file, 0, piece.copy_length);
+            drop_cached_pages(&*piece.file, piece.base, piece.copy_length);
         }
         let (replica, from, to) = (self.chunk.id(), piece.from, piece.to);
         let read = piece.read(&mut self.buffer, |bytes| {
@@ -124,7 +130,7 @@ impl Verification {
             (checksum::of_range(replica, from, bytes), sketcher)
         });
         if self.cold {
-            drop_cached_pages(&*piece.file, from, to - from);
+            drop_cached_pages(&*piece.file, piece.base + from, to - from);
         }
         let Piece { checksums, permit, .. } = piece;
         // Error handling waits for all permits.
@@ -206,13 +212,13 @@ impl Verification {
 impl Chunk {
     /// Returns the piece at `from`, empty past the end. Opens the copy without marking it as used.
     fn piece(self: &Arc<Self>, state: &mut State, from: u64) -> Result<Piece, StoreError> {
-        let copy = self.open_unused(state)?;
-        let copy_length = copy.length;
-        let (from, to) = (from.min(copy_length), (from + PIECE).min(copy_length));
-        let blocks = (from / BLOCK_SIZE) as usize..to.div_ceil(BLOCK_SIZE) as usize;
-        let checksums = copy.table.get(blocks).unwrap_or_default().to_vec();
-        let file = Arc::clone(&copy.data);
-        Ok(Piece { from, to, copy_length, checksums, file, permit: self.permit(state) })
+        let select = |copy_length: u64, table: &[u32]| {
+            let (from, to) = (from.min(copy_length), (from + PIECE).min(copy_length));
+            let blocks = (from / BLOCK_SIZE) as usize..to.div_ceil(BLOCK_SIZE) as usize;
+            (from, to, table.get(blocks).unwrap_or_default().to_vec())
+        };
+        let (Body { file, base, length: copy_length }, (from, to, checksums)) = self.body(state, select)?;
+        Ok(Piece { from, to, copy_length, checksums, file, base, permit: self.permit(state) })
     }
 
     /// Marks the copy as verified, and stores the sketch of a shard.
@@ -244,6 +250,10 @@ impl Chunk {
 
 /// Lets the kernel drop a range from the page cache. This is only a hint, so errors are ignored.
 fn drop_cached_pages(file: &dyn DiskFile, from: u64, length: u64) {
+    // The kernel keeps partial pages, such as those at the ends of a record.
+    let page = mooseng_env::disk::page_size();
+    let (from, end) = (from / page * page, (from + length).next_multiple_of(page));
+    let length = end - from;
     if let (Some(fd), Some(length)) = (file.fd(), std::num::NonZeroU64::new(length))
         && let Err(error) = rustix::fs::fadvise(fd, from, Some(length), rustix::fs::Advice::DontNeed)
     {

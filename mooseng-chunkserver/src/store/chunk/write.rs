@@ -7,6 +7,7 @@ use mooseng_protocol::checksum;
 use mooseng_protocol::token::Token;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ReplicaId};
 
+use super::overwrite::{Section, ZEROS};
 use super::{Chunk, OpenCopy, Phase, State, WriteDependency, blocks};
 use crate::copy_events::CopyEvent;
 use crate::store::error::StoreError;
@@ -17,8 +18,6 @@ const WRITEBACK_BYTES: u64 = 2 << 20;
 /// Writes of at least this size bypass the page cache: filling it costs more than the disk write, and such streams are
 /// seldom read back at once.
 const BULK_MIN: usize = 256 << 10;
-
-static ZEROS: [u8; BLOCK_SIZE as usize] = [0; BLOCK_SIZE as usize];
 
 /// A write whose payload has been verified.
 #[derive(Clone, Copy)]
@@ -108,9 +107,10 @@ impl Chunk {
         }
         let mut table = copy.table.clone();
         extend_with_zeros(self.id(), &mut table, copy.length, offset);
-        let length = copy.length.max(offset);
-        for ((index, section), crc) in checksum::sections(offset, bytes).zip(checksums) {
-            let crc = self.merged_checksum(copy, &table, length, (index, offset), section, *crc)?;
+        for ((index, bytes), &crc) in checksum::sections(offset, bytes).zip(checksums) {
+            let from = offset.saturating_sub(u64::from(index) * BLOCK_SIZE) as usize;
+            let old_crc = table.get(index as usize).copied().unwrap_or_default();
+            let crc = self.merged_checksum(copy, now, old_crc, Section { index, from, bytes, crc })?;
             set(&mut table, index as usize, crc);
         }
         self.make_dirty(state, token.version)?;
@@ -132,41 +132,6 @@ impl Chunk {
         self.changed(copy, now, growth);
         begin_writeback(copy, offset, end);
         Ok(())
-    }
-
-    /// Returns the checksum of block `at.0` after writing `section` at or after `at.1`. Before the write the copy, with
-    /// its hole zero-filled, has `length` bytes and the checksums in `table`.
-    fn merged_checksum(
-        &self,
-        copy: &OpenCopy,
-        table: &[u32],
-        length: u64,
-        at: (u32, u64),
-        section: &[u8],
-        section_crc: u32,
-    ) -> Result<u32, StoreError> {
-        let (index, offset) = at;
-        let block_start = u64::from(index) * BLOCK_SIZE;
-        let from = offset.max(block_start) - block_start;
-        let to = from + section.len() as u64;
-        let old_length = length.saturating_sub(block_start).min(BLOCK_SIZE);
-        if from == 0 && to >= old_length {
-            return Ok(section_crc);
-        }
-        let old_crc = table.get(index as usize).copied().unwrap_or_default();
-        if from == old_length {
-            return Ok(crc32c::crc32c_append(old_crc, section));
-        }
-        // The block on disk ends at the copy's old end; the zeros of a following hole are not written yet.
-        let mut block = vec![0; BLOCK_SIZE as usize];
-        let on_disk = copy.length.saturating_sub(block_start).min(BLOCK_SIZE) as usize;
-        copy.data.read_exact_at(&mut block[..on_disk], block_start).map_err(self.io())?;
-        if checksum::of_section(self.id(), index, &block[..old_length as usize]) != old_crc {
-            let why = format!("block {index} does not match its checksum");
-            return Err(StoreError::Broken { part: self.id(), why });
-        }
-        block[from as usize..to as usize].copy_from_slice(section);
-        Ok(checksum::of_section(self.id(), index, &block[..old_length.max(to) as usize]))
     }
 
     /// Recovers from a possibly partial write by truncating to the old length. Bytes inside the written range are
@@ -363,6 +328,7 @@ impl Chunk {
             // The disk may return with the copy, so the leader must not consider it deleted.
             return Err(self.disk_failure(std::io::Error::other("out of use since an earlier error")));
         }
+        self.drop_record(&mut state)?;
         let was_present = state.phase == Phase::Present;
         state.phase = Phase::Gone;
         self.close(&mut state);

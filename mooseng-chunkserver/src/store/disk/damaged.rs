@@ -137,7 +137,8 @@ impl Damaged {
         paths: &CopyPaths,
         is_old: bool,
     ) -> io::Result<()> {
-        let number = self.moved.fetch_add(1, Ordering::Relaxed);
+        let interrupted = if is_old { None } else { self.interrupted_move(replica, paths) };
+        let number = interrupted.unwrap_or_else(|| self.moved.fetch_add(1, Ordering::Relaxed));
         let suffix = if is_old { format!(".{OLD}") } else { String::new() };
         let mut result = Ok(());
         for (path, extension) in [(&paths.data, DATA), (&paths.meta, META)] {
@@ -152,6 +153,18 @@ impl Damaged {
         }
         // The next start must also see the copy as broken.
         result.and(self.disk.sync_dir(&self.directory))
+    }
+
+    /// Returns the number of a copy's data file if a crash has left it here without its sidecar.
+    fn interrupted_move(&self, replica: ReplicaId, paths: &CopyPaths) -> Option<u64> {
+        let opened = self.disk.open(&paths.data, OpenMode::Read);
+        opened.err().filter(|error| error.kind() == io::ErrorKind::NotFound)?;
+        let files = self.disk.list(&self.directory).ok()?;
+        let numbers = files.iter().filter_map(|path| broken_by(path)).filter(|(of, _)| *of == replica);
+        numbers
+            .map(|(_, number)| number)
+            .filter(|number| !files.contains(&self.path(replica, *number, META)))
+            .max()
     }
 
     /// Lists the broken copies.

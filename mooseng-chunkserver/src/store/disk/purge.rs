@@ -33,8 +33,7 @@ impl ChunkDisk {
         if self.failed() {
             return;
         }
-        let total = self.space().0;
-        let wanted = FREE_SPACE_TARGET.min(total / 20).max((2 * CHUNK_SIZE).min(total / 8));
+        let wanted = self.free_space_target();
         let purged = self.quarantine.delete_expired(now_unix_s, EXPIRED_PER_ROUND).and_then(|deleted| {
             if deleted > 0 {
                 tracing::info!(disk = %self.root.display(), copies = deleted, "purged expired copies from quarantine");
@@ -43,6 +42,17 @@ impl ChunkDisk {
             self.purge_for_space(wanted, self.refused_for_space.swap(false, Ordering::Relaxed))
         });
         self.check_purge(purged);
+    }
+
+    /// The free space below which the disk is short of space.
+    pub(in crate::store) fn free_space_target(&self) -> u64 {
+        let total = self.space().0;
+        FREE_SPACE_TARGET.min(total / 20).max((2 * CHUNK_SIZE).min(total / 8))
+    }
+
+    /// Makes the next round purge some of the quarantine.
+    pub(in crate::store) fn ask_for_space(&self) {
+        self.refused_for_space.store(true, Ordering::Relaxed);
     }
 
     /// Purges the quarantine if fewer than `bytes` are free, so that quarantined copies never cause a refusal. May

@@ -10,6 +10,7 @@ use mooseng_env::disk::OpenMode;
 use mooseng_types::ReplicaId;
 
 use super::catalogue::Catalogue;
+use super::records::{add_records, packed_version};
 use crate::store::disk::ChunkDisk;
 use crate::store::name::{DATA, META, Stem};
 use crate::store::sidecar::{HEADER_SIZE, Header, HeaderFlags};
@@ -27,12 +28,14 @@ pub(in crate::store) struct ScannedCopy {
     pub(in crate::store) flags: HeaderFlags,
     /// The copy may have changed since its sidecar was stored.
     pub(in crate::store) dirty: bool,
+    /// The copy is a record in a container.
+    pub(in crate::store) packed: bool,
 }
 
 impl ScannedCopy {
     /// Takes the state from a sidecar header.
     pub(in crate::store) fn new(header: &Header) -> Self {
-        Self { replica: header.part, flags: header.flags(), dirty: header.dirty }
+        Self { replica: header.part, flags: header.flags(), dirty: header.dirty, packed: false }
     }
 }
 
@@ -70,9 +73,14 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
             match (seen, listed) {
                 ((true, true), Some(version)) => {
                     let flags = HeaderFlags { version, interrupted: false, in_doubt: false };
-                    found.push(ScannedCopy { replica, flags, dirty: false });
+                    found.push(ScannedCopy { replica, flags, dirty: false, packed: false });
                 }
                 ((true, true), None) => unlisted.push(replica),
+                // An unpacking or a fetch was interrupted, and the record is still valid.
+                _ if packed_version(disk, replica).is_some() => {
+                    remove_incomplete(disk, replica)?;
+                    disk.disk.sync_dir(&disk.directory(replica))?;
+                }
                 ((true, false), _) => discard_invalid(disk, replica, "the sidecar is missing")?,
                 _ => discard_invalid(disk, replica, "the data file is missing")?,
             }
@@ -81,10 +89,12 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
         for (replica, header) in unlisted.iter().zip(headers) {
             match header? {
                 Ok(header) => found.push(ScannedCopy::new(&header)),
+                Err(_) if packed_version(disk, *replica).is_some() => disk.move_duplicate_aside(*replica),
                 Err(why) => discard_invalid(disk, *replica, &why)?,
             }
         }
     }
+    add_records(disk, &mut found)?;
     Ok(found)
 }
 
@@ -155,7 +165,7 @@ fn finish_publishing(disk: &ChunkDisk) -> io::Result<()> {
             Err(error) => Err(error),
         };
         let (data, meta) = (disk.data_path(fetched.replica), disk.meta_path(fetched.replica));
-        if length(&meta)?.is_some() {
+        if length(&meta)?.is_some() || packed_version(disk, fetched.replica) >= Some(header.version) {
             continue;
         }
         disk.change_log.record(fetched.replica)?;

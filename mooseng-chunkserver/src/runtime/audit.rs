@@ -1,0 +1,80 @@
+//! Keeps the administrators' requests that this server has executed until the leader has them in its event log. They
+//! travel with the heartbeats, and are lost if the process dies first.
+
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::{Entropy as _, SystemEntropy};
+use mooseng_protocol::audit::{self, ActionQueue};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Principal;
+
+/// How long a restart waits for a heartbeat to deliver its event.
+const DELIVERY_WAIT_MAX: Duration = Duration::from_millis(1500);
+
+/// The actions that wait for the leader.
+#[derive(Debug, Default)]
+pub(crate) struct AuditLog {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    queue: ActionQueue,
+    /// Whether the leader has received the current batch.
+    is_delivered: bool,
+    /// Whether the leader is known to record actions.
+    is_wanted: bool,
+}
+
+/// Returns the event of a request to the server with this name. `what` follows that name.
+pub(crate) fn action(server: &str, from: &Principal, what: &str) -> pb::AdminAction {
+    pb::AdminAction {
+        subject: server.into(),
+        message: format!("{server}: {what}"),
+        actor: audit::actor(from),
+    }
+}
+
+impl AuditLog {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues an action that has been executed, if there is one.
+    pub(crate) fn record(&self, action: Option<pb::AdminAction>) {
+        action.into_iter().for_each(|action| self.lock().queue.push(action));
+    }
+
+    /// Waits briefly until the leader has received all actions.
+    pub(crate) fn await_delivery(&self) {
+        let is_pending = |it: &mut State| {
+            it.is_wanted && !it.queue.is_empty() && (it.queue.unsent() > 0 || !it.is_delivered)
+        };
+        drop(self.changed.wait_timeout_while(self.lock(), DELIVERY_WAIT_MAX, is_pending));
+    }
+
+    /// Returns the batch for the next heartbeat.
+    pub(crate) fn batch(&self) -> Option<pb::AdminActions> {
+        let State { queue, is_delivered, .. } = &mut *self.lock();
+        queue.batch(|| {
+            *is_delivered = false;
+            SystemEntropy.next_u64()
+        })
+    }
+
+    /// Handles the reply to a heartbeat that carried the batch `sent`.
+    pub(crate) fn replied(&self, sent: Option<u64>, reply: &pb::HeartbeatReply) {
+        let mut state = self.lock();
+        if reply.leader && !reply.follows_root {
+            state.is_wanted = reply.policy.is_some();
+            state.is_delivered |= sent.is_some();
+            if let Some(id) = sent.filter(|_| !state.is_wanted) {
+                state.queue.recorded(id);
+            }
+        }
+        state.queue.recorded(reply.recorded_actions);
+        self.changed.notify_all();
+    }
+}

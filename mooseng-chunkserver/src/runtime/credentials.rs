@@ -1,0 +1,73 @@
+//! What authenticates a chunkserver: the cluster key, a certificate, or both.
+
+use std::sync::Arc;
+
+use mooseng_env::config::ConfigError;
+use mooseng_env::nonce;
+use mooseng_protocol::handshake::{Caller, Endpoint};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{Keyring, Principal, Role};
+use mooseng_protocol::tls::{self, NodeOptions, NodeTls};
+use mooseng_protocol::token::TokenKey;
+
+use crate::config::Config;
+
+/// The keys, the certificate and the policy.
+#[derive(Debug)]
+pub(crate) struct Credentials {
+    /// `None` without the cluster key. Only callers with a certificate are admitted then.
+    pub(crate) keys: Option<Keyring>,
+    pub(crate) token_key: TokenKey,
+    pub(crate) endpoint: Arc<Endpoint>,
+}
+
+impl Credentials {
+    /// Reads the files, and changes none. The key file may be missing if there is a certificate.
+    pub(crate) fn open(config: &Config) -> Result<Self, ConfigError> {
+        let path = config.certificate_path();
+        let bad = |problem: String| ConfigError::value("certificate_file", problem);
+        let secret = (config.key_file.exists() || !path.exists()).then(|| config.read_key()).transpose()?;
+        let node = NodeTls::open(NodeOptions {
+            file: Some(path.clone()),
+            region: config.region.clone(),
+            has_cluster_key: secret.is_some(),
+            ..NodeOptions::default()
+        })
+        .map_err(|error| bad(error.to_string()))?;
+        let path = path.display();
+        if let Some(own) = node.identity().filter(|own| own.subject.role != Role::Chunkserver) {
+            return Err(bad(format!("{path} is for the role {}: use a chunkserver's", own.subject.role)));
+        }
+        let token_key =
+            secret.as_ref().map(|secret| TokenKey::new(secret.bytes())).or_else(|| node.token_key());
+        let token_key = token_key.ok_or_else(|| {
+            bad(format!("{path} has no token key: get one with `mooseng join`, or provide key_file"))
+        })?;
+        let keys = secret.map(|secret| Keyring::derive(secret.bytes()));
+        Ok(Self { keys, token_key, endpoint: Endpoint::new(node) })
+    }
+
+    /// Fails if the certificate has expired and cannot be replaced with the key.
+    pub(crate) fn check_expiry(&self) -> Result<(), ConfigError> {
+        if self.keys.is_none() && self.endpoint.node().valid_identity(tls::now()).is_none() {
+            let problem =
+                "the certificate has expired: check this machine's clock, or run `mooseng join --renew`";
+            return Err(ConfigError::value("certificate_file", problem));
+        }
+        Ok(())
+    }
+
+    /// Returns a caller that accepts only servers of `role`.
+    pub(crate) fn caller(&self, hello: pb::Hello, role: Role) -> Caller {
+        let key = self.keys.as_ref().map(|keys| keys.of(Role::Chunkserver).clone());
+        Caller::with_endpoint(hello, key, Arc::clone(&self.endpoint), nonce).to(role)
+    }
+
+    /// Whether a peer may change chunks, as far as its export goes. An unknown export may not.
+    pub(crate) fn may_change(&self, principal: &Principal) -> bool {
+        principal.export().is_none_or(|id| {
+            let policy = self.endpoint.node().policy();
+            policy.is_some_and(|policy| policy.export(id).is_some_and(|export| !export.read_only))
+        })
+    }
+}

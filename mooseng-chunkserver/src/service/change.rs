@@ -1,0 +1,94 @@
+//! Applies admitted modifications to the store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::token::Token;
+use mooseng_types::ReplicaId;
+
+use crate::service::gathered::{self, PackedWrite};
+use crate::store::{Chunk, DeliveredPiece, Store, WriteDependency};
+
+/// A modification. Modifications of one chunk must run in arrival order.
+#[derive(Debug)]
+pub(crate) enum Change {
+    Copy(CopyChange),
+    Packed(PackedWrite),
+}
+
+impl Change {
+    /// Returns the disk whose threads run the modification, and the copy by which they order it.
+    pub(crate) fn queue(&self, store: &Store) -> (usize, ReplicaId) {
+        match self {
+            Self::Copy(it) => (store.disk_index(&it.chunk), it.chunk.id()),
+            Self::Packed(it) => (it.disk, ReplicaId::full_copy(it.first)),
+        }
+    }
+
+    /// Applies the modification. `payload` is the data of a write or a delivery.
+    pub(crate) fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
+        match self {
+            Self::Copy(it) => it.execute(store, now, payload),
+            Self::Packed(it) => it.execute(store, payload),
+        }
+    }
+}
+
+/// A modification of one copy or shard.
+#[derive(Debug)]
+pub(crate) struct CopyChange {
+    pub(super) chunk: Arc<Chunk>,
+    pub(super) token: Token,
+    pub(super) kind: ChangeKind,
+}
+
+#[derive(Debug)]
+pub(super) enum ChangeKind {
+    Write { offset: u64, hole_length: usize, checksums: Vec<u32>, sync: bool, dependency: WriteDependency },
+    Extents { extents: Vec<pb::WrittenExtent>, sync: bool, dependency: WriteDependency },
+    Sync,
+    Truncate { length: u64 },
+    Deliver(DeliveredPiece),
+}
+
+impl ChangeKind {
+    /// Whether the sender relies on earlier writes, so that a missing copy must not be created.
+    pub(super) fn expects_data(&self) -> bool {
+        matches!(self, Self::Write { dependency, .. } | Self::Extents { dependency, .. }
+            if *dependency != WriteDependency::Nothing)
+    }
+}
+
+impl CopyChange {
+    fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
+        let (chunk, token) = (&self.chunk, &self.token);
+        let done = match &self.kind {
+            ChangeKind::Write { offset, hole_length, checksums, sync, dependency } => match hole_length {
+                0 => chunk.write(now, token, *dependency, *offset, payload, checksums),
+                _ => chunk.punch(now, token, *dependency, *offset, *hole_length),
+            }
+            .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) }),
+            ChangeKind::Extents { extents, sync, dependency } => {
+                gathered::split(extents, |it| it.length, payload)
+                    .try_for_each(|(it, bytes)| {
+                        chunk.write(now, token, *dependency, it.offset.into(), bytes, &it.checksums)
+                    })
+                    .and_then(|()| if *sync { chunk.sync(now, token) } else { Ok(()) })
+            }
+            // A shard is written once, so a sync finishes it. Marking it clean keeps a power cut from leaving it in
+            // doubt.
+            ChangeKind::Sync if !chunk.id().is_full_copy() => {
+                chunk.sync(now, token).and_then(|()| chunk.clean_if_idle(now, Duration::ZERO))
+            }
+            ChangeKind::Sync => chunk.sync(now, token),
+            ChangeKind::Truncate { length } => chunk.truncate(now, token, *length),
+            ChangeKind::Deliver(piece) => store.deliveries.take(now, chunk, piece, payload),
+        };
+        if done.is_err() {
+            store.remove_if_gone(chunk);
+        }
+        Ok(done?)
+    }
+}

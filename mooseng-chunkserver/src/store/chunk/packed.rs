@@ -1,0 +1,282 @@
+//! A copy that is a record in a container (`store/pack.rs`): storing it, locating its data, and unpacking it.
+//!
+//! A record never changes. Before a change, a quarantine or a move to `damaged/`, the copy is *unpacked*: its bytes and
+//! stored checksums are copied unverified to ordinary files, so damage stays detectable. The files are complete and
+//! durable before they get their names, and the record is durably deleted before they are removed.
+//! `recovery/records.rs` resolves the states in between.
+
+use std::io;
+use std::sync::{Arc, MutexGuard};
+
+use bytes::Bytes;
+use mooseng_env::DiskFile;
+use mooseng_env::disk::OpenMode;
+use mooseng_types::{ChunkVersion, ReplicaId};
+
+use super::{Chunk, Phase, State};
+use crate::store::disk::ChunkDisk;
+use crate::store::error::StoreError;
+use crate::store::pack::{NewCopy, Record};
+use crate::store::sidecar::{SIDECAR_SIZE, TABLE_OFFSET, encode_table};
+
+/// The extensions of the files of an unpacking in `incoming/`. Startup removes such files, and never publishes them.
+const STAGED: [&str; 2] = ["unpacked-data", "unpacked-meta"];
+/// An upper estimate of the bytes that a record takes besides its data.
+const RECORD_OVERHEAD: u64 = 512;
+
+/// The data of a copy to pack, with verified checksums.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::store) struct Content<'a> {
+    pub(in crate::store) bytes: &'a [u8],
+    pub(in crate::store) checksums: &'a [u32],
+}
+
+/// A copy to pack, with its lock held.
+pub(in crate::store) struct Packing<'a> {
+    pub(in crate::store) chunk: &'a Arc<Chunk>,
+    pub(in crate::store) state: MutexGuard<'a, State>,
+    pub(in crate::store) content: Content<'a>,
+}
+
+/// The location of a copy's data, in a container or in its own file.
+pub(super) struct Body {
+    pub(super) file: Arc<dyn DiskFile>,
+    /// The offset of the copy's first byte in the file.
+    pub(super) base: u64,
+    pub(super) length: u64,
+}
+
+/// Durably appends copies to the containers of `disk`, with one sync. After an error, those that were stored all the
+/// same are present, and the others are unchanged.
+pub(in crate::store) fn pack(
+    disk: &ChunkDisk,
+    version: ChunkVersion,
+    copies: &mut [Packing<'_>],
+) -> Result<(), StoreError> {
+    let Some(first) = copies.first().map(|copy| copy.chunk.id()) else { return Ok(()) };
+    let bytes = copies.iter().map(|copy| copy.content.bytes.len() as u64 + RECORD_OVERHEAD).sum();
+    disk.ensure_space(bytes);
+    if disk.free_space() < bytes {
+        return Err(disk.no_space(first));
+    }
+    let new = copies.iter().map(|Packing { chunk, content, .. }| NewCopy {
+        chunk: chunk.id().chunk(),
+        version,
+        data: Bytes::copy_from_slice(content.bytes),
+        checksums: content.checksums.to_vec(),
+    });
+    disk.consume_space(bytes);
+    let appended = disk.change_packs(first, |packs| packs.append(new.collect()));
+    let is_stored = |replica: ReplicaId| {
+        let record = || disk.packs.get().filter(|_| !disk.failed())?.get(replica.chunk());
+        appended.is_ok() || record().is_some_and(|record| record.version == version)
+    };
+    for Packing { chunk, state, .. } in copies.iter_mut().filter(|copy| is_stored(copy.chunk.id())) {
+        if state.phase != Phase::Present {
+            disk.count_copy();
+        }
+        chunk.begin_change(state);
+        (state.phase, state.packed) = (Phase::Present, true);
+        chunk.set_version(state, version);
+    }
+    appended
+}
+
+/// Durably deletes the packed ones among the copies of `disk`, with one sync per container. They must be sorted by id,
+/// which is the order of locking, and distinct.
+pub(in crate::store) fn delete_packed(disk: &ChunkDisk, chunks: &[Arc<Chunk>]) -> Result<(), StoreError> {
+    // Readers need not finish first: they keep the container open, and its bytes do not change.
+    let locked = chunks.iter().map(|chunk| (chunk, chunk.lock()));
+    let packed: Vec<_> = locked.filter(|(_, state)| state.packed && state.phase == Phase::Present).collect();
+    let Some(first) = packed.first().map(|locked| locked.0) else { return Ok(()) };
+    let ids: Vec<_> = packed.iter().map(|(chunk, _)| chunk.id().chunk()).collect();
+    disk.change_packs(first.id(), |packs| packs.delete(&ids))?;
+    for (chunk, mut state) in packed {
+        (state.phase, state.packed) = (Phase::Gone, false);
+        chunk.unpublish();
+        disk.uncount_copy();
+        disk.damaged().unmark(chunk.id());
+    }
+    Ok(())
+}
+
+impl Chunk {
+    /// Returns the record of a packed copy. It keeps the container's space in use, so it is never cached.
+    fn record(&self) -> Result<Record, StoreError> {
+        let removed = || self.disk_failure(io::Error::other("the disk has been removed"));
+        let record =
+            self.disk.packs.get().ok_or_else(removed)?.record(self.id().chunk()).map_err(self.io())?;
+        record.ok_or_else(|| StoreError::Broken { part: self.id(), why: "its record is missing".into() })
+    }
+
+    /// Locates the data of a present copy, and passes its length and checksums to `select`. Opens ordinary files
+    /// without marking them as used.
+    pub(super) fn body<T>(
+        self: &Arc<Self>,
+        state: &mut State,
+        select: impl FnOnce(u64, &[u32]) -> T,
+    ) -> Result<(Body, T), StoreError> {
+        if state.packed {
+            let Record { file, offset, length, checksums, .. } = self.record()?;
+            let length = u64::from(length);
+            return Ok((Body { file, base: offset, length }, select(length, &checksums)));
+        }
+        let copy = self.open_unused(state)?;
+        let body = Body { file: Arc::clone(&copy.data), base: 0, length: copy.length };
+        Ok((body, select(copy.length, &copy.table)))
+    }
+
+    /// Whether a packed write has to create this copy. It need not if an intact copy has this version and content; any
+    /// other copy is an error.
+    pub(in crate::store) fn needs_packing(
+        self: &Arc<Self>,
+        state: &mut State,
+        version: ChunkVersion,
+        content: Content<'_>,
+    ) -> Result<bool, StoreError> {
+        let (part, have) = (self.id(), state.version);
+        match self.check_present(state) {
+            Err(StoreError::NotFound { .. }) => Ok(true),
+            Err(error) => Err(error),
+            Ok(()) if have > version => Err(StoreError::Fenced { part, have, lease: version }),
+            Ok(()) if have < version => Err(StoreError::Stale { part, have, need: version }),
+            Ok(()) if state.in_doubt => Err(StoreError::InDoubt { part }),
+            Ok(()) => {
+                let compared = self.compare(state, content);
+                // Moving the copy aside has to wait for its readers; the next read or scrub finds the damage again.
+                if state.readers == 0 { self.handle_error(state, compared) } else { compared }.map(|()| false)
+            }
+        }
+    }
+
+    fn compare(self: &Arc<Self>, state: &mut State, content: Content<'_>) -> Result<(), StoreError> {
+        let part = self.id();
+        let is_same =
+            |length, table: &[u32]| length == content.bytes.len() as u64 && table == content.checksums;
+        let (body, is_same) = self.body(state, is_same)?;
+        if !is_same || state.open.as_ref().is_some_and(|copy| copy.dirty) {
+            return Err(StoreError::Invalid { part, what: "a copy with other content exists" });
+        }
+        let mut stored = vec![0; content.bytes.len()];
+        body.file.read_exact_at(&mut stored, body.base).map_err(self.io())?;
+        if stored == content.bytes {
+            Ok(())
+        } else if mooseng_protocol::checksum::matches(part, 0, &stored, content.checksums) {
+            Err(StoreError::Invalid { part, what: "a copy with other content exists" })
+        } else {
+            Err(StoreError::Broken { part, why: "a block does not match its checksum".into() })
+        }
+    }
+
+    /// Durably turns a packed copy into clean ordinary files.
+    pub(super) fn unpack(&self, state: &mut State) -> Result<(), StoreError> {
+        if !state.packed {
+            return self.drop_record(state);
+        }
+        let (disk, id) = (&self.disk, self.id());
+        let record = self.record()?;
+        let bytes = u64::from(record.length) + SIDECAR_SIZE;
+        if !disk.has_space_to_unpack(bytes) {
+            return Err(disk.no_space(id));
+        }
+        let mut data = vec![0; record.length as usize];
+        record.file.read_exact_at(&mut data, record.offset).map_err(self.io())?;
+        let number = disk.next_incoming();
+        let staged = STAGED.map(|extension| disk.incoming_path(id, number, extension));
+        if let Err(error) = self.write_files(&staged, &record, &data) {
+            // Best effort: what is left over is found at the next start.
+            let paths = staged.into_iter().chain([disk.meta_path(id), disk.data_path(id)]);
+            paths.for_each(|path| drop(disk.remove_if_exists(&path)));
+            return Err(error);
+        }
+        disk.consume_space(bytes);
+        disk.packs.unpacked.add(1);
+        self.retire_record(state)
+    }
+
+    /// Switches to the copy's durable files, and deletes its record if it has one. The switch holds after an error too,
+    /// because a failed deletion may already have made the record unreadable.
+    pub(super) fn retire_record(&self, state: &mut State) -> Result<(), StoreError> {
+        state.record_remains |= std::mem::take(&mut state.packed);
+        self.drop_record(state)
+    }
+
+    fn write_files(
+        &self,
+        [data_path, meta_path]: &[std::path::PathBuf; 2],
+        record: &Record,
+        bytes: &[u8],
+    ) -> Result<(), StoreError> {
+        let (disk, home) = (&self.disk, self.disk.paths(self.id()));
+        let staging = |source| disk.classify_staging_error(self.id(), source);
+        let failure = |source| self.disk_failure(source);
+        let table = encode_table(&record.checksums);
+        let header = self.fetched_header(record.version, &table, bytes.len() as u64);
+        let data = disk.disk.open(data_path, OpenMode::CreateNew).map_err(staging)?;
+        let meta = disk.disk.open(meta_path, OpenMode::CreateNew).map_err(staging)?;
+        data.write_all_at(bytes, 0)
+            .and_then(|()| meta.set_len(SIDECAR_SIZE))
+            .and_then(|()| meta.write_all_at(&table, TABLE_OFFSET))
+            .and_then(|()| meta.write_all_at(&header.encode(), 0))
+            .map_err(staging)?;
+        data.sync_data().and_then(|()| meta.sync_data()).map_err(failure)?;
+        disk.change_log.record(self.id()).map_err(staging)?;
+        // A crash must not pair the new data with a sidecar that a failed operation has left.
+        match disk.disk.remove(&home.meta) {
+            Ok(()) => disk.disk.sync_dir(&home.directory).map_err(failure)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(staging(error)),
+        }
+        disk.disk.rename(data_path, &home.data).map_err(staging)?;
+        disk.disk.rename(meta_path, &home.meta).map_err(staging)?;
+        disk.disk.sync_dir(&home.directory).map_err(failure)
+    }
+
+    /// Durably deletes the copy's record, if it has one.
+    pub(super) fn drop_record(&self, state: &mut State) -> Result<(), StoreError> {
+        if state.packed || state.record_remains {
+            self.disk.change_packs(self.id(), |packs| packs.delete(&[self.id().chunk()]))?;
+            (state.packed, state.record_remains) = (false, false);
+        }
+        Ok(())
+    }
+
+    /// Unpacks a damaged copy, so that its intact blocks can be salvaged. Without space it stays packed, because it may
+    /// have the last of them.
+    pub(super) fn unpack_damaged(&self, state: &mut State) -> Result<(), StoreError> {
+        match self.unpack(state) {
+            Err(StoreError::Broken { .. }) => {
+                // Nothing can be verified. An empty file in `damaged/` keeps the copy broken across restarts.
+                let marker = self.disk.disk.open(&self.disk.data_path(self.id()), OpenMode::CreateNew);
+                marker.map_err(self.io())?;
+                self.drop_record(state)
+            }
+            unpacked => unpacked,
+        }
+    }
+
+    /// Unpacks a surplus copy, so that it can be kept as files. Returns `false` if it was deleted instead for lack of
+    /// space, as a quarantined copy would be at once.
+    pub(super) fn unpack_or_delete(&self, state: &mut State) -> Result<bool, StoreError> {
+        match self.unpack(state) {
+            Err(StoreError::NoSpace { .. }) if state.packed => {
+                self.drop_record(state)?;
+                tracing::warn!(copy = %self.id(), disk = %self.disk.root().display(), "low free space on the disk; deleted a surplus copy without quarantine");
+                Ok(false)
+            }
+            unpacked => unpacked.map(|()| true),
+        }
+    }
+
+    /// Moves aside a duplicate of a copy that is at least as good on another local disk.
+    pub(in crate::store) fn move_duplicate_aside(&self) {
+        self.disk.uncount_copy();
+        match self.unpack(&mut self.lock()) {
+            Ok(()) => self.disk.move_duplicate_aside(self.id()),
+            Err(StoreError::Disk { source, .. }) => self.disk.fail(&source),
+            Err(error) => {
+                tracing::warn!(%error, "failed to move a packed duplicate aside; the next start tries again");
+            }
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The in-memory state of a disk's containers: where each copy is, and how much of each container is in use.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::io;
+use std::sync::{Arc, Weak};
+
+use mooseng_env::DiskFile;
+use mooseng_types::{ChunkId, ChunkVersion};
+
+use super::Totals;
+use super::format::{Bitmap, Entry, Name, RECORDS_OFFSET};
+
+/// The most containers of one disk that are kept open for later reads.
+const OPEN_FILES_MAX: usize = 32;
+
+/// An [`Entry`] without its chunk, and the number of its container.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    container: u32,
+    version: ChunkVersion,
+    length: u32,
+    offset: u32,
+    slot: u16,
+}
+
+impl Place {
+    fn entry(self, chunk: ChunkId) -> Entry {
+        Entry { chunk, version: self.version, length: self.length, offset: self.offset, slot: self.slot }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Container {
+    pub(super) name: Name,
+    /// The length of the file.
+    pub(super) length: u64,
+    pub(super) deleted: Bitmap,
+    /// The footprint of its live records.
+    pub(super) live_bytes: u64,
+    /// The chunks that have or had a record in it.
+    chunks: Vec<ChunkId>,
+    /// Its waste when holes were last punched into it.
+    pub(super) punched_waste: u64,
+    /// Its descriptors that may still be open.
+    opened: Vec<Weak<dyn DiskFile>>,
+}
+
+impl Container {
+    pub(super) fn waste(&self) -> u64 {
+        self.length.saturating_sub(RECORDS_OFFSET + self.live_bytes)
+    }
+}
+
+#[derive(Default, Debug)]
+pub(super) struct Table {
+    places: HashMap<ChunkId, Place>,
+    containers: BTreeMap<u32, Container>,
+    /// Open containers, the most recently used first.
+    files: VecDeque<(u32, Arc<dyn DiskFile>)>,
+    closed: bool,
+    pub(super) compacted_bytes: u64,
+}
+
+impl Table {
+    pub(super) fn find(&self, chunk: ChunkId) -> Option<(Name, Entry)> {
+        let place = self.places.get(&chunk)?;
+        Some((self.containers.get(&place.container)?.name, place.entry(chunk)))
+    }
+
+    /// All live records, in no particular order.
+    pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
+        self.places.iter().map(|(chunk, place)| place.entry(*chunk))
+    }
+
+    /// The live records of a container, in the order of their slots.
+    pub(super) fn entries_in(&self, number: u32) -> Vec<Entry> {
+        let chunks = self.containers.get(&number).into_iter().flat_map(|container| &container.chunks);
+        let live = chunks.filter_map(|chunk| {
+            self.places.get(chunk).filter(|place| place.container == number).map(|place| place.entry(*chunk))
+        });
+        let mut entries: Vec<_> = live.collect();
+        entries.sort_unstable_by_key(|entry| entry.slot);
+        entries.dedup();
+        entries
+    }
+
+    pub(super) fn container(&self, number: u32) -> Option<&Container> {
+        self.containers.get(&number)
+    }
+
+    pub(super) fn containers(&self) -> impl Iterator<Item = &Container> {
+        self.containers.values()
+    }
+
+    pub(super) fn add_container(&mut self, name: Name, length: u64, deleted: Bitmap) {
+        let (chunks, opened) = (Vec::new(), Vec::new());
+        let container = Container { name, length, deleted, live_bytes: 0, chunks, punched_waste: 0, opened };
+        self.containers.insert(name.number, container);
+    }
+
+    pub(super) fn mark_punched(&mut self, number: u32) {
+        if let Some(container) = self.containers.get_mut(&number) {
+            container.punched_waste = container.waste();
+        }
+    }
+
+    /// The number of references to a container's descriptors, apart from the cached one.
+    pub(super) fn users(&self, number: u32) -> usize {
+        let opened = self.containers.get(&number).into_iter().flat_map(|container| &container.opened);
+        let is_cached = self.files.iter().any(|(open, _)| *open == number);
+        opened.map(Weak::strong_count).sum::<usize>().saturating_sub(is_cached.into())
+    }
+
+    pub(super) fn set_length(&mut self, number: u32, length: u64) {
+        if let Some(container) = self.containers.get_mut(&number) {
+            container.length = length;
+        }
+    }
+
+    /// Forgets a container without live records, and returns its file if it is open.
+    pub(super) fn remove_container(&mut self, number: u32) -> Option<Arc<dyn DiskFile>> {
+        self.containers.remove(&number);
+        self.take_file(number)
+    }
+
+    fn take_file(&mut self, number: u32) -> Option<Arc<dyn DiskFile>> {
+        let index = self.files.iter().position(|(open, _)| *open == number)?;
+        self.files.remove(index).map(|(_, file)| file)
+    }
+
+    /// Adds records to a container. Returns the containers of the records that they replace.
+    pub(super) fn insert(&mut self, number: u32, entries: &[Entry]) -> Vec<u32> {
+        let mut replaced = Vec::new();
+        for entry in entries {
+            replaced.extend(self.remove(entry.chunk));
+            let Entry { chunk, version, length, offset, slot } = *entry;
+            self.places.insert(chunk, Place { container: number, version, length, offset, slot });
+            if let Some(container) = self.containers.get_mut(&number) {
+                container.live_bytes += entry.footprint();
+                container.chunks.push(chunk);
+            }
+        }
+        replaced
+    }
+
+    /// Marks a chunk's record as deleted, and returns its container.
+    pub(super) fn remove(&mut self, chunk: ChunkId) -> Option<u32> {
+        let place = self.places.remove(&chunk)?;
+        let container = self.containers.get_mut(&place.container)?;
+        container.live_bytes -= place.entry(chunk).footprint();
+        container.deleted.insert(place.slot);
+        Some(place.container)
+    }
+
+    pub(super) fn totals(&self) -> Totals {
+        Totals {
+            containers: self.containers.len() as u64,
+            copies: self.places.len() as u64,
+            bytes: self.containers().map(|container| container.length).sum(),
+            waste_bytes: self.containers().map(Container::waste).sum(),
+            compacted_bytes: self.compacted_bytes,
+        }
+    }
+
+    pub(super) fn cached_file(&mut self, number: u32) -> io::Result<Option<Arc<dyn DiskFile>>> {
+        if self.closed {
+            return Err(io::Error::other("the disk is out of service"));
+        }
+        let Some(file) = self.take_file(number) else { return Ok(None) };
+        self.files.push_front((number, Arc::clone(&file)));
+        Ok(Some(file))
+    }
+
+    pub(super) fn cache_file(&mut self, number: u32, file: &Arc<dyn DiskFile>) {
+        // A descriptor of a removed container would keep its space allocated.
+        if let Some(container) = self.containers.get_mut(&number).filter(|_| !self.closed) {
+            container.opened.retain(|file| file.strong_count() > 0);
+            container.opened.push(Arc::downgrade(file));
+            self.take_file(number);
+            self.files.push_front((number, Arc::clone(file)));
+            self.files.truncate(OPEN_FILES_MAX);
+        }
+    }
+
+    pub(super) fn close(&mut self) {
+        self.closed = true;
+        self.files.clear();
+    }
+}

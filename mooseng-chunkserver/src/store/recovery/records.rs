@@ -1,0 +1,43 @@
+//! Adds a disk's packed copies to the result of its scan, and resolves copies that are both a record and files.
+//!
+//! Both exist after a crash during an unpacking or a fetch, or if a power cut has undone the deletion of the files. The
+//! higher version wins. With the same version the files win, because only they can have changed.
+
+use std::io;
+
+use mooseng_types::{ChunkVersion, ReplicaId};
+
+use super::scan::ScannedCopy;
+use crate::store::disk::ChunkDisk;
+use crate::store::sidecar::HeaderFlags;
+
+/// Returns the version of a copy's record, if it has one.
+pub(super) fn packed_version(disk: &ChunkDisk, replica: ReplicaId) -> Option<ChunkVersion> {
+    let packs = disk.packs.get().filter(|_| replica.is_full_copy())?;
+    Some(packs.get(replica.chunk())?.version)
+}
+
+/// Removes the loser of each pair from the disk and from `found`, and adds the remaining records.
+pub(super) fn add_records(disk: &ChunkDisk, found: &mut Vec<ScannedCopy>) -> io::Result<()> {
+    let Some(packs) = disk.packs.get() else { return Ok(()) };
+    let mut outdated = Vec::new();
+    found.retain(|files| match packed_version(disk, files.replica) {
+        Some(version) if version > files.flags.version => {
+            disk.move_duplicate_aside(files.replica);
+            false
+        }
+        Some(_) => {
+            outdated.push(files.replica.chunk());
+            true
+        }
+        None => true,
+    });
+    packs.delete(&outdated)?;
+    found.extend(packs.list().into_iter().map(|record| ScannedCopy {
+        replica: ReplicaId::full_copy(record.chunk),
+        flags: HeaderFlags { version: record.version, interrupted: false, in_doubt: false },
+        dirty: false,
+        packed: true,
+    }));
+    Ok(())
+}
