@@ -184,6 +184,8 @@ impl Fault {
             CallError::Transport(_) => (None, ChunkCause::Unreachable),
             CallError::Refused(FsError::NoSpace) => (None, ChunkCause::Full),
             CallError::Refused(_) | CallError::Rejected { .. } => (None, ChunkCause::TokenInvalid),
+            // No server is at fault, so none leaves the chain. The writer turns to the masters.
+            CallError::Denied { .. } => (None, ChunkCause::TokenInvalid),
             _ => (None, ChunkCause::Busy),
         };
         Self { server, cause }

@@ -1,5 +1,6 @@
 //! Settings for a mount or a program that uses the library.
 
+mod certificate;
 mod flags;
 mod options;
 
@@ -141,7 +142,7 @@ impl Default for ClientConfig {
 }
 
 /// The minimum write buffer: a few full pieces, so that one writer cannot block itself.
-const WRITE_BUFFER_MIN: usize = 4 << 20;
+pub(crate) const WRITE_BUFFER_MIN: usize = 4 << 20;
 /// The masters do not wait much longer than this for an unresponsive client.
 const DELAY_MAX_MS: u64 = 500;
 /// Each thread of fuser reserves 16 MiB of address space.

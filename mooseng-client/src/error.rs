@@ -81,6 +81,12 @@ pub enum ClientError {
         /// A human-readable reason.
         message: String,
     },
+    /// The masters refuse the client's certificate or key. Unwritten data is kept until they accept it again.
+    #[error("{reason}")]
+    Denied {
+        /// The cause, and what to do.
+        reason: String,
+    },
     /// The client has been closed.
     #[error("the client has been closed")]
     Closed,
@@ -91,6 +97,7 @@ pub enum ClientError {
 
 const EINTR: i32 = 4;
 const EIO: i32 = 5;
+const EACCES: i32 = 13;
 
 impl ClientError {
     /// The `errno` that a program sees (Linux numbers).
@@ -100,6 +107,7 @@ impl ClientError {
             Self::Refused(error) | Self::Lost(Loss::Refused(error)) => error.errno(),
             Self::Lost(Loss::Unwritable(ChunkCause::Full)) => FsError::NoSpace.errno(),
             Self::Interrupted => EINTR,
+            Self::Denied { .. } => EACCES,
             Self::Lost(_)
             | Self::Unreadable(_)
             | Self::GaveUp { .. }

@@ -18,6 +18,7 @@
 //! simulator runs the same code.
 
 mod action;
+mod attrs;
 mod content;
 pub(crate) mod erasure;
 mod event;
@@ -62,6 +63,8 @@ use self::write::lease::WriteLease;
 pub use self::write::lease::{GrantParams, Prepare};
 use self::write::losses::Losses;
 pub use self::write::losses::{ErrorCursor, KeptLosses, Syscall};
+use self::write::overwrite::Overwrites;
+pub use self::write::packed::{PackedJob, SmallKind, SmallOutcome};
 pub use self::write::punch::{PauseWrites, Punch};
 pub use self::write::release::LeaseRelease;
 use self::write::steps::Progress;
@@ -134,7 +137,7 @@ pub struct File {
     losses: Losses,
     /// A content change (commit, inline write or resize) is in flight to the masters. Only one runs at a time.
     changing: bool,
-    /// The change is an inline write, which the masters refuse while any client has a lease on chunk 0.
+    /// The change is an inline or packed write, which the masters refuse while any client has a lease on chunk 0.
     writing_inline: bool,
     /// A resize is in progress; no new work starts.
     resizing: bool,
@@ -153,6 +156,11 @@ pub struct File {
     streams: bool,
     /// The first content of a small file is written only if no other client has written before.
     is_guarded: bool,
+    /// See [`File::gather_writes`].
+    gathers: bool,
+    overwrites: Overwrites,
+    /// No commit of a packed chunk has failed.
+    may_pack: bool,
     /// Whether something has changed that other operations may wait for.
     wakeup: bool,
 }
@@ -189,6 +197,9 @@ impl File {
             dirty_since: BTreeMap::new(),
             streams: true,
             is_guarded: false,
+            gathers: false,
+            overwrites: Overwrites::default(),
+            may_pack: true,
             wakeup: false,
         }
     }

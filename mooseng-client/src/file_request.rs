@@ -19,6 +19,8 @@ pub(crate) const REPLY: u8 = 0;
 pub(crate) const ERROR: u8 = 1;
 /// The value if the masters do not take the request from a client.
 pub(crate) const FORBIDDEN: u8 = 2;
+/// The value if the mount's export does not allow the request.
+pub(crate) const CONFINED: u8 = 3;
 
 /// A request about a file, directory or other object on a mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -57,6 +59,9 @@ pub enum FileRequestError {
     /// The masters are from an earlier release, which takes the request only from an administrator.
     #[error("the masters are too old to take this command from a mount")]
     MastersTooOld,
+    /// The mount's export does not allow it.
+    #[error("the export of this mount does not allow this")]
+    Confined,
     /// The masters refused the request.
     #[error("{0}")]
     Refused(String),
@@ -86,6 +91,7 @@ impl FileRequest {
                 Err(FileRequestError::Refused(String::from_utf8_lossy(text).into_owned()))
             }
             Some((&FORBIDDEN, _)) => Err(FileRequestError::MastersTooOld),
+            Some((&CONFINED, _)) => Err(FileRequestError::Confined),
             _ => Err(FileRequestError::Unsupported),
         }
     }

@@ -4,7 +4,7 @@
 //! least once per [`POLL_INTERVAL`]. Background threads run without a token and are never interrupted, except in steps
 //! that they bound with [`within`].
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 thread_local! {
     static CURRENT: RefCell<Option<Interrupt>> = const { RefCell::new(None) };
+    static IS_MASKED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// The cancellation token of one call.
@@ -46,7 +47,15 @@ pub(crate) fn current() -> Interrupt {
 
 /// Runs a step that must not stop halfway.
 pub(crate) fn masked<T>(step: impl FnOnce() -> T) -> T {
-    with_token(None, step)
+    let outer = IS_MASKED.replace(true);
+    let result = with_token(None, step);
+    IS_MASKED.set(outer);
+    result
+}
+
+/// Whether this thread is within [`masked`].
+pub(crate) fn is_masked() -> bool {
+    IS_MASKED.get()
 }
 
 /// Fails if the call that this thread is running has been interrupted.
@@ -56,6 +65,12 @@ pub(crate) fn check() -> Result<()> {
     };
     let is_raised = CURRENT.with_borrow(|token| token.as_ref().is_some_and(is_raised));
     if is_raised { Err(ClientError::Interrupted) } else { Ok(()) }
+}
+
+/// Whether the timeout of [`within`] has passed. Unlike a signal, it also ends the wait for a reply that may yet come.
+pub(crate) fn is_overdue() -> bool {
+    let deadline = CURRENT.with_borrow(|token| token.as_ref().and_then(|Interrupt(_, deadline)| *deadline));
+    deadline.is_some_and(|deadline| Instant::now() >= deadline)
 }
 
 fn with_token<T>(token: Option<Interrupt>, call: impl FnOnce() -> T) -> T {

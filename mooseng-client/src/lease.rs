@@ -23,5 +23,6 @@ mod write_recalls;
 
 pub(crate) use self::acks::AckQueue;
 pub use self::open_files::{Closed, OpenFiles, OpenList};
+pub use self::rights::DelegationId;
 pub(crate) use self::rights::{Buffered, InodeLease};
 pub use self::write_recalls::Recalls;

@@ -1,11 +1,12 @@
 //! The MooseNG client: a file system library, and its FUSE mount.
 //!
-//! [`Client`] is the file system without FUSE: tests and gateways use it as the mount does. Each layer imports only
+//! [`Client`] is the file system without FUSE: tests and gateways use it as the mount does. It serves one cell;
+//! [`Namespace`] serves all cells of a cluster and crosses the junctions between them. Each layer imports only
 //! from those above it in this table. The pure modules have no I/O, threads or clocks; the simulator drives them too.
 //!
 //! | module | content |
 //! |---|---|
-//! | `types`, [`chunk`], `file_request` | shared types |
+//! | `types`, [`chunk`], [`cell_map`], `file_request` | shared types |
 //! | [`rpc`] | pure: the leader hint, retries, request numbers and server liveness |
 //! | [`lease`] | pure: the rights on an inode, recalls and open files |
 //! | [`cache`] | pure: cached attributes, entries and listings, and kernel leases |
@@ -14,9 +15,11 @@
 //! | [`locks`] | pure: advisory locks, their delegations and their waiters |
 //! | `runtime` | connections, threads and queues |
 //! | `fs` | [`Client`] and its operations |
+//! | `namespace` | [`Namespace`]: one client per cell, and the cell map |
 //! | `fuse`, `mount` | the kernel interface and the mount daemon |
 
 pub mod cache;
+pub mod cell_map;
 pub mod chunk;
 mod compat;
 mod config;
@@ -29,6 +32,7 @@ mod interrupt;
 pub mod lease;
 pub mod locks;
 mod mount;
+mod namespace;
 pub mod rpc;
 mod runtime;
 mod types;
@@ -48,6 +52,7 @@ pub use fs::inode::OpenFile;
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 #[doc(hidden)]
 pub use mount::{MOUNTED, UnmountMode, command, mount_source, unmount_unsynced};
+pub use namespace::Namespace;
 pub use runtime::messages;
 pub use types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 

@@ -36,9 +36,8 @@ use self::source::Source;
 use self::stop::{Event, Mount};
 use crate::config::{ClientConfig, ClientOptions, MountFlag};
 use crate::error::ClientError;
-use crate::fs::Client;
-use crate::fuse::{Adapter, FuseFs, Root, pages};
-use crate::runtime::kernel_leases::KernelLeases;
+use crate::fuse::{Adapter, Root, Router};
+use crate::namespace::Namespace;
 
 /// The pause between two attempts to reach the leader.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
@@ -79,7 +78,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     daemon::start_logging(settings.client.config.json_logs);
     daemon::raise_open_files();
     let detach = settings.detach;
-    match serve(settings, &key) {
+    match serve(settings, key.as_ref()) {
         Ok(()) => ExitCode::SUCCESS,
         // `mooseng mount` has an exit code for it.
         Err(error) if detach && error.is::<NoLeader>() => report_error(&error, 3),
@@ -93,16 +92,17 @@ fn report_error(error: &anyhow::Error, code: u8) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn configure(args: &Args) -> anyhow::Result<(Settings, PrincipalKey)> {
+fn configure(args: &Args) -> anyhow::Result<(Settings, Option<PrincipalKey>)> {
     let settings = args.settings()?;
-    let key = settings.client.config.read_key()?;
+    let key = settings.client.read_optional_key()?;
+    settings.client.open_certificate(key.is_some())?;
     if args.check_config {
         settings.client.check_files()?;
     }
     Ok((settings, key))
 }
 
-fn serve(settings: Settings, key: &PrincipalKey) -> anyhow::Result<()> {
+fn serve(settings: Settings, key: Option<&PrincipalKey>) -> anyhow::Result<()> {
     let Settings { client: mut options, source, log_file, mount_timeout, stop_timeout, detach } = settings;
     let config = &mut options.config;
     config.mount_point = point::check(&config.mount_point)?;
@@ -114,22 +114,22 @@ fn serve(settings: Settings, key: &PrincipalKey) -> anyhow::Result<()> {
     let start_endpoint = || Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);
     // The endpoint logs its address, so it waits until a log file is in use.
     let endpoint = log.is_none().then(start_endpoint);
-    let client = connect(&options, key, mount_timeout)?;
+    let namespace = connect(&options, key, mount_timeout)?;
     let (events, received) = sync_channel(stop::EVENTS_MAX);
     let threads = Threads::default();
-    let started = source.resolve(&client).and_then(|root| {
+    let started = source.resolve(&namespace).and_then(|root| {
         let signals = watch_signals(&threads, events.clone())?;
-        Ok((signals, start_session(&client, (&source, Root(root)), &threads, events.clone())?))
+        Ok((signals, start_session(&namespace, (&source, Root(root)), &threads, events.clone())?))
     });
-    let (signals, mount) = started.inspect_err(|_| drop(client.close()))?;
+    let (signals, mount) = started.inspect_err(|_| drop(namespace.close()))?;
     let detached = if detach { background::detach() } else { Ok(()) };
     if let Err(error) = log.as_ref().map_or(Ok(()), background::redirect_log).and(detached) {
         tracing::error!(%error, "failed to go to the background; unmounting");
         drop(events.try_send(Event::Signal));
     }
     let endpoint = endpoint.unwrap_or_else(start_endpoint);
-    endpoint.attach(Arc::new(Monitor { client: Arc::clone(&client), calls: Arc::clone(&mount.calls) }));
-    let config = client.config();
+    endpoint.attach(Arc::new(Monitor { namespace: Arc::clone(&namespace), calls: Arc::clone(&mount.calls) }));
+    let config = namespace.config();
     tracing::info!(source = source.name(&config.masters), mount_point = %config.mount_point.display(), "mounted");
     daemon::notify("READY=1");
     let outcome = mount.wait_and_stop(&threads, (events, &received), stop_timeout);
@@ -138,12 +138,17 @@ fn serve(settings: Settings, key: &PrincipalKey) -> anyhow::Result<()> {
 }
 
 /// Connects, and tries again until `timeout` while there is no leader.
-fn connect(options: &ClientOptions, key: &PrincipalKey, timeout: Duration) -> anyhow::Result<Arc<Client>> {
+fn connect(
+    options: &ClientOptions,
+    key: Option<&PrincipalKey>,
+    timeout: Duration,
+) -> anyhow::Result<Arc<Namespace>> {
     let clock = SystemClock::default();
     let deadline = clock.monotonic().saturating_add(timeout);
     loop {
-        let error = match Client::connect_with_options(options.clone(), key.clone()) {
-            Ok(client) => return Ok(client),
+        let error = match Namespace::connect_as(options.clone(), key.cloned()) {
+            Ok(namespace) => return Ok(namespace),
+            Err(error @ ClientError::Denied { .. }) => return Err(error.into()),
             Err(error) => error,
         };
         let masters = options.config.masters.join(", ");
@@ -182,55 +187,40 @@ fn watch_signals(
 }
 
 fn start_session(
-    client: &Arc<Client>,
+    namespace: &Arc<Namespace>,
     (source, mounted): (&Source, Root),
     threads: &Threads,
     events: SyncSender<Event>,
 ) -> anyhow::Result<Mount> {
-    let config = client.config();
+    let config = namespace.config();
     let mount_point = &config.mount_point;
     let root = rustix::process::geteuid().is_root();
     let mut options = fuser::Config::default();
-    options.mount_options = mount_options(config);
+    let router = Router::new(Arc::clone(namespace), mounted);
+    let is_read_only = config.read_only || namespace.export().is_some_and(|export| export.read_only);
+    options.mount_options = mount_options(config, is_read_only, router.kernel_checks);
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     options.mount_options.extend(name_options(source.name(&config.masters), &release));
     options.acl = if root || config.allow_other { SessionACL::All } else { SessionACL::Owner };
     // The additional thread keeps reading while all others wait for servers.
     options.n_threads = Some(config.threads + 1);
     options.clone_fd = true;
-    client.report_extra_attributes();
-    let fs = FuseFs::new(Arc::clone(client), mounted);
-    let (kernel, dispatcher, calls, unreported) = (fs.kernel(), fs.dispatcher(), fs.calls(), fs.unreported());
-    let (lock_users, for_locks) = (fs.lock_users(), Arc::clone(&kernel));
-    threads.spawn("revocations", client.start_locks(Box::new(move |inode| for_locks.is_deferred(inode))))?;
-    let mut session = Session::new(Adapter::new(fs), mount_point, &options)
+    let (calls, unreported) = (router.calls(), router.unreported());
+    let mut session = Session::new(Adapter::new(Arc::clone(&router)), mount_point, &options)
         .map_err(|error| point::explain(mount_point, &error, config.allow_other && !root))?;
-    kernel.connect(session.as_fd())?;
-    client
-        .meta_cache
-        .attach_kernel(KernelLeases::start(Arc::clone(&kernel) as _, Arc::clone(&client.stale_pages))?);
-    let for_names = Arc::clone(client);
-    threads.spawn("inval-names", move || for_names.meta_cache.run_kernel_invalidator())?;
-    dispatcher.connect(session.as_fd())?;
-    client.stale_pages.listen();
-    let (for_pages, reads) = (Arc::clone(client), Arc::clone(&calls));
-    threads.spawn("inval-pages", move || {
-        pages::run_invalidator(&for_pages.stale_pages, &kernel, &reads, &for_pages.clock)
-    })?;
-    let monitored = Arc::clone(&calls);
-    threads.spawn("fuse-monitor", move || monitored.monitor(|| lock_users.tick()))?;
+    router.connect(session.as_fd())?;
+    let monitored = Arc::clone(&router);
+    threads.spawn("fuse-monitor", move || monitored.monitor())?;
     let unmounter = Mutex::new(session.unmount_callable());
     let entry = table::at(mount_point);
     entry.iter().for_each(|entry| point::raise_read_ahead(&entry.device));
-    let ended = Arc::clone(client);
     threads.spawn("fuse", move || {
         let outcome = session.run();
-        ended.stale_pages.stop();
-        ended.meta_cache.close();
+        router.stop();
         // The receiver may be gone after a stop signal.
         drop(events.send(Event::Unmounted(outcome)));
     })?;
-    Ok(Mount { client: Arc::clone(client), calls, unreported, unmounter, entry })
+    Ok(Mount { namespace: Arc::clone(namespace), calls, unreported, unmounter, entry })
 }
 
 /// Returns the options that set the source and the type in the mount table.
@@ -244,9 +234,9 @@ fn name_options(source: String, kernel_release: &str) -> Vec<MountOption> {
     vec![MountOption::FSName(source), MountOption::CUSTOM("subtype=mooseng".into())]
 }
 
-fn mount_options(config: &ClientConfig) -> Vec<MountOption> {
-    let mut options = vec![MountOption::DefaultPermissions];
-    if config.read_only {
+fn mount_options(config: &ClientConfig, is_read_only: bool, kernel_checks: bool) -> Vec<MountOption> {
+    let mut options = Vec::from_iter(kernel_checks.then_some(MountOption::DefaultPermissions));
+    if is_read_only {
         options.push(MountOption::RO);
     }
     let flag = |flag: &MountFlag| match flag {
@@ -267,7 +257,10 @@ mod tests {
 
     #[test]
     fn dev_and_suid_are_opt_in() {
-        let options = |text: &str| mount_options(&ClientConfig::parse(text).unwrap());
+        let options = |text: &str| {
+            let config = ClientConfig::parse(text).unwrap();
+            mount_options(&config, config.read_only, true)
+        };
         let usual = options("");
         assert!(usual.contains(&MountOption::NoAtime) && !usual.contains(&MountOption::RO));
         assert!(!usual.contains(&MountOption::Dev) && !usual.contains(&MountOption::Suid));

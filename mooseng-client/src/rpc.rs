@@ -11,6 +11,7 @@ mod timers;
 
 pub use self::backoff::Backoff;
 pub use self::ids::RequestIds;
+pub(crate) use self::leader::MASTERS_MAX;
 pub use self::leader::{LeaderHint, LeaderView};
 pub use self::retry::{Kind, Next, Retry};
 pub(crate) use self::router::LogPosition;

@@ -3,24 +3,32 @@
 
 mod ack;
 pub(crate) mod budget;
+pub(crate) mod cell_link;
 pub(crate) mod chunkserver;
+pub(crate) mod credentials;
 pub(crate) mod data_cache;
+pub(crate) mod deferred_commits;
 pub(crate) mod dirty_files;
+pub(crate) mod export;
 pub(crate) mod flusher;
 pub(crate) mod heap;
 pub(crate) mod incidents;
 pub(crate) mod kernel_leases;
+mod lockout;
 pub(crate) mod master;
 pub mod messages;
 pub(crate) mod meta_cache;
 pub(crate) mod metrics;
 pub(crate) mod op_queue;
 pub(crate) mod recall;
+pub(crate) mod reservations;
 pub(crate) mod revocations;
+pub(crate) mod small_file;
 pub(crate) mod stale_pages;
 pub(crate) mod timers;
 pub(crate) mod wire;
 pub(crate) mod workers;
+pub(crate) mod write_gate;
 pub(crate) mod write_recalls;
 
 pub(crate) use self::ack::{Ack, AckChannel};

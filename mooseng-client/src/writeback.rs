@@ -4,11 +4,15 @@
 
 pub(crate) mod access_times;
 pub(crate) mod deferred_attrs;
+mod deferred_commits;
 mod dirty_files;
 mod op;
 mod op_queue;
 mod rejections;
+pub mod reservations;
 
+pub use self::deferred_commits::DeferredCommits;
 pub use self::dirty_files::DirtyFiles;
 pub use self::op::{DelegatedOp, EntryName, OpKind, OpResult, RejectedOp};
-pub use self::op_queue::OpQueue;
+pub(crate) use self::op_queue::CONTENT_WAIT;
+pub use self::op_queue::{Entry, Goal, Needs, OpQueue, Step};

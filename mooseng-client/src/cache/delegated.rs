@@ -45,6 +45,12 @@ impl OpTime {
     }
 }
 
+/// Whether a directory is a junction or about to become one, and so accepts no entries. Other pinned directories are
+/// never empty.
+fn is_junction(attr: &Attr) -> bool {
+    attr.flags().has(InodeFlags::JUNCTION) || (attr.flags().has(InodeFlags::PINNED) && attr.size == 0)
+}
+
 impl MetaCache {
     /// Returns the attributes of a directory whose entries this client may buffer.
     fn delegated_dir(&self, directory: InodeId, when: OpTime) -> Option<Attr> {
@@ -64,7 +70,7 @@ impl MetaCache {
             object.attr.filter(|cached| cached.until == Until::LEASE && self.are_leased(when.asked.at))?;
         let is_behind = cached.value.ctime.raw().saturating_sub(when.wall.raw()) > BEHIND_MAX_NS;
         // The masters decide what an immutable or append-only object permits.
-        let is_restricted = cached.value.flags().has(InodeFlags::RESTRICTIONS);
+        let is_restricted = cached.value.flags().has(InodeFlags::RESTRICTIONS) || is_junction(&cached.value);
         (cached.value.nlink > 0 && !is_behind && !is_restricted).then_some(cached.value)
     }
 
@@ -95,6 +101,7 @@ impl MetaCache {
             && !self.changes.is_since(reply.attr.inode, requested_at, now)
             && let Some(object) = self.objects.get_mut(&reply.attr.inode)
         {
+            object.lease.begin_delegation(stamp, now);
             object.lease.grant_buffer(Buffered::on_request(reply.attr.kind), requested_at.at);
         }
     }
@@ -109,7 +116,7 @@ impl MetaCache {
         let LookupResult::Found(known) = self.lookup(place.0, place.1.as_bytes(), now) else { return None };
         let CachedAttr { attr, .. } = known;
         let is_right = known.is_leased()
-            && !attr.flags().has(InodeFlags::RESTRICTIONS)
+            && !attr.flags().has(InodeFlags::RESTRICTIONS | InodeFlags::PINNED)
             && (attr.kind == FileKind::Directory) == is_directory
             && (is_directory || attr.nlink == 1);
         is_right.then_some(attr)
@@ -170,7 +177,8 @@ impl MetaCache {
             return None;
         }
         let timestamp = when.timestamp(&[parent_attr]);
-        let attr = new.attr(inode, (parent_attr.mode, parent_attr.gid), timestamp);
+        let attr =
+            new.attr(inode, (parent_attr.mode, parent_attr.gid), timestamp).with_class(parent_attr.class()?);
         let (attr, acls) = self.inherited(&parent_attr, (attr, umasked), when.asked.at)?;
         self.evict_if_full();
         self.put_local_name(parent_attr.with_entry(new.kind, timestamp), name, Target::To(inode), when.asked);

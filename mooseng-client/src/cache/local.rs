@@ -25,7 +25,9 @@ impl MetaCache {
         let leased = reply.leased && self.may_lease(begun);
         self.put(&AttrReply { leased, ..*reply }, after(stamp, now), stamp, now);
         if leased && reply.delegated {
-            self.object(reply.attr.inode).lease.grant_buffer(Buffered::Content, now);
+            let lease = &mut self.object(reply.attr.inode).lease;
+            lease.begin_delegation(stamp, now);
+            lease.grant_buffer(Buffered::Content, now);
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mooseng_types::InodeId;
 
 use super::{CacheEntry, CachedAttr, Listed, LookupResult, MetaCache, Until};
-use crate::lease::Buffered;
+use crate::lease::{Buffered, DelegationId};
 use crate::types::DirPage;
 
 impl MetaCache {
@@ -88,6 +88,12 @@ impl MetaCache {
     pub fn is_current(&self, known: &CachedAttr) -> bool {
         let cached = self.objects.get(&known.attr.inode).and_then(|object| object.attr);
         cached.is_some_and(|cached| cached.requested_at == known.asked)
+    }
+
+    /// Returns the delegation of a file under any right, and how much longer it lasts.
+    pub fn file_delegation(&mut self, inode: InodeId, now: Duration) -> Option<(DelegationId, Duration)> {
+        self.used = true;
+        self.objects.get(&inode).filter(|_| self.are_leased(now))?.lease.delegation(now)
     }
 
     /// Whether the file is delegated, so that other clients wait until this client has written back its data.

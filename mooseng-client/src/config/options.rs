@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::ops::RangeInclusive;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use mooseng_env::config::{self, ConfigError};
@@ -46,6 +46,13 @@ pub struct ClientOptions {
     pub birth_time: bool,
     /// Whether reads through a mount update access times, by the `relatime` rule of `mount(8)`.
     pub relatime: bool,
+    /// Whether to use a read-only mirror in `region`. Otherwise every junction leads to its primary.
+    pub mirrors: bool,
+    /// The file with the client's private key and certificate, which is renewed in place. Empty: a client that has the
+    /// client key gets a certificate at each start, and keeps it in memory.
+    pub certificate_file: PathBuf,
+    /// A PEM file with the CA certificates against which servers are verified; empty for those that the masters name.
+    pub ca_file: PathBuf,
 }
 
 impl From<ClientConfig> for ClientOptions {
@@ -59,6 +66,9 @@ impl From<ClientConfig> for ClientOptions {
             acl: true,
             birth_time: true,
             relatime: false,
+            mirrors: true,
+            certificate_file: PathBuf::new(),
+            ca_file: PathBuf::new(),
             metrics_listen: Daemon::Mount.default_listen().into(),
         }
     }
@@ -114,7 +124,6 @@ impl ClientOptions {
 
     /// Checks the settings against this machine, for `--check-config`.
     pub(crate) fn check_files(&self) -> Result<(), ConfigError> {
-        self.config.read_key()?;
         config::warn_of_unknown_hosts("masters", &self.config.masters);
         config::check_directory("mount_point", &self.config.mount_point)
     }
@@ -212,6 +221,11 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                         OptionKey::Acl => self.options.acl = self.map.next_value()?,
                         OptionKey::BirthTime => self.options.birth_time = self.map.next_value()?,
                         OptionKey::Relatime => self.options.relatime = self.map.next_value()?,
+                        OptionKey::Mirrors => self.options.mirrors = self.map.next_value()?,
+                        OptionKey::CertificateFile => {
+                            self.options.certificate_file = self.map.next_value()?
+                        }
+                        OptionKey::CaFile => self.options.ca_file = self.map.next_value()?,
                         OptionKey::Flags => *self.flags = Some(self.map.next_value()?),
                         OptionKey::Region => self.options.region = self.map.next_value()?,
                         OptionKey::Consistency => {
@@ -246,14 +260,20 @@ const OPTION_KEYS: &[(&str, OptionKey)] = &[
     ("acl", OptionKey::Acl),
     ("birth_time", OptionKey::BirthTime),
     ("relatime", OptionKey::Relatime),
+    ("mirrors", OptionKey::Mirrors),
+    ("certificate_file", OptionKey::CertificateFile),
+    ("ca_file", OptionKey::CaFile),
     ("options", OptionKey::Flags),
 ];
 
 #[derive(Clone, Copy)]
 enum OptionKey {
     Flags,
+    CertificateFile,
+    CaFile,
     BirthTime,
     Relatime,
+    Mirrors,
     Acl,
     DirtyExpire,
     Region,

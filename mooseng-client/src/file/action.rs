@@ -62,11 +62,15 @@ pub struct WriteJob {
     pub grant: Arc<Grant>,
     /// The bytes.
     pub piece: Piece,
+    /// Further pieces of the chunk for the same request, ascending. Only after
+    /// [`File::gather_writes`](super::File::gather_writes).
+    pub more: Vec<Piece>,
     /// Data acknowledged under an earlier version is not yet synced.
     pub continues: bool,
     /// A write was acknowledged under the lease, so every copy either exists or has been lost.
     pub exists: bool,
-    /// Sync the chain after the write. Set only across regions ([`File::set_timers`](super::File::set_timers)).
+    /// Sync the chain after the write. Set only across regions ([`File::set_timers`](super::File::set_timers)), or after
+    /// [`File::gather_writes`](super::File::gather_writes).
     pub sync: bool,
     /// The number of changes that were confirmed under the lease when the write began.
     pub(crate) follows: u64,
@@ -78,6 +82,17 @@ impl WriteJob {
     #[must_use]
     pub fn offset_in_chunk(&self) -> u64 {
         self.piece.offset - self.lease.index.start()
+    }
+
+    /// Returns all pieces of the request.
+    pub fn pieces(&self) -> impl Iterator<Item = &Piece> {
+        std::iter::once(&self.piece).chain(&self.more)
+    }
+
+    /// Returns the offset in the chunk and the data of each piece.
+    #[must_use]
+    pub fn extents(&self) -> Vec<(u64, &[u8])> {
+        self.pieces().map(|piece| (piece.offset - self.lease.index.start(), &piece.data[..])).collect()
     }
 
     /// Whether the piece is zeros that the copies need not store. Writing them like any data is correct too.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mooseng_types::{Attr, ByteRanges, ChunkCause, FsError};
 
-use super::content::{Layout, Pages};
+use super::content::Layout;
 use super::write::buffer::Piece;
 use super::write::lease::{GrantEffect, Verdict};
 use super::{CommitJob, Event, File, InlineJob, LeaseKey, LocateJob, ReleaseJob, SyncJob, WriteJob};
@@ -96,10 +96,14 @@ impl File {
     /// Handles the reply to a local change. Attributes received meanwhile that are still newer come from another
     /// client.
     pub(super) fn changed(&mut self, outcome: Result<(), ClientError>) -> Result<(), ClientError> {
+        self.apply_deferred_reply();
+        outcome
+    }
+
+    pub(super) fn apply_deferred_reply(&mut self) {
         if let Some((attr, request_stamp, reply_stamp)) = self.deferred_reply.take() {
             self.take_attr(attr, request_stamp, reply_stamp, false);
         }
-        outcome
     }
 
     fn granted(
@@ -146,12 +150,15 @@ impl File {
         lease.not_granted(now);
         let is_transient = matches!(
             error,
-            ClientError::GaveUp { .. } | ClientError::Interrupted | ClientError::Refused(FsError::LeaseHeld)
+            ClientError::GaveUp { .. }
+                | ClientError::Denied { .. }
+                | ClientError::Interrupted
+                | ClientError::Refused(FsError::LeaseHeld)
         );
         if is_transient && lease.failures.lasts(now) < time_limit {
             return Ok(());
         }
-        let at_stake = lease.is_uncommitted() || lease.is_unsynced();
+        let at_stake = lease.is_at_risk();
         // Keep the lease for retries only if data is at risk.
         if !at_stake && lease.users == 0 {
             self.leases.remove(&key.index);
@@ -160,9 +167,7 @@ impl File {
             ClientError::Refused(FsError::NoSpace) => Loss::Unwritable(ChunkCause::Full),
             other => loss_of(other),
         };
-        // Another client has made the file immutable or append-only since the data was accepted.
-        let is_forbidden = error.is(FsError::NotPermitted);
-        if is_forbidden {
+        if matches!(error, ClientError::Refused(refusal) if self.is_withdrawn(*refusal)) {
             self.fence.rescue(self.buffer.overlay(key.index.start(), mooseng_types::CHUNK_SIZE));
         }
         if self.buffer.discard_chunk(key.index, false) {
@@ -179,24 +184,34 @@ impl File {
     fn wrote(&mut self, job: &WriteJob, result: Result<(), Fault>, now: Duration) {
         let granted = &job.grant.chunk;
         let Some(lease) = self.lease_used(job.lease) else {
-            return self.buffer.put_back(&job.piece);
+            return self.put_back(job);
         };
         match result {
             Ok(()) if lease.is_newest(granted.identity()) && !lease.may_be_recreated() => {
                 self.acknowledged(job, job.piece.data.len());
-                self.buffer.finish(&job.piece);
+                self.acknowledged_more(job);
+                job.pieces().for_each(|piece| self.buffer.finish(piece));
             }
             // The lease is being or has been replaced, so it is uncertain which copies have the piece.
-            Ok(()) => self.buffer.put_back(&job.piece),
+            Ok(()) => self.put_back(job),
             Err(fault) => match lease.failed(&job.grant, fault, now) {
-                Verdict::Again => self.buffer.put_back(&job.piece),
-                Verdict::Full => self.lose_piece(&job.piece, Loss::Unwritable(fault.cause)),
+                Verdict::Again => self.put_back(job),
+                Verdict::Full => self.lose_pieces(job, fault.cause),
                 Verdict::NoWritableCopy => {
-                    self.lose_piece(&job.piece, Loss::Unwritable(fault.cause));
+                    self.lose_pieces(job, fault.cause);
                     self.lose_all(job.lease, fault.cause);
                 }
             },
         }
+    }
+
+    fn put_back(&mut self, job: &WriteJob) {
+        job.pieces().for_each(|piece| self.buffer.put_back(piece));
+    }
+
+    fn lose_pieces(&mut self, job: &WriteJob, cause: ChunkCause) {
+        job.more.iter().for_each(|piece| self.buffer.finish(piece));
+        self.lose_piece(&job.piece, Loss::Unwritable(cause));
     }
 
     /// Records that every copy has `bytes` bytes at the job's offset.
@@ -279,7 +294,7 @@ impl File {
                 Ok(())
             }
             Err(error) if job.append.is_some() => Err(error),
-            Err(ClientError::Refused(refusal @ (FsError::Stale | FsError::NotPermitted))) => {
+            Err(ClientError::Refused(refusal)) if refusal == FsError::Stale || self.is_withdrawn(refusal) => {
                 self.fence.rescue([job.piece.clone()]);
                 let loss = if refusal == FsError::Stale { Loss::Conflict } else { Loss::Refused(refusal) };
                 self.lose_piece(&job.piece, loss);
@@ -303,10 +318,11 @@ impl File {
             Ok(attr) => {
                 for ((key, confirmed), chunk) in job.leases.iter().zip(&job.commit.chunks) {
                     if let Some(lease) = self.lease(*key) {
-                        lease.committed(*confirmed);
-                        lease.blocks.committed(attr.size.saturating_sub(key.index.start()));
+                        let length = attr.size.saturating_sub(key.index.start());
+                        lease.committed(*confirmed, (chunk.chunk, chunk.version), length);
                         lease.patch.iter_mut().for_each(|patch| patch.commit(&chunk.written));
                     }
+                    self.overwrites.committed();
                     // Drop the old location, which would be used again after the lease ends.
                     self.content.invalidate_location(key.index);
                     if job.commit.release {
@@ -362,8 +378,11 @@ impl File {
     fn released(&mut self, job: &ReleaseJob, result: Result<(), ClientError>) -> Result<(), ClientError> {
         self.changing &= !job.held;
         match result {
-            // The file may have been removed meanwhile, and its leases with it.
-            Ok(()) | Err(ClientError::Refused(FsError::NotFound | FsError::Stale | FsError::LeaseLost)) => {
+            // The file may have been removed meanwhile, or its cell demoted, and its leases have then ended.
+            Ok(())
+            | Err(ClientError::Refused(
+                FsError::NotFound | FsError::Stale | FsError::LeaseLost | FsError::ReadOnly,
+            )) => {
                 job.leases.iter().for_each(|key| self.end_lease(*key));
                 Ok(())
             }
@@ -432,82 +451,5 @@ impl File {
             None => self.content.set_layout(Layout::Chunks),
         }
         Ok(())
-    }
-
-    /// Applies attributes requested at `request_stamp`, which may be older than the cached ones.
-    pub fn apply_attr(&mut self, attr: Attr, request_stamp: u64, reply_stamp: u64) {
-        self.take_attr(attr, request_stamp, reply_stamp, false);
-    }
-
-    /// Like `apply_attr`, with the content that an open or a locate returned.
-    pub fn apply_opened(&mut self, opened: Opened, request_stamp: u64, reply_stamp: u64) {
-        let counts = self.take_attr(opened.attr, request_stamp, reply_stamp, false);
-        if let Some(content) = opened.inline
-            && counts
-            && !self.changing
-            && self.is_clean()
-            && self.leases.is_empty()
-        {
-            self.content.set_inline(content);
-        }
-    }
-
-    pub(super) fn take_attr(
-        &mut self,
-        attr: Attr,
-        request_stamp: u64,
-        reply_stamp: u64,
-        is_local: bool,
-    ) -> bool {
-        let next = self.content.attr().map(|known| known.content_version.wrapping_add(1));
-        if self.changing && !is_local && next == Some(attr.content_version) {
-            if self.deferred_reply.is_none_or(|(deferred, ..)| deferred.ctime <= attr.ctime) {
-                self.deferred_reply = Some((attr, request_stamp, reply_stamp));
-                self.content.apply_permissions(&attr);
-            }
-            return false;
-        }
-        if !self.content.apply_attr(attr, request_stamp, reply_stamp, is_local) {
-            return false;
-        }
-        // Uncommitted writes extend the file. The previous size is ignored, because the file may have been truncated.
-        self.size = match self.is_clean() {
-            true => attr.size,
-            false => attr.size.max(self.buffer.end()).max(self.acked_end),
-        };
-        true
-    }
-
-    /// Returns the attributes that local programs see: the newest known ones plus uncommitted writes. `None` if none
-    /// are known.
-    #[must_use]
-    pub fn visible(&self) -> Option<Attr> {
-        let mut attr = self.content.attr()?;
-        if !self.is_clean() {
-            let size = attr.size.max(self.size);
-            attr = Attr { size, ..attr }.with_allocated(self.allocated_with_dirty(&attr, size));
-            if let Some(mtime) = self.mtime {
-                attr.mtime = mtime;
-                attr.ctime = attr.ctime.max(mtime);
-            }
-        }
-        Some(attr)
-    }
-
-    /// Records an open with fresh attributes and returns the state of the kernel's pages. `remembered` is their content
-    /// version from when the file was last cached here.
-    pub fn opened(&mut self, remembered: Option<u64>) -> Pages {
-        self.content.opened(remembered)
-    }
-
-    /// Returns the content version of the kernel's pages.
-    #[must_use]
-    pub fn pages(&self) -> Option<u64> {
-        self.content.pages()
-    }
-
-    /// Whether another client has changed the content since the last call, so that caches of it must be dropped.
-    pub fn take_foreign_change(&mut self) -> bool {
-        self.content.take_foreign()
     }
 }

@@ -154,6 +154,7 @@ impl File {
         ReadStep::Ready(plan)
     }
 
+    #[expect(clippy::result_large_err, reason = "the next step is no error, and a box would allocate")]
     fn spans(&mut self, extent: ChunkExtent, now: Duration) -> Result<Vec<Span>, Progress> {
         if let Some(source) = self.leased(extent.index, now)? {
             let Some(patch) = self.leases.get_mut(&extent.index).and_then(|lease| lease.patch.as_mut())
@@ -194,6 +195,7 @@ impl File {
 
     /// Returns the copies of a chunk that this client is writing. While its chain is being repaired, it is unknown
     /// which of them have the written data.
+    #[expect(clippy::result_large_err, reason = "the next step is no error, and a box would allocate")]
     fn leased(&mut self, index: ChunkIndex, now: Duration) -> Result<Option<Source>, Progress> {
         let Some(lease) = self.leases.get(&index) else { return Ok(None) };
         let written = lease.is_uncommitted() || lease.is_unsynced();

@@ -5,6 +5,8 @@ mod cluster;
 mod copy;
 mod encoded;
 mod faults;
+mod overwrite;
+mod packed;
 mod regions;
 mod release;
 mod sparse;

@@ -78,7 +78,7 @@ impl Client {
         value: &[u8],
         may_set_gid: impl FnOnce(u32) -> bool,
     ) -> Result<()> {
-        self.writable()?;
+        let _change = self.writable()?;
         let (acl, attr) = (Acl::parse(value)?, self.current_attr(inode)?);
         attr.flags().check_unrestricted()?;
         let access = acl.as_ref().filter(|_| kind == AclKind::Access);
@@ -102,7 +102,7 @@ impl Client {
 
     /// Replaces an object's immutable and append-only flags, after storing what has been written to it.
     pub(crate) fn set_flags(self: &Arc<Self>, inode: InodeId, flags: InodeFlags) -> Result<()> {
-        self.writable()?;
+        let _change = self.writable()?;
         if let Some(loaded) = self.loaded_inode(inode) {
             loaded.enter(self).attrs.publish();
             self.flush_and_commit(&loaded, true)?;
@@ -127,6 +127,9 @@ impl Client {
         node: (&NewNode, u16),
         open: Option<u64>,
     ) -> Result<Option<Attr>> {
+        if self.masters.cell().may_reserve(name) || !self.may_defer_changes() {
+            return Ok(None);
+        }
         let make = || self.masters.op_queue().make(parent, name, node, open);
         if let Some(created) = make() {
             return Ok(Some(created));

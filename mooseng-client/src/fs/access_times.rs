@@ -22,7 +22,10 @@ pub(crate) struct Relatime {
 impl Client {
     /// Handles a program's read of a file, a directory or a symbolic link. Returns whether its access time changed.
     pub(crate) fn record_read(&self, inode: InodeId) -> bool {
-        let Some(relatime) = &self.relatime else { return false };
+        let Some(relatime) = self.relatime.as_ref().filter(|_| self.is_primary() && !self.is_read_only())
+        else {
+            return false;
+        };
         let open = self.loaded_inode(inode).and_then(|loaded| loaded.enter(self).visible());
         // The read itself reports an object that is gone or unreachable.
         let attr = open.or_else(|| self.getattr_current(inode).ok().map(|(attr, _)| attr));
@@ -59,7 +62,7 @@ impl Client {
         }
     }
 
-    /// Sends the access times of all reads so far. A cluster below format version 16 cannot store them.
+    /// Sends the access times of all reads so far. A mirror, or a cluster below format version 16, cannot store them.
     pub(super) fn send_access_times(&self) -> Result<()> {
         let Some(relatime) = &self.relatime else { return Ok(()) };
         let mut from = InodeId::from_raw(0);
@@ -70,7 +73,13 @@ impl Client {
             let sent = self.masters.set_access_times(&batch);
             self.meta_cache.invalidate(batch.iter().map(|(inode, _)| *inode));
             match sent {
-                Err(error) if !error.is(FsError::NotSupported) => return Err(error),
+                Err(error)
+                    if ![FsError::NotSupported, FsError::ReadOnly, FsError::Stale]
+                        .iter()
+                        .any(|it| error.is(*it)) =>
+                {
+                    return Err(error);
+                }
                 _ => {}
             }
             for (inode, access) in batch {

@@ -11,7 +11,9 @@ use super::Client;
 use super::executor::WAIT_MAX;
 use super::inode::Inode;
 use crate::file::Truncate;
+use crate::runtime::master::MasterClient;
 use crate::types::XattrMode;
+use crate::writeback::Needs;
 use crate::{ClientError, Result};
 
 /// The extended attribute with the capabilities of a program.
@@ -31,6 +33,7 @@ impl Client {
 
     /// Returns an object's attributes, including this client's uncommitted writes.
     pub fn getattr(&self, inode: InodeId) -> Result<Attr> {
+        let inode = self.rooted(inode);
         self.fetch_attr(inode).map(|attr| self.exported(attr))
     }
 
@@ -45,6 +48,7 @@ impl Client {
     /// Like `getattr`, for callers that cache the result. Also returns how long it may be cached, if less than
     /// configured. The result is as current as the client's consistency level requires.
     pub fn getattr_cached(&self, inode: InodeId) -> Result<(Attr, Duration)> {
+        let inode = self.rooted(inode);
         let (attr, ttl) = self.follower_getattr(inode)?.map_or_else(|| self.getattr_current(inode), Ok)?;
         Ok((self.exported(attr), ttl))
     }
@@ -64,6 +68,7 @@ impl Client {
 
     /// Changes attributes. A size change first flushes and commits written data and releases the leases.
     pub fn setattr(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
+        let inode = self.rooted(inode);
         if change.atime.is_some() {
             self.cancel_read(inode);
         }
@@ -71,9 +76,9 @@ impl Client {
     }
 
     fn change_attributes(self: &Arc<Self>, inode: InodeId, change: SetAttr) -> Result<Attr> {
-        self.writable()?;
+        let _change = self.writable()?;
         if change.size.is_some() {
-            self.flush_closed(Some(inode));
+            self.flush_closed(Some(inode))?;
         }
         let Some(loaded) = self.loaded_inode(inode) else {
             let (attr, _) = self.set_attributes(inode, change)?;
@@ -123,9 +128,13 @@ impl Client {
     /// Whether a new file's attribute change is deferred to be sent with its content. If not, deferred changes are
     /// flushed first.
     fn waits_for_content(self: &Arc<Self>, loaded: &Arc<Inode>, change: SetAttr) -> Result<bool> {
+        let is_queued = self.dirty_files.is_ordered(loaded.id);
         let mut core = loaded.enter(self);
-        let may_wait = core.file.visible().is_some_and(|reply| core.attrs.may_defer(&change, &reply));
-        if may_wait && self.meta_cache.are_leased() {
+        let may_wait = core.file.visible().is_some_and(|reply| match is_queued {
+            true => core.attrs.may_defer_while_queued(&change, &reply),
+            false => core.attrs.may_defer(&change, &reply),
+        });
+        if may_wait && self.meta_cache.are_leased() && self.may_defer_changes() {
             let now = self.clock.wall();
             core.attrs.add(change, now);
             match change.mtime {
@@ -155,12 +164,13 @@ impl Client {
             let mut core = loaded.enter(self);
             while core.attrs.is_sending() {
                 crate::interrupt::check()?;
+                self.masters.op_queue().expedite(|queued| queued == loaded.id);
                 core.wait(WAIT_MAX);
             }
             let Some(change) = core.attrs.begin() else { return Ok(()) };
             change
         };
-        let sent = self.set_attributes(loaded.id, change);
+        let sent = MasterClient::passing(Needs::File(loaded.id), || self.set_attributes(loaded.id, change));
         let mut core = loaded.enter(self);
         // A refused change is not retried, because it would be refused again.
         core.attrs.end(!matches!(&sent, Err(error) if !matches!(error, ClientError::Refused(_))));
@@ -211,7 +221,7 @@ impl Client {
     /// Changes attributes locally if the object is delegated. Files in use are excluded, because their writes in flight
     /// could not be distinguished from another client's change.
     fn set_delegated_attributes(&self, inode: InodeId, change: SetAttr) -> Result<Option<(Attr, u64)>> {
-        if change.size.is_some() || self.loaded_inode(inode).is_some() {
+        if change.size.is_some() || self.loaded_inode(inode).is_some() || !self.may_defer_changes() {
             return Ok(None);
         }
         match self.masters.op_queue().set(inode, change) {
@@ -222,7 +232,8 @@ impl Client {
 
     /// Sets an extended attribute.
     pub fn setxattr(&self, inode: InodeId, name: &[u8], value: &[u8], mode: XattrMode) -> Result<()> {
-        self.writable()?;
+        let inode = self.rooted(inode);
+        let _change = self.writable()?;
         if value.len() > XATTR_VALUE_MAX {
             return Err(FsError::AttributeTooBig.into());
         }
@@ -236,6 +247,7 @@ impl Client {
 
     /// The value of an extended attribute.
     pub fn getxattr(&self, inode: InodeId, name: &[u8]) -> Result<Bytes> {
+        let inode = self.rooted(inode);
         // The kernel asks for `security.capability` before it writes, and `ls -l` for `security.selinux` of every file.
         let acl = AclKind::of_attribute(name).map_or(InodeFlags::NONE, AclKind::flag);
         if self.is_bare(inode, acl) {
@@ -256,6 +268,7 @@ impl Client {
 
     /// The names of all extended attributes.
     pub fn listxattr(&self, inode: InodeId) -> Result<Vec<Bytes>> {
+        let inode = self.rooted(inode);
         if self.is_bare(inode, InodeFlags::ACLS) {
             return Ok(Vec::new());
         }
@@ -267,7 +280,8 @@ impl Client {
 
     /// Removes an extended attribute.
     pub fn removexattr(&self, inode: InodeId, name: &[u8]) -> Result<()> {
-        self.writable()?;
+        let inode = self.rooted(inode);
+        let _change = self.writable()?;
         let changed = self.masters.remove_xattr(inode, name);
         self.meta_cache.invalidate([inode]);
         changed

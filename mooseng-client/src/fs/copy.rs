@@ -35,7 +35,7 @@ impl Client {
         (target, to): (&OpenFile, u64),
         length: u64,
     ) -> Result<u64> {
-        self.writable()?;
+        let _change = self.writable()?;
         source.inode.was_read.store(true, Ordering::Relaxed);
         self.revalidate(&source.inode);
         interrupt::check()?;

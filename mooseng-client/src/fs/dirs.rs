@@ -48,6 +48,7 @@ impl FetchedPage {
 impl Client {
     /// Up to `entries_max` entries of a directory after `cookie` (0: from the start); with attributes if `plus`.
     pub fn readdir(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<DirPage> {
+        let inode = self.rooted(inode);
         let fetched = self.fetch_page(inode, cookie, entries_max, plus)?;
         let mut page = self.insert_page(inode, fetched).0;
         for entry in &mut page.entries {

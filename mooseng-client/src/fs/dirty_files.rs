@@ -3,14 +3,15 @@
 
 use std::sync::{Arc, Weak};
 
-use mooseng_types::{Attr, FsError, InodeId};
+use mooseng_types::{FsError, InodeId};
 
 use super::Client;
 use super::executor::WaitLimit;
 use super::inode::Inode;
-use crate::file::{Event, EventTime};
-use crate::runtime::dirty_files::{DirtyFileState, SmallFile};
+use crate::file::{File, SmallOutcome};
+use crate::runtime::dirty_files::DirtyFileState;
 use crate::runtime::revocations::{Revocations, Subject};
+use crate::runtime::small_file::SmallFile;
 use crate::{Result, interrupt};
 
 /// Files per request; the masters limit the size of a log entry.
@@ -75,15 +76,32 @@ fn save(client: &Arc<Client>, shared: &DirtyFileState, files: &[Arc<Inode>]) {
 impl Client {
     /// Ends the delegation of a closed file whose write-back had stalled, if it is done now.
     pub(super) fn finish_stalled(&self, id: InodeId) {
-        if self.dirty_files.is_stalled(id)
-            && self.loaded_inode(id).is_none_or(|inode| inode.enter(self).file.is_clean())
-        {
-            self.dirty_files.shared.finish([id]);
+        if !self.dirty_files.is_stalled(id) {
+            return;
+        }
+        let is_done = if self.orders_contents() { File::is_durable } else { File::is_clean };
+        if self.loaded_inode(id).is_none_or(|inode| is_done(&inode.enter(self).file)) {
+            match self.orders_contents() {
+                true => self.finish_content(id),
+                false => self.dirty_files.shared.finish([id]),
+            }
         }
     }
 
-    /// Saves all files closed so far, except `except`. Called before a removal or rename.
-    pub(crate) fn flush_closed(self: &Arc<Self>, except: Option<InodeId>) {
+    /// Retries the write-back of a closed file that had stalled.
+    pub(super) fn retry_stalled(self: &Arc<Self>, inode: &Arc<Inode>) -> Result<()> {
+        // A queued rename may be about to replace another file with it, so it is synced.
+        let is_ordered = self.orders_contents();
+        self.flush_with(inode, is_ordered, WaitLimit::Slice)?;
+        if is_ordered {
+            self.finish_content(inode.id);
+        }
+        Ok(())
+    }
+
+    /// Saves all files closed so far, except `except`. Called before a removal or rename that is not queued behind
+    /// them.
+    pub(crate) fn flush_closed(self: &Arc<Self>, except: Option<InodeId>) -> Result<()> {
         let shared = &self.dirty_files.shared;
         let (earlier, due) = shared.take_all_except(except);
         distribute(self, shared, due, |files, needs_masters_alone| match needs_masters_alone {
@@ -92,6 +110,7 @@ impl Client {
             false => submit(self, shared, files),
         });
         shared.await_saved(&earlier);
+        self.flush_contents(except)
     }
 
     /// Defers write-back of a new file that is being closed. Returns `false` if the close must wait for it.
@@ -103,6 +122,9 @@ impl Client {
             }
             if core.file.fits_inline() { 0 } else { core.file.buffered() as u64 }
         };
+        if self.orders_contents() {
+            return self.queue_content(inode, bytes, || self.is_delegated(inode.id));
+        }
         let is_held = self.dirty_files.hold(inode.id, bytes, || self.is_delegated(inode.id));
         if is_held {
             inode.enter(self).file.fence();
@@ -118,14 +140,17 @@ impl Client {
     /// Saves small new files with as few requests as possible. A flush handles the remainder.
     fn save_small(&self, files: &[Arc<Inode>]) {
         let begun = self.meta_cache.stamp();
-        let mut waiting: Vec<(&Arc<Inode>, u64, SmallFile)> = files
-            .iter()
-            .filter_map(|inode| Some((inode, inode.fences(), self.begin_small(inode)?)))
-            .collect();
+        let inline = files.iter().filter(|inode| inode.enter(self).file.fits_inline());
+        let mut waiting: Vec<(&Arc<Inode>, SmallFile)> =
+            inline.filter_map(|inode| Some((inode, self.begin_content(inode)?))).collect();
+        // It has grown meanwhile.
+        for (inode, file) in waiting.extract_if(.., |(_, file)| !file.is_ready()) {
+            self.end_content(inode, file, SmallOutcome::Withdrawn, begun);
+        }
         loop {
             let since = self.masters.revocations.fences();
-            for (inode, _, file) in waiting.extract_if(.., |(inode, fences, _)| inode.fences() != *fences) {
-                self.end_small(inode, file, Err(FsError::LocksRevoked.into()), begun.stamp);
+            for (inode, file) in waiting.extract_if(.., |(inode, file)| file.is_fenced(inode)) {
+                self.end_content(inode, file, SmallOutcome::Failed(FsError::LocksRevoked.into()), begun);
             }
             if waiting.is_empty() {
                 return;
@@ -141,31 +166,14 @@ impl Client {
                 Err(error) => waiting.iter().map(|_| Err(error.clone())).collect(),
             };
             // Files after the first refused one stay in `waiting` for the next request.
-            for ((inode, _, file), result) in waiting.drain(..results.len()).zip(results) {
-                if let Ok(attr) = &result {
-                    self.meta_cache.saved(*attr, begun);
-                }
-                self.end_small(inode, file, result, begun.stamp);
+            for ((inode, file), result) in waiting.drain(..results.len()).zip(results) {
+                self.end_content(
+                    inode,
+                    file,
+                    result.map_or_else(SmallOutcome::Failed, SmallOutcome::Saved),
+                    begun,
+                );
             }
         }
-    }
-
-    fn begin_small(&self, inode: &Inode) -> Option<SmallFile> {
-        let mut core = inode.enter(self);
-        let visible = core.visible()?;
-        let job = core.file.begin_inline()?;
-        Some(SmallFile { inode: inode.id, job, visible, change: core.attrs.begin() })
-    }
-
-    fn end_small(&self, inode: &Inode, file: SmallFile, result: Result<Attr>, requested_at: u64) {
-        let mut core = inode.enter(self);
-        if file.change.is_some() {
-            core.attrs.end(result.is_ok());
-        }
-        let at = EventTime::new(self.clock.monotonic(), requested_at, self.next_stamp());
-        // A data loss is recorded for programs that open the file later.
-        drop(core.file.apply(Event::WroteInline(file.job, result), at));
-        drop(core);
-        inode.wake();
     }
 }

@@ -13,9 +13,11 @@ use crate::file::{
     Action, CommitJob, Event, EventTime, File, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob,
     Operation, Prepare, SendAhead, Step, SyncJob,
 };
-use crate::runtime::dirty_files::SmallFile;
+use crate::runtime::master::MasterClient;
 use crate::runtime::messages::WriteOptions;
 use crate::runtime::revocations::Subject;
+use crate::runtime::small_file::{SmallContent, SmallFile};
+use crate::writeback::Needs;
 use crate::{ClientError, Result, interrupt, lock};
 
 /// Longest wait before the core is polled again, in case a change is not signalled.
@@ -65,7 +67,8 @@ impl Client {
         time_limit: WaitLimit,
         watch: impl FnMut(&O, &InodeGuard<'_>),
     ) -> Result<O::Output> {
-        let run = || self.run_steps(inode, operation, time_limit, watch);
+        let steps = || self.run_steps(inode, operation, time_limit, watch);
+        let run = || MasterClient::passing(Needs::File(inode.id), steps);
         self.masters.revocations.scope(Subject::Data(inode.id), run)
     }
 
@@ -96,6 +99,8 @@ impl Client {
                         operation.abandon(&mut core.file);
                         return Err(error);
                     }
+                    // The operation may be waiting for the file's own content in the queue.
+                    self.masters.op_queue().expedite(|queued| queued == inode.id);
                     core.wait(until.map_or(WAIT_MAX, |until| until.saturating_sub(now)).min(WAIT_MAX));
                 }
                 Step::Do(action) => {
@@ -142,6 +147,9 @@ impl Client {
                 let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
                 let done = match job.is_hole() {
                     true => self.chunks.punch(&job, how),
+                    false if !job.more.is_empty() => {
+                        self.chunks.write_extents(&job.grant, &job.extents(), how)
+                    }
                     false => self.chunks.write(&job.grant, job.offset_in_chunk(), &job.piece.data, how),
                 };
                 Event::Wrote(job, done)
@@ -189,26 +197,23 @@ impl Client {
         let visible = loaded.enter(self).visible();
         // Evaluated for each attempt, because the session may lapse while the request waits.
         let expected = || loaded.enter(self).file.expected_version();
-        let (job, done) = match visible
+        let done = match visible
             .filter(|visible| visible.content_version == 0 && self.masters.supports_deferred_changes())
         {
             Some(visible) if job.append.is_none() => {
-                let file = SmallFile { inode, job, visible, change };
+                let content = SmallContent::Inline(InlineJob { piece: job.piece.clone(), append: None });
+                let file = SmallFile { inode, content, visible, change, fences: loaded.fences() };
                 let saved = self.masters.save_small(std::iter::once(&file));
-                let done = match saved.and_then(|mut results| results.swap_remove(0)) {
+                match saved.and_then(|mut results| results.swap_remove(0)) {
                     // Another client wrote first. A program is still waiting for this write, so it is ordered after
                     // that one.
                     Err(error) if error.is(FsError::Stale) && !self.dirty_files.holds(inode) => {
-                        self.masters.write_inline(inode, &file.job, change, expected)
+                        self.masters.write_inline(inode, &job, change, expected)
                     }
                     done => done,
-                };
-                (file.job, done)
+                }
             }
-            _ => {
-                let done = self.masters.write_inline(inode, &job, change, expected);
-                (job, done)
-            }
+            _ => self.masters.write_inline(inode, &job, change, expected),
         };
         if change.is_some() {
             loaded.enter(self).attrs.end(done.is_ok());
@@ -232,7 +237,12 @@ impl Client {
             self.send_attributes_once(&loaded)?;
             return self.masters.commit_write(inode, job);
         };
+        let begun = self.meta_cache.stamp();
         let done = self.masters.commit_new(inode, job, ctime, change);
+        if let Some(attr) = done.as_ref().ok().filter(|_| self.masters.supports_packed()) {
+            // A delegated unlink or rename needs the current attributes.
+            self.meta_cache.saved(*attr, begun);
+        }
         if change.is_some() {
             loaded.enter(self).attrs.end(done.is_ok());
             loaded.wake();
@@ -258,13 +268,24 @@ impl Client {
         durable: bool,
         time_limit: WaitLimit,
     ) -> Result<()> {
-        let (flush, send_separately) = {
+        let flush = Flush::new(&inode.enter(self).file, durable, self.clock.monotonic());
+        self.run_flush(inode, flush, time_limit)
+    }
+
+    /// Runs a flush, and sends the file's deferred attributes.
+    pub(super) fn run_flush(
+        self: &Arc<Self>,
+        inode: &Arc<Inode>,
+        flush: Flush,
+        time_limit: WaitLimit,
+    ) -> Result<()> {
+        let send_separately = {
             let mut core = inode.enter(self);
             core.attrs.publish();
-            let send_separately = !core.attrs.is_sent()
-                && !core.file.fits_inline()
-                && !self.masters.supports_deferred_changes();
-            (Flush::new(&core.file, durable, self.clock.monotonic()), send_separately)
+            if self.masters.supports_packed() {
+                core.file.gather_writes();
+            }
+            !core.attrs.is_sent() && !core.file.fits_inline() && !self.masters.supports_deferred_changes()
         };
         let (mut is_sent, mut helped) = (!send_separately, false);
         let flushed = self.run_watched(inode, flush, time_limit, |flush, core| {

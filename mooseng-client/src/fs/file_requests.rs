@@ -1,9 +1,9 @@
 //! Relays a [`FileRequest`] to the leader. The masters trust the mount, so the caller's identity is checked here.
 
-use mooseng_types::{Accessor, Acl, AclKind, FsError, InodeId};
+use mooseng_types::{Accessor, Acl, AclKind, FsError, InodeId, Squash};
 
 use super::Client;
-use crate::file_request::{ERROR, FORBIDDEN, FileRequest, REPLY};
+use crate::file_request::{CONFINED, ERROR, FORBIDDEN, FileRequest, REPLY};
 use crate::{ClientError, Result};
 
 impl Client {
@@ -18,14 +18,26 @@ impl Client {
             matches!(request, FileRequest::Chunks { .. } | FileRequest::Servers | FileRequest::Class);
         let is_permitted =
             self.is_owner(inode, uid)? || is_query && self.is_named_reader(inode, uid, groups)?;
+        if !is_permitted
+            && self.export().is_some_and(|it| it.squash != Squash::None && uid == Some(it.anon_uid))
+        {
+            return Ok(vec![CONFINED]);
+        }
         if !is_permitted {
             return Err(FsError::NotPermitted.into());
         }
         match self.masters.relay(inode, request, true) {
             Ok(reply) => Ok([&[REPLY][..], &reply].concat()),
+            Err(ClientError::Refused(FsError::AccessDenied | FsError::NotPermitted | FsError::ReadOnly))
+                if self.is_confined() =>
+            {
+                Ok(vec![CONFINED])
+            }
             // The error keeps only the text of a `CallError`.
             Err(ClientError::Rejected { message, .. }) => Ok(match message.strip_prefix("rejected: ") {
-                None if message.starts_with("a client must not send") => vec![FORBIDDEN],
+                None if message.starts_with("a client must not send") => {
+                    vec![if self.is_confined() { CONFINED } else { FORBIDDEN }]
+                }
                 reason => [&[ERROR], reason.unwrap_or(&message).as_bytes()].concat(),
             }),
             Err(error) => Err(error),

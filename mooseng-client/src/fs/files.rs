@@ -43,8 +43,9 @@ impl Client {
         exclusive: bool,
         umask: u16,
     ) -> Result<(Attr, Arc<OpenFile>)> {
-        self.writable()?;
-        let (node, umasked) = node.masked(umask);
+        let parent = self.rooted(parent);
+        let _change = self.writable()?;
+        let (node, umasked) = self.new_node(node, umask);
         let mut tries = 0;
         loop {
             let number = self.opens().begin_create();
@@ -162,7 +163,7 @@ impl Client {
 
     /// Writes into the buffer, waiting while it is full. Reports errors of earlier writes.
     pub fn write(self: &Arc<Self>, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
-        self.writable()?;
+        let _change = self.writable()?;
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_SIZE_MAX);
         if end.is_none() {
             return Err(FsError::FileTooLarge.into());
@@ -196,7 +197,7 @@ impl Client {
 
     /// Appends to the file (`O_APPEND`), atomically across mounts for up to 1 MiB. Returns the offset of the data.
     pub fn append(self: &Arc<Self>, file: &OpenFile, data: &[u8]) -> Result<u64> {
-        self.writable()?;
+        let _change = self.writable()?;
         let inode = &file.inode;
         let mut begins = None;
         for slice in data.chunks(PIECE_SIZE as usize) {
@@ -277,6 +278,9 @@ impl Client {
         if !must_sync && self.defer_write_back(&file.inode) {
             return self.flush_result(file, wrote, Ok(()), Syscall::Close);
         }
+        if self.may_close_before_commit(&file.inode) {
+            return self.flush_result(file, wrote, Ok(()), Syscall::Close);
+        }
         let owes = {
             let mut core = file.inode.enter(self);
             core.attrs.publish();
@@ -288,9 +292,18 @@ impl Client {
 
     /// Implements `fsync(2)`: everything written before the call is durable as configured.
     pub fn fsync(self: &Arc<Self>, file: &OpenFile) -> Result<()> {
+        self.sync_with(file, || self.flush_and_commit(&file.inode, true))
+    }
+
+    /// Implements `fdatasync(2)`: like [`Client::fsync`], except that the modification time may become durable later.
+    pub fn fdatasync(self: &Arc<Self>, file: &OpenFile) -> Result<()> {
+        self.sync_with(file, || self.sync_data(&file.inode))
+    }
+
+    fn sync_with(&self, file: &OpenFile, sync: impl FnOnce() -> Result<()>) -> Result<()> {
         let wrote = file.take_wrote();
         // Also make the file's name and its ancestors durable.
-        let outcome = self.masters.flush_ops().and_then(|()| self.flush_and_commit(&file.inode, true));
+        let outcome = self.masters.flush_ops().and_then(|()| sync());
         let outcome = outcome.and_then(|()| self.masters.op_queue().check_rejections(Some(file.inode())));
         self.flush_result(file, wrote, outcome, Syscall::Sync)
     }

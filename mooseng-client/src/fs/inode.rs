@@ -202,13 +202,25 @@ pub struct OpenFile {
     fences: u64,
     /// The kernel does not report the closes of this handle.
     pub(crate) skips_flush: AtomicBool,
+    /// The kernel bypasses its page cache for this handle.
+    pub(crate) bypasses_pages: AtomicBool,
 }
 
 impl OpenFile {
     pub(crate) fn new(inode: Arc<Inode>, cursor: ErrorCursor, as_opened: Option<(Attr, Pages)>) -> Arc<Self> {
         let (cursor, wrote) = (Mutex::new(cursor), AtomicBool::new(false));
         let (fences, skips_flush) = (inode.fences(), AtomicBool::new(false));
-        Arc::new(Self { inode, fences, skips_flush, read_ahead: Mutex::default(), cursor, as_opened, wrote })
+        let bypasses_pages = AtomicBool::new(false);
+        Arc::new(Self {
+            inode,
+            fences,
+            skips_flush,
+            bypasses_pages,
+            read_ahead: Mutex::default(),
+            cursor,
+            as_opened,
+            wrote,
+        })
     }
 
     /// Returns the file's inode number.

@@ -10,19 +10,18 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::Mux;
-use mooseng_types::{FsError, InodeId, SessionId};
+use mooseng_types::{CellId, FsError, InodeId, SessionId};
 use prost::Message as _;
 
 use super::Client;
-use super::executor::WaitLimit;
 use super::locks::LockService;
-use super::write_back::IDLE;
+use super::write_back::{commit_mapped, release_idle};
 use crate::cache::MetaCache;
 use crate::lock;
-use crate::rpc::Timers;
 use crate::runtime::AckChannel;
 use crate::runtime::master::MasterClient;
-use crate::runtime::recall::RecallHandler;
+use crate::runtime::recall::{RecallHandler, Wake};
+use crate::runtime::write_gate::Flushed;
 use crate::runtime::write_recalls::WriteRecallHandler;
 
 /// Capacity of the thread's event queue.
@@ -52,6 +51,8 @@ enum Event {
     /// A connection attempt to this address has finished; `None` if it failed.
     Connected(String, Option<Arc<Mux>>),
     ConnectionEnded,
+    /// A recall waits for a deferred commit.
+    CommitDue,
     Stop,
 }
 
@@ -115,6 +116,8 @@ struct KeepAlive<'a> {
     revalidation_failed: Arc<AtomicBool>,
     /// The leader term for which connections were opened in advance.
     warm_term: u64,
+    /// The flush for a switch that the leader last heard of.
+    flushed: Option<Flushed>,
 }
 
 /// The thread's body; returns on a stop event or when the client is dropped.
@@ -135,6 +138,7 @@ pub(crate) fn run(
         revalidated_epoch: MetaCache::FIRST_EPOCH,
         revalidation_failed: Arc::default(),
         warm_term: 0,
+        flushed: None,
     };
     let (mut last_tick, mut pause) = (Duration::ZERO, Duration::ZERO);
     loop {
@@ -143,23 +147,28 @@ pub(crate) fn run(
         match event {
             Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             Ok(Event::Connected(address, mux)) => keepalive.connected(&address, mux),
-            Ok(Event::LeaderChanged | Event::ConnectionEnded) | Err(RecvTimeoutError::Timeout) => {}
+            Ok(Event::LeaderChanged | Event::ConnectionEnded | Event::CommitDue)
+            | Err(RecvTimeoutError::Timeout) => {}
         }
         let now = client.clock.monotonic();
+        client.send_deferred_commits(now);
         if keepalive.keep_alive(&client, now) {
             keepalive.keep_alive(&client, now);
         }
         pause = keepalive.again.unwrap_or(RELEASE_INTERVAL);
         keepalive.revalidate_open_files(&client);
         keepalive.warm_up(&client);
-        client.dirty_files.acknowledge_despite_stalls();
+        client.dirty_files.acknowledge_despite_stalls(masters.op_queue());
         client.release_closed_soon();
+        client.grow_write_back();
+        client.follow_export(now);
         commit_mapped(&client, now);
         if now.saturating_sub(last_tick) >= TICK {
             last_tick = now;
             release_idle(&client, now);
             client.send_access_times_soon(now);
             lock(&masters.contents).trim(now);
+            client.reservations.maintain();
             client.chunks.trim();
             client.write_memory.trim();
         }
@@ -227,6 +236,26 @@ impl KeepAlive<'_> {
         }
     }
 
+    /// Returns a keep-alive without the list of files.
+    fn request(
+        &self,
+        session: SessionId,
+        read_epoch: u64,
+        flushed: Option<&Flushed>,
+        now: Duration,
+    ) -> pb::ResumeSessionRequest {
+        let recent_losses = self.masters.op_queue().incidents.recent(now);
+        pb::ResumeSessionRequest {
+            session: session.raw(),
+            read_epoch,
+            recent_losses,
+            flushed_attempt: flushed.map_or(0, |it| it.attempt),
+            flush_error: flushed.and_then(|it| it.error.clone()).unwrap_or_default(),
+            traffic: Some(self.masters.metrics().traffic()),
+            ..Default::default()
+        }
+    }
+
     /// Adds the open files and the delegations to a keep-alive.
     fn list_files(&self, client: &Client, request: &mut pb::ResumeSessionRequest) {
         // A new epoch confirms that everything cached in the previous one is invalidated.
@@ -262,17 +291,12 @@ impl KeepAlive<'_> {
         let current = Some((term, session.id, read_epoch));
         let list = self.reported_for != current || !client.opens().list_holds();
         let is_due = self.last_alive.is_none_or(|last| now.saturating_sub(last) >= session.timeout / 3);
-        if !list && !is_due && !client.meta_cache.wants_renewal() {
+        let flushed = self.masters.cell().gate.flushed();
+        let is_due = is_due || self.masters.credentials().lockout.is_refused();
+        if !list && !is_due && flushed == self.flushed && !client.meta_cache.wants_renewal() {
             return false;
         }
-        let recent_losses = self.masters.op_queue().incidents.recent(now);
-        let mut request = pb::ResumeSessionRequest {
-            session: session.id.raw(),
-            read_epoch,
-            recent_losses,
-            traffic: Some(self.masters.metrics().traffic()),
-            ..Default::default()
-        };
+        let mut request = self.request(session.id, read_epoch, flushed.as_ref(), now);
         if list || client.opens().has_unlisted() {
             self.list_files(client, &mut request);
         }
@@ -285,6 +309,9 @@ impl KeepAlive<'_> {
             match result {
                 Ok(reply) => {
                     apply_reply(client, &reply, sent, session.timeout);
+                    let is_root = client.cell() == CellId::ROOT;
+                    self.masters.credentials().leader_replied(&control.address, is_root, reply.policy);
+                    self.flushed = flushed;
                     self.masters.watch().claimed_under(term, &control.address);
                     let (leader, term) = self.masters.leader();
                     // If the leader has changed meanwhile, the next round reports to the new one.
@@ -328,8 +355,9 @@ impl KeepAlive<'_> {
 /// long the reservation is valid.
 fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, timeout: Duration) {
     client.masters.kept_alive();
+    client.masters.set_supports_packed(reply.packed);
     client.masters.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
-    client.set_timers(Timers::from_wire(reply.regions.as_ref()));
+    client.set_timers(client.masters.timers_for(reply.regions.as_ref()));
     client.masters.watch().set_masters(&reply.masters);
     client.dirty_files.set_reserved(reply.write_back_bytes);
 }
@@ -402,8 +430,17 @@ impl Control {
         let (address, masters, events) = (self.address.clone(), Arc::clone(masters), events.clone());
         let channel = AckChannel::new(Arc::clone(masters.metrics()));
         let (meta_cache, dirty_files) = (Arc::clone(&client.meta_cache), Arc::clone(&client.dirty_files));
-        let recalls =
-            RecallHandler::new(meta_cache, client.shared_opens(), dirty_files, &masters, channel.clone());
+        let due = events.clone();
+        let on_commit_due: Wake = Arc::new(move || due.push(Event::CommitDue));
+        let commits = (Arc::clone(&client.deferred_commits), on_commit_due);
+        let recalls = RecallHandler::new(
+            meta_cache,
+            client.shared_opens(),
+            dirty_files,
+            commits,
+            &masters,
+            channel.clone(),
+        );
         let write_recalls =
             WriteRecallHandler::new(Arc::clone(client.write_recalls.queue()), channel.clone());
         let locks = Arc::clone(&client.locks);
@@ -454,43 +491,10 @@ fn connect(
         }
         Err(error) => {
             tracing::debug!(address, %error, "no control connection");
-            None
-        }
-    }
-}
-
-/// Commits data recently written through memory mappings.
-fn commit_mapped(client: &Arc<Client>, now: Duration) {
-    for inode in client.take_mapped(now) {
-        let for_job = Arc::clone(client);
-        // If the queue is full, the next scan for idle files finds the file.
-        client.cleaners.try_submit(move || {
-            if let Err(error) = for_job.flush_with(&inode, false, WaitLimit::Slice) {
-                tracing::debug!(inode = %inode.id, %error, "failed to commit mapped pages; write-back will retry");
+            if matches!(error, CallError::Denied { .. }) && *masters.leader().0 == *address {
+                masters.credentials().refused(masters.now(), &error.to_string());
             }
-        });
-    }
-}
-
-/// Flushes idle files and releases their leases. Attributes of new files wait for their content only until the next
-/// scan.
-fn release_idle(client: &Arc<Client>, now: Duration) {
-    for inode in client.loaded_inodes() {
-        let (idle, has_unsent_attrs) = {
-            let core = inode.enter(client);
-            let idle = now.saturating_sub(core.last_used) >= IDLE && core.file.holds_anything();
-            (idle, !core.attrs.is_sent())
-        };
-        if idle {
-            client.write_back.submit(inode.id);
-        } else if has_unsent_attrs {
-            let for_job = Arc::clone(client);
-            // If the queue is full, the next tick finds the file.
-            client.cleaners.try_submit(move || {
-                if let Err(error) = for_job.publish_attributes(&inode) {
-                    tracing::warn!(inode = %inode.id, %error, "failed to save the attributes of a new file");
-                }
-            });
+            None
         }
     }
 }

@@ -28,6 +28,7 @@ pub(super) struct Changed {
 impl Client {
     /// Looks up `name` in `parent` at the masters, bypassing the cache.
     pub fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
+        let parent = self.rooted(parent);
         let requested_at = self.meta_cache.stamp();
         let found = self.masters.lookup(parent, name);
         let now = self.meta_cache.stamp();
@@ -53,6 +54,7 @@ impl Client {
     /// Like `lookup`, for callers that cache the result. Also returns how long it may be cached, if less than
     /// configured. The result is as current as the client's consistency level requires.
     pub fn lookup_cached(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
+        let parent = self.rooted(parent);
         let (attr, ttl) =
             self.follower_lookup(parent, name)?.map_or_else(|| self.lookup_current(parent, name), Ok)?;
         Ok((self.exported(attr), ttl))
@@ -169,8 +171,9 @@ impl Client {
         node: &NewNode,
         umask: u16,
     ) -> Result<Attr> {
-        self.writable()?;
-        let (node, umasked) = node.masked(umask);
+        let parent = self.rooted(parent);
+        let _change = self.writable()?;
+        let (node, umasked) = self.new_node(node, umask);
         if let Some(created) = self.make_delegated((parent, name), (&node, umasked), None)? {
             return Ok(self.exported(created));
         }
@@ -184,8 +187,9 @@ impl Client {
 
     /// Creates a hard link.
     pub fn link(self: &Arc<Self>, inode: InodeId, parent: InodeId, name: &FileName) -> Result<Attr> {
-        self.writable()?;
-        self.flush_closed(None);
+        let parent = self.rooted(parent);
+        let _change = self.writable()?;
+        self.flush_closed(None)?;
         self.complete_unnamed(inode)?;
         let stamp = self.next_stamp();
         let linked = self.change_name(parent, name, || self.masters.link(inode, parent, name))?;
@@ -194,14 +198,24 @@ impl Client {
 
     /// Removes a name of anything but a directory.
     pub fn unlink(self: &Arc<Self>, parent: InodeId, name: &FileName) -> Result<()> {
-        self.writable()?;
-        self.flush_closed(self.cached_target(parent, name));
-        self.remove(parent, name, false, || self.masters.unlink(parent, name))
+        let parent = self.rooted(parent);
+        let _change = self.removable()?;
+        let (target, is_ordered) = (self.cached_target(parent, name), self.are_closed_ordered());
+        if !is_ordered {
+            self.flush_closed(target)?;
+        }
+        self.remove(parent, name, false, || {
+            if is_ordered {
+                self.flush_closed(target)?;
+            }
+            self.masters.unlink(parent, name)
+        })
     }
 
     /// Removes an empty directory.
     pub fn rmdir(&self, parent: InodeId, name: &FileName) -> Result<()> {
-        self.writable()?;
+        let parent = self.rooted(parent);
+        let _change = self.removable()?;
         self.remove(parent, name, true, || self.masters.rmdir(parent, name))
     }
 
@@ -218,7 +232,7 @@ impl Client {
             self.are_cached_as_visible([of; 2])
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
         };
-        if remove_here() || self.request_delegation(parent)? && remove_here() {
+        if self.may_defer_changes() && (remove_here() || self.request_delegation(parent)? && remove_here()) {
             return Ok(());
         }
         let directory = of.filter(|_| is_directory).and_then(|of| self.cached_attr(of));
@@ -295,18 +309,34 @@ impl Client {
         mode: RenameMode,
         whiteout: Option<Caller>,
     ) -> Result<()> {
-        self.writable()?;
-        // A program that renames a finished file into place relies on its content, and the old file is gone.
-        self.flush_closed(None);
-        self.secure_replacement(from, to, mode)?;
-        let [moved, there] = [from, to].map(|(directory, name)| self.cached_target(directory, name));
-        let _removal = self.begin_removal(there)?;
-        let may_replace = mode == RenameMode::Replace;
-        if mode != RenameMode::Exchange
+        let [from, to] = [from, to].map(|(directory, name)| (self.rooted(directory), name));
+        let _change = self.writable()?;
+        let may_queue = mode != RenameMode::Exchange
             && whiteout.is_none()
-            && self.are_cached_as_visible([moved, there])
-            && self.masters.op_queue().rename(from, to, may_replace).is_some()
-        {
+            && self.may_defer_changes()
+            && !self.masters.cell().may_reserve(to.1);
+        let targets = || [from, to].map(|(directory, name)| self.cached_target(directory, name));
+        let queue = |objects, may_replace| {
+            self.are_cached_as_visible(objects)
+                && self.masters.op_queue().rename(from, to, may_replace).is_some()
+        };
+        // A program that renames a finished file into place relies on its content, and the old file is gone.
+        if may_queue && self.are_closed_ordered() {
+            let [moved, there] = targets();
+            let may_replace = match moved.filter(|_| there.is_some() && mode == RenameMode::Replace) {
+                Some(moved) => self.secure_content(moved)?,
+                None => false,
+            };
+            let _removal = self.begin_removal(there)?;
+            if queue([moved, there], may_replace) {
+                return Ok(());
+            }
+        }
+        self.flush_closed(None)?;
+        self.secure_replacement(from, to, mode)?;
+        let [moved, there] = targets();
+        let _removal = self.begin_removal(there)?;
+        if may_queue && queue([moved, there], mode == RenameMode::Replace) {
             return Ok(());
         }
         let renamed = self.change_names([from.0, to.0], || {
@@ -337,11 +367,6 @@ impl Client {
             Some(found) => Ok(found.value),
             None => self.masters.readlink(inode),
         }
-    }
-
-    /// Fails if the client is configured read-only.
-    pub(super) fn writable(&self) -> Result<()> {
-        if self.config.read_only { Err(FsError::ReadOnly.into()) } else { Ok(()) }
     }
 }
 

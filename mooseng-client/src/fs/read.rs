@@ -87,7 +87,7 @@ impl Client {
         let (inode, (offset, length)) = (&file.inode, range);
         let key = |number| PieceKey { inode: inode.id, state: content, number };
         if self.config.read_ahead_bytes > 0 {
-            let timing = Timing { now: self.clock.monotonic(), fetch: self.cache.fetch_time() };
+            let timing = Timing { now: self.clock.monotonic(), fetch: self.fetch_time.get() };
             let ahead = lock(&file.read_ahead).on_read(offset, length, size, timing);
             for number in ahead {
                 self.prefetch(inode, key(number), size);
@@ -139,7 +139,7 @@ impl Client {
             // Data read while the content changed matches no version of it.
             let still = inode.enter(&client).file.cache_key() == Some(key.state);
             if let (Ok(data), true) = (read, still) {
-                client.cache.note_fetch(client.clock.monotonic().saturating_sub(begun));
+                client.fetch_time.note(client.clock.monotonic().saturating_sub(begun));
                 loading.complete(data);
             }
         });

@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use mooseng_types::{FileKind, FileName, InodeId};
+use mooseng_types::{CellId, FileKind, FileName, InodeId};
 
 use super::Client;
 use crate::Result;
 use crate::runtime::flusher::Rescue;
 use crate::types::{Caller, NewNode};
+
+const CAUSE: &str = "dirty data conflicts with another client's change or the file's flags or permissions, or its session has ended";
 
 impl Client {
     /// Saves the data and logs the result. The file itself reports the loss to programs.
@@ -15,8 +17,15 @@ impl Client {
         let inode = rescue.attr.inode;
         let name = format!("inode-{}.{}", inode.raw(), self.clock.wall().raw());
         match self.write_rescued(&name, rescue) {
+            Ok(()) if self.is_confined() => {
+                let export = self.export().map_or(0, |export| export.id.raw());
+                tracing::error!(%inode, "{CAUSE}; saved it outside the export, as lost+found/export-{export}/{name} in the root directory of {}", self.cell());
+            }
+            Ok(()) if self.cell() == CellId::ROOT => {
+                tracing::error!(%inode, "{CAUSE}; saved it as /lost+found/{name}");
+            }
             Ok(()) => {
-                tracing::error!(%inode, "dirty data conflicts with another client's change or the file's flags, or its session has ended; saved it as /lost+found/{name}")
+                tracing::error!(%inode, "{CAUSE}; saved it as lost+found/{name} in the root directory of {}", self.cell())
             }
             Err(error) => {
                 self.masters.op_queue().incidents.add(self.clock.monotonic());

@@ -24,7 +24,7 @@ impl Client {
     /// Makes the file at least `offset + length` long, as `posix_fallocate(3)` promises. From format version 16 on it
     /// [checks the free space](Self::check_space) first. It reserves none.
     pub fn fallocate(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<()> {
-        self.writable()?;
+        let _change = self.writable()?;
         let end = end_of(offset, length)?;
         let checked = if length == 0 {
             Err(FsError::NotSupported.into())
@@ -69,7 +69,7 @@ impl Client {
     /// Fails with `ENOSPC` if the holes in a range, which may reach beyond the end of the file, exceed the free space
     /// of its storage class. Needs format version 16.
     pub fn check_space(&self, file: &OpenFile, offset: u64, length: u64) -> Result<()> {
-        self.writable()?;
+        let _change = self.writable()?;
         let end = end_of(offset, length)?;
         self.revalidate(&file.inode);
         let attr = file.inode.enter(self).visible();
@@ -88,7 +88,7 @@ impl Client {
         length: u64,
         keep_size: bool,
     ) -> Result<()> {
-        self.writable()?;
+        let _change = self.writable()?;
         let end = if keep_size {
             offset.saturating_add(length).min(FILE_SIZE_MAX)
         } else {
@@ -120,7 +120,7 @@ impl Client {
         keep_size: bool,
         punch: bool,
     ) -> Result<()> {
-        self.flush_closed(Some(inode.id));
+        self.flush_closed(Some(inode.id))?;
         // This also sends the deferred attributes of a new file.
         self.flush_and_commit(inode, false)?;
         let pause = PauseWrites::new(&inode.enter(self).file, self.clock.monotonic());

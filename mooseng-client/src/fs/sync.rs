@@ -13,20 +13,36 @@ impl Client {
     /// Flushes and syncs all files and names. Every file is tried. Fails once if accepted data was lost without a
     /// program being notified.
     pub fn sync_all(self: &Arc<Self>) -> Result<()> {
-        let mut outcome = self.masters.flush_ops();
-        for inode in self.loaded_inodes() {
-            outcome = outcome.and(self.flush_and_commit(&inode, true));
-        }
-        outcome = outcome.and_then(|()| self.send_access_times());
         // An interrupted call must not consume the error report.
-        outcome.and_then(|()| self.report_losses())
+        self.save_all().and_then(|()| self.report_losses())
+    }
+
+    /// Like [`Client::sync_all`], but leaves earlier losses for a program to receive.
+    pub(super) fn save_all(self: &Arc<Self>) -> Result<()> {
+        // Queued contents go in batches. The loop would take a write lease for each.
+        let mut outcome = self.flush_contents(None).and_then(|()| self.masters.flush_ops());
+        for inode in self.loaded_inodes() {
+            // A flush of a saved file would wait for the release of its leases, and so for a leader.
+            let core = inode.enter(self);
+            let is_saved = !core.file.owes_flush(true) && core.attrs.is_sent();
+            drop(core);
+            if !is_saved {
+                outcome = outcome.and(self.flush_and_commit(&inode, true));
+            }
+        }
+        outcome.and_then(|()| self.send_access_times())
+    }
+
+    /// Saves the fenced data that waits for a write-back thread.
+    pub(super) fn save_rescued(self: &Arc<Self>) {
+        while let Some(rescue) = self.write_back.take_rescue() {
+            crate::interrupt::masked(|| self.save_to_lost_and_found(&rescue));
+        }
     }
 
     /// Saves fenced data, and fails if there are losses that have not been reported yet.
     pub(crate) fn report_losses(self: &Arc<Self>) -> Result<()> {
-        while let Some(rescue) = self.write_back.take_rescue() {
-            crate::interrupt::masked(|| self.save_to_lost_and_found(&rescue));
-        }
+        self.save_rescued();
         let loaded = self
             .loaded_inodes()
             .into_iter()
@@ -38,6 +54,7 @@ impl Client {
     /// Implements `fsync(2)` on a directory: every change of names before the call is durable. Fails once if the
     /// masters rejected a delegated operation in this directory.
     pub fn sync_directory(&self, directory: InodeId) -> Result<()> {
+        let directory = self.rooted(directory);
         self.masters.flush_ops()?;
         self.masters.op_queue().check_rejections(Some(directory))
     }

@@ -20,8 +20,8 @@ impl Client {
         (node, umask): (&NewNode, u16),
         is_linkable: bool,
     ) -> Result<(Attr, Arc<OpenFile>)> {
-        self.writable()?;
-        let (node, umasked) = node.masked(umask);
+        let _change = self.writable()?;
+        let (node, umasked) = self.new_node(node, umask);
         for _ in 0..CREATE_TRIES {
             let (lists, number) = {
                 let mut opens = self.opens();

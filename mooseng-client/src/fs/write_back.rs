@@ -46,7 +46,9 @@ impl Client {
     fn write_back(self: &Arc<Self>, inode: &Arc<Inode>) -> Result<Option<Duration>> {
         let now = self.clock.monotonic();
         let is_idle = now.saturating_sub(inode.enter(self).last_used) >= IDLE;
-        if is_idle || self.dirty_files.is_stalled(inode.id) {
+        if self.dirty_files.is_stalled(inode.id) {
+            self.retry_stalled(inode)?;
+        } else if is_idle {
             self.flush_with(inode, false, WaitLimit::Slice)?;
         }
         if is_idle {
@@ -61,5 +63,41 @@ impl Client {
         let since = core.file.dirty_since();
         core.is_scheduled = since.is_some();
         Ok(since)
+    }
+}
+
+/// Commits data recently written through memory mappings.
+pub(super) fn commit_mapped(client: &Arc<Client>, now: Duration) {
+    for inode in client.take_mapped(now) {
+        let for_job = Arc::clone(client);
+        // If the queue is full, the next scan for idle files finds the file.
+        client.cleaners.try_submit(move || {
+            if let Err(error) = for_job.flush_with(&inode, false, WaitLimit::Slice) {
+                tracing::debug!(inode = %inode.id, %error, "failed to commit mapped pages; write-back will retry");
+            }
+        });
+    }
+}
+
+/// Flushes idle files and releases their leases. Attributes of new files wait for their content only until the next
+/// scan.
+pub(super) fn release_idle(client: &Arc<Client>, now: Duration) {
+    for inode in client.loaded_inodes() {
+        let (idle, has_unsent_attrs) = {
+            let core = inode.enter(client);
+            let idle = now.saturating_sub(core.last_used) >= IDLE && core.file.holds_anything();
+            (idle, !core.attrs.is_sent())
+        };
+        if idle {
+            client.write_back.submit(inode.id);
+        } else if has_unsent_attrs && !client.dirty_files.is_ordered(inode.id) {
+            let for_job = Arc::clone(client);
+            // If the queue is full, the next tick finds the file.
+            client.cleaners.try_submit(move || {
+                if let Err(error) = for_job.publish_attributes(&inode) {
+                    tracing::warn!(inode = %inode.id, %error, "failed to save the attributes of a new file");
+                }
+            });
+        }
     }
 }

@@ -30,17 +30,19 @@ impl FuseFs {
     /// Whether the kernel may have cached another ACL than the object has. It drops cached ACLs when it refreshes
     /// attributes, but not when they arrive with a new name of an inode that it knows.
     pub(super) fn may_cache_old_acl(&self, attr: &Attr) -> bool {
-        self.checks_acls && (attr.flags().has(InodeFlags::ACLS) || self.kernel.had_acl(attr.inode))
+        self.features.checks_acls && (attr.flags().has(InodeFlags::ACLS) || self.kernel.had_acl(attr.inode))
     }
 
     /// Sets an ACL, or removes it if `value` is empty. The kernel has checked that the caller may.
     pub(super) fn set_acl(&self, inode: InodeId, kind: AclKind, value: &[u8], ids: Ids) -> Result<()> {
         self.need_acls()?;
+        self.check_set_xattr(ids, inode, kind.attribute(), value.is_empty())?;
         let changed = self.client.set_acl((inode, kind), value, |gid| {
             let caller = ids.credentials();
             caller.keeps_set_id || caller.groups.contains(&gid)
         });
         self.kernel.distrust_sent(inode);
+        self.revoke_names(inode);
         changed
     }
 
@@ -48,7 +50,7 @@ impl FuseFs {
     /// kernel guards the values of trusted attributes, but leaves their names to the file system.
     pub(super) fn list_xattrs(&self, inode: InodeId, ids: Ids) -> Result<Vec<Bytes>> {
         let mut names = self.client.listxattr(inode)?;
-        names.retain(|name| self.checks_acls || AclKind::of_attribute(name).is_none());
+        names.retain(|name| self.features.checks_acls || AclKind::of_attribute(name).is_none());
         let is_trusted = |name: &Bytes| name.starts_with(b"trusted.");
         if names.iter().any(is_trusted) && !ids.credentials().sees_trusted {
             names.retain(|name| !is_trusted(name));
@@ -57,6 +59,6 @@ impl FuseFs {
     }
 
     fn need_acls(&self) -> Result<()> {
-        if self.checks_acls { Ok(()) } else { Err(FsError::NotSupported.into()) }
+        if self.features.checks_acls { Ok(()) } else { Err(FsError::NotSupported.into()) }
     }
 }

@@ -2,36 +2,38 @@
 //!
 //! The file is long because the trait has one function per request type and its implementation cannot be split.
 
+mod make;
+mod opendir;
 mod xattr;
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use fuser::{
-    BsdFileFlags, Errno, FileHandle, Filesystem, FopenFlags, INodeNo, IoctlFlags, KernelConfig, LockOwner,
+    AccessFlags, BsdFileFlags, Errno, FileHandle, Filesystem, INodeNo, IoctlFlags, KernelConfig, LockOwner,
     OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
     ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request,
     RequestId, TimeOrNow, WriteFlags,
 };
 use mooseng_env::disk::page_size;
-use mooseng_types::{FileKind, NAME_MAX, SetAttr};
+use mooseng_types::permission::{READ, SEARCH, WRITE};
+use mooseng_types::{CellId, FileKind, NAME_MAX, SetAttr};
 
-use super::caller::Ids;
 use super::calls::{self, Call, Kind};
 use super::convert::{self, file_name, kind_of_mode, set_time};
 use super::copy::CopyRange;
-use super::dir::OpenDir;
 use super::files::Write;
 use super::flags::Ioctl;
+use super::junctions::is_cell_root;
 use super::locks::{self, LockRequest};
 use super::privileges::Cause;
 use super::reply::Sent;
 use super::unreported::Scope;
-use super::{FuseFs, short_read};
+use super::{FuseFs, Router, pinned, short_read};
 use crate::Result;
 use crate::types::{Caller, NewNode, RenameMode};
 
@@ -40,11 +42,20 @@ const STAT_BLOCK: u64 = 4096;
 
 /// The file system as fuser calls it.
 #[derive(Debug)]
-pub(crate) struct Adapter(Arc<FuseFs>);
+pub(crate) struct Adapter(Arc<Router>);
 
 impl Adapter {
-    pub(crate) fn new(fs: FuseFs) -> Self {
-        Self(Arc::new(fs))
+    pub(crate) fn new(router: Arc<Router>) -> Self {
+        Self(router)
+    }
+
+    fn cell(&self, node: INodeNo) -> CellId {
+        self.0.current_root().inode(node).cell()
+    }
+
+    /// Returns the cell of an open file; `None` if it has been removed.
+    fn cell_of_open(&self, file: INodeNo) -> Option<Arc<FuseFs>> {
+        self.0.open_cell(self.cell(file))
     }
 
     fn on(&self, req: &Request, kind: Kind, object: INodeNo) -> calls::Request {
@@ -52,30 +63,8 @@ impl Adapter {
     }
 
     fn between(&self, req: &Request, kind: Kind, objects: [INodeNo; 2]) -> calls::Request {
-        let objects = objects.map(|node| self.0.id(node));
+        let objects = objects.map(|node| self.0.current_root().inode(node));
         calls::Request { id: req.request_id().0, thread: req.pid(), kind, objects, is_direct: false }
-    }
-
-    /// Makes a directory entry for a new object that is not opened.
-    fn make(
-        &self,
-        req: &Request,
-        parent: INodeNo,
-        name: &OsStr,
-        node: NewNode,
-        umask: u32,
-        reply: ReplyEntry,
-    ) {
-        self.0.serve(
-            self.on(req, Kind::Change, parent),
-            reply,
-            [name.as_bytes()],
-            move |fs, call, [name]| {
-                let created = file_name(name)
-                    .and_then(|name| fs.client.make_masked(fs.id(parent), &name, &node, umask as u16));
-                fs.entry(parent, name, created, call);
-            },
-        );
     }
 
     /// Rejects a request without calling the client.
@@ -101,29 +90,37 @@ fn empty(result: Result<()>, call: &Call<'_, ReplyEmpty>) {
 
 impl Filesystem for Adapter {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        let fs = Arc::get_mut(&mut self.0).ok_or_else(|| io::Error::other("a request preceded FUSE_INIT"))?;
-        fs.negotiate(config);
+        self.0.negotiate(config);
         Ok(())
     }
 
     fn interrupt(&self, _req: &Request, request_id: RequestId) -> std::result::Result<(), Errno> {
         // After `EAGAIN` fuser repeats the interrupt for as long as the request is unanswered.
-        let is_known = self.0.client.locks.interrupt(request_id.0) || self.0.calls.interrupt(request_id.0);
+        let is_known = self.0.open_cells().iter().any(|fs| fs.client.locks.interrupt(request_id.0))
+            || self.0.calls.interrupt(request_id.0);
         if is_known { Ok(()) } else { Err(Errno::EAGAIN) }
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let thread = req.pid();
-        self.0.serve(self.on(req, Kind::Query, parent), reply, [name.as_bytes()], move |fs, call, [name]| {
-            fs.lookup(parent, name, thread, call);
-        });
+        let ids = self.0.ids(req);
+        self.0.query(
+            (self.on(req, Kind::Query, parent), reply, [name.as_bytes()]),
+            move |fs, call, [name]| fs.lookup(parent, name, ids, call),
+            move |router, map, directory, [name]| {
+                router.pinned_lookup(map, (parent, directory), name).filter(|_| ids.may_search(directory))
+            },
+            Router::send_pinned_entry,
+        );
     }
 
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let thread = req.pid();
-        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            fs.getattr(fs.id(ino), thread, call);
-        });
+        self.0.query(
+            (self.on(req, Kind::Query, ino), reply, []),
+            move |fs, call, []| fs.getattr(fs.id(ino), thread, call),
+            pinned::attr,
+            Router::send_pinned_attr,
+        );
     }
 
     fn statx(
@@ -135,14 +132,17 @@ impl Filesystem for Adapter {
         _mask: fuser::StatxMask,
         reply: fuser::ReplyStatx,
     ) {
-        if !self.0.client.has_birth_times {
+        if !self.0.namespace.options().birth_time {
             // The kernel then answers from its cached attributes, and never asks again.
             return self.reject(reply, Errno::ENOSYS);
         }
         let thread = req.pid();
-        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            fs.statx(fs.id(ino), thread, call);
-        });
+        self.0.query(
+            (self.on(req, Kind::Query, ino), reply, []),
+            move |fs, call, []| fs.statx(fs.id(ino), thread, call),
+            pinned::attr,
+            Router::send_pinned_statx,
+        );
     }
 
     fn setattr(
@@ -164,28 +164,35 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        if let Some(Err(error)) = fh.filter(|_| size.is_some()).map(|fh| self.0.files.get(fh)) {
+        let truncated =
+            fh.filter(|_| size.is_some()).and_then(|fh| Some(self.cell_of_open(ino)?.files.get(fh)));
+        if let Some(Err(error)) = truncated {
             return self.reject(reply, convert::errno(&error));
         }
         let mode = mode.map(|mode| (mode & 0o7777) as u16);
         let mut change =
             SetAttr { mode, uid, gid, size, atime: atime.map(set_time), mtime: mtime.map(set_time) };
+        let ids = self.0.ids(req);
         let cause = match change {
             SetAttr { mode: Some(_), .. } => None,
             _ if uid.is_some() || gid.is_some() => Some(Cause::Chown),
-            _ if kill_suid_gid => Some(Cause::UnprivilegedWrite),
+            _ if kill_suid_gid || size.is_some() && ids.is_mapped => Some(Cause::UnprivilegedWrite),
             _ => (change == SetAttr::default()).then_some(Cause::EmptyChange),
         };
         // A kernel that caches writes also writes back their time.
         let sets_only_mtime =
             mtime.is_some() && change == SetAttr { mtime: change.mtime, ..SetAttr::default() };
-        let is_write_back = self.0.writes_back && sets_only_mtime;
+        let is_write_back = self.0.features().writes_back && sets_only_mtime;
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
-        let ids = Ids::of(req);
         self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
-            let reduced = fs
-                .check_setattr(fs.id(ino), &mut change, is_write_back)
-                .and_then(|()| cause.map_or(Ok(mode), |cause| fs.reduced_mode(fs.id(ino), cause, ids)));
+            let permitted = match is_write_back {
+                true => Ok(()),
+                false => fs.check_change(ids, fs.id(ino), &mut change, fh.is_some()),
+            };
+            let reduced =
+                permitted.and_then(|()| fs.check_setattr(fs.id(ino), &mut change, is_write_back)).and_then(
+                    |()| cause.map_or(Ok(change.mode), |cause| fs.reduced_mode(fs.id(ino), cause, ids)),
+                );
             let result = reduced.and_then(|mode| {
                 change.mode = mode;
                 // An empty change still asks for the attributes.
@@ -195,6 +202,10 @@ impl Filesystem for Adapter {
                     fs.client.setattr(fs.id(ino), change)
                 }
             });
+            let sets_permissions = mode.is_some() || uid.is_some() || gid.is_some();
+            if sets_permissions && result.as_ref().is_ok_and(|attr| attr.kind == FileKind::Directory) {
+                fs.revoke_names(fs.id(ino));
+            }
             call.finish(result, |reply, attr| {
                 reply.attr(&fs.timeouts(&attr, None, Duration::MAX).0, &fs.record_attr(&attr));
             });
@@ -241,12 +252,16 @@ impl Filesystem for Adapter {
     }
 
     fn unlink(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let ids = self.0.ids(req);
         self.0.serve(
             self.on(req, Kind::Change, parent),
             reply,
             [name.as_bytes()],
             move |fs, call, [name]| {
-                let removed = file_name(name).and_then(|name| fs.client.unlink(fs.id(parent), &name));
+                let removed = file_name(name).and_then(|name| {
+                    fs.check_remove(ids, (fs.id(parent), &name))?;
+                    fs.client.unlink(fs.id(parent), &name)
+                });
                 fs.names_changed(parent);
                 empty(removed, call);
             },
@@ -254,12 +269,16 @@ impl Filesystem for Adapter {
     }
 
     fn rmdir(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
+        let ids = self.0.ids(req);
         self.0.serve(
             self.on(req, Kind::Change, parent),
             reply,
             [name.as_bytes()],
             move |fs, call, [name]| {
-                let removed = file_name(name).and_then(|name| fs.client.rmdir(fs.id(parent), &name));
+                let removed = file_name(name).and_then(|name| {
+                    fs.check_remove(ids, (fs.id(parent), &name))?;
+                    fs.client.rmdir(fs.id(parent), &name)
+                });
                 fs.names_changed(parent);
                 empty(removed, call);
             },
@@ -297,13 +316,17 @@ impl Filesystem for Adapter {
         owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
-        let whiteout = owner.map(|owner| Caller { uid: owner.uid, gid: owner.gid });
+        let ids = self.0.ids(req);
+        let whiteout = owner.map(|owner| ids.owner(Caller { uid: owner.uid, gid: owner.gid }));
         let mode = match flags - RenameFlags::RENAME_WHITEOUT {
             none if none.is_empty() => RenameMode::Replace,
             RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
             RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
             _ => return self.reject(reply, Errno::EINVAL),
         };
+        if self.cell(parent) != self.cell(newparent) {
+            return self.reject(reply, Errno::EXDEV);
+        }
         let request = self.between(req, Kind::Change, [parent, newparent]);
         self.0.serve(
             request,
@@ -312,14 +335,16 @@ impl Filesystem for Adapter {
             move |fs, call, [name, newname]| {
                 let result = file_name(name).and_then(|name| {
                     let to = (fs.id(newparent), &file_name(newname)?);
+                    fs.check_rename(ids, [(fs.id(parent), &name), to], mode)?;
                     fs.client.rename_with((fs.id(parent), &name), to, mode, whiteout)
                 });
                 fs.names_changed(parent);
                 fs.names_changed(newparent);
-                if fs.kernel_leases && result.is_ok() {
+                if fs.features.kernel_leases && result.is_ok() {
                     let names = [(fs.id(newparent), newname), (fs.id(parent), name)];
                     let moved = if mode == RenameMode::Exchange { &names[..] } else { &names[..1] };
                     fs.client.meta_cache.kernel_lease_renamed(moved);
+                    moved.iter().filter(|_| parent != newparent).for_each(|(to, _)| fs.revoke_names(*to));
                 }
                 empty(result, call);
             },
@@ -327,18 +352,23 @@ impl Filesystem for Adapter {
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        let request = self.between(req, Kind::Change, [ino, newparent]);
+        if self.cell(ino) != self.cell(newparent) {
+            return self.reject(reply, Errno::EXDEV);
+        }
+        let (request, ids) = (self.between(req, Kind::Change, [ino, newparent]), self.0.ids(req));
         self.0.serve(request, reply, [newname.as_bytes()], move |fs, call, [newname]| {
-            let result =
-                file_name(newname).and_then(|name| fs.client.link(fs.id(ino), fs.id(newparent), &name));
+            let result = file_name(newname).and_then(|name| {
+                fs.check_link(ids, fs.id(ino), fs.id(newparent))?;
+                fs.client.link(fs.id(ino), fs.id(newparent), &name)
+            });
             fs.entry(newparent, newname, result, call);
         });
     }
 
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
-        let thread = req.pid();
+        let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let opened = fs.open_file(ino, flags, thread);
+            let opened = fs.open_file(ino, flags, ids);
             if let Some(Ok((handle, _))) =
                 call.deliver(opened, |reply, (handle, how)| reply.opened(handle, how))
             {
@@ -359,14 +389,16 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let thread = req.pid();
+        let ids = self.0.ids(req);
         self.0.serve(
             self.on(req, Kind::Change, parent),
             reply,
             [name.as_bytes()],
             move |fs, call, [name]| {
-                let node = node(owner, FileKind::File, mode);
-                let created = fs.create_file(parent, name, (&node, umask as u16), OpenFlags(flags), thread);
+                let created =
+                    fs.check_create(ids, fs.id(parent), node(owner, FileKind::File, mode)).and_then(|node| {
+                        fs.create_file(parent, name, (&node, umask as u16), OpenFlags(flags), ids.thread)
+                    });
                 fs.names_changed(parent);
                 let late = call.deliver(created, |reply, (attr, handle, how)| {
                     // The kernel takes one timeout for both.
@@ -399,13 +431,12 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
+        let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, parent), reply, [], move |fs, call, []| {
-            fs.create_unnamed(
-                parent,
-                (&node(owner, FileKind::File, mode), umask as u16),
-                OpenFlags(flags),
-                call,
-            );
+            match fs.check_create(ids, fs.id(parent), node(owner, FileKind::File, mode)) {
+                Ok(node) => fs.create_unnamed(parent, (&node, umask as u16), OpenFlags(flags), call),
+                Err(error) => call.fail(error),
+            }
         });
     }
 
@@ -437,7 +468,7 @@ impl Filesystem for Adapter {
                     fs.record_read(ino, flags);
                 }
                 // A kernel that caches writes knows the length better than we do.
-                let may_be_stale = lock_owner.is_none() && !fs.writes_back;
+                let may_be_stale = lock_owner.is_none() && !fs.features.writes_back;
                 call.finish(read, |reply, data| {
                     if may_be_stale
                         && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size())
@@ -466,13 +497,14 @@ impl Filesystem for Adapter {
         let kind =
             if write_flags.contains(WriteFlags::FUSE_WRITE_CACHE) { Kind::WriteBack } else { Kind::Change };
         let is_direct = kind == Kind::Change && flags.0 & libc::O_DIRECT != 0;
-        let write = Write { handle: fh, offset, write_flags, flags, ids: Ids::of(req) };
+        let write = Write { handle: fh, offset, write_flags, flags, ids: self.0.ids(req) };
         let request = calls::Request { is_direct, ..self.on(req, kind, ino) };
         self.0.serve(request, reply, [data], move |fs, call, [data]| fs.write(call, write, data));
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        let unlocking = self.0.lock_users.flush(self.0.id(ino), locks::owner(owner, false));
+        let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
+        let unlocking = fs.lock_users.flush(self.0.current_root().inode(ino), locks::owner(owner, false));
         self.0.serve(self.on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
             // The client itself repeats the error of a close at the handle's next close or sync.
             let flushed = fs
@@ -484,10 +516,9 @@ impl Filesystem for Adapter {
         });
     }
 
-    fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+    fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
         self.0.serve(self.on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
-            let synced =
-                fs.files.get(fh).and_then(|file| fs.client.fsync(&file).map(|()| fs.refresh_blocks(&file)));
+            let synced = fs.files.get(fh).and_then(|file| fs.sync_file(&file, datasync));
             fs.finish_sync(call, Scope::Handle(fh.0), synced);
         });
     }
@@ -502,7 +533,12 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        self.0.lock_users.release(self.0.id(ino), fh);
+        let Some(fs) = self.cell_of_open(ino) else {
+            let _guard = self.0.dispatcher.begin_request();
+            self.0.unreported.release(fh.0);
+            return reply.ok();
+        };
+        fs.lock_users.release(self.0.current_root().inode(ino), fh);
         // No program waits for it, and an unanswered release takes a place in the kernel's background queue.
         reply.ok();
         self.0.serve(self.on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
@@ -511,7 +547,7 @@ impl Filesystem for Adapter {
     fn getlk(
         &self,
         req: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
         start: u64,
@@ -520,13 +556,14 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
-        self.0.test_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), reply);
+        let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
+        fs.test_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), reply);
     }
 
     fn setlk(
         &self,
         req: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
         start: u64,
@@ -536,13 +573,14 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        self.0.set_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), sleep, reply);
+        let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
+        fs.set_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), sleep, reply);
     }
 
     fn flock(
         &self,
         req: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         owner: LockOwner,
         typ: i32,
@@ -551,7 +589,8 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let whole = LockRequest::record(req, fh, owner, (0, u64::MAX), typ, pid);
-        self.0.set_lock(LockRequest { owner: locks::owner(owner, true), ..whole }, sleep, reply);
+        let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
+        fs.set_lock(LockRequest { owner: locks::owner(owner, true), ..whole }, sleep, reply);
     }
 
     fn fallocate(
@@ -564,7 +603,7 @@ impl Filesystem for Adapter {
         mode: i32,
         reply: ReplyEmpty,
     ) {
-        let ids = Ids::of(req);
+        let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
             empty(fs.fallocate(fh, (offset, length), mode, ids), call);
         });
@@ -590,7 +629,7 @@ impl Filesystem for Adapter {
     fn copy_file_range(
         &self,
         req: &Request,
-        _ino_in: INodeNo,
+        ino_in: INodeNo,
         fh_in: FileHandle,
         offset_in: u64,
         ino_out: INodeNo,
@@ -600,27 +639,33 @@ impl Filesystem for Adapter {
         _flags: fuser::CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
+        if self.cell(ino_in) != self.cell(ino_out) {
+            // The kernel then copies the range itself.
+            return self.reject(reply, Errno::EXDEV);
+        }
         let copy =
-            CopyRange { from: (fh_in, offset_in), to: (fh_out, offset_out), length, ids: Ids::of(req) };
+            CopyRange { from: (fh_in, offset_in), to: (fh_out, offset_out), length, ids: self.0.ids(req) };
         self.0.serve(self.on(req, Kind::Change, ino_out), reply, [], move |fs, call, []| {
             fs.copy_range(call, copy)
         });
     }
 
-    fn opendir(&self, _req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
-        let _guard = self.0.dispatcher.begin_request();
-        if self.0.kernel_leases {
-            // The kernel then opens directories by itself and caches their listings.
-            return reply.error(Errno::ENOSYS);
-        }
-        let dir = OpenDir::new(self.0.id(ino));
-        reply.opened(self.0.dirs.add(Arc::new(Mutex::new(dir))), FopenFlags::empty());
+    /// The kernel sends this only if it checks no permissions itself.
+    fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
+        let (ids, wanted) = (self.0.ids(req), mask.bits() as u16 & (READ | WRITE | SEARCH));
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            empty(fs.check_access(ids, fs.id(ino), wanted), call);
+        });
+    }
+
+    fn opendir(&self, req: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+        self.open_directory(req, ino, reply);
     }
 
     fn readdir(&self, req: &Request, ino: INodeNo, fh: FileHandle, offset: u64, reply: ReplyDirectory) {
-        let thread = req.pid();
+        let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let listed = fs.list((thread, ino, fh), offset, false, |entry| {
+            let listed = fs.list((ids, ino, fh), offset, false, |entry| {
                 let (kind, name) = (convert::file_type(entry.kind), OsStr::from_bytes(entry.name));
                 call.fill(!entry.is_dot(), |reply| reply.add(entry.ino, entry.cookie, kind, name))
                     .unwrap_or(true)
@@ -637,13 +682,19 @@ impl Filesystem for Adapter {
         offset: u64,
         reply: ReplyDirectoryPlus,
     ) {
-        let thread = req.pid();
+        let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let listed = fs.list((thread, ino, fh), offset, true, |entry| {
+            let listed = fs.list((ids, ino, fh), offset, true, |entry| {
                 let Some(attr) = &entry.attr else { return false };
                 let (name, generation) = (OsStr::from_bytes(entry.name), convert::generation(attr));
                 let add = |reply: &mut ReplyDirectoryPlus| {
-                    reply.add(entry.ino, entry.cookie, name, &entry.ttl, &fs.record_attr(attr), generation)
+                    // The attributes at a junction are not the cell's answer.
+                    let attr = if is_cell_root(attr.inode) {
+                        convert::file_attr(attr)
+                    } else {
+                        fs.record_attr(attr)
+                    };
+                    reply.add(entry.ino, entry.cookie, name, &entry.ttl, &attr, generation)
                 };
                 call.fill(!entry.is_dot(), add).unwrap_or(true)
             });
@@ -721,7 +772,7 @@ impl Filesystem for Adapter {
             Err(error) => return self.reject(reply, error),
         };
         let (kind, ids) =
-            (if matches!(ioctl, Ioctl::Set(_)) { Kind::Change } else { Kind::Query }, Ids::of(req));
+            (if matches!(ioctl, Ioctl::Set(_)) { Kind::Change } else { Kind::Query }, self.0.ids(req));
         self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
             call.finish(fs.ioctl(fs.id(ino), ioctl, ids), |reply, output| reply.ioctl(0, &output));
         });

@@ -2,17 +2,26 @@
 
 use std::fs;
 
+use mooseng_types::{Export, Squash};
+
+use crate::types::Caller;
+
 const CAP_FOWNER: u32 = 3;
 const CAP_FSETID: u32 = 4;
 const CAP_LINUX_IMMUTABLE: u32 = 9;
 const CAP_SYS_ADMIN: u32 = 21;
 
-/// The ids that come with a request.
+/// The ids that come with a request, after squash.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ids {
     pub(super) thread: u32,
     pub(super) uid: Option<u32>,
     pub(super) gid: Option<u32>,
+    /// Under any squash the caller has no capabilities.
+    pub(super) squash: Squash,
+    /// Whether the anonymous identity has replaced one of the ids.
+    pub(super) is_mapped: bool,
+    anon_gid: u32,
 }
 
 /// What a caller may do with the set-user-ID and set-group-ID bits, inode flags and trusted attributes.
@@ -31,21 +40,51 @@ pub(super) struct Credentials {
 
 impl Ids {
     pub(super) fn of(request: &fuser::Request) -> Self {
-        Self { thread: request.pid(), uid: request.uid(), gid: request.gid() }
+        Self::new(request.pid(), request.uid(), request.gid())
+    }
+
+    fn new(thread: u32, uid: Option<u32>, gid: Option<u32>) -> Self {
+        Self { thread, uid, gid, squash: Squash::None, is_mapped: false, anon_gid: 0 }
+    }
+
+    /// Applies an export's squash, or all squash if `squashes_all`.
+    pub(super) fn squashed(self, export: &Export, squashes_all: bool) -> Self {
+        let squash = if squashes_all { Squash::All } else { export.squash };
+        if squash == Squash::None {
+            return self;
+        }
+        let uid =
+            Some(self.uid.filter(|_| !squashes_all).map_or(export.anon_uid, |uid| export.squash_uid(uid)));
+        let gid =
+            Some(self.gid.filter(|_| !squashes_all).map_or(export.anon_gid, |gid| export.squash_gid(gid)));
+        let is_mapped = squash == Squash::All || (uid, gid) != (self.uid, self.gid);
+        Self { thread: self.thread, uid, gid, squash, is_mapped, anon_gid: export.anon_gid }
+    }
+
+    /// Returns the owner of a new object, for which the kernel has named `owner`.
+    pub(super) fn owner(self, owner: Caller) -> Caller {
+        self.uid.zip(self.gid).filter(|_| self.is_mapped).map_or(owner, |(uid, gid)| Caller { uid, gid })
+    }
+
+    /// Returns the caller's groups.
+    pub(super) fn groups(self) -> Vec<u32> {
+        if self.squash == Squash::All { vec![self.anon_gid] } else { self.credentials().groups }
     }
 
     /// Without `/proc`, root has all capabilities and a caller has only its primary group.
     pub(super) fn credentials(self) -> Credentials {
-        let status = status(self.thread);
+        let status = if self.squash == Squash::All { String::new() } else { status(self.thread) };
         // Capabilities in another user namespace do not count here.
         let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
         let is_root = self.uid == Some(0);
-        let is_local = is_root || namespace(&self.thread.to_string()) == namespace("self");
+        let is_local = is_root
+            || self.squash == Squash::None && namespace(&self.thread.to_string()) == namespace("self");
         let capabilities = mask(&status, "CapEff:").filter(|_| is_local);
         let has = |capability: u32| capabilities.map_or(is_root, |mask| mask >> capability & 1 == 1);
         let groups = field(&status, "Groups:").unwrap_or_default().split_whitespace();
+        let squash = |gid| if gid == 0 && self.squash != Squash::None { self.anon_gid } else { gid };
         Credentials {
-            groups: groups.filter_map(|group| group.parse().ok()).chain(self.gid).collect(),
+            groups: groups.filter_map(|group| group.parse().ok()).map(squash).chain(self.gid).collect(),
             keeps_set_id: has(CAP_FSETID),
             acts_as_owner: has(CAP_FOWNER),
             sets_flags: has(CAP_LINUX_IMMUTABLE),
@@ -56,9 +95,28 @@ impl Ids {
 
 /// Whether `SIGKILL` is pending. The kernel also sets it for other signals that end a process without a core dump.
 pub(super) fn is_killed(thread: u32) -> bool {
-    let status = status(thread);
-    let pending = ["SigPnd:", "ShdPnd:"].into_iter().filter_map(|name| mask(&status, name));
-    pending.fold(0, |all, mask| all | mask) >> (libc::SIGKILL - 1) & 1 == 1
+    pending(&status(thread)).is_some_and(|pending| pending & bit(libc::SIGKILL) != 0)
+}
+
+/// Whether a pending signal runs a handler in the thread, stops it or ends it. True if `/proc` does not tell.
+pub(super) fn is_signalled(thread: u32) -> bool {
+    has_effective_signal(&status(thread))
+}
+
+fn has_effective_signal(status: &str) -> bool {
+    let of = |name| mask(status, name).unwrap_or(0);
+    let ignored_by_default =
+        bit(libc::SIGCHLD) | bit(libc::SIGCONT) | bit(libc::SIGURG) | bit(libc::SIGWINCH);
+    let ignored = of("SigIgn:") | ignored_by_default & !of("SigCgt:");
+    pending(status).is_none_or(|pending| pending & !of("SigBlk:") & !ignored != 0)
+}
+
+fn pending(status: &str) -> Option<u64> {
+    Some(mask(status, "SigPnd:")? | mask(status, "ShdPnd:")?)
+}
+
+fn bit(signal: libc::c_int) -> u64 {
+    1 << (signal - 1)
 }
 
 /// Whether the thread is blocked outside any system call, which means in a page fault.
@@ -85,7 +143,7 @@ mod tests {
 
     #[test]
     fn unknown_thread_falls_back_to_request_ids() {
-        let of = |uid| Ids { thread: 0, uid: Some(uid), gid: Some(5) }.credentials();
+        let of = |uid| Ids::new(0, Some(uid), Some(5)).credentials();
         assert_eq!(
             of(0),
             Credentials {
@@ -107,6 +165,31 @@ mod tests {
             }
         );
         assert!(!is_killed(0) && !is_faulting(0));
+    }
+
+    #[test]
+    fn squash_maps_ids_and_removes_capabilities() {
+        let export =
+            Export { anon_uid: 7, anon_gid: 8, ..Export::new("a", b"/", mooseng_types::InodeId::ROOT) };
+        let ids = |id, all| Ids::new(std::process::id(), Some(id), Some(id)).squashed(&export, all);
+        assert_eq!([ids(0, false).uid, ids(5, false).uid, ids(5, true).uid], [7, 5, 7].map(Some));
+        let root = ids(0, false).credentials();
+        assert!(!root.acts_as_owner && !root.sets_flags && !root.groups.contains(&0), "{root:?}");
+        assert_eq!(ids(5, true).credentials().groups, [8]);
+    }
+
+    #[test]
+    fn only_a_signal_with_an_effect_counts() {
+        let counts = |pending, blocked: u64, ignored: u64, caught: u64| {
+            has_effective_signal(&format!(
+                "SigPnd:\t0\nShdPnd:\t{pending:x}\nSigBlk:\t{blocked:x}\nSigIgn:\t{ignored:x}\nSigCgt:\t{caught:x}\n"
+            ))
+        };
+        let (child, term) = (bit(libc::SIGCHLD), bit(libc::SIGTERM));
+        assert!(counts(term, 0, 0, 0) && counts(child, 0, 0, child) && counts(bit(libc::SIGTSTP), 0, 0, 0));
+        assert!(!counts(0, 0, 0, child) && !counts(child, 0, 0, 0));
+        assert!(!counts(term, term, 0, 0) && !counts(term, 0, term, 0));
+        assert!(is_signalled(0));
     }
 
     #[test]

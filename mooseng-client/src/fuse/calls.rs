@@ -5,29 +5,28 @@
 //! their handlers finish. The monitor thread can therefore answer `EINTR` while a handler is blocked: it abandons the
 //! request, and the handler undoes or records its late result.
 
+mod queue;
 mod table;
 
 use std::cell::Cell;
-use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use fuser::Errno;
 use mooseng_env::{Clock, Signal, Threads};
-use mooseng_types::InodeId;
 use mooseng_types::metrics::Histogram;
+use mooseng_types::{CellId, InodeId};
 
+use self::queue::Queue;
 use self::table::{Condition, Key, Place, Table};
 pub(crate) use self::table::{Kind, Phase, Request};
 use super::caller;
 use super::convert::errno;
 use super::reply::{AnyReply, Reply};
 use crate::interrupt::{self, Interrupt, POLL_INTERVAL};
-use crate::{Result, lock};
+use crate::{ClientError, Result, lock};
 
-/// Worker threads. Further requests wait in a queue, where they can be interrupted.
-const WORKERS_MAX: usize = 1024;
 /// A worker ends after this long without a request.
 const WORKER_IDLE: Duration = Duration::from_secs(10);
 /// The monitor's period while an interrupt is pending.
@@ -57,9 +56,10 @@ pub(crate) struct Calls {
 
 struct State {
     table: Table<AnyReply>,
-    jobs: VecDeque<(Key, Job)>,
-    workers: usize,
+    jobs: Queue<(Key, Job)>,
     idle_workers: usize,
+    /// The masters refuse the mount's credential.
+    is_locked_out: bool,
 }
 
 /// The right to run a request.
@@ -78,6 +78,8 @@ pub(super) struct Call<'a, R> {
     calls: &'a Calls,
     key: Key,
     is_abandoned: Cell<bool>,
+    /// Set during [`Call::attempt`], and cleared if the servers give no answer.
+    is_tentative: Cell<bool>,
     reply: PhantomData<R>,
 }
 
@@ -90,8 +92,12 @@ impl std::fmt::Debug for Calls {
 impl Calls {
     /// The mount must have `concurrency + 1` readers.
     pub(super) fn new(concurrency: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
-        let state =
-            State { table: Table::new(concurrency), jobs: VecDeque::new(), workers: 0, idle_workers: 0 };
+        let state = State {
+            table: Table::new(concurrency),
+            jobs: Queue::new(),
+            idle_workers: 0,
+            is_locked_out: false,
+        };
         Arc::new(Self {
             state: Mutex::new(state),
             ended: Signal::default(),
@@ -103,8 +109,8 @@ impl Calls {
         })
     }
 
-    /// Records a request with `bytes` of arguments, and waits until it may run. `None` if a stopping mount has refused
-    /// it.
+    /// Records a request with `bytes` of arguments, and waits until it may run. `None` if the mount has refused it,
+    /// because it is stopping or locked out.
     pub(super) fn admit(&self, request: Request, reply: AnyReply, bytes: usize) -> Option<Ticket> {
         let mut now = self.clock.monotonic();
         let mut state = lock(&self.state);
@@ -112,6 +118,11 @@ impl Calls {
         if !phase.serves(&request.kind) {
             drop(state);
             reply.error(if request.kind == Kind::Change { Errno::EROFS } else { Errno::ENOTCONN });
+            return None;
+        }
+        if state.is_locked_out && !request.kind.saves_data() {
+            drop(state);
+            reply.error(Errno::EACCES);
             return None;
         }
         let (class, received) = (class_of(&request.kind, &reply), now);
@@ -142,13 +153,14 @@ impl Calls {
             let unblocked =
                 if ticket.is_blocked { self.wait_while(|table| table.is_blocked(key)) } else { Ok(()) };
             if unblocked.and_then(|()| interrupt::check()).is_ok() {
-                handler(&Call { calls: self, key, is_abandoned: Cell::new(false), reply: PhantomData });
+                let (is_abandoned, is_tentative) = Default::default();
+                handler(&Call { calls: self, key, is_abandoned, is_tentative, reply: PhantomData });
             }
         });
         let unsent = lock(&self.state).table.remove(key);
         self.ended.notify_all();
         if let Some(reply) = unsent {
-            reply.error(Errno::EINTR);
+            reply.error(self.cancellation());
         }
         self.latencies[ticket.class].record(self.clock.monotonic().saturating_sub(ticket.received));
     }
@@ -164,8 +176,13 @@ impl Calls {
     }
 
     /// Runs `job` on a worker; the job must call [`Calls::run`].
-    pub(super) fn offload(self: &Arc<Self>, ticket: Ticket, job: impl FnOnce(&Ticket) + Send + 'static) {
-        lock(&self.state).jobs.push_back((ticket.key, Box::new(move || job(&ticket))));
+    pub(super) fn offload(
+        self: &Arc<Self>,
+        ticket: Ticket,
+        cell: CellId,
+        job: impl FnOnce(&Ticket) + Send + 'static,
+    ) {
+        lock(&self.state).jobs.push(cell, (ticket.key, Box::new(move || job(&ticket))));
         self.queued.notify_one();
         self.add_worker();
     }
@@ -173,34 +190,29 @@ impl Calls {
     /// Starts a worker if a job has none.
     fn add_worker(self: &Arc<Self>) {
         let mut state = lock(&self.state);
-        if state.jobs.len() <= state.idle_workers || state.workers >= WORKERS_MAX {
+        if state.jobs.ready() <= state.idle_workers {
             return;
         }
-        state.workers += 1;
         state.idle_workers += 1;
         drop(state);
         let calls = Arc::clone(self);
         if let Err(error) = self.workers.spawn("fuse-worker", move || calls.work()) {
             tracing::warn!(%error, "failed to start a worker thread; the request stays queued");
-            let mut state = lock(&self.state);
-            state.workers -= 1;
-            state.idle_workers -= 1;
+            lock(&self.state).idle_workers -= 1;
         }
     }
 
     fn work(&self) {
         let mut state = lock(&self.state);
         loop {
-            let waited = self.queued.wait_timeout_while(state, WORKER_IDLE, |state| state.jobs.is_empty());
+            let waited = self.queued.wait_timeout_while(state, WORKER_IDLE, |state| state.jobs.ready() == 0);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
             state.idle_workers -= 1;
-            let Some((_, job)) = state.jobs.pop_front() else {
-                state.workers -= 1;
-                return;
-            };
+            let Some((cell, (_, job))) = state.jobs.pop() else { return };
             drop(state);
             job();
             state = lock(&self.state);
+            state.jobs.finish(cell);
             state.idle_workers += 1;
         }
     }
@@ -222,16 +234,18 @@ impl Calls {
             let tick = if state.table.has_interrupts() { BUSY_TICK } else { IDLE_TICK };
             let due = wait(&self.interrupted, state, tick).table.due(self.clock.monotonic());
             for (key, thread, condition) in due {
+                let is_signalled = || caller::is_signalled(thread) || lock(&self.state).is_locked_out;
                 let holds = match condition {
                     Condition::Always => true,
+                    Condition::Signalled => is_signalled(),
                     Condition::Killed => caller::is_killed(thread),
                     Condition::KilledOrNotFaulting => {
-                        caller::is_killed(thread) || !caller::is_faulting(thread)
+                        caller::is_killed(thread) || is_signalled() && !caller::is_faulting(thread)
                     }
                 };
                 let reply = holds.then(|| lock(&self.state).table.cancel(key, self.clock.monotonic()));
                 if let Some(reply) = reply.flatten() {
-                    self.abandoned(key, reply, Errno::EINTR);
+                    self.abandoned(key, reply, self.cancellation());
                 }
             }
             self.add_worker();
@@ -239,15 +253,30 @@ impl Calls {
         }
     }
 
+    /// While `is_locked_out`, refuses new requests and interrupts those that programs wait for. Call it on each tick.
+    pub(super) fn set_locked_out(&self, is_locked_out: bool) {
+        let mut state = lock(&self.state);
+        state.is_locked_out = is_locked_out;
+        if is_locked_out {
+            state.table.interrupt_programs();
+        }
+    }
+
+    /// Returns the error of a cancelled request. Programs would repeat a call after `EINTR`.
+    fn cancellation(&self) -> Errno {
+        if lock(&self.state).is_locked_out { Errno::EACCES } else { Errno::EINTR }
+    }
+
     /// Answers an abandoned request. One that is still queued never runs.
     fn abandoned(&self, key: Key, reply: AnyReply, error: Errno) {
         let mut state = lock(&self.state);
-        let queued = state.jobs.iter().position(|(queued, _)| *queued == key);
-        let job = queued.and_then(|at| state.jobs.remove(at));
+        let job = state.jobs.remove(|(queued, _)| *queued == key);
         if job.is_some() {
             state.table.remove(key);
         }
         drop(state);
+        // Another job may have become ready in its place.
+        self.queued.notify_one();
         self.ended.notify_all();
         reply.error(error);
     }
@@ -263,6 +292,12 @@ impl Calls {
     pub(crate) fn counts(&self) -> (u64, usize) {
         let state = lock(&self.state);
         (state.table.received(), state.table.in_progress())
+    }
+
+    /// Like [`Calls::counts`], without the requests for other cells that take no place in the background queue.
+    pub(super) fn counts_for(&self, cell: CellId) -> (u64, usize) {
+        let state = lock(&self.state);
+        (state.table.received(), state.table.in_progress_for(cell))
     }
 
     /// Waits for the reads that have locked pages of this file. Returns `false` if one of them is stalled.
@@ -283,8 +318,13 @@ impl Calls {
 
     /// Waits for the write-back requests that have been received so far.
     pub(crate) fn await_write_backs(&self) -> Result<()> {
+        self.await_write_backs_in(None)
+    }
+
+    /// Like [`Calls::await_write_backs`], for one cell if it is given.
+    pub(super) fn await_write_backs_in(&self, cell: Option<CellId>) -> Result<()> {
         let (received, _) = self.counts();
-        self.wait_while(|table| table.has_write_back_among(received))
+        self.wait_while(|table| table.has_write_back_among(received, cell))
     }
 
     fn wait_while(&self, condition: impl Fn(&Table<AnyReply>) -> bool) -> Result<()> {
@@ -325,9 +365,14 @@ impl<R: Reply> Call<'_, R> {
 
     /// Sends the error, or passes the value to `send`. Returns the result if the request is abandoned.
     pub(super) fn deliver<T>(&self, result: Result<T>, send: impl FnOnce(R, T)) -> Option<Result<T>> {
+        let is_unanswered = result.as_ref().is_err_and(|error| !matches!(error, ClientError::Refused(_)));
+        if is_unanswered && self.is_tentative.replace(false) {
+            return None;
+        }
         let Some(reply) = self.take() else { return Some(result) };
         match result {
             Ok(value) => send(reply, value),
+            Err(ClientError::Interrupted) => reply.into_any().error(self.calls.cancellation()),
             Err(error) => reply.into_any().error(errno(&error)),
         }
         None
@@ -336,6 +381,18 @@ impl<R: Reply> Call<'_, R> {
     /// As [`Call::deliver`], for a result that needs no undoing.
     pub(super) fn finish<T>(&self, result: Result<T>, send: impl FnOnce(R, T)) {
         self.deliver(result, send);
+    }
+
+    /// Replies with an error.
+    pub(super) fn fail(&self, error: ClientError) {
+        self.finish(Err(error), |_, ()| {});
+    }
+
+    /// Runs the handler of a query. If the servers give it no answer, keeps the reply and returns `false`.
+    pub(super) fn attempt(&self, handler: impl FnOnce()) -> bool {
+        self.is_tentative.set(true);
+        handler();
+        self.is_tentative.replace(false)
     }
 
     /// Adds to the reply; `None` if the request is abandoned. After `commit` the handler must not wait any more.

@@ -3,13 +3,16 @@
 //! The kernel does not pass `sync(2)` and `syncfs(2)` to FUSE. It passes `getxattr(2)` in the `system` namespace from
 //! any user, without a lock and without a permission check.
 
-use super::FuseFs;
+use mooseng_types::{CellId, InodeId};
+
+use super::Router;
 use super::unreported::Scope;
 use crate::Result;
 
 /// Reading it returns a [`Status`].
 pub(crate) const STATUS: &str = "system.mooseng.status";
 /// Reading it makes everything durable that the daemon has received. The value is [`SYNCED`] or an error message.
+/// Below a junction it covers only that cell.
 pub(crate) const SYNC: &str = "system.mooseng.sync";
 pub(crate) const SYNCED: &str = "ok";
 /// No value is longer, in bytes.
@@ -41,16 +44,37 @@ impl Status {
     }
 }
 
-impl FuseFs {
-    pub(super) fn status(&self) -> String {
-        let (received, in_progress) = self.calls.counts();
-        Status { received, in_progress: in_progress as u64, open_files: self.files.count() as u64 }.encode()
+impl Router {
+    /// Returns the cell that a control request on this inode is limited to.
+    pub(super) fn controlled_cell(&self, inode: InodeId) -> Option<CellId> {
+        Some(inode.cell()).filter(|cell| *cell != self.current_root().0.cell())
     }
 
-    pub(super) fn sync_mount(&self) -> Result<()> {
-        self.calls.await_write_backs()?;
-        self.client.sync_all()?;
-        self.unreported.take(Scope::Mount)
+    pub(super) fn status(&self, cell: Option<CellId>) -> String {
+        let (received, in_progress) =
+            cell.map_or_else(|| self.calls.counts(), |cell| self.calls.counts_for(cell));
+        let open_files = self.open_cells().iter().map(|fs| fs.files.count() as u64).sum();
+        Status { received, in_progress: in_progress as u64, open_files }.encode()
+    }
+
+    /// Syncs the cells of one junction, or all. A former primary may have lost data that no program has heard of.
+    pub(super) fn sync(&self, cell: Option<CellId>) -> Result<()> {
+        self.sync_only(cell)?;
+        let Some(cell) = cell else { return Ok(()) };
+        let map = self.namespace.map();
+        let junction = |cell| map.junction_of(cell).map(|it| it.id);
+        let open = self.namespace.clients().into_iter().map(|client| client.cell());
+        open.filter(|other| *other != cell && junction(cell).is_some_and(|id| junction(*other) == Some(id)))
+            .try_for_each(|other| self.sync_only(Some(other)))
+    }
+
+    fn sync_only(&self, cell: Option<CellId>) -> Result<()> {
+        self.calls.await_write_backs_in(cell)?;
+        match cell {
+            Some(cell) => self.namespace.client(cell)?.sync_all()?,
+            None => self.namespace.sync_all()?,
+        }
+        self.unreported.take(cell.map_or(Scope::Mount, Scope::Cell))
     }
 }
 

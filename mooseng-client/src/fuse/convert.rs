@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, TimeOrNow};
 use mooseng_types::{Attr, FileKind, FileName, FsError, SetTime, TimeNs};
 
+use super::junctions::is_cell_root;
 use crate::{ClientError, Result};
 
 /// The preferred I/O size (`st_blksize`), in bytes.
@@ -65,9 +66,10 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
     }
 }
 
-/// Returns the generation for the kernel, which treats an inode whose generation changes as another object.
+/// Returns the generation for the kernel, which treats an inode whose generation changes as another object. That of
+/// a cell's root must be known without the cell, and cell ids are never reused.
 pub(super) fn generation(attr: &Attr) -> Generation {
-    Generation(attr.without_extra().generation)
+    Generation(if is_cell_root(attr.inode) { 0 } else { attr.without_extra().generation })
 }
 
 pub(super) fn set_time(time: TimeOrNow) -> SetTime {

@@ -56,7 +56,7 @@ impl FuseFs {
     fn suits_kernel(&self, source: &OpenFile, offset: u64, length: u64) -> bool {
         let core = source.inode.enter(&self.client);
         // A kernel that caches writes has sent only this range, and may know of data after it.
-        if self.writes_back && offset.saturating_add(length) > core.file.size() {
+        if self.features.writes_back && offset.saturating_add(length) > core.file.size() {
             return true;
         }
         // A small file in the page cache is copied without a read from a chunkserver, but would lose its holes.

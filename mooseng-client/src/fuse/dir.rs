@@ -9,10 +9,13 @@ use std::time::Duration;
 
 use fuser::{FileHandle, INodeNo};
 use mooseng_env::waits;
-use mooseng_types::{Attr, FileKind, InodeId, TimeNs};
+use mooseng_types::permission::READ;
+use mooseng_types::{Attr, FileKind, InodeFlags, InodeId, TimeNs};
 
 use super::FuseFs;
+use super::caller::Ids;
 use super::entry::{KERNEL_LEASE_TTL, SHORT_TTL};
+use super::junctions::is_cell_root;
 use crate::cache::{KernelLease, RequestStamp};
 use crate::fs::{Client, FetchedPage};
 use crate::types::DirPage;
@@ -111,19 +114,23 @@ impl Page {
 
 impl FuseFs {
     /// Returns entries from `offset` on until `add` reports a full buffer or more would have to be fetched. `at` holds
-    /// the calling thread, the directory and its handle.
+    /// the caller, the directory and its handle.
     pub(super) fn list(
         &self,
-        at: (u32, INodeNo, FileHandle),
+        at: (Ids, INodeNo, FileHandle),
         offset: u64,
         plus: bool,
         mut add: impl FnMut(&Listed<'_>) -> bool,
     ) -> Result<()> {
-        let (thread, directory, handle) = (at.0, self.id(at.1), at.2);
+        let (thread, directory, handle) = (at.0.thread, self.id(at.1), at.2);
+        if at.1 == INodeNo::ROOT {
+            // Anyone may open the mount's root.
+            self.check_access(at.0, directory, READ)?;
+        }
         if offset == 0 {
             self.client.record_read(directory);
         }
-        if !self.kernel_leases {
+        if !self.features.kernel_leases {
             return self.list_from(&mut lock(&*self.dirs.get(handle)?), offset, plus, add);
         }
         let dir = self.listings.get(thread, directory);
@@ -155,6 +162,13 @@ impl FuseFs {
         plus: bool,
         mut add: impl FnMut(&Listed<'_>) -> bool,
     ) -> Result<()> {
+        if dir.inode.cell() != self.client.cell() {
+            // The mount's root has moved to another cell, whose offsets differ.
+            if offset != 0 {
+                return Err(mooseng_types::FsError::Stale.into());
+            }
+            *dir = OpenDir::new(self.root.0);
+        }
         if offset == 0 {
             // A restarted listing (`rewinddir(3)`) shows the current entries.
             dir.page = None;
@@ -165,8 +179,9 @@ impl FuseFs {
         }
         if offset == DOT {
             let is_root = dir.inode == self.root.0;
+            let above = is_cell_root(dir.inode).then(|| self.junctions.parent_of(dir.inode.cell())).flatten();
             let (page, _) = self.page(dir, DOT_DOT, plus)?;
-            let parent = if is_root { self.root.0 } else { page.page.parent };
+            let parent = if is_root { self.root.0 } else { above.map_or(page.page.parent, |it| it.inode) };
             if add(&dot(parent, DOT_DOT, b"..", plus)) {
                 return Ok(());
             }
@@ -176,6 +191,7 @@ impl FuseFs {
         let (page, from) = self.page(dir, offset, plus)?;
         let until = page.follower_until.unwrap_or(page.requested_at.at + self.client.config().cache_ttl());
         let ttl = until.saturating_sub(self.client.meta_cache.now());
+        let may_cache = !plus || self.may_cache_names(directory);
         for position in from..page.page.entries.len() {
             let entry = &page.page.entries[position];
             let attr = entry.attr.map(|attr| match page.follower_until {
@@ -183,6 +199,9 @@ impl FuseFs {
                 None => self.client.visible(attr, page.requested_at.stamp),
             });
             let ttl = attr.map_or(ttl, |attr| {
+                if !may_cache {
+                    return Duration::ZERO;
+                }
                 // Entries changed locally since the page was fetched must not be cached, so the kernel asks again.
                 let changed = [directory, entry.inode];
                 let is_old = || self.client.meta_cache.is_any_changed_since(&changed, page.requested_at);
@@ -194,8 +213,16 @@ impl FuseFs {
                     _ => ttl,
                 }
             });
+            // Until the map has a junction, the directory under it is listed, and a lookup finds the cell.
+            let is_junction = attr.map(|attr| attr.flags().has(InodeFlags::JUNCTION));
+            let may_cross = is_junction.unwrap_or(entry.kind == FileKind::Directory);
+            let root = may_cross.then(|| self.junctions.listed(entry.inode)).flatten();
+            let (attr, ttl) = match is_junction {
+                Some(true) => (root.or(attr), Duration::ZERO),
+                _ => (attr, ttl),
+            };
             let listed = Listed {
-                ino: INodeNo(entry.inode.raw()),
+                ino: INodeNo(root.map_or(entry.inode, |root| root.inode).raw()),
                 cookie: entry.cookie,
                 kind: entry.kind,
                 name: &entry.name,
@@ -222,7 +249,8 @@ impl FuseFs {
             let position = page.position(offset)?;
             // The kernel's cached listing must be consistent, even if different callers read its pages.
             let is_kept_old = || {
-                self.kernel_leases && self.client.meta_cache.is_any_changed_since(&[dir.inode], page.listed)
+                self.features.kernel_leases
+                    && self.client.meta_cache.is_any_changed_since(&[dir.inode], page.listed)
             };
             let fresh = self.is_fresh(&page.requested_at, plus) && !is_kept_old();
             let usable = (page.plus || !plus) && (fresh || page.splits_cookie(position));
@@ -235,7 +263,7 @@ impl FuseFs {
                 let (fetched, listed) = match self.take_prefetched(dir, cookie, plus) {
                     Some(prefetched) => prefetched,
                     None => {
-                        let entries_max = if self.kernel_leases { WAITED_FOR } else { PAGE };
+                        let entries_max = if self.features.kernel_leases { WAITED_FOR } else { PAGE };
                         fetch_page(&self.client, dir.inode, cookie, plus, entries_max)?
                     }
                 };
@@ -256,7 +284,7 @@ impl FuseFs {
             }
         };
         // Only a request that continues the listing shows whether the caller wants attributes.
-        if offset > DOT_DOT && dir.ahead.is_none() && self.kernel_leases && !page.page.end {
+        if offset > DOT_DOT && dir.ahead.is_none() && self.features.kernel_leases && !page.page.end {
             let last = page.page.entries.last().map(|last| last.cookie);
             dir.ahead = last.and_then(|last| prefetch_pages(&self.client, dir.inode, last, plus));
         }
@@ -265,7 +293,7 @@ impl FuseFs {
 
     /// Whether attributes requested at that time, if any are wanted, are still fresh.
     fn is_fresh(&self, requested_at: &RequestStamp, plus: bool) -> bool {
-        let at_least = if self.kernel_leases { SHORT_TTL } else { Duration::ZERO };
+        let at_least = if self.features.kernel_leases { SHORT_TTL } else { Duration::ZERO };
         !plus
             || self.client.meta_cache.now().saturating_sub(requested_at.at) <= self.attr_timeout.max(at_least)
     }

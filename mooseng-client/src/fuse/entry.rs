@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
-use mooseng_types::{Attr, FileKind, FsError, InodeId};
+use mooseng_types::permission::SEARCH;
+use mooseng_types::{Attr, FileKind, FsError, InodeFlags, InodeId};
 
+use super::caller::Ids;
 use super::calls::Call;
 use super::convert::{file_attr, file_name, generation, system_time};
+use super::pinned::reply_cell_root;
 use super::stale::RetryPath;
 use super::{FuseFs, dir};
 use crate::Result;
@@ -20,10 +23,16 @@ pub(super) const KERNEL_LEASE_TTL: Duration = Duration::from_secs(3600);
 /// The kernel lease timeout for attributes that local programs are changing.
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(1);
 
+/// Adds the birth time to attributes.
+pub(super) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
+    StatxAttr { btime: Some(attr.crtime), ..attr.into() }
+}
+
 impl FuseFs {
     /// Records and converts attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attr) -> fuser::FileAttr {
         self.kernel.record_attr(attr, self.client.clock.monotonic());
+        self.junctions.record_attr(attr);
         let atime = system_time(self.client.access_time(attr));
         fuser::FileAttr { blocks: self.blocks(attr), atime, ..file_attr(attr) }
     }
@@ -33,19 +42,27 @@ impl FuseFs {
     }
 
     /// Replies to a lookup.
-    pub(super) fn lookup(&self, parent: INodeNo, name: &[u8], thread: u32, call: &Call<'_, ReplyEntry>) {
+    pub(super) fn lookup(&self, parent: INodeNo, name: &[u8], ids: Ids, call: &Call<'_, ReplyEntry>) {
         if matches!(name, b"." | b"..") {
             return self.lookup_handle(parent, name == b"..", call);
         }
+        if let Err(error) = self.check_access(ids, self.id(parent), SEARCH) {
+            return call.fail(error);
+        }
+        let thread = ids.thread;
         let is_retry = self.stale_retries.has(thread, self.now());
         let from_follower = match is_retry || !self.client.masters.has_weak_level() {
             true => Ok(None),
             false => file_name(name).and_then(|name| self.client.follower_lookup(self.id(parent), &name)),
         };
         if let Some(found) = from_follower.transpose() {
+            if self.cross(&found, call) {
+                return;
+            }
             return call.finish(found, |reply, (attr, ttl)| {
                 let (file_attr, generation) = (self.record_attr(&attr), generation(&attr));
-                reply.entry_with_ttls(&ttl.max(ENTRY_ATTR_TTL_MIN), &ttl, &file_attr, generation);
+                let of_name = if self.may_cache_names(self.id(parent)) { ttl } else { Duration::ZERO };
+                reply.entry_with_ttls(&ttl.max(ENTRY_ATTR_TTL_MIN), &of_name, &file_attr, generation);
             });
         }
         let found = file_name(name).and_then(|name| {
@@ -62,11 +79,19 @@ impl FuseFs {
             if !self.client.masters.has_weak_level() {
                 self.stale_retries.end(thread);
             }
-            if error.is(FsError::NotFound) && self.kernel_leases {
+            if error.is(FsError::NotFound) && self.features.kernel_leases {
                 return self.absent(parent, name, call);
             }
         }
-        self.entry_until(parent, name, found, call);
+        if !self.cross(&found, call) {
+            self.entry_until(parent, name, found, call);
+        }
+    }
+
+    /// Replies to a lookup that has found a junction. Returns `false` for any other result.
+    fn cross(&self, found: &Result<(Attr, Duration)>, call: &Call<'_, ReplyEntry>) -> bool {
+        let root = found.as_ref().ok().and_then(|(attr, _)| self.junctions.cross(attr).transpose());
+        root.map(|root| call.finish(root, |reply, attr| reply_cell_root(reply, &attr))).is_some()
     }
 
     /// Replies to a request for attributes.
@@ -79,17 +104,19 @@ impl FuseFs {
     /// Like `getattr`, with the birth time, which the kernel then keeps for as long as it knows the object.
     pub(super) fn statx(&self, inode: InodeId, thread: u32, call: &Call<'_, ReplyStatx>) {
         call.finish(self.stat(inode, thread), |reply, (attr, ttl)| {
-            let attr = self.record_attr(&attr);
-            reply.statx(&ttl, &StatxAttr { btime: Some(attr.crtime), ..attr.into() });
+            reply.statx(&ttl, &statx_attr(self.record_attr(&attr)));
         });
     }
 
     /// Returns an object's attributes and their timeout in the kernel.
     fn stat(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
-        self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
+        let (attr, ttl) = self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
             let (attr, ttl) = self.attributes(inode, thread)?;
             Ok((attr, self.timeouts(&attr, None, ttl).0))
-        })
+        })?;
+        self.junctions.notice(&attr);
+        self.junctions.check_uncovered(&attr)?;
+        Ok((attr, ttl))
     }
 
     /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel
@@ -133,6 +160,12 @@ impl FuseFs {
         name: Option<(InodeId, &[u8])>,
         ttl: Duration,
     ) -> (Duration, Duration) {
+        if attr.flags().has(InodeFlags::JUNCTION) {
+            return (Duration::ZERO, Duration::ZERO);
+        }
+        if name.is_some_and(|(directory, _)| !self.may_cache_names(directory)) {
+            return (self.timeouts(attr, None, ttl).0, Duration::ZERO);
+        }
         let kernel_lease = if ttl.is_zero() { KernelLease::default() } else { self.kernel_lease(attr, name) };
         let choose = |is_kernel_leased, timeout: Duration| {
             if is_kernel_leased { KERNEL_LEASE_TTL } else { timeout.min(ttl) }
@@ -146,7 +179,7 @@ impl FuseFs {
     }
 
     pub(super) fn kernel_lease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> KernelLease {
-        if self.kernel_leases {
+        if self.features.kernel_leases {
             self.client.meta_cache.kernel_lease(attr, name)
         } else {
             KernelLease::default()
@@ -155,7 +188,7 @@ impl FuseFs {
 
     /// Handles a change of names in a directory, before the program gets the reply.
     pub(super) fn names_changed(&self, directory: INodeNo) {
-        if self.kernel_leases && self.client.meta_cache.may_miss_change(self.id(directory)) {
+        if self.features.kernel_leases && self.client.meta_cache.may_miss_change(self.id(directory)) {
             self.kernel.invalidate_own_change(self.id(directory));
         }
     }
@@ -175,7 +208,9 @@ impl FuseFs {
     /// Replies that the name does not exist. The kernel caches this under a kernel lease.
     pub(super) fn absent(&self, parent: INodeNo, name: &[u8], call: &Call<'_, ReplyEntry>) {
         let Some(reply) = call.take() else { return };
-        if !self.client.meta_cache.kernel_lease_negative(self.id(parent), name) {
+        if !self.may_cache_names(self.id(parent))
+            || !self.client.meta_cache.kernel_lease_negative(self.id(parent), name)
+        {
             return reply.error(Errno::ENOENT);
         }
         // Inode number 0 denotes a negative entry.

@@ -50,10 +50,12 @@ impl FuseFs {
         &self,
         ino: INodeNo,
         flags: OpenFlags,
-        thread: u32,
+        ids: Ids,
     ) -> Result<(FileHandle, FopenFlags)> {
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
-        let file = self.open_current(ino, only_reads, thread)?;
+        let _change = (!only_reads).then(|| self.client.writable()).transpose()?;
+        self.check_open_mode(ids, self.id(ino), flags)?;
+        let file = self.open_current(ino, only_reads, ids.thread)?;
         self.admit_open(&file, flags)?;
         let mut open_flags = self.cache_flags(self.id(ino), flags);
         if let Some((attr, pages)) = file.as_opened() {
@@ -69,8 +71,8 @@ impl FuseFs {
                 }
             }
             // A kernel that caches writes would accept any write to an append-only file.
-            let is_checked = self.writes_back && !only_reads && attr.flags().has(InodeFlags::APPEND);
-            if is_checked || (noted || !trusted) && self.direct_maps && !self.writes_back {
+            let is_checked = self.features.writes_back && !only_reads && attr.flags().has(InodeFlags::APPEND);
+            if is_checked || (noted || !trusted) && self.features.direct_maps && !self.features.writes_back {
                 open_flags |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
@@ -80,7 +82,7 @@ impl FuseFs {
             file.inode.has_skipped_flush.store(true, Ordering::Relaxed);
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
-        Ok((self.files.add(file), open_flags))
+        Ok(self.add_handle(file, open_flags))
     }
 
     /// Handles a read through a handle with these flags. Returns whether the access time changed.
@@ -97,8 +99,10 @@ impl FuseFs {
         call: &Call<'_, ReplyCreate>,
     ) {
         let created = self.client.create_unnamed(self.id(parent), node, flags.0 & libc::O_EXCL == 0);
-        let opened =
-            created.map(|(attr, file)| (attr, self.files.add(file), self.cache_flags(attr.inode, flags)));
+        let opened = created.map(|(attr, file)| {
+            let (handle, how) = self.add_handle(file, self.cache_flags(attr.inode, flags));
+            (attr, handle, how)
+        });
         let late = call.deliver(opened, |reply, (attr, handle, how)| {
             let ttl = self.timeouts(&attr, None, Duration::MAX).0;
             reply.created(&ttl, &self.record_attr(&attr), generation(&attr), handle, how);
@@ -154,17 +158,32 @@ impl FuseFs {
             created => created?,
         };
         self.admit_open(&file, flags)?;
-        Ok((attr, self.files.add(file), self.cache_flags(attr.inode, flags)))
+        let (handle, how) = self.add_handle(file, self.cache_flags(attr.inode, flags));
+        Ok((attr, handle, how))
+    }
+
+    fn add_handle(&self, file: Arc<OpenFile>, how: FopenFlags) -> (FileHandle, FopenFlags) {
+        file.bypasses_pages.store(how.contains(FopenFlags::FOPEN_DIRECT_IO), Ordering::Relaxed);
+        (self.files.add(file), how)
+    }
+
+    /// Honours `O_SYNC` and `O_DSYNC` after a write. The kernel does so only for handles that use its page cache.
+    fn sync_written(&self, file: &OpenFile, flags: OpenFlags) -> Result<()> {
+        if flags.0 & libc::O_DSYNC == 0 || !file.bypasses_pages.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        // The write has taken effect, so it must not fail as interrupted.
+        interrupt::masked(|| self.sync_file(file, flags.0 & libc::O_SYNC != libc::O_SYNC))
     }
 
     /// Registers a new handle, and returns whether it bypasses the page cache. An appending handle always does, because only the masters
     /// know the end of the file.
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
         self.add_page_writer(inode, flags.acc_mode());
-        if self.writes_back {
+        if self.features.writes_back {
             return FopenFlags::empty();
         }
-        let may_bypass = self.direct_maps && !self.client.config().cache_writes;
+        let may_bypass = self.features.direct_maps && !self.client.config().cache_writes;
         let bypasses = may_bypass && lock(&self.bypass).open(inode, flags.acc_mode());
         if bypasses || flags.0 & libc::O_APPEND != 0 {
             FopenFlags::FOPEN_DIRECT_IO
@@ -175,19 +194,23 @@ impl FuseFs {
 
     pub(super) fn write(&self, call: &Call<'_, ReplyWrite>, write: Write, data: &[u8]) {
         let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
-        let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.writes_back;
+        let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
         let written = self.files.get(write.handle).and_then(|file| {
+            // The kernel has copied the data into its pages already, and keeps them after an error.
+            let _change =
+                self.client.writable().inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
             if !is_write_back {
-                // The kernel has copied the data into its pages already, and keeps them after an error.
                 self.check_write(&file, (!appends).then_some(write.offset))
                     .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
             }
-            if write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) {
+            if write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
+                || write.ids.is_mapped && !is_write_back
+            {
                 self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, write.ids)?;
             }
             if is_write_back {
                 // A kernel that writes back sets the time afterwards, which commits.
-                if !self.writes_back && self.client.written_by_mapping(file.inode()) {
+                if !self.features.writes_back && self.client.written_by_mapping(file.inode()) {
                     self.kernel.invalidate_own_change(file.inode());
                 }
                 return self.write_back(&file, write.offset, data);
@@ -198,17 +221,19 @@ impl FuseFs {
                     self.kernel.invalidate_attributes(file.inode());
                     return Ok(());
                 }
-                return self.append(&file, write.offset, data);
+                self.append(&file, write.offset, data)?;
+                return self.sync_written(&file, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
             if !lock(&self.bypass).is_bypassed(file.inode()) {
                 self.client.revalidate(&file.inode);
             }
             interrupt::check()?;
-            self.client.write(&file, write.offset, data)
+            self.client.write(&file, write.offset, data)?;
+            self.sync_written(&file, write.flags)
         });
         if is_write_back && let Err(error) = &written {
-            self.unreported.keep(Scope::Mount, error.clone());
+            self.unreported.keep(Scope::Cell(self.client.cell()), error.clone());
         }
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
         if let Some(Ok(())) = call.deliver(written, |reply, ()| reply.written(length))
@@ -216,6 +241,13 @@ impl FuseFs {
         {
             self.unreported.keep_append(write.handle.0, data);
         }
+    }
+
+    /// Implements `fsync(2)`, or with `only_data` `fdatasync(2)`.
+    pub(super) fn sync_file(&self, file: &OpenFile, only_data: bool) -> Result<()> {
+        if only_data { self.client.fdatasync(file) } else { self.client.fsync(file) }?;
+        self.refresh_blocks(file);
+        Ok(())
     }
 
     /// Replies to a sync. An error that the caller does not get is kept for the next one.

@@ -129,7 +129,7 @@ impl FuseFs {
         let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..SetAttr::default() };
         // Such a kernel also replaces "now" by its own time for the modification time.
         let is_touch = change.atime == touch.atime && change.mtime.is_some();
-        if self.writes_back && is_touch && flags.has(InodeFlags::APPEND) {
+        if self.features.writes_back && is_touch && flags.has(InodeFlags::APPEND) {
             change.mtime = touch.mtime;
         }
         let only_adds = *change == touch || *change == SetAttr::default();

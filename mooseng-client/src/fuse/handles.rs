@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use fuser::FileHandle;
-use mooseng_types::FsError;
+use mooseng_types::{CellId, FsError};
 
 use crate::{ClientError, Result};
 
@@ -19,8 +19,9 @@ pub(super) struct Handles<T> {
 }
 
 impl<T> Handles<T> {
-    pub(super) fn new(check: fn(&T) -> Result<()>) -> Self {
-        Self { open: RwLock::default(), next: AtomicU64::new(1), check }
+    /// Handle numbers carry the cell as inode numbers do, so they are unique in the mount.
+    pub(super) fn new(cell: CellId, check: fn(&T) -> Result<()>) -> Self {
+        Self { open: RwLock::default(), next: AtomicU64::new(cell.root().raw()), check }
     }
 
     pub(super) fn add(&self, thing: Arc<T>) -> FileHandle {

@@ -284,6 +284,11 @@ impl FuseFs {
     /// journal that it finds by name.
     pub(super) fn check_process(&self, thread: u32) -> Result<()> {
         self.client.masters.revocations.await_handled(self.client.time_limit())?;
+        self.check_fence(thread)
+    }
+
+    /// Like [`FuseFs::check_process`], without waiting for revocations that are being handled.
+    pub(super) fn check_fence(&self, thread: u32) -> Result<()> {
         let is_caller = |process: &u32| Path::new(&format!("/proc/{process}/task/{thread}")).exists();
         match self.client.locks.fenced_processes().iter().any(is_caller) {
             true => Err(FsError::LocksRevoked.into()),

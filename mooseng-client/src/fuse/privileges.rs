@@ -28,7 +28,7 @@ pub(super) enum Cause {
 impl FuseFs {
     /// The mode that an object must get; `None` if it keeps its mode.
     pub(super) fn reduced_mode(&self, inode: InodeId, cause: Cause, ids: Ids) -> Result<Option<u16>> {
-        if !self.drops_privileges {
+        if !self.features.drops_privileges {
             return Ok(None);
         }
         let open = self.client.loaded_inode(inode).and_then(|file| file.enter(&self.client).visible());

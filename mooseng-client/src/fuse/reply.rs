@@ -61,6 +61,7 @@ replies!(
     Empty(ReplyEmpty),
     Entry(ReplyEntry),
     Ioctl(ReplyIoctl),
+    Lock(fuser::ReplyLock),
     Lseek(fuser::ReplyLseek),
     Open(ReplyOpen),
     Sent(Sent),

@@ -4,13 +4,27 @@
 //! `st_ino` is the cluster's inode number, also for the root.
 
 use fuser::INodeNo;
-use mooseng_types::InodeId;
+use mooseng_types::{CellId, InodeId};
+
+use crate::cell_map::CellMap;
 
 /// Translates between the kernel's node ids and inodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Root(pub(crate) InodeId);
 
 impl Root {
+    /// Returns the junction in whose other cells this directory has the same count. The members of a shared directory
+    /// number their inodes independently, so a mount below its root stays in one member.
+    pub(super) fn junction_to_follow(self, map: &CellMap) -> Option<u32> {
+        let cell = self.0.cell();
+        map.junction_of(cell).filter(|_| !map.is_shared(cell) || self.0 == cell.root()).map(|it| it.id)
+    }
+
+    /// Returns the same directory in another cell of its junction.
+    pub(super) fn in_cell(self, cell: CellId) -> Self {
+        InodeId::of_cell(cell, self.0.count()).map_or(self, Self)
+    }
+
     /// Returns the inode that the kernel means.
     pub(super) fn inode(self, node: INodeNo) -> InodeId {
         if node == INodeNo::ROOT { self.0 } else { InodeId::from_raw(node.0) }
@@ -20,7 +34,10 @@ impl Root {
     /// subdirectory. It may know that subdirectory twice: another client can move it below a directory that is in use
     /// here and has been moved out of it.
     pub(super) fn nodes(self, inode: InodeId) -> impl Iterator<Item = INodeNo> {
-        let as_root = (inode == self.0).then_some(INodeNo::ROOT);
+        // A root below a junction may have moved to another of its cells.
+        let root = if self.0.cell() == CellId::ROOT { self } else { self.in_cell(inode.cell()) };
+        let as_root =
+            (inode == self.0 || inode == root.0 && inode.cell() != CellId::ROOT).then_some(INodeNo::ROOT);
         as_root.into_iter().chain((inode != InodeId::ROOT).then_some(INodeNo(inode.raw())))
     }
 }

@@ -24,9 +24,15 @@ const FALSE_HOLES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub(super) struct PageWriters(Mutex<HashMap<InodeId, usize>>);
 
+impl PageWriters {
+    pub(super) fn inodes(&self) -> Vec<InodeId> {
+        lock(&self.0).keys().copied().collect()
+    }
+}
+
 impl FuseFs {
     fn dirties_pages(&self, access: OpenAccMode) -> bool {
-        access == OpenAccMode::O_RDWR || (self.writes_back && access == OpenAccMode::O_WRONLY)
+        access == OpenAccMode::O_RDWR || (self.features.writes_back && access == OpenAccMode::O_WRONLY)
     }
 
     /// Registers a new handle.
@@ -65,9 +71,9 @@ impl FuseFs {
             || self.client.loaded_inode(attr.inode).is_some_and(|it| it.was_read.load(Ordering::Relaxed));
         let may_be_dirty = attr.blocks() == 0
             && attr.kind == FileKind::File
-            && (self.writes_back || attr.size > 0)
+            && (self.features.writes_back || attr.size > 0)
             && self.has_page_writer(attr.inode)
-            && (self.writes_back || was_read());
+            && (self.features.writes_back || was_read());
         attr.blocks().max(may_be_dirty.into())
     }
 
@@ -122,7 +128,7 @@ impl FuseFs {
         match self.client.seek_data(file, offset)? {
             Some(data) if data == offset => Ok(Some(data)),
             // Only a kernel that caches writes has data beyond the size that is known here.
-            None if !self.writes_back && offset >= self.size(file) => Ok(None),
+            None if !self.features.writes_back && offset >= self.size(file) => Ok(None),
             data => {
                 self.kernel.invalidate_pages(file.inode(), offset..data.unwrap_or(u64::MAX));
                 self.client.seek_data(file, offset)

@@ -5,11 +5,11 @@
 use std::sync::Mutex;
 
 use ahash::HashMap;
-use mooseng_types::InodeId;
+use mooseng_types::{CellId, InodeId};
 
 use crate::{ClientError, Result, lock};
 
-/// Directories with an error. Errors of further directories are reported for the mount only.
+/// Directories with an error. Errors of further directories are reported for their cell only.
 const DIRECTORIES_MAX: usize = 4096;
 
 /// What a sync covers.
@@ -17,6 +17,8 @@ const DIRECTORIES_MAX: usize = 4096;
 pub(crate) enum Scope {
     Handle(u64),
     Directory(InodeId),
+    Cell(CellId),
+    /// Includes all cells.
     Mount,
 }
 
@@ -35,8 +37,11 @@ impl Unreported {
             return;
         }
         let mut errors = lock(&self.errors);
-        let is_full = matches!(scope, Scope::Directory(_)) && errors.len() >= DIRECTORIES_MAX;
-        errors.insert(if is_full { Scope::Mount } else { scope }, error);
+        let scope = match scope {
+            Scope::Directory(inode) if errors.len() >= DIRECTORIES_MAX => Scope::Cell(inode.cell()),
+            scope => scope,
+        };
+        errors.insert(scope, error);
     }
 
     /// Returns the error of `scope` and keeps it for the next sync.
@@ -46,7 +51,14 @@ impl Unreported {
 
     /// Returns and clears the error of `scope`.
     pub(crate) fn take(&self, scope: Scope) -> Result<()> {
-        lock(&self.errors).remove(&scope).map_or(Ok(()), Err)
+        let mut errors = lock(&self.errors);
+        let mut error = errors.remove(&scope);
+        if scope == Scope::Mount {
+            error = errors
+                .extract_if(|scope, _| matches!(scope, Scope::Cell(_)))
+                .fold(error, |first, (_, next)| first.or(Some(next)));
+        }
+        error.map_or(Ok(()), Err)
     }
 
     /// Records an append that succeeded after its caller got `EINTR`.
@@ -79,6 +91,16 @@ mod tests {
         assert!(unreported.peek(Scope::Handle(1)).is_err());
         assert!(matches!(unreported.take(Scope::Handle(1)), Err(ClientError::Lost(_))));
         assert!(unreported.take(Scope::Handle(1)).is_ok());
+    }
+
+    #[test]
+    fn loss_in_a_cell_reaches_its_sync_or_the_mounts() {
+        let (unreported, cell) = (Unreported::default(), |id| Scope::Cell(CellId::from_raw(id)));
+        (1..=3).for_each(|id| unreported.keep(cell(id), Loss::LeaseTaken.into()));
+        assert!(unreported.take(cell(4)).is_ok());
+        assert!(unreported.take(cell(1)).is_err());
+        assert!(unreported.take(Scope::Mount).is_err());
+        assert!(unreported.take(Scope::Mount).is_ok() && unreported.take(cell(3)).is_ok());
     }
 
     #[test]

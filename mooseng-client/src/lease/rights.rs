@@ -30,6 +30,10 @@ impl Buffered {
     }
 }
 
+/// Identifies an unbroken period in which a file is delegated to this client, so that no other client has accessed it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DelegationId(pub u64);
+
 /// The lease on one inode. Its rights count only while the client's lease epoch is valid.
 #[derive(Debug, Default)]
 pub(crate) struct InodeLease {
@@ -37,6 +41,8 @@ pub(crate) struct InodeLease {
     cache_since: Option<u64>,
     /// When each right to buffer expires, indexed by [`Buffered`]; zero if it is not held.
     buffer_until: [Duration; 2],
+    /// The stamp since which some right to buffer has been held without a break.
+    buffer_since: u64,
 }
 
 impl InodeLease {
@@ -48,7 +54,21 @@ impl InodeLease {
     /// Records the rights on an inode that the client has created locally.
     pub(crate) fn grant_to_creator(&mut self, stamp: u64, now: Duration) {
         self.cache_since = Some(stamp);
+        self.begin_delegation(stamp, now);
         self.grant_buffer(Buffered::Content, now);
+    }
+
+    /// Must precede the grant of a right to buffer on a file. Unless one is still held, a new period begins at `stamp`.
+    pub(crate) fn begin_delegation(&mut self, stamp: u64, now: Duration) {
+        if self.delegation(now).is_none() {
+            self.buffer_since = stamp;
+        }
+    }
+
+    /// Returns the current period of delegation, and how much longer it lasts.
+    pub(crate) fn delegation(&self, now: Duration) -> Option<(DelegationId, Duration)> {
+        let until = self.buffer_until[0].max(self.buffer_until[1]);
+        (now < until).then(|| (DelegationId(self.buffer_since), until - now))
     }
 
     /// Whether the client has the right to cache.
@@ -88,6 +108,18 @@ impl InodeLease {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_renewal_in_time_continues_a_delegation() {
+        let (at, mut lease) = (Duration::from_millis, InodeLease::default());
+        let periods = [(1, 0), (2, 900), (3, 1900)].map(|(stamp, ms)| {
+            lease.begin_delegation(stamp, at(ms));
+            lease.grant_buffer(Buffered::Attributes, at(ms));
+            lease.delegation(at(ms)).unwrap().0
+        });
+        assert_eq!(periods, [1, 1, 3].map(DelegationId));
+        assert_eq!(lease.delegation(at(2900)), None);
+    }
 
     #[test]
     fn buffer_rights_expire_separately_and_stay_revoked() {

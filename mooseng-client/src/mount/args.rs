@@ -67,6 +67,7 @@ impl Args {
         let uses_defaults = named.is_none() && self.source.is_some();
         let file = if uses_defaults { default_config() } else { named };
         let mut client = load(file.as_deref(), &options.overrides)?;
+        check_credentials_exist(&options.overrides)?;
         client.relatime = options.relatime.unwrap_or(client.relatime);
         let config = &mut client.config;
         options.apply_flags(config);
@@ -76,11 +77,12 @@ impl Args {
         if config.name.is_empty() {
             config.name = default_name(&config.mount_point);
         }
-        if uses_defaults
-            && config.client_key_file == ClientConfig::default().client_key_file
-            && let Some(key) = users_file("client.key")
-        {
-            config.client_key_file = key;
+        if uses_defaults {
+            prefer_users_credentials(&mut client, &options.overrides);
+        }
+        // The daemon leaves the working directory, and renews the certificate later.
+        if let Ok(absolute) = std::path::absolute(&client.certificate_file) {
+            client.certificate_file = absolute;
         }
         Ok(Settings {
             client,
@@ -98,6 +100,42 @@ fn load(file: Option<&Path>, overrides: &[(String, String)]) -> Result<ClientOpt
     ClientOptions::load(file, overrides).map_err(|error| match error {
         ConfigError::InFile { error, .. } if ClientOptions::load(file, &[]).is_ok() => *error,
         error => error,
+    })
+}
+
+/// Replaces the installed credentials, which only root can read, with those in `~/.config/mooseng`.
+fn prefer_users_credentials(client: &mut ClientOptions, overrides: &[(String, String)]) {
+    if client.config.client_key_file == ClientConfig::default().client_key_file
+        && let Some(key) = users_file("client.key")
+    {
+        client.config.client_key_file = key;
+    }
+    let is_named = overrides.iter().any(|(key, _)| key.eq_ignore_ascii_case("certificate_file"));
+    let certificate = &mut client.certificate_file;
+    let is_installed =
+        certificate.as_os_str().is_empty() || certificate.parent() == Path::new(INSTALLED_CONFIG).parent();
+    if is_named || !is_installed {
+        return;
+    }
+    let is_denied =
+        std::fs::File::open(&certificate).is_err_and(|it| it.kind() == std::io::ErrorKind::PermissionDenied);
+    if let Some(own) = users_file("client.pem") {
+        *certificate = own;
+    } else if is_denied && client.config.client_key_file.exists() {
+        *certificate = PathBuf::new();
+    }
+}
+
+/// Refuses an option that names a missing credential. The mount would use the other one, which may have other rights.
+fn check_credentials_exist(overrides: &[(String, String)]) -> Result<(), ConfigError> {
+    let mut named = overrides.iter().filter(|(_, path)| !path.is_empty());
+    let missing = named.find_map(|(key, path)| {
+        let key =
+            ["client_key_file", "certificate_file"].into_iter().find(|it| it.eq_ignore_ascii_case(key))?;
+        matches!(Path::new(path).try_exists(), Ok(false)).then_some((key, path))
+    });
+    missing.map_or(Ok(()), |(key, path)| {
+        Err(ConfigError::value(key, format!("{path} does not exist: correct the path")))
     })
 }
 
@@ -135,6 +173,16 @@ pub(super) fn users_directory(variable: &str, default: &str) -> Option<PathBuf> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn option_must_name_an_existing_credential() {
+        for key in ["client_key_file", "certificate_file"] {
+            let option = format!("config=/dev/null,{key}=/absent");
+            let args = Args::parse_from(["mooseng-mount", "--source", "a", "-o", &option, "/mnt/x"]);
+            let error = args.settings().unwrap_err().to_string();
+            assert!(error.contains(key) && error.contains("/absent does not exist"), "{error}");
+        }
+    }
 
     #[test]
     fn source_and_options_override_file() {

@@ -60,12 +60,18 @@ type Result<T> = std::result::Result<T, ControlError>;
 
 /// Makes everything written through the mount that holds `path` durable, and returns its mount point.
 ///
-/// A loss is reported once.
+/// If `path` is below a junction inside the mount, only that cell is synced. A loss is reported once.
 pub fn sync_mount(path: &Path) -> Result<PathBuf> {
     let (resolved, point) = locate(path)?;
-    // The caller may not be allowed to read the root directory.
-    let directory = open_directory(&point).or_else(|error| open_directory(&resolved).map_err(|_| error))?;
-    sync(&directory)?;
+    // The nearest directory that the caller may read tells the daemon which cell is meant.
+    let mut directory = Err(ControlError::NotMooseng);
+    for candidate in resolved.ancestors().take_while(|candidate| candidate.starts_with(&point)) {
+        directory = open_directory(candidate);
+        if directory.is_ok() {
+            break;
+        }
+    }
+    sync(&directory.or_else(|_| open_directory(&point))?)?;
     Ok(point)
 }
 

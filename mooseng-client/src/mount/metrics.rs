@@ -1,12 +1,13 @@
 //! The mount's metrics and readiness. They never call a server, so they answer during an outage.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mooseng_env::metrics::{Daemon, Source};
 use mooseng_types::metrics::Samples;
 
-use crate::fs::Client;
 use crate::fuse::{Calls, Phase};
+use crate::{Client, Namespace};
 
 mooseng_types::define_metrics! {
     METRICS:
@@ -22,17 +23,23 @@ mooseng_types::define_metrics! {
     LAPSES = Counter "mooseng_mount_session_timeouts_total" [] "Times that the session timed out.";
     LOST = Counter "mooseng_mount_sessions_lost_total" [] "Sessions that could not be reclaimed, and lost their leases.";
     FAILURES = Gauge "mooseng_mount_recent_write_back_failures" [] "Write-back failures that could be reported to no program. It returns to 0 an hour after the last.";
+    CELLS = Gauge "mooseng_mount_cells" [state] "Cells in which the mount has a session: `connected`, or `silent` for longer than the session timeout.";
 }
 
 /// The parts of a mount that the monitoring endpoint reads.
 pub(super) struct Monitor {
-    pub(super) client: Arc<Client>,
+    pub(super) namespace: Arc<Namespace>,
     pub(super) calls: Arc<Calls>,
+}
+
+fn has_leader(client: &Client) -> bool {
+    client.masters.leader_silence() <= client.masters.session().timeout
 }
 
 impl Source for Monitor {
     fn collect(&self, samples: &mut Samples) {
-        let (rpc, masters) = (self.client.requests(), &self.client.masters);
+        let (shared, clients) = (self.namespace.resources(), self.namespace.clients());
+        let rpc = shared.metrics.snapshot();
         rpc.export(Daemon::Mount.name(), samples);
         for (kind, latency) in self.calls.latencies() {
             samples.set(&DURATION, &[kind], latency.value());
@@ -43,19 +50,28 @@ impl Source for Monitor {
         samples.set(&ZERO_COPY, &["short_circuit"], rpc.moved.shortcut);
         samples.set(&ERASURE, &["parity"], mooseng_erasure::computed_parity_bytes());
         samples.set(&ERASURE, &["data"], mooseng_erasure::rebuilt_data_bytes());
-        samples.set(&BUFFERED, &[], self.client.write_budget.used());
-        samples.set(&WAIT, &[], masters.longest_wait());
-        samples.set(&CONTACT, &[], masters.leader_silence());
-        samples.set(&LAPSES, &[], masters.lapses());
-        samples.set(&LOST, &[], masters.sessions_lost());
-        samples.set(&FAILURES, &[], masters.op_queue().incidents.recent(masters.now()));
+        samples.set(&BUFFERED, &[], shared.write_budget.used());
+        let masters = || clients.iter().map(|client| &client.masters);
+        let opening = self.namespace.longest_opening();
+        samples.set(&WAIT, &[], masters().map(|cell| cell.longest_wait()).fold(opening, Duration::max));
+        samples.set(&CONTACT, &[], masters().map(|cell| cell.leader_silence()).fold(opening, Duration::max));
+        let (lapses, lost) = self.namespace.session_failures();
+        samples.set(&LAPSES, &[], lapses);
+        samples.set(&LOST, &[], lost);
+        let failures = masters().map(|cell| cell.op_queue().incidents.recent(cell.now()));
+        samples.set(&FAILURES, &[], failures.sum::<u64>());
+        let responsive = clients.iter().filter(|client| has_leader(client)).count();
+        samples.set(&CELLS, &["connected"], responsive);
+        samples.set(&CELLS, &["silent"], clients.len() - responsive);
     }
 
     fn readiness(&self) -> Result<(), &'static str> {
-        let masters = &self.client.masters;
         match () {
             () if self.calls.phase() != Phase::Serving => Err("stopping"),
-            () if masters.leader_silence() > masters.session().timeout => Err("no contact with a leader"),
+            // A mount in an isolated region still serves that region's cells.
+            () if !self.namespace.clients().iter().any(|client| has_leader(client)) => {
+                Err("no contact with a leader")
+            }
             () => Ok(()),
         }
     }

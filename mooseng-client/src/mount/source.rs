@@ -1,9 +1,9 @@
 //! The source of a mount, `MASTERS[:/SUBDIR]`, as `fstab(5)` and the mount table have it.
 
 use anyhow::{Context as _, bail, ensure};
-use mooseng_types::{FileKind, FileName, FsError, InodeId};
+use mooseng_types::{CellId, FileKind, FileName, FsError, InodeId};
 
-use crate::fs::Client;
+use crate::namespace::Namespace;
 
 /// The cluster and the directory to mount.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -40,21 +40,32 @@ impl Source {
         self.text.clone()
     }
 
-    /// Finds the directory to mount. Symbolic links are not followed: their targets depend on the mount point.
-    pub(super) fn resolve(&self, client: &Client) -> anyhow::Result<InodeId> {
-        let (mut directory, mut path) = (InodeId::ROOT, String::new());
+    /// Finds the directory to mount, from the root of the export if there is one. Symbolic links are not followed: their targets depend on the mount point.
+    /// The directories that lead to a junction come from the cell map, so they need no leader.
+    pub(super) fn resolve(&self, namespace: &Namespace) -> anyhow::Result<InodeId> {
+        let (mut directory, mut path) =
+            (namespace.root().context("find the cell of the export")?, String::new());
         for name in &self.subdirectory {
             path = format!("{path}/{name}");
             let name = FileName::parse(name.as_bytes()).with_context(|| format!("subdirectory {path:?}"))?;
-            let attr = match client.lookup(directory, &name) {
+            let pinned = namespace.map().child(directory, name.as_bytes()).map(|child| child.attr);
+            let lookup = || namespace.client_of(directory)?.lookup(directory, &name);
+            let attr = match pinned.map_or_else(lookup, Ok) {
                 Err(error) if error.is(FsError::NotFound) => {
+                    if let Some(export) = namespace.export() {
+                        bail!(
+                            "{path:?} does not exist in the export {}, whose root is mounted as /",
+                            export.name
+                        );
+                    }
                     bail!("{path:?} does not exist in the cluster; create it through a mount of its parent")
                 }
                 found => found.with_context(|| format!("look up {path:?}"))?,
             };
             ensure!(attr.kind != FileKind::Symlink, "{path:?} is a symbolic link; name its target instead");
             ensure!(attr.kind == FileKind::Directory, "{path:?} is not a directory; name one to mount");
-            directory = attr.inode;
+            let cell = namespace.cross(&attr).with_context(|| format!("find the cell at {path:?}"))?;
+            directory = cell.map_or(attr.inode, CellId::root);
         }
         Ok(directory)
     }

@@ -13,9 +13,8 @@ use mooseng_env::{Threads, daemon};
 use mooseng_types::InodeId;
 
 use super::table::{self, Entry};
-use crate::fs::Client;
 use crate::fuse::{Calls, Phase, Scope, Unreported};
-use crate::lock;
+use crate::{Client, Namespace, lock};
 
 /// Events that may wait for the main thread.
 pub(super) const EVENTS_MAX: usize = 16;
@@ -45,7 +44,7 @@ pub(super) enum Event {
 
 /// A mounted file system.
 pub(super) struct Mount {
-    pub(super) client: Arc<Client>,
+    pub(super) namespace: Arc<Namespace>,
     pub(super) calls: Arc<Calls>,
     pub(super) unreported: Arc<Unreported>,
     pub(super) unmounter: Mutex<SessionUnmounter>,
@@ -81,7 +80,7 @@ impl Mount {
         timeout: Option<Duration>,
     ) -> Result<()> {
         let mount = Arc::new(self);
-        let clock = &mount.client.clock;
+        let clock = mount.namespace.clock();
         let (disconnected, connection) = sync_channel(1);
         let (mut unstarted, mut deadline) = (Some((events, connection)), Deadline::default());
         let (mut served, mut saved) = (Ok(()), None);
@@ -112,7 +111,7 @@ impl Mount {
                 threads.spawn("stop", move || {
                     // The receiver is gone if the deadline has passed.
                     drop(events.send(Event::Saved(mount.save(is_mounted, &connection))));
-                    drop(events.send(Event::Closed(mount.client.close())));
+                    drop(events.send(Event::Closed(mount.namespace.close())));
                 })?;
             }
         }
@@ -129,7 +128,7 @@ impl Mount {
         }
         self.calls.await_write_backs()?;
         self.calls.enter(Phase::Stopped);
-        self.client.sync_all()?;
+        self.namespace.sync_all()?;
         self.unreported.take(Scope::Mount)?;
         collected
     }
@@ -150,9 +149,13 @@ impl Mount {
     fn collect_dirty_pages(&self) -> Result<()> {
         for _ in 0..WRITE_BACK_PASSES {
             let before = self.calls.write_backs();
-            let files = self.open_files();
-            files.iter().for_each(|file| self.client.stale_pages.note(*file));
-            while !self.client.stale_pages.await_dropped(&files, LINGER) {}
+            let open = self.open_files();
+            for (client, files) in &open {
+                files.iter().for_each(|file| client.stale_pages.note(*file));
+            }
+            for (client, files) in &open {
+                while !client.stale_pages.await_dropped(files, LINGER) {}
+            }
             if self.calls.write_backs() == before {
                 return Ok(());
             }
@@ -160,18 +163,23 @@ impl Mount {
         Err(anyhow!("a program kept writing to the kernel's page cache; its last writes are lost"))
     }
 
-    fn open_files(&self) -> Vec<InodeId> {
-        self.client.loaded_inodes().iter().map(|file| file.id).collect()
+    fn open_files(&self) -> Vec<(Arc<Client>, Vec<InodeId>)> {
+        let files = |client: &Client| client.loaded_inodes().iter().map(|file| file.id).collect();
+        self.namespace.clients().iter().map(|client| (Arc::clone(client), files(client))).collect()
     }
 
     fn give_up(&self) -> Result<()> {
         self.calls.enter(Phase::Stopped);
         // A thread that is invalidating pages waits in the kernel for replies, and would keep the process from exiting.
-        self.client.stale_pages.await_dropped(&self.open_files(), LAST_CHANCE);
-        for file in self.client.loaded_inodes() {
-            let bytes = Some(file.enter(&self.client)).filter(|core| !core.file.is_clean());
-            if let Some(bytes) = bytes.map(|core| core.file.buffered()) {
-                tracing::error!(inode = %file.id, bytes, "exiting with unsaved data");
+        let clock = self.namespace.clock();
+        let deadline = clock.monotonic() + LAST_CHANCE;
+        for (client, files) in self.open_files() {
+            client.stale_pages.await_dropped(&files, deadline.saturating_sub(clock.monotonic()));
+            for file in client.loaded_inodes() {
+                let bytes = Some(file.enter(&client)).filter(|core| !core.file.is_clean());
+                if let Some(bytes) = bytes.map(|core| core.file.buffered()) {
+                    tracing::error!(inode = %file.id, bytes, "exiting with unsaved data");
+                }
             }
         }
         Err(anyhow!("the servers did not confirm it in time (see --stop-timeout)").context(NOT_SAVED))

@@ -10,9 +10,9 @@ use std::time::Duration;
 use super::Timers;
 
 /// Maximum number of masters accepted from a leader's list.
-const MASTERS_MAX: usize = 16;
+pub(crate) const MASTERS_MAX: usize = 256;
 /// Maximum number of tracked silent masters; the oldest is evicted first.
-const SILENT_MAX: usize = 16;
+const SILENT_MAX: usize = MASTERS_MAX;
 
 /// The presumed leader, with a number for each change.
 #[derive(Debug)]
@@ -72,6 +72,19 @@ impl LeaderHint {
         let new: Vec<Arc<str>> =
             addresses.iter().filter(new).take(MASTERS_MAX).map(|address| address.as_str().into()).collect();
         self.masters = self.configured.iter().cloned().chain(new).collect();
+    }
+
+    /// Replaces the masters that were given at the start, unless there are none.
+    pub(crate) fn set_configured(&mut self, addresses: &[String]) {
+        if addresses.is_empty() {
+            return;
+        }
+        let reported: Vec<String> =
+            self.masters[self.configured.len()..].iter().map(ToString::to_string).collect();
+        self.configured = addresses.iter().take(MASTERS_MAX).map(|address| address.as_str().into()).collect();
+        // A stable order makes `pass` visit every master.
+        self.configured.sort();
+        self.set_masters(&reported);
     }
 
     /// Returns all known masters.
@@ -261,7 +274,7 @@ mod tests {
     #[test]
     fn silent_list_is_bounded() {
         let mut hint = three();
-        (0..100).for_each(|number| hint.silent(0, &number.to_string(), NOW));
+        (0..2 * SILENT_MAX).for_each(|number| hint.silent(0, &number.to_string(), NOW));
         assert_eq!(hint.silent.len(), SILENT_MAX);
     }
 
@@ -277,6 +290,15 @@ mod tests {
         assert_eq!(tried, ["b", "c", "a"]);
         hint.set_masters(&["b".to_owned()]);
         assert_eq!(hint.masters().len(), 2);
+    }
+
+    #[test]
+    fn new_voters_of_a_cell_replace_the_old() {
+        let mut hint = three();
+        hint.set_masters(&["x".to_owned()]);
+        hint.set_configured(&["d".to_owned(), "a".to_owned()]);
+        hint.set_configured(&[]);
+        assert_eq!(hint.masters(), ["a".into(), "d".into(), "x".into()]);
     }
 
     #[test]

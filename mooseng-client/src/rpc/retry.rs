@@ -121,13 +121,13 @@ impl Retry {
                 return (Next::Pause(self.held.next(random)), None);
             }
             CallError::Refused(refusal) => return (Next::End((*refusal).into()), None),
-            error if !error.is_retryable() => {
+            error if !error.is_retryable() && !matches!(error, CallError::Denied { .. }) => {
                 let message = error.to_string();
                 return (Next::End(ClientError::Rejected { what: self.what, message }), None);
             }
             _ => {}
         }
-        self.in_doubt |= !matches!(error, CallError::NotLeader { .. });
+        self.in_doubt |= !matches!(error, CallError::NotLeader { .. } | CallError::Denied { .. });
         if since >= self.limit {
             let after_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
             let last = error.to_string();
@@ -175,6 +175,10 @@ fn follow(
                 hint.silent(term, &view.leader, now);
             }
             (true, None)
+        }
+        CallError::Denied { .. } => {
+            hint.pass(term, now);
+            (false, None)
         }
         _ => (hint.term() != term, None),
     }

@@ -4,6 +4,7 @@
 //! reply passes through another thread.
 
 pub(crate) mod copy;
+mod gathered;
 pub(crate) mod pool;
 pub(crate) mod read;
 pub(crate) mod short_circuit;
@@ -42,8 +43,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// If a short-circuit descriptor does not arrive within this time, a normal read is used.
 const DESCRIPTOR_TIMEOUT: Duration = Duration::from_millis(50);
-/// Bytes of buffers kept for reuse, in addition to read-ahead data.
-const KEPT_BYTES: usize = 32 << 20;
 /// Servers remembered; more addresses than any cluster has, in case they keep changing.
 const SERVERS_MAX: usize = 4096;
 
@@ -75,10 +74,10 @@ impl ChunkClient {
         identity: Identity,
         metrics: Arc<RpcMetrics>,
         clock: Arc<dyn Clock>,
+        buffers: Arc<BufferPool>,
         config: &ClientConfig,
     ) -> Self {
         let local = config.local_reads.then(|| LocalCopies::new(Arc::clone(&clock)));
-        let buffers = BufferPool::new(config.read_ahead_bytes.saturating_add(KEPT_BYTES));
         Self {
             identity,
             metrics,
@@ -158,7 +157,8 @@ impl ChunkClient {
         }
         let request = messages::write_chunk(grant, offset, data, how);
         let timeout = if how.sync { SYNC_TIMEOUT } else { WRITE_TIMEOUT };
-        self.chain_call(grant, &request, data, timeout)
+        let payload = [IoSlice::new(data)];
+        self.chain_call(grant, &request, if data.is_empty() { &[] } else { &payload }, timeout)
     }
 
     /// Punches a hole on every server of the chain.
@@ -270,15 +270,14 @@ impl ChunkClient {
         &self,
         grant: &Grant,
         request: &R,
-        data: &[u8],
+        payload: &[IoSlice<'_>],
         timeout: Duration,
     ) -> Result<(), Fault> {
         let Some(first) = grant.servers.first() else {
             return Err(Fault { server: None, cause: ChunkCause::NoCopy });
         };
         self.ensure_responsive(grant)?;
-        let shards = [IoSlice::new(data)];
-        self.call(grant, first, request, if data.is_empty() { &[] } else { &shards }, timeout, None)
+        self.call(grant, first, request, payload, timeout, None)
     }
 
     /// Calls the first server of a chain, or a shard's server. The request may already have been `sent`.

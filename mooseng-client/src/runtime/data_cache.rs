@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::Signal;
-use mooseng_types::InodeId;
+use mooseng_types::{CellId, InodeId};
 
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::interrupt::{self, POLL_INTERVAL};
@@ -33,8 +33,21 @@ struct Inner {
     queued: HashSet<PieceKey>,
     /// Pieces that a reader has taken over, until their job leaves the queue.
     abandoned: HashSet<PieceKey>,
-    /// How long a fetch takes: a moving average.
-    fetch_time: Duration,
+}
+
+/// How long a fetch takes in one cell: a moving average.
+#[derive(Debug, Default)]
+pub(crate) struct FetchTime(Mutex<Duration>);
+
+impl FetchTime {
+    pub(crate) fn note(&self, took: Duration) {
+        let mut average = lock(&self.0);
+        *average = (*average * 7 + took) / 8;
+    }
+
+    pub(crate) fn get(&self) -> Duration {
+        *lock(&self.0)
+    }
 }
 
 /// The cache.
@@ -64,7 +77,8 @@ impl DataCache {
     /// Claims a missing piece. Returns `None` if it is cached or being read, or the cache is full.
     pub(crate) fn claim(self: &Arc<Self>, key: PieceKey) -> Option<Loading> {
         let mut inner = lock(&self.inner);
-        if inner.pieces.contains_key(&key) || !inner.evict_if_full(self.pieces_max) {
+        let pieces_max = inner.limit_for(key.inode.cell(), self.pieces_max);
+        if inner.pieces.contains_key(&key) || !inner.evict_if_full(pieces_max) {
             return None;
         }
         inner.pieces.insert(key, None);
@@ -97,17 +111,6 @@ impl DataCache {
         }
     }
 
-    /// Records the duration of a fetch.
-    pub(crate) fn note_fetch(&self, took: Duration) {
-        let mut inner = lock(&self.inner);
-        inner.fetch_time = (inner.fetch_time * 7 + took) / 8;
-    }
-
-    /// Returns the average recent fetch time.
-    pub(crate) fn fetch_time(&self) -> Duration {
-        lock(&self.inner).fetch_time
-    }
-
     /// Drops a fully read piece, which the kernel now caches.
     pub(crate) fn taken(&self, key: PieceKey) {
         lock(&self.inner).remove(key);
@@ -115,6 +118,16 @@ impl DataCache {
 }
 
 impl Inner {
+    /// Returns the size of the cache for a claim in `cell`. Unfinished fetches of other cells, which may be stalled,
+    /// count for at most half of it.
+    fn limit_for(&self, cell: CellId, pieces_max: usize) -> usize {
+        if self.pieces.len() < pieces_max {
+            return pieces_max;
+        }
+        let foreign = self.pieces.iter().filter(|(key, data)| data.is_none() && key.inode.cell() != cell);
+        pieces_max + foreign.count().saturating_sub(pieces_max / 2)
+    }
+
     fn remove(&mut self, key: PieceKey) {
         if matches!(self.pieces.get(&key), Some(Some(_))) {
             self.pieces.remove(&key);
@@ -236,5 +249,16 @@ mod tests {
         let _loading = cache.claim(key(0)).unwrap();
         assert!(cache.claim(key(1)).is_none());
         assert!(DataCache::new(0).claim(key(0)).is_none());
+    }
+
+    #[test]
+    fn stalled_cell_leaves_others_half_of_the_cache() {
+        let cache = DataCache::new(4 * PIECE_SIZE as usize);
+        let claim_all = |cell| -> Vec<Loading> {
+            let inode = CellId::from_raw(cell).root();
+            (0..9).filter_map(|number| cache.claim(PieceKey { inode, state: 0, number })).collect()
+        };
+        let (stalled, healthy) = (claim_all(1), claim_all(2));
+        assert_eq!((stalled.len(), healthy.len()), (4, 2));
     }
 }

@@ -5,21 +5,20 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Signal, Threads};
-use mooseng_protocol::pb;
-use mooseng_types::{Attr, InodeId, SetAttr, SetTime, TimeNs};
+use mooseng_types::InodeId;
 
 use super::Ack;
-use super::workers::Workers;
-use crate::file::InlineJob;
+use super::op_queue::SharedOpQueue;
+use super::workers::{Startup, Workers};
 use crate::lock;
-use crate::writeback::DirtyFiles;
+use crate::writeback::{CONTENT_WAIT, DirtyFiles};
 
 /// Number of threads that save files concurrently.
 const SAVERS: usize = 8;
 /// Queue length for those threads. When the queue is full, the submitter saves the file itself.
 const SAVES_QUEUED: usize = 256;
-/// How long a change waits for files closed before it. If servers do not reply, it proceeds without them.
-const WAIT_LIMIT: Duration = Duration::from_secs(3);
+/// How long a close waits for a place among the files that await write-back. It then saves its file itself.
+const PLACE_WAIT: Duration = Duration::from_secs(1);
 
 /// Closed files awaiting write-back, and the threads that save them.
 pub(crate) struct DirtyFileQueue {
@@ -50,36 +49,11 @@ impl std::fmt::Debug for DirtyFileQueue {
     }
 }
 
-/// A pending inline write of a small file, with the attributes that programs see.
-#[derive(Debug)]
-pub(crate) struct SmallFile {
-    pub(crate) inode: InodeId,
-    pub(crate) job: InlineJob,
-    /// The attributes that programs see.
-    pub(crate) visible: Attr,
-    /// Further attribute changes not yet sent to the masters.
-    pub(crate) change: Option<SetAttr>,
-}
-
-impl SmallFile {
-    /// Returns the attribute changes to send with the content. The write is dated with the file's last change.
-    pub(crate) fn attributes(&self) -> Option<SetAttr> {
-        let mtime = Some(SetTime::At(self.visible.mtime)).filter(|_| self.visible.mtime != self.timestamp());
-        let change = SetAttr { mtime, ..self.change.unwrap_or_default() };
-        (change != SetAttr::default()).then_some(change)
-    }
-
-    /// Returns the time of the last change.
-    pub(crate) fn timestamp(&self) -> TimeNs {
-        self.visible.ctime
-    }
-}
-
 impl DirtyFileQueue {
     /// Creates the queue without its thread. A closed file waits at most `delay` to be batched with others.
-    pub(crate) fn new(delay: Duration, clock: Arc<dyn Clock>) -> io::Result<Self> {
+    pub(crate) fn new(delay: Duration, clock: Arc<dyn Clock>, startup: Startup) -> io::Result<Self> {
         let state = Mutex::new(State { files: DirtyFiles::new(delay), closed: false });
-        let savers = Workers::start("save", SAVERS, SAVES_QUEUED)?;
+        let savers = Workers::start_as(startup, "save", SAVERS, SAVES_QUEUED)?;
         let shared = Arc::new(DirtyFileState {
             state,
             sending_acks: Mutex::default(),
@@ -111,9 +85,13 @@ impl DirtyFileQueue {
         lock(&self.shared.state).files.stalled().map(InodeId::raw).collect()
     }
 
-    /// Sends the acknowledgements that have waited long enough for stalled files.
-    pub(crate) fn acknowledge_despite_stalls(&self) {
-        lock(&self.shared.state).files.stop_awaiting_stalled(self.shared.clock.monotonic());
+    /// Sends the acknowledgements that have waited long enough for stalled files, or for a slow content in `queue`.
+    pub(crate) fn acknowledge_despite_stalls(&self, queue: &SharedOpQueue) {
+        let stop = match queue.acknowledge_despite_blocks() {
+            true => DirtyFiles::stop_awaiting_ordered,
+            false => DirtyFiles::stop_awaiting_stalled,
+        };
+        stop(&mut lock(&self.shared.state).files, self.shared.clock.monotonic());
         self.shared.send_ready_acks();
     }
 
@@ -131,6 +109,49 @@ impl DirtyFileQueue {
             self.shared.due.notify_all();
         }
         is_held
+    }
+
+    /// As [`DirtyFileQueue::hold`], and gives the content its place in `queue`. Waits briefly while too many files
+    /// await write-back.
+    pub(crate) fn hold_ordered(
+        &self,
+        queue: &SharedOpQueue,
+        inode: InodeId,
+        bytes: u64,
+        is_delegated: impl FnOnce() -> bool,
+    ) -> bool {
+        let clock = &self.shared.clock;
+        let (mut state, until) = (lock(&self.shared.state), clock.monotonic() + PLACE_WAIT);
+        while state.files.is_full_for(bytes) && !state.files.holds(inode) {
+            queue.expedite(|_| true);
+            let left = until.saturating_sub(clock.monotonic());
+            let (guard, wait) = self
+                .shared
+                .saved
+                .wait_timeout(state, left)
+                .unwrap_or_else(std::sync::PoisonError::into_inner);
+            state = guard;
+            if wait.timed_out() {
+                break;
+            }
+        }
+        // Checked under the lock, so that a later recall of the delegation finds the file here.
+        !state.closed
+            && is_delegated()
+            && queue.closed(inode, bytes, |is_queued| match is_queued {
+                true => state.files.hold_again(inode, bytes, clock.monotonic()),
+                false => state.files.hold_ordered(inode, bytes, clock.monotonic()),
+            })
+    }
+
+    /// As [`DirtyFiles::is_ordered`].
+    pub(crate) fn is_ordered(&self, inode: InodeId) -> bool {
+        lock(&self.shared.state).files.is_ordered(inode)
+    }
+
+    /// As [`DirtyFiles::has_unordered`].
+    pub(crate) fn has_unordered(&self) -> bool {
+        lock(&self.shared.state).files.has_unordered()
     }
 
     /// Whether this file awaits write-back.
@@ -209,17 +230,18 @@ impl DirtyFileState {
         lock(&self.state).files.lost(self.clock.monotonic());
     }
 
-    /// Makes all files except `except` due. Returns those files, and the files that the caller must now save.
+    /// Makes all unordered files except `except` due. Returns those files, and the files that the caller must now save.
     pub(crate) fn take_all_except(&self, except: Option<InodeId>) -> (Vec<InodeId>, Vec<InodeId>) {
         let mut state = lock(&self.state);
-        let earlier = state.files.expedite(|inode| Some(inode) != except);
+        let mut earlier = state.files.expedite(|inode| Some(inode) != except);
+        earlier.retain(|inode| !state.files.is_ordered(*inode));
         let due = if earlier.is_empty() { Vec::new() } else { state.files.take(self.clock.monotonic()) };
         (earlier, due)
     }
 
     /// Waits until these files are saved or stalled, for a limited time.
     pub(crate) fn await_saved(&self, earlier: &[InodeId]) {
-        let until = self.clock.monotonic() + WAIT_LIMIT;
+        let until = self.clock.monotonic() + CONTENT_WAIT;
         let mut state = lock(&self.state);
         while earlier.iter().any(|inode| state.files.holds(*inode) && !state.files.is_stalled(*inode)) {
             let left = until.saturating_sub(self.clock.monotonic());
@@ -236,23 +258,5 @@ impl DirtyFileState {
         let _sending = lock(&self.sending_acks);
         let confirmed = lock(&self.state).files.take_ready_acks();
         confirmed.into_iter().for_each(|ack| ack());
-    }
-}
-
-impl SmallFile {
-    /// Returns this file's entries of a batch request.
-    pub(crate) fn changes(&self, meta: pb::RequestMeta) -> impl Iterator<Item = pb::BatchChange> {
-        use pb::batch_change::Change;
-        let late = |change, content_version| pb::BatchChange {
-            change: Some(change),
-            made_ns: Some(self.timestamp().raw()),
-            content_version,
-            ..Default::default()
-        };
-        let write = Change::WriteInline(super::messages::write_inline(meta, self.inode, &self.job));
-        let set =
-            self.attributes().map(|set| Change::SetAttr(pb::SetAttrRequest::new(meta, self.inode, set)));
-        // The expected content version ensures that no other client has written to the file.
-        [late(write, Some(self.visible.content_version))].into_iter().chain(set.map(|set| late(set, None)))
     }
 }

@@ -121,9 +121,13 @@ impl WriteBackQueue {
         Self { shared, threads: Threads::default(), start_age: expire.saturating_sub(slack), slack }
     }
 
-    /// Starts the threads, each of which runs `work`.
-    pub(crate) fn start(&self, work: impl Fn(&Schedule) + Clone + Send + 'static) -> io::Result<()> {
-        for number in 0..THREADS {
+    /// Starts the first thread, or else the others. Each runs `work`.
+    pub(crate) fn start(
+        &self,
+        is_first: bool,
+        work: impl Fn(&Schedule) + Clone + Send + 'static,
+    ) -> io::Result<()> {
+        for number in if is_first { 0..1 } else { 1..THREADS } {
             let (shared, work) = (Arc::clone(&self.shared), work.clone());
             self.threads.spawn(&format!("write-back-{number}"), move || work(&shared))?;
         }

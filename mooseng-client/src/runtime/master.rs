@@ -13,8 +13,11 @@ mod files;
 mod followers;
 mod inodes;
 mod locks;
+mod map_reader;
 mod names;
+mod pool;
 mod relay;
+mod reservations;
 mod watch;
 
 #[cfg(test)]
@@ -32,8 +35,12 @@ use mooseng_types::{FsError, SessionId};
 
 use self::attempts::Limits;
 pub(crate) use self::followers::{FollowerAnswer, FollowerRead};
+pub(crate) use self::map_reader::MapReader;
+use self::pool::Pool;
 use self::watch::Connection;
 pub(crate) use self::watch::Watch;
+use super::cell_link::CellLink;
+use super::credentials::Credentials;
 use super::metrics::RpcMetrics;
 use super::op_queue::SharedOpQueue;
 use super::revocations::Revocations;
@@ -77,7 +84,7 @@ pub(crate) struct MasterClient {
     timers: SharedTimers,
     watch: Arc<Watch>,
     router: Mutex<ReadRouter>,
-    idle: Mutex<Vec<Connection>>,
+    pool: Pool<Connection>,
     session: RwLock<Arc<Session>>,
     renewing: Mutex<()>,
     sessions_lost: AtomicU64,
@@ -89,6 +96,7 @@ pub(crate) struct MasterClient {
     kept_alive_ms: AtomicU64,
     is_closing: AtomicBool,
     supports_deferred: AtomicBool,
+    supports_packed: AtomicBool,
     /// Delegated operations that must reach the masters before any other request.
     op_queue: Arc<SharedOpQueue>,
     /// File contents that arrived with lookups and listings.
@@ -121,7 +129,7 @@ impl MasterClient {
             router: Mutex::new(ReadRouter::new(options.consistency, max_staleness)),
             watch: Watch::new(&config.masters, Arc::clone(&metrics)),
             metrics,
-            idle: Mutex::new(Vec::new()),
+            pool: Pool::new(),
             session: RwLock::new(Arc::new(Session {
                 id: SessionId::from_raw(0),
                 timeout: Duration::ZERO,
@@ -137,6 +145,7 @@ impl MasterClient {
             kept_alive_ms: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
             supports_deferred: AtomicBool::new(false),
+            supports_packed: AtomicBool::new(false),
             op_queue,
             contents: Mutex::default(),
             revocations: Revocations::default(),
@@ -144,6 +153,9 @@ impl MasterClient {
             clock,
             entropy,
         };
+        if client.cell().is_local() {
+            client.set_timers(Timers::default());
+        }
         client.open_session(MetaCache::FIRST_EPOCH)?;
         client.kept_alive();
         client.retry = Duration::from_millis(config.retry_ms);
@@ -159,6 +171,20 @@ impl MasterClient {
     /// Returns the timers for the cluster's round-trip time.
     pub(crate) fn timers(&self) -> Timers {
         self.timers.get()
+    }
+
+    /// Returns the timers for the regions in a session reply. Nothing crosses regions in a local cell.
+    pub(crate) fn timers_for(&self, regions: Option<&pb::RegionMap>) -> Timers {
+        Timers::from_wire(regions.filter(|_| !self.cell().is_local()))
+    }
+
+    /// Returns the cell that this client serves.
+    pub(crate) fn cell(&self) -> &CellLink {
+        &self.identity.cell
+    }
+
+    pub(crate) fn credentials(&self) -> &Credentials {
+        &self.identity.credentials
     }
 
     /// Adapts to the cluster's round-trip time.
@@ -254,12 +280,13 @@ impl MasterClient {
             client_id: self.identity.client_id.to_vec().into(),
             name: if self.instance.is_empty() { self.identity.name.clone() } else { self.instance.clone() },
             replaces: !self.instance.is_empty(),
-            cell: 0,
+            cell: self.cell().id.raw().into(),
             read_epoch,
         };
         let sent = self.clock.unsuspended();
         let reply = self.attempts(self.retry.into(), "open a session", || request.clone()).0?;
         let (old, timeout) = (self.session().id, Duration::from_millis(reply.timeout_ms.max(300).into()));
+        self.set_supports_packed(reply.packed);
         if old.raw() == reply.session {
             self.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
             tracing::info!(session = %old, "reclaimed the session");
@@ -275,7 +302,7 @@ impl MasterClient {
             timeout,
             read_lease: reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into())),
             write_back_bytes: reply.write_back_bytes,
-            timers: Timers::from_wire(reply.regions.as_ref()),
+            timers: self.timers_for(reply.regions.as_ref()),
             ids: Mutex::default(),
         };
         tracing::info!(session = %session.id, timeout_ms = reply.timeout_ms, "session opened");
@@ -328,6 +355,7 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn(pb::RequestMeta) -> R,
     ) -> Result<R::Reply> {
+        let limit = Limits { outlasts_lockout: kind == Kind::Bound, ..limit };
         let send = |session: &Session| {
             let number = self.revocations.await_handled(self.retry).map(|()| SequenceNumber::begin(session));
             let number = match number.and_then(|number| self.revocations.check().map(|()| number)) {

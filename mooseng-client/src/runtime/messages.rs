@@ -1,8 +1,11 @@
 //! Converts chunk operations to wire requests and parses their replies. The mount and the simulator both use these
 //! functions to run the actions of a file's core.
 
+mod cells;
+pub mod gathered;
 pub mod locks;
 pub mod names;
+pub mod packed;
 mod regions;
 pub mod sparse;
 

@@ -1,20 +1,24 @@
 //! The write-back queue for delegated operations ([`OpQueue`] behind a lock), and the threads that wait for it.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+mod contents;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Signal};
-use mooseng_types::{Attr, FileName, InodeId, NewObject, SetAttr};
+use mooseng_types::{Attr, FileKind, FileName, InodeId, NewObject, SetAttr};
 
+pub(crate) use self::contents::ContentHost;
 use super::Ack;
 use super::incidents::Incidents;
 use super::meta_cache::SharedCache;
+use super::small_file::SmallFile;
 use crate::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
 use crate::rpc::Timers;
 use crate::types::NewNode;
-use crate::writeback::{DelegatedOp, OpKind, OpQueue, OpResult, RejectedOp};
-use crate::{Loss, Result, interrupt, lock};
+use crate::writeback::{DelegatedOp, Goal, OpKind, OpQueue, OpResult, RejectedOp, Step};
+use crate::{Loss, Result, lock};
 
 /// A symbolic link with a longer target is sent at once, because a whole batch must fit into one entry of the masters'
 /// log.
@@ -24,6 +28,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 struct State {
     changes: OpQueue<Ack>,
+    /// The contents that need only the masters, while they are not in flight.
+    ready: BTreeMap<InodeId, SmallFile>,
     /// Background flushing is suspended until this time.
     paused_until: Duration,
     closed: bool,
@@ -34,8 +40,10 @@ pub(crate) struct SharedOpQueue {
     state: Mutex<State>,
     /// Wakes the thread that waits for operations to become due.
     due: Signal,
-    /// Wakes callers that wait for a batch in flight.
+    /// Wakes callers that wait for a batch in flight or for a content.
     batch_done: Signal,
+    /// The owner of the files, and how long a content waits to be batched.
+    host: OnceLock<(Weak<dyn ContentHost>, Duration)>,
     meta_cache: Arc<SharedCache>,
     clock: Arc<dyn Clock>,
     /// Dropped operations, and lost data of closed files.
@@ -43,12 +51,14 @@ pub(crate) struct SharedOpQueue {
 }
 
 /// A task for the flushing thread.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Debug)]
 pub(crate) enum Task {
     /// Reserve inode numbers.
     Reserve,
     /// Send the pending operations.
     Flush,
+    /// Take this step of a queue with contents, which began at this stamp.
+    Step(Step, RequestStamp),
 }
 
 impl std::fmt::Debug for SharedOpQueue {
@@ -61,11 +71,17 @@ impl SharedOpQueue {
     /// Creates the queue. An operation waits at most `delay` to be batched with others.
     pub(crate) fn new(delay: Duration, meta_cache: Arc<SharedCache>, clock: Arc<dyn Clock>) -> Arc<Self> {
         let changes = OpQueue::new(delay);
-        let state = Mutex::new(State { changes, paused_until: Duration::ZERO, closed: false });
+        let state = Mutex::new(State {
+            changes,
+            ready: BTreeMap::new(),
+            paused_until: Duration::ZERO,
+            closed: false,
+        });
         Arc::new(Self {
             state,
             due: Signal::default(),
             batch_done: Signal::default(),
+            host: OnceLock::new(),
             meta_cache,
             clock,
             incidents: Incidents::default(),
@@ -147,7 +163,12 @@ impl SharedOpQueue {
     /// Sets attributes of a delegated directory or file locally. Returns the new attributes and the client's stamp of
     /// the change.
     pub(crate) fn set(&self, inode: InodeId, change: SetAttr) -> Option<(Attr, u64)> {
-        self.change(|cache, _, when| {
+        self.change(|cache, changes, when| {
+            let is_file =
+                cache.attr(inode, when.asked.at).is_some_and(|known| known.attr.kind == FileKind::File);
+            if is_file && !changes.may_set_file(when.asked.at) {
+                return None;
+            }
             let (attr, takes_rights_away) = cache.set_attributes(inode, &change, when)?;
             let op = DelegatedOp { inode, made: attr.ctime, what: OpKind::Set { change, takes_rights_away } };
             Some((op, (attr, when.asked.stamp)))
@@ -178,7 +199,7 @@ impl SharedOpQueue {
     /// Waits briefly while the queue is full of large batches.
     fn await_space(&self) {
         let mut state = lock(&self.state);
-        while state.changes.is_in_flight()
+        while (state.changes.is_in_flight() || state.changes.has_contents())
             && let Some(time) = state.changes.wait_for_space(self.meta_cache.now())
         {
             state = self.batch_done.wait_timeout(state, time).unwrap_or_else(PoisonError::into_inner).0;
@@ -196,24 +217,6 @@ impl SharedOpQueue {
         let state = lock(&self.state);
         let count = state.changes.count();
         (!state.changes.is_sent(count)).then_some(count)
-    }
-
-    /// Returns the next batch to send, or `None` once the masters have the first `count` operations. Waits while
-    /// another thread is sending.
-    pub(crate) fn begin(&self, count: u64) -> Result<Option<(Vec<DelegatedOp>, RequestStamp)>> {
-        let mut state = lock(&self.state);
-        while !state.changes.is_sent(count) {
-            if let Some(changes) = state.changes.begin() {
-                return Ok(Some((changes, self.meta_cache.stamp())));
-            }
-            interrupt::check()?;
-            state = self
-                .batch_done
-                .wait_timeout(state, interrupt::POLL_INTERVAL)
-                .unwrap_or_else(PoisonError::into_inner)
-                .0;
-        }
-        Ok(None)
     }
 
     /// Fails once if the masters have rejected a delegated operation that concerned the inode, or with `None` any inode.
@@ -287,15 +290,16 @@ impl SharedOpQueue {
         lock(&self.state).changes.delegate_locks(inode)
     }
 
-    /// As [`OpQueue::with_locks`].
-    pub(crate) fn with_locks(&self) -> BTreeSet<InodeId> {
-        lock(&self.state).changes.with_locks().clone()
-    }
-
     /// Wakes waiters and sends the acknowledgements that are now due.
     fn notify_progress(&self) {
         self.batch_done.notify_all();
-        let confirmed = lock(&self.state).changes.take_ready_acks();
+        let (confirmed, has_steps) = {
+            let changes = &mut lock(&self.state).changes;
+            (changes.take_ready_acks(), changes.orders_contents())
+        };
+        if has_steps {
+            self.due.notify_all();
+        }
         confirmed.into_iter().for_each(|ack| ack());
     }
 
@@ -311,26 +315,38 @@ impl SharedOpQueue {
         lock(&self.state).changes.directories().into_iter().collect()
     }
 
-    /// Waits for a task. Returns `None` once the queue is closed or the client is gone.
-    pub(crate) fn next_task(&self, is_alive: impl Fn() -> bool) -> Option<Task> {
+    /// Waits for a task. Also returns the number of `fences` from before it was chosen. Returns `None` once the queue
+    /// is closed or the client is gone.
+    pub(crate) fn next_task(
+        &self,
+        is_alive: impl Fn() -> bool,
+        fences: impl Fn() -> u64,
+    ) -> Option<(Task, u64)> {
         let mut state = lock(&self.state);
         loop {
             if state.closed || !is_alive() {
                 return None;
             }
-            let now = self.meta_cache.now();
-            state.changes.expire_numbers(now);
-            let due = match state.changes.due() {
-                _ if state.changes.wants_numbers() => Some((Duration::ZERO, Task::Reserve)),
-                due => due.map(|due| (due, Task::Flush)),
+            let (since, now) = (fences(), self.meta_cache.stamp());
+            state.changes.expire_numbers(now.at);
+            let due = if now.at < state.paused_until {
+                Some(state.paused_until)
+            } else if state.changes.wants_numbers() {
+                return Some((Task::Reserve, since));
+            } else if state.changes.orders_contents() {
+                match state.changes.step(Goal::Due, now.at) {
+                    Step::Done => None,
+                    Step::Wait(until) => until,
+                    step => return Some((Task::Step(step, now), since)),
+                }
+            } else {
+                match state.changes.due() {
+                    Some(due) if due <= now.at => return Some((Task::Flush, since)),
+                    due => due,
+                }
             };
-            let due = due.map(|(due, task)| (due.max(state.paused_until), task));
-            let wait = match due {
-                Some((due, task)) if due <= now => return Some(task),
-                // The wait is bounded in case the clock does not advance.
-                Some((due, _)) => due.saturating_sub(now).min(PAUSE),
-                None => PAUSE,
-            };
+            // The wait is bounded in case the clock does not advance.
+            let wait = due.map_or(PAUSE, |due| due.saturating_sub(now.at).min(PAUSE));
             state = self.due.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! 1. The metadata cache is invalidated. That ends the rights, so nothing more is buffered under them.
 //! 2. The kernel's cache is invalidated.
-//! 3. The buffered data of the recalled files is flushed, then the buffered entries and attributes.
+//! 3. The deferred commits and buffered data of the recalled files are flushed, then the buffered entries and attributes.
 //! 4. The recall is acknowledged.
 //!
 //! No step blocks the thread that reads the connection. Each passes the acknowledgement on when it is complete.
@@ -15,6 +15,7 @@ use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 use prost::Message as _;
 
+use super::deferred_commits::SharedCommits;
 use super::dirty_files::DirtyFileQueue;
 use super::kernel_leases::RecalledInodes;
 use super::master::MasterClient;
@@ -24,12 +25,19 @@ use super::op_queue::SharedOpQueue;
 use super::{Ack, AckChannel};
 use crate::lease::OpenFiles;
 use crate::lock;
+use crate::writeback::OpQueue;
+
+/// Wakes a thread.
+pub(crate) type Wake = Arc<dyn Fn() + Send + Sync>;
 
 /// Handles the recalls of inode leases that one master pushes.
 pub(crate) struct RecallHandler {
     meta_cache: Arc<SharedCache>,
     opens: Arc<Mutex<OpenFiles>>,
     dirty_files: Arc<DirtyFileQueue>,
+    commits: Arc<SharedCommits>,
+    /// Wakes the thread that starts deferred commits.
+    on_commit_due: Wake,
     op_queue: Arc<SharedOpQueue>,
     masters: Weak<MasterClient>,
     channel: AckChannel,
@@ -40,11 +48,21 @@ impl RecallHandler {
         meta_cache: Arc<SharedCache>,
         opens: Arc<Mutex<OpenFiles>>,
         dirty_files: Arc<DirtyFileQueue>,
+        (commits, on_commit_due): (Arc<SharedCommits>, Wake),
         masters: &Arc<MasterClient>,
         channel: AckChannel,
     ) -> Self {
         let op_queue = Arc::clone(masters.op_queue());
-        Self { meta_cache, opens, dirty_files, op_queue, masters: Arc::downgrade(masters), channel }
+        Self {
+            meta_cache,
+            opens,
+            dirty_files,
+            commits,
+            on_commit_due,
+            op_queue,
+            masters: Arc::downgrade(masters),
+            channel,
+        }
     }
 
     /// Handles a pushed recall. An undecodable one is not acknowledged, so the masters wait for the leases to expire.
@@ -54,7 +72,18 @@ impl RecallHandler {
         self.invalidate_client(&recall);
         let Some(ack) = self.acknowledgement(&recall, &inodes) else { return };
         let flush_and_ack = self.after_flush(&recall, inodes.clone(), ack);
-        self.invalidate_kernel(inodes, flush_and_ack);
+        let commit_and_ack = self.after_commits(inodes.clone(), flush_and_ack);
+        self.invalidate_kernel(inodes, commit_and_ack);
+    }
+
+    /// Returns a function that starts the deferred commits of these inodes and then runs `next`.
+    fn after_commits(&self, inodes: Vec<InodeId>, next: Ack) -> Ack {
+        let (commits, on_commit_due) = (Arc::clone(&self.commits), Arc::clone(&self.on_commit_due));
+        Box::new(move || {
+            if commits.queue_ack(&inodes, next) {
+                on_commit_due();
+            }
+        })
     }
 
     fn invalidate_client(&self, recall: &pb::Forget) {
@@ -77,7 +106,9 @@ impl RecallHandler {
         let (dirty_files, op_queue) = (Arc::clone(&self.dirty_files), Arc::clone(&self.op_queue));
         let id = (recall.read_epoch, recall.number);
         Box::new(move || {
-            dirty_files.queue_ack(id, inodes.into_iter(), Box::new(move || op_queue.queue_ack(ack)))
+            let queue = Arc::clone(&op_queue);
+            dirty_files.queue_ack(id, inodes.iter().copied(), Box::new(move || queue.queue_ack(ack)));
+            op_queue.expedite(|inode| inodes.contains(&inode));
         })
     }
 
@@ -88,8 +119,11 @@ impl RecallHandler {
         let (open_number, open) = lock(&self.opens).recalled(inodes.iter().copied());
         let open_inodes = open.iter().map(|inode| inode.raw()).collect();
         let (send, dirty_files) = (self.channel.sender()?, Arc::downgrade(&self.dirty_files));
+        let op_queue = Arc::downgrade(&self.op_queue);
         Some(Box::new(move || {
-            let still_delegated = dirty_files.upgrade().map(|files| files.stalled()).unwrap_or_default();
+            let queues = dirty_files.upgrade().zip(op_queue.upgrade());
+            let still_delegated =
+                queues.map(|(files, ops)| still_delegated(&files, &ops)).unwrap_or_default();
             send(&pb::AcknowledgeForgetRequest {
                 session,
                 number,
@@ -100,4 +134,13 @@ impl RecallHandler {
             });
         }))
     }
+}
+
+/// Returns the inodes that an acknowledgement has not waited for, because their write-back waits for chunkservers.
+fn still_delegated(files: &DirtyFileQueue, ops: &SharedOpQueue) -> Vec<u64> {
+    if !ops.read(OpQueue::orders_contents) {
+        return files.stalled();
+    }
+    // The masters ignore those that they have not recalled.
+    files.list().into_iter().chain(ops.directories()).map(InodeId::raw).collect()
 }

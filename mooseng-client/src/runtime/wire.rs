@@ -2,20 +2,23 @@
 
 use std::io::IoSlice;
 use std::os::fd::AsFd as _;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::{Entropy, nonce, waits};
+use mooseng_env::{Entropy, waits};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Frame};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::PrincipalKey;
+use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
-use mooseng_types::{ClusterId, Consistency, FormatVersions};
+use mooseng_types::{CellId, ClusterId, Consistency, FormatVersions};
 use prost::Message as _;
 
+use super::cell_link::CellLink;
+use super::credentials::Credentials;
 use super::metrics::RpcMetrics;
 use crate::config::ClientOptions;
 
@@ -29,15 +32,16 @@ pub(crate) struct Identity {
     /// All zeros to accept the masters' cluster id.
     pub(crate) cluster: ClusterId,
     pub(crate) format_versions: FormatVersions,
-    /// The client key.
-    pub(crate) key: PrincipalKey,
+    pub(crate) credentials: Arc<Credentials>,
     /// Identifies this client's sessions. Sent only to masters.
     pub(crate) client_id: [u8; 16],
+    /// The cell to which its connections to masters are bound.
+    pub(crate) cell: Arc<CellLink>,
 }
 
 impl Identity {
     /// Builds the identity from the configuration.
-    pub(crate) fn of(options: &ClientOptions, key: PrincipalKey, entropy: &dyn Entropy) -> Self {
+    pub(crate) fn of(options: &ClientOptions, credentials: Arc<Credentials>, entropy: &dyn Entropy) -> Self {
         let config = &options.config;
         let mut client_id = [0; 16];
         entropy.fill(&mut client_id);
@@ -47,30 +51,36 @@ impl Identity {
             consistency: options.consistency,
             cluster: config.cluster(),
             format_versions: config.format_versions(),
-            key,
+            credentials,
             client_id,
+            cell: CellLink::new(CellId::ROOT),
         }
     }
 
     /// Returns the handshake identity for a chunkserver.
     pub(crate) fn caller(&self) -> Caller {
+        self.credentials.caller(self.hello()).to(Role::Chunkserver)
+    }
+
+    fn hello(&self) -> pb::Hello {
         let hello = pb::Hello::new(pb::Role::Client, &self.name, Some(self.cluster), self.format_versions);
-        Caller::new(pb::Hello { region: self.region.clone(), ..hello }, self.key.clone(), nonce)
+        pb::Hello { region: self.region.clone(), ..hello }
     }
 
     /// Returns the handshake identity for a master. `session` is 0 on connections that want no pushes; `epoch` is the
     /// highest known epoch of the master group, or 0 where it is not needed.
     pub(crate) fn caller_of_masters(&self, session: u64, epoch: u64) -> Caller {
-        let caller = self.caller();
         let client_id = self.client_id.to_vec().into();
         let wants_index = self.consistency != Consistency::Strong;
-        caller.with_hello(pb::Hello {
+        let hello = pb::Hello {
             epoch,
             node_id: session,
             client_id,
             wants_index,
-            ..caller.hello.clone()
-        })
+            cell: self.cell.id.raw().into(),
+            ..self.hello()
+        };
+        self.credentials.caller(hello).to(Role::Master).enrolling("")
     }
 }
 
@@ -154,7 +164,11 @@ fn wait_for_frame<R: Rpc>(
     id: u64,
     mut keep_waiting: impl FnMut() -> bool,
 ) -> Result<Frame, CallError> {
-    waits::begin_reading(stream.socket().as_fd());
+    if stream.reader().has_buffered() {
+        waits::begin();
+    } else {
+        waits::begin_reading(stream.socket().as_fd());
+    }
     loop {
         match receive_frame::<R>(stream, id) {
             Err(CallError::Transport(TransportError::TimedOut { .. })) if keep_waiting() => {}

@@ -14,8 +14,9 @@ use super::AckChannel;
 use crate::lease::Recalls;
 use crate::lock;
 
-/// Number of recalls served concurrently. One may take long if the chunkservers of its file do not reply.
-const RECALL_THREADS: usize = 4;
+/// Number of recalls served concurrently. One may take long if the chunkservers of its file do not reply, and
+/// a mirror's cut recalls the lease of every recently written file.
+const RECALL_THREADS: usize = 16;
 
 /// The queue and its threads.
 pub(crate) struct WriteRecallPool {
@@ -50,12 +51,14 @@ impl WriteRecallPool {
         Self { queue: Arc::new(queue), threads: Threads::default() }
     }
 
-    /// Starts the threads. `serve` returns whether it has dealt with a recall, or `None` to end the thread.
+    /// Starts the first thread, or else the others. `serve` returns whether it has dealt with a recall, or `None` to
+    /// end the thread.
     pub(crate) fn start(
         &self,
+        is_first: bool,
         serve: impl Fn(Recalled) -> Option<bool> + Clone + Send + 'static,
     ) -> io::Result<()> {
-        for number in 0..RECALL_THREADS {
+        for number in if is_first { 0..1 } else { 1..RECALL_THREADS } {
             let (queue, serve) = (Arc::clone(&self.queue), serve.clone());
             self.threads.spawn(&format!("recall-{number}"), move || {
                 while let Some(what) = queue.next() {

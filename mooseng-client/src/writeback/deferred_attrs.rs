@@ -30,6 +30,12 @@ impl DeferredAttrs {
         self.is_new && change.size.is_none() && !change.reduces_access(stored)
     }
 
+    /// Like `may_defer`, for a closed file whose content is queued. Its owner may also lose write permission, because
+    /// other clients wait for the file.
+    pub(crate) fn may_defer_while_queued(&self, change: &SetAttr, stored: &Attr) -> bool {
+        self.may_defer(change, &Attr { mode: stored.mode & !0o200, ..*stored })
+    }
+
     /// Adds a change. A time of "now" is resolved immediately.
     pub(crate) fn add(&mut self, change: SetAttr, now: TimeNs) {
         let time = |set: SetTime| SetTime::At(at(set, now));
@@ -130,6 +136,14 @@ mod tests {
             content_version: 0,
             bare: false,
         }
+    }
+
+    #[test]
+    fn queued_file_defers_only_the_loss_of_its_owners_write_permission() {
+        let (file, shared) = (DeferredAttrs::created(), Attr { mode: 0o664, ..attr() });
+        assert!(file.may_defer_while_queued(&mode(0o444), &attr()) && !file.may_defer(&mode(0o444), &attr()));
+        assert!(!file.may_defer_while_queued(&mode(0o044), &attr()));
+        assert!(!file.may_defer_while_queued(&mode(0o444), &shared));
     }
 
     fn mode(mode: u16) -> SetAttr {

@@ -26,6 +26,8 @@ enum FileState {
     Until(Duration),
     /// In flight to the masters.
     InFlight,
+    /// Its content has a place in the [`OpQueue`](super::OpQueue), which decides when it is sent.
+    Ordered,
     /// Its chunkservers do not reply; write-back keeps retrying.
     Stalled,
 }
@@ -87,6 +89,53 @@ impl<T> DirtyFiles<T> {
         is_held
     }
 
+    /// As [`DirtyFiles::hold_sized`], for a content that gets a place in the [`OpQueue`](super::OpQueue). The file is
+    /// never [taken](DirtyFiles::take).
+    pub fn hold_ordered(&mut self, inode: InodeId, bytes: u64, now: Duration) -> bool {
+        let is_held = self.hold_sized(inode, bytes, now);
+        if is_held {
+            self.files.insert(inode, FileState::Ordered);
+        }
+        is_held
+    }
+
+    /// As [`DirtyFiles::hold_ordered`], for a file that is closed again while its content [is still
+    /// queued](super::OpQueue::is_queued). A refusal leaves it held.
+    pub fn hold_again(&mut self, inode: InodeId, bytes: u64, now: Duration) -> bool {
+        if !self.is_ordered(inode) {
+            return false;
+        }
+        let before = self.sizes.get(&inode).copied();
+        self.saved(inode);
+        let is_held = self.hold_ordered(inode, bytes, now);
+        if !is_held {
+            self.files.insert(inode, FileState::Ordered);
+            self.sizes.extend(before.map(|bytes| (inode, bytes)));
+        }
+        is_held
+    }
+
+    /// Whether a close should wait until other files are saved, because only they keep this one from being held.
+    #[must_use]
+    pub fn is_full_for(&self, bytes: u64) -> bool {
+        let needs_space = bytes > 0 && bytes <= self.reserved_bytes;
+        let is_full = self.files.len() >= DIRTY_FILES_MAX
+            || needs_space && self.sizes.values().sum::<u64>() + bytes > self.reserved_bytes;
+        is_full && self.stalled().next().is_none()
+    }
+
+    /// Whether this file was [held as ordered](DirtyFiles::hold_ordered) and has not stalled.
+    #[must_use]
+    pub fn is_ordered(&self, inode: InodeId) -> bool {
+        self.files.get(&inode) == Some(&FileState::Ordered)
+    }
+
+    /// Whether a file awaits write-back outside the [`OpQueue`](super::OpQueue), as after an upgrade.
+    #[must_use]
+    pub fn has_unordered(&self) -> bool {
+        self.files.values().any(|held| matches!(held, FileState::Until(_) | FileState::InFlight))
+    }
+
     /// Marks the write-back of this file as stalled.
     pub fn stall(&mut self, inode: InodeId) {
         if let Some(held) = self.files.get_mut(&inode) {
@@ -109,16 +158,24 @@ impl<T> DirtyFiles<T> {
     /// with them other clients' unrelated changes. The caller must name the [stalled](DirtyFiles::stalled) files in
     /// them, so that they stay delegated.
     pub fn stop_awaiting_stalled(&mut self, now: Duration) {
+        self.stop_awaiting(|held| held == FileState::Stalled, now);
+    }
+
+    /// Does the same for ordered files too, while the [`OpQueue`](super::OpQueue) has a [slow
+    /// content](super::OpQueue::stop_awaiting_blocked). The caller must name [all files](DirtyFiles::iter).
+    pub fn stop_awaiting_ordered(&mut self, now: Duration) {
+        self.stop_awaiting(|held| matches!(held, FileState::Stalled | FileState::Ordered), now);
+    }
+
+    fn stop_awaiting(&mut self, is_stuck: impl Fn(FileState) -> bool, now: Duration) {
         if self.reserved_bytes == u64::MAX {
             // A master of an earlier release would end the delegations.
             return;
         }
         let files = &self.files;
         for condition in self.acks.conditions() {
-            let is_stuck = condition
-                .awaits
-                .iter()
-                .all(|inode| files.get(inode).is_none_or(|held| *held == FileState::Stalled));
+            let is_stuck =
+                condition.awaits.iter().all(|inode| files.get(inode).is_none_or(|held| is_stuck(*held)));
             if is_stuck && now >= *condition.stalled_since.get_or_insert(now) + STALLED_WAIT {
                 condition.awaits.clear();
             }
@@ -173,7 +230,7 @@ impl<T> DirtyFiles<T> {
             .collect()
     }
 
-    /// Makes the selected files due at once. Returns those that await write-back.
+    /// Makes the selected files due at once, unless they are ordered. Returns those that await write-back.
     pub fn expedite(&mut self, which: impl Fn(InodeId) -> bool) -> Vec<InodeId> {
         let mut expedited = Vec::new();
         for (inode, held) in self.files.iter_mut().filter(|(inode, _)| which(**inode)) {

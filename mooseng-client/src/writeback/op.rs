@@ -91,6 +91,11 @@ impl DelegatedOp {
         matches!(self.what, OpKind::Set { takes_rights_away: true, .. })
     }
 
+    /// Whether the operation must follow the contents of the files that were closed before it.
+    pub(crate) fn follows_contents(&self) -> bool {
+        matches!(self.what, OpKind::Move { .. } | OpKind::Remove { is_directory: false, .. })
+    }
+
     /// Returns an upper bound on its size in a log entry.
     pub(crate) fn logged_bytes(&self) -> usize {
         let length = |place: &EntryName| place.1.as_bytes().len();
@@ -104,8 +109,14 @@ impl DelegatedOp {
 
     /// Whether the operation changes this object.
     pub(crate) fn concerns(&self, object: InodeId) -> bool {
+        self.objects().contains(&object)
+    }
+
+    /// Returns the objects that the operation changes, some of them twice.
+    pub(crate) fn objects(&self) -> [InodeId; 4] {
         let replaced = if let OpKind::Move { replaced, .. } = &self.what { *replaced } else { None };
-        self.inode == object || replaced == Some(object) || self.directories().contains(&object)
+        let [one, other] = self.directories();
+        [self.inode, replaced.unwrap_or(self.inode), one, other]
     }
 
     /// Returns where other clients would see it: its directories, or the file whose attributes it changes. A single

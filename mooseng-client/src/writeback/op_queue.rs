@@ -1,9 +1,12 @@
 //! The queue of delegated operations awaiting write-back. Pure.
 //!
 //! The masters delegate a directory to a client while no other client accesses it (docs/design/leases.md). Its
-//! operations are sent in order, in batches, and before any other request of this client.
+//! operations are sent in order, in batches, and before any other request of this client. The contents of closed files
+//! have their places among them.
 
+mod contents;
 mod locks;
+mod steps;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -12,6 +15,9 @@ use std::time::Duration;
 use mooseng_protocol::limits::{BATCH_MAX, LARGE_BATCH_MAX, WRITE_BACK_MAX};
 use mooseng_types::{FsError, InodeId};
 
+pub(crate) use self::contents::CONTENT_WAIT;
+use self::contents::Contents;
+pub use self::steps::{Entry, Goal, Needs, Step};
 use super::dirty_files::DIRTY_FILES_MAX;
 use super::op::{DelegatedOp, OpKind, OpResult, RejectedOp};
 use super::rejections::Rejections;
@@ -24,6 +30,8 @@ use crate::rpc::Timers;
 const WAITING_MAX: usize = (WRITE_BACK_MAX - DIRTY_FILES_MAX) / 2;
 /// The size of a large batch, which must fit into one entry of the masters' log.
 const LARGE_BATCH_BYTES: usize = 160 << 10;
+/// With contents among them, this many operations are sent without a delay: more than a round of contents needs.
+const ORDERED_ENOUGH: usize = 4 * BATCH_MAX;
 /// More numbers are reserved when fewer than these are left.
 const NUMBERS_MIN: u64 = 2048;
 /// How long reserved inode numbers are used. The masters keep a reservation for at least twice as long.
@@ -59,8 +67,9 @@ pub struct OpQueue<T> {
     /// Whether the masters have delegated any directory to this client.
     is_permitted: bool,
     waiting: VecDeque<DelegatedOp>,
-    /// The number of leading operations in flight.
-    in_flight: usize,
+    contents: Contents,
+    /// The number of leading operations in the batch in flight, if there is one.
+    in_flight: Option<usize>,
     /// When the first operation is due.
     due: Duration,
     /// When the first operation was made, or the masters last replied.
@@ -91,7 +100,8 @@ impl<T> OpQueue<T> {
             rejections: Rejections::default(),
             is_permitted: false,
             waiting: VecDeque::new(),
-            in_flight: 0,
+            contents: Contents::default(),
+            in_flight: None,
             due: Duration::ZERO,
             since: Duration::ZERO,
             sent: 0,
@@ -111,16 +121,25 @@ impl<T> OpQueue<T> {
         self.measure();
     }
 
+    fn has_large_batches(&self) -> bool {
+        self.timers.has_large_batches() || self.orders_contents()
+    }
+
+    /// Returns the number of operations that are sent without a delay.
+    fn enough(&self) -> usize {
+        if self.orders_contents() { ORDERED_ENOUGH } else { BATCH_MAX }
+    }
+
     fn measure(&mut self) {
         self.backlog = Backlog::default();
-        if self.timers.has_large_batches() {
+        if self.has_large_batches() {
             self.waiting.iter().for_each(|change| self.backlog.add(change));
         }
     }
 
     /// Whether another operation fits. The queue holds at most two large batches, because a recall waits for them.
     fn has_space(&self) -> bool {
-        match self.timers.has_large_batches() {
+        match self.has_large_batches() {
             true => {
                 self.backlog.runs < WAITING_MAX
                     && self.backlog.bytes < 2 * LARGE_BATCH_BYTES
@@ -132,7 +151,7 @@ impl<T> OpQueue<T> {
 
     /// Returns the number of operations in the next batch.
     fn batch_len(&self) -> usize {
-        if !self.timers.has_large_batches() {
+        if !self.has_large_batches() {
             return self.waiting.len().min(BATCH_MAX);
         }
         let sums = self.waiting.iter().take(LARGE_BATCH_MAX).scan(0, |sum, change| {
@@ -158,8 +177,7 @@ impl<T> OpQueue<T> {
     pub fn wants_numbers(&self) -> bool {
         let left: u64 = self.numbers.iter().map(|(range, _)| range.end - range.start).sum();
         // A request for more waits behind two large batches.
-        let needed =
-            NUMBERS_MIN + if self.timers.has_large_batches() { 4 * LARGE_BATCH_MAX as u64 } else { 0 };
+        let needed = NUMBERS_MIN + if self.has_large_batches() { 4 * LARGE_BATCH_MAX as u64 } else { 0 };
         self.is_on() && self.is_permitted && left < needed
     }
 
@@ -203,7 +221,7 @@ impl<T> OpQueue<T> {
     /// directly would take the rest of the queue and one more round trip.
     pub(crate) fn wait_for_space(&self, now: Duration) -> Option<Duration> {
         let until = self.since + self.delay + self.timers.delegation_silence();
-        (self.timers.has_large_batches() && !self.has_space() && now < until).then(|| until - now)
+        (self.has_large_batches() && !self.has_space() && now < until).then(|| until - now)
     }
 
     /// Returns the next inode number, if an object may be created locally.
@@ -225,11 +243,12 @@ impl<T> OpQueue<T> {
             }
         }
         let is_urgent = change.is_urgent();
-        if self.timers.has_large_batches() {
+        if self.has_large_batches() {
             self.backlog.add(&change);
         }
+        self.contents.note(&change);
         self.waiting.push_back(change);
-        let (is_first, are_enough) = (self.waiting.len() == 1, self.waiting.len() == BATCH_MAX);
+        let (is_first, are_enough) = (self.waiting.len() == 1, self.waiting.len() == self.enough());
         if is_first {
             (self.due, self.since) = (now + self.delay, now);
         }
@@ -259,20 +278,25 @@ impl<T> OpQueue<T> {
         self.sent >= count
     }
 
-    /// Starts the next batch; returns `None` while one is in flight.
+    /// Starts the next batch of a queue without contents; returns `None` while one is in flight.
     pub fn begin(&mut self) -> Option<Vec<DelegatedOp>> {
-        if self.in_flight > 0 || self.waiting.is_empty() {
+        if self.is_in_flight() || self.waiting.is_empty() {
             return None;
         }
-        self.in_flight = self.batch_len();
-        self.attempted = self.attempted.max(self.sent + self.in_flight as u64);
-        Some(self.waiting.iter().take(self.in_flight).cloned().collect())
+        let count = self.batch_len();
+        self.begun(count);
+        Some(self.waiting.iter().take(count).cloned().collect())
+    }
+
+    fn begun(&mut self, count: usize) {
+        self.in_flight = Some(count);
+        self.attempted = self.attempted.max(self.sent + count as u64);
     }
 
     /// Whether a batch is in flight.
     #[must_use]
     pub fn is_in_flight(&self) -> bool {
-        self.in_flight > 0
+        self.in_flight.is_some()
     }
 
     /// Requeues the batch in flight after the masters did not reply.
@@ -282,7 +306,8 @@ impl<T> OpQueue<T> {
 
     /// Removes the first `done` operations of the batch. The rest is resent with later operations.
     fn end(&mut self, done: usize, now: Duration) {
-        self.in_flight = 0;
+        self.in_flight = None;
+        self.contents.end_batch(now);
         self.sent += self.waiting.drain(..done.min(self.waiting.len())).count() as u64;
         if done > 0 {
             self.since = now;
@@ -290,7 +315,8 @@ impl<T> OpQueue<T> {
             self.with_locks.retain(|inode| self.waiting.iter().any(|change| change.inode == *inode));
             self.measure();
         }
-        let is_urgent = self.waiting.len() >= BATCH_MAX || self.waiting.iter().any(DelegatedOp::is_urgent);
+        let is_urgent =
+            self.waiting.len() >= self.enough() || self.waiting.iter().any(DelegatedOp::is_urgent);
         self.due = if is_urgent { Duration::ZERO } else { now + self.delay };
     }
 
@@ -346,8 +372,7 @@ impl<T> OpQueue<T> {
     /// Whether to request a delegation for an object that this client is about to change. Not while an operation on it
     /// is queued, because the reply would lack that change.
     pub fn wants_delegation(&self, cache: &mut MetaCache, object: InodeId, now: Duration) -> bool {
-        let lack = || self.waiting.iter().any(|change| change.concerns(object));
-        self.is_on() && cache.wants_delegation(object, now) && !lack()
+        self.is_on() && cache.wants_delegation(object, now) && !self.concerns(object)
     }
 
     /// Returns the directories with queued operations, and the files with queued attribute changes.

@@ -1,6 +1,7 @@
 //! Fake in-process masters and chunkservers: just enough of their contract to test a client, with fault injection. All
 //! of them share one [`World`].
 
+pub(crate) mod cells;
 mod chunkserver;
 mod data;
 
@@ -19,7 +20,7 @@ use mooseng_protocol::{checksum, pb};
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkId, FsError, INLINE_MAX, ReplicaId, ServerId};
 use prost::Message;
 
-const CLUSTER_KEY: [u8; 32] = [7; 32];
+pub(crate) const CLUSTER_KEY: [u8; 32] = [7; 32];
 
 /// Returns the client key for the fake servers.
 pub(crate) fn key() -> PrincipalKey {

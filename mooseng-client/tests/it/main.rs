@@ -7,11 +7,13 @@
 
 mod allocations;
 mod calls;
+mod cells;
 mod closed;
 mod compat;
 mod fake;
 mod files;
 mod mount;
+mod refused;
 
 use std::sync::Arc;
 

@@ -40,6 +40,30 @@ fn name_is_created_once_and_timestamps_never_decrease() {
 }
 
 #[test]
+fn junction_gets_no_entry_and_pinned_directory_is_not_removed_locally() {
+    let set_flags = |test: &mut Test, inode: InodeId, flags| {
+        let attr = &mut test.cache.objects.get_mut(&inode).unwrap().attr.as_mut().unwrap().value;
+        *attr = attr.with_flags(flags);
+    };
+    let (parent, name) = (InodeId::from_raw(DIR), FileName::parse(b"d").unwrap());
+    for flags in [InodeFlags::PINNED, InodeFlags::PINNED | InodeFlags::JUNCTION] {
+        let mut test = delegated_directory();
+        set_flags(&mut test, parent, flags);
+        assert_eq!(make(&mut test, "f", HOUR_NS), None);
+    }
+    for flags in [InodeFlags::NONE, InodeFlags::PINNED] {
+        let mut test = delegated_directory();
+        let new =
+            NewObject { kind: FileKind::Directory, mode: 0o755, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
+        let when = OpTime { asked: test.stamp(), wall: TimeNs::from_raw(HOUR_NS) };
+        let child = test.cache.make((parent, &name), &new, InodeId::from_raw(100), when).unwrap();
+        set_flags(&mut test, child.inode, flags);
+        let when = OpTime { asked: test.stamp(), ..when };
+        assert_eq!(test.cache.remove_name((parent, &name), true, when).is_some(), flags.is_empty());
+    }
+}
+
+#[test]
 fn future_mtime_does_not_stamp_later_changes() {
     let mut test = delegated_directory();
     let mtime = Some(mooseng_types::SetTime::At(TimeNs::from_raw(1000 * HOUR_NS)));

@@ -66,6 +66,8 @@ pub(crate) struct Cluster {
     pub(crate) refuse_commits: u32,
     /// The erasure code for eligible new chunks. In this model each server still stores all the data.
     pub(crate) code: Option<Code>,
+    /// The number of copies of a new chunk.
+    pub(crate) copies: usize,
     next_chunk: u64,
     stamp: u64,
 }
@@ -91,6 +93,7 @@ impl Cluster {
             no_space_for: None,
             refuse_commits: 0,
             code: None,
+            copies: 2,
             next_chunk: 100,
             stamp: 0,
         }
@@ -323,8 +326,13 @@ impl Cluster {
             self.rows.remove(&index);
         }
         if !self.rows.contains_key(&index) {
-            let servers: Vec<u32> =
-                self.servers.keys().copied().filter(|number| !failed.contains(number)).take(2).collect();
+            let servers: Vec<u32> = self
+                .servers
+                .keys()
+                .copied()
+                .filter(|number| !failed.contains(number))
+                .take(self.copies)
+                .collect();
             if servers.is_empty() || self.no_space_for == Some(index) {
                 return Err(FsError::NoSpace.into());
             }
@@ -498,7 +506,7 @@ fn put(copy: &mut Copy, at: usize, data: &[u8]) {
 }
 
 fn write(copy: &mut Copy, job: &WriteJob) {
-    put(copy, job.offset_in_chunk() as usize, &job.piece.data);
+    job.extents().into_iter().for_each(|(at, data)| put(copy, at as usize, data));
     sync(copy, job.sync);
 }
 

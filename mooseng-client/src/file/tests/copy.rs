@@ -23,7 +23,7 @@ fn begin(cluster: &mut Cluster, file: &mut File, offset: u64) -> Option<CopyJob>
 /// Does what the chunkserver does for a job, and returns whether the chain accepted it.
 fn serve(cluster: &mut Cluster, job: &CopyJob, data: &[u8]) -> bool {
     let piece = Piece::loose(job.write.piece.offset, Bytes::copy_from_slice(data));
-    let write = WriteJob { piece, grant: Arc::clone(&job.write.grant), ..job.write };
+    let write = WriteJob { piece, more: Vec::new(), grant: Arc::clone(&job.write.grant), ..job.write };
     matches!(cluster.execute(1, Action::Write(write)), Event::Wrote(_, Ok(())))
 }
 
@@ -87,7 +87,7 @@ fn late_server_is_fenced_after_redo() {
         copy(&mut cluster, &mut a, 0, &pattern(MIB, 1));
         let job = begin(&mut cluster, &mut a, AT).unwrap();
         let piece = Piece::loose(AT, pattern(MIB, 9).into());
-        let late = WriteJob { piece, grant: Arc::clone(&job.write.grant), ..job.write };
+        let late = WriteJob { piece, more: Vec::new(), grant: Arc::clone(&job.write.grant), ..job.write };
         a.redo_copy(job, pattern(MIB, 2).into(), MTIME, cluster.now).unwrap();
         fsync(&mut cluster, 1, &mut a).unwrap();
         let Event::Wrote(_, Err(fault)) = cluster.execute(1, Action::Write(late)) else { panic!("accepted") };

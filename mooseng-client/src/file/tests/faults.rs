@@ -24,6 +24,38 @@ fn fsync_reports_loss_of_unsynced_data() {
 }
 
 #[test]
+fn interrupted_copy_is_excluded_only_if_another_has_the_data() {
+    for (copies, cut, left) in
+        [(2, &[1, 2][..], &[1, 2][..]), (2, &[1], &[2]), (3, &[1, 2, 3], &[1, 2, 3]), (3, &[1, 2], &[3])]
+    {
+        let mut cluster = Cluster::new(3);
+        cluster.copies = copies;
+        let mut a = file();
+        cluster.open(&mut a);
+        let mut mark = a.error_cursor();
+        cluster.write(&mut a, 0, &pattern(2 * MIB, 1));
+        close(&mut cluster, 1, &mut a).unwrap();
+        cut.iter().for_each(|server| cluster.power_cut(*server));
+        let outcome = fsync(&mut cluster, 1, &mut a);
+        assert_eq!(sync_error(&mut a, &mut mark).or(outcome.err()).is_some(), cut == left, "{cut:?}");
+        assert_eq!(cluster.rows.values().next().unwrap().servers, left, "{cut:?}");
+    }
+}
+
+#[test]
+fn unreachable_copy_stays_if_the_other_was_interrupted() {
+    let mut cluster = Cluster::new(2);
+    let mut a = file();
+    cluster.open(&mut a);
+    cluster.write(&mut a, 0, &pattern(2 * MIB, 1));
+    close(&mut cluster, 1, &mut a).unwrap();
+    cluster.power_cut(1);
+    cluster.servers.get_mut(&2).unwrap().down = true;
+    assert!(fsync(&mut cluster, 1, &mut a).is_err());
+    assert_eq!(cluster.rows.values().next().unwrap().servers, [1, 2]);
+}
+
+#[test]
 fn unreported_loss_survives_eviction() {
     let mut cluster = Cluster::new(2);
     let mut a = file();

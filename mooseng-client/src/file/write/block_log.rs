@@ -15,6 +15,8 @@ pub(crate) struct BlockLog {
     /// The written blocks of the last commit, until it succeeds.
     reported: ByteRanges,
     punched: ByteRanges,
+    /// The whole blocks that commits have reported as data.
+    stored: ByteRanges,
     /// The lease's number of the change that punched last.
     last_punch: u64,
     /// The same number, if the last commit included the punched ranges.
@@ -44,6 +46,7 @@ impl BlockLog {
             self.reported.remove(whole);
         }
         self.punched.insert(range(offset, length));
+        self.stored.clear();
         self.last_punch = number;
     }
 
@@ -52,8 +55,16 @@ impl BlockLog {
         !self.punched.is_empty() && self.last_punch > synced
     }
 
-    /// Drops the punches, which the copies may have lost.
+    /// Whether a commit would leave the masters' map of data and holes as it is. Unless the file `has_holes`, all of it
+    /// is data.
+    pub(crate) fn changes_no_allocation(&self, has_holes: bool) -> bool {
+        let is_stored = |blocks: &Range<u32>| self.stored.gaps(blocks).next().is_none();
+        self.punched.is_empty() && (!has_holes || self.unreported().all(is_stored))
+    }
+
+    /// Drops the punches, which the copies may have lost. Another client may have punched the stored blocks.
     pub(crate) fn drop_punches(&mut self) {
+        self.stored.clear();
         self.punched.clear();
         self.reported_punch = None;
     }
@@ -69,6 +80,10 @@ impl BlockLog {
     /// Records that the masters have applied the last report to the first `length` bytes of the chunk. Blocks beyond
     /// the end of the file are reported again.
     pub(crate) fn committed(&mut self, length: u64) {
+        if self.punched.is_empty() {
+            self.stored.extend(self.reported.iter().cloned());
+            self.stored.remove(range(0, length - length % BLOCK_SIZE).end..u32::MAX);
+        }
         if length > 0 {
             self.reported.remove(blocks_touching(range(0, length)));
         }

@@ -7,6 +7,7 @@
 
 mod copies;
 mod growing;
+mod restore;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -350,11 +351,11 @@ impl WriteBuffer {
             || self.in_flight.range(from..to).any(|(_, extent)| extent.since <= write)
     }
 
-    /// Like `holds_of_chunk`, apart from a piece that is in flight.
-    pub(crate) fn holds_other(&self, piece: &Piece, index: ChunkIndex, write: u64) -> bool {
+    /// Whether the chunk has unsent data from writes up to number `write`, or more than `sending` pieces in flight.
+    pub(crate) fn holds_other(&self, sending: usize, index: ChunkIndex, write: u64) -> bool {
         let (from, to) = (index.start(), index.start() + mooseng_types::CHUNK_SIZE);
         self.dirty.range(from..to).any(|(_, extent)| extent.since <= write)
-            || self.in_flight.range(from..to).any(|(at, _)| *at != piece.offset)
+            || self.in_flight.range(from..to).count() > sending
     }
 
     /// Discards unsent bytes from `offset` on.

@@ -19,6 +19,8 @@ pub(crate) struct Fence {
     up_to: u64,
     /// How often the client's session has lapsed.
     lapses: u64,
+    /// See [`File::confine`].
+    is_confined: bool,
     /// Data that was fenced and not yet taken.
     rescued: Vec<Piece>,
 }
@@ -34,6 +36,17 @@ impl Fence {
 }
 
 impl File {
+    /// Records that the client is confined to an export. The file may then seem deleted because it has left the export.
+    pub fn confine(&mut self) {
+        self.fence.is_confined = true;
+    }
+
+    /// Whether this refusal of accepted data follows from a later change of flags, permissions or location.
+    pub(crate) fn is_withdrawn(&self, refusal: FsError) -> bool {
+        refusal == FsError::NotPermitted
+            || self.fence.is_confined && matches!(refusal, FsError::NotFound | FsError::AccessDenied)
+    }
+
     /// Marks the current dirty data so that it cannot overwrite later writes of another client. Called when its close
     /// has returned or the session has lapsed.
     pub fn fence(&mut self) {
@@ -81,9 +94,8 @@ impl File {
     }
 
     fn drop_uncommitted(&mut self, loss: Loss) {
-        let at_stake = |lease: &WriteLease| lease.is_uncommitted() || lease.is_unsynced();
         self.fence.rescue(self.buffer.overlay(0, self.buffer.end()));
-        let lost = self.buffer.clear() | self.leases.values().any(at_stake);
+        let lost = self.buffer.clear() | self.leases.values().any(WriteLease::is_at_risk);
         self.leases.clear();
         self.mtime = None;
         self.acked_end = 0;

@@ -64,6 +64,7 @@ pub struct Flush {
     targets: Option<Vec<(ChunkIndex, u64, u64)>>,
     has_committed: bool,
     only_send: bool,
+    commits: bool,
     /// Chunks after this one are skipped.
     last: Option<ChunkIndex>,
 }
@@ -82,6 +83,7 @@ impl Flush {
             targets: None,
             has_committed: false,
             only_send: false,
+            commits: true,
             last: None,
         }
     }
@@ -90,6 +92,11 @@ impl Flush {
     #[must_use]
     pub fn only_send(file: &File, now: Duration) -> Self {
         Self { only_send: true, ..Self::new(file, false, now) }
+    }
+
+    /// A flush that sends and syncs.
+    pub(super) fn without_commit(file: &File, now: Duration) -> Self {
+        Self { commits: false, ..Self::new(file, true, now) }
     }
 
     /// A durable flush of the chunks up to `last`.
@@ -140,6 +147,7 @@ impl Flush {
         };
         match file.send_step(which, false, now) {
             Progress::Do(Action::Write(mut job)) => {
+                file.gather(&mut job, which);
                 job.sync = self.durable && file.may_sync_with(&job, self.mark);
                 Progress::Do(Action::Write(job))
             }
@@ -207,7 +215,7 @@ impl Operation for Flush {
         let progress = match self.send(file, now) {
             Progress::Ready if self.only_send => Progress::Ready,
             Progress::Ready => match self.sync(file, now) {
-                Progress::Ready => self.commit(file, now),
+                Progress::Ready if self.commits => self.commit(file, now),
                 other => other,
             },
             other => other,

@@ -6,6 +6,7 @@
 //! (docs/design/data-path.md).
 
 mod faults;
+mod overwrite;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -107,6 +108,10 @@ pub(crate) struct WriteLease {
     pub(crate) confirmed: u64,
     pub(crate) synced: u64,
     pub(crate) committed: u64,
+    /// The last change that is durable and part of the file although its commit is deferred.
+    deferred: u64,
+    /// The chunk and version of the last commit, and the length of the file from the start of the chunk after it.
+    last_commit: Option<((ChunkId, ChunkVersion), u64)>,
     /// The highest file offset that the chain has acknowledged under this lease.
     pub(crate) acked_end: u64,
     /// A sync or an adoption is in flight.
@@ -154,6 +159,8 @@ impl WriteLease {
             confirmed: 0,
             synced: 0,
             committed: 0,
+            deferred: 0,
+            last_commit: None,
             acked_end: 0,
             syncing: false,
             closing: false,
@@ -274,7 +281,8 @@ impl WriteLease {
         let arrival = if continues {
             GrantEffect::Continues
         } else {
-            let lost = self.is_uncommitted() || self.is_unsynced();
+            let lost = self.is_at_risk();
+            (self.deferred, self.last_commit) = (0, None);
             (self.confirmed, self.synced, self.committed, self.acked_end) = (0, 0, 0, 0);
             (self.adopted, self.prepared, self.pieces) = (None, false, Pieces::default());
             self.interrupted.clear();
@@ -392,8 +400,11 @@ impl WriteLease {
         self.code().is_some() || (release && self.patch.is_some())
     }
 
-    /// Records that all changes up to number `confirmed` are committed.
-    pub(crate) fn committed(&mut self, confirmed: u64) {
+    /// Records that all changes up to number `confirmed` are committed under this chunk and version, and that the file
+    /// ends `length` bytes after the start of the chunk.
+    pub(crate) fn committed(&mut self, confirmed: u64, identity: (ChunkId, ChunkVersion), length: u64) {
+        self.blocks.committed(length);
+        self.last_commit = Some((identity, length));
         self.committed = self.committed.max(confirmed);
         self.fill = None;
     }

@@ -207,18 +207,17 @@ impl File {
         let key = LeaseKey { index, number: lease.number };
         let (continues, exists) = (lease.is_unsynced(), lease.confirmed > 0);
         let follows = lease.confirmed;
-        WriteJob { lease: key, grant, piece, continues, exists, sync: false, follows, begun: now }
-    }
-
-    /// Whether a write should also sync its chunk, which saves a round trip: it is the last of the writes up to `mark`,
-    /// and no other is in flight.
-    pub(crate) fn may_sync_with(&self, job: &WriteJob, mark: u64) -> bool {
-        let index = job.lease.index;
-        let is_alone =
-            |lease: &WriteLease| lease.users == 1 && lease.patch.is_none() && lease.code().is_none();
-        self.timers.is_wan()
-            && self.leases.get(&index).is_some_and(is_alone)
-            && !self.buffer.holds_other(&job.piece, index, mark)
+        WriteJob {
+            lease: key,
+            grant,
+            piece,
+            more: Vec::new(),
+            continues,
+            exists,
+            sync: false,
+            follows,
+            begun: now,
+        }
     }
 
     /// Across regions, advances the lease of a later chunk while earlier pieces are still being sent, so that its round
@@ -398,6 +397,7 @@ impl File {
         let end = if is_final { u64::MAX } else { self.acked_end_of(batch) };
         (job.commit.size_at_least, job.commit.mtime) = (size_at_least.min(end), self.mtime);
         self.changing = true;
+        self.overwrites.committing();
         Action::Commit(job)
     }
 

@@ -36,7 +36,7 @@ impl Client {
 
     /// Commits the file and the files that are closed. The request that follows flushes the queued names.
     fn publish(self: &Arc<Self>, id: InodeId, with_mappings: bool) -> Result<()> {
-        self.flush_closed(None);
+        self.flush_closed(None)?;
         let Some(inode) = self.loaded_inode(id) else { return Ok(()) };
         if (with_mappings || self.config.exclusive) && self.opens().is_open(id) {
             // The kernel writes dirty pages back before it drops them.

@@ -3,20 +3,17 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 
+use bytes::Bytes;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyXattr, Request};
-use mooseng_types::AclKind;
+use mooseng_types::{AclKind, CellId, InodeId};
 
 use super::{Adapter, empty};
-use crate::fuse::caller::Ids;
-use crate::fuse::calls::{Call, Kind};
-use crate::fuse::control;
+use crate::fuse::calls::{self, Call, Kind};
 use crate::fuse::convert::unlabelled;
 use crate::fuse::unreported::Scope;
+use crate::fuse::{control, pinned};
 use crate::types::XattrMode;
 use crate::{FileRequest, Result};
-
-/// The object of a request that concerns the whole mount.
-const MOUNT: INodeNo = INodeNo(0);
 
 impl Adapter {
     pub(super) fn set_xattr(
@@ -31,10 +28,10 @@ impl Adapter {
         if name == control::STATUS || name == control::SYNC {
             return self.reject(reply, Errno::EOPNOTSUPP);
         }
+        let ids = self.0.ids(req);
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
-            let uid = req.uid();
             return self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
-                empty(fs.client.apply_to(fs.id(ino), uid, &request), call);
+                empty(fs.client.apply_to(fs.id(ino), ids.uid, &request), call);
             });
         }
         if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
@@ -51,88 +48,110 @@ impl Adapter {
             reply,
             [name.as_bytes(), value],
             move |fs, call, [name, value]| {
-                empty(fs.client.setxattr(fs.id(ino), name, value, mode), call);
+                let checked = fs.check_set_xattr(ids, fs.id(ino), name, false);
+                empty(checked.and_then(|()| fs.client.setxattr(fs.id(ino), name, value, mode)), call);
             },
         );
     }
 
     pub(super) fn get_xattr(&self, req: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
-        if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
-            return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-                xattr_bytes(fs.get_acl(fs.id(ino), kind), size, call);
-            });
-        }
+        let ids = self.0.ids(req);
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
-            let ids = Ids::of(req);
             return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
                 let caller = (ids.uid, || ids.credentials().groups);
                 xattr_bytes(fs.client.ask_about(fs.id(ino), caller, &request), size, call);
             });
         }
         if name == control::SYNC {
-            return self.sync_mount(req, size, reply);
+            return self.sync(req, ino, size, reply);
         }
         if name == control::STATUS {
-            let request = self.on(req, Kind::Query, MOUNT);
-            return self
-                .0
-                .serve(request, reply, [], move |fs, call, []| xattr_bytes(Ok(fs.status()), size, call));
+            let (request, cell) = self.control(req, Kind::Query, ino);
+            return self.0.dispatch(request, reply, [], move |router, _, call, []| {
+                xattr_bytes(Ok(router.status(cell)), size, call)
+            });
         }
-        self.0.serve(self.on(req, Kind::Query, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
-            xattr_bytes(
-                fs.client.getxattr(fs.id(ino), name).map_err(|error| unlabelled(name, error)),
-                size,
-                call,
-            );
-        });
+        self.0.query(
+            (self.on(req, Kind::Query, ino), reply, [name.as_bytes()]),
+            move |fs, call, [name]| {
+                let value = match AclKind::of_attribute(name) {
+                    Some(kind) => fs.get_acl(fs.id(ino), kind).map(Bytes::from),
+                    None => fs
+                        .check_get_xattr(ids, fs.id(ino), name)
+                        .and_then(|()| fs.client.getxattr(fs.id(ino), name))
+                        .map_err(|error| unlabelled(name, error)),
+                };
+                xattr_bytes(value, size, call);
+            },
+            |router, _, directory, [name]| pinned::xattr(directory, name, router.features().checks_acls),
+            move |_, value, call| xattr_bytes(value, size, call),
+        );
     }
 
     pub(super) fn list_xattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
-        let ids = Ids::of(req);
-        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let names = fs.list_xattrs(fs.id(ino), ids).map(|names| {
-                names.iter().flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<u8>>()
-            });
-            xattr_bytes(names, size, call);
-        });
+        let ids = self.0.ids(req);
+        self.0.query(
+            (self.on(req, Kind::Query, ino), reply, []),
+            move |fs, call, []| xattr_names(fs.list_xattrs(fs.id(ino), ids), size, call),
+            |router, _, directory, []| pinned::xattr_names(directory, router.features().checks_acls),
+            move |_, names, call| xattr_names(Ok(names), size, call),
+        );
     }
 
     pub(super) fn remove_xattr(&self, req: &Request, ino: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
             return self.set_acl(req, ino, kind, &[], reply);
         }
+        let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
-            empty(fs.client.removexattr(fs.id(ino), name), call);
+            let checked = fs.check_set_xattr(ids, fs.id(ino), name, true);
+            empty(checked.and_then(|()| fs.client.removexattr(fs.id(ino), name)), call);
         });
     }
 
     fn set_acl(&self, req: &Request, ino: INodeNo, kind: AclKind, value: &[u8], reply: ReplyEmpty) {
-        let ids = Ids::of(req);
+        let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [value], move |fs, call, [value]| {
             empty(fs.set_acl(fs.id(ino), kind, value, ids), call);
         });
     }
 
-    fn sync_mount(&self, req: &Request, size: u32, reply: ReplyXattr) {
+    /// Describes a control request, and returns the cell that it is limited to. Its object is no inode, so it never
+    /// waits for abandoned changes.
+    fn control(&self, req: &Request, kind: Kind, ino: INodeNo) -> (calls::Request, Option<CellId>) {
+        let before_root = InodeId::from_raw(self.cell(ino).root().raw() - 1);
+        let request = calls::Request { objects: [before_root; 2], ..self.on(req, kind, ino) };
+        (request, self.0.controlled_cell(self.0.current_root().inode(ino)))
+    }
+
+    fn sync(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         if size == 0 {
             return reply.size(control::VALUE_MAX as u32);
         }
         if (size as usize) < control::VALUE_MAX {
             return self.reject(reply, Errno::ERANGE);
         }
-        self.0.serve(self.on(req, Kind::Sync, MOUNT), reply, [], |fs, call, []| {
-            match (fs.sync_mount(), call.take()) {
+        let (request, cell) = self.control(req, Kind::Sync, ino);
+        self.0.dispatch(request, reply, [], move |router, _, call, []| {
+            match (router.sync(cell), call.take()) {
                 (Ok(()), Some(reply)) => reply.data(control::SYNCED.as_bytes()),
                 (Err(crate::ClientError::Interrupted), Some(reply)) => reply.error(Errno::EINTR),
                 (Err(error), Some(reply)) => {
                     let message = error.to_string();
                     reply.data(&message.as_bytes()[..message.len().min(control::VALUE_MAX)]);
                 }
-                (Err(error), None) => fs.unreported.keep(Scope::Mount, error),
+                (Err(error), None) => router.unreported.keep(cell.map_or(Scope::Mount, Scope::Cell), error),
                 (Ok(()), None) => {}
             }
         });
     }
+}
+
+/// Replies with a list of names, as `listxattr(2)` specifies.
+fn xattr_names(names: Result<Vec<Bytes>>, size: u32, call: &Call<'_, ReplyXattr>) {
+    let joined =
+        names.map(|names| names.iter().flat_map(|name| name.iter().copied().chain([0])).collect::<Vec<u8>>());
+    xattr_bytes(joined, size, call);
 }
 
 /// Replies with an attribute's value, or with its length if `size` is 0, as `getxattr(2)` specifies.

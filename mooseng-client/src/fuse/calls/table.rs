@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use mooseng_types::InodeId;
+use mooseng_types::{CellId, InodeId};
 
 use crate::interrupt::Interrupt;
 
@@ -92,6 +92,8 @@ pub(super) enum Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Always,
+    /// The kernel also interrupts a request for a signal that the program ignores, or that another thread takes.
+    Signalled,
     /// An error would turn a page fault into `SIGBUS`.
     KilledOrNotFaulting,
     Killed,
@@ -118,7 +120,7 @@ struct Entry<R> {
     deadline: Option<Duration>,
     /// When the token was raised.
     cancelled: Option<Duration>,
-    inspected: Duration,
+    inspected: Option<Duration>,
     /// The handler no longer waits, and is building its reply.
     is_committed: bool,
     /// The kernel has had an error for it, but its handler is still running.
@@ -143,12 +145,25 @@ pub(super) struct Table<R> {
     failed_ranges: VecDeque<(InodeId, Range<u64>)>,
 }
 
+impl Request {
+    /// The cell that serves it.
+    pub(crate) fn cell(&self) -> CellId {
+        self.objects[0].cell()
+    }
+}
+
+impl Kind {
+    pub(super) fn saves_data(&self) -> bool {
+        matches!(self, Self::WriteBack | Self::Flush | Self::Sync | Self::Release)
+    }
+}
+
 impl Phase {
     pub(super) fn serves(self, kind: &Kind) -> bool {
         match self {
             Self::Serving => true,
             Self::ReadOnly => *kind != Kind::Change,
-            Self::Draining => matches!(kind, Kind::WriteBack | Kind::Flush | Kind::Sync | Kind::Release),
+            Self::Draining => kind.saves_data(),
             Self::Stopped => false,
         }
     }
@@ -205,7 +220,7 @@ impl<R> Table<R> {
             token: token.clone(),
             deadline: None,
             cancelled: None,
-            inspected: now,
+            inspected: Some(now),
             is_committed: false,
             is_abandoned: false,
         });
@@ -299,7 +314,18 @@ impl<R> Table<R> {
         let is_exiting =
             entry.request.kind == Kind::Flush && self.cancelled_threads.iter().any(follows_cancellation);
         entry.deadline = Some(entry.received + if is_exiting { EXIT_GRACE } else { GRACE });
+        // The first inspection is due at the deadline, however short that is.
+        entry.inspected = None;
         true
+    }
+
+    /// Interrupts all requests but those of the kernel itself, whose failure would lose data.
+    pub(super) fn interrupt_programs(&mut self) {
+        for entry in self.slots.iter_mut().flatten() {
+            if !matches!(entry.request.kind, Kind::WriteBack | Kind::Release) {
+                entry.deadline.get_or_insert(entry.received + GRACE);
+            }
+        }
     }
 
     /// Whether an interrupt has yet to take effect.
@@ -314,10 +340,10 @@ impl<R> Table<R> {
             let Some(entry) = entry.as_mut().filter(|entry| entry.is_cancellable()) else { continue };
             let Some(condition) = condition(entry, &self.failed_ranges, now) else { continue };
             if condition != Condition::Always {
-                if now < entry.inspected + INSPECT_INTERVAL {
+                if entry.inspected.is_some_and(|last| now < last + INSPECT_INTERVAL) {
                     continue;
                 }
-                entry.inspected = now;
+                entry.inspected = Some(now);
             }
             due.push((Key { slot, serial: entry.serial }, entry.request.thread, condition));
         }
@@ -386,14 +412,23 @@ impl<R> Table<R> {
         self.slots.len() - self.free.len()
     }
 
+    /// Requests in progress that are for this cell, or may be in the kernel's background queue.
+    pub(super) fn in_progress_for(&self, cell: CellId) -> usize {
+        let counts = |it: &Request| {
+            it.cell() == cell || it.is_direct || matches!(it.kind, Kind::ReadPages(_) | Kind::WriteBack)
+        };
+        self.entries().filter(|(_, entry)| counts(&entry.request)).count()
+    }
+
     /// Write-back requests received so far.
     pub(super) fn write_backs(&self) -> u64 {
         self.write_backs
     }
 
-    /// Whether a write-back request among the first `received` is still in progress.
-    pub(super) fn has_write_back_among(&self, received: u64) -> bool {
-        self.entries().any(|(key, entry)| key.serial <= received && entry.request.kind == Kind::WriteBack)
+    /// Whether a write-back request among the first `received` is still in progress, in `cell` if it is given.
+    pub(super) fn has_write_back_among(&self, received: u64, cell: Option<CellId>) -> bool {
+        let is_it = |it: &Request| it.kind == Kind::WriteBack && cell.is_none_or(|cell| cell == it.cell());
+        self.entries().any(|(key, entry)| key.serial <= received && is_it(&entry.request))
     }
 }
 
@@ -410,7 +445,7 @@ fn condition<R>(
     match (entry.deadline, kind) {
         (Some(deadline), _) if now < deadline => None,
         (Some(_), Kind::ReadPage | Kind::ReadPages(_)) => Some(Condition::KilledOrNotFaulting),
-        (Some(_), _) => Some(Condition::Always),
+        (Some(_), _) => Some(Condition::Signalled),
         (None, Kind::ReadPages(range)) if age >= READ_AHEAD_TIMEOUT => {
             // A kernel with large folios repeats a failed read with several pages, and reports a second failure.
             let is_repeated = failed.iter().any(|(inode, failed)| {

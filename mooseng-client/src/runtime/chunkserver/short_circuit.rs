@@ -23,7 +23,7 @@ use crate::lock;
 
 /// How long a short-circuit descriptor is valid.
 const DESCRIPTOR_TTL: Duration = Duration::from_secs(1);
-/// Retry delays for a remote server, and for a copy whose descriptor was refused.
+/// Retry delays for a remote server or a packed copy, and for a copy whose descriptor was refused.
 const AGAIN: Duration = Duration::from_secs(60);
 const AGAIN_FOR_COPY: Duration = Duration::from_secs(1);
 /// A single short read does not justify a descriptor; this many reads of one copy within [`DESCRIPTOR_TTL`] do.
@@ -221,7 +221,11 @@ impl LocalCopies {
             self.back_off(key);
             return None;
         };
-        let Some(file) = mailbox.take().ok().filter(|_| reply.lent) else {
+        if reply.packed {
+            lock(&self.copies).entry(key).or_default().not_before = requested_at + AGAIN;
+            return None;
+        }
+        let Some(file) = mailbox.take(&reply.receipt).ok().filter(|_| reply.lent) else {
             lock(&self.remote).insert(key.0, requested_at + AGAIN);
             return None;
         };

@@ -1,5 +1,6 @@
 //! The attempts of one request to the leader: pooled connections, timeouts and retries.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 
+use super::pool::{Acquired, Slot};
 use super::watch::Connection;
 use super::{MasterClient, dial};
 use crate::rpc::{LeaderView, Next, Retry};
@@ -21,8 +23,6 @@ const TRY_MAX: Duration = Duration::from_secs(10);
 const TRY_ALONE_MAX: Duration = Duration::from_secs(3);
 /// Connections opened in advance to a leader that may be in another region.
 const WARM_CONNECTIONS: usize = 4;
-/// Maximum number of idle connections.
-const IDLE_MAX: usize = 32;
 /// How long a request is retried once the client is closing and has stored everything.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -32,11 +32,13 @@ pub(super) struct Limits {
     pub(super) total: Duration,
     /// The limit while the leader replies that a lease is held.
     pub(super) lease_held: Duration,
+    /// Whether the request waits while the client is locked out, because accepted data depends on it.
+    pub(super) outlasts_lockout: bool,
 }
 
 impl From<Duration> for Limits {
     fn from(total: Duration) -> Self {
-        Self { total, lease_held: total }
+        Self { total, lease_held: total, outlasts_lockout: false }
     }
 }
 
@@ -75,23 +77,42 @@ impl MasterClient {
         let mut retry = Retry::new(what, start, limit.total).with_held_limit(limit.lease_held);
         let mut lacks_reply = false;
         loop {
+            if let Err(error) = self.cell().check() {
+                return (Err(error), false);
+            }
             let view = self.watch.view();
             let (outcome, reused) = self.attempt(&view, &make(), &mut lacks_reply);
             let now = self.clock.monotonic();
             let error = match outcome {
                 Ok(reply) => {
+                    self.credentials().lockout.admitted();
                     if retry.has_stalled() {
                         let stall_ms = now.saturating_sub(start).as_millis() as u64;
                         tracing::info!(what, stall_ms, "the masters respond again");
                     }
                     return (Ok(reply), retry.is_in_doubt());
                 }
+                // The caller has run out of time, which says nothing about the leader.
+                Err(CallError::Transport(_)) if interrupt::is_overdue() => {
+                    return (Err(ClientError::Interrupted), lacks_reply);
+                }
+                // Another master may know better, so the next one is tried.
+                Err(error @ CallError::Denied { .. }) => {
+                    self.credentials().refused(now, &error.to_string());
+                    if !limit.outlasts_lockout
+                        && !interrupt::is_masked()
+                        && let Err(denied) = self.credentials().lockout.check()
+                    {
+                        return (Err(denied), lacks_reply);
+                    }
+                    error
+                }
                 Err(error) => error,
             };
             let had_stalled = retry.has_stalled();
             let next = self.watch.failed(&mut retry, &view, &error, reused, (now, self.entropy.next_u64()));
             if retry.has_stalled() && !had_stalled {
-                tracing::warn!(what, %error, "waiting for the masters");
+                tracing::warn!(what, %error, cell = self.cell().id.raw(), "waiting for the masters");
             }
             let is_closed = self.is_closing.load(Ordering::Acquire) && now >= start + CLOSING_TIMEOUT;
             let stop = if is_closed { Err(ClientError::Closed) } else { interrupt::check() };
@@ -115,10 +136,13 @@ impl MasterClient {
     ) -> (std::result::Result<R::Reply, CallError>, bool) {
         let begun = (self.clock.monotonic(), self.watch.probe_replies());
         let keep_waiting = || self.may_wait(view.term, begun, TRY_MAX);
-        let idle = self.take_idle(&view.leader);
-        let reused = idle.is_some();
-        let mut connection = match idle.map_or_else(|| self.dial(view, begun), Ok) {
-            Ok(connection) => connection,
+        let acquired = self.pool.acquire(&view.leader, || self.may_wait(view.term, begun, TRY_ALONE_MAX));
+        let connected = acquired.and_then(|acquired| match acquired {
+            Acquired::Idle(connection) => Ok((connection, true)),
+            Acquired::Dial(slot) => Ok((self.dial(slot, view, begun.1)?, false)),
+        });
+        let (mut connection, reused) = match connected {
+            Ok(connected) => connected,
             Err(error) => return (Err(error), false),
         };
         let stream = &mut connection.stream;
@@ -129,7 +153,7 @@ impl MasterClient {
                 *lacks_reply = true;
                 // If one idle connection was closed, the others to that master probably were too.
                 if reused {
-                    lock(&self.idle).retain(|idle| idle.address != connection.address);
+                    self.pool.retain(|address| *address != *connection.address);
                 }
             }
             _ => self.put_idle(connection),
@@ -142,7 +166,11 @@ impl MasterClient {
     fn may_wait(&self, term: u64, begun: (Duration, u64), longest: Duration) -> bool {
         let now = self.clock.monotonic();
         let waited = now.saturating_sub(begun.0);
-        if waited >= longest || self.watch.term() != term {
+        if waited >= longest
+            || interrupt::is_overdue()
+            || self.watch.term() != term
+            || self.cell().check().is_err()
+        {
             return false;
         }
         let timers = self.timers();
@@ -152,7 +180,14 @@ impl MasterClient {
         waited < TRY_ALONE_MAX || self.watch.masters().len() == 1 || self.watch.probe_replies() != begun.1
     }
 
-    fn dial(&self, view: &LeaderView, begun: (Duration, u64)) -> std::result::Result<Connection, CallError> {
+    /// Connects to the leader. `probe_replies` is their count when the attempt began.
+    fn dial(
+        &self,
+        _slot: Slot<'_, Connection>,
+        view: &LeaderView,
+        probe_replies: u64,
+    ) -> std::result::Result<Connection, CallError> {
+        let begun = (self.clock.monotonic(), probe_replies);
         let caller = self.identity.caller_of_masters(0, self.watch.epoch());
         let keep_waiting = || self.may_wait(view.term, begun, self.timers().connect());
         let (stream, reply) =
@@ -171,31 +206,19 @@ impl MasterClient {
     /// Opens connections to the leader, so that no program waits for their handshakes.
     pub(crate) fn warm_up(&self) {
         let view = self.watch.view();
-        lock(&self.idle).retain(|idle| idle.address == view.leader);
+        self.pool.retain(|address| *address == *view.leader);
         for _ in 0..WARM_CONNECTIONS {
-            if self.is_closing.load(Ordering::Acquire) || lock(&self.idle).len() >= WARM_CONNECTIONS {
+            if self.is_closing.load(Ordering::Acquire) {
                 return;
             }
+            let Some(slot) = self.pool.slot_below(WARM_CONNECTIONS) else { return };
             // The first caller that needs a connection deals with the failure.
-            let begun = (self.clock.monotonic(), self.watch.probe_replies());
-            let Ok(connection) = self.dial(&view, begun) else { return };
+            let Ok(connection) = self.dial(slot, &view, self.watch.probe_replies()) else { return };
             self.put_idle(connection);
         }
     }
 
-    fn take_idle(&self, leader: &str) -> Option<Connection> {
-        let mut idle = lock(&self.idle);
-        let at = idle.iter().rposition(|connection| *connection.address == *leader)?;
-        Some(idle.remove(at))
-    }
-
-    /// Returns a connection to the pool, which is LIFO. The oldest is dropped if the pool is full or the leader has
-    /// changed.
     fn put_idle(&self, connection: Connection) {
-        let mut idle = lock(&self.idle);
-        if idle.first().is_some_and(|first| idle.len() >= IDLE_MAX || first.address != connection.address) {
-            drop(idle.remove(0));
-        }
-        idle.push(connection);
+        self.pool.put(Arc::clone(&connection.address), connection);
     }
 }

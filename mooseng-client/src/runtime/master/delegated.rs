@@ -1,57 +1,105 @@
-//! Sends delegated operations to the masters before any other request of this client.
+//! Sends delegated operations, and the contents among them, to the masters before any other request of this client.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
 
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change;
+use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{FsError, InodeId};
 
 use super::MasterClient;
+use crate::cache::RequestStamp;
+use crate::file::SmallOutcome;
 use crate::rpc::Kind;
 use crate::runtime::messages::names as messages;
-use crate::runtime::op_queue::Task;
+use crate::runtime::op_queue::{ContentHost, Task};
 use crate::runtime::revocations::{Revocations, Subject};
-use crate::writeback::{DelegatedOp, OpResult};
+use crate::runtime::small_file::SmallFile;
+use crate::writeback::{DelegatedOp, Entry, Goal, Needs, OpQueue, OpResult, Step};
 use crate::{ClientError, Result, interrupt};
 
+thread_local! {
+    /// What this thread's requests depend on; `None` for all queued operations.
+    static NEEDS: Cell<Option<Needs>> = const { Cell::new(None) };
+}
+
+/// An entry of the batch in flight.
+enum Item {
+    Op(DelegatedOp),
+    Content(Box<SmallFile>),
+}
+
+impl Item {
+    fn into_content(self) -> Option<SmallFile> {
+        if let Self::Content(file) = self { Some(*file) } else { None }
+    }
+}
+
 impl MasterClient {
-    /// Flushes all earlier delegated operations to the masters.
+    /// Runs `requests`, which may pass the queued operations that they do not need while those wait for chunkservers.
+    /// With [`Needs::Nothing`] they fail instead. An enclosing call takes precedence.
+    pub(crate) fn passing<T>(needs: Needs, requests: impl FnOnce() -> T) -> T {
+        let outer = NEEDS.get();
+        NEEDS.set(outer.or(Some(needs)));
+        let result = requests();
+        NEEDS.set(outer);
+        result
+    }
+
+    /// Flushes all earlier delegated operations to the masters, except those that the request is
+    /// [passing](MasterClient::passing).
     pub(crate) fn flush_ops(&self) -> Result<()> {
         let Some(count) = self.op_queue.unsent() else { return Ok(()) };
+        let Some(needs) = NEEDS.get() else { return self.reach(Goal::Sent { count }) };
+        self.reach(Goal::Passing { count, needs })?;
+        if needs == Needs::Nothing && !self.op_queue.is_sent(count) {
+            let last = "they wait for chunkservers".to_owned();
+            return Err(ClientError::GaveUp { what: "flush delegated operations", after_ms: 0, last });
+        }
+        Ok(())
+    }
+
+    /// Like `flush_ops`, for a lookup in this directory. Returns the objects that the passed operations concern: the
+    /// masters' attributes of those are out of date.
+    pub(super) fn flush_ops_in(&self, directory: InodeId) -> Result<BTreeSet<InodeId>> {
+        let Some(count) = self.op_queue.unsent() else { return Ok(BTreeSet::new()) };
+        Self::passing(Needs::Object(directory), || self.flush_ops())?;
+        Ok(self.op_queue.read(|queue| if queue.is_sent(count) { BTreeSet::new() } else { queue.concerned() }))
+    }
+
+    /// Sends a read-only request that concerns only this object.
+    pub(super) fn query_about<R: Rpc>(
+        &self,
+        object: InodeId,
+        what: &'static str,
+        make: impl Fn(u64) -> R,
+    ) -> Result<R::Reply> {
+        Self::passing(Needs::Object(object), || self.query(what, make))
+    }
+
+    /// Takes the queue's steps until `goal` is reached.
+    pub(crate) fn reach(&self, goal: Goal) -> Result<()> {
         loop {
             let since = self.revocations.fences();
-            let Some((changes, begun)) = self.op_queue.begin(count)? else { return Ok(()) };
-            let send = || Revocations::scope_since(Subject::Names, since, || self.send_ops(&changes));
-            // A batch that is sent again under a new number could conflict with itself.
-            match interrupt::masked(send) {
-                Ok(results) => self.op_queue.on_reply(&results, begun),
-                // The queue drops what is fenced.
-                Err(error) if error.is(FsError::LocksRevoked) && self.revocations.fences() != since => {
-                    self.op_queue.failed();
-                }
-                // The masters will never accept this operation.
-                Err(ClientError::Refused(error))
-                    if !matches!(error, FsError::SessionExpired | FsError::LocksRevoked) =>
-                {
-                    let refused = OpResult { refused: Some(error), delegated: false, names_delegated: false };
-                    self.op_queue.on_reply(&[refused], begun);
-                }
-                Err(error) => {
-                    self.op_queue.failed();
-                    return Err(error);
-                }
+            match self.op_queue.next_step(goal)? {
+                (Step::Done, _) => return Ok(()),
+                (step, begun) => self.take_step(step, begun, since)?,
             }
         }
     }
 
     /// The body of the thread that flushes delegated operations when they are due. Runs while the client exists.
     pub(crate) fn run_op_flusher(&self, is_alive: impl Fn() -> bool) {
-        while let Some(task) = self.op_queue.next_task(&is_alive) {
+        while let Some((task, since)) = self.op_queue.next_task(&is_alive, || self.revocations.fences()) {
             let done = match task {
                 Task::Reserve => self.reserve_inodes(),
                 Task::Flush => self.flush_ops(),
+                Task::Step(step, begun) => self.take_step(step, begun, since),
             };
             if let Err(error) = done {
-                tracing::warn!(%error, ?task, "failed to flush delegated operations or reserve inode numbers; retrying");
+                tracing::warn!(%error, "failed to flush delegated operations or reserve inode numbers; retrying");
                 self.op_queue.pause();
             }
         }
@@ -65,8 +113,90 @@ impl MasterClient {
         Ok(())
     }
 
-    fn send_ops(&self, ops: &[DelegatedOp]) -> Result<Vec<OpResult>> {
-        let with_locks = self.op_queue.with_locks();
+    /// Takes a step that was chosen after `since` fences.
+    fn take_step(&self, step: Step, begun: RequestStamp, since: u64) -> Result<()> {
+        let host = self.op_queue.host();
+        match (step, host) {
+            (Step::Send(entries), host) => return self.flush_batch(entries, host.as_deref(), begun, since),
+            (Step::Store(inodes), Some(host)) => host.store(inodes),
+            (Step::FallBack(inodes), Some(host)) => host.fall_back(inodes),
+            // The client was dropped without being closed, and its files with it.
+            (Step::Store(_) | Step::FallBack(_), None) => return Err(FsError::Io.into()),
+            (Step::Done | Step::Wait(_), _) => {}
+        }
+        Ok(())
+    }
+
+    fn flush_batch(
+        &self,
+        entries: Vec<Entry>,
+        host: Option<&dyn ContentHost>,
+        begun: RequestStamp,
+        since: u64,
+    ) -> Result<()> {
+        let end = |file, outcome| host.map(|host| host.end(file, outcome, begun));
+        let (mut batch, mut is_whole) = (Vec::with_capacity(entries.len()), true);
+        for entry in entries {
+            match entry {
+                Entry::Op(op) => batch.push(Item::Op(op)),
+                Entry::Content(inode) => {
+                    let mut file = self.op_queue.take_ready(inode);
+                    let is_valid = host.zip(file.as_mut()).is_some_and(|(host, file)| host.refresh(file));
+                    is_whole &= is_valid;
+                    match file {
+                        Some(file) if is_valid => batch.push(Item::Content(Box::new(file))),
+                        Some(file) => drop(end(file, SmallOutcome::Failed(FsError::LocksRevoked.into()))),
+                        None => self.op_queue.report(|queue, now| queue.lost(inode, now)),
+                    }
+                }
+            }
+        }
+        let has_contents = batch.iter().any(|item| matches!(item, Item::Content(_)));
+        let subject = if has_contents { Subject::Batch } else { Subject::Names };
+        let send = || Revocations::scope_since(subject, since, || self.send_batch(&batch));
+        // A batch that is sent again under a new number could conflict with itself.
+        let answers = match is_whole.then(|| interrupt::masked(send)) {
+            Some(Ok(answers)) => answers,
+            // The masters will never accept the first entry.
+            Some(Err(ClientError::Refused(error)))
+                if !matches!(error, FsError::SessionExpired | FsError::LocksRevoked) =>
+            {
+                vec![pb::BatchAnswer { refusal: error.code(), ..Default::default() }]
+            }
+            Some(Err(error)) if !error.is(FsError::LocksRevoked) || self.revocations.fences() == since => {
+                for file in batch.into_iter().filter_map(Item::into_content) {
+                    end(file, SmallOutcome::Failed(error.clone()));
+                }
+                self.op_queue.failed();
+                return Err(error);
+            }
+            // The queue drops what is fenced, and chooses the batch again.
+            Some(Err(_)) | None => {
+                self.op_queue.put_back(batch.into_iter().filter_map(Item::into_content));
+                self.op_queue.failed();
+                return Ok(());
+            }
+        };
+        let (mut answers, mut results, mut unanswered) =
+            (answers.into_iter(), Vec::<OpResult>::new(), Vec::new());
+        for item in batch {
+            let Some(file) = item.into_content() else {
+                results.extend(answers.next().map(messages::op_result));
+                continue;
+            };
+            match file.result(&mut answers) {
+                Some(Ok(attr)) => drop(end(file, SmallOutcome::Saved(self.op_queue.amended(attr)))),
+                Some(Err(error)) => drop(end(file, SmallOutcome::Failed(error))),
+                None => unanswered.push(file),
+            }
+        }
+        self.op_queue.put_back(unanswered.into_iter());
+        self.op_queue.on_reply(&results, begun);
+        Ok(())
+    }
+
+    fn send_batch(&self, batch: &[Item]) -> Result<Vec<pb::BatchAnswer>> {
+        let with_locks = self.op_queue.read(|queue| OpQueue::with_locks(queue).clone());
         let convert = |op: &DelegatedOp| {
             let mut entry = messages::delegated_op(op);
             if let Some(Change::Create(create)) = &mut entry.change {
@@ -74,14 +204,20 @@ impl MasterClient {
             }
             entry
         };
-        // A retry under another session is safe: each operation is applied once and overwrites nothing newer.
-        let reply = self.numbered(Kind::Query, "flush delegated operations", |meta| pb::BatchRequest {
-            meta: Some(meta),
-            changes: ops.iter().map(convert).collect(),
+        // A retry under another session is safe: each change is applied once and overwrites nothing newer.
+        let reply = self.numbered(Kind::Query, "flush delegated operations", |meta| {
+            let mut changes = Vec::with_capacity(batch.len());
+            for item in batch {
+                match item {
+                    Item::Op(op) => changes.push(convert(op)),
+                    Item::Content(file) => changes.extend(file.changes(meta)),
+                }
+            }
+            pb::BatchRequest { meta: Some(meta), changes }
         })?;
         if reply.answers.is_empty() {
             return Err(BadMessage { field: "answers" }.into());
         }
-        Ok(reply.answers.into_iter().map(messages::op_result).collect())
+        Ok(reply.answers)
     }
 }

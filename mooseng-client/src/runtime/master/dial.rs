@@ -1,16 +1,12 @@
 //! Cancellable connection setup. A host that is down never responds, and a hung process accepts but never replies.
 
-use std::io;
-use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use mooseng_env::waits;
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
-use mooseng_protocol::status::{CallError, TransportError};
-use mooseng_protocol::transport::{FrameStream, Socket};
-
-use crate::runtime::wire;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::FrameStream;
 
 /// Connects to `address` ("host:port") with mutual authentication. After every `slice` without progress, `keep_waiting`
 /// decides whether to continue.
@@ -20,34 +16,8 @@ pub(super) fn dial(
     slice: Duration,
     keep_waiting: impl Fn() -> bool,
 ) -> Result<(FrameStream, pb::HelloReply), CallError> {
-    let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for candidate in address.to_socket_addrs().map_err(failed)? {
-        match connected(candidate, slice, &keep_waiting) {
-            Ok(socket) => {
-                let mut stream = FrameStream::new(socket).map_err(failed)?;
-                let handshake = caller.begin();
-                let challenge = wire::exchange(&mut stream, handshake.hello(), slice, &keep_waiting)?;
-                let proving = handshake.challenged(&challenge)?;
-                let welcome = wire::exchange(&mut stream, &proving.proof(), slice, &keep_waiting)?;
-                return Ok((stream, proving.welcomed(&welcome)?));
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(failed(last).into())
-}
-
-fn connected(address: SocketAddr, slice: Duration, keep_waiting: impl Fn() -> bool) -> io::Result<Socket> {
-    let socket = Socket::dial(address)?;
     waits::begin();
-    while !(socket.wait_writable(slice)? && socket.is_connected()?) {
-        if !keep_waiting() {
-            return Err(io::ErrorKind::TimedOut.into());
-        }
-    }
-    socket.set_nonblocking(false)?;
-    Ok(socket)
+    FrameStream::connect_while(address, caller, Duration::MAX, slice, &mut || keep_waiting())
 }
 
 #[cfg(test)]
@@ -57,14 +27,18 @@ mod tests {
 
     use mooseng_env::SystemEntropy;
     use mooseng_protocol::principal::PrincipalKey;
+    use mooseng_protocol::status::TransportError;
 
     use super::*;
+    use crate::runtime::credentials::Credentials;
+    use crate::runtime::wire::Identity;
 
     const SLICE: Duration = Duration::from_millis(5);
 
     fn caller() -> Caller {
-        let key = PrincipalKey::new(&[7; 32]);
-        wire::Identity::of(&crate::config::ClientOptions::default(), key, &SystemEntropy).caller()
+        let options = crate::config::ClientOptions::default();
+        let credentials = Credentials::open(&options, Some(PrincipalKey::new(&[7; 32]))).unwrap();
+        Identity::of(&options, credentials, &SystemEntropy).caller()
     }
 
     #[test]

@@ -5,37 +5,33 @@ use std::ops::Range;
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change;
-use mooseng_types::{Attr, ChunkIndex, FsError, InodeId, SetAttr, TimeNs};
+use mooseng_types::{Attr, ChunkIndex, InodeId, SetAttr, TimeNs};
 
 use super::{Limits, MasterClient};
 use crate::Result;
 use crate::chunk::{Granted, Located, Opened};
 use crate::file::{CommitJob, DataMap, GrantParams, InlineJob, LocateJob};
 use crate::rpc::Kind;
-use crate::runtime::dirty_files::SmallFile;
 use crate::runtime::messages;
-
-/// Returns the combined result of an inline write and its attribute change.
-fn combined_result(inode: InodeId, written: pb::BatchAnswer, set: Option<pb::BatchAnswer>) -> Result<Attr> {
-    if written.refusal > 0 {
-        return Err(FsError::from_code(written.refusal).into());
-    }
-    if let Some(refused) = set.as_ref().filter(|set| set.refusal > 0) {
-        tracing::warn!(%inode, refusal = %FsError::from_code(refused.refusal), "the masters refused the attributes of a new file; dropping them");
-    }
-    let last = set.filter(|set| set.refusal == 0).unwrap_or(written);
-    Ok(convert::attr(last.attr)?)
-}
+use crate::runtime::small_file::{SmallFile, combined_result};
+use crate::writeback::OpQueue;
 
 impl MasterClient {
     pub(crate) fn open(&self, inode: InodeId, number: u64) -> Result<Opened> {
-        let reply = self.query("open", |session| pb::OpenRequest { session, inode: inode.raw(), number })?;
+        let reply = self.query_about(inode, "open", |session| pb::OpenRequest {
+            session,
+            inode: inode.raw(),
+            number,
+        })?;
         Ok(messages::opened(reply)?)
     }
 
     pub(crate) fn release(&self, inodes: &[InodeId], number: u64) -> Result<()> {
         let inodes: Vec<u64> = inodes.iter().map(|inode| inode.raw()).collect();
-        self.query("release", |session| pb::ReleaseRequest { session, inodes: inodes.clone(), number })?;
+        if !self.op_queue.read(OpQueue::orders_contents) {
+            self.flush_ops()?;
+        }
+        self.query_now("release", |session| pb::ReleaseRequest { session, inodes: inodes.clone(), number })?;
         Ok(())
     }
 
@@ -56,7 +52,11 @@ impl MasterClient {
         let total = if params.nothing_written { self.retry.min(timers.grant_try()) } else { self.retry };
         // The leader refuses to drop a region's last copy. The file then tries the server again, which may be back.
         let may_be_needed = timers.is_wan() && !params.failed.is_empty();
-        let limit = Limits { total, lease_held: if may_be_needed { timers.grant_try() } else { total } };
+        let limit = Limits {
+            total,
+            lease_held: if may_be_needed { timers.grant_try() } else { total },
+            ..total.into()
+        };
         let request = |meta| messages::grant(meta, inode, index, params);
         let reply = self.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
         Ok(messages::granted(reply)?)
@@ -107,12 +107,7 @@ impl MasterClient {
             changes: files.clone().flat_map(|file| file.changes(meta)).collect(),
         })?;
         let mut results = reply.answers.into_iter();
-        let mut saved = Vec::new();
-        for file in files {
-            let Some(written) = results.next() else { break };
-            let set = file.attributes().and_then(|_| results.next());
-            saved.push(combined_result(file.inode, written, set));
-        }
+        let saved: Vec<_> = files.map_while(|file| file.result(&mut results)).collect();
         if saved.is_empty() { Err(BadMessage { field: "answers" }.into()) } else { Ok(saved) }
     }
 

@@ -1,4 +1,4 @@
-//! The requests for unnamed files, whiteouts, access times and parents.
+//! The requests for unnamed files, whiteouts, access times, parents and rounds.
 
 use mooseng_protocol::pb;
 use mooseng_types::{FileName, FsError, InodeId};
@@ -20,6 +20,12 @@ fn supported<T>(reply: Result<T>) -> Result<T> {
 }
 
 impl MasterClient {
+    /// Asks a mirror to start a round now.
+    pub(crate) fn prompt_round(&self) -> Result<()> {
+        self.query_now("start a round", |_| pb::AwaitRoundRequest { inbound: true, ..Default::default() })
+            .map(drop)
+    }
+
     pub(crate) fn create_unnamed(
         &self,
         parent: InodeId,

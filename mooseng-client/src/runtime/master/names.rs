@@ -12,6 +12,7 @@ use crate::cache::{AttrReply, PostOpAttrs};
 use crate::runtime::messages;
 use crate::runtime::messages::names::{create, rename, rmdir, unlink};
 use crate::types::{DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
+use crate::writeback::Needs;
 use crate::{Result, lock};
 
 fn bytes(name: &[u8]) -> Bytes {
@@ -22,14 +23,14 @@ impl MasterClient {
     /// Looks up a name. Also returns whether the directory is leased, so that the masters will report changes to its
     /// entries.
     pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(AttrReply, bool)> {
+        let outdated = self.flush_ops_in(parent)?;
         let (parent, name) = (parent.raw(), bytes(name.as_bytes()));
         let content = lock(&self.contents).wanted() > 0;
-        let mut reply = self.query("lookup", |session| pb::LookupRequest {
-            parent,
-            name: name.clone(),
-            session,
-            content,
-        })?;
+        let request = |session| pb::LookupRequest { parent, name: name.clone(), session, content };
+        let mut reply = self.query_now("lookup", request)?;
+        if outdated.contains(&attr_reply(&reply)?.attr.inode) {
+            reply = self.query("lookup", request)?;
+        }
         self.keep_contents(reply.content.take())?;
         Ok((attr_reply(&reply)?, reply.parent_leased))
     }
@@ -42,7 +43,7 @@ impl MasterClient {
     }
 
     pub(crate) fn get_attr(&self, inode: InodeId) -> Result<AttrReply> {
-        let reply = self.query("getattr", |session| pb::GetAttrRequest {
+        let reply = self.query_about(inode, "getattr", |session| pb::GetAttrRequest {
             inode: inode.raw(),
             session,
             delegate: false,
@@ -58,7 +59,8 @@ impl MasterClient {
     }
 
     pub(crate) fn set_attr(&self, inode: InodeId, change: SetAttr) -> Result<AttrReply> {
-        let reply = self.mutate("setattr", |meta| pb::SetAttrRequest::new(meta, inode, change))?;
+        let set = || self.mutate("setattr", |meta| pb::SetAttrRequest::new(meta, inode, change));
+        let reply = Self::passing(Needs::Object(inode), set)?;
         Ok(attr_reply(&reply)?)
     }
 
@@ -72,8 +74,9 @@ impl MasterClient {
     ) -> Result<(AttrReply, Option<PostOpAttrs>)> {
         let request = create(parent, name, node, open, self.op_queue.is_on());
         let request = pb::CreateRequest { umasked: umasked.into(), ..request };
-        let reply =
-            self.mutate("create", |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() })?;
+        let create =
+            || self.mutate("create", |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() });
+        let reply = Self::passing(Needs::Object(parent), create)?;
         if reply.delegated {
             self.supports_deferred.store(true, Ordering::Relaxed);
         }

@@ -1,13 +1,14 @@
-//! The administrative RPCs behind a [`FileRequest`].
+//! The administrative RPCs behind a [`FileRequest`], and the query for the client's export.
 
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
-use mooseng_types::{FsError, InodeId};
+use mooseng_types::{Export, FsError, InodeId};
 use prost::Message as _;
 
 use super::MasterClient;
 use crate::Result;
 use crate::file_request::{FileRequest, VALUE_MAX};
+use crate::runtime::export;
 
 /// Chunks per page. A page of erasure-coded chunks may be shorter, to fit an attribute.
 const PAGE: u32 = 256;
@@ -49,6 +50,11 @@ impl MasterClient {
                 self.send_relayed(&pb::RescueChunkRequest { chunk, force, dry_run })?.encode_to_vec()
             }
         })
+    }
+
+    /// Returns the export of a client that is confined.
+    pub(crate) fn get_export(&self) -> Result<Export> {
+        export::decode(&self.query_now("read the export", |_| pb::GetExportRequest {})?)
     }
 
     fn chunk_page(&self, inode: InodeId, from_index: u32, limit: u32) -> Result<pb::ListChunksReply> {

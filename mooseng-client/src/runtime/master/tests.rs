@@ -140,8 +140,11 @@ fn client(masters: &[&MockMaster]) -> Arc<MasterClient> {
     };
     let options = ClientOptions::from(config.clone());
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
-    let identity =
-        Identity::of(&options, Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone(), &SystemEntropy);
+    let identity = Identity::of(
+        &options,
+        Credentials::open(&options, Some(Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone())).unwrap(),
+        &SystemEntropy,
+    );
     let metrics = RpcMetrics::new(Arc::clone(&clock));
     let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
     let op_queue = SharedOpQueue::new(config.name_delay(), meta_cache, Arc::clone(&clock));
@@ -227,7 +230,7 @@ fn probe_finds_leader_after_missed_announcement() {
 fn leader_announcement_wakes_dialling_caller() {
     let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Target));
     let client = client(&[&a, &b]);
-    lock(&client.idle).clear();
+    client.pool.retain(|_| false);
     a.set(Rule::Frozen);
     responded.try_iter().for_each(drop);
     let querying = Arc::clone(&client);
@@ -235,6 +238,23 @@ fn leader_announcement_wakes_dialling_caller() {
     assert_eq!(responded.recv().unwrap(), pb::Hello::KIND);
     client.watch().claimed(&b.address);
     assert!(caller.join().unwrap() < Duration::from_millis(900), "less than the time-out of a hello");
+}
+
+#[test]
+fn burst_of_calls_shares_connections() {
+    const CALLERS: usize = 200;
+    let (a, responded) = MockMaster::start(Rule::Target);
+    let client = client(&[&a]);
+    std::thread::scope(|scope| {
+        // The master answers nothing until all calls have begun.
+        let _paused = lock(&a.shared.rule);
+        (0..CALLERS).for_each(|_| drop(scope.spawn(|| timed_query(&client))));
+        while lock(&client.pending_since).len() < CALLERS {
+            std::thread::yield_now();
+        }
+    });
+    let handshakes = responded.try_iter().filter(|kind| *kind == pb::Hello::KIND).count();
+    assert!(handshakes < CALLERS * 3 / 4, "{handshakes} handshakes");
 }
 
 #[test]

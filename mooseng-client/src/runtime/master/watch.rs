@@ -82,6 +82,11 @@ impl Watch {
         lock(&self.hint).set_masters(addresses);
     }
 
+    /// Records the masters that the cell map lists.
+    pub(crate) fn set_configured(&self, addresses: &[String]) {
+        lock(&self.hint).set_configured(addresses);
+    }
+
     pub(super) fn set_timers(&self, timers: Timers) {
         lock(&self.hint).set_timers(timers);
     }

@@ -48,6 +48,7 @@ impl<T> OpQueue<T> {
         if fenced.is_empty() {
             return;
         }
+        self.contents.move_behind(self.sent + fenced.len() as u64);
         let removes = |change: &&DelegatedOp| matches!(change.what, OpKind::Remove { .. });
         let removed: BTreeSet<InodeId> = fenced.iter().filter(removes).map(|change| change.inode).collect();
         for change in fenced.iter().rev() {

@@ -1,5 +1,6 @@
 //! Fault handling of a write lease: which server to exclude, when to retry, and when data is lost. Pure.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_types::{ChunkCause, Code, ServerId};
@@ -65,24 +66,48 @@ impl WriteLease {
                 self.params.renew = true;
                 self.phase = Phase::Wanted;
             }
-            ChunkCause::Interrupted => {
-                self.interrupted.insert(server);
-                self.exclude(server);
-            }
+            ChunkCause::Interrupted => self.copy_interrupted(grant, server),
             // A client-side timeout names no server; the chain is retried and then reports which one is silent.
-            ChunkCause::Silent if fault.server.is_some() => self.exclude(server),
+            ChunkCause::Silent if fault.server.is_some() => self.exclude_unavailable(grant, server),
             ChunkCause::Busy
             | ChunkCause::Garbled
             | ChunkCause::Stopping
             | ChunkCause::Unreachable
             | ChunkCause::Silent => {
                 if self.failures.grace_is_over(server, fault.cause, now, self.timers) {
-                    self.exclude(server);
+                    self.exclude_unavailable(grant, server);
                 }
             }
             _ => self.exclude(server),
         }
         Verdict::Again
+    }
+
+    /// Handles a copy that may have lost unsynced data. It is excluded only after another copy has accepted a request,
+    /// and moves to the end of the chain until then: if all copies are in doubt, readers already use the first.
+    fn copy_interrupted(&mut self, grant: &Grant, server: ServerId) {
+        self.interrupted.insert(server);
+        let mut reordered = grant.clone();
+        reordered.servers.sort_by_key(|at| self.interrupted.contains(&at.server));
+        let head = |grant: &Grant| grant.servers.first().map(|at| at.server);
+        if head(grant) == Some(server) && head(&reordered) != Some(server) {
+            self.grant = Some(Arc::new(reordered));
+        } else if !self.is_lost() {
+            self.exclude(server);
+        }
+    }
+
+    /// Excludes a server that does not respond, unless it may have unsynced data that other copies have lost.
+    fn exclude_unavailable(&mut self, grant: &Grant, server: ServerId) {
+        let (interrupted, others): (Vec<_>, Vec<_>) =
+            grant.servers.iter().map(|at| at.server).partition(|at| self.interrupted.contains(at));
+        if interrupted.is_empty() || interrupted.contains(&server) {
+            self.exclude(server);
+        } else if others.len() > 1 {
+            interrupted.into_iter().for_each(|at| self.exclude(at));
+        } else {
+            (self.params.renew, self.phase) = (true, Phase::Wanted);
+        }
     }
 
     /// Handles a failed shard request. As many servers may fail as there are parity shards.
@@ -171,7 +196,7 @@ impl WriteLease {
     /// Resets a lease that the masters report as no longer held, and returns whether acknowledged data is lost. The
     /// failure history is kept, so that the next request does not repeat the same wait.
     pub(crate) fn reset(&mut self) -> bool {
-        let lost = self.is_uncommitted() || self.is_unsynced();
+        let lost = self.is_at_risk();
         let (number, failures) = (self.number, std::mem::take(&mut self.failures));
         let (users, closing, syncing) = (self.users, self.closing, self.syncing);
         // The copies may still have the written blocks.

@@ -15,9 +15,12 @@ fn insert(table: &mut Table<u64>, id: u64, kind: Kind, now: Duration) -> (Key, I
     table.insert(request(id, kind, 1), id, now)
 }
 
-/// Returns the replies sent at `now` if only the `Always` condition holds.
+/// Returns the replies sent at `now` if each thread has a signal, is not killed and is in a page fault.
 fn tick(table: &mut Table<u64>, now: Duration) -> Vec<u64> {
-    let due = table.due(now).into_iter().filter(|(_, _, condition)| *condition == Condition::Always);
+    let due = table
+        .due(now)
+        .into_iter()
+        .filter(|(_, _, condition)| matches!(condition, Condition::Always | Condition::Signalled));
     due.filter_map(|(key, _, _)| table.cancel(key, now)).collect()
 }
 

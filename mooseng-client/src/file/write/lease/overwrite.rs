@@ -1,0 +1,37 @@
+//! Decides whether the uncommitted changes of a write lease already are part of the file. Pure.
+
+use super::{Copies, WriteLease};
+
+impl WriteLease {
+    /// Whether acknowledged data would be lost with the lease.
+    pub(crate) fn is_at_risk(&self) -> bool {
+        self.confirmed > self.committed.max(self.deferred) || self.is_unsynced()
+    }
+
+    pub(crate) fn has_deferred_commit(&self) -> bool {
+        self.deferred > self.committed
+    }
+
+    /// Whether readers of the committed chunk, which begins at the file offset `start`, get all acknowledged data.
+    /// `has_holes` says whether the file may have holes.
+    pub(crate) fn only_overwrites(&self, start: u64, has_holes: bool) -> bool {
+        if self.confirmed <= self.committed.max(self.deferred) {
+            return true;
+        }
+        let Some((identity, valid_length)) = self.last_commit else { return false };
+        // A server that has left the chain is stale only once the new version is committed.
+        let is_committed_version = self.is_adopted() && self.is_newest(identity);
+        let is_plain = self.patch.is_none() && self.code().is_none() && self.copies == Copies::Identical;
+        is_committed_version
+            && is_plain
+            && !self.closing
+            && self.acked_end <= start + valid_length
+            && self.blocks.changes_no_allocation(has_holes)
+    }
+
+    /// Records that the synced changes are part of the file without a commit.
+    pub(crate) fn defer_commit(&mut self) {
+        self.deferred = self.deferred.max(self.synced);
+        self.acked_end = 0;
+    }
+}

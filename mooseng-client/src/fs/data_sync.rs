@@ -1,0 +1,98 @@
+//! `fdatasync(2)`, which defers the commit of overwritten data while the file is delegated.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_types::InodeId;
+
+use super::Client;
+use super::executor::WaitLimit;
+use super::inode::Inode;
+use crate::Result;
+use crate::file::Flush;
+use crate::lease::DelegationId;
+
+impl Client {
+    /// Returns the delegation that this client holds on a file, and how much longer it lasts.
+    fn file_delegation(&self, inode: InodeId) -> Option<(DelegationId, Duration)> {
+        let now = self.meta_cache.now();
+        self.meta_cache.enter().file_delegation(inode, now)
+    }
+
+    /// Makes the written data durable and part of the file. The masters may get its timestamp later.
+    pub(super) fn sync_data(self: &Arc<Self>, inode: &Arc<Inode>) -> Result<()> {
+        if !self.masters.supports_packed() {
+            return self.flush_and_commit(inode, true);
+        }
+        let (flush, wants_delegation) = {
+            let (mut core, now) = (inode.enter(self), self.clock.monotonic());
+            let (held, remaining) = self.file_delegation(inode.id).unzip();
+            let wants_delegation = core.file.wants_delegation(remaining.unwrap_or_default(), now);
+            (Flush::of_data(&mut core.file, held, now).filter(|_| core.attrs.is_sent()), wants_delegation)
+        };
+        if wants_delegation {
+            self.request_file_delegation(inode.id);
+        }
+        if let Some(flush) = flush {
+            self.run_flush(inode, flush, WaitLimit::Call)?;
+            let mut core = inode.enter(self);
+            // The delegation is read under the table's lock, so that a later recall finds the file there.
+            let defer = || core.file.defer_commit(self.file_delegation(inode.id).map(|(held, _)| held));
+            if self.deferred_commits.enter().defer(inode.id, self.clock.monotonic(), defer) {
+                return Ok(());
+            }
+        }
+        self.flush_and_commit(inode, true)
+    }
+
+    /// Requests a file's delegation in the background. If that fails, `fdatasync` goes on committing.
+    fn request_file_delegation(self: &Arc<Self>, inode: InodeId) {
+        let client = Arc::clone(self);
+        self.cleaners.try_submit(move || {
+            let requested_at = client.meta_cache.stamp();
+            // A refusal is not recorded, because it would suspend the requests for all other files.
+            if let Some(reply) = client.masters.get_attr_delegated(inode).ok().filter(|reply| reply.delegated)
+            {
+                client.meta_cache.apply_delegation(&reply, requested_at);
+            }
+        });
+    }
+
+    /// Whether a close may return at once, because only a deferred commit is left, which other clients wait for.
+    pub(super) fn may_close_before_commit(&self, inode: &Inode) -> bool {
+        let core = inode.enter(self);
+        core.file.owes_only_deferred_commit()
+            && core.attrs.is_sent()
+            && !self.config.close_delay().is_zero()
+            && self.file_delegation(inode.id).is_some()
+    }
+
+    /// Starts the deferred commits that are due.
+    pub(super) fn send_deferred_commits(self: &Arc<Self>, now: Duration) {
+        let due = self.deferred_commits.enter().take_due(now);
+        for id in due {
+            let inode = self.loaded_inode(id).filter(|inode| inode.enter(self).file.has_deferred_commit());
+            let client = Arc::clone(self);
+            if !inode
+                .is_some_and(|inode| self.cleaners.try_submit(move || client.send_deferred_commit(&inode)))
+            {
+                self.deferred_commits.enter().finish(id);
+            }
+        }
+        self.deferred_commits.send_ready_acks();
+    }
+
+    fn send_deferred_commit(self: &Arc<Self>, inode: &Arc<Inode>) {
+        let is_open = self.opens().is_open(inode.id);
+        // The release of a closed file's leases includes the commit.
+        let sent = match is_open || !inode.enter(self).file.owes_only_deferred_commit() {
+            true => self.flush_with(inode, false, WaitLimit::Slice),
+            false => self.release_leases_with(inode, WaitLimit::Slice),
+        };
+        if let Err(error) = sent {
+            tracing::debug!(inode = %inode.id, %error, "failed to send a deferred commit; write-back will retry");
+        }
+        self.deferred_commits.enter().finish(inode.id);
+        self.deferred_commits.send_ready_acks();
+    }
+}

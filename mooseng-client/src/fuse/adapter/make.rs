@@ -1,0 +1,38 @@
+//! What the handlers of `mknod`, `mkdir` and `symlink` share.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+
+use fuser::{INodeNo, ReplyEntry, Request};
+
+use super::Adapter;
+use crate::fuse::calls::Kind;
+use crate::fuse::convert::file_name;
+use crate::types::NewNode;
+
+impl Adapter {
+    /// Makes a directory entry for a new object that is not opened.
+    pub(super) fn make(
+        &self,
+        req: &Request,
+        parent: INodeNo,
+        name: &OsStr,
+        node: NewNode,
+        umask: u32,
+        reply: ReplyEntry,
+    ) {
+        let ids = self.0.ids(req);
+        self.0.serve(
+            self.on(req, Kind::Change, parent),
+            reply,
+            [name.as_bytes()],
+            move |fs, call, [name]| {
+                let created = file_name(name).and_then(|name| {
+                    let node = fs.check_create(ids, fs.id(parent), node)?;
+                    fs.client.make_masked(fs.id(parent), &name, &node, umask as u16)
+                });
+                fs.entry(parent, name, created, call);
+            },
+        );
+    }
+}

@@ -1,0 +1,180 @@
+//! Presents each junction as the root directory of a cell (docs/design/cells.md).
+//!
+//! The kernel locks a directory while it looks up or lists its names, so these replies never wait for the cell behind a
+//! junction. They name its root with attributes that have expired already, and the kernel then asks the cell, unlocked.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use mooseng_types::{Attr, CellId, FsError, InodeFlags, InodeId};
+
+use super::Root;
+use crate::cell_map::{CellMap, PinnedDirectory};
+use crate::{Namespace, Result, lock};
+
+/// How long the kernel caches a junction's name. No lease covers which cell it stands for.
+pub(super) const JUNCTION_TTL: Duration = Duration::from_secs(1);
+
+/// By junction, its parent and the cell that it stands for.
+type Links = BTreeMap<InodeId, (InodeId, CellId)>;
+
+/// The junctions as a mount shows them.
+#[derive(Debug)]
+pub(super) struct Junctions {
+    namespace: Arc<Namespace>,
+    root: Root,
+    has_cells: AtomicBool,
+    /// The map at the last tick.
+    followed: Mutex<Arc<CellMap>>,
+    /// The attributes of each cell's root that the kernel last got from that cell.
+    roots: Mutex<BTreeMap<CellId, Attr>>,
+}
+
+impl Junctions {
+    pub(super) fn new(namespace: Arc<Namespace>, root: Root) -> Self {
+        let map = namespace.map();
+        let has_cells = AtomicBool::new(map.has_cells());
+        Self { namespace, root, has_cells, followed: Mutex::new(map), roots: Mutex::default() }
+    }
+
+    /// Whether the cluster had cells at the last tick.
+    pub(super) fn has_cells(&self) -> bool {
+        self.has_cells.load(Ordering::Relaxed)
+    }
+
+    /// Returns the cell that a pinned directory stands for, if it is a junction.
+    pub(super) fn cell_at(&self, map: &CellMap, directory: &PinnedDirectory) -> Option<CellId> {
+        let is_junction = directory.attr.flags().has(InodeFlags::JUNCTION);
+        is_junction.then(|| self.namespace.cell_at(map, directory.attr.rdev)).flatten()
+    }
+
+    /// Returns the attributes to send for a junction's name, and `None` for any other object. Waits only if the map
+    /// lacks the junction.
+    pub(super) fn cross(&self, attr: &Attr) -> Result<Option<Attr>> {
+        if !attr.flags().has(InodeFlags::JUNCTION | InodeFlags::PINNED) {
+            return Ok(None);
+        }
+        Ok(self.namespace.cross(attr)?.map(|cell| self.root_attr(cell, attr)))
+    }
+
+    /// Has the map read in the background if it lacks this pinned directory, since the map is needed in an outage.
+    pub(super) fn notice(&self, attr: &Attr) {
+        if attr.flags().has(InodeFlags::PINNED) && !attr.flags().has(InodeFlags::JUNCTION) {
+            // This neither waits nor fails for a directory that is no junction.
+            drop(self.namespace.cross(attr));
+        }
+    }
+
+    /// Returns the attributes to list for a directory, if the map has it as a junction.
+    pub(super) fn listed(&self, directory: InodeId) -> Option<Attr> {
+        if !self.has_cells() || directory.cell() != CellId::ROOT {
+            return None;
+        }
+        let map = self.namespace.map();
+        let junction = map.directory(directory)?;
+        Some(self.root_attr(self.cell_at(&map, junction)?, &junction.attr))
+    }
+
+    /// Returns attributes for a cell's root without asking the cell. They must get no time in the kernel's cache. A
+    /// concurrent permission check can still see them, so they are the last ones sent, or else permit nothing.
+    pub(super) fn root_attr(&self, cell: CellId, junction: &Attr) -> Attr {
+        let sent = lock(&self.roots).get(&cell).copied();
+        sent.unwrap_or(Attr { inode: cell.root(), generation: 0, mode: 0, rdev: 0, ..*junction })
+    }
+
+    /// Records attributes from a cell that are sent to the kernel.
+    pub(super) fn record_attr(&self, attr: &Attr) {
+        if is_cell_root(attr.inode) {
+            lock(&self.roots).insert(attr.inode.cell(), *attr);
+        }
+    }
+
+    /// Fails for the directory under a junction, which the kernel can know from before. After `ESTALE` it looks the name
+    /// up again.
+    pub(super) fn check_uncovered(&self, attr: &Attr) -> Result<()> {
+        let is_covered = attr.flags().has(InodeFlags::JUNCTION) && attr.inode != self.root.0;
+        if is_covered { Err(FsError::Stale.into()) } else { Ok(()) }
+    }
+
+    /// Returns the directory above a cell's root, if this mount shows that cell at a junction.
+    pub(super) fn parent_of(&self, cell: CellId) -> Option<Attr> {
+        let map = self.namespace.map();
+        let junction = map.directory(map.junction_of(cell)?.inode)?;
+        let is_shown = self.cell_at(&map, junction) == Some(cell) && self.shows(&map, junction.parent);
+        let parent = map.directory(junction.parent).filter(|_| is_shown)?.attr;
+        let cached = self.namespace.open_client(CellId::ROOT).and_then(|root| root.cached_attr(parent.inode));
+        Some(cached.map_or(parent, |(attr, _)| attr))
+    }
+
+    /// Whether a pinned directory is the mount's root or below it.
+    pub(super) fn shows(&self, map: &CellMap, directory: InodeId) -> bool {
+        // Parents come first in a map, so the walk ends.
+        let parent = |inode: &InodeId| {
+            Some(map.directory(*inode)?.parent).filter(|parent| *inode != InodeId::ROOT && parent != inode)
+        };
+        std::iter::successors(Some(directory), parent).any(|inode| inode == self.root.0)
+    }
+
+    /// Invalidates the names and listings of junctions that have appeared, gone, or come to stand for another cell.
+    pub(super) fn follow_map(&self) {
+        let map = self.namespace.map();
+        let previous = std::mem::replace(&mut *lock(&self.followed), Arc::clone(&map));
+        if Arc::ptr_eq(&previous, &map) {
+            return;
+        }
+        self.has_cells.store(map.has_cells(), Ordering::Relaxed);
+        lock(&self.roots).retain(|cell, _| map.junction_of(*cell).is_some());
+        let changed = changed_directories(&self.links(&previous), &self.links(&map));
+        // Without a client of the root cell, the kernel has no lease on any of them.
+        if let Some(client) = self.namespace.open_client(CellId::ROOT).filter(|_| !changed.is_empty()) {
+            client.meta_cache.invalidate(changed);
+        }
+    }
+
+    fn links(&self, map: &CellMap) -> Links {
+        // The map of a confined client begins at the export's root.
+        let top = self.namespace.export().map_or(InodeId::ROOT, |export| export.root);
+        let (mut links, mut parents) = (Links::new(), vec![top]);
+        while let Some(parent) = parents.pop() {
+            for child in map.children(parent).filter(|child| child.attr.inode != InodeId::ROOT) {
+                links.extend(self.cell_at(map, child).map(|cell| (child.attr.inode, (parent, cell))));
+                parents.push(child.attr.inode);
+            }
+        }
+        links
+    }
+}
+
+/// Whether an inode is the root of a cell behind a junction.
+pub(super) fn is_cell_root(inode: InodeId) -> bool {
+    inode == inode.cell().root() && inode != InodeId::ROOT
+}
+
+/// Returns the junctions whose link differs, and their parents.
+fn changed_directories(before: &Links, after: &Links) -> Vec<InodeId> {
+    let changed = before.iter().chain(after).filter(|(inode, _)| before.get(inode) != after.get(inode));
+    changed.flat_map(|(inode, (parent, _))| [*inode, *parent]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    fn links(rows: &[(u64, u64, u16)]) -> Links {
+        let inode = InodeId::from_raw;
+        rows.iter().map(|row| (inode(row.0), (inode(row.1), CellId::from_raw(row.2)))).collect()
+    }
+
+    #[test]
+    fn new_removed_and_switched_junctions_are_invalidated_with_their_parents() {
+        let before = links(&[(10, 2, 1), (11, 3, 2), (12, 4, 3)]);
+        let after = links(&[(10, 2, 1), (11, 3, 7), (13, 5, 4)]);
+        let changed: BTreeSet<u64> = changed_directories(&before, &after).iter().map(|id| id.raw()).collect();
+        assert_eq!(changed, [3, 4, 5, 11, 12, 13].into());
+        assert!(changed_directories(&after, &after).is_empty());
+    }
+}

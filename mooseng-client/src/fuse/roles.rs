@@ -1,0 +1,82 @@
+//! A mount's part in mirrors: dirty pages before a switch, the root of a subdirectory mount after it, and the age of
+//! what the kernel caches.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mooseng_types::{CellId, Consistency};
+
+use super::{FuseFs, Root, Router};
+use crate::Result;
+use crate::runtime::kernel_leases::KernelCache as _;
+
+impl Router {
+    /// Returns the mount's root in the cell that serves it now.
+    pub(super) fn current_root(&self) -> Root {
+        self.root.in_cell(CellId::from_raw(self.cell_of_root.load(Ordering::Acquire)))
+    }
+
+    /// Returns the mount's root as the requests for one cell see it.
+    pub(super) fn root_for(&self, cell: CellId) -> Root {
+        let junction = self.namespace.map().junction_of(cell).map(|it| it.id);
+        if junction.is_some() && junction == self.junction_of_root {
+            self.root.in_cell(cell)
+        } else {
+            self.root
+        }
+    }
+
+    /// Lets the namespace have the kernel's dirty pages written back before a switch.
+    pub(super) fn join_switches(self: &Arc<Self>) {
+        let router = Arc::downgrade(self);
+        self.namespace.before_switch(Box::new(move |cell| {
+            let Some(router) = router.upgrade() else { return };
+            for inode in router.open_cell(cell).iter().flat_map(|fs| fs.page_writers.inodes()) {
+                router.kernel.invalidate_pages(inode, 0..u64::MAX);
+            }
+            // This thread has no interrupt token, so the call cannot fail.
+            drop(router.calls.await_write_backs_in(Some(cell)));
+        }));
+    }
+
+    /// Moves the root of a mount below a junction to the cell that the junction leads to. An object has the same count in
+    /// all of them.
+    pub(super) fn follow_root(&self) {
+        let chosen = self.junction_of_root.and_then(|it| self.namespace.cell_at(&self.namespace.map(), it));
+        let Some(chosen) = chosen else { return };
+        let previous = CellId::from_raw(self.cell_of_root.swap(chosen.raw(), Ordering::AcqRel));
+        if previous != chosen {
+            tracing::info!(
+                from = previous.raw(),
+                to = chosen.raw(),
+                "the mounted directory is now served by another cell"
+            );
+            if let Some(client) = self.namespace.open_client(previous) {
+                client.meta_cache.enter().new_epoch();
+            }
+            self.kernel.invalidate_attributes(self.current_root().0);
+        }
+    }
+
+    /// Returns how far a mirror may lag.
+    fn staleness_bound(&self) -> Option<Duration> {
+        let options = self.namespace.options();
+        (options.consistency == Consistency::Bounded).then(|| Duration::from_millis(options.max_staleness_ms))
+    }
+
+    /// With `consistency = bounded`, waits until a mirror is within the bound.
+    pub(super) fn await_mirror(&self, fs: &FuseFs) -> Result<()> {
+        self.staleness_bound().map_or(Ok(()), |bound| fs.client.await_recovery_point(bound))
+    }
+
+    /// Ends the kernel's leases on a mirror that has fallen behind the bound, so that the next access waits.
+    pub(super) fn expire_mirror(&self, fs: &FuseFs) {
+        let Some(bound) = self.staleness_bound() else { return };
+        let is_behind = fs.client.masters.cell().is_behind(fs.now(), bound);
+        // An answer for a call that began within the bound can still create a lease.
+        if is_behind && fs.has_answered.swap(false, Ordering::AcqRel) {
+            fs.client.meta_cache.enter().new_epoch();
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Passes each request to the cell of its inode. The cells share the threads, the table of requests and the kernel's
+//! connection; each has its own client, handles and invalidation threads.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+use fuser::KernelConfig;
+use mooseng_env::Threads;
+use mooseng_types::{CellId, Consistency, Squash};
+
+use super::calls::{Call, Calls, Kind, Request, Ticket};
+use super::dir::OpenDir;
+use super::dispatch::polling::Polling;
+use super::dispatch::{self, Dispatcher};
+use super::features::Features;
+use super::handles::Handles;
+use super::invalidate::{Kernel, pages};
+use super::junctions::Junctions;
+use super::pinned::Outage;
+use super::reply::Reply;
+use super::{FuseFs, Root, Unreported, entry};
+use crate::fs::Client;
+use crate::runtime::kernel_leases::{KernelCache as _, KernelLeases};
+use crate::{Namespace, Result};
+
+/// A mounted namespace.
+#[derive(Debug)]
+pub(crate) struct Router {
+    pub(super) namespace: Arc<Namespace>,
+    /// As it was when it was mounted; see [`Router::current_root`].
+    pub(super) root: Root,
+    pub(super) cell_of_root: AtomicU16,
+    /// See [`Root::junction_to_follow`].
+    pub(super) junction_of_root: Option<u32>,
+    /// Whether the kernel checks permissions (`default_permissions`). Only a new mount changes that.
+    pub(crate) kernel_checks: bool,
+    pub(super) junctions: Arc<Junctions>,
+    pub(super) outage: Outage,
+    /// Opening a directory needs no client, so all cells share these.
+    pub(super) dirs: Arc<Handles<Mutex<OpenDir>>>,
+    pub(super) kernel: Arc<Kernel>,
+    pub(super) dispatcher: Arc<Dispatcher>,
+    pub(super) calls: Arc<Calls>,
+    pub(super) unreported: Arc<Unreported>,
+    features: OnceLock<Features>,
+    /// The root cell is never removed, so its requests take no lock.
+    root_cell: OnceLock<Arc<FuseFs>>,
+    /// The other cells that have had a request.
+    cells: RwLock<BTreeMap<CellId, Arc<FuseFs>>>,
+}
+
+impl Router {
+    pub(crate) fn new(namespace: Arc<Namespace>, root: Root) -> Arc<Self> {
+        let (options, clock) = (namespace.options(), namespace.clock());
+        let config = &options.config;
+        let attr_timeout = Duration::from_millis(config.attr_timeout_ms);
+        let is_cached = matches!(options.consistency, Consistency::Bounded | Consistency::Eventual);
+        let follower_ttl = Duration::from_millis(if is_cached { options.max_staleness_ms } else { 0 });
+        let longest_ttl = attr_timeout.max(entry::SHORT_TTL).max(follower_ttl);
+        let polling = Polling::new(Duration::from_micros(config.poll_us.into()));
+        Arc::new(Self {
+            root,
+            cell_of_root: AtomicU16::new(root.0.cell().raw()),
+            junction_of_root: root.junction_to_follow(&namespace.map()),
+            junctions: Arc::new(Junctions::new(Arc::clone(&namespace), root)),
+            kernel_checks: namespace.export().is_none_or(|export| export.squash != Squash::All),
+            outage: Outage::default(),
+            dirs: Arc::new(Handles::new(CellId::ROOT, |_| Ok(()))),
+            kernel: Arc::new(Kernel::new(root, longest_ttl, Arc::clone(clock))),
+            dispatcher: Dispatcher::new(polling, dispatch::STUCK),
+            calls: Calls::new(config.threads, Arc::clone(clock)),
+            unreported: Arc::default(),
+            features: OnceLock::new(),
+            root_cell: OnceLock::new(),
+            cells: RwLock::default(),
+            namespace: Arc::clone(&namespace),
+        })
+    }
+
+    /// The requests in progress.
+    pub(crate) fn calls(&self) -> Arc<Calls> {
+        Arc::clone(&self.calls)
+    }
+
+    /// The errors that no program has received.
+    pub(crate) fn unreported(&self) -> Arc<Unreported> {
+        Arc::clone(&self.unreported)
+    }
+
+    /// Sets the FUSE device, and connects all present and future clients to the kernel's cache. Called once, before
+    /// requests are read.
+    pub(crate) fn connect(self: &Arc<Self>, device: BorrowedFd<'_>) -> io::Result<()> {
+        self.join_switches();
+        self.kernel.connect(device)?;
+        self.dispatcher.connect(device)?;
+        let (kernel, calls) = (Arc::clone(&self.kernel), Arc::clone(&self.calls));
+        self.namespace.on_open(Box::new(move |client| attach(client, &kernel, &calls)))
+    }
+
+    /// Cancels interrupted requests and runs the timers, until the mount has stopped.
+    pub(crate) fn monitor(&self) {
+        self.calls.monitor(|| {
+            self.calls
+                .set_locked_out(self.namespace.resources().identity.credentials.lockout.check().is_err());
+            self.junctions.follow_map();
+            self.follow_root();
+            self.drop_removed_cells();
+            for fs in self.open_cells() {
+                fs.lock_users.tick();
+                self.expire_mirror(&fs);
+            }
+        });
+    }
+
+    /// Ends the invalidation threads, after the kernel has closed the connection.
+    pub(crate) fn stop(&self) {
+        for client in self.namespace.clients() {
+            client.stale_pages.stop();
+            client.meta_cache.close();
+        }
+    }
+
+    pub(super) fn negotiate(&self, config: &mut KernelConfig) {
+        self.features
+            .get_or_init(|| Features::negotiate(self.namespace.options(), self.kernel_checks, config));
+    }
+
+    pub(super) fn features(&self) -> Features {
+        self.features.get().copied().unwrap_or_default()
+    }
+
+    /// Returns a cell's state if it has had a request. Never waits.
+    pub(super) fn open_cell(&self, cell: CellId) -> Option<Arc<FuseFs>> {
+        match cell {
+            CellId::ROOT => self.root_cell.get().cloned(),
+            _ => self.cells.read().unwrap_or_else(PoisonError::into_inner).get(&cell).cloned(),
+        }
+    }
+
+    /// Returns the cells that have had a request.
+    pub(super) fn open_cells(&self) -> Vec<Arc<FuseFs>> {
+        let cells = self.cells.read().unwrap_or_else(PoisonError::into_inner);
+        self.root_cell.get().into_iter().chain(cells.values()).cloned().collect()
+    }
+
+    /// Returns a cell's state. The first request waits for a session; a removed cell gives `ESTALE`.
+    pub(super) fn cell(&self, cell: CellId) -> Result<Arc<FuseFs>> {
+        if let Some(fs) = self.open_cell(cell) {
+            return Ok(fs);
+        }
+        let client = self.namespace.client(cell)?;
+        let new = || Arc::new(FuseFs::new(client, self));
+        Ok(match cell {
+            CellId::ROOT => Arc::clone(self.root_cell.get_or_init(new)),
+            _ => {
+                let mut cells = self.cells.write().unwrap_or_else(PoisonError::into_inner);
+                Arc::clone(cells.entry(cell).or_insert_with(new))
+            }
+        })
+    }
+
+    /// Drops the state of removed cells. Their attributes are invalidated, so that any access asks and gets `ESTALE`.
+    fn drop_removed_cells(&self) {
+        for fs in self.open_cells() {
+            let cell = fs.client.cell();
+            if cell == CellId::ROOT || self.namespace.open_client(cell).is_some() {
+                continue;
+            }
+            self.cells.write().unwrap_or_else(PoisonError::into_inner).remove(&cell);
+            let mut cache = fs.client.meta_cache.enter();
+            cache.new_epoch();
+            let ended = cache.take_ended();
+            drop(cache);
+            for ended in ended {
+                self.kernel.invalidate_attributes(ended.inode);
+            }
+        }
+    }
+
+    /// Runs `handler` in the request's cell.
+    pub(super) fn serve<R: Reply, const N: usize>(
+        self: &Arc<Self>,
+        request: Request,
+        reply: R,
+        arguments: [&[u8]; N],
+        handler: impl FnOnce(&FuseFs, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
+    ) {
+        self.dispatch(request, reply, arguments, |router, request, call, arguments| {
+            router.in_cell(request, call, |fs| handler(fs, call, arguments));
+        });
+    }
+
+    /// Runs `handler` on this thread, or on a worker with a copy of `arguments`.
+    pub(super) fn dispatch<R: Reply, const N: usize>(
+        self: &Arc<Self>,
+        request: Request,
+        reply: R,
+        arguments: [&[u8]; N],
+        handler: impl FnOnce(&Self, &Request, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
+    ) {
+        let _guard = self.dispatcher.begin_request();
+        let bytes = arguments.iter().map(|argument| argument.len()).sum();
+        let Some(ticket) = self.calls.admit(request.clone(), reply.into_any(), bytes) else { return };
+        if !ticket.needs_worker {
+            return self.calls.run(&ticket, |call| handler(self, &request, call, arguments));
+        }
+        let (router, copies) = (Arc::clone(self), arguments.map(<[u8]>::to_vec));
+        self.calls.offload(ticket, request.cell(), move |ticket: &Ticket| {
+            let arguments = copies.each_ref().map(Vec::as_slice);
+            router.calls.run(ticket, |call| handler(&router, &request, call, arguments));
+        });
+    }
+
+    pub(super) fn in_cell<R: Reply>(
+        &self,
+        request: &Request,
+        call: &Call<'_, R>,
+        handler: impl FnOnce(&FuseFs),
+    ) {
+        let opened;
+        let fs = match self.root_cell.get().filter(|_| request.cell() == CellId::ROOT) {
+            Some(fs) => fs,
+            None => match self.cell(request.cell()) {
+                Ok(fs) => {
+                    opened = fs;
+                    &opened
+                }
+                Err(error) => return call.fail(error),
+            },
+        };
+        if request.kind == Kind::Query && request.cell() != CellId::ROOT {
+            if let Err(error) = self.await_mirror(fs) {
+                return call.fail(error);
+            }
+            handler(fs);
+            return fs.has_answered.store(true, Ordering::Release);
+        }
+        if request.kind != Kind::Change {
+            return handler(fs);
+        }
+        match self.check_other_cells(request) {
+            Ok(()) => fs.change(request, call, handler),
+            Err(error) => call.fail(error),
+        }
+    }
+
+    /// Fails for a process that has lost a lock in another cell, since that lock may protect this cell's files too.
+    fn check_other_cells(&self, request: &Request) -> Result<()> {
+        if !self.junctions.has_cells() {
+            return Ok(());
+        }
+        let cells = self.open_cells();
+        let mut others = cells.iter().filter(|fs| fs.client.cell() != request.cell());
+        others.try_for_each(|fs| fs.check_fence(request.thread))
+    }
+}
+
+/// Starts the threads that pass a client's revocations and invalidations to the kernel. They end with the client.
+fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io::Result<()> {
+    let (threads, for_locks) = (Threads::default(), Arc::clone(kernel));
+    threads.spawn("revocations", client.start_locks(Box::new(move |inode| for_locks.is_deferred(inode))))?;
+    let leases = KernelLeases::start(Arc::clone(kernel) as _, Arc::clone(&client.stale_pages))?;
+    client.meta_cache.attach_kernel(leases);
+    let meta_cache = Arc::clone(&client.meta_cache);
+    threads.spawn("inval-names", move || meta_cache.run_kernel_invalidator())?;
+    client.stale_pages.listen();
+    let (changes, clock) = (Arc::clone(&client.stale_pages), Arc::clone(&client.clock));
+    let (kernel, calls) = (Arc::clone(kernel), Arc::clone(calls));
+    threads.spawn("inval-pages", move || pages::run_invalidator(&changes, &kernel, &calls, &clock))
+}

@@ -1,0 +1,138 @@
+//! The background threads of a namespace: one follows the cell map, and others open cells.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use mooseng_types::{CellId, FsError};
+
+use super::Namespace;
+use crate::cell_map::CellMap;
+use crate::{Client, interrupt, lock};
+
+/// How often the map is read in a cluster with cells.
+const MAP_INTERVAL: Duration = Duration::from_secs(1);
+/// Every so many times all masters are asked, because the nearest may be cut off from the others.
+const SURVEY_EVERY: u64 = 30;
+/// The same while a primary is silent: only another master may know of a promotion.
+const SURVEY_IN_OUTAGE_EVERY: u64 = 3;
+/// The longest wait for masters that do not answer. A later answer counts in the next round.
+const ANSWER_WAIT: Duration = Duration::from_secs(1);
+/// The shortest time between two readings of the map, and between two attempts to open a cell.
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// Wakes and stops the threads.
+#[derive(Debug, Default)]
+pub(super) struct Watcher {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The cells that have a thread to open them.
+    opening: BTreeSet<CellId>,
+    is_due: bool,
+    is_stopped: bool,
+}
+
+impl Watcher {
+    /// Asks for the map to be read soon.
+    pub(super) fn wake(&self) {
+        lock(&self.state).is_due = true;
+        self.changed.notify_all();
+    }
+
+    pub(super) fn stop(&self) {
+        lock(&self.state).is_stopped = true;
+        self.changed.notify_all();
+    }
+
+    /// Sleeps for [`PAUSE`]. Returns `false` once stopped.
+    fn pause(&self) -> bool {
+        let waited = self.changed.wait_timeout_while(lock(&self.state), PAUSE, |state| !state.is_stopped);
+        !waited.unwrap_or_else(PoisonError::into_inner).0.is_stopped
+    }
+
+    /// Waits for a wake-up or for the interval. Returns whether it was woken, or `None` once stopped.
+    fn await_due(&self) -> Option<bool> {
+        let is_idle = |state: &mut State| !state.is_due && !state.is_stopped;
+        let waited = self.changed.wait_timeout_while(lock(&self.state), MAP_INTERVAL, is_idle);
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let is_due = std::mem::take(&mut state.is_due);
+        (!state.is_stopped).then_some(is_due)
+    }
+}
+
+impl Namespace {
+    /// `home` is the cell of the namespace's root.
+    pub(super) fn start_threads(self: &Arc<Self>, home: CellId) -> io::Result<()> {
+        let (weak, watcher) = (Arc::downgrade(self), Arc::clone(&self.watcher));
+        self.threads.spawn("cells", move || follow_map(&weak, &watcher))?;
+        // Even if no program uses that cell, its session lists the mount in the cluster, and replaces the session
+        // of a daemon that has crashed.
+        self.open_soon(home);
+        Ok(())
+    }
+
+    /// Opens a cell in the background, unless it is open.
+    fn open_soon(self: &Arc<Self>, cell: CellId) {
+        if self.open_client(cell).is_some()
+            || self.clients.is_closing()
+            || !lock(&self.watcher.state).opening.insert(cell)
+        {
+            return;
+        }
+        let (weak, watcher) = (Arc::downgrade(self), Arc::clone(&self.watcher));
+        let open = move || {
+            keep_opening(&weak, &watcher, cell);
+            lock(&watcher.state).opening.remove(&cell);
+        };
+        if let Err(error) = self.threads.spawn("open-cell", open) {
+            tracing::warn!(%cell, %error, "failed to start a thread; the cell will be opened on first use");
+            lock(&self.watcher.state).opening.remove(&cell);
+        }
+    }
+}
+
+fn follow_map(namespace: &Weak<Namespace>, watcher: &Watcher) {
+    let mut round = 0;
+    while watcher.pause()
+        && let Some(is_due) = watcher.await_due()
+    {
+        let Some(namespace) = namespace.upgrade() else { return };
+        // The first cell may have been created while this client was idle, and be usable without the root cell.
+        let is_stalled = |root: Arc<Client>| root.masters.longest_wait() >= MAP_INTERVAL;
+        if !is_due
+            && !namespace.map().has_cells()
+            && !namespace.open_client(CellId::ROOT).is_some_and(is_stalled)
+        {
+            continue;
+        }
+        let is_outage = namespace.map().has_silent_primary(namespace.clock().monotonic());
+        let every = if is_outage { SURVEY_IN_OUTAGE_EVERY } else { SURVEY_EVERY };
+        let suffices = |map: &CellMap| map.has_cells() && round % every != 0;
+        drop(interrupt::within(ANSWER_WAIT, || namespace.reader.refresh(suffices)));
+        round += 1;
+        namespace.update_links();
+        namespace.start_flushes();
+        for client in namespace.apply_map() {
+            let (for_thread, retired) = (Arc::clone(&namespace), Arc::clone(&client));
+            if namespace.threads.spawn("close-cell", move || for_thread.retire(&retired)).is_err() {
+                namespace.retire(&client);
+            }
+        }
+    }
+}
+
+fn keep_opening(namespace: &Weak<Namespace>, watcher: &Watcher, cell: CellId) {
+    while let Some(namespace) = namespace.upgrade().filter(|namespace| !namespace.clients.is_closing()) {
+        let Err(error) = namespace.open(cell, Duration::MAX) else { return };
+        tracing::debug!(%cell, %error, "failed to open a cell");
+        drop(namespace);
+        if error.is(FsError::Stale) || !watcher.pause() {
+            return;
+        }
+    }
+}

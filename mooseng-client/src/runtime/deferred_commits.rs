@@ -1,0 +1,49 @@
+//! The deferred commits of all files, shared by all threads.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use mooseng_env::Clock;
+use mooseng_types::InodeId;
+
+use super::Ack;
+use crate::lock;
+use crate::writeback::DeferredCommits;
+
+/// The locked table.
+pub(crate) struct SharedCommits {
+    /// Locked after a file and before the metadata cache.
+    commits: Mutex<DeferredCommits<Ack>>,
+    /// Held while acknowledgements are passed on, to keep them in order.
+    sending_acks: Mutex<()>,
+    clock: Arc<dyn Clock>,
+}
+
+impl std::fmt::Debug for SharedCommits {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("SharedCommits").finish_non_exhaustive()
+    }
+}
+
+impl SharedCommits {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self { commits: Mutex::default(), sending_acks: Mutex::default(), clock })
+    }
+
+    pub(crate) fn enter(&self) -> MutexGuard<'_, DeferredCommits<Ack>> {
+        lock(&self.commits)
+    }
+
+    /// Runs `ack` once these files have no deferred commit. Returns whether a commit has become due.
+    pub(crate) fn queue_ack(&self, inodes: &[InodeId], ack: Ack) -> bool {
+        let is_due = self.enter().queue_ack(inodes, ack, self.clock.monotonic());
+        self.send_ready_acks();
+        is_due
+    }
+
+    /// Passes on the acknowledgements that wait no longer.
+    pub(crate) fn send_ready_acks(&self) {
+        let _sending = lock(&self.sending_acks);
+        let ready = self.enter().take_ready_acks(self.clock.monotonic());
+        ready.into_iter().for_each(|ack| ack());
+    }
+}

@@ -1,0 +1,216 @@
+//! Reads the cell map. Any master answers from its own copy, without a session or a leader, so the newest answer counts.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::{Clock, Signal};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::FrameStream;
+use mooseng_types::{CellId, FormatVersion, FsError};
+
+use super::dial;
+use crate::cell_map::CellMap;
+use crate::rpc::{MASTERS_MAX, Timers};
+use crate::runtime::metrics::RpcMetrics;
+use crate::runtime::wire::{self, Identity};
+use crate::runtime::workers::Workers;
+use crate::{Result, interrupt, lock};
+
+/// How long the nearest master may take before the others are asked too, in addition to twice its last latency.
+const HEAD_START: Duration = Duration::from_millis(50);
+/// How often a waiting thread checks for an interrupt or the end.
+const SLICE: Duration = Duration::from_millis(50);
+/// Masters that are asked at once.
+const REQUESTS_MAX: usize = 16;
+
+/// The newest known map, and the connections to the masters.
+#[derive(Debug)]
+pub(crate) struct MapReader {
+    shared: Arc<Shared>,
+    workers: Workers,
+}
+
+#[derive(Debug)]
+struct Shared {
+    identity: Identity,
+    configured: Vec<String>,
+    region: String,
+    metrics: Arc<RpcMetrics>,
+    clock: Arc<dyn Clock>,
+    state: Mutex<State>,
+    answered: Signal,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    map: Arc<CellMap>,
+    /// Nearest first.
+    peers: Vec<Peer>,
+    /// The number of the latest refresh.
+    round: u64,
+    /// The latest round in which a master sent its map.
+    answered_round: u64,
+    is_closed: bool,
+}
+
+#[derive(Debug, Default)]
+struct Peer {
+    address: String,
+    /// Only the nearest master's connection is kept.
+    stream: Option<FrameStream>,
+    /// `None` unless it has answered the last request with a current map.
+    latency: Option<Duration>,
+    is_busy: bool,
+    /// The round in which its last completed request began.
+    round: u64,
+}
+
+impl MapReader {
+    pub(crate) fn new(
+        masters: &[String],
+        region: &str,
+        identity: Identity,
+        metrics: Arc<RpcMetrics>,
+        clock: Arc<dyn Clock>,
+    ) -> Self {
+        let mut state = State::default();
+        state.list_peers(masters);
+        let (state, configured) = (Mutex::new(state), masters.to_vec());
+        let shared = Arc::new(Shared {
+            identity,
+            configured,
+            region: region.to_owned(),
+            metrics,
+            clock,
+            state,
+            answered: Signal::default(),
+        });
+        Self { shared, workers: Workers::on_demand("cell-map", REQUESTS_MAX, 2 * MASTERS_MAX) }
+    }
+
+    /// Returns the newest known map.
+    pub(crate) fn map(&self) -> Arc<CellMap> {
+        Arc::clone(&lock(&self.shared.state).map)
+    }
+
+    /// Asks the nearest master, and then all others, until an answer satisfies `suffices`. Returns whether one did.
+    pub(crate) fn refresh(&self, suffices: impl Fn(&CellMap) -> bool) -> Result<bool> {
+        let mut state = lock(&self.shared.state);
+        state.round += 1;
+        let round = state.round;
+        let latency = state.peers.first().and_then(|nearest| nearest.latency).unwrap_or_default();
+        let widen_at = self.shared.clock.monotonic() + HEAD_START + 2 * latency;
+        loop {
+            if state.answered_round >= round && suffices(&state.map) {
+                return Ok(true);
+            }
+            if state.is_closed || state.peers.iter().all(|peer| peer.round >= round) {
+                return Ok(false);
+            }
+            interrupt::check()?;
+            let is_wide = state.peers.iter().any(|peer| peer.round >= round)
+                || self.shared.clock.monotonic() >= widen_at;
+            let (count, current) = (if is_wide { usize::MAX } else { 1 }, state.round);
+            for peer in state.peers.iter_mut().take(count).filter(|peer| !peer.is_busy && peer.round < round)
+            {
+                let (shared, address, stream) =
+                    (Arc::clone(&self.shared), peer.address.clone(), peer.stream.take());
+                peer.is_busy = self.workers.try_submit(move || shared.ask(&address, stream, current));
+                if !peer.is_busy {
+                    peer.round = current;
+                }
+            }
+            state = self.shared.answered.wait_timeout(state, SLICE).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    /// Ends all requests and joins the threads.
+    pub(crate) fn close(&self) {
+        lock(&self.shared.state).is_closed = true;
+        self.workers.close();
+    }
+}
+
+impl Shared {
+    fn ask(&self, address: &str, kept: Option<FrameStream>, round: u64) {
+        // A master that has restarted has closed the kept connection.
+        let reused = kept.and_then(|stream| self.request(address, Some(stream)).ok());
+        let answer = reused.map_or_else(|| self.request(address, None), Ok);
+        let now = self.clock.monotonic();
+        let mut state = lock(&self.state);
+        let (mut stream, mut latency) = (None, None);
+        match answer
+            .map(|(stream, reply, took)| (stream, CellMap::from_wire(reply, now.saturating_sub(took)), took))
+        {
+            Ok((used, Ok(mut map), took)) if map.supersedes(&state.map) => {
+                map.absorb(&state.map);
+                let known = |other: &str| state.peers.iter().find(|peer| peer.address == other)?.latency;
+                map.choose_members(&state.map, &self.region, |it| {
+                    if it == address { Some(took) } else { known(it) }
+                });
+                (stream, latency) = (Some(used).filter(|_| map.has_cells()), Some(took));
+                state.map = Arc::new(map);
+                state.answered_round = state.answered_round.max(round);
+            }
+            Ok((_, Ok(map), _)) => {
+                tracing::debug!(address, "taking only the reports of an outdated cell map");
+                Arc::make_mut(&mut state.map).absorb(&map);
+            }
+            Ok((_, Err(error), _)) => tracing::warn!(address, %error, "ignoring a malformed cell map"),
+            // A master of an earlier release cannot be in a cluster with cells.
+            Err(CallError::Refused(_)) if !state.map.has_cells() => {
+                state.answered_round = state.answered_round.max(round)
+            }
+            Err(error) => tracing::debug!(address, %error, "failed to read the cell map"),
+        }
+        if let Some(peer) = state.peers.iter_mut().find(|peer| peer.address == address) {
+            *peer = Peer { address: address.to_owned(), stream, latency, is_busy: false, round };
+        }
+        state.list_peers(&self.configured);
+        drop(state);
+        self.answered.notify_all();
+    }
+
+    /// Returns the connection, the reply and the round-trip time.
+    fn request(
+        &self,
+        address: &str,
+        stream: Option<FrameStream>,
+    ) -> std::result::Result<(FrameStream, pb::CellMap, Duration), CallError> {
+        let deadline = self.clock.monotonic() + Timers::FIRST_CONTACT.connect();
+        let keep_waiting = || self.clock.monotonic() < deadline && !lock(&self.state).is_closed;
+        let mut stream = if let Some(stream) = stream {
+            stream
+        } else {
+            let caller = self.identity.caller_of_masters(0, 0);
+            let (stream, hello) =
+                self.metrics.pass::<pb::Hello, _>(|| dial::dial(address, &caller, SLICE, keep_waiting))?;
+            if hello.level_highest < FormatVersion::CELLS.raw().into() {
+                return Err(FsError::NotSupported.into());
+            }
+            stream
+        };
+        let sent = self.clock.monotonic();
+        let reply =
+            wire::call(&self.metrics, &mut stream, &pb::ListCellsRequest::default(), SLICE, keep_waiting)?;
+        Ok((stream, reply, self.clock.monotonic().saturating_sub(sent)))
+    }
+}
+
+impl State {
+    /// Lists the configured masters and those of the root cell, nearest first.
+    fn list_peers(&mut self, configured: &[String]) {
+        let members = self.map.cell(CellId::ROOT).into_iter().flat_map(|root| &root.masters);
+        let addresses: Vec<&String> =
+            configured.iter().chain(members.take(MASTERS_MAX).map(|master| &master.address)).collect();
+        self.peers.retain(|peer| addresses.contains(&&peer.address));
+        for address in addresses {
+            if !self.peers.iter().any(|peer| peer.address == *address) {
+                self.peers.push(Peer { address: address.clone(), ..Peer::default() });
+            }
+        }
+        self.peers.sort_by_key(|peer| peer.latency.unwrap_or(Duration::MAX));
+        self.peers.iter_mut().skip(1).for_each(|peer| peer.stream = None);
+    }
+}

@@ -1,0 +1,74 @@
+//! Decodes the cell map.
+
+use std::time::Duration;
+
+use mooseng_protocol::convert::{self, BadMessage};
+use mooseng_protocol::pb;
+use mooseng_types::{CellId, InodeId};
+
+use crate::cell_map::roles::{Reported, Role, millis};
+use crate::cell_map::{Cell, CellMap, CellMaster, Junction, PinnedDirectory};
+
+fn cell_id(raw: u32) -> Result<CellId, BadMessage> {
+    u16::try_from(raw).map(CellId::from_raw).map_err(|_| BadMessage { field: "cell" })
+}
+
+fn reported(cell: &pb::CellInfo, asked_at: Duration) -> Result<Option<Reported>, BadMessage> {
+    let Some((report, age_ms)) = cell.report.as_ref().zip(cell.report_age_ms) else { return Ok(None) };
+    let at_ms = millis(asked_at).saturating_sub_unsigned(age_ms);
+    let role = |it: &pb::CellRole| {
+        Ok::<_, BadMessage>(Role {
+            generation: it.generation,
+            primary: cell_id(it.primary)?,
+            is_complete: it.has_data && cell.phase() == pb::CellPhase::Active,
+            is_writable: !it.read_only,
+            flush_attempt: Some(it.flush_attempt).filter(|attempt| *attempt != 0),
+        })
+    };
+    let role = report.role.as_ref().map(role).transpose()?;
+    let source =
+        report.sources.iter().find(|it| role.is_some_and(|role| it.source == u32::from(role.primary.raw())));
+    Ok(Some(Reported {
+        position: (report.epoch, report.term, report.applied_index),
+        at_ms,
+        role,
+        recovery_point_ms: source
+            .and_then(|it| it.recovery_point_age_ms)
+            .map(|age| at_ms.saturating_sub_unsigned(age)),
+    }))
+}
+
+impl CellMap {
+    /// Decodes the reply to a request that was sent at `asked_at`.
+    pub(crate) fn from_wire(wire: pb::CellMap, asked_at: Duration) -> Result<Self, BadMessage> {
+        let mut map = Self { version: (wire.epoch, wire.index), ..Self::default() };
+        for pb::Junction { id, inode, path, primary, generation, .. } in wire.junctions {
+            let primary = Some(cell_id(primary)?).filter(|primary| *primary != CellId::ROOT);
+            let inode = InodeId::from_raw(inode);
+            map.junctions.insert(id, Junction { id, inode, path, primary, generation });
+        }
+        for cell in wire.cells {
+            let reported = reported(&cell, asked_at)?;
+            let leader = cell.report.map(|report| report.leader_address).unwrap_or_default();
+            let listed = cell.masters.into_iter().filter(|master| !master.address.is_empty());
+            let mut masters: Vec<CellMaster> = listed
+                .map(|master| CellMaster {
+                    address: master.address,
+                    region: master.region,
+                    is_voter: master.voter,
+                })
+                .collect();
+            masters.sort_by_key(|master| (master.address != leader, !master.is_voter));
+            map.cells.insert(
+                cell_id(cell.cell)?,
+                Cell { junction: cell.junction, region: cell.region, masters, reported },
+            );
+        }
+        for pb::PinnedDirectory { attr, parent, name, access_acl } in wire.directories {
+            let (attr, parent) = (convert::attr(attr)?, InodeId::from_raw(parent));
+            map.directories.insert(attr.inode, PinnedDirectory { attr, parent, name, access_acl });
+        }
+        map.absorb(&Self::default());
+        Ok(map)
+    }
+}

@@ -1,0 +1,123 @@
+//! The lock around the client's chunk reservations, and the requests that renew them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use mooseng_env::Signal;
+use mooseng_types::{ChunkId, ClassId};
+
+use super::master::MasterClient;
+use super::workers::Workers;
+use crate::chunk::Fault;
+use crate::lock;
+use crate::writeback::reservations::{Reservation, Reservations, Slot};
+
+/// Packed writes in flight, besides those of the threads that store files.
+const WRITERS: usize = 8;
+/// Packed writes that wait for a thread. Beyond it, the caller sends them itself.
+const WRITES_QUEUED: usize = 256;
+/// How often a caller asks for a new reservation, or waits for one, while others use up the ids.
+const REQUESTS_MAX: usize = 8;
+
+/// The reservations, shared by all threads.
+#[derive(Debug)]
+pub(crate) struct SharedReservations {
+    masters: Arc<MasterClient>,
+    /// Nothing is locked while this is held.
+    pool: Arc<Mutex<Reservations>>,
+    /// Signalled at the end of a request.
+    replied: Signal,
+    /// Sends packed writes and requests for reservations. No job waits for delegated operations.
+    pub(crate) workers: Workers,
+}
+
+/// A reserved chunk id in use. Its reservation is not returned before it is dropped.
+#[derive(Debug)]
+pub(crate) struct HeldSlot {
+    slot: Option<Slot>,
+    pool: Arc<Mutex<Reservations>>,
+}
+
+impl HeldSlot {
+    pub(crate) fn slot(&self) -> &Slot {
+        self.slot.as_ref().unwrap_or_else(|| unreachable!("only a drop takes the slot"))
+    }
+
+    pub(crate) fn chunk(&self) -> ChunkId {
+        self.slot().chunk
+    }
+
+    /// Stops using the reservation, because the masters have refused this id.
+    pub(crate) fn retire(&self) {
+        lock(&self.pool).retire(&self.slot().reservation);
+    }
+}
+
+impl Drop for HeldSlot {
+    fn drop(&mut self) {
+        if let Some(slot) = self.slot.take() {
+            lock(&self.pool).done(slot);
+        }
+    }
+}
+
+impl SharedReservations {
+    pub(crate) fn new(masters: Arc<MasterClient>) -> Arc<Self> {
+        let workers = Workers::on_demand("pack", WRITERS, WRITES_QUEUED);
+        Arc::new(Self { masters, pool: Arc::default(), replied: Signal::default(), workers })
+    }
+
+    fn enter(&self) -> MutexGuard<'_, Reservations> {
+        let mut pool = lock(&self.pool);
+        pool.follow_session(self.masters.sessions_lost());
+        pool
+    }
+
+    /// Whether files of this class can be packed now.
+    pub(crate) fn is_available(&self, class: ClassId) -> bool {
+        self.masters.supports_packed() && !lock(&self.pool).is_paused(class, self.masters.now())
+    }
+
+    /// Returns an id for `bytes` of data, and reserves more if there is none. `None` if the masters provide none.
+    pub(crate) fn take(&self, class: ClassId, bytes: usize) -> Option<HeldSlot> {
+        for _ in 0..REQUESTS_MAX {
+            let (mut pool, now) = (self.enter(), self.masters.now());
+            if pool.is_paused(class, now) {
+                return None;
+            }
+            if let Some(slot) = pool.take(class, bytes, now) {
+                return Some(HeldSlot { slot: Some(slot), pool: Arc::clone(&self.pool) });
+            }
+            if pool.is_requesting() {
+                let replies = pool.replies();
+                let waited = self.replied.wait_while(pool, |pool| pool.replies() == replies);
+                drop(waited.unwrap_or_else(PoisonError::into_inner));
+            } else {
+                self.request(pool);
+            }
+        }
+        None
+    }
+
+    /// Handles a failed packed write.
+    pub(crate) fn failed(&self, reservation: &Reservation, fault: Fault) {
+        self.enter().failed(reservation, fault, self.masters.now());
+    }
+
+    /// Reserves ahead of need and returns retired reservations, in the background.
+    pub(crate) fn maintain(self: &Arc<Self>) {
+        if self.enter().is_due(self.masters.now()) {
+            let shared = Arc::clone(self);
+            // If the queue is full, the next call tries again.
+            self.workers.try_submit(move || shared.request(shared.enter()));
+        }
+    }
+
+    /// Sends the request that is due, if any.
+    fn request(&self, mut pool: MutexGuard<'_, Reservations>) {
+        let Some(request) = pool.begin_request(self.masters.now()) else { return };
+        drop(pool);
+        let outcome = self.masters.reserve_chunks(&request);
+        self.enter().end_request(request, outcome, self.masters.now());
+        self.replied.notify_all();
+    }
+}

@@ -1,0 +1,108 @@
+//! The content of a small new file on its way to the masters, with its deferred attributes.
+
+use mooseng_protocol::pb::batch_change::Change;
+use mooseng_protocol::{convert, pb};
+use mooseng_types::{Attr, ClassId, FsError, InodeId, SetAttr, SetTime, TimeNs};
+
+use super::messages;
+use super::reservations::HeldSlot;
+use crate::Result;
+use crate::file::{InlineJob, PackedJob};
+
+/// An upper bound on the size of one change in a log entry, without inline data.
+const CHANGE_BYTES: usize = 128;
+
+/// The content of a small file.
+#[derive(Debug)]
+pub(crate) enum SmallContent {
+    Inline(InlineJob),
+    Packed {
+        job: PackedJob,
+        class: ClassId,
+        /// The chunk, once it is durable on all its servers.
+        stored: Option<HeldSlot>,
+    },
+}
+
+/// A pending write of a small file.
+#[derive(Debug)]
+pub(crate) struct SmallFile {
+    pub(crate) inode: InodeId,
+    pub(crate) content: SmallContent,
+    /// The attributes that programs see.
+    pub(crate) visible: Attr,
+    /// Further attribute changes not yet sent to the masters.
+    pub(crate) change: Option<SetAttr>,
+    /// How often the file's handles had been fenced when the content was taken.
+    pub(crate) fences: u64,
+}
+
+impl SmallFile {
+    /// Whether it can be sent to the masters: it is inline, or its chunk is stored.
+    pub(crate) fn is_ready(&self) -> bool {
+        !matches!(self.content, SmallContent::Packed { stored: None, .. })
+    }
+
+    /// Returns the attribute changes to send with the content. The write is dated with the file's last change.
+    pub(crate) fn attributes(&self) -> Option<SetAttr> {
+        let mtime = Some(SetTime::At(self.visible.mtime)).filter(|_| self.visible.mtime != self.timestamp());
+        let change = SetAttr { mtime, ..self.change.unwrap_or_default() };
+        (change != SetAttr::default()).then_some(change)
+    }
+
+    /// Returns the time of the last change.
+    pub(crate) fn timestamp(&self) -> TimeNs {
+        self.visible.ctime
+    }
+
+    /// Returns an upper bound on its size in a log entry, with any attributes that may be added.
+    pub(crate) fn logged_bytes(&self) -> usize {
+        let inline = if let SmallContent::Inline(job) = &self.content { job.piece.data.len() } else { 0 };
+        inline + 2 * CHANGE_BYTES
+    }
+
+    /// Returns its entries of a batch request. It must be [ready](SmallFile::is_ready).
+    pub(crate) fn changes(&self, meta: pb::RequestMeta) -> impl Iterator<Item = pb::BatchChange> + use<> {
+        let made_ns = Some(self.timestamp().raw());
+        let late = move |change, content_version| pb::BatchChange {
+            change: Some(change),
+            made_ns,
+            content_version,
+            ..Default::default()
+        };
+        let write = match &self.content {
+            SmallContent::Inline(job) => Change::WriteInline(messages::write_inline(meta, self.inode, job)),
+            SmallContent::Packed { job, stored: Some(slot), .. } => {
+                Change::CommitPacked(messages::packed::commit_packed(self.inode, job, slot.chunk()))
+            }
+            SmallContent::Packed { .. } => unreachable!("a chunk is stored before it is committed"),
+        };
+        let set =
+            self.attributes().map(|set| Change::SetAttr(pb::SetAttrRequest::new(meta, self.inode, set)));
+        // The expected content version ensures that no other client has written to the file.
+        [late(write, Some(self.visible.content_version))].into_iter().chain(set.map(|set| late(set, None)))
+    }
+
+    /// Takes the answers to its entries. `None` if the batch ended before them.
+    pub(crate) fn result(&self, answers: &mut impl Iterator<Item = pb::BatchAnswer>) -> Option<Result<Attr>> {
+        let written = answers.next()?;
+        let set = self.attributes().and_then(|_| answers.next());
+        Some(combined_result(self.inode, written, set))
+    }
+}
+
+/// Returns the combined result of a write and its attribute change.
+pub(super) fn combined_result(
+    inode: InodeId,
+    written: pb::BatchAnswer,
+    set: Option<pb::BatchAnswer>,
+) -> Result<Attr> {
+    if written.refusal > 0 {
+        return Err(FsError::from_code(written.refusal).into());
+    }
+    if let Some(refused) = set.as_ref().filter(|set| set.refusal > 0) {
+        tracing::warn!(%inode, refusal = %FsError::from_code(refused.refusal), "the masters refused the attributes of a new file; dropping them");
+    }
+    let last = set.filter(|set| set.refusal == 0).unwrap_or(written);
+    Ok(convert::attr(last.attr)?)
+}

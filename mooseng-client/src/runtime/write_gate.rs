@@ -1,0 +1,182 @@
+//! Admits changes to a cell according to its role, and holds them while the primary of its junction is switched.
+
+use std::cell::Cell;
+use std::sync::{Mutex, PoisonError};
+
+use mooseng_env::Signal;
+use mooseng_types::FsError;
+
+use crate::cell_map::roles::Access;
+use crate::interrupt::{self, POLL_INTERVAL};
+use crate::{Result, lock};
+
+thread_local! {
+    /// The thread is within an admitted change, whose further steps must not wait for a flush that waits for them.
+    static IS_ADMITTED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The outcome of a flush for a switch.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Flushed {
+    pub(crate) attempt: u64,
+    /// Why something could not be saved.
+    pub(crate) error: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct WriteGate {
+    state: Mutex<State>,
+    changed: Signal,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    access: Access,
+    /// The changes in progress.
+    admitted: usize,
+    /// A thread is flushing.
+    is_flushing: bool,
+    /// Changes are held for a flush. Until then, the kernel can still write back its pages.
+    is_holding: bool,
+    flushed: Option<Flushed>,
+}
+
+/// A change in progress. It must stay on its thread.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct Admitted<'a>(Option<&'a WriteGate>);
+
+impl Drop for Admitted<'_> {
+    fn drop(&mut self) {
+        let Some(gate) = self.0 else { return };
+        IS_ADMITTED.set(false);
+        let mut state = lock(&gate.state);
+        state.admitted -= 1;
+        if state.is_holding {
+            gate.changed.notify_all();
+        }
+    }
+}
+
+impl WriteGate {
+    pub(crate) fn access(&self) -> Access {
+        lock(&self.state).access
+    }
+
+    pub(crate) fn set_access(&self, access: Access) {
+        let mut state = lock(&self.state);
+        if std::mem::replace(&mut state.access, access) != access {
+            // One attempt that follows another must also let the kernel write back.
+            (state.is_holding, state.flushed) = (false, None);
+            self.changed.notify_all();
+        }
+    }
+
+    /// Admits a change. Returns `None` if it is held, after waiting for at most [`POLL_INTERVAL`].
+    pub(crate) fn admit(&self) -> Result<Option<Admitted<'_>>> {
+        if IS_ADMITTED.get() {
+            return Ok(Some(Admitted(None)));
+        }
+        let is_held = |state: &mut State| state.is_holding || state.access == Access::Switching;
+        let waited = self.changed.wait_timeout_while(lock(&self.state), POLL_INTERVAL, is_held);
+        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        if is_held(&mut state) {
+            return Ok(None);
+        }
+        match state.access {
+            Access::Mirror => Err(FsError::ReadOnly.into()),
+            Access::Superseded | Access::Lost => Err(FsError::Stale.into()),
+            _ => Ok(Some(self.enter(&mut state))),
+        }
+    }
+
+    fn enter(&self, state: &mut State) -> Admitted<'_> {
+        state.admitted += 1;
+        IS_ADMITTED.set(true);
+        Admitted(Some(self))
+    }
+
+    /// Returns the attempt that needs a flush, unless one is running. The caller must call [`WriteGate::end_flush`].
+    pub(crate) fn begin_flush(&self) -> Option<u64> {
+        let mut state = lock(&self.state);
+        let Access::Flushing(attempt) = state.access else { return None };
+        (state.flushed.is_none() && !std::mem::replace(&mut state.is_flushing, true)).then_some(attempt)
+    }
+
+    /// Holds new changes, waits for those in progress, and admits the caller alone. `None` if the attempt has ended.
+    pub(crate) fn drain(&self, attempt: u64) -> Result<Option<Admitted<'_>>> {
+        let mut state = lock(&self.state);
+        while state.access == Access::Flushing(attempt) {
+            state.is_holding = true;
+            if state.admitted == 0 {
+                return Ok(Some(self.enter(&mut state)));
+            }
+            interrupt::check()?;
+            state = self.changed.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+        }
+        Ok(None)
+    }
+
+    /// Records the outcome of a flush. Without one, the flush is due again.
+    pub(crate) fn end_flush(&self, flushed: Option<Flushed>) {
+        let mut state = lock(&self.state);
+        state.is_flushing = false;
+        state.flushed = flushed.filter(|it| state.access == Access::Flushing(it.attempt));
+    }
+
+    /// Returns the acknowledgement that keep-alives carry.
+    pub(crate) fn flushed(&self) -> Option<Flushed> {
+        lock(&self.state).flushed.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn admits_another_thread(gate: &WriteGate) -> bool {
+        std::thread::scope(|scope| scope.spawn(|| gate.admit().unwrap().is_some()).join().unwrap())
+    }
+
+    #[test]
+    fn flush_waits_for_changes_and_holds_new_ones_until_the_attempt_ends() {
+        let gate = WriteGate::default();
+        let change = gate.admit().unwrap().unwrap();
+        gate.set_access(Access::Flushing(3));
+        assert_eq!([gate.begin_flush(), gate.begin_flush()], [Some(3), None]);
+        assert!(admits_another_thread(&gate), "the kernel's write-back comes first");
+        assert!(interrupt::within(Duration::ZERO, || gate.drain(3)).is_err());
+        assert!(gate.admit().unwrap().is_some(), "a step of the change in progress");
+        assert!(!admits_another_thread(&gate));
+        drop(change);
+        assert!(gate.drain(3).unwrap().is_some());
+        let flushed = Some(Flushed { attempt: 3, error: None });
+        gate.end_flush(flushed.clone());
+        assert_eq!((gate.flushed(), gate.begin_flush()), (flushed, None));
+        assert!(!admits_another_thread(&gate));
+        gate.set_access(Access::Writable);
+        assert!(admits_another_thread(&gate) && gate.flushed().is_none());
+    }
+
+    #[test]
+    fn flush_of_an_earlier_attempt_acknowledges_nothing() {
+        let gate = WriteGate::default();
+        gate.set_access(Access::Flushing(3));
+        gate.begin_flush();
+        gate.set_access(Access::Flushing(4));
+        assert!(gate.drain(3).unwrap().is_none());
+        gate.end_flush(Some(Flushed { attempt: 3, error: None }));
+        assert_eq!((gate.flushed(), gate.begin_flush()), (None, Some(4)));
+    }
+
+    #[test]
+    fn refusal_names_the_remedy() {
+        let gate = WriteGate::default();
+        for (access, error) in [(Access::Mirror, FsError::ReadOnly), (Access::Superseded, FsError::Stale)] {
+            gate.set_access(access);
+            assert!(gate.admit().unwrap_err().is(error));
+        }
+    }
+}
