@@ -174,6 +174,76 @@ groups:
         annotations:
           summary: "The layout would not survive the loss of a region."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGCellNoLeader
+        expr: max by (cluster) (mooseng_health_conditions{id="CELL_NO_LEADER"}) > 0
+        for: 1m
+        labels: {severity: critical, health_id: CELL_NO_LEADER}
+        annotations:
+          summary: "A cell has no leader, or is cut off."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGCellVoterDown
+        expr: max by (cluster) (mooseng_health_conditions{id="CELL_VOTER_DOWN"}) > 0
+        for: 2m
+        labels: {severity: warning, health_id: CELL_VOTER_DOWN}
+        annotations:
+          summary: "A voter of a cell is unreachable."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGCellPending
+        expr: max by (cluster) (mooseng_health_conditions{id="CELL_PENDING"}) > 0
+        for: 15m
+        labels: {severity: warning, health_id: CELL_PENDING}
+        annotations:
+          summary: "The creation or removal of a cell does not finish."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGMirrorBehind
+        expr: max by (cluster) (mooseng_health_conditions{id="MIRROR_BEHIND"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: MIRROR_BEHIND}
+        annotations:
+          summary: "A mirror lags behind its primary, or cannot complete its first round."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGMemberBehind
+        expr: max by (cluster) (mooseng_health_conditions{id="MEMBER_BEHIND"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: MEMBER_BEHIND}
+        annotations:
+          summary: "A member of a shared directory lags behind another."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGMemberClockAhead
+        expr: max by (cluster) (mooseng_health_conditions{id="MEMBER_CLOCK_AHEAD"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: MEMBER_CLOCK_AHEAD}
+        annotations:
+          summary: "The clock of a member of a shared directory is far ahead."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGConflictsUnresolved
+        expr: max by (cluster) (mooseng_health_conditions{id="CONFLICTS_UNRESOLVED"}) > 0
+        for: 1h
+        labels: {severity: warning, health_id: CONFLICTS_UNRESOLVED}
+        annotations:
+          summary: "A shared directory has conflict files."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGCertificateExpiring
+        expr: max by (cluster) (mooseng_health_conditions{id="CERTIFICATE_EXPIRING"}) > 0
+        for: 15m
+        labels: {severity: warning, health_id: CERTIFICATE_EXPIRING}
+        annotations:
+          summary: "A certificate is overdue for renewal."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGCertificateExpired
+        expr: max by (cluster) (mooseng_health_conditions{id="CERTIFICATE_EXPIRED"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: CERTIFICATE_EXPIRED}
+        annotations:
+          summary: "A certificate has expired."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGCaExpiring
+        expr: max by (cluster) (mooseng_health_conditions{id="CA_EXPIRING"}) > 0
+        for: 1h
+        labels: {severity: warning, health_id: CA_EXPIRING}
+        annotations:
+          summary: "The certificate authority is about to expire."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
 
   # What `mooseng health` does not see.
   - name: mooseng-daemons

@@ -1,49 +1,59 @@
 //! Calls to the masters, for the commands.
 
 mod activity;
+mod cells;
 mod chunks;
 mod copies;
+mod credentials;
 mod disks;
 mod health;
 mod locks;
 mod names;
+mod paths;
+pub(crate) mod provision;
 mod regions;
 mod rpc_metrics;
 mod scans;
 mod scrub;
+pub(crate) mod security;
 mod select;
 mod status;
 mod survey;
 mod transport;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use mooseng_env::secret::Secret;
-use mooseng_env::{Clock as _, SystemClock, nonce};
+use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{PrincipalKey, Role};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_types::CellId;
 use mooseng_types::address::{self, MASTER_PORT};
-use mooseng_types::format_version::SUPPORTED;
 
 use crate::Target;
 use crate::exit::Exit;
-use crate::layout::{ADMIN_KEY, Layout};
+use crate::layout::Layout;
 use crate::machine::Machine;
-use crate::output::Progress;
+use crate::output::{self, Progress};
 
 pub(crate) use activity::{Event, Session, SessionFile, event_page, session, sessions};
+#[cfg(test)]
+pub(crate) use cells::tests::cells as test_cells;
+pub(crate) use cells::{Cells, Unanswered, cell_masters, map_after};
 #[cfg(test)]
 pub(crate) use chunks::{ChunkCount, ConditionCount};
 pub(crate) use chunks::{ChunkHealth, chunk_health, condition_name};
 pub(crate) use copies::{Chunk, Copy, chunks};
+pub(crate) use credentials::admin_key;
 pub(crate) use disks::{disk_state, probe_server};
 pub(crate) use health::{Finding, Severity, findings};
 pub(crate) use locks::{Lock, locks};
 pub(crate) use names::File;
+pub(crate) use paths::{from_root, is_at_or_below, is_on_mount};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use scans::call_scan;
 pub(crate) use status::{ClusterStatus, Master, Server, cluster_status, quick_status};
@@ -59,30 +69,70 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum masters to contact, including discovered ones: twice what a configuration can name.
 const MASTERS_MAX: usize = 32;
 
-/// The masters to contact, and the administrator's credentials.
+/// The masters to contact, and the administrator's credentials. Calls go to the root cell, or to the one that is bound.
 #[derive(Clone, Debug)]
 pub(crate) struct Masters {
     pub(crate) addresses: Vec<String>,
     caller: Caller,
+    enrolment: Arc<credentials::Enrolment>,
     transport: Transport,
     is_background: bool,
+    leader_timeout: Duration,
+    /// The path of the cell's root directory; empty for the root cell, or if it is unknown.
+    junction: Vec<u8>,
 }
 
 impl Masters {
     /// Creates a client for the masters at these addresses.
     pub(crate) fn new(addresses: Vec<String>, key: PrincipalKey) -> Self {
-        Self::in_role(Role::Admin, addresses, key)
+        Self::with_caller(addresses, credentials::with_key(Role::Admin, key))
     }
 
-    fn in_role(role: Role, addresses: Vec<String>, key: PrincipalKey) -> Self {
-        let hello = pb::Hello::new(role.into(), "mooseng", None, SUPPORTED);
-        let caller = Caller::new(hello, key, nonce);
-        Self { addresses, caller, transport: Transport::default(), is_background: false }
+    fn with_caller(addresses: Vec<String>, caller: Caller) -> Self {
+        Self {
+            addresses,
+            caller,
+            enrolment: Arc::default(),
+            transport: Transport::default(),
+            is_background: false,
+            leader_timeout: LEADER_TIMEOUT,
+            junction: Vec::new(),
+        }
     }
 
     /// Makes calls to the leader give up soon and show no progress, for a caller that repeats them anyway.
     pub(crate) fn in_background(self) -> Self {
-        Self { is_background: true, ..self }
+        Self { is_background: true, leader_timeout: BACKGROUND_TIMEOUT, ..self }
+    }
+
+    /// Binds the calls to a cell. [`Cells::masters`] also knows the cell's leader and path.
+    pub(crate) fn with_cell(&self, cell: CellId) -> Self {
+        let caller =
+            self.caller.with_hello(pb::Hello { cell: cell.raw().into(), ..self.caller.hello.clone() });
+        Self { caller, junction: Vec::new(), ..self.clone() }
+    }
+
+    /// The cell to which the calls go.
+    pub(crate) fn cell(&self) -> CellId {
+        bound_cell(&self.caller)
+    }
+
+    /// Names the cell for messages.
+    pub(crate) fn cell_name(&self) -> String {
+        match self.cell() {
+            CellId::ROOT => "the root cell".into(),
+            cell if self.junction.is_empty() => format!("cell {}", cell.raw()),
+            cell => format!("cell {} ({})", cell.raw(), output::printable(&output::raw_name(&self.junction))),
+        }
+    }
+
+    /// Converts a path from the cell's root, as its leader states it, to one from the file system root.
+    pub(crate) fn full_path(&self, path: &[u8]) -> Vec<u8> {
+        match path.strip_prefix(b"/").unwrap_or(path) {
+            _ if self.junction.is_empty() => path.to_vec(),
+            b"" => self.junction.clone(),
+            below => [&self.junction[..], b"/", below].concat(),
+        }
     }
 
     /// Selects the transport of all calls, to masters and chunkservers.
@@ -101,24 +151,42 @@ impl Masters {
 
     /// Sends a request directly to a chunkserver.
     pub(crate) fn call_server<R: Rpc>(&self, server: &Server, request: &R) -> anyhow::Result<R::Reply> {
-        match self.call(&server.address, request, REPLY_TIMEOUT) {
-            Err(CallError::Rejected { message }) => bail!("{}: {message}", server.name),
+        match self.call_node(Role::Chunkserver, &server.address, request, REPLY_TIMEOUT) {
+            Err(CallError::Rejected { message } | CallError::Denied { message, .. }) => {
+                bail!("{}: {message}", server.name)
+            }
             reply => reply.with_context(|| format!("{} at {}", server.name, server.address)),
         }
     }
 
-    /// Sends a request to the daemon at this address.
+    /// Sends a request to the master at this address.
     pub(crate) fn call<R: Rpc>(
         &self,
         address: &str,
         request: &R,
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
-        self.transport.call(&self.caller, address, request, timeout)
+        self.call_node(Role::Master, address, request, timeout)
+    }
+
+    /// Sends a request to the daemon at this address, which must have this role.
+    pub(crate) fn call_node<R: Rpc>(
+        &self,
+        role: Role,
+        address: &str,
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Reply, CallError> {
+        self.enrolment.prepare(&self.caller, &self.addresses, role == Role::Chunkserver);
+        self.transport.call(&self.caller.clone().to(role), address, request, timeout)
     }
 }
 
-/// The masters that the command line names.
+fn bound_cell(caller: &Caller) -> CellId {
+    u16::try_from(caller.hello.cell).map_or(CellId::ROOT, CellId::from_raw)
+}
+
+/// The masters that the command line names, for the root cell whatever `--cell` selects.
 pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
     let addresses = if target.master.is_empty() {
         known_masters(target)?
@@ -126,23 +194,7 @@ pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
         address::parse_list(&target.master, MASTER_PORT)
             .map_err(|error| Exit::Usage.error(anyhow::anyhow!("--master: {error}")))?
     };
-    let machine = Machine::this();
-    let is_installed = target.key_file.is_none() && target.data.is_none();
-    if is_installed && !machine.key(Role::Admin).exists() && machine.key(Role::Client).exists() {
-        let key = Secret::load(&machine.key(Role::Client), "run this command as root")?;
-        return Ok(
-            Masters::in_role(Role::Client, addresses, PrincipalKey::new(key.bytes())).over(target.transport)
-        );
-    }
-    Ok(Masters::new(addresses, admin_key(target)?).over(target.transport))
-}
-
-/// Reads the administrator's key that the command line names.
-pub(crate) fn admin_key(target: &Target) -> anyhow::Result<PrincipalKey> {
-    let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
-    let path = target.key_file.clone().or(in_data).unwrap_or_else(|| Machine::this().key(Role::Admin));
-    let remedy = "run this command as root on a server, or pass the administrator key with --key-file; `mooseng key admin` derives it from the cluster key";
-    Ok(PrincipalKey::new(Secret::load(&path, remedy)?.bytes()))
+    Ok(Masters::with_caller(addresses, credentials::caller_of(target)?).over(target.transport))
 }
 
 /// The masters of the cluster in `--data`, or else those that this machine has joined.
@@ -176,7 +228,7 @@ pub(crate) fn call_leader_within<R: Rpc>(
     let clock = SystemClock::default();
     let mut addresses = masters.addresses.clone();
     let (mut last, mut waiting) = (None, None);
-    while clock.monotonic() < if masters.is_background { BACKGROUND_TIMEOUT } else { LEADER_TIMEOUT } {
+    while clock.monotonic() < masters.leader_timeout {
         let mut next = 0;
         while let Some(address) = addresses.get(next).cloned() {
             next += 1;
@@ -188,10 +240,12 @@ pub(crate) fn call_leader_within<R: Rpc>(
                     }
                     last = Some(error);
                 }
-                Err(CallError::Rejected { message }) => bail!("{message}"),
+                Err(CallError::Rejected { message } | CallError::Denied { message, .. }) => {
+                    bail!("{message}")
+                }
                 Err(CallError::Forbidden { role: Role::Client, .. }) => {
                     bail!(
-                        "this machine has only the client key: run this command on a server, or use --key-file"
+                        "this machine has only the client key or a client's certificate: run this command on a master, or use --key-file or --cert-file"
                     )
                 }
                 Err(error) => return Err(error.into()),
@@ -204,8 +258,15 @@ pub(crate) fn call_leader_within<R: Rpc>(
     }
     let why = last.map_or_else(String::new, |error| format!(" ({:#})", anyhow::Error::from(error)));
     let asked = addresses.join(", ");
-    let error =
-        anyhow::anyhow!("no leader among {asked}{why}: check that a majority of the masters is running");
+    let error = match masters.cell() {
+        CellId::ROOT => {
+            anyhow::anyhow!("no leader among {asked}{why}: check that a majority of the masters is running")
+        }
+        _ => anyhow::anyhow!(
+            "{} has no leader among {asked}{why}: check that a majority of its voters is running",
+            masters.cell_name()
+        ),
+    };
     Err(Exit::NoLeader.error(error))
 }
 

@@ -1,13 +1,18 @@
 //! One subcommand per file.
 
 pub(crate) mod balance;
+pub(crate) mod cell;
+pub(crate) mod cert;
 pub(crate) mod chunk;
 pub(crate) mod class;
 pub(crate) mod cluster;
 pub(crate) mod config;
+mod confirm;
+pub(crate) mod conflict;
 pub(crate) mod debug;
 pub(crate) mod disk;
 pub(crate) mod events;
+pub(crate) mod export;
 pub(crate) mod file;
 pub(crate) mod fsck;
 pub(crate) mod grpc;
@@ -17,6 +22,7 @@ pub(crate) mod key;
 pub(crate) mod link;
 pub(crate) mod lock;
 pub(crate) mod manual;
+pub(crate) mod mirror;
 pub(crate) mod mount;
 mod node;
 pub(crate) mod region;
@@ -24,4 +30,5 @@ pub(crate) mod scrub;
 pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod status;
+pub(crate) mod tls;
 pub(crate) mod trash;

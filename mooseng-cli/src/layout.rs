@@ -19,6 +19,7 @@ use mooseng_types::address::{CHUNKSERVER_PORT, MASTER_PORT};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::regions::{RegionOptions, Regions};
+use crate::machine::NODE_CERTIFICATE;
 use crate::output;
 
 /// A daemon and its address.
@@ -257,7 +258,10 @@ impl Layout {
             .ok()
             .filter(|existing| existing.mount_point == mount.point);
         match existing {
-            Some(ExistingMountConfig { client_key_file: Some(_), .. }) => Ok(()),
+            Some(
+                ExistingMountConfig { client_key_file: Some(_), .. }
+                | ExistingMountConfig { certificate_file: Some(_), .. },
+            ) => Ok(()),
             Some(ExistingMountConfig { client_key_file: None, .. }) => {
                 let key = toml::to_string(&ClientKey { client_key_file: data.join(CLIENT_KEY) })?;
                 write(&path, &format!("{key}{found}"))
@@ -323,6 +327,7 @@ impl Layout {
             mount_point: mount.point.clone(),
             cluster_id: self.cluster_id.clone(),
             client_key_file: data.join(CLIENT_KEY),
+            certificate_file: data.join(&mount.name).join(NODE_CERTIFICATE),
             allow_other: rustix::process::geteuid().is_root(),
             region: self.region_name(mount.region),
         })?)
@@ -332,6 +337,14 @@ impl Layout {
 /// Returns the path of a daemon's configuration.
 pub(crate) fn config_path(data: &Path, name: &str) -> PathBuf {
     data.join(name).join("config.toml")
+}
+
+/// Returns a mount's identity file, unless its configuration has none, or one that an administrator has chosen.
+pub(crate) fn mount_certificate(data: &Path, name: &str) -> Option<PathBuf> {
+    let config: ExistingMountConfig = config::load(&config_path(data, name), config::parse).ok()?;
+    let dir = fs::canonicalize(data.join(name)).ok()?;
+    let is_beside = |path: &Path| path.parent().and_then(|parent| parent.canonicalize().ok()) == Some(dir);
+    config.certificate_file.filter(|path| path.ends_with(NODE_CERTIFICATE) && is_beside(path))
 }
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {
@@ -363,6 +376,7 @@ fn save(secret: &Secret, path: &Path) -> anyhow::Result<()> {
 struct ExistingMountConfig {
     mount_point: PathBuf,
     client_key_file: Option<PathBuf>,
+    certificate_file: Option<PathBuf>,
 }
 
 #[derive(Serialize)]
@@ -412,6 +426,7 @@ struct MountConfig {
     mount_point: PathBuf,
     cluster_id: String,
     client_key_file: PathBuf,
+    certificate_file: PathBuf,
     allow_other: bool,
     region: Option<String>,
 }

@@ -1,9 +1,10 @@
 //! This machine as an installed node: where its configuration, keys, data and logs are.
 //!
-//! `setup` writes these files, `files` makes each write atomic, `service` starts the daemons, and `address` finds the
+//! `setup` and `certificates` write these files, `files` makes each write atomic, `service` starts the daemons, and `address` finds the
 //! address at which other machines reach them.
 
 pub(crate) mod address;
+pub(crate) mod certificates;
 pub(crate) mod files;
 pub(crate) mod service;
 pub(crate) mod setup;
@@ -17,6 +18,10 @@ use serde::Deserialize;
 
 /// Names a directory that stands for `/` in all paths of an installed node.
 const ROOT_VARIABLE: &str = "MOOSENG_ROOT";
+/// The name of the identity file in a daemon's data directory.
+pub(crate) const NODE_CERTIFICATE: &str = "node.pem";
+/// The name of the file with the cluster's CA certificates.
+pub(crate) const AUTHORITIES: &str = "ca.crt";
 
 /// The paths of an installed node.
 #[derive(Clone, Debug)]
@@ -33,6 +38,15 @@ pub(crate) struct Configured {
     pub(crate) id: u64,
     pub(crate) listen: String,
     pub(crate) advertise: String,
+    pub(crate) data: Option<PathBuf>,
+    pub(crate) certificate_file: Option<PathBuf>,
+}
+
+impl Configured {
+    /// The address at which others reach the daemon.
+    pub(crate) fn address(&self) -> String {
+        if self.advertise.is_empty() { &self.listen } else { &self.advertise }.clone()
+    }
 }
 
 impl Machine {
@@ -71,6 +85,26 @@ impl Machine {
             Role::Client => "client.key",
             Role::Admin => "admin.key",
         })
+    }
+
+    /// The identity file of a role. A daemon's is in its data directory, because its unit cannot write to `/etc`.
+    pub(crate) fn certificate(&self, role: Role) -> PathBuf {
+        match role {
+            Role::Master | Role::Chunkserver => self.data(role).join(NODE_CERTIFICATE),
+            Role::Client | Role::Admin => self.config_dir().join(format!("{role}.pem")),
+        }
+    }
+
+    /// The identity file that a role's configuration names, or else the default.
+    pub(crate) fn configured_certificate(&self, role: Role) -> anyhow::Result<PathBuf> {
+        let config = self.configured(role)?.unwrap_or_default();
+        let in_data = config.data.filter(|_| role != Role::Client).map(|data| data.join(NODE_CERTIFICATE));
+        Ok(config.certificate_file.or(in_data).unwrap_or_else(|| self.certificate(role)))
+    }
+
+    /// The cluster's CA certificates, for programs such as `grpcurl`.
+    pub(crate) fn authorities(&self) -> PathBuf {
+        self.config_dir().join(AUTHORITIES)
     }
 
     fn state_dir(&self) -> PathBuf {

@@ -46,9 +46,15 @@ pub(crate) struct Target {
     /// Read the administrator's key from this file [default: DIR/admin.key, or /etc/mooseng/admin.key]
     #[arg(long, global = true, env = "MOOSENG_KEY_FILE", value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// Authenticate with the certificate in this file, and renew it when due [default: /etc/mooseng/admin.pem]
+    #[arg(long, global = true, env = "MOOSENG_CERT_FILE", value_name = "FILE")]
+    cert_file: Option<PathBuf>,
     /// Call masters and chunkservers with this protocol
     #[arg(long, global = true, env = "MOOSENG_TRANSPORT", value_enum, ignore_case = true, default_value_t)]
     transport: admin::Transport,
+    /// Act only on the cell with this number, or at this path on a mount or from the file system root
+    #[arg(id = "selected_cell", long = "cell", global = true, value_name = "PATH|ID")]
+    cell: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -69,6 +75,15 @@ enum Command {
     /// Stretch the cluster over regions, show their state, and fail over
     #[command(subcommand)]
     Region(command::region::RegionCommand),
+    /// Give directories their own masters, so that they stay fast and available in their region
+    #[command(subcommand)]
+    Cell(command::cell::CellCommand),
+    /// Keep read-only copies of a cell in other regions, and promote them
+    #[command(subcommand)]
+    Mirror(command::mirror::MirrorCommand),
+    /// List and resolve the conflicts of shared directories
+    #[command(subcommand)]
+    Conflict(command::conflict::ConflictCommand),
     /// Cut and restore the links between the regions of `mooseng up --regions`
     #[command(subcommand)]
     Link(command::link::LinkCommand),
@@ -76,6 +91,9 @@ enum Command {
     Health(command::health::HealthArgs),
     /// Show what has happened to the cluster, or follow it
     Events(command::events::EventsArgs),
+    /// Confine clients to directories, each with its own credential
+    #[command(subcommand)]
+    Export(command::export::ExportCommand),
     /// List the mounted clients, or evict one
     #[command(subcommand)]
     Session(command::session::SessionCommand),
@@ -112,7 +130,7 @@ enum Command {
     /// Mount a cluster or one of its directories, and return when it is ready
     Mount(command::mount::start::StartArgs),
     /// Wait until everything written through a mount is durable; the kernel does not pass sync(1) to FUSE
-    Sync(command::mount::MountArgs),
+    Sync(command::mount::SyncArgs),
     /// Make everything written through a mount durable, and unmount it
     Umount(command::mount::MountArgs),
     /// Check the consistency of the metadata
@@ -120,7 +138,13 @@ enum Command {
     /// Collect information for a bug report
     #[command(subcommand)]
     Debug(command::debug::DebugCommand),
-    /// Derive a client or administrator key from the cluster key
+    /// Show and change whether traffic is encrypted
+    #[command(subcommand)]
+    Tls(command::tls::TlsCommand),
+    /// List, issue and revoke certificates, and replace the certificate authority
+    #[command(subcommand)]
+    Cert(command::cert::CertCommand),
+    /// Derive a client or administrator key from the cluster key, or revoke a shared key
     Key(command::key::KeyArgs),
     /// Issue tokens for programs that call the cluster over gRPC
     #[command(subcommand)]
@@ -132,6 +156,33 @@ enum Command {
     /// Run one daemon in the foreground
     #[command(subcommand)]
     Daemon(Daemon),
+}
+
+impl Command {
+    /// Whether `--cell` limits it. The others act on the whole cluster, or find the cell from their arguments.
+    fn takes_cell(&self) -> bool {
+        use command::balance::BalanceCommand;
+        use command::chunk::ChunkCommand;
+        use command::cluster::ClusterCommand as Cluster;
+        matches!(
+            self,
+            Self::Fsck(_)
+                | Self::Trash(_)
+                | Self::Lock(_)
+                | Self::Session(_)
+                | Self::Events(_)
+                | Self::Export(command::export::ExportCommand::Create(_))
+                | Self::Balance(BalanceCommand::Status(_))
+                | Self::Chunk(ChunkCommand::List(_) | ChunkCommand::Matrix(_))
+                | Self::Cluster(
+                    Cluster::Status(_)
+                        | Cluster::AddMaster(_)
+                        | Cluster::RemoveMaster(_)
+                        | Cluster::TransferLeader(_)
+                        | Cluster::Recover(_)
+                )
+        )
+    }
 }
 
 /// The daemons, as `mooseng-master`, `mooseng-chunkserver` and `mooseng-mount` run them.
@@ -164,6 +215,9 @@ fn main() -> ExitCode {
         Err(code) => return code,
     };
     let done = match cli.command {
+        _ if cli.target.cell.is_some() && !cli.command.takes_cell() => {
+            Err(exit::Exit::Usage.error(anyhow::anyhow!("--cell does not apply to this command: omit it")))
+        }
         Command::Daemon(daemon) => return run_daemon(daemon),
         Command::Up(args) => up::run(&cli.target, &args),
         Command::Status(args) => command::status::run(&cli.target, &args),
@@ -171,6 +225,9 @@ fn main() -> ExitCode {
         Command::Web(args) => web::run(&cli.target, &args),
         Command::Cluster(command) => command::cluster::run(&cli.target, &command),
         Command::Region(command) => command::region::run(&cli.target, &command),
+        Command::Mirror(command) => command::mirror::run(&cli.target, &command),
+        Command::Conflict(command) => command::conflict::run(&cli.target, &command),
+        Command::Cell(command) => command::cell::run(&cli.target, &command),
         Command::Link(command) => command::link::run(&cli.target, &command),
         Command::Health(args) => command::health::run(&cli.target, &args),
         Command::Events(args) => command::events::run(&cli.target, &args),
@@ -183,18 +240,21 @@ fn main() -> ExitCode {
         Command::Scrub(command) => command::scrub::run(&cli.target, &command),
         Command::Config(command) => command::config::run(&cli.target, &command),
         Command::Class(command) => command::class::run(&cli.target, &command),
+        Command::Export(command) => command::export::run(&cli.target, &command),
         Command::File(command) => command::file::run(&cli.target, &command),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
         Command::Completions(args) => command::manual::completions(&args, Cli::command()),
         Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),
         Command::Mount(args) => command::mount::start::run(&cli.target, &args),
-        Command::Sync(args) => command::mount::sync(&args),
+        Command::Sync(args) => command::mount::sync(&cli.target, &args),
         Command::Umount(args) => command::mount::umount(&args),
         Command::Join(args) => command::join::run(&cli.target, &args),
         Command::Debug(command) => command::debug::run(&cli.target, &command),
         Command::Fsck(args) => command::fsck::run(&cli.target, &args),
         Command::Grpc(command) => command::grpc::run(&cli.target, &command),
-        Command::Key(args) => command::key::run(&args),
+        Command::Tls(command) => command::tls::run(&cli.target, &command),
+        Command::Cert(command) => command::cert::run(&cli.target, &command),
+        Command::Key(args) => command::key::run(&cli.target, &args),
     };
     exit::finish(done)
 }

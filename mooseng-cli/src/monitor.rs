@@ -197,7 +197,10 @@ impl Shared {
     }
 
     fn watch_files(&self) {
-        let step = |status: Arc<Status>| match files::at_risk(&status.masters) {
+        let step = |status: Arc<Status>| match files::at_risk(&admin::Cells::new(
+            &status.masters,
+            status.overview.map.clone(),
+        )) {
             Ok(files) => {
                 let mut state = self.lock();
                 state.files = if state.has_files_at_risk() { files } else { Vec::new() };

@@ -1,15 +1,22 @@
 //! The model of `mooseng status`. It comes from totals that the leader maintains, so the number of files costs nothing.
 
+mod cells;
+mod replication;
 mod screen;
+mod tls;
 
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::anyhow;
+use mooseng_protocol::{health, pb};
 use mooseng_types::{FormatVersion, TimeNs};
 use serde::Serialize;
 
+pub(crate) use self::cells::Cell;
+pub(crate) use self::replication::Replication;
+pub(crate) use self::tls::Tls;
 use crate::admin::{self, ChunkHealth, ClusterStatus, Finding, Masters, RegionStatus, Severity};
 use crate::exit::Exit;
 use crate::output;
@@ -41,6 +48,7 @@ pub(crate) struct Overview {
     pub(crate) summary: String,
     pub(crate) leader: Option<String>,
     pub(crate) capacity: Capacity,
+    pub(crate) tls: Tls,
     pub(crate) activity: Vec<Activity>,
     /// The worst first.
     pub(crate) findings: Vec<Finding>,
@@ -50,6 +58,10 @@ pub(crate) struct Overview {
     pub(crate) chunks: Option<ChunkHealth>,
     /// `None` for a cluster without regions, or without a leader.
     pub(crate) regions: Option<RegionStatus>,
+    /// Empty for a cluster without cells. The totals above include them.
+    pub(crate) cells: Vec<Cell>,
+    #[serde(skip)]
+    pub(crate) map: pb::CellMap,
 }
 
 #[derive(Debug, Serialize)]
@@ -82,19 +94,30 @@ impl Overview {
 
 /// Asks the masters. Fails only if none of them answers, and waits only seconds for one that is frozen.
 pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
-    let cluster = admin::quick_status(masters)?;
+    let mut cluster = admin::quick_status(masters)?;
     let (masters, status) = (masters.clone().with_discovered(&cluster), cluster.clone());
     let is_led = cluster.leader().is_some();
     let has_regions = is_led && cluster.level >= u32::from(FormatVersion::REGIONS.raw());
     let findings = start(&masters, move |masters| admin::findings(masters, &status))?;
-    let chunks = is_led.then(|| start(&masters, admin::chunk_health)).transpose()?;
+    let status = cluster.clone();
+    let map = start(&masters, move |masters| admin::map_after(masters, &status))?;
+    let ask_chunks = |masters: &Masters| admin::call_leader(masters, &pb::ChunkHealthRequest {});
+    let chunks = is_led.then(|| start(&masters, ask_chunks)).transpose()?;
     let regions = has_regions.then(|| start(&masters, admin::region_status)).transpose()?;
     let (deadline, mut incomplete) = (Instant::now() + DETAILS_TIMEOUT, None);
     let findings = wait(&findings, deadline, &mut incomplete).unwrap_or_default();
-    let chunks = chunks.and_then(|asked| wait(&asked, deadline, &mut incomplete));
+    let map = wait(&map, deadline, &mut incomplete);
+    // Without the map, the root cell's chunks may be only a part.
+    let mut chunks =
+        chunks.and_then(|asked| wait(&asked, deadline, &mut incomplete)).filter(|_| map.is_some());
+    let map = map.unwrap_or_default();
+    health::add_reports(&map, &mut cluster.reply, chunks.as_mut());
+    (cluster.inodes, cluster.chunks, cluster.used_bytes) =
+        (cluster.reply.inodes, cluster.reply.chunks, cluster.reply.used_bytes);
+    let (chunks, cells) = (chunks.map(ChunkHealth::from), cells::table(&map));
     let regions = regions.and_then(|asked| wait(&asked, deadline, &mut incomplete));
     let regions = regions.filter(|status: &RegionStatus| !status.regions.is_empty());
-    let (safety, summary) = match (cluster.leader(), &chunks) {
+    let verdict = match (cluster.leader(), &chunks) {
         (None, _) => (Safety::Unavailable, "no leader; programs wait until there is one".into()),
         (_, None) => (Safety::Unknown, "the leader has not reported on the chunks".into()),
         (_, Some(chunks)) => {
@@ -107,6 +130,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
             )
         }
     };
+    let (safety, summary) = cells::judge(&cells, is_led, verdict);
     Ok(Overview {
         safety,
         summary,
@@ -116,12 +140,15 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
             free_bytes: cluster.free_bytes,
             file_bytes: cluster.used_bytes,
         },
-        activity: activity(&cluster, chunks.as_ref()),
+        tls: Tls::of(&cluster.reply),
+        activity: activity(&cluster, chunks.as_ref(), &cells),
         findings,
         incomplete,
         cluster,
         chunks,
         regions,
+        cells,
+        map,
     })
 }
 
@@ -179,14 +206,15 @@ fn judge(chunks: &ChunkHealth, total: u64, voters_down: u64, lost_region: Option
     }
 }
 
-fn activity(cluster: &ClusterStatus, chunks: Option<&ChunkHealth>) -> Vec<Activity> {
+fn activity(cluster: &ClusterStatus, chunks: Option<&ChunkHealth>, cells: &[Cell]) -> Vec<Activity> {
     let mut all = Vec::new();
     let mut add = |kind, what| all.push(Activity { kind, what });
     if let Some(chunks) = chunks {
         if chunks.todo > 0 {
             add("repair", format!("{} chunks to copy, move or trim", chunks.todo));
         }
-        if !chunks.complete {
+        // A cell without a leader also leaves the totals incomplete.
+        if !chunks.complete && cells.iter().all(|it| it.state != "no-leader") {
             add("counting", "the leader is checking every chunk's copies".to_owned());
         }
     }

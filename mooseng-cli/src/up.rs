@@ -4,6 +4,7 @@
 //! individually. With `--regions`, this process also runs the proxy between the regions.
 
 mod daemons;
+mod examples;
 pub(crate) mod links;
 mod metrics;
 mod proxy;
@@ -29,8 +30,10 @@ use signal_hook::iterator::Signals;
 use self::daemons::Daemons;
 use self::links::Links;
 pub(crate) use self::system::is_mounted;
+use crate::admin::provision::{self, SecurityArgs};
 use crate::admin::{self, Masters, Server};
-use crate::layout::{Layout, LayoutOptions, Mount, RegionOptions};
+use crate::layout::{self, Layout, LayoutOptions, Mount, RegionOptions};
+use crate::machine::AUTHORITIES;
 use crate::{Target, output, rtt};
 
 /// How long the cluster may take to start.
@@ -68,6 +71,8 @@ pub(crate) struct UpArgs {
     /// Restart daemons that die
     #[arg(long)]
     respawn: bool,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 /// The default data directory.
@@ -78,6 +83,7 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGCHLD])?;
     let data = absolute(target.data.as_deref().unwrap_or(Path::new(DATA_DEFAULT)))?;
     let mount = absolute(&args.mount)?;
+    let choices = args.security.read()?;
     system::check()?;
     std::fs::create_dir_all(&data).with_context(|| format!("create {}", data.display()))?;
     let _lock = lock(&data)?;
@@ -106,21 +112,50 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     }
     check_ports_are_free(&layout)?;
     let links = layout.regions.as_ref().map(|regions| Links::start(&data, regions)).transpose()?;
-    let done = match start(&mut daemons, &layout, &mounts, args.rtt.is_some(), &mut signals) {
-        Ok(true) => {
-            let web = web::start(&data, &layout);
-            announce(&data, &mounts, &layout, web.as_ref().map(HttpServer::address));
-            watch(&mut daemons, links.as_ref(), args.respawn, &mut signals)
-        }
-        Ok(false) => Ok(()),
-        Err(error) => Err(error),
-    };
+    let masters = administrator(target, &data, &layout)?;
+    let secure = || secure(&choices, &masters, &data, &layout, &mounts);
+    let done =
+        match start(&mut daemons, &masters, &layout, &mounts, args.rtt.is_some(), &secure, &mut signals) {
+            Ok(true) => {
+                let web = web::start(&data, &layout);
+                announce(&data, &masters, &mounts, &layout, web.as_ref().map(HttpServer::address));
+                watch(&mut daemons, links.as_ref(), args.respawn, &mut signals)
+            }
+            Ok(false) => Ok(()),
+            Err(error) => Err(error),
+        };
     // The mounts need the links to save their data.
     links.iter().for_each(Links::restore_all);
     let stopped = daemons.stop();
     // A mount that died or was killed leaves a dead mount point.
     let cleared = mounts.iter().map(|mount| system::clear_dead_mount(&mount.point)).fold(Ok(()), Result::and);
     done.and(stopped).and(cleared).map(|()| ExitCode::SUCCESS)
+}
+
+/// Authenticates with the admin key, or with `--cert-file`, which a cluster needs once that key is revoked.
+fn administrator(target: &Target, data: &Path, layout: &Layout) -> anyhow::Result<Masters> {
+    let master = layout.masters.iter().map(|master| master.address.clone()).collect();
+    if target.cert_file.is_some() {
+        return admin::masters(&Target { master, key_file: None, cell: None, ..target.clone() });
+    }
+    Ok(Masters::new(master, layout.keys(data)?.of(Role::Admin).clone()))
+}
+
+/// Applies the security options, gives the mounts their certificates, and writes the CA's.
+fn secure(
+    choices: &provision::Choices,
+    masters: &Masters,
+    data: &Path,
+    layout: &Layout,
+    mounts: &[Mount],
+) -> anyhow::Result<()> {
+    let regions =
+        layout.regions.as_ref().map_or_else(|| vec![String::new()], |regions| regions.names.clone());
+    let stored = |mount: &Mount| Some((layout::mount_certificate(data, &mount.name)?, mount.name.clone()));
+    if choices.apply(masters, &regions, &mounts.iter().filter_map(stored).collect::<Vec<_>>())? {
+        provision::write_authorities(masters, &data.join(AUTHORITIES))?;
+    }
+    Ok(())
 }
 
 fn absolute(path: &Path) -> anyhow::Result<PathBuf> {
@@ -154,14 +189,14 @@ fn check_ports_are_free(layout: &Layout) -> anyhow::Result<()> {
 /// Starts all daemons and waits until they serve. Returns `false` on a stop signal.
 fn start(
     daemons: &mut Daemons,
+    masters: &Masters,
     layout: &Layout,
     mounts: &[Mount],
     sets_rtt: bool,
+    secure: &dyn Fn() -> anyhow::Result<()>,
     signals: &mut Signals,
 ) -> anyhow::Result<bool> {
     let clock = SystemClock::default();
-    let masters = layout.masters.iter().map(|master| master.address.clone()).collect();
-    let masters = Masters::new(masters, layout.keys(daemons.data())?.of(Role::Admin).clone());
     // `missing` describes what the cluster still lacks.
     let mut wait = |daemons: &mut Daemons, missing: &dyn Fn() -> anyhow::Result<Option<String>>| {
         while let Some(state) = missing()? {
@@ -179,15 +214,33 @@ fn start(
         Ok(true)
     };
     daemons.start_servers()?;
-    if !wait(daemons, &|| Ok(missing_servers(&masters, layout)))? {
+    if !wait(daemons, &|| Ok(missing_servers(masters, layout)))? {
         return Ok(false);
     }
-    if let Some(regions) = &layout.regions
-        && regions::register(&masters, regions, sets_rtt)?
-        && !wait(daemons, &|| Ok(regions::missing_protection(&masters)))?
-    {
+    let is_new = std::cell::Cell::new(false);
+    // On a busy machine the masters may measure too long a round trip at first, and refuse the regions.
+    let register = |regions| match regions::register(masters, regions, sets_rtt) {
+        Ok(added) => {
+            is_new.set(added);
+            None
+        }
+        Err(error) => Some(format!("{error:#}")),
+    };
+    if !wait(daemons, &|| Ok(layout.regions.as_ref().and_then(register)))? {
         return Ok(false);
     }
+    if let Some(regions) = layout.regions.as_ref().filter(|_| is_new.get()) {
+        if !wait(daemons, &|| Ok(regions::missing_protection(masters)))? {
+            return Ok(false);
+        }
+        for step in [examples::create, examples::complete] {
+            step(masters, regions);
+            if !wait(daemons, &|| Ok(examples::missing_cells(masters)))? {
+                return Ok(false);
+            }
+        }
+    }
+    secure()?;
     mounts.iter().try_for_each(|mount| daemons.start(&mount.name))?;
     wait(daemons, &|| {
         for mount in mounts {
@@ -220,7 +273,7 @@ fn stop_requested(signals: &mut Signals) -> bool {
     signals.pending().any(|signal| signal != SIGCHLD)
 }
 
-fn announce(data: &Path, mounts: &[Mount], layout: &Layout, web: Option<SocketAddr>) {
+fn announce(data: &Path, masters: &Masters, mounts: &[Mount], layout: &Layout, web: Option<SocketAddr>) {
     let targets = metrics::targets_path(data);
     let data = data.display();
     output::line(&format!("cluster {} is up", layout.cluster_id));
@@ -236,6 +289,11 @@ fn announce(data: &Path, mounts: &[Mount], layout: &Layout, web: Option<SocketAd
     output::line(&format!("  metrics targets {}", output::path(&targets)));
     mounts.iter().for_each(|mount| output::line(&format!("  mounted at {}", mount.point.display())));
     web.iter().for_each(|address| output::line(&format!("  web view http://{address}/")));
+    let examples = layout.regions.as_ref().map(|it| examples::describe(masters, it)).unwrap_or_default();
+    if !examples.is_empty() {
+        output::line("example directories in every mount (all others are stretched over the regions):");
+        examples.iter().for_each(|line| output::line(&format!("  {line}")));
+    }
     output::line("try:");
     // Use this executable's path, since it may not be in `PATH`.
     let program =
@@ -249,6 +307,7 @@ fn announce(data: &Path, mounts: &[Mount], layout: &Layout, web: Option<SocketAd
             output::line(&format!("  cmp /bin/sh {second}/sh   # the other regions have it"));
             output::line(&format!("  {mooseng} region status"));
             output::line(&format!("  {mooseng} link restore"));
+            output::line(&format!("  {mooseng} cell list"));
         }
         _ => {
             for mount in mounts.iter().map(|mount| mount.point.display()) {

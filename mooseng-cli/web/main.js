@@ -71,12 +71,13 @@ function drawCharts() {
 function drawPanels() {
   element("cluster").hidden = !view?.cluster;
   if (!view?.cluster) return;
-  show("identity", [`cluster ${view.cluster.id}`]);
+  show("identity", [`cluster ${view.cluster.id}, TLS ${view.cluster.tls}`]);
   show("summary", overview.summary(view, view.cluster));
   show("files", view.files_at_risk.length > 0 && overview.files(view.files_at_risk));
   show("servers", nodes.servers(view.servers, input("server-filter").value, input("all-disks").checked));
   show("chunks", overview.chunks(view));
   show("masters", nodes.masters(view.masters));
+  show("cells", view.cells.length > 0 && nodes.cells(view.cells));
   show("regions", view.regions && overview.regions(view.regions));
   show("clients", nodes.clients(view.clients, input("client-filter").value, view.cluster.leader !== null));
   drawCharts();

@@ -1,6 +1,6 @@
-// The tables of chunkservers, masters and clients.
+// The tables of chunkservers, masters, cells and clients.
 
-/** @import { Client, Disk, Master, Server } from "./view.js" */
+/** @import { Cell, Client, Disk, Master, Server } from "./view.js" */
 import { text } from "./dom.js";
 import { bytes, bytesPerSecond, count, latency, perSecond } from "./format.js";
 import { ROWS_MAX, note, omitted, pill, table, title, usage } from "./widgets.js";
@@ -75,6 +75,47 @@ export function masters(all) {
     cells: [text(it.name), pill(it.role), text(it.address), text(it.region), count(it.lag_entries), perSecond(it.requests.per_s)],
   }));
   return [title("Masters"), table(columns, rows)];
+}
+
+/** @param {Cell["replication"]} it */
+function replication(it) {
+  if (it === null) return "";
+  const age = it.recovery_point_age_ms === null ? "" : ` ${count(Math.ceil(it.recovery_point_age_ms / 1000))} s behind`;
+  const counts = it.shared ? `; conflicts: ${count(it.shared.conflicts)}, tombstones: ${count(it.shared.tombstones)}` : "";
+  const state = it.state === "ok" ? "" : ` (${it.state})`;
+  const role = `${it.shared ? "shared" : it.primary ? "primary" : "mirror"}${age}${state}${counts}`;
+  return it.state === "ok" && !it.shared?.conflicts ? role : pill(role, "warning");
+}
+
+/**
+ * Cells arrive with those in trouble first.
+ * @param {Cell[]} all
+ */
+export function cells(all) {
+  const columns = [
+    { head: "Path" },
+    { head: "Cell", number: true },
+    { head: "State" },
+    { head: "Region", hidden: all.every((it) => it.region === "") },
+    { head: "Replication", hidden: all.every((it) => it.replication === null) },
+    { head: "Leader" },
+    ...["Voters up", "Inodes", "Chunks", "Size"].map((head) => ({ head, number: true })),
+  ];
+  const rows = all.map((it) => ({
+    cells: [
+      text(it.path),
+      String(it.cell),
+      pill(it.state),
+      text(it.region),
+      replication(it.replication),
+      text(it.leader ?? ""),
+      `${count(it.voters_reachable)} of ${it.voters}`,
+      count(it.inodes),
+      count(it.chunks),
+      it.file_bytes === null ? count(null) : bytes(it.file_bytes),
+    ],
+  }));
+  return [title("Cells"), table(columns, rows)];
 }
 
 /**

@@ -25,6 +25,7 @@ export interface Point extends Throughput {
 
 export interface Cluster {
   id: string;
+  tls: string;
   leader: string | null;
   voters: number;
   voters_reachable: number;
@@ -110,6 +111,20 @@ export interface Regions {
   links: { from: string; to: string; state: string; rtt_us: number | null }[];
 }
 
+export interface Cell {
+  cell: number;
+  path: string;
+  region: string;
+  state: string;
+  leader: string | null;
+  voters: number;
+  voters_reachable: number | null;
+  inodes: number | null;
+  chunks: number | null;
+  file_bytes: number | null;
+  replication: { primary: boolean; state: string; recovery_point_age_ms: number | null; shared?: { conflicts: number; tombstones: number } } | null;
+}
+
 export interface FileAtRisk {
   file: string;
   condition: string;
@@ -128,6 +143,7 @@ export interface View {
   chunks: Chunks | null;
   repair: Repair | null;
   regions: Regions | null;
+  cells: Cell[];
 }
 
 export interface Reply extends View {

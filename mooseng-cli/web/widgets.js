@@ -22,6 +22,7 @@ const TONES = {
   overgoal: "neutral",
   misplaced: "neutral",
   down: "error",
+  "no-leader": "error",
   unreachable: "error",
   failed: "error",
   missing: "error",

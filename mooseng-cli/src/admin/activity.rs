@@ -3,6 +3,7 @@
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_types::SessionId;
 use serde::Serialize;
 
 use super::{Masters, call_leader};
@@ -11,6 +12,8 @@ use super::{Masters, call_leader};
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Session {
     pub(crate) id: u64,
+    /// A mount has one session in each cell that it uses.
+    pub(crate) cell: u16,
     /// The host and mount point, as the client states them.
     pub(crate) name: String,
     /// Its IP address; empty if it has not contacted this leader.
@@ -56,6 +59,7 @@ impl From<pb::SessionStatus> for Session {
     fn from(it: pb::SessionStatus) -> Self {
         Self {
             id: it.session,
+            cell: SessionId::from_raw(it.session).cell().raw(),
             name: it.name,
             address: it.address,
             region: it.region,

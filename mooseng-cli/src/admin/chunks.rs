@@ -56,21 +56,26 @@ pub(crate) fn condition_name(condition: pb::ChunkCondition) -> &'static str {
     }
 }
 
-/// Queries the leader.
+/// Queries the leader of one cell.
 pub(crate) fn chunk_health(masters: &Masters) -> anyhow::Result<ChunkHealth> {
-    let reply = call_leader(masters, &pb::ChunkHealthRequest {})?;
-    let condition = |it: &pb::ConditionCount| ConditionCount {
-        condition: condition_name(it.condition()),
-        chunks: it.chunks,
-    };
-    let count = |it: &pb::ChunkCount| ChunkCount { wanted: it.wanted, live: it.live, chunks: it.chunks };
-    Ok(ChunkHealth {
-        matrix: reply.matrix.iter().map(count).collect(),
-        conditions: reply.conditions.iter().map(condition).collect(),
-        unknown: reply.unknown,
-        todo: reply.todo,
-        complete: reply.complete,
-        marked: reply.marked,
-        lost_and_found: reply.lost_and_found,
-    })
+    Ok(call_leader(masters, &pb::ChunkHealthRequest {})?.into())
+}
+
+impl From<pb::ChunkHealthReply> for ChunkHealth {
+    fn from(reply: pb::ChunkHealthReply) -> Self {
+        let condition = |it: &pb::ConditionCount| ConditionCount {
+            condition: condition_name(it.condition()),
+            chunks: it.chunks,
+        };
+        let count = |it: &pb::ChunkCount| ChunkCount { wanted: it.wanted, live: it.live, chunks: it.chunks };
+        Self {
+            matrix: reply.matrix.iter().map(count).collect(),
+            conditions: reply.conditions.iter().map(condition).collect(),
+            unknown: reply.unknown,
+            todo: reply.todo,
+            complete: reply.complete,
+            marked: reply.marked,
+            lost_and_found: reply.lost_and_found,
+        }
+    }
 }

@@ -12,7 +12,12 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queries the chunkserver at `address`, once.
 pub(crate) fn probe_server(masters: &Masters, address: &str) -> Result<pb::ListDisksReply, CallError> {
-    masters.call(address, &pb::ListDisksRequest {}, REPLY_TIMEOUT)
+    masters.call_node(
+        mooseng_protocol::principal::Role::Chunkserver,
+        address,
+        &pb::ListDisksRequest {},
+        REPLY_TIMEOUT,
+    )
 }
 
 /// Names the state of a disk: read-write, read-only, draining, removed or failed.

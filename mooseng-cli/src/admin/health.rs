@@ -69,11 +69,17 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
     for (member, merged) in reply.masters.iter_mut().zip(&status.masters) {
         member.role.clone_from(&merged.role);
     }
+    // Without a leader, that finding matters more than a failure to get the map.
+    let cells = match super::map_after(masters, status) {
+        Err(_) if status.leader().is_none() => None,
+        map => Some(map?),
+    };
     let replies = health::Replies {
         status: &reply,
         chunks: chunks.as_ref(),
         classes: classes.as_ref(),
         regions: regions.as_ref(),
+        cells: cells.as_ref(),
         now_unix_s: status.now_unix_s(),
     };
     Ok(health::findings(&replies).into_iter().map(Finding::from).collect())

@@ -50,14 +50,15 @@ pub(crate) fn find_names(
         anyhow::ensure!(!reply.objects.is_empty(), "the leader returned no file names");
         // The leader omits the last ones if the reply would be too long.
         remaining = remaining.get(reply.objects.len()..).unwrap_or_default();
-        files.extend(reply.objects.into_iter().map(|it| (it.inode, File::from(&it))));
+        files.extend(reply.objects.into_iter().map(|it| (it.inode, File::new(masters, &it))));
     }
     Ok(files)
 }
 
-impl From<&pb::ObjectNames> for File {
-    fn from(it: &pb::ObjectNames) -> Self {
-        let paths = it.paths.iter().map(|path| output::raw_name(path));
+impl File {
+    /// Converts the names that the leader of this cell has returned.
+    pub(crate) fn new(masters: &Masters, it: &pb::ObjectNames) -> Self {
+        let paths = it.paths.iter().map(|path| output::raw_name(&masters.full_path(path)));
         Self { paths: paths.collect(), links: it.links, gone: !it.exists }
     }
 }
@@ -70,7 +71,11 @@ mod tests {
     fn description_shows_first_path_or_deletion_state() {
         let describe = |exists, links, paths: &[&str]| {
             let paths = paths.iter().map(|path| path.as_bytes().to_vec().into()).collect();
-            File::from(&pb::ObjectNames { inode: 7, exists, links, paths }).describe()
+            File::new(
+                &crate::admin::test_cells(&[]).chosen(),
+                &pb::ObjectNames { inode: 7, exists, links, paths },
+            )
+            .describe()
         };
         assert_eq!(describe(true, 1, &["/a/b"]), "/a/b");
         assert_eq!(describe(true, 3, &["/a/b", "/c"]), "/a/b (1 of 3 names)");

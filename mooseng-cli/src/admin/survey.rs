@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{anyhow, bail};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
+use mooseng_types::CellId;
 
 use super::{MASTERS_MAX, Masters, add_address};
 use crate::exit::Exit;
@@ -59,7 +60,13 @@ pub(super) fn survey(
                 reply.masters.iter().for_each(|member| add_address(&mut addresses, &member.address));
                 replies.push((address, reply));
             }
-            Err(error) => errors.push(error),
+            Err(error) => {
+                // A master that does not host the cell names one that does.
+                if let CallError::NotLeader { leader: Some(host) } = &error {
+                    add_address(&mut addresses, host);
+                }
+                errors.push(error);
+            }
         }
     }
     if !replies.is_empty() {
@@ -68,14 +75,20 @@ pub(super) fn survey(
     }
     let all = masters.addresses.join(", ");
     // A refusal shows that the master is running.
-    if let Some(CallError::Rejected { message }) =
-        errors.iter().find(|it| matches!(it, CallError::Rejected { .. }))
+    if let Some(CallError::Rejected { message } | CallError::Denied { message, .. }) =
+        errors.iter().find(|it| matches!(it, CallError::Rejected { .. } | CallError::Denied { .. }))
     {
         bail!("the masters at {all} rejected the request: {message}");
     }
     let why: Vec<String> =
         errors.into_iter().map(|error| format!("{:#}", anyhow::Error::from(error))).collect();
     let why = why.join("; ");
+    if masters.cell() != CellId::ROOT {
+        let cell = masters.cell_name();
+        return Err(
+            Exit::NoLeader.error(anyhow!("no master of {cell} is reachable ({why}): start its voters"))
+        );
+    }
     Err(Exit::NoLeader
         .error(anyhow!("no master is reachable at {all} ({why}): check that the cluster is running")))
 }

@@ -91,13 +91,27 @@ pub(crate) fn run(target: &Target, command: &BalanceCommand) -> anyhow::Result<E
             (args.json, 0)
         }
     };
-    let reply = admin::call_leader(&admin::masters(target)?, &pb::BalanceStatusRequest { percent })?;
-    let status = Status::from(reply);
+    // All cells see the same servers, and each moves its own copies.
+    let mut sum: Option<pb::BalanceStatusReply> = None;
+    let unanswered = admin::Cells::open(target)?.each(|masters| {
+        let reply = admin::call_leader(masters, &pb::BalanceStatusRequest { percent })?;
+        match &mut sum {
+            Some(sum) => {
+                (sum.under_way, sum.waits) = (sum.under_way + reply.under_way, sum.waits || reply.waits)
+            }
+            None => sum = Some(reply),
+        }
+        Ok(())
+    })?;
+    let Some(status) = sum.map(Status::from) else {
+        return unanswered.require_none().map(|()| ExitCode::FAILURE);
+    };
     if json {
         output::json(&status)?;
     } else {
         status.show();
     }
+    unanswered.require_none()?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -56,6 +56,6 @@ pub(crate) fn run(target: &Target, command: &ClusterCommand) -> anyhow::Result<E
         ClusterCommand::TransferLeader(args) => members::transfer(target, args),
         ClusterCommand::Upgrade(args) => upgrade::run(target, args),
         ClusterCommand::Topology(command) => topology::run(target, command),
-        ClusterCommand::Recover(args) => recover::run(args),
+        ClusterCommand::Recover(args) => recover::run(target, args),
     }
 }

@@ -18,7 +18,7 @@ use crate::output;
 
 /// The pause between two requests of `--follow`.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
-const KINDS: [&str; 7] = ["leader", "master", "server", "disk", "region", "session", "admin"];
+const KINDS: [&str; 8] = ["leader", "master", "server", "disk", "region", "mirror", "session", "admin"];
 
 /// Arguments of `events`.
 #[derive(Debug, Args)]
@@ -62,7 +62,7 @@ impl EventsArgs {
 }
 
 pub(crate) fn run(target: &Target, args: &EventsArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
+    let masters = admin::cell_masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let (mut masters, stale) = (masters.with_discovered(&status), status.leader().is_none());
     if stale {
@@ -154,6 +154,8 @@ fn print(event: &Event, json: bool) -> anyhow::Result<()> {
         return output::json_line(event);
     }
     let (time, kind) = (output::time(TimeNs::from_raw(event.time_ns)), output::name(&event.kind));
-    output::line(&format!("{time}  {kind:<7}  {}", output::name(&event.message)));
+    let actor =
+        if event.actor.is_empty() { String::new() } else { format!("  [by {}]", output::name(&event.actor)) };
+    output::line(&format!("{time}  {kind:<7}  {}{actor}", output::name(&event.message)));
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `mooseng fsck`: has the leader check the consistency of the metadata.
+//! `mooseng fsck`: has each cell's leader check the consistency of its metadata.
 
 use std::process::ExitCode;
 
@@ -7,7 +7,7 @@ use mooseng_protocol::pb;
 use serde::Serialize;
 
 use crate::Target;
-use crate::admin;
+use crate::admin::{self, Cells};
 use crate::output;
 
 /// Arguments of `fsck`.
@@ -18,23 +18,44 @@ pub(crate) struct FsckArgs {
     json: bool,
 }
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct Report {
     violations: Vec<String>,
     inodes: u64,
     chunks: u64,
+    checked_cells: Vec<u16>,
+    unanswered_cells: Vec<u16>,
 }
 
-/// Exits with 0 if the metadata is consistent, otherwise 1.
+/// Exits with 0 if every cell was checked and is consistent.
 pub(crate) fn run(target: &Target, args: &FsckArgs) -> anyhow::Result<ExitCode> {
-    let reply = admin::call_scan(&admin::masters(target)?, &pb::CheckRequest {}, "checking the metadata")?;
-    let report = Report { violations: reply.violations, inodes: reply.inodes, chunks: reply.chunks };
+    let (cells, mut report) = (Cells::open(target)?, Report::default());
+    let unanswered = cells.each(|masters| {
+        let cell = if cells.are_several() { format!("{}: ", masters.cell_name()) } else { String::new() };
+        let reply = admin::call_scan(masters, &pb::CheckRequest {}, &format!("{cell}checking the metadata"))?;
+        report.violations.extend(reply.violations.iter().map(|violation| format!("{cell}{violation}")));
+        report.inodes += reply.inodes;
+        report.chunks += reply.chunks;
+        report.checked_cells.push(masters.cell().raw());
+        Ok(())
+    })?;
+    report.unanswered_cells = unanswered.ids();
     if args.json {
         output::json(&report)?;
     } else {
         report.violations.iter().for_each(|violation| output::line(violation));
-        let verdict = if report.violations.is_empty() { "clean" } else { "NOT clean" };
-        output::line(&format!("{verdict}: {} objects and {} chunks checked", report.inodes, report.chunks));
+        let verdict = match () {
+            () if !report.violations.is_empty() => "NOT clean",
+            () if !unanswered.is_empty() => "INCOMPLETE",
+            () => "clean",
+        };
+        let (checked, all) = (report.checked_cells.len(), cells.map.cells.len());
+        let scope = if cells.are_several() { format!(" in {checked} of {all} cells") } else { String::new() };
+        output::line(&format!(
+            "{verdict}: {} objects and {} chunks checked{scope}",
+            report.inodes, report.chunks
+        ));
     }
+    unanswered.require_none()?;
     Ok(if report.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -80,8 +80,10 @@ pub(crate) fn run(target: &Target, args: &HealthArgs) -> anyhow::Result<ExitCode
 /// which change by the second.
 pub(super) fn persistent_findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<Vec<Finding>> {
     let mut findings = admin::findings(masters, status)?;
-    findings
-        .retain(|it| !it.id.starts_with("CHUNKS_") && !it.id.ends_with("_DOWN") && it.id != "DISK_FAILED");
+    findings.retain(|it| {
+        !it.id.starts_with("CHUNKS_")
+            && !["MASTER_DOWN", "SERVER_DOWN", "DISK_FAILED"].contains(&it.id.as_str())
+    });
     Ok(findings)
 }
 

@@ -1,26 +1,27 @@
-//! `mooseng join`: adds this machine to a cluster with a token.
+//! `mooseng join`: adds this machine to a cluster with a token, or replaces its certificates.
 
 use std::io::Read as _;
-use std::net::ToSocketAddrs as _;
+use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use mooseng_env::secret::Secret;
 use mooseng_env::{Clock as _, SystemClock, host};
-use mooseng_protocol::join::{Applicant, JoinToken, Roles};
-use mooseng_protocol::pb;
-use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::join::{Applicant, Certification, JoinToken, Roles, STALE_KEY};
+use mooseng_protocol::principal::Role;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Socket};
+use mooseng_protocol::{pb, tls};
 use mooseng_types::ClusterId;
 use mooseng_types::address::{MASTER_PORT, parse_list};
 use serde::Serialize;
 
 use super::node::{self, Daemon, NodeArgs, NodeRole};
-use crate::admin::Masters;
+use crate::admin;
 use crate::exit::Exit;
+use crate::machine::certificates::KeyPairs;
 use crate::machine::setup::{Membership, Node, Setup};
 use crate::machine::{Machine, address};
 use crate::{Target, output};
@@ -40,8 +41,11 @@ pub(crate) struct JoinArgs {
     /// Token from `mooseng cluster init` or `mooseng cluster token`; - reads it from standard input
     token: String,
     /// What this machine is to run, separated by commas
-    #[arg(long, required = true, value_enum, value_delimiter = ',', ignore_case = true)]
+    #[arg(long, required_unless_present = "renew", value_enum, value_delimiter = ',', ignore_case = true)]
     role: Vec<NodeRole>,
+    /// Replace the expired, lost or revoked certificates of a machine that has joined, for all its roles or for --role
+    #[arg(long, conflicts_with_all = ["address", "port", "disk", "region"])]
+    renew: bool,
     #[command(flatten)]
     node: NodeArgs,
 }
@@ -54,40 +58,68 @@ struct Joined {
     daemons: Vec<Daemon>,
 }
 
+#[derive(Serialize)]
+struct Renewed {
+    cluster_id: String,
+    files: Vec<String>,
+}
+
+/// What a machine asks for.
+struct Wish {
+    roles: Roles,
+    /// The roles that need a certificate.
+    certified: Vec<Role>,
+    /// The announced addresses of its daemons.
+    hosts: Vec<(Role, String)>,
+    renews: bool,
+}
+
 pub(crate) fn run(target: &Target, args: &JoinArgs) -> anyhow::Result<ExitCode> {
-    let (mut token, roles) = (read_token(&args.token)?, node::roles(&args.role)?);
-    if !token.roles.includes(roles) {
-        let allowed = token.roles;
-        bail!(
-            "the token allows only the roles {allowed}: create another with `mooseng cluster token --role {roles}`"
-        );
-    }
+    let mut token = read_token(&args.token)?;
     if !target.master.is_empty() {
         token.masters = parse_list(&target.master, MASTER_PORT)?;
     }
-    let machine = Machine::this();
+    if args.renew { renew(&token, args) } else { join(target, &token, args) }.map(|()| ExitCode::SUCCESS)
+}
+
+fn check_allowed(token: &JoinToken, roles: Roles) -> anyhow::Result<()> {
+    let allowed = token.roles;
+    ensure!(
+        allowed.includes(roles),
+        "the token allows only the roles {allowed}: create another with `mooseng cluster token --role {roles}`"
+    );
+    Ok(())
+}
+
+fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
+    let (machine, roles) = (Machine::this(), node::roles(&args.role)?);
+    check_allowed(token, roles)?;
     let node = args.node.node(&machine, roles, || address::toward(&token.masters))?;
     let setup = Setup::open(machine.clone(), "join")?;
     if !roles.needs_cluster_key() {
-        setup.refuse_existing(&[machine.config(Role::Client)], "it can mount the file system")?;
+        let remedy = "it can mount the file system; `mooseng join --renew` replaces its certificate";
+        setup.refuse_existing(&[machine.config(Role::Client)], remedy)?;
     }
     setup.check(&node)?;
-    let grant = match request_grant(&token, roles, &setup.begin()?) {
-        // Only a request without a reply may have spent the token.
-        Err(error) if Exit::of(&error) != Exit::NoLeader && !setup.resumes => {
-            return setup.end().and(Err(error));
-        }
-        grant => grant?,
-    };
-    let key = |bytes: &[u8]| <[u8; 32]>::try_from(bytes).context("the grant lacks a key");
-    let cluster_key = roles.needs_cluster_key().then(|| key(&grant.cluster_key)).transpose()?;
-    let addresses: Vec<String> = grant.masters.iter().map(|master| master.address.clone()).collect();
-    let masters =
-        cluster_key.map(|key| Masters::new(addresses, Keyring::derive(&key).of(Role::Admin).clone()));
+    let hosts: Vec<_> = node.daemons().map(|(role, address)| (role, address.to_string())).collect();
+    // A machine that takes a further role keeps its client certificate, which a mount may be using.
+    let has_client = machine.config(Role::Client).exists() && machine.has_valid_certificate(Role::Client);
+    let certified =
+        hosts.iter().map(|(role, _)| *role).chain((!has_client).then_some(Role::Client)).collect();
+    let (grant, keys) = obtain(&setup, token, &Wish { roles, certified, hosts, renews: false })?;
     let membership = membership(&grant, &node, &machine)?;
-    setup.write_keys(&key(&grant.client_key)?, cluster_key.as_ref())?;
+    if grant.policy.is_none() || roles.has(Role::Master) {
+        let key = |bytes: &[u8]| <[u8; 32]>::try_from(bytes).context("the grant lacks a key");
+        let cluster_key = roles.needs_cluster_key().then(|| key(&grant.cluster_key)).transpose()?;
+        setup.write_keys(&key(&grant.client_key)?, cluster_key.as_ref())?;
+    }
     setup.write_configs(&node, &membership)?;
-    let daemons = masters.map(|masters| args.node.start(&machine, &node, &masters)).transpose()?;
+    setup.write_granted(&keys, &grant)?;
+    // The files that were just written authenticate the calls, unless an administrator's certificate is given.
+    let master = grant.masters.iter().map(|master| master.address.clone()).collect();
+    let own = Target { master, data: None, key_file: None, cell: None, ..target.clone() };
+    let start = || args.node.start(&machine, &node, &admin::masters(&own)?);
+    let daemons = roles.needs_cluster_key().then(start).transpose()?;
     setup.end()?;
     let joined = Joined {
         cluster_id: membership.cluster_id,
@@ -96,11 +128,64 @@ pub(crate) fn run(target: &Target, args: &JoinArgs) -> anyhow::Result<ExitCode> 
         daemons: daemons.unwrap_or_default(),
     };
     if args.node.json {
-        output::json(&joined)?;
-    } else {
-        print(&joined, roles);
+        return output::json(&joined);
     }
-    Ok(ExitCode::SUCCESS)
+    print(&joined, roles);
+    Ok(())
+}
+
+fn renew(token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
+    let machine = Machine::this();
+    let own = Roles::of(Roles::ORDER.into_iter().filter(|role| machine.config(*role).exists()));
+    let own = own.context("this machine has not joined a cluster: omit --renew, and give --role")?;
+    // Every token yields a client certificate, so a server's token need not allow that role.
+    let servers = || Roles::of(own.iter().filter(|role| *role != Role::Client)).unwrap_or(own);
+    let roles = if args.role.is_empty() { servers() } else { node::roles(&args.role)? };
+    ensure!(own.includes(roles), "this machine has only the roles {own}: correct --role");
+    check_allowed(token, roles)?;
+    let (mut hosts, setup) = (Vec::new(), Setup::open(machine.clone(), "renew")?);
+    for role in roles.iter() {
+        hosts.push((role, machine.configured(role)?.unwrap_or_default().address()));
+    }
+    let certified = if args.role.is_empty() { own } else { roles }.iter().collect();
+    let (grant, keys) = obtain(&setup, token, &Wish { roles, certified, hosts, renews: true })?;
+    ensure!(grant.policy.is_some(), "the masters run a release without certificates: upgrade them");
+    let files = setup.write_granted(&keys, &grant)?.iter().map(|path| output::json_path(path)).collect();
+    setup.end()?;
+    let renewed = Renewed { cluster_id: cluster_id(&grant)?, files };
+    if args.node.json {
+        return output::json(&renewed);
+    }
+    renewed.files.iter().for_each(|path| output::line(&format!("renewed {path}")));
+    output::line("running daemons and mounts load the new certificates; start those that have stopped");
+    Ok(())
+}
+
+/// Spends the token. Returns the grant and the key pairs that it certifies.
+fn obtain(setup: &Setup, token: &JoinToken, wish: &Wish) -> anyhow::Result<(pb::JoinGrant, KeyPairs)> {
+    let seed = setup.begin()?;
+    let ask = |reuses_keys| {
+        let keys = setup.key_pairs(reuses_keys)?;
+        let host = |role| wish.hosts.iter().find(|(own, _)| *own == role).map_or("", |(_, host)| host);
+        let requests = Roles::ORDER.into_iter().map(|role| keys[&role].request(host(role)));
+        let certification = Certification {
+            requests: requests.collect::<Result<_, _>>()?,
+            roles: Roles::of(wish.certified.iter().copied()),
+            renews: wish.renews,
+        };
+        anyhow::Ok((request_grant(token, wish.roles, &seed, &certification)?, keys))
+    };
+    let is_stale = |error: &anyhow::Error| matches!(error.downcast_ref(), Some(CallError::Denied { reason, .. }) if reason == STALE_KEY);
+    let granted = match ask(true) {
+        Err(error) if is_stale(&error) => setup.forget_key_pairs().and_then(|()| ask(false)),
+        granted => granted,
+    };
+    let checked = granted.and_then(|granted| setup.check_cluster(&cluster_id(&granted.0)?).map(|()| granted));
+    match checked {
+        // Only a request without a reply may have spent the token for this machine.
+        Err(error) if Exit::of(&error) != Exit::NoLeader && !setup.resumes => setup.end().and(Err(error)),
+        checked => checked,
+    }
 }
 
 fn print(joined: &Joined, roles: Roles) {
@@ -123,12 +208,17 @@ fn read_token(word: &str) -> anyhow::Result<JoinToken> {
 }
 
 /// Tries each master in turn, following leader hints, until the leader grants or refuses the request.
-fn request_grant(token: &JoinToken, roles: Roles, seed: &Secret) -> anyhow::Result<pb::JoinGrant> {
+fn request_grant(
+    token: &JoinToken,
+    roles: Roles,
+    seed: &Secret,
+    certification: &Certification,
+) -> anyhow::Result<pb::JoinGrant> {
     let (clock, host) = (SystemClock::default(), host::name());
     let mut addresses = token.masters.clone();
     for turn in 0.. {
         let address = addresses[turn % addresses.len()].clone();
-        let applicant = Applicant::new(token, roles, &host, seed.bytes())?;
+        let applicant = Applicant::new(token, roles, &host, seed.bytes(), certification)?;
         let error = match call(&address, applicant.request()).and_then(|reply| applicant.open(&reply)) {
             Ok(grant) => return Ok(grant),
             Err(CallError::Rejected { message }) if message.contains("begins with a hello") => {
@@ -137,6 +227,7 @@ fn request_grant(token: &JoinToken, roles: Roles, seed: &Secret) -> anyhow::Resu
                 )
             }
             Err(CallError::Rejected { message }) => bail!("{address}: {message}"),
+            Err(error @ CallError::Denied { .. }) => return Err(anyhow::Error::from(error).context(address)),
             Err(error) => error,
         };
         if let CallError::NotLeader { leader: Some(leader) } = &error
@@ -162,7 +253,7 @@ fn call(address: &str, request: &pb::JoinClusterRequest) -> Result<pb::JoinReply
     let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
     let mut last = std::io::Error::from(std::io::ErrorKind::NotFound);
     for candidate in address.to_socket_addrs().map_err(failed)? {
-        match Socket::connect(candidate, CALL_TIMEOUT).and_then(FrameStream::new) {
+        match connect(candidate).and_then(FrameStream::new) {
             Ok(mut stream) => return stream.call(request, &[], CALL_TIMEOUT),
             Err(error) => last = error,
         }
@@ -170,9 +261,24 @@ fn call(address: &str, request: &pb::JoinClusterRequest) -> Result<pb::JoinReply
     Err(failed(last).into())
 }
 
+/// Connects with TLS, or without if the master closes the connection, as a release without TLS does. The exchange
+/// authenticates both sides and encrypts the grant by itself, so TLS only hides the request.
+fn connect(address: SocketAddr) -> std::io::Result<Socket> {
+    let socket = Socket::connect(address, CALL_TIMEOUT)?;
+    socket.start_tls(&tls::unverified_client_config(), address, tls::ALPN_FRAMES)?;
+    match socket.handshake_while(CALL_TIMEOUT, CALL_TIMEOUT, &mut || true) {
+        Err(error) if error.kind() != std::io::ErrorKind::TimedOut => Socket::connect(address, CALL_TIMEOUT),
+        done => done.map(|()| socket),
+    }
+}
+
+fn cluster_id(grant: &pb::JoinGrant) -> anyhow::Result<String> {
+    let id = grant.cluster_id[..].try_into().context("the grant names no cluster")?;
+    Ok(ClusterId::from_bytes(id).to_string())
+}
+
 /// Places the node in the cluster that the grant describes.
 fn membership(grant: &pb::JoinGrant, node: &Node, machine: &Machine) -> anyhow::Result<Membership> {
-    let cluster = <[u8; 16]>::try_from(&grant.cluster_id[..]).context("the grant names no cluster")?;
     // An interrupted run may have started its master under the number of another token.
     let master_id = machine.configured(Role::Master)?.map_or(grant.master_id.into(), |config| config.id);
     let mut peers = grant.masters.clone();
@@ -189,7 +295,7 @@ fn membership(grant: &pb::JoinGrant, node: &Node, machine: &Machine) -> anyhow::
         peers.push(pb::JoinPeer { id: master_id, name: format!("master-{master_id}"), address });
     }
     Ok(Membership {
-        cluster_id: ClusterId::from_bytes(cluster).to_string(),
+        cluster_id: cluster_id(grant)?,
         masters: peers,
         master_id,
         copies: None,

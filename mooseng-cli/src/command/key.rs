@@ -1,14 +1,18 @@
-//! `mooseng key`: derives keys for roles that must not have the cluster key.
+//! `mooseng key`: derives keys for roles that must not have the cluster key, and revokes the shared keys.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
-use clap::{Args, ValueEnum};
+use clap::{Args, Subcommand, ValueEnum};
 use mooseng_env::secret::{self, Secret};
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::change_security_request::Change;
 use mooseng_protocol::principal::{Keyring, Role};
 
-use crate::output;
+use super::tls::ChangeArgs;
+use crate::command::confirm::confirm;
+use crate::{Target, admin, output};
 
 /// The role of a derived key.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -21,41 +25,115 @@ enum KeyRole {
 
 /// Arguments of `key`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct KeyArgs {
+    #[command(subcommand)]
+    command: Option<KeyCommand>,
     /// Role to derive the key for
-    #[arg(ignore_case = true)]
-    role: KeyRole,
+    #[arg(ignore_case = true, required = true)]
+    role: Option<KeyRole>,
     /// Read the cluster key from this file
     #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/cluster.key")]
     from: PathBuf,
     /// Write the key to this file, readable only by its owner
-    #[arg(long, value_name = "FILE")]
-    to: PathBuf,
+    #[arg(long, value_name = "FILE", required = true)]
+    to: Option<PathBuf>,
     /// Overwrite a file with other content, such as another key, but never the cluster key
     #[arg(long)]
     force: bool,
 }
 
-pub(crate) fn run(args: &KeyArgs) -> anyhow::Result<ExitCode> {
+#[derive(Debug, Subcommand)]
+enum KeyCommand {
+    /// Refuse a shared key, and close its connections
+    Revoke {
+        /// The key
+        #[arg(ignore_case = true)]
+        key: SharedKey,
+        /// Do not ask for confirmation
+        #[arg(long, short)]
+        yes: bool,
+        #[command(flatten)]
+        options: ChangeArgs,
+    },
+    /// Accept a revoked shared key again
+    Allow {
+        /// The key
+        #[arg(ignore_case = true)]
+        key: SharedKey,
+        #[command(flatten)]
+        options: ChangeArgs,
+    },
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum SharedKey {
+    /// The key of mounts, and the certificates obtained with it
+    Client,
+    /// The key of this command, and the certificates obtained with it
+    Admin,
+    /// The cluster key as the credential of a server; the servers' certificates stay valid
+    Server,
+}
+
+impl SharedKey {
+    /// Returns the key's name, its form in a request, and what its revocation means.
+    fn describe(self) -> (&'static str, pb::SharedKey, &'static str) {
+        match self {
+            Self::Client => {
+                ("client", pb::SharedKey::Client, "every mount that uses the client key loses access")
+            }
+            Self::Admin => {
+                ("admin", pb::SharedKey::Admin, "from now on this command needs an admin certificate")
+            }
+            Self::Server => {
+                ("server", pb::SharedKey::Server, "servers without a valid certificate will be refused")
+            }
+        }
+    }
+}
+
+pub(crate) fn run(target: &Target, args: &KeyArgs) -> anyhow::Result<ExitCode> {
+    match &args.command {
+        None => return derive(args),
+        Some(KeyCommand::Allow { key, options }) => {
+            let (name, key, _) = key.describe();
+            let result = format!("the {name} key is accepted");
+            options.apply(&admin::masters(target)?, Change::AllowKey(key.into()), &result)?;
+        }
+        Some(KeyCommand::Revoke { key, yes, options }) => {
+            let ((name, key, consequence), masters) = (key.describe(), admin::masters(target)?);
+            if !yes && !options.dry_run {
+                options.check(&masters, Change::RevokeKey(key.into()))?;
+                confirm(&format!("revoke the {name} key"), consequence)?;
+            }
+            options.apply(&masters, Change::RevokeKey(key.into()), &format!("the {name} key is revoked"))?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn derive(args: &KeyArgs) -> anyhow::Result<ExitCode> {
+    let (role, path) = args.role.zip(args.to.as_ref()).context("name a role, and a file with --to")?;
     let cluster_key = Secret::load(&args.from, secret::REMEDY)?;
     let keys = Keyring::derive(cluster_key.bytes());
-    let role = match args.role {
+    let role = match role {
         KeyRole::Client => Role::Client,
         KeyRole::Admin => Role::Admin,
     };
     let key = Secret::take(&mut keys.of(role).bytes().clone());
-    let to = args.to.display();
-    if key.would_overwrite(&args.to).with_context(|| format!("read {to}"))? {
+    let to = path.display();
+    if key.would_overwrite(path).with_context(|| format!("read {to}"))? {
         // Comparing the content also covers links and copies.
-        let holds_cluster_key = !cluster_key.would_overwrite(&args.to)?;
+        let holds_cluster_key = !cluster_key.would_overwrite(path)?;
         ensure!(!holds_cluster_key, "{to} contains the cluster key: choose another file with --to");
         ensure!(
             args.force,
             "{to} exists with different content: choose another file with --to, or overwrite it with --force"
         );
     }
-    key.save(&args.to).with_context(|| format!("write {}", args.to.display()))?;
-    output::note(&format!("wrote the {role} key to {}", args.to.display()));
+    key.save(path).with_context(|| format!("write {to}"))?;
+    output::note(&format!("wrote the {role} key to {to}"));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -66,10 +144,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn released_forms_parse_beside_the_subcommands() {
+        use clap::Parser as _;
+        let parses = |line: &str| crate::Cli::try_parse_from(line.split(' ')).is_ok();
+        for line in ["key client --to f", "key --to f --from g --force ADMIN", "key --data d admin --to f"] {
+            assert!(parses(&format!("mooseng {line}")), "{line}");
+        }
+        assert!(parses("mooseng key revoke client --yes") && parses("mooseng --data d key allow server"));
+        assert!(
+            !parses("mooseng key client") && !parses("mooseng key --to f") && !parses("mooseng key revoke")
+        );
+    }
+
+    #[test]
     fn overwrite_needs_force_and_spares_cluster_key() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
-        let key = |role, to: &str, force| run(&KeyArgs { role, from: path("cluster"), to: path(to), force });
+        let key = |role, to: &str, force| {
+            derive(&KeyArgs {
+                command: None,
+                role: Some(role),
+                from: path("cluster"),
+                to: Some(path(to)),
+                force,
+            })
+        };
         let digits = "5a".repeat(32);
         fs::write(path("cluster"), &digits).unwrap();
         fs::hard_link(path("cluster"), path("hard")).unwrap();

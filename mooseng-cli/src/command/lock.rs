@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use super::file::objects::{Object, choose};
 use crate::Target;
-use crate::admin::{self, Lock};
+use crate::admin::{self, Cells, Lock, Unanswered};
 use crate::exit::Exit;
 use crate::output;
 
@@ -59,12 +59,22 @@ struct Listed<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     dry_run: Option<bool>,
     locks: &'a [Lock],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unanswered_cells: Vec<u16>,
 }
 
 impl Selection {
-    fn locks(&self, masters: &admin::Masters) -> anyhow::Result<Vec<Lock>> {
-        let inode = self.path.as_deref().map(inode_of).transpose()?.or(self.inode);
-        admin::locks(masters, inode, self.session)
+    fn locks(&self, cells: &Cells) -> anyhow::Result<(Vec<Lock>, Unanswered)> {
+        let resolve = |path| cells.silent_below(path).and_then(|_| inode_of(path));
+        let inode = self.path.as_deref().map(resolve).transpose()?.or(self.inode);
+        let owner = inode.or(self.session).map(|id| cells.selected.unwrap_or(cells.owner(id).cell()));
+        let mut locks = Vec::new();
+        let unanswered =
+            cells.each_of(&owner.map_or_else(|| cells.covered(), |cell| vec![cell]), |masters| {
+                locks.extend(admin::locks(masters, inode, self.session)?);
+                Ok(())
+            })?;
+        Ok((locks, unanswered))
     }
 }
 
@@ -76,14 +86,20 @@ fn inode_of(typed: &Path) -> anyhow::Result<u64> {
 }
 
 pub(crate) fn run(target: &Target, command: &LockCommand) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
+    let cells = Cells::open(target)?;
     match command {
-        LockCommand::List(selection) => match selection.locks(&masters)? {
-            locks if selection.json => output::json(&Listed { dry_run: None, locks: &locks })?,
-            locks if locks.is_empty() => output::line("no locks"),
-            locks => print(&locks),
-        },
-        LockCommand::Break(args) => break_locks(&masters, args)?,
+        LockCommand::List(selection) => {
+            let (locks, unanswered) = selection.locks(&cells)?;
+            if selection.json {
+                output::json(&Listed { dry_run: None, locks: &locks, unanswered_cells: unanswered.ids() })?;
+            } else if !locks.is_empty() {
+                print(&locks);
+            } else if unanswered.is_empty() {
+                output::line("no locks");
+            }
+            unanswered.require_none()?;
+        }
+        LockCommand::Break(args) => break_locks(&cells, args)?,
     }
     Ok(Exit::Done.into())
 }
@@ -111,8 +127,9 @@ fn print(locks: &[Lock]) {
     }
 }
 
-fn break_locks(masters: &admin::Masters, args: &BreakArgs) -> anyhow::Result<()> {
-    let mut locks = args.selection.locks(masters)?;
+fn break_locks(cells: &Cells, args: &BreakArgs) -> anyhow::Result<()> {
+    let (mut locks, unanswered) = args.selection.locks(cells)?;
+    unanswered.require_none()?;
     locks.retain(|it| it.state != "waiting");
     ensure!(!locks.is_empty(), "no such lock is held: see mooseng lock list");
     if !args.selection.json {
@@ -124,11 +141,15 @@ fn break_locks(masters: &admin::Masters, args: &BreakArgs) -> anyhow::Result<()>
             confirm()?;
         }
         for &(inode, session) in &holders {
-            admin::call_leader(masters, &pb::BreakLocksRequest { inode, session })?;
+            admin::call_leader(&cells.owner(inode), &pb::BreakLocksRequest { inode, session })?;
         }
     }
     if args.selection.json {
-        return output::json(&Listed { dry_run: Some(args.dry_run), locks: &locks });
+        return output::json(&Listed {
+            dry_run: Some(args.dry_run),
+            locks: &locks,
+            unanswered_cells: Vec::new(),
+        });
     }
     output::line(if args.dry_run {
         "\nthese locks would be broken, and their holders would lose their unwritten changes"

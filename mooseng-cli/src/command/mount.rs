@@ -1,16 +1,18 @@
-//! `mooseng sync` and `mooseng umount`. They talk to the mount on this machine, and need no master and no key.
+//! `mooseng sync` and `mooseng umount`. They talk to the mount on this machine; only `sync --remote` needs a master and a key.
 
+mod remote;
 pub(crate) mod start;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use mooseng_client::ControlError;
+use mooseng_types::time;
 use serde::Serialize;
 
-use crate::output;
+use crate::{Target, output};
 
 /// Arguments of `sync` and `umount`.
 #[derive(Debug, Args)]
@@ -20,6 +22,19 @@ pub(crate) struct MountArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
+}
+
+/// Arguments of `sync`.
+#[derive(Debug, Args)]
+pub(crate) struct SyncArgs {
+    #[command(flatten)]
+    mount: MountArgs,
+    /// Also wait until every mirror of the cells at or below the path has the data
+    #[arg(long)]
+    remote: bool,
+    /// Fail if this takes longer [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = time::parse, requires = "remote")]
+    timeout: Option<Duration>,
 }
 
 #[derive(Debug, Serialize)]
@@ -32,20 +47,22 @@ struct Report {
     error: Option<String>,
 }
 
-pub(crate) fn sync(args: &MountArgs) -> anyhow::Result<ExitCode> {
-    report(args, "sync", mooseng_client::sync_mount(&args.path))
+pub(crate) fn sync(target: &Target, args: &SyncArgs) -> anyhow::Result<ExitCode> {
+    let path = &args.mount.path;
+    let outcome = if args.remote {
+        remote::sync(target, path, args.timeout)
+    } else {
+        mooseng_client::sync_mount(path).map_err(Into::into)
+    };
+    report(&args.mount, "sync", outcome)
 }
 
 pub(crate) fn umount(args: &MountArgs) -> anyhow::Result<ExitCode> {
-    report(args, "umount", mooseng_client::unmount(&args.path))
+    report(args, "umount", mooseng_client::unmount(&args.path).map_err(Into::into))
 }
 
 /// Like `sync(1)` and `umount(8)`, the commands print nothing on success.
-fn report(
-    args: &MountArgs,
-    command: &str,
-    outcome: Result<PathBuf, ControlError>,
-) -> anyhow::Result<ExitCode> {
+fn report(args: &MountArgs, command: &str, outcome: anyhow::Result<PathBuf>) -> anyhow::Result<ExitCode> {
     if args.json {
         output::json(&Report {
             schema: 1,

@@ -10,7 +10,7 @@ use mooseng_protocol::pb;
 use serde::Serialize;
 
 use crate::Target;
-use crate::admin::{self, Session, SessionFile};
+use crate::admin::{self, Cells, Session, SessionFile};
 use crate::exit::Exit;
 use crate::output;
 
@@ -52,6 +52,8 @@ struct Listed<'a> {
     sessions: &'a [Session],
     #[serde(skip_serializing_if = "Option::is_none")]
     files: Option<&'a [SessionFile]>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unanswered_cells: Vec<u16>,
 }
 
 #[derive(Serialize)]
@@ -70,21 +72,38 @@ pub(crate) fn run(target: &Target, command: &SessionCommand) -> anyhow::Result<E
 }
 
 fn list(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
-    let masters = admin::masters(target)?;
-    let (sessions, files) = match args.session {
-        Some(id) => admin::session(&masters, id).map(|(session, files)| (vec![session], Some(files)))?,
-        None => (admin::sessions(&masters)?, None),
-    };
+    let (cells, mut sessions, mut files) = (Cells::open(target)?, Vec::new(), None);
+    let owner = args.session.map(|id| vec![masters_of(&cells, id).cell()]);
+    let unanswered = cells.each_of(&owner.unwrap_or_else(|| cells.covered()), |masters| {
+        match args.session {
+            Some(id) => {
+                let (session, own) = admin::session(masters, id)?;
+                (sessions, files) = (vec![session], Some(own));
+            }
+            None => sessions.extend(admin::sessions(masters)?),
+        }
+        Ok(())
+    })?;
     if args.json {
-        return output::json(&Listed { sessions: &sessions, files: files.as_deref() });
+        output::json(&Listed {
+            sessions: &sessions,
+            files: files.as_deref(),
+            unanswered_cells: unanswered.ids(),
+        })?;
+    } else {
+        print(&cells, &sessions, files.as_deref().unwrap_or_default());
     }
-    print(&sessions, files.as_deref().unwrap_or_default());
-    Ok(())
+    unanswered.require_none()
 }
 
-fn print(sessions: &[Session], files: &[SessionFile]) {
+/// Returns the masters that know whether this session exists.
+fn masters_of(cells: &Cells, session: u64) -> admin::Masters {
+    if cells.selected.is_some() || !cells.are_several() { cells.chosen() } else { cells.owner(session) }
+}
+
+fn print(cells: &Cells, sessions: &[Session], files: &[SessionFile]) {
     let row = |it: &Session| {
-        vec![
+        [
             it.id.to_string(),
             output::name(&it.name),
             if it.address.is_empty() { "-".into() } else { it.address.clone() },
@@ -96,9 +115,13 @@ fn print(sessions: &[Session], files: &[SessionFile]) {
             it.delegations.to_string(),
             it.write_leases.to_string(),
         ]
+        .into_iter()
+        .chain(cells.are_several().then(|| output::raw_name(&cells.owner(it.id).full_path(b"/"))))
+        .collect()
     };
     let head =
         ["SESSION", "CLIENT", "ADDRESS", "REGION", "STATE", "IDLE", "OPEN", "CACHED", "DELEGATED", "WRITING"];
+    let head: Vec<&str> = head.into_iter().chain(cells.are_several().then_some("CELL")).collect();
     output::table_with_optional(&head, "REGION", sessions.iter().map(row).collect());
     if !files.is_empty() {
         let row = |it: &SessionFile| {
@@ -114,11 +137,12 @@ fn print(sessions: &[Session], files: &[SessionFile]) {
 }
 
 fn evict(target: &Target, args: &EvictArgs) -> anyhow::Result<()> {
-    let masters = admin::masters(target)?;
+    let cells = Cells::open(target)?;
+    let masters = masters_of(&cells, args.session);
     let (session, files) = admin::session(&masters, args.session)?;
     let named = format!("session {} of {}", session.id, output::name(&session.name));
     if !args.json {
-        print(std::slice::from_ref(&session), &files);
+        print(&cells, std::slice::from_ref(&session), &files);
     }
     if !args.dry_run {
         if !args.yes {
@@ -132,6 +156,12 @@ fn evict(target: &Target, args: &EvictArgs) -> anyhow::Result<()> {
     }
     let done = if args.dry_run { "would be evicted, and lose" } else { "was evicted, and has lost" };
     output::line(&format!("\n{named} {done} any data that it has not committed"));
+    if cells.are_several() {
+        output::note(&format!(
+            "this concerns only {}; the mount's sessions in other cells remain",
+            masters.cell_name()
+        ));
+    }
     Ok(())
 }
 

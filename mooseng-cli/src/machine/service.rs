@@ -16,6 +16,7 @@ use crate::output;
 
 /// The user that the package creates for the daemons.
 const SERVICE_USER: &str = "mooseng";
+const RENEWAL_TIMER: &str = "mooseng-renew.timer";
 
 /// A daemon that was started, or found running.
 #[derive(Debug, Serialize)]
@@ -46,12 +47,27 @@ pub(super) fn service_user(machine: &Machine) -> Option<Owner> {
     Some(Owner { uid: id("-u")?, gid: id("-g")? })
 }
 
+/// Enables the timer that renews the client certificate, where systemd has it.
+pub(super) fn enable_renewal(machine: &Machine) {
+    if has_unit(machine, RENEWAL_TIMER)
+        && let Err(error) = run("systemctl", &["enable", "--now", RENEWAL_TIMER])
+    {
+        output::note(&format!(
+            "cannot enable {RENEWAL_TIMER}, which renews the client certificate: {error:#}"
+        ));
+    }
+}
+
+fn has_unit(machine: &Machine, unit: &str) -> bool {
+    let state = || run("systemctl", &["show", "--property=LoadState", "--value", unit]);
+    has_systemd(machine) && state().is_ok_and(|state| state == "loaded")
+}
+
 impl Service {
     /// Starts the daemon unless it runs.
     pub(crate) fn start(machine: &Machine, role: Role) -> anyhow::Result<Self> {
         let unit = format!("mooseng-{role}.service");
-        let is_loaded = || run("systemctl", &["show", "--property=LoadState", "--value", &unit]);
-        if !has_systemd(machine) || !is_loaded().is_ok_and(|state| state == "loaded") {
+        if !has_unit(machine, &unit) {
             return Self::spawn(machine, role);
         }
         let log = format!("journalctl -u {unit}");

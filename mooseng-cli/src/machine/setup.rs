@@ -11,7 +11,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
-use mooseng_env::config::FILE_BYTES_MAX;
+use mooseng_env::config::{self, FILE_BYTES_MAX};
 use mooseng_env::secret::Secret;
 use mooseng_env::{nonce, text};
 use mooseng_protocol::pb;
@@ -57,8 +57,8 @@ pub(crate) struct Setup {
     pub(crate) machine: Machine,
     /// Whether an earlier run of the command was interrupted.
     pub(crate) resumes: bool,
-    pending: PathBuf,
-    user: Option<Owner>,
+    pub(super) pending: PathBuf,
+    pub(super) user: Option<Owner>,
     _lock: File,
 }
 
@@ -120,6 +120,19 @@ impl Setup {
         disks.chain([self.machine.data(role)]).collect()
     }
 
+    /// Fails if this machine is configured for another cluster.
+    pub(crate) fn check_cluster(&self, cluster_id: &str) -> anyhow::Result<()> {
+        for role in [Role::Client, Role::Chunkserver, Role::Master] {
+            let own = self.machine.configured(role)?.unwrap_or_default().cluster_id;
+            ensure!(
+                own.is_empty() || config::cluster_id(&own).eq_ignore_ascii_case(cluster_id),
+                "this machine belongs to another cluster: {} names {own}",
+                output::path(&self.machine.config(role))
+            );
+        }
+        Ok(())
+    }
+
     /// Marks the set-up as begun. Returns a random secret that stays the same until it is finished.
     pub(crate) fn begin(&self) -> anyhow::Result<Secret> {
         if !self.resumes {
@@ -130,10 +143,11 @@ impl Setup {
 
     /// Marks the set-up as finished, or as never begun.
     pub(crate) fn end(&self) -> anyhow::Result<()> {
+        self.forget_key_pairs()?;
         fs::remove_file(&self.pending).with_context(|| format!("remove {}", output::path(&self.pending)))
     }
 
-    /// Writes the client key and, for a server, the cluster key and the administrator's key.
+    /// Writes the client key and, if given, the cluster key and the administrator's key.
     pub(crate) fn write_keys(&self, client: &[u8; 32], cluster: Option<&[u8; 32]>) -> anyhow::Result<()> {
         let mut keys = vec![(Role::Client, Secret::take(&mut client.clone()), None)];
         if let Some(cluster) = cluster {
@@ -186,8 +200,10 @@ impl Setup {
     ) -> anyhow::Result<String> {
         let path = |path: &Path| Value::try_from(path).with_context(|| format!("use {}", output::path(path)));
         let mut keys = vec![("cluster_id", Value::from(cluster.cluster_id.as_str()))];
-        let key_file = path(&self.machine.key(role))?;
-        keys.push((if role == Role::Client { "client_key_file" } else { "key_file" }, key_file));
+        if self.machine.key(role).exists() {
+            let key_file = path(&self.machine.key(role))?;
+            keys.push((if role == Role::Client { "client_key_file" } else { "key_file" }, key_file));
+        }
         keys.extend(node.region.as_deref().map(|region| ("region", region.into())));
         if let Some(address) = address {
             keys.extend([("data", path(&self.machine.data(role))?), ("listen", listen(address).into())]);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use mooseng_protocol::pb;
 use serde::Serialize;
 
-use crate::admin::{self, File, Masters};
+use crate::admin::{self, Cells, File, Masters};
 
 /// The conditions that are listed, the worst first.
 pub(super) const CONDITIONS: [pb::ChunkCondition; 2] =
@@ -25,8 +25,25 @@ pub(crate) struct FileAtRisk {
     condition: &'static str,
 }
 
-/// Queries the leader, which scans all directory entries for the names.
-pub(super) fn at_risk(masters: &Masters) -> anyhow::Result<Vec<FileAtRisk>> {
+/// Queries the leaders of the cells that answer.
+pub(super) fn at_risk(cells: &Cells) -> anyhow::Result<Vec<FileAtRisk>> {
+    let (mut files, silent) = (Vec::new(), cells.silent());
+    for cell in cells.covered().into_iter().filter(|cell| !silent.contains(cell)) {
+        files.extend(in_cell(&cells.masters(cell))?);
+    }
+    files.sort();
+    Ok(files
+        .into_iter()
+        .take(FILES_MAX)
+        .map(|((_, condition), file)| FileAtRisk { file, condition })
+        .collect())
+}
+
+/// The rank and the name of a condition.
+type Ranked = (usize, &'static str);
+
+/// Queries one leader, which scans all directory entries for the names.
+fn in_cell(masters: &Masters) -> anyhow::Result<Vec<(Ranked, String)>> {
     let mut worst = BTreeMap::new();
     for (rank, condition) in CONDITIONS.into_iter().enumerate() {
         let request =
@@ -37,10 +54,13 @@ pub(super) fn at_risk(masters: &Masters) -> anyhow::Result<Vec<FileAtRisk>> {
             }
         }
     }
+    if worst.is_empty() {
+        return Ok(Vec::new());
+    }
     let request = pb::FindNamesRequest { inodes: worst.keys().copied().collect() };
     let names = admin::call_leader_within(masters, &request, SCAN_TIMEOUT)?.objects;
-    let mut files: Vec<_> =
-        names.iter().filter_map(|it| Some((*worst.get(&it.inode)?, File::from(it).describe()))).collect();
-    files.sort();
-    Ok(files.into_iter().map(|((_, condition), file)| FileAtRisk { file, condition }).collect())
+    Ok(names
+        .iter()
+        .filter_map(|it| Some((*worst.get(&it.inode)?, File::new(masters, it).describe())))
+        .collect())
 }

@@ -24,7 +24,10 @@ impl Class {
     fn of(kind: u16) -> Option<Self> {
         match kind {
             pb::ReadChunkRequest::KIND | pb::LendCopyRequest::KIND => Some(Self::Read),
-            pb::WriteChunkRequest::KIND | pb::CopyRangeRequest::KIND => Some(Self::Write),
+            pb::WriteChunkRequest::KIND
+            | pb::WriteExtentsRequest::KIND
+            | pb::WritePackedRequest::KIND
+            | pb::CopyRangeRequest::KIND => Some(Self::Write),
             pb::SyncChunkRequest::KIND => Some(Self::Sync),
             pb::ResumeSessionRequest::KIND => None,
             _ => (rpc::senders(kind) == [Role::Client]).then_some(Self::Metadata),

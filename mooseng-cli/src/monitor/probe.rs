@@ -7,7 +7,7 @@ use mooseng_env::Clock;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 
-use crate::admin::{self, Masters, Session};
+use crate::admin::{self, Cells, Masters, Session};
 use crate::overview::{self, Overview};
 
 /// The most chunkservers that are asked at once.
@@ -37,9 +37,28 @@ pub(super) fn status(given: &Masters, known: &Masters, clock: &impl Clock) -> an
     let at = clock.monotonic();
     let overview = overview::gather(known)?;
     let masters = given.clone().with_discovered(&overview.cluster);
-    let sessions = || admin::sessions(&masters).map_err(|error| format!("{error:#}"));
+    let cells = Cells::new(&masters, overview.map.clone());
+    let sessions = || mounts(&cells).map_err(|error| format!("{error:#}"));
     let is_led = overview.leader.is_some() && overview.incomplete.is_none();
     Ok(Status { at, sessions: is_led.then(sessions), overview, masters })
+}
+
+/// Returns one session for each mount. Each of a mount's sessions reports its whole traffic, but only its own open files.
+fn mounts(cells: &Cells) -> anyhow::Result<Vec<Session>> {
+    let (mut all, silent) = (admin::sessions(&cells.chosen())?, cells.silent());
+    for cell in cells.covered().into_iter().skip(1).filter(|cell| !silent.contains(cell)) {
+        // The findings name a cell that has stopped answering.
+        for session in admin::sessions(&cells.masters(cell)).unwrap_or_default() {
+            match all.iter_mut().find(|it| it.cell != session.cell && it.name == session.name) {
+                Some(known) => {
+                    known.open_files =
+                        known.open_files.into_iter().chain(session.open_files).reduce(u64::saturating_add)
+                }
+                None => all.push(session),
+            }
+        }
+    }
+    Ok(all)
 }
 
 /// Asks these chunkservers, given by id and address.

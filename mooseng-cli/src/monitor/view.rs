@@ -14,7 +14,7 @@ use super::sampler::{Point, Repair, Sampler, Throughput};
 use crate::admin::{self, ChunkHealth, Finding, RegionStatus};
 use crate::exit::Exit;
 use crate::output;
-use crate::overview::Overview;
+use crate::overview::{Cell, Overview};
 
 /// A status counts as late if it is older than the interval by this much.
 const LATE: Duration = Duration::from_secs(4);
@@ -52,11 +52,15 @@ pub(crate) struct View {
     pub(crate) chunks: Option<ChunkHealth>,
     pub(crate) repair: Option<Repair>,
     pub(crate) regions: Option<RegionStatus>,
+    /// Those in trouble first. Empty for a cluster without cells.
+    pub(crate) cells: Vec<Cell>,
 }
 
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Cluster {
     pub(crate) id: String,
+    /// The TLS mode and its exceptions, as text.
+    pub(crate) tls: String,
     pub(crate) leader: Option<String>,
     pub(crate) voters: u64,
     pub(crate) voters_reachable: u64,
@@ -178,6 +182,7 @@ impl Sources {
             chunks: overview.chunks.clone(),
             repair: self.sampler.repair(),
             regions: overview.regions.clone(),
+            cells: overview.cells.clone(),
         }
     }
 
@@ -274,6 +279,9 @@ fn cluster(overview: &Overview) -> Cluster {
     let (status, capacity) = (&overview.cluster, &overview.capacity);
     Cluster {
         id: status.cluster_id.clone(),
+        tls: overview.tls.exceptions().map_or(overview.tls.mode.into(), |it| {
+            format!("{}, {}", overview.tls.mode, crate::output::printable(&it))
+        }),
         leader: overview.leader.clone(),
         voters: status.voters,
         voters_reachable: status.voters_reachable,

@@ -1,6 +1,6 @@
 //! Lays out an [`Overview`] on 80 columns and 24 rows, however large the cluster is.
 
-use super::{Overview, Safety};
+use super::{Cell, Overview, Replication, Safety};
 use crate::admin::{ClusterStatus, Severity};
 use crate::output;
 
@@ -8,6 +8,7 @@ const COLUMNS: usize = 80;
 const LABEL_COLUMNS: usize = 9;
 const ACTIVITIES_MAX: usize = 3;
 const FINDINGS_MAX: usize = 3;
+const CELLS_MAX: usize = 3;
 
 impl Overview {
     /// Returns the lines of the screen. Only a command to type can be wider than the screen.
@@ -24,14 +25,20 @@ impl Overview {
         let (objects, length) = (cluster.inodes, output::bytes(cluster.used_bytes));
         let mut lines = vec![
             row("data", &format!("{safety}: {}", self.summary)),
-            row("cluster", &format!("{}, format version {}", cluster.cluster_id, cluster.level)),
+            row(
+                "cluster",
+                &format!("{}, format version {}, TLS {}", cluster.cluster_id, cluster.level, self.tls.mode),
+            ),
             row("masters", &masters(cluster)),
             row("servers", &servers(cluster)),
         ];
+        lines.extend(self.tls.exceptions().map(|text| row("tls", &text)));
         if let Some(regions) = &self.regions {
             let names: Vec<&str> = regions.regions.iter().map(|it| it.name.as_str()).collect();
             lines.push(row("regions", &format!("{}: {}", regions.state, names.join(", "))));
         }
+        // The findings name the cells in trouble, and need the rows.
+        lines.extend(self.cell_lines(if self.findings.len() > 1 { 0 } else { CELLS_MAX }));
         lines.push(row("space", &format!("{} free of {}", output::bytes(free), output::bytes(total))));
         lines.push(row("files", &format!("{objects} objects, {length}, {} chunks", cluster.chunks)));
         lines.push(row("clients", &cluster.sessions.to_string()));
@@ -41,13 +48,31 @@ impl Overview {
         lines
     }
 
+    fn cell_lines(&self, rows: usize) -> Vec<String> {
+        let (all, led) = (self.cells.len(), self.cells.iter().filter(|it| it.leader.is_some()).count());
+        let more = if all > rows { "; `mooseng cell list` shows all" } else { "" };
+        let shown = &self.cells[..all.min(rows)];
+        let width = shown.iter().map(|it| it.path.chars().count()).max().unwrap_or(0);
+        let line = |it: &Cell| {
+            let region = if it.region.is_empty() { String::new() } else { format!(" in {}", it.region) };
+            let leader = it.leader.as_ref().map(|name| format!("{name} leads"));
+            // A line has no room for both.
+            let role = it.replication.as_ref().map(Replication::describe).or(leader);
+            let role = role.map(|role| format!(", {role}")).unwrap_or_default();
+            row("", &format!("{:<width$}  {}, {} voters{region}{role}", it.path, it.state, it.votes()))
+        };
+        let head = (all > 0).then(|| row("cells", &format!("{led} of {all} have a leader{more}")));
+        head.into_iter().chain(shown.iter().map(line)).collect()
+    }
+
     fn activity_lines(&self) -> Vec<String> {
-        let shown = self.activity.iter().take(ACTIVITIES_MAX);
+        let rows = ACTIVITIES_MAX - usize::from(self.tls.exceptions().is_some());
+        let shown = self.activity.iter().take(rows);
         let mut texts: Vec<String> = shown.map(|it| format!("{}: {}", it.kind, it.what)).collect();
         match self.activity.len() {
             0 if self.chunks.is_none() => texts.push("unknown".into()),
             0 => texts.push("no repair, drain or check".into()),
-            all if all > ACTIVITIES_MAX => texts.push(format!("and {} more: --json", all - ACTIVITIES_MAX)),
+            all if all > rows => texts.push(format!("and {} more: --json", all - rows)),
             _ => {}
         }
         texts.iter().enumerate().map(|(at, text)| row(if at == 0 { "running" } else { "" }, text)).collect()

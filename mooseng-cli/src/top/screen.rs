@@ -14,6 +14,7 @@ use ratatui::widgets::{Paragraph, Row, Sparkline, Table, Widget as _, Wrap};
 use crate::monitor::view::{Client, Cluster, Server, State, View};
 use crate::monitor::{Point, Repair, Requests, Throughput};
 use crate::output;
+use crate::overview::Cell;
 
 /// The width of the request table, right of the throughput graphs.
 const REQUESTS_WIDTH: u16 = 36;
@@ -112,6 +113,13 @@ impl Screen {
         Paragraph::new(lines).render(head, buffer);
         draw_activity(&view.activity.unwrap_or_default(), history, activity, buffer);
         self.sort(&mut view);
+        // The cells get at most a third of the rows, with their heading.
+        let count = view.cells.len().min(usize::from(tables.height / 3).saturating_sub(1));
+        let height = if count == 0 { 0 } else { u16::try_from(count + 1).unwrap_or(0) };
+        let [upper, tables] = Layout::vertical([Length(height), Fill(1)]).areas(tables);
+        if count > 0 {
+            cells(&view.cells).draw((0, count, false), upper, buffer);
+        }
         self.draw_tables([servers(&view.servers), clients(&view.clients)], tables, buffer);
     }
 
@@ -292,6 +300,28 @@ fn servers(servers: &[Server]) -> Listing {
     };
     let columns = &[("STATE", 11), ("USED", 4), ("SENT/S", 10), ("RECEIVED/S", 10), ("REQ/S", 6), ("P99", 8)];
     Listing { title: "SERVERS", columns, rows: servers.iter().map(row).collect() }
+}
+
+fn cells(cells: &[Cell]) -> Listing {
+    let row = |it: &Cell| {
+        let color = match it.state {
+            "up" => Color::Reset,
+            "no-leader" => Color::Red,
+            _ => Color::Yellow,
+        };
+        let (leader, inodes) =
+            (or_dash(it.leader.clone()), or_dash(it.inodes.map(|count| count.to_string())));
+        let size = or_dash(it.file_bytes.map(output::bytes));
+        // The size of a mirror says less than its age.
+        let size = it
+            .replication
+            .as_ref()
+            .filter(|it| !it.primary)
+            .map_or(size, |it| format!("RPO {}", or_dash(it.age())));
+        (vec![it.path.clone(), it.state.into(), it.region.clone(), leader, it.votes(), inodes, size], color)
+    };
+    let columns = &[("STATE", 9), ("REGION", 9), ("LEADER", 12), ("VOTERS", 6), ("INODES", 10), ("SIZE", 10)];
+    Listing { title: "CELLS", columns, rows: cells.iter().map(row).collect() }
 }
 
 fn clients(clients: &[Client]) -> Listing {

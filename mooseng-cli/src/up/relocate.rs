@@ -23,6 +23,8 @@ struct Paths {
     disks: Vec<Spanned<PathBuf>>,
     key_file: Option<Spanned<PathBuf>>,
     client_key_file: Option<Spanned<PathBuf>>,
+    certificate_file: Option<Spanned<PathBuf>>,
+    ca_file: Option<Spanned<PathBuf>>,
 }
 
 struct Config {
@@ -127,7 +129,10 @@ impl Config {
     }
 
     fn rewritten(&self, moved: &impl Fn(&Path) -> Option<PathBuf>) -> anyhow::Result<String> {
-        let paths = self.storage().chain(&self.paths.key_file).chain(&self.paths.client_key_file);
+        let Paths { key_file, client_key_file, certificate_file, ca_file, .. } = &self.paths;
+        let paths = self
+            .storage()
+            .chain([key_file, client_key_file, certificate_file, ca_file].into_iter().flatten());
         let by_offset: BTreeMap<_, _> = paths.map(|path| (path.span().start, path)).collect();
         let mut text = self.text.clone();
         for old in by_offset.into_values().rev() {

@@ -7,7 +7,7 @@ use clap::Args;
 use mooseng_protocol::pb;
 
 use crate::Target;
-use crate::admin::{self, Chunk, Copy};
+use crate::admin::{self, Cells, Chunk, Copy};
 use crate::output;
 
 /// Arguments of `chunk list`.
@@ -77,16 +77,18 @@ pub(super) fn list(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode>
     let condition = args.condition.wanted().into();
     let request = pb::ListChunksRequest { condition, ..Default::default() };
     let mut rows = Vec::new();
-    admin::chunks(&admin::masters(target)?, request, true, |chunks| {
+    let mut show = |chunks: Vec<Chunk>| {
         if args.json {
             return chunks.iter().try_for_each(output::json_line);
         }
         rows.extend(chunks.iter().map(row));
         Ok(())
-    })?;
+    };
+    let unanswered = Cells::open(target)?.each(|masters| admin::chunks(masters, request, true, &mut show))?;
     if !rows.is_empty() {
         output::table(&HEAD, &rows);
     }
+    unanswered.require_none()?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -94,7 +96,7 @@ pub(super) fn show(target: &Target, args: &ShowArgs) -> anyhow::Result<ExitCode>
     let only = number(&args.chunk)?;
     let mut found = None;
     let request = pb::ListChunksRequest { only, ..Default::default() };
-    admin::chunks(&admin::masters(target)?, request, true, |chunks| {
+    admin::chunks(&Cells::open(target)?.owner(only), request, true, |chunks| {
         found = chunks.into_iter().next();
         Ok(())
     })?;

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use clap::Args;
+use mooseng_protocol::health::add_chunks;
+use mooseng_protocol::pb;
 use serde::Serialize;
 
 use crate::Target;
-use crate::admin::{self, ChunkHealth};
+use crate::admin::{self, Cells, ChunkHealth};
 use crate::output;
 
 /// Arguments of `chunk matrix`.
@@ -26,12 +28,24 @@ struct Json<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &MatrixArgs) -> anyhow::Result<ExitCode> {
-    let health = admin::chunk_health(&admin::masters(target)?)?;
+    let mut sum = pb::ChunkHealthReply { complete: true, ..Default::default() };
+    let unanswered = Cells::open(target)?.each(|masters| {
+        add_chunks(&mut sum, admin::call_leader(masters, &pb::ChunkHealthRequest {})?);
+        Ok(())
+    })?;
+    let health = ChunkHealth::from(sum);
     if args.json {
+        let health = ChunkHealth { complete: health.complete && unanswered.is_empty(), ..health };
         output::json(&Json { schema: 1, health: &health })?;
-        return Ok(ExitCode::SUCCESS);
+    } else {
+        print(&health);
     }
-    let (head, rows) = table(&health);
+    unanswered.require_none()?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn print(health: &ChunkHealth) {
+    let (head, rows) = table(health);
     let head: Vec<&str> = head.iter().map(String::as_str).collect();
     output::table(&head, &rows);
     if health.unknown > 0 {
@@ -43,7 +57,6 @@ pub(super) fn run(target: &Target, args: &MatrixArgs) -> anyhow::Result<ExitCode
     if health.marked > 0 {
         output::note(&format!("{} chunks have changed and will be rechecked within seconds", health.marked));
     }
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Builds a table with a row per goal and a column per number of live copies.

@@ -55,7 +55,7 @@ struct Copy {
 pub(super) fn run(target: &Target, args: &ExplainArgs) -> anyhow::Result<ExitCode> {
     let object = Object::at(&args.path)?;
     let inode = object.stat.ino();
-    let masters = admin::masters(target)?;
+    let masters = admin::Cells::open(target)?.owner(inode);
     let reply = admin::call_leader(&masters, &pb::ExplainClassRequest { inodes: vec![inode] })?;
     let copy = |it: pb::ChosenServer| Copy {
         copy: it.copy,

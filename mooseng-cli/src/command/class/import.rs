@@ -131,7 +131,9 @@ fn store(masters: &Masters, changes: &[(&str, &Definition)], args: &ImportArgs) 
     if status.level >= FormatVersion::OPERATIONS.raw().into() {
         let classes = changes.iter().map(|(_, it)| Definition::clone(it).into()).collect();
         let request = pb::ImportClassesRequest { classes, replace: args.replace, force: args.options.force };
-        return admin::call_leader(masters, &request).map(drop);
+        admin::call_leader(masters, &request)?;
+        super::put::await_cells(masters, &changes.iter().map(|(_, it)| it.name.as_str()).collect::<Vec<_>>());
+        return Ok(());
     }
     for (stored, &(replaced, it)) in changes.iter().enumerate() {
         // A server that has failed since the dry run must not stop the import halfway.

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Args;
 use mooseng_env::secret::{self, Secret};
-use mooseng_env::{Entropy as _, SystemEntropy, nonce};
+use mooseng_env::{Entropy as _, SystemEntropy, host, nonce};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_types::ClusterId;
@@ -13,6 +13,7 @@ use serde::Serialize;
 
 use super::token::{self, NewToken};
 use crate::admin::Masters;
+use crate::admin::provision::{self, SecurityArgs};
 use crate::command::node::{self, Daemon, NodeArgs, NodeRole};
 use crate::machine::setup::{Membership, Setup};
 use crate::machine::{Machine, address};
@@ -28,6 +29,8 @@ pub(crate) struct InitArgs {
     copies: u8,
     #[command(flatten)]
     node: NodeArgs,
+    #[command(flatten)]
+    security: SecurityArgs,
 }
 
 #[derive(Serialize)]
@@ -42,7 +45,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     if !args.role.contains(&NodeRole::Master) {
         return Err(node::usage("the first machine needs a master: add it to --role"));
     }
-    let machine = Machine::this();
+    let (machine, choices) = (Machine::this(), args.security.read()?);
     let node = args.node.node(&machine, node::roles(&args.role)?, address::own)?;
     let own = node.master.as_ref().context("the node has no master")?;
     let setup = Setup::open(machine.clone(), "init")?;
@@ -68,6 +71,12 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     let masters = Masters::new(machine.masters()?, keys.of(Role::Admin).clone());
     let daemons = args.node.start(&machine, &node, &masters)?;
     setup.forbid_bootstrap()?;
+    let region = node.region.clone().unwrap_or_default();
+    let client = (machine.certificate(Role::Client), host::name());
+    if choices.apply(&masters, &[region], &[client])? {
+        provision::write_authorities(&masters, &machine.authorities())?;
+        setup.use_client_certificate()?;
+    }
     let token = token::create_default(&masters, keys.of(Role::Admin))?;
     setup.end()?;
 

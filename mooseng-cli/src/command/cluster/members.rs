@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
-use mooseng_types::time;
+use mooseng_types::{CellId, time};
 use serde::Serialize;
 use signal_hook::consts::SIGINT;
 
@@ -118,12 +118,16 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
     // Register first, so that Ctrl-C never ends the command between the change and its report.
     let interrupted = Arc::new(AtomicBool::new(false));
     signal_hook::flag::register(SIGINT, Arc::clone(&interrupted)).context("wait for Ctrl-C")?;
-    let masters = admin::masters(target)?;
-    let status = wait_for_join_request(&masters, &args.name, &interrupted)?;
+    let masters = admin::cell_masters(target)?;
+    let status = match masters.cell() {
+        CellId::ROOT => wait_for_join_request(&masters, &args.name, &interrupted)?,
+        // Another cell takes its members from the root cell's.
+        _ => admin::cluster_status(&admin::masters(target)?)?,
+    };
     if interrupted.load(Ordering::Relaxed) {
         return Err(Exit::Interrupted.error(anyhow!("interrupted; nothing was changed")));
     }
-    let masters = masters.with_discovered(&status);
+    let masters = if masters.cell() == CellId::ROOT { masters.with_discovered(&status) } else { masters };
     let name = status.master_word(&args.name)?;
     let request = pb::AddMasterRequest { master: name.clone(), learner: args.learner, dry_run: args.dry_run };
     let done = admin::call_leader(&masters, &request)?.done;
@@ -218,7 +222,7 @@ fn is_caught_up(master: &Master, commit: u64, learner: bool) -> bool {
 }
 
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
+    let masters = admin::cell_masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let masters = masters.with_discovered(&status);
     let master = status.master_word(&args.name)?;
@@ -242,7 +246,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
             other => break other?,
         }
     };
-    if !args.dry_run {
+    if !args.dry_run && masters.cell() == CellId::ROOT {
         let name = status.find(&master).map_or(&master, |it| &it.name);
         output::note(&format!("stop {name} now; its data directory is no longer needed"));
     }
@@ -251,7 +255,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
 }
 
 pub(super) fn transfer(target: &Target, args: &TransferArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
+    let masters = admin::cell_masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let masters = masters.with_discovered(&status);
     let (to, took) = transfer_leadership(&masters, &status.master_word(&args.name)?, args.dry_run)?;

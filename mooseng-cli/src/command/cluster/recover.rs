@@ -1,4 +1,4 @@
-//! `mooseng cluster recover`: force-recovers the group from one stopped master's data directory after a majority of the
+//! `mooseng cluster recover`: force-recovers a cell's group from one stopped master's data directory after a majority of the
 //! masters is permanently lost.
 //!
 //! To prevent accidents, the command first shows what may be lost and requires the cluster id to be typed.
@@ -7,13 +7,15 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use clap::Args;
 use mooseng_master::config::Config;
 use mooseng_master::recover::{self, Plan};
 use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_types::{CellId, MasterId};
 use serde::Serialize;
 
+use crate::Target;
 use crate::admin::{self, Masters};
 use crate::exit::Exit;
 use crate::output;
@@ -38,6 +40,7 @@ pub(crate) struct RecoverArgs {
 #[derive(Debug, Serialize)]
 struct PlanReport {
     cluster_id: String,
+    cell: u16,
     master: u64,
     name: String,
     last_index: u64,
@@ -49,6 +52,8 @@ struct PlanReport {
     next_epoch: u64,
     #[serde(rename = "left_out")]
     excluded: Vec<ExcludedMaster>,
+    /// Whether the excluded masters stay as learners.
+    keeps_members: bool,
     done: bool,
 }
 
@@ -65,6 +70,8 @@ impl PlanReport {
             excluded.map(|it| ExcludedMaster { name: it.name.clone(), address: it.address.clone() });
         Self {
             cluster_id: plan.cluster.to_string(),
+            cell: plan.cell.raw(),
+            keeps_members: plan.keeps_members,
             master: plan.id.number(),
             name: config.name.clone(),
             last_index: plan.last.0,
@@ -83,6 +90,15 @@ impl PlanReport {
         self.last_time.as_deref().unwrap_or("time unknown, no longer in the log")
     }
 
+    /// Returns what the surviving master becomes.
+    fn position(&self) -> String {
+        match self.cell {
+            0 if self.keeps_members => "the only voter of cell 0".into(),
+            0 => "the only member".into(),
+            cell => format!("the only member of cell {cell}"),
+        }
+    }
+
     fn names(&self) -> String {
         let names: Vec<&str> = self.excluded.iter().map(|it| it.name.as_str()).collect();
         if names.is_empty() { "none".to_owned() } else { names.join(", ") }
@@ -96,11 +112,13 @@ impl PlanReport {
             format!("known to be committed: up to entry {committed_index}"),
         ];
         for it in &self.excluded {
-            lines.push(format!("excluded: {} at {}", it.name, it.address));
+            let fate = if self.keeps_members { "becomes a learner" } else { "excluded" };
+            lines.push(format!("{fate}: {} at {}", it.name, it.address));
         }
         lines.push(format!(
-            "the epoch changes from {epoch} to {next_epoch}, with {} as the only member",
-            self.name
+            "the epoch changes from {epoch} to {next_epoch}, with {} as {}",
+            self.name,
+            self.position()
         ));
         lines
     }
@@ -114,16 +132,19 @@ impl PlanReport {
                 "Entries {first} to {index} will be committed, even if no majority stored them."
             ));
         }
-        lines.push(format!(
-            "Excluded masters: {names}. Never restart them with their current data directories."
-        ));
+        lines.push(if self.cell == 0 && !self.keeps_members {
+format!("Excluded masters: {names}. Never restart them with their current data directories.")
+} else {
+format!("These masters lose their copy of cell {}, and keep their other cells: {names}. Restart them only where they can reach this master.", self.cell)
+});
         lines
     }
 }
 
-pub(super) fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn run(target: &Target, args: &RecoverArgs) -> anyhow::Result<ExitCode> {
+    let cell = cell_number(target).map_err(|error| Exit::Usage.error(error))?;
     let config = Config::load(&args.config).map_err(|error| Exit::Usage.error(error.into()))?;
-    let plan = recover::plan(&config)?;
+    let plan = recover::plan_cell(&config, cell)?;
     let mut report = PlanReport::new(&config, &plan);
     if plan.is_alone() {
         bail!(
@@ -151,14 +172,26 @@ pub(super) fn run(args: &RecoverArgs) -> anyhow::Result<ExitCode> {
         output::json(&report)?;
     } else {
         output::line(&format!(
-            "recovered: {} is the only member in epoch {}; start it",
-            config.name, report.next_epoch
+            "recovered: {} is {} in epoch {}; start it",
+            config.name,
+            report.position(),
+            report.next_epoch
         ));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Refuses to recover while the old group has a leader or any running master, which could revive it.
+/// Returns the cell that `--cell` names. Resolving a path would need a running cluster.
+fn cell_number(target: &Target) -> anyhow::Result<CellId> {
+    let Some(word) = &target.cell else { return Ok(CellId::ROOT) };
+    let number = word.to_str().and_then(|word| word.parse().ok());
+    number
+        .map(CellId::from_raw)
+        .context("--cell: a recovery needs the number of the cell, not its path: see mooseng cell list")
+}
+
+/// Refuses to recover while the old group has a leader or running masters that could revive it. In a cluster with cells,
+/// a minority may keep running, because it serves other cells.
 fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     let own = plan.id.number();
     let configured = config.peers.iter().filter(|peer| peer.id != own).map(|peer| peer.address.clone());
@@ -167,11 +200,23 @@ fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     addresses.sort();
     addresses.dedup();
     let key = Keyring::derive(config.secret.bytes()).of(Role::Admin).clone();
-    let Ok(status) = admin::cluster_status(&Masters::new(addresses, key)) else { return Ok(()) };
+    let Ok(status) = admin::cluster_status(&Masters::new(addresses, key).with_cell(plan.cell)) else {
+        return Ok(());
+    };
     if status.cluster_id != plan.cluster.to_string() {
         return Ok(());
     }
+    let has_cells = plan.keeps_members || plan.cell != CellId::ROOT;
     if let Some(leader) = status.leader() {
+        if has_cells {
+            bail!(
+                "{} is available: {} at {} is its leader (epoch {}). Nothing was changed; start this master",
+                plan.cell,
+                leader.name,
+                leader.address,
+                status.epoch
+            );
+        }
         bail!(
             "the group is available: {} at {} is its leader (epoch {}). Nothing was changed; to rejoin this master, move its data directory aside and start it",
             leader.name,
@@ -180,6 +225,18 @@ fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
         );
     }
     let running = status.masters.iter().filter(|it| !["unreachable", "removed"].contains(&it.role.as_str()));
+    if has_cells {
+        let is_running =
+            |voter: &&MasterId| **voter == plan.id || running.clone().any(|it| it.id == voter.number());
+        let voters = plan.group.voters();
+        if voters.iter().filter(is_running).count() > voters.len() / 2 {
+            bail!(
+                "with this master, a majority of {} is running. Nothing was changed; start this master",
+                plan.cell
+            );
+        }
+        return Ok(());
+    }
     let running: Vec<String> = running.map(|it| format!("{} at {}", it.name, it.address)).collect();
     if !running.is_empty() {
         bail!(

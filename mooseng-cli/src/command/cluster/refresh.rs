@@ -1,4 +1,5 @@
-//! `mooseng cluster refresh`: writes the current masters into this machine's configuration files.
+//! `mooseng cluster refresh`: writes the current masters into this machine's configuration files, and updates
+//! its client certificate and its CA file.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -12,6 +13,7 @@ use mooseng_protocol::principal::Role;
 use serde::Serialize;
 use toml::{Spanned, Table, Value};
 
+use crate::admin::provision;
 use crate::exit::Exit;
 use crate::machine::setup::master_list;
 use crate::machine::{Machine, files};
@@ -19,6 +21,9 @@ use crate::{Target, admin, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct RefreshArgs {
+    /// Update only the client certificate and the CA file, and leave the configurations as they are
+    #[arg(long)]
+    certificates: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -31,7 +36,8 @@ struct Refreshed {
 }
 
 pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCode> {
-    let status = admin::cluster_status(&admin::masters(target)?)?;
+    let masters = admin::masters(target)?;
+    let status = admin::cluster_status(&masters)?;
     let no_leader =
         || Exit::NoLeader.error(anyhow!("there is no leader to name the masters: see `mooseng status`"));
     status.leader().ok_or_else(no_leader)?;
@@ -49,7 +55,7 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
         let is_ours = config.cluster_id.eq_ignore_ascii_case(&status.cluster_id);
         ensure!(is_ours, "{shown} does not name the cluster {}", status.cluster_id);
         // A removed master's file must keep listing it.
-        if role == Role::Master && !peers.iter().any(|peer| peer.id == config.id) {
+        if args.certificates || role == Role::Master && !peers.iter().any(|peer| peer.id == config.id) {
             continue;
         }
         let old = text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {shown}"))?;
@@ -58,9 +64,18 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
         changes.extend((new != old).then_some((path, new)));
     }
     changes.iter().try_for_each(|(path, text)| files::replace(path, text))?;
+    let mut changed: Vec<_> = changes.into_iter().map(|(path, _)| path).collect();
+    let client = machine.configured_certificate(Role::Client)?;
+    if client.exists() {
+        if provision::write_authorities(&masters, &machine.authorities())? {
+            changed.push(machine.authorities());
+        }
+        let addresses: Vec<_> = peers.iter().map(|peer| peer.address.clone()).collect();
+        changed.extend(provision::renew_client(&client, &addresses)?.then_some(client));
+    }
     let refreshed = Refreshed {
         masters: peers.into_iter().map(|peer| peer.address).collect(),
-        changed: changes.iter().map(|(path, _)| output::json_path(path)).collect(),
+        changed: changed.iter().map(|path| output::json_path(path)).collect(),
     };
     if args.json {
         output::json(&refreshed)?;

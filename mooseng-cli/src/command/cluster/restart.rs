@@ -5,7 +5,7 @@
 
 mod hazard;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use clap::Args;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
 use mooseng_protocol::status::CallError;
-use mooseng_types::time;
+use mooseng_types::{CellId, time};
 use serde::Serialize;
 
-use self::hazard::{Hazard, Snapshot, hazards};
-use crate::admin::{self, ClusterStatus, Masters};
+use self::hazard::{Hazard, Snapshot, cell_hazards, hazards};
+use crate::admin::{self, Cells, ClusterStatus, Masters};
 use crate::exit::Exit;
 use crate::{Target, output};
 
@@ -110,11 +111,12 @@ impl Rollout {
         masters.sort_by_key(|master| master.role == "leader");
         let servers = servers.map(|it| ("chunkserver", &it.name, &it.address));
         let all = servers.chain(masters.into_iter().map(|it| ("master", &it.name, &it.address)));
-        let step = |(role, name, address): (&'static str, &String, &String)| match self.ask(address, 0) {
+        let step = |(role, name, address): (&'static str, &String, &String)| match self.ask(role, address, 0)
+        {
             Ok(pb::RestartReply { version, .. }) => {
                 Ok(Step { role, name: name.clone(), address: address.clone(), version, took_ms: None })
             }
-            Err(CallError::Forbidden { role: mooseng_protocol::principal::Role::Admin, .. }) => {
+            Err(CallError::Forbidden { role: Role::Admin, .. }) => {
                 bail!(
                     "{name} runs a release that cannot restart on request: upgrade it and restart it by hand"
                 )
@@ -126,7 +128,7 @@ impl Rollout {
 
     /// Refuses to begin while there are hazards, or accepts and returns them with `force`.
     fn check(&mut self, status: &ClusterStatus, force: bool) -> anyhow::Result<Vec<String>> {
-        let mut found = hazards(&Snapshot::of(status, admin::chunk_health(&self.masters)?), 0);
+        let (mut found, _) = self.assess(status, &mut BTreeMap::new())?;
         if force {
             found.retain(|hazard| !hazard.id.is_empty());
             found.iter().for_each(|hazard| output::note(&format!("accepted with --force: {}", hazard.text)));
@@ -140,6 +142,33 @@ impl Rollout {
         let waited = self.wait_for_health(FIRST_CHECK_MAX, ASSESSMENT_LAG);
         waited.map_err(|why| anyhow!("a restart is not safe: {why:#}; see `mooseng health`"))?;
         Ok(found.into_iter().filter(|_| force).map(|hazard| hazard.text).collect())
+    }
+
+    /// Returns the hazards of all cells, and the number of chunks that await assessment. `committed` keeps each cell's
+    /// commit index from the first call that learns it.
+    fn assess(
+        &self,
+        status: &ClusterStatus,
+        committed: &mut BTreeMap<CellId, u64>,
+    ) -> anyhow::Result<(Vec<Hazard>, u64)> {
+        let mut observe = |masters: &Masters, status: &ClusterStatus| {
+            let index = status.leader().context("there is no leader")?.commit_index;
+            let chunks = admin::chunk_health(&masters.clone().with_discovered(status))?;
+            anyhow::Ok((Snapshot::of(status, chunks), *committed.entry(masters.cell()).or_insert(index)))
+        };
+        let (root, index) = observe(&self.masters, status)?;
+        let (mut found, mut marked) = (hazards(&root, index), root.chunks.marked);
+        let cells = Cells::new(&self.masters, admin::map_after(&self.masters, status)?);
+        for masters in cells.covered().into_iter().skip(1).map(|cell| cells.masters(cell)) {
+            match admin::quick_status(&masters).and_then(|status| observe(&masters, &status)) {
+                Ok((snapshot, index)) => {
+                    marked += snapshot.chunks.marked;
+                    found.extend(cell_hazards(&masters, snapshot, index));
+                }
+                Err(_) => found.push(Hazard::no_leader(&masters)),
+            }
+        }
+        Ok((found, marked))
     }
 
     /// Restarts the first of the remaining daemons, or the next if it has become the leader.
@@ -157,18 +186,19 @@ impl Rollout {
         Ok(())
     }
 
-    fn ask(&self, address: &str, instance: u64) -> Result<pb::RestartReply, CallError> {
-        self.masters.call(address, &pb::RestartRequest { instance }, CALL_TIMEOUT)
+    fn ask(&self, role: &str, address: &str, instance: u64) -> Result<pb::RestartReply, CallError> {
+        let role = if role == Role::Master.name() { Role::Master } else { Role::Chunkserver };
+        self.masters.call_node(role, address, &pb::RestartRequest { instance }, CALL_TIMEOUT)
     }
 
     /// Restarts a daemon, and returns the version of its new instance.
     fn restart(&self, step: &Step, timeout: Duration) -> anyhow::Result<String> {
         let clock = SystemClock::default();
         let _progress = output::Progress::new(&format!("restarting {}", output::name(&step.name)), "daemons");
-        let old = self.ask(&step.address, 0)?.instance;
+        let old = self.ask(step.role, &step.address, 0)?.instance;
         let mut wanted = old;
         loop {
-            match self.ask(&step.address, wanted) {
+            match self.ask(step.role, &step.address, wanted) {
                 Ok(reply) if reply.instance != old => return Ok(reply.version),
                 Ok(reply) if !reply.refusal.is_empty() => {
                     bail!("it keeps running, because of {}", reply.refusal)
@@ -188,18 +218,13 @@ impl Rollout {
     fn wait_for_health(&self, limit: Duration, lag: Duration) -> anyhow::Result<()> {
         let clock = SystemClock::default();
         let progress = output::Progress::new("waiting for the cluster", "checks");
-        let (mut committed, mut healthy_since) = (None, None);
+        let (mut committed, mut healthy_since) = (BTreeMap::new(), None);
         loop {
-            let snapshot = admin::cluster_status(&self.masters).and_then(|status| {
-                let chunks = admin::chunk_health(&self.masters.clone().with_discovered(&status))?;
-                let index = status.leader().context("there is no leader")?.commit_index;
-                Ok((Snapshot::of(&status, chunks), *committed.get_or_insert(index)))
-            });
-            let checked = snapshot.and_then(|(snapshot, committed)| {
-                let mut found = hazards(&snapshot, committed);
+            let checked = admin::cluster_status(&self.masters).and_then(|status| {
+                let (mut found, marked) = self.assess(&status, &mut committed)?;
                 found.retain(|hazard| !self.accepted.contains(&hazard.id));
                 ensure!(found.is_empty(), "{}", describe(&found));
-                Ok(snapshot.chunks.marked)
+                Ok(marked)
             });
             let now = clock.monotonic();
             match checked {

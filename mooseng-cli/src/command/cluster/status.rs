@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Args;
+use mooseng_types::CellId;
 use serde::Serialize;
 
 use crate::Target;
@@ -23,17 +24,21 @@ struct Json<'a> {
     #[serde(flatten)]
     status: &'a ClusterStatus,
     leader: Option<&'a str>,
+    /// The cell whose group and totals these are.
+    cell: u16,
 }
 
 pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
+    let masters = admin::cell_masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let leader = status.leader().map(|master| master.name.as_str());
     if args.json {
-        output::json(&Json { status: &status, leader })?;
+        output::json(&Json { status: &status, leader, cell: masters.cell().raw() })?;
     } else {
-        print(&status);
-        if leader.is_some() {
+        let is_root = masters.cell() == CellId::ROOT;
+        let has_cells = !is_root || admin::map_after(&masters, &status).is_ok_and(|map| map.cells.len() > 1);
+        print(&status, &if has_cells { format!(" in {}", masters.cell_name()) } else { String::new() });
+        if leader.is_some() && is_root {
             let masters = masters.clone().with_discovered(&status);
             match health::persistent_findings(&masters, &status) {
                 Ok(findings) => {
@@ -46,7 +51,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
     Ok(if leader.is_some() { Exit::Done } else { Exit::NoLeader }.into())
 }
 
-fn print(status: &ClusterStatus) {
+fn print(status: &ClusterStatus, scope: &str) {
     let ClusterStatus { cluster_id, epoch, level, .. } = status;
     output::line(&format!("cluster {cluster_id}, epoch {epoch}, format version {level}"));
     output::line("");
@@ -77,7 +82,7 @@ fn print(status: &ClusterStatus) {
     output::table_with_optional(&head, "REGION", rows);
     output::line("");
     output::line(&format!(
-        "{} objects, {} in files, {} chunks, {} sessions",
+        "{} objects, {} in files, {} chunks, {} sessions{scope}",
         status.inodes,
         output::bytes(status.used_bytes),
         status.chunks,

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use clap::{Args, Subcommand};
 use mooseng_env::{Entropy as _, SystemEntropy};
 use mooseng_protocol::join::{JoinToken, Roles};
@@ -23,15 +23,12 @@ const DEFAULT_TTL: Duration = Duration::from_secs(3600);
 pub(crate) struct TokenArgs {
     #[command(subcommand)]
     command: Option<TokenCommand>,
-    /// Roles that the token allows, separated by commas
-    #[arg(
-        long,
-        value_enum,
-        value_delimiter = ',',
-        ignore_case = true,
-        default_value = "master,chunkserver,client"
-    )]
+    /// Roles that the token allows, separated by commas [default: master,chunkserver,client]
+    #[arg(long, value_enum, value_delimiter = ',', ignore_case = true)]
     role: Vec<NodeRole>,
+    /// Confine the machines to this export; implies --role client
+    #[arg(long, value_name = "NAME")]
+    export: Option<String>,
     /// Time until it expires, at most 30d [default: 1h]
     #[arg(long, value_name = "TIME", value_parser = time::parse)]
     ttl: Option<Duration>,
@@ -72,6 +69,7 @@ struct TokenStatus {
     uses: u32,
     uses_max: u32,
     hosts: Vec<String>,
+    export_id: Option<u32>,
 }
 
 /// A token that was just created.
@@ -98,6 +96,7 @@ impl From<pb::JoinTokenStatus> for TokenStatus {
             uses: it.uses,
             uses_max: it.uses_max,
             hosts: it.hosts,
+            export_id: (it.export != 0).then_some(it.export),
         }
     }
 }
@@ -116,8 +115,15 @@ pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode>
             }
         }
         None => {
-            let (roles, ttl) = (node::roles(&args.role)?, args.ttl.unwrap_or(DEFAULT_TTL));
-            let new = create(&masters, &admin::admin_key(target)?, roles, ttl, args.uses)?;
+            let (roles, ttl) = (args.roles()?, args.ttl.unwrap_or(DEFAULT_TTL));
+            let export = args.export.as_deref().map_or(Ok(0), |name| export_id(&masters, name))?;
+            let limits = pb::CreateJoinTokenRequest {
+                ttl_s: ttl.as_secs(),
+                uses: args.uses,
+                export,
+                ..Default::default()
+            };
+            let new = create(&masters, || admin::admin_key(target), roles, limits)?;
             if args.json {
                 output::json(&new)?;
             } else {
@@ -146,24 +152,48 @@ fn connect(masters: &Masters) -> anyhow::Result<(Masters, ClusterStatus)> {
 
 /// Creates a token for one machine in any role.
 pub(super) fn create_default(masters: &Masters, admin_key: &PrincipalKey) -> anyhow::Result<NewToken> {
-    create(masters, admin_key, Roles::ALL, DEFAULT_TTL, 1)
+    let request = pb::CreateJoinTokenRequest { ttl_s: DEFAULT_TTL.as_secs(), uses: 1, ..Default::default() };
+    create(masters, || Ok(admin_key.clone()), Roles::ALL, request)
 }
 
-/// Registers a token and computes its secret here, so that the secret never crosses the network.
+/// Registers a token. On a plaintext connection its secret is computed here, so that it never crosses the network.
 fn create(
     masters: &Masters,
-    admin_key: &PrincipalKey,
+    admin_key: impl FnOnce() -> anyhow::Result<PrincipalKey>,
     roles: Roles,
-    ttl: Duration,
-    uses: u32,
+    limits: pb::CreateJoinTokenRequest,
 ) -> anyhow::Result<NewToken> {
     let ((masters, cluster), id) = (connect(masters)?, SystemEntropy.next_u64());
-    let request = pb::CreateJoinTokenRequest { id, roles: roles.to_wire(), ttl_s: ttl.as_secs(), uses };
-    let status = admin::call_leader(&masters, &request)?.into();
+    let status =
+        admin::call_leader(&masters, &pb::CreateJoinTokenRequest { id, roles: roles.to_wire(), ..limits })?;
     let mut members: Vec<_> = cluster.masters.iter().filter(|master| master.role != "removed").collect();
     members.sort_by_key(|master| master.role != "leader");
-    let addresses = members.iter().map(|master| master.address.clone()).collect();
-    Ok(NewToken { token: JoinToken::derive(admin_key, id, roles, addresses).text(), status })
+    let addresses: Vec<_> = members.iter().map(|master| master.address.clone()).collect();
+    let token = match JoinToken::with_secret(&status.secret, id, roles, addresses.clone()) {
+        Some(token) => token,
+        None => JoinToken::derive(&admin_key()?, id, roles, addresses),
+    };
+    Ok(NewToken { token: token.text(), status: status.into() })
+}
+
+impl TokenArgs {
+    fn roles(&self) -> anyhow::Result<Roles> {
+        let roles = match (&self.role[..], &self.export) {
+            ([], None) => Roles::ALL,
+            ([], Some(_)) => node::roles(&[NodeRole::Client])?,
+            (given, _) => node::roles(given)?,
+        };
+        if self.export.is_some() && roles.needs_cluster_key() {
+            return Err(node::usage("--export allows only --role client"));
+        }
+        Ok(roles)
+    }
+}
+
+fn export_id(masters: &Masters, name: &str) -> anyhow::Result<u32> {
+    let exports = admin::call_leader(masters, &pb::ListExportsRequest {})?.exports;
+    let export = exports.iter().find(|export| export.name == name);
+    Ok(export.with_context(|| format!("there is no export {name:?}: see `mooseng export list`"))?.id)
 }
 
 fn list(masters: &Masters, json: bool) -> anyhow::Result<()> {
@@ -178,7 +208,7 @@ fn list(masters: &Masters, json: bool) -> anyhow::Result<()> {
         vec![
             it.id.clone(),
             it.state.clone(),
-            it.roles.join(","),
+            it.export_id.map_or_else(|| it.roles.join(","), |id| format!("client(export:{id})")),
             uses,
             output::time(expires),
             hosts.join(","),

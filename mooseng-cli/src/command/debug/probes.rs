@@ -78,11 +78,15 @@ fn queries(bundle: &mut Bundle, target: &Target) -> anyhow::Result<Vec<(String, 
     silent.iter().for_each(|it| bundle.missed(&format!("the state of {}", it.name), "it does not reply"));
     let masters: Vec<&str> = replied.iter().map(|master| master.address.as_str()).collect();
     let in_data = target.data.as_ref().filter(|_| target.master.is_empty()).map(|data| data.join(ADMIN_KEY));
-    let (program, key_file) = (std::env::current_exe()?, target.key_file.clone().or(in_data));
+    let (program, key_file) = (
+        std::env::current_exe()?,
+        target.key_file.clone().or(in_data.filter(|_| target.cert_file.is_none())),
+    );
     let query = |words: &str| {
         let mut command = Command::new(&program);
         command.args(words.split(' ')).arg("--json").env("MOOSENG_MASTER", masters.join(","));
         command.envs(key_file.iter().map(|path| ("MOOSENG_KEY_FILE", path)));
+        command.envs(target.cert_file.iter().map(|path| ("MOOSENG_CERT_FILE", path)));
         command.envs(
             target.transport.to_possible_value().map(|it| ("MOOSENG_TRANSPORT", it.get_name().to_owned())),
         );

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use anyhow::{Context as _, anyhow};
@@ -12,7 +13,8 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 
 use super::objects::Object;
-use crate::admin::{self, Chunk, Masters, Transport};
+use crate::admin::{self, Cells, Chunk, Masters, Transport};
+use crate::exit::Exit;
 use crate::{Target, output};
 
 type ServerNames = Arc<BTreeMap<u32, String>>;
@@ -20,19 +22,41 @@ type ServerNames = Arc<BTreeMap<u32, String>>;
 pub(super) struct Access<'a> {
     target: &'a Target,
     masters: OnceLock<Result<Masters, String>>,
+    cells: OnceLock<Result<Cells, (Exit, String)>>,
     /// By device, because the paths may be on several clusters.
     servers: Mutex<BTreeMap<u64, ServerNames>>,
 }
 
 impl<'a> Access<'a> {
     pub(super) fn new(target: &'a Target) -> Self {
-        Self { target, masters: OnceLock::new(), servers: Mutex::default() }
+        Self { target, masters: OnceLock::new(), cells: OnceLock::new(), servers: Mutex::default() }
     }
 
-    /// The masters, if the command line names a cluster and the key is readable.
-    pub(super) fn named_masters(&self) -> Option<&Masters> {
-        let is_named = !self.target.master.is_empty() || self.target.data.is_some();
-        is_named.then(|| self.masters().ok()).flatten()
+    /// Whether the command line names a cluster and the key is readable.
+    pub(super) fn is_named(&self) -> bool {
+        (!self.target.master.is_empty() || self.target.data.is_some()) && self.masters().is_ok()
+    }
+
+    /// Returns the masters of an object's cell.
+    pub(super) fn owner(&self, object: &Object) -> anyhow::Result<Masters> {
+        Ok(self.cells()?.owner(object.stat.ino()))
+    }
+
+    /// Finds the object at a typed path. Fails instead of waiting if its cell is known not to answer.
+    pub(super) fn object(&self, typed: &Path) -> anyhow::Result<Object> {
+        self.silent_below(typed)?;
+        Object::at(typed)
+    }
+
+    /// Returns the directories below a path that a walk must not enter, and why. Only a named cluster can tell.
+    pub(super) fn silent_below(&self, path: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
+        let cells = self.is_named().then(|| self.cells().ok()).flatten();
+        cells.map_or_else(|| Ok(Vec::new()), |cells| cells.silent_below(path))
+    }
+
+    fn cells(&self) -> anyhow::Result<&Cells> {
+        let open = || Cells::open(self.target).map_err(|error| (Exit::of(&error), format!("{error:#}")));
+        self.cells.get_or_init(open).as_ref().map_err(|(exit, why)| exit.error(anyhow!("{why}")))
     }
 
     fn masters(&self) -> Result<&Masters, &String> {
@@ -101,8 +125,8 @@ impl<'a> Access<'a> {
         request: &R,
         dry_run: bool,
     ) -> anyhow::Result<R::Reply> {
-        if let Some(masters) = self.named_masters() {
-            return admin::call_leader(masters, request);
+        if self.is_named() {
+            return admin::call_leader(&self.owner(object)?, request);
         }
         let reply = if dry_run { relayed.ask(&object.path) } else { relayed.apply(&object.path) };
         self.or_as_admin(object, reply, request)
@@ -117,15 +141,17 @@ impl<'a> Access<'a> {
     ) -> anyhow::Result<R::Reply> {
         let path = || output::path(&object.path);
         // A mount calls the masters with frames, so its reply is not used if gRPC is wanted and possible.
-        if let Some(masters) =
-            (self.target.transport == Transport::Grpc).then(|| self.named_masters()).flatten()
-        {
-            return admin::call_leader(masters, request).with_context(path);
+        let as_admin = || admin::call_leader(&self.owner(object)?, request).with_context(path);
+        if self.target.transport == Transport::Grpc && self.is_named() {
+            return as_admin();
         }
         let (error, remedy) = match relayed {
             Ok(reply) => return Ok(reply),
             Err(error @ FileRequestError::NotOwner) => (error, "run the command as its owner or as root"),
             Err(error @ FileRequestError::Unsupported) => (error, "upgrade the mount"),
+            Err(error @ FileRequestError::Confined) => {
+                (error, "use a mount that is not squashed or read-only")
+            }
             Err(error @ FileRequestError::MastersTooOld) => (error, "upgrade them"),
             Err(FileRequestError::Io(error)) if error.kind() == ErrorKind::ReadOnlyFilesystem => {
                 (error.into(), "use a writable mount")
@@ -134,8 +160,10 @@ impl<'a> Access<'a> {
             Err(error) => return Err(error).with_context(path),
         };
         match self.masters() {
-            Ok(masters) => admin::call_leader(masters, request).with_context(path),
-            Err(why) if self.target.key_file.is_some() => Err(anyhow!("{}: {error}, and: {why}", path())),
+            Ok(_) => as_admin(),
+            Err(why) if self.target.key_file.is_some() || self.target.cert_file.is_some() => {
+                Err(anyhow!("{}: {error}, and: {why}", path()))
+            }
             Err(_) => Err(anyhow!("{}: {error}: {remedy}, or pass --master and --key-file", path())),
         }
     }

@@ -93,7 +93,7 @@ impl File {
 pub(super) fn info(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCode> {
     let access = Access::new(target);
     for path in &args.paths {
-        let file = File::query(&access, &Object::at(path)?)?;
+        let file = File::query(&access, &access.object(path)?)?;
         if args.json {
             output::json_line(&file)?;
             continue;
@@ -107,9 +107,9 @@ pub(super) fn info(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCod
 /// Shows only unhealthy chunks, and of a directory only the unhealthy files. Exits with 1 if there are any.
 pub(super) fn check(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCode> {
     let access = Access::new(target);
-    let (mut all_healthy, mut skipped) = (true, Skipped::default());
+    let (mut all_healthy, mut is_counting, mut skipped) = (true, false, Skipped::default());
     for path in &args.paths {
-        let object = Object::at(path)?;
+        let object = access.object(path)?;
         if object.stat.is_dir() {
             let report = check_tree(&access, &object, args.json)?;
             all_healthy &= report.unhealthy_files == 0;
@@ -119,11 +119,11 @@ pub(super) fn check(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCo
             all_healthy &= file.healthy;
             file.print_check(args.json)?;
         }
+        if !all_healthy && !is_counting && access.is_named() {
+            is_counting = !admin::chunk_health(&access.owner(&object)?)?.complete;
+        }
     }
-    if !all_healthy
-        && let Some(masters) = access.named_masters()
-        && !admin::chunk_health(masters)?.complete
-    {
+    if is_counting {
         output::note("the leader has not checked all chunks yet; try again later");
     }
     skipped.require_none()?;
@@ -132,7 +132,7 @@ pub(super) fn check(target: &Target, args: &ChunksArgs) -> anyhow::Result<ExitCo
 
 fn check_tree(access: &Access<'_>, root: &Object, json: bool) -> anyhow::Result<TreeReport> {
     let (mut files, mut unhealthy_files, mut skipped) = (0, 0, Skipped::default());
-    walk(root, "checking", &mut skipped, |batch, skipped| {
+    walk(access, root, "checking", &mut skipped, |batch, skipped| {
         let regular: Vec<&Object> = batch.iter().filter(|it| it.stat.is_file()).collect();
         for file in in_parallel(&regular, |object| File::query(access, object)) {
             let Some(file) = skipped.filter(file)? else { continue };

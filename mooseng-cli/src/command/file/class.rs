@@ -7,6 +7,7 @@ use std::process::ExitCode;
 use clap::Args;
 use mooseng_client::FileRequestError;
 use mooseng_protocol::pb;
+use mooseng_types::InodeId;
 use serde::Serialize;
 
 use super::access::Access;
@@ -55,13 +56,13 @@ pub(super) fn run(target: &Target, args: &ClassArgs) -> anyhow::Result<ExitCode>
     let access = Access::new(target);
     let (mut done, mut skipped) = ((0, 0), Skipped::default());
     for path in &args.paths {
-        let root = Object::at(path)?;
+        let root = access.object(path)?;
         let mut visit = |batch: &[Object], skipped: &mut Skipped| match &args.set {
             Some(class) => set(&access, batch, class, args.dry_run, skipped, &mut done),
             None => show(&access, batch, args.json, skipped),
         };
         if args.recursive {
-            walk(&root, "walking", &mut skipped, visit)?;
+            walk(&access, &root, "walking", &mut skipped, visit)?;
         } else {
             visit(&[root], &mut skipped)?;
         }
@@ -95,12 +96,15 @@ fn set(
     skipped: &mut Skipped,
     (seen, changed): &mut (u64, u64),
 ) -> anyhow::Result<()> {
-    // An administrator needs only one request.
-    if let Some(masters) = access.named_masters() {
-        let inodes = objects.iter().map(|it| it.stat.ino()).collect();
-        let request = pb::SetClassRequest { name: class.into(), inodes, dry_run };
-        *changed += u64::from(admin::call_leader(masters, &request)?.changed);
-        *seen += objects.len() as u64;
+    // An administrator needs only one request per cell. A walk is depth-first, so a cell's objects are adjacent.
+    if access.is_named() {
+        let cell = |it: &Object| InodeId::from_raw(it.stat.ino()).cell();
+        for own in objects.chunk_by(|one, other| cell(one) == cell(other)) {
+            let inodes = own.iter().map(|it| it.stat.ino()).collect();
+            let request = pb::SetClassRequest { name: class.into(), inodes, dry_run };
+            *changed += u64::from(admin::call_leader(&access.owner(&own[0])?, &request)?.changed);
+            *seen += own.len() as u64;
+        }
         return Ok(());
     }
     for result in in_parallel(&objects.iter().collect::<Vec<_>>(), |it| access.set_class(it, class, dry_run))

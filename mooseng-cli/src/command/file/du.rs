@@ -42,7 +42,7 @@ struct Usage {
 
 pub(super) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
     let access = Access::new(target);
-    let roots = args.paths.iter().map(|path| Object::at(path)).collect::<anyhow::Result<Vec<_>>>()?;
+    let roots = args.paths.iter().map(|path| access.object(path)).collect::<anyhow::Result<Vec<_>>>()?;
     let (mut skipped, mut rows) = (Skipped::default(), Vec::new());
     for root in &roots {
         let it = measure(&access, root)?;
@@ -64,7 +64,7 @@ pub(super) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
 fn measure(access: &Access<'_>, root: &Object) -> anyhow::Result<Usage> {
     let mut usage = Usage { path: output::json_path(&root.path), ..Usage::default() };
     let (mut skipped, mut linked) = (Skipped::default(), HashSet::new());
-    walk(root, "measuring", &mut skipped, |batch, skipped| {
+    walk(access, root, "measuring", &mut skipped, |batch, skipped| {
         let mut files = Vec::new();
         for it in batch {
             if it.stat.is_dir() {

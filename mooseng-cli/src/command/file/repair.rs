@@ -8,7 +8,6 @@ use serde::Serialize;
 
 use super::access::Access;
 use super::chunks::File;
-use super::objects::Object;
 use crate::Target;
 use crate::exit::Exit;
 use crate::output::{self, Progress};
@@ -50,7 +49,7 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
     let mut done = true;
     for (number, path) in (0..).zip(&args.paths) {
         progress.update(number, Some(args.paths.len() as u64));
-        let object = Object::at(path)?;
+        let object = access.object(path)?;
         let file = File::query(&access, &object)?;
         let bad: Vec<_> = file.chunks.iter().filter(|chunk| chunk.live < chunk.data_shards.max(1)).collect();
         if bad.is_empty() && !args.json {

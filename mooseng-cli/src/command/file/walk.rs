@@ -8,8 +8,9 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 
+use super::access::Access;
 use super::objects::Object;
 use crate::exit::Exit;
 use crate::output::{self, Progress};
@@ -48,17 +49,20 @@ impl Skipped {
     }
 }
 
-/// Passes `root` and everything below it on the same file system to `visit`, parents first.
+/// Passes `root` and everything below it on the same file system to `visit`, parents first. It enters other cells,
+/// and counts one that does not answer as skipped.
 pub(super) fn walk(
+    access: &Access<'_>,
     root: &Object,
     label: &str,
     skipped: &mut Skipped,
     mut visit: impl FnMut(&[Object], &mut Skipped) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
+    let silent = &access.silent_below(&root.path)?[..];
     let (total, has_ended) = (OnceLock::new(), AtomicBool::new(false));
     let mut run = || {
         let mut progress = Progress::new(&format!("{label} {}", output::path(&root.path)), "objects");
-        let (mut tree, mut done) = (Tree::below(root).peekable(), 0);
+        let (mut tree, mut done) = (Tree::below(root, silent).peekable(), 0);
         while tree.peek().is_some() {
             let found = tree.by_ref().take(BATCH).filter_map(|found| skipped.filter(found).transpose());
             let batch = found.collect::<anyhow::Result<Vec<Object>>>()?;
@@ -73,7 +77,7 @@ pub(super) fn walk(
         if Progress::is_shown() {
             let is_wanted = |_: &anyhow::Result<Object>| !has_ended.load(Ordering::Relaxed);
             let total = &total;
-            scope.spawn(move || total.set(Tree::below(root).take_while(is_wanted).count() as u64));
+            scope.spawn(move || total.set(Tree::below(root, silent).take_while(is_wanted).count() as u64));
         }
         let result = run();
         has_ended.store(true, Ordering::Relaxed);
@@ -95,17 +99,22 @@ pub(super) fn in_parallel<T: Send>(objects: &[&Object], work: impl Fn(&Object) -
 }
 
 /// A depth-first walk, which stores only the siblings along the current path.
-struct Tree {
+struct Tree<'a> {
     device: u64,
+    /// The directories that are left out, and why.
+    silent: &'a [(PathBuf, String)],
     pending: Vec<PathBuf>,
 }
 
-impl Tree {
-    fn below(root: &Object) -> Self {
-        Self { device: root.stat.dev(), pending: vec![root.path.clone()] }
+impl<'a> Tree<'a> {
+    fn below(root: &Object, silent: &'a [(PathBuf, String)]) -> Self {
+        Self { device: root.stat.dev(), silent, pending: vec![root.path.clone()] }
     }
 
     fn step(&mut self, path: PathBuf) -> anyhow::Result<Option<Object>> {
+        if let Some((_, why)) = self.silent.iter().find(|(junction, _)| *junction == path) {
+            bail!("{}: {why}", output::path(&path));
+        }
         let stat = fs::symlink_metadata(&path).with_context(|| output::path(&path))?;
         if stat.dev() != self.device {
             return Ok(None);
@@ -119,7 +128,7 @@ impl Tree {
     }
 }
 
-impl Iterator for Tree {
+impl Iterator for Tree<'_> {
     type Item = anyhow::Result<Object>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -143,7 +152,7 @@ mod tests {
         fs::write(dir.path().join("a/b/file"), "x").unwrap();
         std::os::unix::fs::symlink(dir.path(), dir.path().join("a/up")).unwrap();
         let root = Object { path: dir.path().to_owned(), stat: dir.path().metadata().unwrap() };
-        let mut found: Vec<PathBuf> = Tree::below(&root).map(|found| found.unwrap().path).collect();
+        let mut found: Vec<PathBuf> = Tree::below(&root, &[]).map(|found| found.unwrap().path).collect();
         assert_eq!(found[0], root.path);
         found.sort();
         assert_eq!(found, ["", "a", "a/b", "a/b/file", "a/up"].map(|path| dir.path().join(path)));

@@ -9,6 +9,8 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::{Context as _, anyhow};
 use clap::Args;
 use mooseng_client::MOUNTED;
+use mooseng_protocol::principal::Role;
+use mooseng_protocol::tls::{Identity, IdentityFile};
 
 use crate::exit::Exit;
 use crate::{Target, admin, layout, output};
@@ -30,6 +32,8 @@ config=FILE: the configuration file. The default is ~/.config/mooseng/mount.toml
 
 KEY=VALUE: overrides a key of that file, such as client_key_file=FILE or write_buffer_bytes=256MiB. KEY alone means \
 KEY=true, as in allow_other and relatime.
+
+certificate_file=FILE: the mount's certificate. With that of an export, SUBDIR starts at the export's root.
 
 log_file=FILE: the log. The default is a file in /var/log/mooseng, or in ~/.local/state/mooseng for a user other than \
 root.
@@ -77,6 +81,9 @@ pub(crate) fn run(target: &Target, args: &StartArgs) -> anyhow::Result<ExitCode>
         source.insert_str(0, &admin::known_masters(target)?.join(","));
         options.push(format!("config=/dev/null,client_key_file={}", data.join(layout::CLIENT_KEY).display()));
     }
+    if let Some(path) = target.cert_file.as_deref().filter(|path| !is_for_administrator(path)) {
+        options.push(format!("certificate_file={}", std::path::absolute(path)?.display()));
+    }
     options.extend_from_slice(&args.options);
     let request = Request { source: &source, mount_point: &args.mount_point, options: &options };
     if args.foreground {
@@ -84,6 +91,12 @@ pub(crate) fn run(target: &Target, args: &StartArgs) -> anyhow::Result<ExitCode>
     }
     request.mount()?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Whether the file holds the certificate for the other commands, which the environment may name.
+fn is_for_administrator(path: &Path) -> bool {
+    let identity = IdentityFile::load(path).ok().flatten().and_then(|file| Identity::of(&file.chain).ok());
+    identity.is_some_and(|it| it.subject.role == Role::Admin)
 }
 
 impl Request<'_> {

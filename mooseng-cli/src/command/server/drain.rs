@@ -3,18 +3,22 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{anyhow, bail};
 use clap::Args;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
 use serde::Serialize;
 
 use crate::Target;
-use crate::admin::{self, Masters};
+use crate::admin::{self, Cells, Masters};
+use crate::exit::Exit;
 use crate::output::{self, Progress};
 
 /// The progress polling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long `--wait` bears with a cell that does not answer; longer than any election.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
@@ -67,6 +71,9 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     let mut safe = server.empty == Some(true);
     if !args.dry_run {
         admin::call_leader(&masters, &request(false))?;
+        if let Some(why) = silent_cells(&masters, &status).ok().flatten().filter(|_| !args.undo) {
+            output::note(&why);
+        }
         if args.wait {
             wait(&masters, server.id)?;
             safe = true;
@@ -97,10 +104,18 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
+/// Names the cells without a leader, if any. Their copies on a server are unknown.
+fn silent_cells(masters: &Masters, status: &admin::ClusterStatus) -> anyhow::Result<Option<String>> {
+    let cells = Cells::new(masters, admin::map_after(masters, status)?);
+    let names: Vec<String> = cells.silent().into_iter().map(|cell| cells.masters(cell).cell_name()).collect();
+    Ok((!names.is_empty())
+        .then(|| format!("the drain cannot finish without an answer from {}", names.join(", "))))
+}
+
 /// Waits until no chunk counts a copy on the server.
 fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
     let (clock, mut progress) = (SystemClock::default(), Progress::new("draining", "copies"));
-    let mut first = None;
+    let (mut first, mut all_answered) = (None, Duration::ZERO);
     loop {
         let status = admin::cluster_status(masters)?;
         let Some(server) = status.servers.iter().find(|it| it.id == id) else {
@@ -111,6 +126,16 @@ fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
         }
         if server.empty == Some(true) {
             return Ok(());
+        }
+        match silent_cells(masters, &status) {
+            Ok(Some(why)) if clock.monotonic() > all_answered + SILENCE_MAX => {
+                return Err(
+                    Exit::NoLeader.error(anyhow!("{why}; the server is still draining: see mooseng health"))
+                );
+            }
+            Ok(Some(_)) => {}
+            // An election in the root cell does not end the wait.
+            Ok(None) | Err(_) => all_answered = clock.monotonic(),
         }
         let first = *first.get_or_insert(server.chunks);
         progress.update(first.saturating_sub(server.chunks), Some(first));

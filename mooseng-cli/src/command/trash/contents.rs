@@ -1,15 +1,13 @@
 //! Queries the contents of the trash from the leader.
 
 use std::os::unix::ffi::OsStrExt as _;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
 use mooseng_protocol::pb;
-use mooseng_types::{FileKind, InodeId, TimeNs};
+use mooseng_types::{CellId, FileKind, TimeNs};
 
-use crate::admin::{Masters, call_scan};
-use crate::command::file::objects::{self, Object};
+use crate::admin::{self, Cells, Masters, Unanswered, call_scan, from_root};
+use crate::command::file::objects;
 use crate::output;
 
 /// A deleted object.
@@ -41,19 +39,18 @@ impl Deleted {
 
     /// Whether it was at or below `path`.
     pub(super) fn is_at_or_below(&self, path: &[u8]) -> bool {
-        let below = self.path.strip_prefix(path.strip_suffix(b"/").unwrap_or(path));
-        below.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
+        admin::is_at_or_below(&self.path, path)
     }
 }
 
-impl From<pb::TrashedObject> for Deleted {
-    fn from(it: pb::TrashedObject) -> Self {
+impl Deleted {
+    fn new(masters: &Masters, it: &pb::TrashedObject) -> Self {
         Self {
             inode: it.inode,
             is_directory: it.kind == u32::from(FileKind::Directory.raw()),
             length_bytes: it.length,
             uid: it.uid,
-            path: it.path.into(),
+            path: masters.full_path(&it.path),
             parent: it.parent,
             is_parent_deleted: it.is_parent_deleted,
             deleted: TimeNs::from_raw(it.deleted_ns),
@@ -62,61 +59,65 @@ impl From<pb::TrashedObject> for Deleted {
     }
 }
 
-/// Lists the whole trash.
-pub(super) fn of(masters: &Masters) -> anyhow::Result<Vec<Deleted>> {
-    let (mut from, mut all) = (0, Vec::new());
-    loop {
-        let reply = call_scan(masters, &pb::ListTrashRequest { from }, "listing the trash")?;
-        all.extend(reply.objects.into_iter().map(Deleted::from));
-        if reply.next <= from {
-            return Ok(all);
+/// The trash of some cells.
+pub(super) struct Contents {
+    /// Grouped by cell.
+    pub(super) all: Vec<Deleted>,
+    /// The typed paths, from the file system root.
+    pub(super) paths: Vec<Vec<u8>>,
+    pub(super) unanswered: Unanswered,
+}
+
+/// Lists the trash of the cells that can have entries at or below the typed paths; without paths, of all covered cells.
+pub(super) fn at(cells: &Cells, typed: &[PathBuf]) -> anyhow::Result<Contents> {
+    let mut readings = Vec::new();
+    for path in typed {
+        // A mount would wait for a silent cell. Its masters are still asked.
+        if cells.silent_below(path).is_ok() {
+            publish_removals(path);
         }
-        from = reply.next;
+        let unescaped = output::unescape(path.as_os_str().as_bytes());
+        readings.push(from_root(cells, path)?);
+        if unescaped != path.as_os_str().as_bytes() {
+            readings.extend(from_root(cells, Path::new(std::ffi::OsStr::from_bytes(&unescaped))));
+        }
     }
+    let mut contents =
+        of(cells, &if typed.is_empty() { cells.covered() } else { cells.covering(&readings) })?;
+    contents.paths = typed.iter().map(|path| select(cells, &contents.all, path)).collect::<Result<_, _>>()?;
+    Ok(contents)
+}
+
+/// Lists the whole trash of these cells.
+pub(super) fn of(cells: &Cells, wanted: &[CellId]) -> anyhow::Result<Contents> {
+    let mut all = Vec::new();
+    let unanswered = cells.each_of(wanted, |masters| {
+        let (mut from, mut own) = (0, Vec::new());
+        loop {
+            let reply = call_scan(masters, &pb::ListTrashRequest { from }, "listing the trash")?;
+            own.extend(reply.objects.iter().map(|it| Deleted::new(masters, it)));
+            if reply.next <= from {
+                all.extend(own);
+                return Ok(());
+            }
+            from = reply.next;
+        }
+    })?;
+    Ok(Contents { all, paths: Vec::new(), unanswered })
 }
 
 /// Makes the mount that holds `path`, if any, send its queued removals, as it does before every request.
-pub(super) fn publish_removals(path: &Path) {
+fn publish_removals(path: &Path) {
     let whole = std::path::absolute(path).unwrap_or_default();
     whole.ancestors().any(|above| rustix::fs::statvfs(above).is_ok());
 }
 
 /// Converts a typed path to one from the file system root. It is taken literally or as an escaped name, whichever
 /// matches something in `all`.
-pub(super) fn select(masters: &Masters, all: &[Deleted], typed: &Path) -> anyhow::Result<Vec<u8>> {
-    let matches = |path: &Path| {
-        from_root(masters, path).is_ok_and(|path| all.iter().any(|it| it.is_at_or_below(&path)))
-    };
-    from_root(masters, &objects::choose(typed, matches)?)
-}
-
-/// A path on a mounted MooseNG is taken relative to the mounted directory; any other path is used as it is.
-fn from_root(masters: &Masters, path: &Path) -> anyhow::Result<Vec<u8>> {
-    let whole = std::path::absolute(path).with_context(|| output::path(path))?;
-    let there = whole.ancestors().find(|above| above.symlink_metadata().is_ok());
-    let Some(there) = there.filter(|there| Object::exactly_at(there).is_ok()) else {
-        return Ok(whole.as_os_str().as_bytes().to_vec());
-    };
-    let mount = mount_point(there)?;
-    let below = whole.strip_prefix(&mount).with_context(|| output::path(&whole))?;
-    let top = mount.metadata().with_context(|| output::path(&mount))?.ino();
-    let mut prefix = Vec::new();
-    if top != InodeId::ROOT.raw() {
-        let reply =
-            call_scan(masters, &pb::FindNamesRequest { inodes: vec![top] }, "finding the mounted directory")?;
-        let found = reply.objects.first().and_then(|it| it.paths.first());
-        prefix =
-            found.with_context(|| format!("the directory at {} was removed", output::path(&mount)))?.to_vec();
-    }
-    Ok([&prefix[..], b"/", below.as_os_str().as_bytes()].concat())
-}
-
-/// The highest directory above a path on the same file system.
-fn mount_point(path: &Path) -> anyhow::Result<PathBuf> {
-    let device = |path: &Path| path.symlink_metadata().map(|found| found.dev());
-    let here = device(path).with_context(|| output::path(path))?;
-    let same = path.ancestors().take_while(|above| device(above).is_ok_and(|device| device == here));
-    Ok(same.last().unwrap_or(path).to_owned())
+fn select(cells: &Cells, all: &[Deleted], typed: &Path) -> anyhow::Result<Vec<u8>> {
+    let matches =
+        |path: &Path| from_root(cells, path).is_ok_and(|path| all.iter().any(|it| it.is_at_or_below(&path)));
+    from_root(cells, &objects::choose(typed, matches)?)
 }
 
 #[cfg(test)]
@@ -151,9 +152,9 @@ pub(super) mod tests {
 
     #[test]
     fn unmounted_path_is_relative_to_root() {
-        let masters = Masters::new(Vec::new(), mooseng_protocol::principal::PrincipalKey::new(&[0; 32]));
+        let cells = admin::test_cells(&[]);
         let all = [deleted(5, "/no such dir/a\nb", (1, false))];
-        let select = |typed| select(&masters, &all, Path::new(typed)).unwrap();
+        let select = |typed| select(&cells, &all, Path::new(typed)).unwrap();
         assert_eq!(select("/dir/that is not there"), b"/dir/that is not there");
         assert_eq!(select(r"/no such dir/a\x0ab"), b"/no such dir/a\nb");
     }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde::Serialize;
 
-use super::contents::{self, Deleted};
+use super::contents::{self, Contents, Deleted};
 use crate::{Target, admin, output};
 
 #[derive(Debug, Args)]
@@ -31,11 +31,9 @@ struct Listed<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
-    args.path.iter().for_each(|path| contents::publish_removals(path));
-    let mut found = contents::of(&masters)?;
-    let below = args.path.as_deref().map(|path| contents::select(&masters, &found, path)).transpose()?;
-    found.retain(|it| below.as_ref().is_none_or(|path| it.is_at_or_below(path)));
+    let cells = admin::Cells::open(target)?;
+    let Contents { all: mut found, paths, unanswered } = contents::at(&cells, args.path.as_slice())?;
+    found.retain(|it| paths.iter().all(|path| it.is_at_or_below(path)));
     found.sort_by(|one, other| (one.deleted, &one.path).cmp(&(other.deleted, &other.path)));
     if args.json {
         found.iter().try_for_each(|it| {
@@ -50,17 +48,18 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
                 kept_until_unix_s: it.end.timespec().0,
             })
         })?;
-    } else if found.is_empty() {
+    } else if found.is_empty() && unanswered.is_empty() {
         output::line("no entries");
         output::note(
             "the trash is enabled per storage class: mooseng class change CLASS --trash-retention 24h",
         );
-    } else {
+    } else if !found.is_empty() {
         output::table(
             &["DELETED", "EXPIRES", "INODE", "LENGTH", "PATH"],
             &found.iter().map(row).collect::<Vec<_>>(),
         );
     }
+    unanswered.require_none()?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -5,9 +5,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 use mooseng_protocol::pb;
+use mooseng_types::InodeId;
 use serde::Serialize;
 
-use super::contents;
+use super::contents::{self, Contents, Deleted};
 use crate::{Target, admin, output};
 
 /// The leader's limit per request.
@@ -38,18 +39,19 @@ struct Purged {
 }
 
 pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode> {
-    let masters = admin::masters(target)?;
-    args.paths.iter().for_each(|path| contents::publish_removals(path));
-    let mut found = contents::of(&masters)?;
-    let below = args.paths.iter().map(|path| contents::select(&masters, &found, path));
-    let below: Vec<_> = below.collect::<Result<_, _>>()?;
+    let cells = admin::Cells::open(target)?;
+    let Contents { all: mut found, paths: below, unanswered } = contents::at(&cells, &args.paths)?;
     found.retain(|it| args.all || below.iter().any(|path| it.is_at_or_below(path)));
     if !args.dry_run {
         let mut progress = output::Progress::new("purging", "objects");
-        for (number, some) in found.chunks(INODES_MAX).enumerate() {
-            progress.update((number * INODES_MAX) as u64, Some(found.len() as u64));
+        let (cell, mut done) = (|it: &Deleted| InodeId::from_raw(it.inode).cell(), 0);
+        for some in
+            found.chunk_by(|one, other| cell(one) == cell(other)).flat_map(|own| own.chunks(INODES_MAX))
+        {
+            progress.update(done, Some(found.len() as u64));
+            done += some.len() as u64;
             let inodes = some.iter().map(|it| it.inode).collect();
-            admin::call_leader(&masters, &pb::PurgeTrashRequest { inodes })?;
+            admin::call_leader(&cells.owner(some[0].inode), &pb::PurgeTrashRequest { inodes })?;
         }
     }
     let length_bytes = found.iter().map(|it| it.length_bytes).sum();
@@ -59,5 +61,6 @@ pub(super) fn run(target: &Target, args: &PurgeArgs) -> anyhow::Result<ExitCode>
         let done = if args.dry_run { "would be purged" } else { "purged" };
         output::line(&format!("{} deleted objects ({}) {done}", found.len(), output::bytes(length_bytes)));
     }
+    unanswered.require_none()?;
     Ok(ExitCode::SUCCESS)
 }

@@ -9,10 +9,11 @@ use std::thread;
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use mooseng_protocol::pb;
+use mooseng_types::{CellId, InodeId};
 use serde::Serialize;
 
-use super::contents::{self, Deleted};
-use crate::admin::{self, Masters};
+use super::contents::{self, Contents, Deleted};
+use crate::admin::{self, Cells};
 use crate::command::file::objects;
 use crate::{Target, output};
 
@@ -49,20 +50,27 @@ struct Restored<'a> {
 }
 
 pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    let to = args.to.as_deref().map(objects::inode_of).transpose()?;
-    let masters = admin::masters(target)?;
-    args.paths.iter().for_each(|path| contents::publish_removals(path));
-    let all = contents::of(&masters)?;
-    let paths = args.paths.iter().map(|path| contents::select(&masters, &all, path));
-    let paths: Vec<_> = paths.collect::<Result<_, _>>()?;
+    let cells = Cells::open(target)?;
+    let to = args
+        .to
+        .as_deref()
+        .map(|to| cells.silent_below(to).and_then(|_| objects::inode_of(to)))
+        .transpose()?;
+    let Contents { all, paths, unanswered } = match args.inode {
+        Some(inode) => contents::of(&cells, &[cells.selected.unwrap_or(cell_of(inode))])?,
+        None => contents::at(&cells, &args.paths)?,
+    };
     let wanted = match args.inode {
         Some(inode) => all.iter().filter(|it| it.inode == inode).collect(),
         None => newest(&all, &paths),
     };
-    ensure!(!wanted.is_empty(), "no matching entry is in the trash; see mooseng trash list");
+    if wanted.is_empty() {
+        unanswered.require_none()?;
+        bail!("no matching entry is in the trash; see mooseng trash list");
+    }
     let directories = all.iter().filter(|it| it.is_directory).map(|it| (it.inode, it)).collect();
     let mut restoring =
-        Restorer { masters: &masters, directories, to, dry_run: args.dry_run, restored: BTreeMap::new() };
+        Restorer { cells: &cells, directories, to, dry_run: args.dry_run, restored: BTreeMap::new() };
     let mut failed = 0;
     for (it, outcome) in wanted.iter().zip(restoring.restore_all(&wanted)) {
         let error = outcome.err().map(|error| format!("{error:#}"));
@@ -78,7 +86,12 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         let done = if args.dry_run { "would be restored" } else { "restored" };
         output::line(&format!("{} of {} deleted objects {done}", wanted.len() - failed, wanted.len()));
     }
+    unanswered.require_none()?;
     Ok(if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn cell_of(inode: u64) -> CellId {
+    InodeId::from_raw(inode).cell()
 }
 
 /// Returns the most recently deleted entry for each path at or below `paths`.
@@ -96,7 +109,7 @@ fn newest<'a>(all: &'a [Deleted], paths: &[Vec<u8>]) -> Vec<&'a Deleted> {
 
 /// Restores objects, each after its directory.
 struct Restorer<'a> {
-    masters: &'a Masters,
+    cells: &'a Cells,
     /// All directories in the trash.
     directories: BTreeMap<u64, &'a Deleted>,
     to: Option<u64>,
@@ -167,11 +180,16 @@ impl Restorer<'_> {
 
     /// Restores an object into `parent`. Returns the inode that now has its name.
     fn restore(&self, it: &Deleted, parent: u64) -> anyhow::Result<u64> {
+        ensure!(
+            cell_of(parent) == cell_of(it.inode),
+            "it can only be restored within {}: choose a directory there with --to",
+            self.cells.owner(it.inode).cell_name()
+        );
         if self.dry_run {
             return Ok(it.inode);
         }
         let request = pb::RestoreTrashRequest { inode: it.inode, parent, name: it.name().to_vec().into() };
-        let reply = admin::call_leader(self.masters, &request);
+        let reply = admin::call_leader(&self.cells.owner(it.inode), &request);
         Ok(reply.context("it remains in the trash (use --to DIR to restore it elsewhere)")?.inode)
     }
 }

@@ -1,6 +1,6 @@
 //! Decides whether any one daemon can stop without making data or metadata unavailable.
 
-use crate::admin::{ChunkHealth, ClusterStatus, Master};
+use crate::admin::{ChunkHealth, ClusterStatus, Master, Masters};
 
 /// A reason not to restart a daemon now.
 #[derive(Debug)]
@@ -55,6 +55,27 @@ impl Snapshot {
     }
 }
 
+impl Hazard {
+    /// A cell without a leader, whose other hazards are unknown.
+    pub(super) fn no_leader(cell: &Masters) -> Self {
+        Self {
+            id: format!("{}: leader", cell.cell()),
+            lasts: false,
+            text: format!("{} has no leader", cell.cell_name()),
+        }
+    }
+}
+
+/// Returns the hazards of a cell other than the root cell, which has those of the chunkservers.
+pub(super) fn cell_hazards(cell: &Masters, snapshot: Snapshot, committed: u64) -> Vec<Hazard> {
+    let named = |Hazard { id, lasts, text }| Hazard {
+        id: if id.is_empty() { id } else { format!("{}: {id}", cell.cell()) },
+        lasts,
+        text: format!("{}: {text}", cell.cell_name()),
+    };
+    hazards(&Snapshot { servers_down: Vec::new(), ..snapshot }, committed).into_iter().map(named).collect()
+}
+
 /// Returns all hazards. A master lags until it has applied the entry `committed`.
 pub(super) fn hazards(cluster: &Snapshot, committed: u64) -> Vec<Hazard> {
     let mut found = Vec::new();
@@ -107,6 +128,18 @@ mod tests {
         let mut cluster = Snapshot { voters: 3, masters, servers_up: 2, chunks, ..Snapshot::default() };
         change(&mut cluster);
         hazards(&cluster, 9).into_iter().map(|hazard| hazard.text).collect()
+    }
+
+    #[test]
+    fn small_cell_is_a_hazard_of_its_own() {
+        let chunks = ChunkHealth { complete: true, ..ChunkHealth::default() };
+        let cell = crate::admin::test_cells(&["/east"]).owner(1 << 48);
+        let [found] = &cell_hazards(&cell, Snapshot { voters: 1, chunks, ..Snapshot::default() }, 0)[..]
+        else {
+            panic!()
+        };
+        assert!(found.lasts && found.id != "quorum", "accepting the root cell's does not accept it");
+        assert!(found.text.starts_with("cell 1 (/east): with fewer than 3"), "{found:?}");
     }
 
     #[test]

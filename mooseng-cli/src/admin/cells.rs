@@ -1,0 +1,399 @@
+//! The cell map, and calls to the cells that a command covers.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::sync_channel;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow};
+use mooseng_protocol::health::leading_report;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, FormatVersion, InodeId};
+
+use super::{BACKGROUND_TIMEOUT, ClusterStatus, Masters, add_address, call_leader, paths, quick_status};
+use crate::exit::Exit;
+use crate::{Target, output};
+
+/// The reply timeout for the map, which a master has in memory.
+const MAP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the other masters are waited for once one that does not lead has replied.
+const LEADER_PATIENCE: Duration = Duration::from_millis(1500);
+
+/// The cells of a cluster, and the one that `--cell` selects. A cluster without cells has only the root cell.
+#[derive(Clone, Debug)]
+pub(crate) struct Cells {
+    root: Masters,
+    pub(crate) map: pb::CellMap,
+    pub(crate) selected: Option<CellId>,
+}
+
+/// The cells that have not answered a command.
+#[derive(Debug, Default)]
+#[must_use]
+pub(crate) struct Unanswered(Vec<(CellId, anyhow::Error)>);
+
+impl Unanswered {
+    pub(crate) fn ids(&self) -> Vec<u16> {
+        self.0.iter().map(|(cell, _)| cell.raw()).collect()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Fails with the errors of all these cells, and the exit code of the first.
+    pub(crate) fn require_none(self) -> anyhow::Result<()> {
+        let Some((_, first)) = self.0.first() else { return Ok(()) };
+        let errors: Vec<String> = self.0.iter().map(|(_, error)| format!("{error:#}")).collect();
+        Err(Exit::of(first).error(anyhow!("the result is incomplete: {}", errors.join("; "))))
+    }
+}
+
+impl Cells {
+    /// Fetches the map of the cluster that the command line names, and resolves `--cell`.
+    pub(crate) fn open(target: &Target) -> anyhow::Result<Self> {
+        let mut cells = Self::of(&super::masters(target)?)?;
+        cells.selected = target.cell.as_deref().map(|word| cells.find(word).context("--cell")).transpose()?;
+        Ok(cells)
+    }
+
+    /// Fetches the map.
+    pub(crate) fn of(masters: &Masters) -> anyhow::Result<Self> {
+        Ok(Self::new(masters, cell_map(masters)?))
+    }
+
+    pub(crate) fn new(masters: &Masters, map: pb::CellMap) -> Self {
+        Self { root: masters.clone(), map, selected: None }
+    }
+
+    /// Returns the error for a cell that the map lacks: `absence`, unless no leader can confirm that the map is current.
+    pub(crate) fn absent(&self, absence: String) -> anyhow::Error {
+        match call_leader(&self.root, &pb::ListCellsRequest { current: true }) {
+            Ok(_) => anyhow!(absence),
+            Err(error) => error.context("no master that answered knows such a cell"),
+        }
+    }
+
+    /// Whether there is any cell besides the root cell.
+    pub(crate) fn are_several(&self) -> bool {
+        self.map.cells.iter().any(|it| it.cell != 0)
+    }
+
+    /// Returns the cell with this number, or the one that holds this path, on a mount or from the file system root.
+    pub(crate) fn find(&self, word: &Path) -> anyhow::Result<CellId> {
+        let Some(digits) = word.to_str().filter(|it| it.bytes().all(|byte| byte.is_ascii_digit())) else {
+            return Ok(self.junction_of(word)?.map_or(CellId::ROOT, |it| first_cell(&self.map, it)));
+        };
+        let known = digits
+            .parse()
+            .ok()
+            .map(CellId::from_raw)
+            .filter(|it| *it == CellId::ROOT || self.info(*it).is_some());
+        known.with_context(|| format!("there is no cell {digits}: see mooseng cell list"))
+    }
+
+    /// Returns the junction at or above a typed path, which is literal or escaped, or `None` for the root directory.
+    /// Refuses other paths, so that a typing error does not select the root cell.
+    pub(crate) fn junction_of(&self, typed: &Path) -> anyhow::Result<Option<&pb::Junction>> {
+        let literal = paths::from_root(self, typed)?;
+        if let Some(junction) =
+            self.junction_at(&literal).or_else(|| self.junction_at(&output::unescape(&literal)))
+        {
+            return Ok(Some(junction));
+        }
+        let shown = output::printable(&output::raw_name(&literal));
+        anyhow::ensure!(
+            literal == b"/",
+            "no cell is at or above {shown}: see mooseng cell list; the root cell is / or 0"
+        );
+        Ok(None)
+    }
+
+    /// Returns the junction at or above a path from the file system root.
+    pub(crate) fn junction_at(&self, path: &[u8]) -> Option<&pb::Junction> {
+        self.map.junctions.iter().find(|it| paths::is_at_or_below(path, &it.path))
+    }
+
+    /// Returns a junction's primary, or the first usable member of a shared directory.
+    pub(crate) fn serving(&self, junction: &pb::Junction) -> CellId {
+        first_cell(&self.map, junction)
+    }
+
+    /// Returns a cell's junction; `None` for the root cell.
+    pub(crate) fn junction(&self, cell: CellId) -> Option<&pb::Junction> {
+        let id = self.info(cell)?.junction;
+        self.map.junctions.iter().find(|it| it.id == id)
+    }
+
+    pub(crate) fn info(&self, cell: CellId) -> Option<&pb::CellInfo> {
+        self.map.cells.iter().find(|it| it.cell == u32::from(cell.raw()))
+    }
+
+    /// Returns the masters, bound to a cell. Its leader and its other members are tried first.
+    pub(crate) fn masters(&self, cell: CellId) -> Masters {
+        let mut masters = self.root.with_cell(cell);
+        let Some(info) = self.info(cell).filter(|_| self.are_several()) else { return masters };
+        let leader = leading_report(info).map(|report| report.leader_address.as_str());
+        let members = info.masters.iter().map(|it| it.address.as_str());
+        masters.addresses.clear();
+        for address in leader.into_iter().chain(members).chain(self.root.addresses.iter().map(String::as_str))
+        {
+            if !address.is_empty() {
+                add_address(&mut masters.addresses, address);
+            }
+        }
+        if leader.is_none()
+            && info.report_age_ms.is_some_and(|age| u128::from(age) > masters.leader_timeout.as_millis())
+        {
+            // It has had the time for an election. Several such cells must not add up to minutes.
+            masters.leader_timeout = BACKGROUND_TIMEOUT;
+        }
+        masters.junction = self.junction(cell).map(|it| it.path.to_vec()).unwrap_or_default();
+        masters
+    }
+
+    /// Returns the masters of the cell that holds an inode, a chunk or a session.
+    pub(crate) fn owner(&self, id: u64) -> Masters {
+        self.masters(InodeId::from_raw(id).cell())
+    }
+
+    /// Returns the masters of the selected cell, or else of the root cell.
+    pub(crate) fn chosen(&self) -> Masters {
+        self.masters(self.selected.unwrap_or(CellId::ROOT))
+    }
+
+    /// Returns the selected cell, or else all that are active, the root cell first.
+    pub(crate) fn covered(&self) -> Vec<CellId> {
+        let others = self.map.cells.iter().filter(|it| it.cell != 0 && it.phase() == pb::CellPhase::Active);
+        let all = std::iter::once(CellId::ROOT).chain(others.filter_map(|it| cell_id(it.cell)));
+        self.selected.map_or_else(|| all.collect(), |cell| vec![cell])
+    }
+
+    /// Returns those of the covered cells that can hold anything at or below one of these paths from the root.
+    pub(crate) fn covering(&self, paths: &[Vec<u8>]) -> Vec<CellId> {
+        let holds = |cell: CellId, path: &[u8]| match self.junction(cell) {
+            Some(it) => paths::is_at_or_below(path, &it.path) || paths::is_at_or_below(&it.path, path),
+            // Its trash may have entries from before a cell was created at that path.
+            None => self.junction_at(path).is_none() || self.info(cell).and_then(leading_report).is_some(),
+        };
+        let is_wanted =
+            |cell: &CellId| self.selected.is_some() || paths.iter().any(|path| holds(*cell, path));
+        self.covered().into_iter().filter(is_wanted).collect()
+    }
+
+    /// Returns the active cells, other than the root cell, whose leaders have not reported recently.
+    pub(crate) fn silent(&self) -> Vec<CellId> {
+        let active = self.map.cells.iter().filter(|it| it.cell != 0 && it.phase() == pb::CellPhase::Active);
+        active.filter(|it| leading_report(it).is_none()).filter_map(|it| cell_id(it.cell)).collect()
+    }
+
+    /// Returns the local paths and the names of the silent cells below a path on a mount, where a system call would
+    /// wait. Fails if the path is in such a cell.
+    pub(crate) fn silent_below(&self, local: &Path) -> anyhow::Result<Vec<(PathBuf, String)>> {
+        let (silent, mut found) = (self.silent(), Vec::new());
+        if silent.is_empty() {
+            return Ok(found);
+        }
+        let path = paths::from_root(self, local)?;
+        for cell in silent {
+            let Some(junction) = self.junction(cell).filter(|it| first_cell(&self.map, it) == cell) else {
+                continue;
+            };
+            let why = format!("{} does not answer: see mooseng health", self.masters(cell).cell_name());
+            if paths::is_at_or_below(&path, &junction.path) {
+                return Err(Exit::NoLeader.error(anyhow!("{}: {why}", output::path(local))));
+            }
+            let below = Path::new(OsStr::from_bytes(&junction.path)).strip_prefix(OsStr::from_bytes(&path));
+            found.extend(below.ok().map(|below| (local.join(below), why)));
+        }
+        Ok(found)
+    }
+
+    /// Runs `visit` for each covered cell.
+    pub(crate) fn each(
+        &self,
+        visit: impl FnMut(&Masters) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Unanswered> {
+        self.each_of(&self.covered(), visit)
+    }
+
+    /// Runs `visit` for each of these cells. Goes on past a failure, unless there is only one cell.
+    pub(crate) fn each_of(
+        &self,
+        cells: &[CellId],
+        mut visit: impl FnMut(&Masters) -> anyhow::Result<()>,
+    ) -> anyhow::Result<Unanswered> {
+        let mut unanswered = Vec::new();
+        for &cell in cells {
+            let masters = self.masters(cell);
+            match visit(&masters) {
+                Ok(()) => {}
+                Err(error) if cells.len() == 1 => return Err(error),
+                // This error names every cell but the root cell.
+                Err(error) if Exit::of(&error) == Exit::NoLeader && cell != CellId::ROOT => {
+                    unanswered.push((cell, error))
+                }
+                Err(error) => unanswered.push((cell, error.context(masters.cell_name()))),
+            }
+        }
+        Ok(Unanswered(unanswered))
+    }
+}
+
+/// Returns the masters of the cell that `--cell` selects, or else of the root cell.
+pub(crate) fn cell_masters(target: &Target) -> anyhow::Result<Masters> {
+    if target.cell.is_none() { super::masters(target) } else { Ok(Cells::open(target)?.chosen()) }
+}
+
+fn cell_id(number: u32) -> Option<CellId> {
+    u16::try_from(number).ok().map(CellId::from_raw)
+}
+
+/// The cell that a junction's path stands for: the one that accepts writes, or else the first usable member.
+fn first_cell(map: &pb::CellMap, junction: &pb::Junction) -> CellId {
+    let is_usable = |it: &pb::CellInfo| {
+        leading_report(it).is_some_and(|it| it.role.as_ref().is_some_and(|role| role.has_data))
+    };
+    let member = || {
+        map.cells
+            .iter()
+            .filter(|it| it.junction == junction.id)
+            .min_by_key(|it| !is_usable(it))
+            .map_or(junction.id, |it| it.cell)
+    };
+    cell_id(if junction.primary == 0 { member() } else { junction.primary }).unwrap_or(CellId::ROOT)
+}
+
+/// Returns the map from the root cell's leader, or without one the newest of the masters that reply.
+pub(crate) fn cell_map(masters: &Masters) -> anyhow::Result<pb::CellMap> {
+    let masters = masters.with_cell(CellId::ROOT);
+    let (sender, answers) = sync_channel(masters.addresses.len());
+    for address in masters.addresses.clone() {
+        let (masters, sender) = (masters.clone(), sender.clone());
+        let ask = move || drop(sender.send(ask_for_map(&masters, &address)));
+        thread::Builder::new().name("cell-map".into()).spawn(ask)?;
+    }
+    drop(sender);
+    let (mut newest, mut first_reply) = (None::<pb::CellMap>, None::<Instant>);
+    while let Ok(answer) = answers
+        .recv_timeout(first_reply.map_or(Duration::MAX, |at| LEADER_PATIENCE.saturating_sub(at.elapsed())))
+    {
+        match answer {
+            Ok((map, true)) => return Ok(map),
+            Ok((map, false)) => {
+                first_reply.get_or_insert_with(Instant::now);
+                newest =
+                    newest.into_iter().chain([map]).max_by_key(|it| (it.epoch, it.index, leading_cells(it)));
+            }
+            Err(_) => {}
+        }
+    }
+    if let Some(map) = newest {
+        return Ok(map);
+    }
+    // The masters may be starting, or of a release without cells.
+    let predates_cells =
+        || quick_status(&masters).is_ok_and(|it| it.level < FormatVersion::CELLS.raw().into());
+    match call_leader(&masters, &pb::ListCellsRequest { current: true }) {
+        Err(error) if Exit::of(&error) != Exit::NoLeader && predates_cells() => Ok(pb::CellMap::default()),
+        result => result,
+    }
+}
+
+/// Returns the map of a cluster whose status is known, with as few calls as possible.
+pub(crate) fn map_after(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<pb::CellMap> {
+    let masters = masters.clone().with_discovered(status);
+    match status.leader() {
+        _ if status.level < FormatVersion::CELLS.raw().into() => Ok(pb::CellMap::default()),
+        Some(_) => call_leader(&masters, &pb::ListCellsRequest { current: true }),
+        None => cell_map(&masters.in_background()),
+    }
+}
+
+fn leading_cells(map: &pb::CellMap) -> usize {
+    map.cells.iter().filter_map(leading_report).count()
+}
+
+/// Returns one master's map, and whether that master leads the root cell.
+fn ask_for_map(masters: &Masters, address: &str) -> Result<(pb::CellMap, bool), CallError> {
+    let ask = |address, current| masters.call(address, &pb::ListCellsRequest { current }, MAP_TIMEOUT);
+    let leader = match ask(address, true) {
+        Ok(map) => return Ok((map, true)),
+        Err(CallError::NotLeader { leader }) => leader,
+        Err(error @ CallError::Transport(_)) => return Err(error),
+        Err(_) => None,
+    };
+    let unasked = leader.filter(|leader| !masters.addresses.contains(leader));
+    match unasked.as_deref().map(|leader| ask(leader, true)) {
+        Some(Ok(map)) => Ok((map, true)),
+        _ => Ok((ask(address, false)?, false)),
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use mooseng_protocol::principal::PrincipalKey;
+
+    use super::*;
+
+    /// Cell 1 is at the first of these paths, and so on.
+    pub(crate) fn cells(paths: &[&str]) -> Cells {
+        let junction = |(id, path): (u32, &&str)| pb::Junction {
+            id,
+            primary: id,
+            path: path.as_bytes().to_vec().into(),
+            ..Default::default()
+        };
+        let junctions: Vec<_> = (1..).zip(paths).map(junction).collect();
+        let ids = std::iter::once(0).chain(junctions.iter().map(|it| it.id));
+        let cells = ids.map(|cell| pb::CellInfo { cell, junction: cell, ..Default::default() }).collect();
+        let masters = Masters::new(Vec::new(), PrincipalKey::new(&[0; 32]));
+        Cells::new(&masters, pb::CellMap { junctions, cells, ..Default::default() })
+    }
+
+    #[test]
+    fn word_is_a_number_or_a_path_in_a_cell() {
+        let cells = cells(&["/no such/east", "/no such/a\nb"]);
+        let find = |word| cells.find(Path::new(word)).ok().map(CellId::raw);
+        let words = ["0", "2", "/", "/no such/east/", "/no such/x/../east/y", r"/no such/a\x0ab"];
+        assert_eq!(words.map(find), [0, 2, 0, 1, 1, 2].map(Some));
+        assert_eq!(["3", "65536", "", "/no such/eastern", "/no such"].map(find), [None; 5]);
+    }
+
+    #[test]
+    fn path_covers_its_cell_and_those_below() {
+        let cells = cells(&["/a/east", "/b"]);
+        let covering =
+            |path: &str| -> Vec<u16> { cells.covering(&[path.into()]).iter().map(|it| it.raw()).collect() };
+        assert_eq!(
+            ["/", "/a", "/a/east/x", "/bb"].map(covering),
+            [vec![0, 1, 2], vec![0, 1], vec![1], vec![0]]
+        );
+        assert_eq!(cells.masters(CellId::from_raw(2)).full_path(b"/"), b"/b");
+        assert_eq!(cells.owner(1 << 48 | 7).full_path(b"/x"), b"/a/east/x");
+    }
+
+    #[test]
+    fn silent_cell_is_found_without_entering_it() {
+        let cells = cells(&["/no such/east"]);
+        let below = |path| cells.silent_below(Path::new(path));
+        assert_eq!(below("/no such").unwrap()[0].0, Path::new("/no such/east"));
+        assert!(below("/no such/west").unwrap().is_empty());
+        assert_eq!(Exit::of(&below("/no such/east/x").unwrap_err()), Exit::NoLeader);
+    }
+
+    #[test]
+    fn failure_of_one_cell_is_named_and_spares_the_others() {
+        let mut visited = Vec::new();
+        let visit = |masters: &Masters| {
+            visited.push(masters.cell().raw());
+            if masters.cell().raw() == 1 { Err(anyhow!("refused")) } else { Ok(()) }
+        };
+        let error = cells(&["/a", "/b"]).each(visit).unwrap().require_none().unwrap_err();
+        assert_eq!(visited, [0, 1, 2]);
+        assert_eq!(error.to_string(), "the result is incomplete: cell 1 (/a): refused");
+    }
+}

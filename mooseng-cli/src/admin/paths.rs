@@ -1,0 +1,71 @@
+//! Converts paths on a mount to paths from the file system root.
+
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::Context as _;
+use mooseng_protocol::pb;
+use mooseng_types::InodeId;
+
+use super::{Cells, call_scan};
+use crate::output;
+
+/// Whether `path` is `above` or below it.
+pub(crate) fn is_at_or_below(path: &[u8], above: &[u8]) -> bool {
+    let below = path.strip_prefix(above.strip_suffix(b"/").unwrap_or(above));
+    below.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
+}
+
+/// A path on a mounted MooseNG is taken relative to the mounted directory; any other path is used as it is. Nothing
+/// below the mount point is looked up, so that this also works for a cell without a leader.
+pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
+    let whole = normalize(&std::path::absolute(path).with_context(|| output::path(path))?);
+    let Some((mount, below)) = split_at_mount(&whole) else {
+        return Ok(whole.as_os_str().as_bytes().to_vec());
+    };
+    let top = mount.metadata().with_context(|| output::path(&mount))?.ino();
+    let masters = cells.owner(top);
+    let mut prefix = masters.full_path(b"/");
+    if InodeId::from_raw(top) != masters.cell().root() {
+        let request = pb::FindNamesRequest { inodes: vec![top] };
+        let reply = call_scan(&masters, &request, "finding the mounted directory")?;
+        let found = reply.objects.first().and_then(|it| it.paths.first());
+        let found =
+            found.with_context(|| format!("the directory at {} was removed", output::path(&mount)))?;
+        prefix = masters.full_path(found);
+    }
+    let full = Path::new(std::ffi::OsStr::from_bytes(&prefix)).join(below);
+    Ok(normalize(&full).as_os_str().as_bytes().to_vec())
+}
+
+/// Whether an absolute path enters a mounted MooseNG.
+pub(crate) fn is_on_mount(whole: &Path) -> bool {
+    split_at_mount(&normalize(whole)).is_some()
+}
+
+/// Returns the point of the mount that a path enters, and the rest of the path.
+fn split_at_mount(whole: &Path) -> Option<(PathBuf, PathBuf)> {
+    let mut from_the_top: Vec<&Path> = whole.ancestors().collect();
+    from_the_top.reverse();
+    from_the_top.into_iter().find_map(|above| {
+        // A symbolic link can lead into the middle of a mount.
+        let real = above.canonicalize().ok()?;
+        let (_, mount) = real.ancestors().find_map(mooseng_client::mount_source)?;
+        let below = real.strip_prefix(&mount).ok()?.join(whole.strip_prefix(above).ok()?);
+        Some((mount, below))
+    })
+}
+
+/// Removes `.`, `..` and trailing slashes from an absolute path.
+fn normalize(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir {
+            normal.pop();
+        } else {
+            normal.push(part);
+        }
+    }
+    normal
+}

@@ -1,0 +1,120 @@
+//! `mooseng mirror`: keeps read-only copies of a cell in other regions, and promotes them.
+
+mod change;
+mod promote;
+mod status;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use clap::{Args, Subcommand};
+use mooseng_protocol::pb;
+use mooseng_types::{size, time};
+
+use crate::admin::{self, Cells};
+use crate::{Target, output};
+
+/// Mirror subcommands.
+#[derive(Debug, Subcommand)]
+pub(crate) enum MirrorCommand {
+    /// Add a read-only copy of a cell in another region
+    Add(change::AddArgs),
+    /// Show each mirror's recovery point, progress and last error
+    Status(status::StatusArgs),
+    /// Change a mirror's bandwidth limit or interval
+    Set(change::SetArgs),
+    /// Remove a mirror and its copy of the files
+    Remove(change::RemoveArgs),
+    /// Make a mirror the cell that accepts writes
+    Promote(promote::PromoteArgs),
+}
+
+pub(crate) fn run(target: &Target, command: &MirrorCommand) -> anyhow::Result<ExitCode> {
+    match command {
+        MirrorCommand::Add(args) => change::add(target, args),
+        MirrorCommand::Status(args) => status::run(target, args),
+        MirrorCommand::Set(args) => change::set(target, args),
+        MirrorCommand::Remove(args) => change::remove(target, args),
+        MirrorCommand::Promote(args) => promote::run(target, args),
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// How a mirror, or a member of a shared directory, pulls rounds.
+#[derive(Debug, Args)]
+pub(super) struct Settings {
+    /// The most bytes per second to fetch from another region, such as 10MiB; initially 0, for no limit
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    pub(super) bandwidth: Option<u64>,
+    /// The time between rounds; initially 5s
+    #[arg(long, value_name = "TIME", value_parser = time::parse)]
+    interval: Option<Duration>,
+}
+
+impl Settings {
+    pub(super) fn interval_ms(&self) -> Option<u64> {
+        self.interval.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
+/// The arguments of every command that changes a mirror.
+#[derive(Debug, Args)]
+struct Which {
+    /// The cell's directory, on a mount or from the file system root
+    path: PathBuf,
+    /// The mirror's region
+    #[arg(long)]
+    region: String,
+    /// Check the request, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl Which {
+    /// Returns the junction, and its cell in the region.
+    fn find<'a>(&self, cells: &'a Cells) -> anyhow::Result<(&'a pb::Junction, &'a pb::CellInfo)> {
+        let (junction, region) = (junction_at(cells, &self.path)?, self.region.trim());
+        let cell = cells.map.cells.iter().find(|it| it.junction == junction.id && it.region == region);
+        let missing =
+            || format!("{} has no mirror in region {region:?}: see `mooseng mirror status`", shown(junction));
+        Ok((junction, cell.with_context(missing)?))
+    }
+}
+
+fn shown(junction: &pb::Junction) -> String {
+    output::printable(&output::raw_name(&junction.path))
+}
+
+fn refuse_shared(junction: &pb::Junction) -> anyhow::Result<()> {
+    ensure!(
+        junction.kind() != pb::JunctionKind::Shared,
+        "{} is a shared directory, which has no mirrors: use `mooseng cell add`, `cell remove --region` and `cell list`",
+        shown(junction)
+    );
+    Ok(())
+}
+
+/// Returns the junction whose own directory is at a typed path.
+fn junction_at<'a>(cells: &'a Cells, typed: &Path) -> anyhow::Result<&'a pb::Junction> {
+    let literal = admin::from_root(cells, typed)?;
+    let unescaped = output::unescape(&literal);
+    let Some(junction) = cells.junction_at(&literal).or_else(|| cells.junction_at(&unescaped)) else {
+        return Err(cells.absent(format!(
+            "{} is not a cell, and only cells have mirrors: create one with `mooseng cell create`, and copy the files into it",
+            output::path(typed)
+        )));
+    };
+    refuse_shared(junction)?;
+    ensure!(
+        junction.path == literal || junction.path == unescaped,
+        "{} is inside a cell, which is mirrored as a whole: name {}",
+        output::path(typed),
+        shown(junction)
+    );
+    Ok(junction)
+}

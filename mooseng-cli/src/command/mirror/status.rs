@@ -1,0 +1,167 @@
+//! `mooseng mirror status`. It needs only one master, so it also works in an isolated region.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use mooseng_protocol::health::{self, Mirror};
+use mooseng_protocol::pb;
+use serde::Serialize;
+
+use crate::admin::Cells;
+use crate::overview::Replication;
+use crate::{Target, output};
+
+#[derive(Debug, Args)]
+pub(crate) struct StatusArgs {
+    /// A path in a cell, on a mount or from the file system root [default: all cells with mirrors]
+    path: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// A primary or a mirror, according to its last report.
+#[derive(Debug, Serialize)]
+struct Row {
+    path: String,
+    region: String,
+    cell: u32,
+    generation: u64,
+    #[serde(flatten)]
+    replication: Replication,
+    /// It has a whole tree, so that mounts can use it.
+    complete: bool,
+    report_age_ms: Option<u64>,
+    /// `None` for a primary, and without a recent report.
+    phase: Option<String>,
+    full_round: bool,
+    records_done: u64,
+    bytes_done: u64,
+    bytes_to_do: u64,
+    fetched_bytes: u64,
+    rounds: u64,
+    last_round_ms: u64,
+    last_round_objects: u64,
+    last_round_bytes: u64,
+    last_error: Option<String>,
+    bandwidth_limit: Option<u64>,
+    interval_ms: u64,
+}
+
+#[derive(Serialize)]
+struct Listed<'a> {
+    mirrors: &'a [Row],
+}
+
+impl Row {
+    fn new(map: &pb::CellMap, junction: &pb::Junction, cell: &pb::CellInfo) -> Option<Self> {
+        let mirror = Mirror::of(map, cell);
+        let status = mirror.and_then(|it| it.status);
+        let phase = |it: &pb::SourceStatus| {
+            it.phase().as_str_name().trim_start_matches("ROUND_PHASE_").to_lowercase()
+        };
+        let last = status.cloned().unwrap_or_default();
+        let role = cell.report.as_ref().and_then(|it| it.role.as_ref());
+        Some(Self {
+            replication: Replication::of(map, cell)?,
+            path: output::raw_name(&junction.path),
+            region: cell.region.clone(),
+            cell: cell.cell,
+            generation: junction.generation,
+            complete: role.map_or(mirror.is_none(), |it| it.has_data),
+            report_age_ms: cell.report_age_ms,
+            phase: health::leading_report(cell).and(status).map(phase),
+            full_round: last.full,
+            records_done: last.records_done,
+            bytes_done: last.bytes_done,
+            bytes_to_do: last.bytes_to_do,
+            fetched_bytes: last.fetched_bytes,
+            rounds: last.rounds,
+            last_round_ms: last.last_round_ms,
+            last_round_objects: last.last_round_objects,
+            last_round_bytes: last.last_round_bytes,
+            last_error: mirror.and_then(|it| it.last_error()).map(str::to_owned),
+            bandwidth_limit: Some(cell.bandwidth_limit).filter(|limit| *limit != 0),
+            interval_ms: cell.interval_ms,
+        })
+    }
+
+    fn columns(&self) -> Vec<String> {
+        let or_dash = |value: Option<String>| value.unwrap_or_else(|| "-".to_owned());
+        let round = |phase: &String| match phase.as_str() {
+            "idle" | "asking" => phase.clone(),
+            _ => {
+                let kind = if self.full_round { " (full)" } else { "" };
+                format!("{phase}{kind}: {} records, {}", self.records_done, output::bytes(self.bytes_done))
+            }
+        };
+        let age = self.replication.age().map(|age| format!("{age} ago"));
+        vec![
+            self.path.clone(),
+            output::name(&self.region),
+            self.cell.to_string(),
+            self.replication.role().to_owned(),
+            self.replication.state.to_owned(),
+            or_dash(
+                age.or_else(|| {
+                    (!self.replication.primary && self.phase.is_some()).then(|| "none".to_owned())
+                }),
+            ),
+            or_dash(self.phase.as_ref().map(round)),
+            or_dash(self.phase.as_ref().map(|_| output::bytes(self.bytes_to_do))),
+            self.bandwidth_limit.map(|limit| format!("{}/s", output::bytes(limit))).unwrap_or_default(),
+        ]
+    }
+
+    fn notes(&self) -> impl Iterator<Item = String> {
+        let silence = (self.replication.state == "unknown").then(|| match self.report_age_ms {
+            Some(age) => {
+                let age = output::duration(Duration::from_millis(age));
+                format!("its last report is {age} old; it has no leader, or is cut off from the master that answered")
+            }
+            None => "it has not reported to the master that answered".to_owned(),
+        });
+        let error = self.last_error.as_ref().map(|error| format!("last error: {error}"));
+        silence
+            .into_iter()
+            .chain(error)
+            .map(|note| output::printable(&format!("{} in {}: {note}", self.path, self.region)))
+    }
+}
+
+pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<()> {
+    let cells = Cells::open(target)?;
+    let chosen = args
+        .path
+        .as_deref()
+        .map(|path| cells.junction_of(path))
+        .transpose()
+        .context("mirror status")?
+        .flatten();
+    chosen.map_or(Ok(()), super::refuse_shared)?;
+    let mut rows = Vec::new();
+    for junction in cells
+        .map
+        .junctions
+        .iter()
+        .filter(|it| it.kind() == pb::JunctionKind::Local)
+        .filter(|it| chosen.is_none_or(|chosen| chosen.id == it.id))
+    {
+        let members = cells.map.cells.iter().filter(|it| it.junction == junction.id);
+        rows.extend(members.filter_map(|cell| Row::new(&cells.map, junction, cell)));
+    }
+    rows.sort_by_key(|row| (row.path.clone(), !row.replication.primary));
+    if args.json {
+        return output::json(&Listed { mirrors: &rows });
+    }
+    if rows.is_empty() {
+        output::line("no mirrors; `mooseng mirror add` creates one");
+        return Ok(());
+    }
+    let head = ["PATH", "REGION", "CELL", "ROLE", "STATE", "RECOVERY POINT", "ROUND", "BACKLOG", "LIMIT"];
+    output::table_with_optional(&head, "LIMIT", rows.iter().map(Row::columns).collect());
+    rows.iter().flat_map(Row::notes).for_each(|note| output::line(&note));
+    Ok(())
+}

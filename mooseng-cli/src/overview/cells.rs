@@ -1,0 +1,119 @@
+//! The table of cells in `status`, `top` and the web view; pure.
+
+use mooseng_protocol::{health, pb};
+use serde::Serialize;
+
+use super::{Replication, Safety};
+use crate::admin::ChunkHealth;
+use crate::output;
+
+/// A cell, as its leader last reported it.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Cell {
+    pub(crate) cell: u32,
+    /// Escaped for JSON.
+    pub(crate) path: String,
+    pub(crate) region: String,
+    /// `up`, `degraded` (a voter or a copy is missing), `no-leader`, `creating` or `removing`.
+    pub(crate) state: &'static str,
+    pub(crate) leader: Option<String>,
+    pub(crate) voters: usize,
+    /// `None` without a leader.
+    pub(crate) voters_reachable: Option<usize>,
+    /// These are `None` if the cell has not reported to the master that was asked.
+    pub(crate) inodes: Option<u64>,
+    pub(crate) chunks: Option<u64>,
+    pub(crate) file_bytes: Option<u64>,
+    /// `None` for a cell without mirrors.
+    pub(crate) replication: Option<Replication>,
+}
+
+impl Cell {
+    fn new(map: &pb::CellMap, it: &pb::CellInfo) -> Self {
+        let (leading, last) = (health::leading_report(it), it.report.as_ref());
+        let (voters, missing) =
+            (it.masters.iter().filter(|it| it.voter).count(), health::missing_voters(it).count());
+        let chunks = ChunkHealth::from(health::reported_chunks(it).unwrap_or_default());
+        let lacks_copies = ["missing", "endangered", "undergoal"].iter().any(|name| chunks.count(name) > 0);
+        let name = |report: &pb::CellReport| {
+            let leader = it.masters.iter().find(|master| master.address == report.leader_address);
+            leader.map_or_else(|| report.leader_address.clone(), |master| master.name.clone())
+        };
+        Self {
+            cell: it.cell,
+            path: output::raw_name(health::cell_path(map, it)),
+            region: it.region.clone(),
+            state: match it.phase() {
+                pb::CellPhase::Creating => "creating",
+                pb::CellPhase::Removing => "removing",
+                pb::CellPhase::Active if leading.is_none() => "no-leader",
+                pb::CellPhase::Active if missing > 0 || lacks_copies => "degraded",
+                pb::CellPhase::Active => "up",
+            },
+            leader: leading.map(name),
+            voters,
+            voters_reachable: leading.map(|_| voters - missing),
+            inodes: last.map(|report| report.inodes),
+            chunks: last.map(|report| report.chunks),
+            file_bytes: last.map(|report| report.used_bytes),
+            replication: Replication::of(map, it),
+        }
+    }
+
+    /// Formats the reachable and all voters.
+    pub(crate) fn votes(&self) -> String {
+        format!(
+            "{}/{}",
+            self.voters_reachable.map_or_else(|| "?".into(), |count| count.to_string()),
+            self.voters
+        )
+    }
+}
+
+/// Returns the cells, those in trouble first; none if there is only the root cell.
+pub(super) fn table(map: &pb::CellMap) -> Vec<Cell> {
+    let mut cells: Vec<Cell> =
+        map.cells.iter().filter(|_| map.cells.len() > 1).map(|it| Cell::new(map, it)).collect();
+    let is_healthy = |it: &Cell| it.replication.as_ref().is_none_or(Replication::is_healthy);
+    cells.sort_by_key(|it| (it.state != "no-leader", it.state == "up", is_healthy(it)));
+    cells
+}
+
+/// Revises the verdict on the root cell's masters and on all chunks by the state of the other cells.
+pub(super) fn judge(cells: &[Cell], has_leader: bool, verdict: (Safety, String)) -> (Safety, String) {
+    let others = || cells.iter().filter(|it| it.cell != 0);
+    let silent: Vec<&Cell> = others().filter(|it| it.state == "no-leader").collect();
+    let short = others().find(|it| it.voters_reachable.is_some_and(|reachable| reachable < it.voters));
+    match (&silent[..], short) {
+        _ if cells.is_empty() => verdict,
+        _ if !has_leader => {
+            let (led, all) = (others().filter(|it| it.leader.is_some()).count(), others().count());
+            (Safety::Unavailable, format!("the root cell has no leader; {led} of {all} other cells have one"))
+        }
+        ([only], _) => (Safety::Unavailable, format!("no leader has reported for the cell at {}", only.path)),
+        ([_, ..], _) => (Safety::Unavailable, format!("no leader has reported for {} cells", silent.len())),
+        ([], Some(cell)) if verdict.0 == Safety::Safe => {
+            (Safety::Degraded, format!("a voter of the cell at {} is down", cell.path))
+        }
+        ([], _) => verdict,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::test_cells;
+
+    #[test]
+    fn data_is_not_safe_while_a_cell_is_in_trouble() {
+        let safety = |map: &pb::CellMap| judge(&table(map), true, (Safety::Safe, String::new())).0;
+        assert!(table(&test_cells(&[]).map).is_empty());
+        let mut map = test_cells(&["/east"]).map;
+        assert_eq!(safety(&map), Safety::Unavailable);
+        map.cells[1].masters = vec![pb::CellMaster { number: 2, voter: true, ..Default::default() }];
+        (map.cells[1].report, map.cells[1].report_age_ms) = (Some(pb::CellReport::default()), Some(0));
+        assert_eq!(safety(&map), Safety::Safe);
+        map.cells[1].report = Some(pb::CellReport { unreachable: vec![2], ..Default::default() });
+        assert_eq!(safety(&map), Safety::Degraded);
+    }
+}

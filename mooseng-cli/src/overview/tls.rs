@@ -1,0 +1,35 @@
+//! The part of an overview that says what is encrypted.
+
+use mooseng_protocol::pb;
+use serde::Serialize;
+
+/// The TLS mode and its exceptions.
+#[derive(Debug, Serialize)]
+pub(crate) struct Tls {
+    /// `off`, `optional` or `required`.
+    pub(crate) mode: &'static str,
+    /// The empty name stands for the nodes without a region.
+    pub(crate) plaintext_regions: Vec<String>,
+}
+
+impl Tls {
+    /// A cluster below the format version has no summary, and no TLS.
+    pub(crate) fn of(status: &pb::ClusterStatusReply) -> Self {
+        let summary = status.security.clone().unwrap_or_default();
+        let mode = match summary.mode() {
+            pb::TlsMode::Off => "off",
+            pb::TlsMode::Optional => "optional",
+            pb::TlsMode::Required => "required",
+        };
+        Self { mode, plaintext_regions: summary.plaintext_regions }
+    }
+
+    /// Says where traffic is plaintext although TLS is on, if anywhere.
+    pub(crate) fn exceptions(&self) -> Option<String> {
+        let name = |it: &String| {
+            if it.is_empty() { "the nodes without a region".into() } else { format!("region {it}") }
+        };
+        let names: Vec<String> = self.plaintext_regions.iter().map(name).collect();
+        (self.mode != "off" && !names.is_empty()).then(|| format!("plaintext within {}", names.join(", ")))
+    }
+}

@@ -1,0 +1,9 @@
+//! Tests of the client library against real daemons on loopback. They need no mount and no privilege.
+
+#![expect(
+    clippy::unwrap_used,
+    reason = "tests; the exemption of clippy.toml does not reach functions beside them"
+)]
+
+mod cluster;
+mod escape;
