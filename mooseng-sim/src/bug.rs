@@ -141,11 +141,45 @@ pub enum Bug {
     HideLocks,
     /// A client resends a change that was refused because its lock was revoked.
     ReplayAfterRevocation,
+    /// A mirror's chunkserver imports only the first half of a chunk.
+    ImportShort,
+    /// A client renames and unlinks without waiting for the content of files that it has closed.
+    ReplaceBeforeContent,
+    /// A client commits a packed chunk without waiting for the chunkservers.
+    CommitBeforeStore,
+    /// A chunkserver acknowledges a packed write without syncing its container.
+    AckPackedUnsynced,
+    /// A chunkserver removes a compacted container without syncing the one to which it has moved the copies.
+    CompactUnsynced,
+    /// A client defers the commit of an `fdatasync` without holding the delegation of the file.
+    DeferUndelegated,
+    /// A member of a shared directory keeps only the highest-ranking of concurrent versions.
+    LastWriterWins,
+    /// A member deletes a file that was edited concurrently with its removal.
+    DeleteBeatsEdit,
+    /// A member collects tombstones that its peers have not acknowledged.
+    CollectEarly,
+    /// A member keeps merging the rounds of an evicted one.
+    AcceptEvicted,
+    /// A write to an open file that a merge has displaced is acknowledged, but does not link the file again.
+    SkipRelink,
+    /// A member fetches a file's present chunk instead of the one that the round's snapshot has pinned.
+    FetchUnpinned,
 }
 
 impl Bug {
-    /// All injected bugs.
-    pub const ALL: [Self; 65] = [
+    /// The bugs of the [histories of shared directories](crate::shared).
+    pub const OF_SHARED_DIRECTORIES: [Self; 6] = [
+        Self::LastWriterWins,
+        Self::DeleteBeatsEdit,
+        Self::CollectEarly,
+        Self::AcceptEvicted,
+        Self::SkipRelink,
+        Self::FetchUnpinned,
+    ];
+
+    /// All bugs of the simulated cluster.
+    pub const ALL: [Self; 71] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::TruncateTail,
@@ -211,10 +245,17 @@ impl Bug {
         Self::MergeAttributes,
         Self::HideLocks,
         Self::ReplayAfterRevocation,
+        Self::ImportShort,
+        Self::ReplaceBeforeContent,
+        Self::CommitBeforeStore,
+        Self::AckPackedUnsynced,
+        Self::CompactUnsynced,
+        Self::DeferUndelegated,
     ];
 
     /// Returns the bug's command-line name.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "one line for each bug")]
     pub fn name(self) -> &'static str {
         match self {
             Self::AckBeforeSync => "ack-before-sync",
@@ -282,6 +323,18 @@ impl Bug {
             Self::MergeAttributes => "merge-attributes",
             Self::HideLocks => "hide-locks",
             Self::ReplayAfterRevocation => "replay-after-revocation",
+            Self::ImportShort => "import-short",
+            Self::ReplaceBeforeContent => "replace-before-content",
+            Self::CommitBeforeStore => "commit-before-store",
+            Self::AckPackedUnsynced => "ack-packed-unsynced",
+            Self::CompactUnsynced => "compact-unsynced",
+            Self::DeferUndelegated => "defer-undelegated",
+            Self::LastWriterWins => "last-writer-wins",
+            Self::DeleteBeatsEdit => "delete-beats-edit",
+            Self::CollectEarly => "collect-early",
+            Self::AcceptEvicted => "accept-evicted",
+            Self::SkipRelink => "skip-relink",
+            Self::FetchUnpinned => "fetch-unpinned",
         }
     }
 

@@ -4,9 +4,12 @@ mod audit;
 mod background;
 mod cache;
 mod call;
+mod contents;
 mod counter;
 mod data;
+mod data_sync;
 mod delegated;
+mod documents;
 mod files;
 mod journal;
 mod locks;
@@ -21,6 +24,7 @@ mod shared_metadata;
 mod small_files;
 mod sparse;
 mod unlinked;
+mod write_back;
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -35,12 +39,14 @@ pub(crate) use audit::audit;
 use call::Caller;
 
 use data::Written;
+pub(crate) use documents::Save;
 use process::Process;
 pub(crate) use script::{Script, Step};
+pub(crate) use small_files::Size;
 
 use crate::bug::Bug;
 use crate::invariants::same_reply;
-use crate::oracle::{Model, NodeId, Op, Oracle, PrivateDir};
+use crate::oracle::{Model, NodeId, Op, Oracle, PrivateDir, SHARED_FILES};
 use crate::task::{Port, Race};
 
 /// Maximum number of nodes that a client creates in its directory.
@@ -65,6 +71,9 @@ pub(crate) struct Client {
     file: shared_metadata::SharedObject,
     /// A directory for its delegated creates, and its path.
     small_file_dir: Option<(u64, Vec<String>)>,
+    documents: documents::OwnDocuments,
+    /// The page cache of each shared file.
+    pages: [Option<shared_data::CachedPages>; SHARED_FILES],
     /// Set if the client has a consistency level, and only uses counters.
     mount: Option<counter::Mount>,
 }
@@ -105,6 +114,8 @@ pub(crate) async fn run(
         directory: shared_metadata::SharedObject::default(),
         file: shared_metadata::SharedObject::default(),
         small_file_dir: None,
+        documents: documents::OwnDocuments::default(),
+        pages: Default::default(),
         mount: level.map(|level| counter::Mount::new(&process, number, masters, level)),
     };
     // An unknown outcome ends this incarnation; the simulation starts another.
@@ -120,7 +131,7 @@ pub(crate) async fn run(
     let of_writers: [std::pin::Pin<Box<dyn Future<Output = ()>>>; 6] = [
         Box::pin(process.clone().serve_recalls()),
         Box::pin(process.clone().serve_recalls()),
-        Box::pin(process.clone().write_back_closed()),
+        Box::pin(process.clone().run_jobs()),
         Box::pin(process.clone().flush_delegated_loop()),
         Box::pin(process.clone().write_back()),
         Box::pin(process.release_idle()),
@@ -165,9 +176,12 @@ impl Client {
         let read_only = self.call.port.rng(|rng| rng.chance(350));
         // Some clients keep creating files that are deleted on close.
         let opens = self.call.port.rng(|rng| rng.chance(150));
+        // Some clients mostly save documents. Only read leases allow a close to return before the write-back.
+        let saves = self.oracle.borrow().read_leases && self.call.port.rng(|rng| rng.chance(400));
         loop {
             let draw = self.call.port.rng(|rng| match (opens && rng.chance(800), read_only) {
                 (true, _) => 28,
+                _ if saves && rng.chance(500) => 11,
                 (_, true) => rng.below(140),
                 (_, false) => rng.below(38),
             });
@@ -177,9 +191,12 @@ impl Client {
                     let writes = 1 + self.call.port.rng(|rng| rng.below(12));
                     self.record(writes).await?;
                 }
+                11..=12 => self.save_documents().await?,
+                14 => self.overwrite_shared().await?,
+                13 | 75..=79 => self.read_document().await,
                 9..=10 if overwrites => self.overwrite().await?,
                 80.. => self.random_shared_name(NameOp::Lookup).await?,
-                70..=79 => self.read_small_file(false).await?,
+                70..=74 => self.read_small_file(false).await?,
                 65..=69 => self.shared_file(true).await?,
                 48..=64 => self.shared_directory(true).await?,
                 38..=47 => self.read_shared_data().await?,
@@ -348,7 +365,7 @@ impl Client {
             Op::Rmdir { dir, name } => self.call.rmdir(inode(dir), name).await.map(none),
             Op::Link { node, dir, name } => self.call.link(inode(node), inode(dir), name).await.map(some),
             Op::Rename { dir, name, new_dir, new_name } => {
-                self.call.rename((inode(dir), name), (inode(new_dir), new_name)).await.map(none)
+                self.call.rename((inode(dir), name), (inode(new_dir), new_name), None).await.map(none)
             }
             Op::WriteInline { node, offset, data } => {
                 self.call.write_inline(inode(node), *offset, data).await.map(some)

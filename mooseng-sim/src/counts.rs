@@ -61,11 +61,19 @@ pub enum CountedEvent {
     PreferredLeader,
     /// A read missed a completed change, as its consistency level allows.
     StaleRead,
+    /// A small file was committed as a packed chunk.
+    PackedCommit,
+    /// The queued content of a closed file needed a write lease.
+    Fallback,
+    /// A round of housekeeping moved packed copies to another container.
+    Compaction,
+    /// An `fdatasync` returned without a commit.
+    DeferredCommit,
 }
 
 impl CountedEvent {
     /// All counted events.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 30] = [
         Self::Snapshot,
         Self::SnapshotAmidFaults,
         Self::InterruptedInstall,
@@ -92,7 +100,14 @@ impl CountedEvent {
         Self::Destruction,
         Self::PreferredLeader,
         Self::StaleRead,
+        Self::PackedCommit,
+        Self::Fallback,
+        Self::Compaction,
+        Self::DeferredCommit,
     ];
+    /// Events that need format version 19 and read leases.
+    pub const OF_SMALL_FILES: [Self; 4] =
+        [Self::PackedCommit, Self::Fallback, Self::Compaction, Self::DeferredCommit];
     /// Events that need regions.
     pub const OF_REGIONS: [Self; 5] =
         [Self::Degradation, Self::Recovery, Self::Destruction, Self::PreferredLeader, Self::StaleRead];
@@ -139,6 +154,10 @@ impl CountedEvent {
             Self::Destruction => "regions destroyed",
             Self::PreferredLeader => "moves to the preferred region",
             Self::StaleRead => "stale reads",
+            Self::PackedCommit => "packed chunks committed",
+            Self::Fallback => "queued contents written under a lease",
+            Self::Compaction => "compactions",
+            Self::DeferredCommit => "commits deferred",
         }
     }
 }

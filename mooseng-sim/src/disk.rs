@@ -19,6 +19,8 @@ use crate::entropy::Rng;
 const DAMAGED: &str = "damaged";
 /// The quarantine directory.
 const QUARANTINE: &str = "quarantine";
+/// The directory of the containers.
+const PACKS: &str = "packs";
 /// The create-intent log.
 const CREATE_INTENTS: &str = "incoming/births";
 /// The value of a disarmed fuse.
@@ -39,13 +41,23 @@ pub(crate) struct FusedDisk {
     capacity: u64,
     /// For an injected bug: losses are never reported.
     hides_losses: Arc<AtomicBool>,
+    /// For injected bugs: containers are not synced.
+    skips_container_syncs: Arc<AtomicBool>,
 }
 
 impl FusedDisk {
     pub(crate) fn new(capacity: u64) -> Self {
         let fuse = Arc::new(AtomicI64::new(DISARMED));
-        let (full, hides_losses) = (Arc::default(), Arc::default());
-        Self { memory: MemoryDisk::new(capacity), second: None, fuse, full, capacity, hides_losses }
+        let (full, hides_losses, skips_container_syncs) = Default::default();
+        Self {
+            memory: MemoryDisk::new(capacity),
+            second: None,
+            fuse,
+            full,
+            capacity,
+            hides_losses,
+            skips_container_syncs,
+        }
     }
 
     /// Returns these disks with a new, empty second disk.
@@ -94,6 +106,14 @@ impl FusedDisk {
     /// For an injected bug: makes loss checks report no loss.
     pub(crate) fn hide_losses(&self) {
         self.hides_losses.store(true, Ordering::Relaxed);
+    }
+
+    /// Runs `work`. For injected bugs, syncs of containers do nothing meanwhile if `skips` is set.
+    pub(crate) fn skipping_container_syncs<T>(&self, skips: bool, work: impl FnOnce() -> T) -> T {
+        self.skips_container_syncs.store(skips, Ordering::Relaxed);
+        let result = work();
+        self.skips_container_syncs.store(false, Ordering::Relaxed);
+        result
     }
 
     pub(crate) fn disarm(&self) {
@@ -172,10 +192,7 @@ impl FusedDisk {
             (sidecar.clone(), rng.below(HEADER_SIZE as u64))
         };
         let file = self.of(&path).open(&path, OpenMode::Write).ok()?;
-        let mut byte = [0];
-        file.read_at(&mut byte, at).ok()?;
-        file.write_all_at(&[byte[0] ^ (1 << rng.below(8))], at).ok()?;
-        file.sync_data().ok()?;
+        flip_bit_at(&*file, at, rng)?;
         Some((header.part, format!("{} at {at}", path.display())))
     }
 
@@ -191,13 +208,25 @@ impl FusedDisk {
     }
 }
 
+/// Permanently flips a bit of the byte at this offset.
+pub(crate) fn flip_bit_at(file: &dyn DiskFile, at: u64, rng: &mut Rng) -> Option<()> {
+    let mut byte = [0];
+    file.read_at(&mut byte, at).ok()?;
+    file.write_all_at(&[byte[0] ^ (1 << rng.below(8))], at).ok()?;
+    file.sync_data().ok()
+}
+
 impl Disk for FusedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         if mode == OpenMode::CreateNew {
             self.consume_fuse()?;
         }
         let file = self.of(path).open(path, mode)?;
-        Ok(Arc::new(FusedFile { disk: self.clone(), file }))
+        Ok(Arc::new(FusedFile {
+            disk: self.clone(),
+            file,
+            is_container: path.iter().any(|name| name == PACKS),
+        }))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -247,6 +276,7 @@ impl Disk for FusedDisk {
 struct FusedFile {
     disk: FusedDisk,
     file: Arc<dyn DiskFile>,
+    is_container: bool,
 }
 
 impl DiskFile for FusedFile {
@@ -261,6 +291,9 @@ impl DiskFile for FusedFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.disk.consume_fuse()?;
+        if self.is_container && self.disk.skips_container_syncs.load(Ordering::Relaxed) {
+            return Ok(());
+        }
         self.file.sync_data()
     }
 

@@ -4,6 +4,7 @@
 //! In reading order: [`world`] is the event loop and owns everything; `master` and `server` are machines that can
 //! crash; `link` connects them; `client` is the workload; [`oracle`] tracks what each reply implies; [`invariants`] has
 //! one invariant per file; [`bug`] injects bugs to show that violations are detected, each in a [`Scenario`].
+//! [`shared`] is a separate, lighter simulation of shared directories.
 
 pub mod bug;
 mod client;
@@ -19,6 +20,7 @@ mod net;
 pub mod oracle;
 mod rows;
 mod server;
+pub mod shared;
 mod task;
 pub mod world;
 

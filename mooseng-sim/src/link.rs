@@ -157,7 +157,7 @@ impl Link {
         let quarantine = (kind == pb::QuarantineChunks::KIND)
             .then(|| pb::QuarantineChunks::decode(body.clone()).ok())
             .flatten();
-        let before = quarantine.as_ref().map(|_| self.engine.copies());
+        let before = quarantine.as_ref().map(|_| (self.engine.copies(), self.engine.packed_copies()));
         let (kind, body) = self.distort_command(server, kind, body)?;
         let in_doubt = || self.engine.copies().iter().filter(|(.., in_doubt)| *in_doubt).count();
         let doubted = if kind == pb::SettleChunk::KIND { in_doubt() } else { 0 };
@@ -165,7 +165,7 @@ impl Link {
         if doubted > 0 && in_doubt() < doubted {
             self.port.report_copy_event(CopyEvent::ReconciledInDoubt);
         }
-        if let (Some(command), Some(before)) = (quarantine, before) {
+        if let (Some(command), Some((before, packed))) = (quarantine, before) {
             let after = self.engine.copies();
             let gone = before.into_iter().filter(|(part, ..)| after.iter().all(|(left, ..)| left != part));
             let copies: Vec<_> = gone.map(|(part, version, _)| (part, version)).collect();
@@ -176,6 +176,7 @@ impl Link {
                     copies,
                     keep_s: command.keep_s,
                     kept,
+                    packed: packed.iter().map(|copy| copy.replica).collect(),
                 }));
             }
         }
@@ -253,6 +254,10 @@ impl Link {
             self.deliver(fetch.deliveries()).await;
             if is_whole {
                 return;
+            }
+            let pause = fetch.time_for(read.bytes.len() as u64);
+            if !pause.is_zero() {
+                self.port.sleep(pause).await;
             }
         }
     }

@@ -3,7 +3,7 @@
 
 mod process;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use mooseng_env::Entropy;
 use mooseng_master::core::{CoreConfig, GroupConfig, Limits, MasterCore, Now, ServiceConfig};
 use mooseng_master::group::{Peer, required_version};
 use mooseng_master::raft::log::{LogOpenError, LogOptions, Segments};
-use mooseng_meta::{Member, Membership, MetaStore as _};
+use mooseng_meta::{Member, Membership, MetaState, MetaStore as _};
 use mooseng_protocol::token::TokenKey;
 use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, FormatVersions, MasterId, Tuning};
@@ -61,6 +61,10 @@ pub(crate) struct Master {
     pub(crate) clock: MachineClock,
     pub(crate) disk: FusedDisk,
     pub(crate) rows: Stores,
+    /// The cells whose stores are marked as out of service.
+    pub(crate) closed: BTreeSet<CellId>,
+    /// The cells of its configuration, whose stores a new disk has too.
+    configured: Vec<CellId>,
     /// Increases with every start, to distinguish events for an earlier process from events for this one.
     pub(crate) incarnation: u64,
     pub(crate) running: Option<Running>,
@@ -118,6 +122,8 @@ impl Master {
             clock: MachineClock::new(rng),
             disk: new_disk(),
             rows,
+            closed: BTreeSet::new(),
+            configured: cells.to_vec(),
             incarnation: 0,
             running: None,
             rng: rng.fork(),
@@ -149,8 +155,8 @@ impl Master {
         self.member_incarnation += 1;
         self.install_interrupted = false;
         self.disk = new_disk();
-        let cells: Vec<CellId> = self.rows.keys().copied().collect();
-        self.rows = new_stores(&cells);
+        self.rows = new_stores(&self.configured);
+        self.closed.clear();
     }
 
     fn config(&self) -> CoreConfig {
@@ -183,18 +189,21 @@ impl Master {
         }
     }
 
+    fn log_options(&self) -> LogOptions {
+        LogOptions {
+            dir: PathBuf::from(LOG_DIR),
+            segment_bytes: SEGMENT_BYTES,
+            cluster: CLUSTER,
+            master: self.id(),
+        }
+    }
+
     /// Starts a process of a release that supports these format versions. An error is an invariant violation: a power cut
     /// made the log unreadable.
     pub(crate) fn start(&mut self, time: Duration, levels: FormatVersions) -> Result<Started, String> {
         self.incarnation += 1;
         self.levels = levels;
-        let options = LogOptions {
-            dir: PathBuf::from(LOG_DIR),
-            segment_bytes: SEGMENT_BYTES,
-            cluster: CLUSTER,
-            master: self.id(),
-        };
-        let opened = Segments::open(Arc::new(self.disk.clone()), options);
+        let opened = Segments::open(Arc::new(self.disk.clone()), self.log_options());
         let (mut segments, mut recovered) = match opened {
             Ok(opened) => opened,
             Err(_) if self.disk.blown() => return Ok(Started::PowerLost),
@@ -209,11 +218,19 @@ impl Master {
         for (cell, rows) in &self.rows {
             let failed = |error| format!("master {}: {error}", self.number);
             let mut recovered = recovered.remove(cell).unwrap_or_default();
-            let begins = recovered.purged;
-            let base = rows.open().map_err(failed)?.base();
-            if let Err(error) = segments.align_with_store(*cell, base, &mut recovered) {
+            let (begins, base) = (recovered.purged, rows.open().map_err(failed)?.base());
+            let aligned = if self.closed.contains(cell) {
+                let is_removed = |(root, _): &(MetaState, _)| root.cell_map().was_removed(*cell);
+                segments.reset(*cell, groups.first().is_some_and(is_removed))
+            } else {
+                segments.align_with_store(*cell, base, &mut recovered).map(drop)
+            };
+            if let Err(error) = aligned {
                 let full = error.kind() == ErrorKind::StorageFull;
                 return Ok(if full && !self.disk.blown() { Started::NoSpace } else { Started::PowerLost });
+            }
+            if self.closed.contains(cell) {
+                continue;
             }
             repaired |= recovered.purged != begins;
             match self.bug {
@@ -240,7 +257,8 @@ impl Master {
         let entropy: Arc<dyn Entropy> = SeededEntropy::shared(self.rng.fork());
         let others = groups.split_off(1);
         let Some(root) = groups.pop() else { return Err(format!("master {} has no group", self.number)) };
-        let core = MasterCore::new(&self.config(), TokenKey::new(&SECRET), root, others, now, &entropy);
+        let mut core = MasterCore::new(&self.config(), TokenKey::new(&SECRET), root, others, now, &entropy);
+        self.closed.iter().for_each(|cell| core.store_closed(self.clock.now(time), *cell));
         self.running = Some(Running {
             core,
             segments,
@@ -250,6 +268,7 @@ impl Master {
             flushing: BTreeMap::new(),
             incoming: BTreeMap::new(),
             switched: false,
+            reset: Vec::new(),
         });
         Ok(Started::Running)
     }
@@ -289,10 +308,18 @@ impl Master {
         state.map_or(0, |state| state.applied_index())
     }
 
-    /// Returns the voters of each cell according to the stores, or `None` if the process is not running.
+    /// Returns the stored voters of each cell that has no region, or `None` if the process is not running.
     pub(crate) fn stored_voters(&self) -> Option<Vec<Vec<MasterId>>> {
         self.running.as_ref()?;
-        self.rows.values().map(|rows| Some(rows.open().ok()?.membership().voters())).collect()
+        let in_service = self.rows.iter().filter(|(cell, _)| !self.closed.contains(cell));
+        let states: Vec<_> = in_service.map(|(_, rows)| rows.open().ok()).collect::<Option<_>>()?;
+        Some(
+            states
+                .iter()
+                .filter(|it| it.home_region().is_empty())
+                .map(|it| it.membership().voters())
+                .collect(),
+        )
     }
 
     /// Completes the pending write to a cell's store.

@@ -4,6 +4,7 @@
 
 mod content;
 mod counters;
+mod documents;
 mod journal;
 mod model;
 mod shared_data;
@@ -18,6 +19,7 @@ use mooseng_types::InodeId;
 use crate::net::Geography;
 pub(crate) use content::Content;
 pub(crate) use counters::{CONVERGENCE, Counters, Level, Read, Value};
+pub(crate) use documents::{Documents, Replacement, Revision};
 pub(crate) use journal::{Journal, RECORD};
 pub(crate) use model::{Model, NodeId, Op};
 pub(crate) use shared_data::{CELL, CELLS, Completion, ReadWindow, SHARED_FILES, SharedFiles};
@@ -66,6 +68,10 @@ pub struct Oracle {
     pub(crate) shared_files: SharedFiles,
     /// Small files that were closed before the masters had their content.
     pub(crate) small_files: SmallFiles,
+    /// Files that are replaced by a rename or an unlink.
+    pub(crate) documents: Documents,
+    /// Files whose first content was written under a write lease, and is not known to be synced.
+    pub(crate) unsynced: BTreeSet<InodeId>,
     /// The file that all clients append to.
     pub(crate) journal: Journal,
     /// The regions of the machines, in a stretched cluster.
@@ -97,6 +103,12 @@ pub struct Oracle {
     pub(crate) locked_writes: u64,
     /// Revocations of locks that clients have learnt of.
     pub(crate) revocations: u64,
+    /// Files whose content was committed as a packed chunk.
+    pub(crate) packed: u64,
+    /// Queued contents that needed a write lease.
+    pub(crate) fallbacks: u64,
+    /// Calls of `fdatasync` that returned without a commit.
+    pub(crate) deferred_commits: u64,
     /// Total completed operations.
     pub(crate) completed: u64,
     /// Completed operations by client.
@@ -129,6 +141,12 @@ impl Oracle {
     /// Whether a reader may see bit rot: in a copy in doubt, or in a reconciled one.
     pub(crate) fn corruption_may_show(&self, in_doubt: bool) -> bool {
         self.corruption_may_pass && (in_doubt || self.reconciled_in_doubt.is_some())
+    }
+
+    /// Whether a fault may have changed the content of a new file that was closed at this time. Inline and packed
+    /// content is durable before the masters refer to it.
+    pub(crate) fn may_have_lost(&self, inode: InodeId, closed: Duration) -> bool {
+        self.unsynced.contains(&inode) && (self.power_lost >= closed || self.corruption_may_pass)
     }
 
     /// Records that a client died or its session ended. No close or sync will cover its outstanding writes.

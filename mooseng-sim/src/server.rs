@@ -3,12 +3,14 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_chunkserver::{BytesRead, ChunkEngine, Completion, Now, Request, Tokens};
+use mooseng_chunkserver::sidecar::Header;
+use mooseng_chunkserver::{BytesRead, ChunkEngine, Completion, Now, PackedData, Request, Tokens};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
@@ -17,13 +19,15 @@ use mooseng_types::{ChunkCause, ReplicaId};
 use crate::bug::Bug;
 use crate::clock::MachineClock;
 use crate::config::{CLUSTER, SECRET};
-use crate::disk::FusedDisk;
+use crate::disk::{FusedDisk, SparseData, flip_bit_at};
 use crate::entropy::{Rng, SeededEntropy};
 use crate::invariants::{CopyOnDisk, kill_keeps_copies};
 use crate::task::ChunkRequest;
 
 /// Capacity of a server's disk, unless a fault fills it.
 const CAPACITY: u64 = 4 << 30;
+/// At least this many bytes before a packed copy's data belong to its record.
+const RECORD_HEADER_MIN: u64 = 24;
 /// Idle time after which a dirty copy is made clean.
 const IDLE: Duration = Duration::from_millis(700);
 
@@ -194,7 +198,9 @@ impl Server {
     /// Runs disk housekeeping and makes idle copies clean.
     pub(crate) fn housekeeping(&self, time: Duration) {
         if let Some(engine) = &self.engine {
-            engine.run_housekeeping(now(&self.clock, time), IDLE);
+            let skips = self.bug == Some(Bug::CompactUnsynced);
+            self.disk
+                .skipping_container_syncs(skips, || engine.run_housekeeping(now(&self.clock, time), IDLE));
         }
     }
 
@@ -212,15 +218,63 @@ impl Server {
         let now = now(&self.clock, time);
         let tokens = &mut *self.tokens.borrow_mut();
         if self.bug != Some(Bug::SkipDataSync) {
-            return Some(engine.serve(now, tokens, &request.what, &request.payload));
+            let skips = self.bug == Some(Bug::AckPackedUnsynced);
+            let serve = || engine.serve(now, tokens, &request.what, &request.payload);
+            return Some(self.disk.skipping_container_syncs(skips, serve));
         }
-        match request.what.clone() {
-            Request::Sync(_) => Some(Ok(None)),
-            Request::Write(write) => {
-                let unsynced = Request::Write(pb::WriteChunkRequest { sync: false, ..write });
-                Some(engine.serve(now, tokens, &unsynced, &request.payload))
-            }
-            other => Some(engine.serve(now, tokens, &other, &request.payload)),
-        }
+        let unsynced = match request.what.clone() {
+            Request::Sync(_) => return Some(Ok(None)),
+            Request::Write(write) => Request::Write(pb::WriteChunkRequest { sync: false, ..write }),
+            Request::Extents(write) => Request::Extents(pb::WriteExtentsRequest { sync: false, ..write }),
+            other => other,
+        };
+        Some(engine.serve(now, tokens, &unsynced, &request.payload))
+    }
+
+    /// Returns the bytes that the running process has moved between containers.
+    pub(crate) fn compacted_bytes(&self) -> u64 {
+        self.engine.as_ref().map_or(0, |engine| engine.compacted_bytes())
+    }
+
+    /// Returns the copies in the containers of a running server, in the order of their ids.
+    fn packed_copies(&self) -> Vec<PackedData> {
+        let mut copies = self.engine.as_ref().map(|engine| engine.packed_copies()).unwrap_or_default();
+        copies.sort_by_key(|copy| copy.replica);
+        copies
+    }
+
+    /// Returns the clean copies with their content. Packed copies are included only while the process runs.
+    pub(crate) fn contents(&self) -> Vec<(Header, SparseData)> {
+        let read = |copy: PackedData| {
+            let length = u32::try_from(copy.range.end - copy.range.start).ok()?;
+            let mut bytes = vec![0; length as usize];
+            copy.file.read_exact_at(&mut bytes, copy.range.start).ok()?;
+            let header = Header {
+                part: copy.replica,
+                version: copy.version,
+                cluster: CLUSTER,
+                dirty: false,
+                interrupted: false,
+                in_doubt: false,
+                length,
+                table_crc: 0,
+            };
+            Some((header, vec![(0, bytes)]))
+        };
+        self.disk.contents().into_iter().chain(self.packed_copies().into_iter().filter_map(read)).collect()
+    }
+
+    /// Permanently flips a bit in the data of a clean copy, or else in its sidecar or just before its packed data.
+    /// Returns the copy and the position.
+    pub(crate) fn flip_bit(&self, rng: &mut Rng, in_data: bool) -> Option<(ReplicaId, String)> {
+        let packed = self.packed_copies();
+        let Some(copy) = rng.pick(&packed).filter(|_| rng.chance(500)) else {
+            return self.disk.flip_bit(rng, in_data);
+        };
+        let Range { start, end } = copy.range;
+        let at =
+            if in_data { start + rng.below(end - start) } else { start - 1 - rng.below(RECORD_HEADER_MIN) };
+        flip_bit_at(&*copy.file, at, rng)?;
+        Some((copy.replica, format!("the container of {} at {at}", copy.replica)))
     }
 }

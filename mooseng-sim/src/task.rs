@@ -40,6 +40,12 @@ impl ChunkRequest {
                 let (chunk, version, offset, count) = (it.chunk, it.version, it.offset, self.payload.len());
                 format!("write c{chunk} v{version} {count} bytes at {offset}, sync {}", it.sync)
             }
+            Request::Extents(it) => {
+                format!("write c{} v{} {} extents, sync {}", it.chunk, it.version, it.extents.len(), it.sync)
+            }
+            Request::Packed(it) => {
+                format!("write packed {:?}", it.chunks.iter().map(|it| it.chunk).collect::<Vec<_>>())
+            }
             Request::Sync(it) => format!("sync c{} v{}", it.chunk, it.version),
             Request::Truncate(it) => format!("truncate c{} v{} to {}", it.chunk, it.version, it.length),
             Request::Deliver(it) => format!("deliver c{} shard {} at {}", it.chunk, it.part, it.offset),

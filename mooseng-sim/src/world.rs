@@ -1,6 +1,7 @@
 //! The simulated cluster: a time-ordered event queue and the machines that it drives. A run has a fault phase, in which
 //! all invariants must hold, then a fault-free phase, in which the cluster must make progress.
 
+mod cells;
 mod contents;
 mod copy_events;
 mod deliver;
@@ -18,6 +19,7 @@ mod regions;
 mod rolling;
 mod scenario;
 mod shape;
+mod stores;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,6 +100,8 @@ struct RaftInvariants {
 struct Slot {
     task: Task,
     addr: NodeAddr,
+    /// The cell to which its connections are bound.
+    cell: CellId,
     /// The format versions of the release that its process runs.
     levels: FormatVersions,
 }
@@ -120,6 +124,8 @@ pub(crate) struct World {
     tasks: BTreeMap<u64, Slot>,
     /// The task of each live client.
     clients: BTreeMap<usize, u64>,
+    /// The clients that work in cells that were created at run time.
+    client_cells: BTreeMap<usize, CellId>,
     /// The steps of each scripted client.
     scripts: BTreeMap<usize, Script>,
     /// Events that a scenario delays.
@@ -201,6 +207,9 @@ impl World {
         let repaired = self.masters.values().map(|master| master.installs_repaired).sum();
         counts.add(CountedEvent::InterruptedInstall, repaired);
         for oracle in self.oracles.values().filter_map(|oracle| oracle.try_borrow().ok()) {
+            counts.add(CountedEvent::PackedCommit, oracle.packed);
+            counts.add(CountedEvent::Fallback, oracle.fallbacks);
+            counts.add(CountedEvent::DeferredCommit, oracle.deferred_commits);
             counts.add(CountedEvent::Reclaim, oracle.reclaimed);
             counts.add(CountedEvent::StaleRead, oracle.counters.stale_reads);
         }
@@ -242,6 +251,7 @@ impl World {
             servers,
             tasks: BTreeMap::new(),
             clients: BTreeMap::new(),
+            client_cells: BTreeMap::new(),
             scripts: BTreeMap::new(),
             delayed: None,
             next_task: 0,
@@ -353,12 +363,12 @@ impl World {
         self.finish();
     }
 
-    fn spawn(&mut self, addr: NodeAddr, body: impl FnOnce(Port) -> Task) -> u64 {
+    fn spawn(&mut self, addr: NodeAddr, cell: CellId, body: impl FnOnce(Port) -> Task) -> u64 {
         self.next_task += 1;
         let task = self.next_task;
         let port = Port::new(self.rng.fork(), self.stretched.rtt_max, self.detail);
         let levels = self.release(addr);
-        self.tasks.insert(task, Slot { task: body(port), addr, levels });
+        self.tasks.insert(task, Slot { task: body(port), addr, cell, levels });
         self.after(Duration::ZERO, Event::Poll { task });
         task
     }
@@ -367,10 +377,10 @@ impl World {
         if self.clients.contains_key(&number) || self.is_in_lost_region(NodeAddr::Client(number as u64)) {
             return;
         }
-        let cell = self.shape.cell_of(number);
+        let cell = self.cell_of(number);
         let Some(oracle) = self.oracles.get(&cell).map(Rc::clone) else { return };
         let (masters, bug, script) = (self.shape.masters(), self.bug, self.scripts.get(&number).cloned());
-        let task = self.spawn(NodeAddr::Client(number as u64), |port| {
+        let task = self.spawn(NodeAddr::Client(number as u64), cell, |port| {
             Task::new(port.clone(), client::run(port, oracle, number, cell, masters, bug, script))
         });
         self.clients.insert(number, task);
@@ -390,7 +400,7 @@ impl World {
         for master in 1..=self.shape.masters() {
             let (engine, clock) = (Rc::clone(&engine), Rc::clone(&clock));
             let (first_requester, misencoded) = (Rc::clone(&first_requester), Rc::clone(&misencoded));
-            let task = self.spawn(NodeAddr::Server(index), |port| {
+            let task = self.spawn(NodeAddr::Server(index), CellId::ROOT, |port| {
                 let link = Link {
                     port: port.clone(),
                     engine,

@@ -40,6 +40,9 @@ struct Arguments {
     /// Run this scripted scenario instead of random faults
     #[arg(long, value_parser = parse_scenario, conflicts_with = "world")]
     scenario: Option<Scenario>,
+    /// Run histories of a shared directory instead of clusters; with --seed, a failing one is shrunk
+    #[arg(long, conflicts_with_all = ["world", "scenario", "stats"])]
+    shared: bool,
     /// Inject a bug to check that it is detected
     #[arg(long, alias = "plant", value_parser = parse_bug)]
     bug: Option<Bug>,
@@ -82,11 +85,9 @@ fn parse_scenario(text: &str) -> Result<Scenario, String> {
 }
 
 fn parse_bug(text: &str) -> Result<Bug, String> {
-    let known = Bug::ALL.map(Bug::name);
-    Bug::ALL
-        .into_iter()
-        .find(|bug| bug.name() == text || bug.alias() == text)
-        .ok_or_else(|| format!("one of {known:?}"))
+    let all = || Bug::ALL.into_iter().chain(Bug::OF_SHARED_DIRECTORIES);
+    let known: Vec<_> = all().map(Bug::name).collect();
+    all().find(|bug| bug.name() == text || bug.alias() == text).ok_or_else(|| format!("one of {known:?}"))
 }
 
 /// Totals of a run.
@@ -165,6 +166,14 @@ fn main() -> ExitCode {
 
 fn explore(arguments: &Arguments, out: &mut impl std::io::Write) -> anyhow::Result<Totals> {
     let (first, end) = range(arguments)?;
+    if let Some(bug) = arguments.bug.filter(|it| Bug::OF_SHARED_DIRECTORIES.contains(it) != arguments.shared)
+    {
+        anyhow::bail!(
+            "--bug {} works only {} --shared",
+            bug.name(),
+            if arguments.shared { "without" } else { "with" }
+        );
+    }
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
         // The first signal ends the run with a summary; a second exits immediately.
@@ -182,6 +191,9 @@ fn explore(arguments: &Arguments, out: &mut impl std::io::Write) -> anyhow::Resu
     let seeds = Arc::new(Seeds { next, end, stop, interrupted, limit, clock });
     let jobs = arguments.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, Into::into));
     let shape = arguments.scenario.map(Scenario::shape).or(arguments.world);
+    let shared = arguments.shared;
+    // A history has no shape, so each seed runs once.
+    let shape = shape.or(shared.then_some(Shape::ALL[0]));
     let shapes = shape.map_or_else(|| Shape::ALL.to_vec(), |shape| vec![shape]);
     let threads = Threads::default();
     let (sender, outcomes) = sync_channel(jobs.max(1) * 4);
@@ -191,6 +203,7 @@ fn explore(arguments: &Arguments, out: &mut impl std::io::Write) -> anyhow::Resu
         threads.spawn(&format!("world-{job}"), move || {
             let simulate = |seed, shape| match scenario {
                 Some(scenario) => scenario.run(seed, bug, detail),
+                None if shared => mooseng_sim::shared::run(seed, bug, detail).0,
                 None if detail => run_in_detail(seed, shape, bug),
                 None => run(seed, shape, bug),
             };
@@ -276,6 +289,7 @@ fn print_failure(
 ) -> anyhow::Result<()> {
     let world = match arguments.scenario {
         Some(scenario) => format!("--scenario {}", scenario.name()),
+        None if arguments.shared => "--shared".to_owned(),
         None => format!("--world {}", shape.name()),
     };
     let bug = arguments.bug.map_or_else(String::new, |bug| format!(" --bug {}", bug.name()));

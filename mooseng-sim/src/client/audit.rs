@@ -57,6 +57,10 @@ pub(crate) async fn audit(port: Port, oracle: Rc<RefCell<Oracle>>, cell: CellId,
         let Some(inode) = root.get(&format!("data{which}")) else { continue };
         audit_shared_file(&process, &oracle, which, InodeId::from_raw(*inode)).await;
     }
+    let documents: Vec<InodeId> = oracle.borrow().documents.current().keys().copied().collect();
+    for inode in documents {
+        call.check_document(inode).await;
+    }
     if let Some(inode) = root.get(JOURNAL) {
         audit_journal(&process, &oracle, InodeId::from_raw(*inode)).await;
     }

@@ -36,7 +36,7 @@ impl Process {
                 (due.then(|| memory.opens.list()), memory.cache.epoch(), self.port.now())
             };
             let read_epoch = if self.oracle.borrow().read_leases { read_epoch } else { 0 };
-            let is_listed = list.is_some();
+            let (is_listed, flushed_attempt) = (list.is_some(), self.memory().flushed_attempt);
             let request = pb::ResumeSessionRequest {
                 session,
                 open_inodes: list
@@ -51,6 +51,8 @@ impl Process {
                 read_epoch,
                 recent_losses: 0,
                 traffic: None,
+                flushed_attempt,
+                flush_error: String::new(),
                 delegated: if is_listed {
                     [self.dirty_files(), self.dirty_directories()].concat()
                 } else {

@@ -188,6 +188,8 @@ impl Process {
     pub(super) fn resumed(&self, epoch: u64, sent: Duration, reply: &pb::ResumeSessionReply) -> bool {
         let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
         self.memory().contact.resumed(sent);
+        self.memory().held.set_reserved(reply.write_back_bytes);
+        self.learn_packing(reply.packed);
         let stamp = self.stamp();
         self.memory().cache.renewed(epoch, sent, counts_for, stamp)
     }

@@ -14,6 +14,7 @@ use mooseng_types::{FileKind, FsError, InodeId, SetAttr, SetTime, TimeNs};
 use super::Expired;
 use super::cache::Cached;
 use super::process::{Process, Result};
+use crate::bug::Bug;
 use crate::task::Port;
 
 pub(crate) type Attr = pb::Attr;
@@ -174,6 +175,15 @@ impl Caller {
     }
 
     pub(crate) async fn unlink(&self, parent: u64, name: &str) -> Replied<()> {
+        let target = self.cached_target(parent, name);
+        let flush_closed =
+            async || self.process.flush_closed(target.map(InodeId::from_raw)).await.map_err(|_| Expired);
+        if self.process.bug == Some(Bug::ReplaceBeforeContent) {
+            return self.unlink_now(parent, name).await;
+        }
+        if !self.process.are_closed_ordered() {
+            flush_closed().await?;
+        }
         let _removal = self.process.begin_removal(self.cached_target(parent, name)).await?;
         let mut removed = self.process.remove_delegated((parent, name), false);
         if removed.is_none()
@@ -183,7 +193,10 @@ impl Caller {
         }
         match removed {
             Some(()) => self.finish_delegated(()).await,
-            None => self.unlink_now(parent, name).await,
+            None => {
+                flush_closed().await?;
+                self.unlink_now(parent, name).await
+            }
         }
     }
 
@@ -214,18 +227,47 @@ impl Caller {
     }
 
     pub(crate) async fn link(&self, inode: u64, new_parent: u64, name: &str) -> Replied<Attr> {
+        self.process.flush_closed(None).await.map_err(|_| Expired)?;
         let new_name = Bytes::copy_from_slice(name.as_bytes());
         let request =
             |meta| pb::LinkRequest { meta: Some(meta), inode, new_parent, new_name: new_name.clone() };
         self.make((new_parent, name), request).await
     }
 
-    pub(crate) async fn rename(&self, old: (u64, &str), new: (u64, &str)) -> Replied<()> {
-        let moved = self.cached_target(old.0, old.1);
-        let _removal = self.process.begin_removal(self.cached_target(new.0, new.1)).await?;
-        if self.process.rename_delegated(old, new).is_some() {
-            return self.finish_delegated(()).await;
+    /// Renames an entry. `replacement` is the moved file, if it replaces another and may not be durable yet.
+    pub(crate) async fn rename(
+        &self,
+        old: (u64, &str),
+        new: (u64, &str),
+        replacement: Option<InodeId>,
+    ) -> Replied<()> {
+        let process = &self.process;
+        if process.bug == Some(Bug::ReplaceBeforeContent) && replacement.is_some() {
+            return self.rename_now(old, new).await;
         }
+        if process.are_closed_ordered() {
+            let may_replace = match replacement {
+                Some(inode) => process.secure_content(inode).await.map_err(|_| Expired)?,
+                None => true,
+            };
+            let _removal = process.begin_removal(self.cached_target(new.0, new.1)).await?;
+            if process.rename_delegated(old, new, may_replace).is_some() {
+                return self.finish_delegated(()).await;
+            }
+        }
+        process.flush_closed(None).await.map_err(|_| Expired)?;
+        if let Some(inode) = replacement {
+            process.secure_replacement(inode).await.map_err(|_| Expired)?;
+        }
+        let _removal = process.begin_removal(self.cached_target(new.0, new.1)).await?;
+        match process.rename_delegated(old, new, true) {
+            Some(()) => self.finish_delegated(()).await,
+            None => self.rename_now(old, new).await,
+        }
+    }
+
+    async fn rename_now(&self, old: (u64, &str), new: (u64, &str)) -> Replied<()> {
+        let moved = self.cached_target(old.0, old.1);
         let bytes = |name: &str| Bytes::copy_from_slice(name.as_bytes());
         let (name, new_name) = (bytes(old.1), bytes(new.1));
         let request = |meta| pb::RenameRequest {

@@ -58,7 +58,7 @@ impl Caller {
     /// Truncates or extends a file, releasing the leases first.
     pub(crate) async fn truncate(&self, inode: u64, size: usize) -> Result<Result<Attr, FsError>, Expired> {
         let (process, inode) = (&self.process, InodeId::from_raw(inode));
-        if process.open(inode).await.is_err() {
+        if process.flush_closed(Some(inode)).await.is_err() || process.open(inode).await.is_err() {
             return Err(Expired);
         }
         let change = SetAttr { size: Some(size as u64), ..SetAttr::default() };

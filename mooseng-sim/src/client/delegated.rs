@@ -3,16 +3,20 @@
 use std::time::Duration;
 
 use mooseng_client::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
+use mooseng_client::file::SmallOutcome;
 use mooseng_client::messages::names::{delegated_op, op_result};
 use mooseng_client::rpc::Kind;
-use mooseng_client::writeback::{DelegatedOp, EntryName, OpKind, OpQueue, OpResult, RejectedOp};
+use mooseng_client::writeback::{
+    DelegatedOp, Entry, EntryName, Goal, OpKind, OpQueue, OpResult, RejectedOp, Step,
+};
 use mooseng_client::{Caller, NewNode};
-use mooseng_protocol::pb;
-use mooseng_types::{FileKind, FileName, InodeId, NewObject, SetAttr, TimeNs};
+use mooseng_protocol::{convert, pb};
+use mooseng_types::{FileKind, FileName, FsError, InodeId, NewObject, SetAttr, TimeNs};
 
 use super::cache::attr_of;
 use super::call::Attr;
 use super::process::{Process, Result};
+use super::write_back::Job;
 use crate::bug::Bug;
 use crate::clock::EPOCH;
 
@@ -55,10 +59,15 @@ impl Process {
     }
 
     /// Moves a name locally under a delegation.
-    pub(super) fn rename_delegated(&self, from: (u64, &str), to: (u64, &str)) -> Option<()> {
+    pub(super) fn rename_delegated(
+        &self,
+        from: (u64, &str),
+        to: (u64, &str),
+        may_replace: bool,
+    ) -> Option<()> {
         let (from, to) = (place_of(from)?, place_of(to)?);
         self.change_delegated(|cache, _, when| {
-            let done = cache.move_name((from.0, &from.1), (to.0, &to.1), true, when)?;
+            let done = cache.move_name((from.0, &from.1), (to.0, &to.1), may_replace, when)?;
             let AppliedOp { inode, replaced, made } = done;
             Some((DelegatedOp { inode, made, what: OpKind::Move { from, to, replaced } }, ()))
         })
@@ -66,7 +75,12 @@ impl Process {
 
     /// Changes attributes locally under a delegation.
     pub(super) fn setattr_delegated(&self, object: InodeId, change: SetAttr) -> Option<Attr> {
-        self.change_delegated(|cache, _, when| {
+        self.change_delegated(|cache, changes, when| {
+            let is_file =
+                cache.attr(object, when.asked.at).is_some_and(|known| known.attr.kind == FileKind::File);
+            if is_file && !changes.may_set_file(when.asked.at) {
+                return None;
+            }
             let (attr, takes_rights_away) = cache.set_attributes(object, &change, when)?;
             let what = OpKind::Set { change, takes_rights_away };
             Some((DelegatedOp { inode: object, made: attr.ctime, what }, attr.into()))
@@ -121,25 +135,71 @@ impl Process {
 
     /// Sends all earlier delegated operations to the masters and waits for completion.
     pub(super) async fn flush_delegated(&self) -> Result<()> {
-        let count = self.memory().delegated_ops.count();
-        while !self.memory().delegated_ops.is_sent(count) {
-            let Some(changes) = self.memory().delegated_ops.begin() else {
-                self.port.sleep(POLL_INTERVAL).await;
+        let goal = self.memory().delegated_ops.flush_goal();
+        self.reach(goal).await
+    }
+
+    /// Takes the queue's steps until `goal` is reached. For [`Goal::Due`], that is when it would have to wait.
+    pub(super) async fn reach(&self, goal: Goal) -> Result<()> {
+        loop {
+            let begun = self.timestamp();
+            let step = self.memory().delegated_ops.step(goal, begun.at);
+            match step {
+                Step::Done => return Ok(()),
+                Step::Wait(_) if goal == Goal::Due => return Ok(()),
+                Step::Wait(_) => self.port.sleep(POLL_INTERVAL).await,
+                Step::Store(inodes) => self.take_contents(inodes),
+                Step::FallBack(inodes) => {
+                    self.memory()
+                        .jobs
+                        .extend(inodes.into_iter().map(|inode| Job::Flush { inode, is_ordered: true }));
+                }
+                Step::Send(entries) => Box::pin(self.send_batch(&entries, begun)).await?,
+            }
+        }
+    }
+
+    async fn send_batch(&self, entries: &[Entry], begun: RequestStamp) -> Result<()> {
+        self.port.note(|| format!("batch: {entries:?}"));
+        let request = |meta| {
+            let change = |entry: &Entry| match entry {
+                Entry::Op(op) => delegated_op(op),
+                Entry::Content(inode) => {
+                    let change = self.memory().ready.get(inode).and_then(|content| content.change(meta));
+                    change.unwrap_or_else(|| {
+                        panic!("the queue sends the content of {inode}, which is not stored")
+                    })
+                }
+            };
+            pb::BatchRequest { meta: Some(meta), changes: entries.iter().map(change).collect() }
+        };
+        let reply = self.numbered(Kind::Query, "flush delegated operations", request).await;
+        let (mut answers, mut results) = (reply.iter().flat_map(|reply| reply.answers.clone()), Vec::new());
+        for entry in entries {
+            let Entry::Content(inode) = entry else {
+                results.extend(answers.next().map(op_result));
                 continue;
             };
-            let begun = self.timestamp();
-            let changes: Vec<pb::BatchChange> = changes.iter().map(delegated_op).collect();
-            let request = |meta| pb::BatchRequest { meta: Some(meta), changes: changes.clone() };
-            let answers: Vec<OpResult> =
-                match Box::pin(self.numbered(Kind::Query, "flush delegated operations", request)).await {
-                    Ok(reply) => reply.answers.into_iter().map(op_result).collect(),
-                    Err(error) => {
-                        let now = self.port.now();
-                        self.memory().delegated_ops.failed(now);
-                        return Err(error);
-                    }
-                };
-            self.batch_replied(&answers, begun);
+            let outcome = match (answers.next(), &reply) {
+                (_, Err(error)) => SmallOutcome::Failed(error.clone()),
+                // It is sent again.
+                (None, _) => continue,
+                (Some(answer), _) if answer.refusal > 0 => {
+                    SmallOutcome::Failed(FsError::from_code(answer.refusal).into())
+                }
+                (Some(answer), _) => {
+                    SmallOutcome::Saved(self.memory().delegated_ops.amended(convert::attr(answer.attr)?))
+                }
+            };
+            let content = self.memory().ready.remove(inode);
+            content.into_iter().for_each(|content| self.end_content(content, outcome.clone(), begun));
+        }
+        match &reply {
+            Ok(_) => self.batch_replied(&results, begun),
+            Err(error) => {
+                self.memory().delegated_ops.failed(self.port.now());
+                return Err(error.clone());
+            }
         }
         Ok(())
     }
@@ -153,7 +213,7 @@ impl Process {
         if let Some(RejectedOp { change, error, .. }) = refused {
             // Only a client that lost contact can conflict with another client's change.
             self.port.note(|| format!("{change:?} was refused: {error}"));
-            if self.memory().contact.lasts_since(Duration::ZERO, now.at) {
+            if self.is_undisturbed() {
                 self.oracle.borrow_mut().report_violation(format!(
                     "no_lost_name: {change:?} was performed under a delegation but refused: {error}"
                 ));
@@ -171,9 +231,12 @@ impl Process {
         self.send_flushed_acks();
     }
 
-    fn send_flushed_acks(&self) {
+    pub(super) fn send_flushed_acks(&self) {
         let confirmed = self.memory().delegated_ops.take_ready_acks();
-        confirmed.into_iter().for_each(|(master, request)| self.port.send_to_master(master, &request));
+        for (master, request) in confirmed {
+            let still_delegated = self.still_delegated();
+            self.port.send_to_master(master, &pb::AcknowledgeForgetRequest { still_delegated, ..request });
+        }
     }
 
     /// Returns the directories with unsent operations, for a new leader.
@@ -191,11 +254,8 @@ impl Process {
                     self.memory().delegated_ops.reserved(InodeId::from_raw(reply.first), reply.count);
                 }
             }
-            let now = self.port.now();
-            if self.memory().delegated_ops.due().is_some_and(|due| due <= now) {
-                // Operations that failed to send are retried.
-                drop(self.flush_delegated().await);
-            }
+            // Operations that failed to send are retried.
+            drop(self.reach(Goal::Due).await);
         }
     }
 }

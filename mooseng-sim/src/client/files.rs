@@ -20,13 +20,16 @@ impl Process {
         let (lapses, lost, stamp) = (memory.lapses, memory.sessions_lost, memory.stamp);
         let rules = FileOptions { patience: self.patience(), durable: true, parts_from: 1 };
         let seed = u32::try_from(stamp).unwrap_or(0);
-        let Memory { files, kept_losses, timers, .. } = &mut *memory;
+        let Memory { files, kept_losses, timers, delegated_ops, .. } = &mut *memory;
         let file = files.entry(inode).or_insert_with(|| {
             let mut file = File::new(inode, rules, seed, lost);
             kept_losses.restore(&mut file);
             file
         });
         file.set_timers(*timers);
+        if delegated_ops.orders_contents() {
+            file.gather_writes();
+        }
         if self.bug != Some(Bug::OutliveSession) {
             file.session_lapsed(lapses);
             file.session_lost(lost);
@@ -119,13 +122,22 @@ impl Process {
                 // The delegation is dropped before the check, so that later closes do not defer write-back.
                 cache.borrow_mut().undelegate(inode);
                 files.get(&inode).is_none_or(File::is_evictable)
+                    && !memory.held.holds(inode)
+                    && !memory.delegated_ops.delays_release(inode)
             })
         };
         let Some(Closed { inodes: closed, release }) = taken else { return Ok(()) };
         if let Some((number, reported)) = release {
             let inodes: Vec<u64> = reported.iter().map(|inode| inode.raw()).collect();
-            self.query("release", |session| pb::ReleaseRequest { session, inodes: inodes.clone(), number })
-                .await?;
+            if !self.memory().delegated_ops.orders_contents() {
+                self.flush_delegated().await?;
+            }
+            self.query_now("release", |session| pb::ReleaseRequest {
+                session,
+                inodes: inodes.clone(),
+                number,
+            })
+            .await?;
         }
         for inode in closed {
             let memory = &mut *self.memory();

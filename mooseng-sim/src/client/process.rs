@@ -11,13 +11,15 @@ use mooseng_client::chunk::Located;
 use mooseng_client::file::{File, HedgePolicy, KeptLosses};
 use mooseng_client::lease::{OpenFiles, Recalls};
 use mooseng_client::rpc::{LeaderHint, ReadRouter, RequestIds, Timers};
-use mooseng_client::writeback::{DirtyFiles, OpQueue};
+use mooseng_client::writeback::reservations::Reservations;
+use mooseng_client::writeback::{DeferredCommits, DirtyFiles, OpQueue};
 use mooseng_client::{ClientConfig, ClientError};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, ChunkId, ChunkIndex, ChunkVersion, Consistency, InodeId, ServerId};
 
+use super::contents::Content;
 use super::locks::LockState;
-use super::small_files::{Contact, DirtyFile};
+use super::write_back::{Contact, DirtyFile, Job};
 use crate::bug::Bug;
 use crate::oracle::Oracle;
 use crate::task::Port;
@@ -50,6 +52,8 @@ pub(super) struct Memory {
     pub(super) sent: BTreeMap<InodeId, u64>,
     pub(super) sent_before: BTreeMap<InodeId, u64>,
     pub(super) renewing: bool,
+    /// The last request to flush before a promotion that it has fulfilled.
+    pub(super) flushed_attempt: u64,
     pub(super) opens: OpenFiles,
     pub(super) cache: MetaCache,
     pub(super) recalls: Recalls,
@@ -59,6 +63,17 @@ pub(super) struct Memory {
     /// Unsent delegated operations, and pending acknowledgements with their masters.
     pub(super) delegated_ops: OpQueue<(u64, pb::AcknowledgeForgetRequest)>,
     pub(super) unsaved: BTreeMap<InodeId, DirtyFile>,
+    /// How long a closed file waits to be batched.
+    pub(super) close_delay: Duration,
+    /// The contents that need only the masters, while they are not in flight.
+    pub(super) ready: BTreeMap<InodeId, Content>,
+    /// Whether a closed file has lost its content.
+    pub(super) has_lost_content: bool,
+    pub(super) reservations: Reservations,
+    /// Commits that `fdatasync` has deferred, and pending acknowledgements with their inodes and masters.
+    pub(super) commits: DeferredCommits<(Vec<InodeId>, u64, pb::AcknowledgeForgetRequest)>,
+    /// Background work that has not started.
+    pub(super) jobs: Vec<Job>,
     pub(super) contact: Contact,
     pub(super) files: BTreeMap<InodeId, File>,
     pub(super) kept_losses: KeptLosses,
@@ -107,6 +122,7 @@ impl Process {
             (0..masters).map(|n| format!("m{}", (first + n) % masters + 1)).collect();
         let scripted = oracle.borrow().scripted;
         let delay = || if scripted { SCRIPTED_DELAY } else { port.rng(|rng| rng.ms(1, 1000)) };
+        let close_delay = delay();
         let memory = Memory {
             leader_hint: LeaderHint::new(&addresses),
             ids: RequestIds::default(),
@@ -120,14 +136,21 @@ impl Process {
             sent: BTreeMap::new(),
             sent_before: BTreeMap::new(),
             renewing: false,
+            flushed_attempt: 0,
             opens: OpenFiles::default(),
             // Only read leases make cache entries valid.
             cache: MetaCache::new(Duration::ZERO),
             recalls: Recalls::default(),
             locks: LockState::default(),
-            held: DirtyFiles::new(delay()),
+            held: DirtyFiles::new(close_delay),
             delegated_ops: OpQueue::new(delay()),
             unsaved: BTreeMap::new(),
+            close_delay,
+            ready: BTreeMap::new(),
+            has_lost_content: false,
+            reservations: Reservations::default(),
+            commits: DeferredCommits::default(),
+            jobs: Vec::new(),
             contact: Contact::default(),
             files: BTreeMap::new(),
             kept_losses: KeptLosses::default(),

@@ -6,7 +6,7 @@ use mooseng_client::rpc::{Kind, Next, RequestIds, Retry};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::FsError;
+use mooseng_types::{FsError, InodeId};
 
 use super::process::{POLL_INTERVAL, Process, Result};
 use crate::bug::Bug;
@@ -51,6 +51,18 @@ impl Process {
     ) -> Result<R::Reply> {
         self.flush_delegated().await?;
         self.numbered(kind, what, make).await
+    }
+
+    /// Like `change`, for a request about a file's data. It may pass operations that wait for chunkservers.
+    pub(super) async fn change_data<R: Rpc>(
+        &self,
+        inode: InodeId,
+        what: &'static str,
+        make: impl Fn(pb::RequestMeta) -> R,
+    ) -> Result<R::Reply> {
+        let goal = self.memory().delegated_ops.file_goal(inode);
+        self.reach(goal).await?;
+        self.numbered(Kind::Bound, what, make).await
     }
 
     /// Like `change`, without first sending pending delegated operations.
@@ -167,6 +179,7 @@ impl Process {
             read_epoch: 0,
         };
         let (opened, _) = self.tries("open a session", || request.clone()).await;
+        self.learn_packing(opened.as_ref().is_ok_and(|opened| opened.packed));
         self.learn_regions(opened.as_ref().ok().and_then(|opened| opened.regions.as_ref()));
         let mut memory = self.memory();
         memory.renewing = false;

@@ -65,7 +65,7 @@ impl Process {
             }
             Action::Commit(job) => {
                 let request = |meta| messages::sparse::commit(meta, inode, &job);
-                let done = self.for_attr("commit a write", request).await;
+                let done = self.for_attr(inode, "commit a write", request).await;
                 Event::Committed(job, done)
             }
             Action::ReleaseLeases(job) => {
@@ -88,8 +88,13 @@ impl Process {
     }
 
     async fn write(&self, job: WriteJob) -> Event {
-        let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
-        let done = if job.is_hole() {
+        let sync = job.sync && self.bug != Some(Bug::SkipSync);
+        let how = WriteOptions { sync, continues: job.continues, exists: job.exists };
+        let done = if !job.more.is_empty() {
+            let request = messages::gathered::write_extents(&job.grant, &job.extents(), self.with_bugs(how));
+            let payload: Vec<_> = job.pieces().map(|piece| &piece.data[..]).collect();
+            self.chain(&job.grant, Request::Extents(request), &payload.concat()).await
+        } else if job.is_hole() {
             self.chain(&job.grant, Request::Write(messages::sparse::punch_chunk(&job, how)), &[]).await
         } else {
             self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await
@@ -105,7 +110,7 @@ impl Process {
             let expected = self.with(inode, |file| file.expected_version());
             messages::guarded_write_inline(meta, inode, job, expected, self.wall())
         };
-        self.for_attr("write a small file", request).await
+        self.for_attr(inode, "write a small file", request).await
     }
 
     fn is_written(&self, job: &SyncJob) -> bool {
@@ -115,21 +120,25 @@ impl Process {
 
     async fn for_attr<R: mooseng_protocol::rpc::Rpc<Reply = pb::AttrReply>>(
         &self,
+        inode: InodeId,
         what: &'static str,
         make: impl Fn(pb::RequestMeta) -> R,
     ) -> Result<Attr> {
-        let reply = self.change(Kind::Bound, what, make).await?;
+        let reply = self.change_data(inode, what, make).await?;
         Ok(convert::attr(reply.attr)?)
     }
 
     async fn grant(&self, inode: InodeId, index: ChunkIndex, wish: &GrantParams) -> Result<Granted> {
         let request = |meta| messages::grant(meta, inode, index, wish);
         self.check_blame(&wish.failed);
-        let mut reply = self.change(Kind::Bound, "grant a write lease", request).await;
+        if self.with(inode, |file| file.visible().is_some_and(|attr| attr.content_version == 0)) {
+            self.oracle.borrow_mut().unsynced.insert(inode);
+        }
+        let mut reply = self.change_data(inode, "grant a write lease", request).await;
         if self.bug == Some(Bug::OutliveSession)
             && matches!(reply, Err(ClientError::Lost(Loss::SessionExpired)))
         {
-            reply = self.change(Kind::Bound, "grant a write lease", request).await;
+            reply = self.change_data(inode, "grant a write lease", request).await;
         }
         let granted = messages::granted(reply?)?;
         let servers = granted.grant.servers.iter().map(|at| (at.server, at.address.clone()));
@@ -153,7 +162,7 @@ impl Process {
 
     pub(super) async fn release_leases(&self, inode: InodeId, indexes: &[ChunkIndex]) -> Result<()> {
         let request = |meta| messages::release_leases(meta, inode, indexes);
-        self.change(Kind::Bound, "release a lease", request).await.map(drop)
+        self.change_data(inode, "release a lease", request).await.map(drop)
     }
 
     async fn locate(&self, inode: InodeId, job: &LocateJob) -> Result<(Opened, Vec<Located>)> {
@@ -172,6 +181,15 @@ impl Process {
         Ok((opened, chunks))
     }
 
+    /// Returns the options that a write is sent with.
+    fn with_bugs(&self, how: WriteOptions) -> WriteOptions {
+        let continues = how.continues && self.bug != Some(Bug::OmitContinues);
+        // Either of the two defences alone would do.
+        let omits_exists = [Some(Bug::RecreateLostCopy), Some(Bug::RecreateDamagedCopy)].contains(&self.bug);
+        let exists = how.exists && !omits_exists;
+        WriteOptions { continues, exists, ..how }
+    }
+
     async fn write_chain(
         &self,
         grant: &Grant,
@@ -179,11 +197,7 @@ impl Process {
         data: &[u8],
         how: WriteOptions,
     ) -> std::result::Result<(), Fault> {
-        let continues = how.continues && self.bug != Some(Bug::OmitContinues);
-        // Either of the two defences alone would do.
-        let omits_exists = [Some(Bug::RecreateLostCopy), Some(Bug::RecreateDamagedCopy)].contains(&self.bug);
-        let exists = how.exists && !omits_exists;
-        let how = WriteOptions { continues, exists, ..how };
+        let how = self.with_bugs(how);
         let Some(code) = grant.code() else {
             let request = messages::write_chunk(grant, offset, data, how);
             return self.chain(grant, Request::Write(request), data).await;
@@ -236,7 +250,12 @@ impl Process {
         done.map(drop).map_err(|error| self.record_fault(Fault::of(&error).or_of(at.server), at.server))
     }
 
-    async fn chain(&self, grant: &Grant, what: Request, data: &[u8]) -> std::result::Result<(), Fault> {
+    pub(super) async fn chain(
+        &self,
+        grant: &Grant,
+        what: Request,
+        data: &[u8],
+    ) -> std::result::Result<(), Fault> {
         let Some(first) = grant.servers.first() else {
             return Err(Fault { server: None, cause: ChunkCause::NoCopy });
         };

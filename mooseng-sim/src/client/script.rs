@@ -10,7 +10,7 @@ use std::task::Poll;
 use mooseng_history::NameOp;
 
 use super::shared_data::SharedHandle;
-use super::{Client, Expired};
+use super::{Client, Expired, Save, Size};
 use crate::oracle::{Completion, Op};
 
 /// A client's outstanding steps. The first stays in the queue until it has completed.
@@ -24,11 +24,15 @@ const SHARED: usize = 0;
 pub(crate) enum Step {
     /// Changes the private directory.
     Change(Op),
+    /// Makes a random change there, often to the content of a file, and pauses briefly.
+    AnyChange,
+    /// Sends its delegated operations, and answers this request to flush from then on.
+    AnswerFlush(u64),
     /// Lists a private directory.
     List,
     /// Reads every copy of a private file.
     ReadBack,
-    /// Opens the shared file and keeps it open. The next six steps open it if necessary.
+    /// Opens the shared file and keeps it open. The next seven steps open it if necessary.
     Open,
     /// Writes these cells of the shared file, leaving them dirty.
     Write(Range<usize>),
@@ -38,6 +42,8 @@ pub(crate) enum Step {
     Close,
     /// Syncs it.
     Sync,
+    /// Syncs its data.
+    DataSync,
     /// Truncates or extends it to the start of this cell.
     Truncate(usize),
     /// Reopens and reads it.
@@ -63,7 +69,15 @@ pub(crate) enum Step {
     /// Puts the next small files into a new directory.
     NewDirectory,
     /// Creates, writes and closes a small file.
-    WriteSmallFile,
+    WriteSmallFile(Size),
+    /// Saves a new revision of a document, which needs chunkservers.
+    SaveDocument(Save),
+    /// Overwrites a part of a stored document.
+    RewriteDocument,
+    /// Reads every copy of some document.
+    ReadDocument,
+    /// Writes back its closed files and sends its delegated operations.
+    Flush,
     /// Reads the newest small file of another client.
     ReadSmallFile,
     /// Creates or raises the client's counter.
@@ -98,11 +112,11 @@ impl Client {
     async fn perform_step(&mut self, step: Step, handle: &mut Option<SharedHandle>) -> Result<(), Expired> {
         match step {
             Step::Change(op) => self.change_by(op).await?,
+            Step::AnyChange => self.any_change().await?,
+            Step::AnswerFlush(attempt) => self.answer_flush(attempt).await?,
             Step::List => self.list().await?,
             Step::ReadBack => self.read_back().await?,
-            Step::Open => {
-                self.opened(handle).await?;
-            }
+            Step::Open => self.opened(handle).await.map(drop)?,
             Step::Write(cells) => {
                 let handle = self.opened(handle).await?;
                 self.write_cells(SHARED, handle, cells);
@@ -111,9 +125,10 @@ impl Client {
                 let handle = self.opened(handle).await?;
                 self.send_shared(handle).await;
             }
-            Step::Close | Step::Sync => {
-                let how = if matches!(step, Step::Sync) { Completion::Synced } else { Completion::Closed };
+            Step::Close | Step::Sync | Step::DataSync => {
+                let how = if matches!(step, Step::Close) { Completion::Closed } else { Completion::Synced };
                 let handle = self.opened(handle).await?;
+                handle.syncs_data_only = matches!(step, Step::DataSync);
                 self.flush_shared(SHARED, handle, how).await?;
             }
             Step::Truncate(cell) => {
@@ -139,9 +154,7 @@ impl Client {
             }
             Step::Append => self.append().await?,
             Step::Record => self.record(12).await?,
-            Step::Name(op) => {
-                self.shared_name(SHARED, op).await?;
-            }
+            Step::Name(op) => self.shared_name(SHARED, op).await.map(drop)?,
             Step::OpenLocally => {
                 if let Some(inode) = self.shared_name(SHARED, NameOp::Lookup).await? {
                     self.open_locally(inode, (1000, 1000)).await;
@@ -150,7 +163,11 @@ impl Client {
             Step::CreateAndUnlink => self.unlinked(0).await?,
             Step::ResendOpenFiles => self.call.process.memory().listed_under = None,
             Step::NewDirectory => self.small_file_dir = None,
-            Step::WriteSmallFile => self.write_small_file().await?,
+            Step::WriteSmallFile(size) => self.write_small_file(size).await?,
+            Step::SaveDocument(how) => self.save_document(0, how, Size::Packed).await?,
+            Step::RewriteDocument => self.rewrite_document().await?,
+            Step::ReadDocument => self.read_document().await,
+            Step::Flush => self.flush().await?,
             Step::ReadSmallFile => self.read_small_file(true).await?,
             Step::Lock => self.lock(true).await?,
             Step::WriteLocked => self.write_locked().await,
@@ -160,6 +177,29 @@ impl Client {
             Step::ReadOwnCounter => self.read_counter(self.incarnation).await,
             Step::ReadOtherCounter => self.read_other_counter().await,
         }
+        Ok(())
+    }
+
+    async fn any_change(&mut self) -> Result<(), Expired> {
+        let (overwrites, pause) = self.call.port.rng(|rng| (rng.chance(250), rng.ms(0, 100)));
+        if overwrites {
+            self.overwrite().await?
+        } else {
+            self.change().await?
+        }
+        self.call.port.sleep(pause).await;
+        Ok(())
+    }
+
+    async fn flush(&self) -> Result<(), Expired> {
+        self.call.process.flush_closed(None).await.map_err(|_| Expired)?;
+        self.call.process.flush_delegated().await.map_err(|_| Expired)
+    }
+
+    async fn answer_flush(&mut self, attempt: u64) -> Result<(), Expired> {
+        self.call.process.flush_delegated().await.map_err(|_| Expired)?;
+        self.oracle.borrow_mut().private[self.incarnation].earlier.clear();
+        self.call.process.memory().flushed_attempt = attempt;
         Ok(())
     }
 

@@ -32,9 +32,18 @@ impl Process {
 pub(super) struct SharedHandle {
     pub(super) inode: InodeId,
     pub(super) errors: ErrorCursor,
+    /// Whether the program calls `fdatasync` instead of `fsync`.
+    pub(super) syncs_data_only: bool,
     lost: u64,
     /// Writes, and how much of the file this process had sent before each.
     written: Vec<(u64, u64)>,
+}
+
+/// What a kernel would have cached of a shared file. It keeps the pages until an open finds another content version.
+#[derive(Clone, Debug)]
+pub(super) struct CachedPages {
+    content_version: u64,
+    cells: Vec<Vec<u64>>,
 }
 
 impl Client {
@@ -64,6 +73,27 @@ impl Client {
         Ok(())
     }
 
+    /// Overwrites two separate cells of a shared file repeatedly and syncs their data, as a database does.
+    pub(super) async fn overwrite_shared(&mut self) -> Result<(), Expired> {
+        let port = self.call.port.clone();
+        let below = |limit: usize| port.rng(|rng| usize::try_from(rng.below(limit as u64)).unwrap_or(0));
+        let (which, first) = (below(SHARED_FILES), AT_START + below(AT_START - 2));
+        let Some(mut handle) = self.open_shared(which).await? else { return Ok(()) };
+        handle.syncs_data_only = true;
+        // Only the commit of a whole block is deferred in a sparse file.
+        self.write_cells(which, &mut handle, 2 * AT_START..2 * AT_START + 1);
+        for _ in 0..2 + below(7) {
+            for cell in [first, first + 2] {
+                self.write_cells(which, &mut handle, cell..cell + 1);
+            }
+            self.flush_shared(which, &mut handle, Completion::Synced).await?;
+            port.sleep(port.rng(|rng| rng.ms(0, 20))).await;
+        }
+        self.flush_shared(which, &mut handle, Completion::Closed).await?;
+        self.call.process.close(handle.inode);
+        Ok(())
+    }
+
     /// Reads a shared file without modifying it.
     pub(super) async fn read_shared_data(&mut self) -> Result<(), Expired> {
         let which = self.call.port.rng(|rng| usize::try_from(rng.below(SHARED_FILES as u64)).unwrap_or(0));
@@ -86,7 +116,9 @@ impl Client {
         let inode = InodeId::from_raw(attr.inode);
         let lost = self.call.process.sessions_lost();
         match self.call.process.open(inode).await {
-            Ok(errors) => Ok(Some(SharedHandle { inode, errors, lost, written: Vec::new() })),
+            Ok(errors) => {
+                Ok(Some(SharedHandle { inode, errors, syncs_data_only: false, lost, written: Vec::new() }))
+            }
             Err(ClientError::Refused(error)) => {
                 self.report_violation(format!("no_lost_name: {name} was not opened: {error}"));
                 Ok(None)
@@ -119,6 +151,7 @@ impl Client {
 
     /// Fills cells with the number of a new write, which stays dirty.
     pub(super) fn write_cells(&mut self, which: usize, handle: &mut SharedHandle, cells: Range<usize>) {
+        self.pages[which] = None;
         self.check_session(which, handle);
         let (incarnation, now) = (self.incarnation, self.call.port.now());
         let number = self.oracle.borrow_mut().shared_files.begin(which, incarnation, cells.clone(), now);
@@ -162,6 +195,7 @@ impl Client {
         handle: &mut SharedHandle,
         cell: usize,
     ) -> Result<(), Expired> {
+        self.pages[which] = None;
         self.check_session(which, handle);
         let (incarnation, now) = (self.incarnation, self.call.port.now());
         let number = self.oracle.borrow_mut().shared_files.begin_truncation(which, incarnation, cell, now);
@@ -201,8 +235,11 @@ impl Client {
     ) -> Result<bool, Expired> {
         let begun = self.call.port.now();
         let inode = handle.inode;
-        let flush = self.call.process.with(inode, |file| Flush::new(file, what == Completion::Synced, begun));
-        let outcome = self.call.process.run(inode, flush).await;
+        let (process, durable) = (&self.call.process, what == Completion::Synced);
+        let outcome = match durable && handle.syncs_data_only {
+            true => process.sync_data(inode).await,
+            false => process.run(inode, process.with(inode, |file| Flush::new(file, durable, begun))).await,
+        };
         let reported =
             self.call.process.with(inode, |file| file.report_error(&mut handle.errors, Syscall::Sync));
         self.check_session(which, handle);
@@ -223,9 +260,17 @@ impl Client {
         let Some(again) = self.open_shared(which).await? else { return Ok(()) };
         // An unreported error goes to the next opener of the file.
         (handle.inode, handle.errors) = (again.inode, again.errors);
+        let content_version =
+            self.call.process.with(handle.inode, |file| Some(file.visible()?.content_version));
+        self.check_pages(which, content_version, from);
         let Some((seen, window)) = cells_of(&self.call.process, handle.inode, from).await else {
             return Ok(());
         };
+        if let Some(content_version) =
+            content_version.filter(|_| window.in_doubt.is_none() && !window.corrupt)
+        {
+            self.pages[which] = Some(CachedPages { content_version, cells: seen.clone() });
+        }
         let mut problem = self.problem(which, &seen, None, window);
         let own = || self.problem(which, &seen, Some(self.incarnation), window);
         // A loss of this client's unclosed writes may not have been reported yet.
@@ -242,6 +287,20 @@ impl Client {
             None => self.remember(which, &seen, window),
         }
         Ok(())
+    }
+
+    /// Checks that the pages which an open at `from` keeps have every write that other clients had synced by then.
+    fn check_pages(&mut self, which: usize, content_version: Option<u64>, from: Duration) {
+        let kept = self.pages[which].take().filter(|pages| Some(pages.content_version) == content_version);
+        // As after a power cut, a write that was only closed need not be seen.
+        let reconciled = Some(Duration::MAX);
+        let window =
+            ReadWindow { from, to: self.call.port.now(), in_doubt: None, reconciled, corrupt: false };
+        if let Some(problem) = kept.and_then(|pages| self.problem(which, &pages.cells, None, window)) {
+            self.report_violation(format!(
+                "pages_are_current: shared file {which} keeps its content version: {problem}"
+            ));
+        }
     }
 
     /// Records the values seen, which no later reader may miss.

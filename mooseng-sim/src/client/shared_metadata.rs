@@ -36,7 +36,7 @@ impl Client {
             }
             DirOp::Unlink(name) => self.call.unlink(inode, name).await?.map(|()| DirReply::Done),
             DirOp::Rename(from, to) => {
-                self.call.rename((inode, from), (inode, to)).await?.map(|()| DirReply::Done)
+                self.call.rename((inode, from), (inode, to), None).await?.map(|()| DirReply::Done)
             }
             DirOp::Lookup(name) => {
                 let found;

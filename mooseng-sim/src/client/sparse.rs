@@ -49,6 +49,7 @@ impl Client {
         handle: &mut SharedHandle,
         cells: Range<usize>,
     ) {
+        self.pages[which] = None;
         let (process, now) = (&self.call.process, self.call.port.now());
         let offset = process.offset_of(cells.start);
         let hole = offset..offset + (cells.len() * CELL) as u64;

@@ -24,6 +24,8 @@ pub(crate) struct Quarantined {
     pub(crate) keep_s: u64,
     /// The copies that the server retains for that long.
     pub(crate) kept: Vec<(ReplicaId, ChunkVersion)>,
+    /// The copies that were packed. Retaining them needs free space.
+    pub(crate) packed: Vec<ReplicaId>,
 }
 
 /// The newest verified version per copy or shard and server. It only grows, so a delayed command is judged with at
@@ -55,12 +57,20 @@ impl Verified {
         })
     }
 
-    /// Checks quarantined copies. `wanted` copies must exist elsewhere; it is `None` if no count applies.
-    pub(crate) fn check_quarantined(&self, event: &Quarantined, wanted: Option<usize>) -> Vec<String> {
-        let Quarantined { server, copies, keep_s, kept } = event;
+    /// Checks quarantined copies. `wanted` copies must exist elsewhere; it is `None` if no count applies. A full disk
+    /// need not retain a packed copy (docs/formats/chunk-file.md).
+    pub(crate) fn check_quarantined(
+        &self,
+        event: &Quarantined,
+        wanted: Option<usize>,
+        is_disk_full: bool,
+    ) -> Vec<String> {
+        let Quarantined { server, copies, keep_s, kept, packed } = event;
         let mut problems = Vec::new();
         for &(part, version) in copies {
-            if !kept.iter().any(|(of, newer)| *of == part && *newer >= version) {
+            let is_kept = kept.iter().any(|(of, newer)| *of == part && *newer >= version);
+            let lacks_space = is_disk_full && packed.contains(&part);
+            if !is_kept && !lacks_space {
                 problems.push(format!("deletion: {server} does not keep its copy of {part} for {keep_s} s"));
             }
             let others = self.has(part, version).filter(|other| other != server).count();
@@ -93,13 +103,18 @@ mod tests {
                 && verified.counted(three, part, version(1)).is_some()
         );
         let copies = vec![(part, version(3))];
-        let event = Quarantined { server: three, copies: copies.clone(), keep_s: 2, kept: copies.clone() };
-        assert!(verified.check_quarantined(&event, Some(2)).is_empty());
-        assert_eq!(
-            verified.check_quarantined(&Quarantined { server: two, ..event.clone() }, Some(2)).len(),
-            1
-        );
-        assert!(verified.check_quarantined(&Quarantined { server: two, ..event.clone() }, None).is_empty());
-        assert_eq!(verified.check_quarantined(&Quarantined { kept: vec![], ..event }, Some(2)).len(), 1);
+        let event =
+            Quarantined { server: three, copies: copies.clone(), keep_s: 2, kept: copies, packed: vec![] };
+        let problems = |event: &Quarantined, wanted, is_disk_full| {
+            verified.check_quarantined(event, wanted, is_disk_full).len()
+        };
+        assert_eq!(problems(&event, Some(2), false), 0);
+        assert_eq!(problems(&Quarantined { server: two, ..event.clone() }, Some(2), false), 1);
+        assert_eq!(problems(&Quarantined { server: two, ..event.clone() }, None, false), 0);
+        let deleted = Quarantined { kept: vec![], ..event };
+        assert_eq!([false, true].map(|is_full| problems(&deleted, Some(2), is_full)), [1, 1]);
+        let packed = Quarantined { packed: vec![part], ..deleted };
+        assert_eq!([false, true].map(|is_full| problems(&packed, Some(2), is_full)), [1, 0]);
+        assert_eq!(problems(&packed, Some(3), true), 1);
     }
 }

@@ -46,6 +46,13 @@ impl Link {
                 let command = pb::CopyChunk { patch: None, ..pb::CopyChunk::decode(body.clone()).ok()? };
                 Some((kind, command.encode_to_vec().into()))
             }
+            Some(Bug::ImportShort) if kind == pb::CopyChunk::KIND => {
+                let mut command = pb::CopyChunk::decode(body.clone()).ok()?;
+                if command.is_import {
+                    command.length = command.length.div_ceil(2);
+                }
+                Some((kind, command.encode_to_vec().into()))
+            }
             Some(Bug::SkipQuarantine) if kind == pb::QuarantineChunks::KIND => {
                 let command = pb::QuarantineChunks::decode(body.clone()).ok()?;
                 let parts = command.copies.iter().map(|it| pb::PartRef { chunk: it.chunk, index: it.index });

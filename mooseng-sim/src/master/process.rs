@@ -27,6 +27,10 @@ pub(super) enum Work {
         index: u64,
         term: u64,
     },
+    /// Empties the log of a closed store.
+    Reset {
+        is_final: bool,
+    },
 }
 
 /// Number of full segments beyond which the oldest must be released.
@@ -49,6 +53,8 @@ pub(crate) struct Running {
     pub(crate) incoming: BTreeMap<CellId, Arc<MemoryStore>>,
     /// Whether the rows come from a snapshot and the log has not yet been restarted after it.
     pub(super) switched: bool,
+    /// The cells whose logs the writer's current round has emptied.
+    pub(super) reset: Vec<CellId>,
 }
 
 /// The outcome of a log write, which the runtime would act on immediately.
@@ -123,6 +129,17 @@ impl Running {
         done
     }
 
+    /// Returns the last term and vote that the log has of a cell.
+    pub(crate) fn hard_state(&self, cell: CellId) -> HardState {
+        self.segments.hard_state(cell)
+    }
+
+    /// Has the log writer empty a cell's log, after its pending work.
+    pub(crate) fn reset_log(&mut self, cell: CellId, is_final: bool) {
+        self.incoming.remove(&cell);
+        self.waiting.push_back((cell, Work::Reset { is_final }));
+    }
+
     fn appended(&self, cell: CellId, entry: &LogEntry) -> Appended {
         let (index, term) = (entry.index, entry.term);
         let node = self.core.groups().get(cell).map(group::Group::node);
@@ -169,6 +186,13 @@ impl Running {
                     batches.push((cell, batch));
                 }
                 Work::Purge { index, term } => drop(purge.insert(cell, (index, term))),
+                Work::Reset { is_final } => {
+                    self.segments.append(&batches)?;
+                    batches.clear();
+                    purge.remove(&cell);
+                    self.segments.reset(cell, is_final)?;
+                    self.reset.push(cell);
+                }
             }
         }
         self.segments.append(&batches)?;
@@ -190,6 +214,10 @@ impl Running {
             while let Some((_, entries)) = appended.pop_front_if(|(of, _)| *of <= number) {
                 durable.extend(entries.into_iter().map(|entry| (cell, entry)));
             }
+        }
+        for cell in std::mem::take(&mut self.reset) {
+            self.appended.remove(&cell);
+            self.core.store_closed(now, cell);
         }
         for (cell, index) in self.segments.holders(FULL_MAX) {
             self.core.release_log(now, cell, index);

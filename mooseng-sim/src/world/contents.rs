@@ -44,7 +44,7 @@ impl World {
         for row in self.state_of(CellId::ROOT).map(MetaState::servers).unwrap_or_default() {
             let server = server::index_of(&row.address).and_then(|index| self.servers.get(&index));
             let Some(server) = server else { continue };
-            let mut replicas = server.disk.contents();
+            let mut replicas = server.contents();
             replicas.retain(|(header, _)| !self.may_differ(server, header.part));
             for (header, data) in &mut replicas {
                 let Some(end) = self.comparable_length(header.part) else { continue };
@@ -52,7 +52,7 @@ impl World {
             }
             contents.insert(row.server, replicas);
         }
-        let states = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
+        let states = self.cells().into_iter().filter_map(|cell| self.state_of(cell));
         let problems = states.flat_map(|state| invariant(state, &contents));
         problems.for_each(|problem| self.report_violation(problem));
     }

@@ -26,8 +26,13 @@ impl World {
                 let has_row = event.keep_s == REPAIR.tuning.quarantine.as_secs();
                 let (encoded, full): (Vec<_>, Vec<_>) =
                     event.copies.iter().partition(|(replica, _)| self.involves_shards(*replica));
+                let is_disk_full = self.disk(addr).is_some_and(crate::disk::FusedDisk::is_full);
                 let check = |copies, wanted| {
-                    self.verified.check_quarantined(&Quarantined { copies, ..event.clone() }, wanted)
+                    self.verified.check_quarantined(
+                        &Quarantined { copies, ..event.clone() },
+                        wanted,
+                        is_disk_full,
+                    )
                 };
                 let mut problems = check(full, has_row.then(|| self.copies_wanted()));
                 problems
@@ -43,8 +48,9 @@ impl World {
         let chunk = replica.chunk();
         let row = self.state_of(chunk.cell()).and_then(|state| state.chunk(chunk));
         // The file may have been deleted since the command.
-        let was_converted = || self.reshaped.iter().any(|(other, _)| *other == chunk);
-        !replica.is_full_copy() || row.map_or_else(was_converted, |row| row.layout.code().is_some())
+        let had_shards =
+            || self.reshaped.iter().chain(&self.writes.shard_versions).any(|(other, _)| *other == chunk);
+        !replica.is_full_copy() || row.map_or_else(had_shards, |row| row.layout.code().is_some())
     }
 
     /// Checks that every replica in a chunk's row was verified before `server` quarantined one.

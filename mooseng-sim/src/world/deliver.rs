@@ -70,6 +70,7 @@ impl World {
                 Effect::Group(cell, effect) => self.perform_for_group(id, cell, effect),
                 Effect::Desk(effect) => self.perform_for_service(id, effect),
                 Effect::Send(to, messages) => self.send(id, to.number(), messages),
+                Effect::Store(cell, effect) => self.begin_store_effect(id, cell, effect),
                 // The simulator knows every address.
                 Effect::Link(_) => {}
             }
@@ -104,7 +105,7 @@ impl World {
             }
             service::Effect::Cut(conn) => self.disconnect(id, conn),
             // The simulated client finds a new leader by asking.
-            service::Effect::Announce(_) => {}
+            service::Effect::Announce(..) => {}
         }
     }
 
@@ -411,7 +412,9 @@ impl World {
 
     pub(super) fn clean_idle(&mut self, index: u32) {
         let Some(server) = self.servers.get(&index) else { return };
+        let compacted = server.compacted_bytes();
         server.housekeeping(self.time);
+        self.counter.counts.add(CountedEvent::Compaction, u64::from(server.compacted_bytes() > compacted));
         if server.disk.blown() {
             self.crash_server(index, true);
         }

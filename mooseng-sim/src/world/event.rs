@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use mooseng_chunkserver::{BytesRead, fault};
+use mooseng_master::core::StoreEffect;
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
@@ -20,6 +21,7 @@ pub(super) enum Event {
     Written { master: u64, incarnation: u64 },
     Flushed { master: u64, incarnation: u64, cell: CellId },
     Flush { master: u64 },
+    Store { master: u64, incarnation: u64, cell: CellId, effect: StoreEffect },
     Raft { to: u64, conn: u64, frame: pb::RaftFrame },
     Hello(handshake::Hello),
     Rolling(rolling::Step),
@@ -61,6 +63,9 @@ impl World {
             Event::Written { master, incarnation } => self.written(master, incarnation),
             Event::Flushed { master, incarnation, cell } => self.flushed(master, incarnation, cell),
             Event::Flush { master } => self.flush(master),
+            Event::Store { master, incarnation, cell, effect } => {
+                self.store_effect(master, incarnation, cell, effect)
+            }
             Event::Raft { to, conn, frame } => self.receive_raft(to, conn, frame),
             Event::Rolling(step) => self.roll(step),
             Event::Region(step) => self.region_step(step),
@@ -155,6 +160,7 @@ impl World {
             Event::Drain => (31, 0, 0),
             Event::CutPower { tries } => (32, u64::from(*tries), 0),
             Event::Region(_) => (33, 0, 0),
+            Event::Store { master, cell, .. } => (34, *master, cell.raw().into()),
             Event::Hello(hello) => (29, hello.from, hello.to),
         };
         let micros = u64::try_from(self.time.as_micros()).unwrap_or(u64::MAX);

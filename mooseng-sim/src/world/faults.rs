@@ -452,7 +452,7 @@ impl World {
     /// Corrupts the data or the sidecar of one of a server's clean copies. Returns whether it found one.
     pub(super) fn flip_bit(&mut self, index: u32, in_data: bool) -> bool {
         let Some(server) = self.servers.get_mut(&index) else { return false };
-        let Some((replica, position)) = server.disk.flip_bit(&mut self.rng, in_data) else { return false };
+        let Some((replica, position)) = server.flip_bit(&mut self.rng, in_data) else { return false };
         server.corrupted.push(replica);
         self.note(format!("bit rot on server {index}: {position}"));
         true

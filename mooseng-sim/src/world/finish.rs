@@ -1,17 +1,18 @@
 //! The end of a run: faults stop, the cluster must make progress within a deadline, and the final state is checked.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
 use mooseng_master::core::Group;
 use mooseng_meta::MetaState;
-use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId};
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, ReplicaId, TimeNs};
 
 use super::{DISK, Event, Shape, World};
 use crate::client;
 use crate::invariants::{self, CopiesOnDisk};
 use crate::net::NodeAddr;
-
+use crate::oracle::Oracle;
 use crate::server;
 use crate::task::Task;
 
@@ -102,8 +103,8 @@ impl World {
     }
 
     /// Returns a client's number of completed operations.
-    fn progress(&self, client: usize) -> u64 {
-        let oracle = self.oracles.get(&self.shape.cell_of(client));
+    pub(super) fn progress(&self, client: usize) -> u64 {
+        let oracle = self.oracles.get(&self.cell_of(client));
         oracle.and_then(|oracle| oracle.borrow().progress.get(client).copied()).unwrap_or(0)
     }
 
@@ -111,7 +112,7 @@ impl World {
     pub(super) fn describe(&mut self) {
         let mut lines = Vec::new();
         for (id, master) in &self.masters {
-            for cell in self.shape.cells() {
+            for cell in self.cells() {
                 let group = master.running.as_ref().and_then(|running| running.core.groups().get(cell));
                 let state = group.map(|group| {
                     let (node, applied) = (group.node(), group.state().applied_index());
@@ -128,7 +129,7 @@ impl World {
             lines.push(format!("server {index}: up {}", server.engine.is_some()));
         }
         let on_disk = self.copies_on_disk();
-        for state in self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell)) {
+        for state in self.cells().into_iter().filter_map(|cell| self.state_of(cell)) {
             for (chunk, row) in state.chunks(ChunkId::from_raw(0), usize::MAX) {
                 let of_chunk = |copies: &[(ReplicaId, ChunkVersion, bool)]| {
                     copies.iter().filter(|(part, ..)| part.chunk() == chunk).copied().collect::<Vec<_>>()
@@ -203,7 +204,7 @@ impl World {
             let problems = self.unhealed();
             if problems.is_empty() {
                 self.check_contents(invariants::replicas_agree);
-                let states = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
+                let states = self.cells().into_iter().filter_map(|cell| self.state_of(cell));
                 let whole = states
                     .into_iter()
                     .all(|state| invariants::all_copies_exist(state, &self.copies_on_disk()));
@@ -228,9 +229,8 @@ impl World {
         let left = self.servers.values().filter(|server| drains && server.copies_to_drain() > 0);
         let left = left.map(|server| format!("heals: server {} has copies on a drained disk", server.index));
         let on_disk = self.copies_on_disk();
-        let cells = self.shape.cells().into_iter().filter_map(|cell| self.state_of(cell));
-        let leader = self.leader().and_then(|id| self.masters.get(&id));
-        let Some(now) = leader.map(|leader| leader.clock.now(self.time).wall) else {
+        let cells = self.cells().into_iter().filter_map(|cell| self.state_of(cell));
+        let Some(now) = self.cluster_time() else {
             return vec!["heals: there is no leader".into()];
         };
         let problems = |state| {
@@ -239,13 +239,21 @@ impl World {
         left.chain(cells.flat_map(problems)).collect()
     }
 
+    /// Returns the time by which the leader ages files: its own, unless most masters contradict it.
+    fn cluster_time(&self) -> Option<TimeNs> {
+        let leader = self.masters.get(&self.leader()?)?;
+        let (root, now) =
+            (leader.running.as_ref()?.core.groups().get(CellId::ROOT)?, leader.clock.now(self.time));
+        Some(root.region_manager().agreed_time(now.mono, now.wall))
+    }
+
     fn has_healed(&self) -> bool {
         let statuses = |cell: CellId| {
             let leaders = self.masters.values().filter_map(|master| master.running.as_ref());
             let mut statuses = leaders.filter_map(|running| running.core.repair_progress(cell));
             statuses.any(|healing| !healing.busy && healing.todo == 0 && healing.away == 0)
         };
-        self.shape.cells().into_iter().all(statuses)
+        self.cells().into_iter().all(statuses)
     }
 
     /// Returns the most up-to-date state of a cell that any master has applied.
@@ -267,24 +275,28 @@ impl World {
     }
 
     fn audit(&mut self) {
-        let masters = self.shape.masters();
         for (at, (cell, oracle)) in self.oracles.clone().into_iter().enumerate() {
-            let addr = NodeAddr::Client((self.shape.clients() + at) as u64);
-            let looked_at = Rc::clone(&oracle);
-            let task = self
-                .spawn(addr, |port| Task::new(port.clone(), client::audit(port, looked_at, cell, masters)));
-            self.advance(self.time + AUDIT_WITHIN + 10 * self.wan_allowance(), |world| {
-                !world.tasks.contains_key(&task)
-            });
-            if self.has_violation() {
-                return;
-            }
-            if self.tasks.contains_key(&task) {
-                self.report_violation(format!("heals: the audit of {cell} did not finish"));
-            }
-            let problems = oracle.borrow().histories();
-            problems.into_iter().for_each(|problem| self.report_violation(problem));
+            self.audit_cell(cell, &oracle, self.shape.clients() + at);
         }
+    }
+
+    /// Has a new client with this number compare a cell with an oracle.
+    pub(super) fn audit_cell(&mut self, cell: CellId, oracle: &Rc<RefCell<Oracle>>, client: usize) {
+        let (masters, looked_at) = (self.shape.masters(), Rc::clone(oracle));
+        let task = self.spawn(NodeAddr::Client(client as u64), cell, |port| {
+            Task::new(port.clone(), client::audit(port, looked_at, cell, masters))
+        });
+        self.advance(self.time + AUDIT_WITHIN + 10 * self.wan_allowance(), |world| {
+            !world.tasks.contains_key(&task)
+        });
+        if self.has_violation() {
+            return;
+        }
+        if self.tasks.contains_key(&task) {
+            self.report_violation(format!("heals: the audit of {cell} did not finish"));
+        }
+        let problems = oracle.borrow().histories();
+        problems.into_iter().for_each(|problem| self.report_violation(problem));
     }
 
     /// Waits until all masters have applied the same entries, then compares their rows.
@@ -295,7 +307,7 @@ impl World {
                 self.with_core(id, |core, now| core.flush(now.mono));
             }
             self.advance(self.time + Duration::from_millis(300), |_| false);
-            if self.shape.cells().into_iter().all(|cell| self.has_converged(cell)) {
+            if self.cells().into_iter().all(|cell| self.has_converged(cell)) {
                 return self.compare_rows();
             }
             if self.has_violation() {
@@ -306,14 +318,14 @@ impl World {
         self.report_violation("heals: the masters do not converge on one index".into());
     }
 
-    /// Whether a group has one leader, and all masters have applied and stored the same index.
+    /// Whether a group has one leader, and all its masters have applied and stored the same index.
     fn has_converged(&self, cell: CellId) -> bool {
-        let running = self.masters.values().filter_map(|master| master.running.as_ref());
+        let running = self.hosts(cell).filter_map(|master| master.running.as_ref());
         let groups: Vec<_> = running.filter_map(|running| running.core.groups().get(cell)).collect();
-        let stored: Vec<_> = self.masters.values().map(|master| master.store_index(cell)).collect();
+        let stored: Vec<_> = self.hosts(cell).map(|master| master.store_index(cell)).collect();
         let current = groups.iter().map(|group| group.state().applied_index());
         groups.iter().filter(|group| group.leads()).count() == 1
-            && groups.len() == self.masters.len()
+            && groups.len() == stored.len()
             && current.zip(&stored).all(|(current, stored)| current == *stored)
             && stored.windows(2).all(|pair| pair[0] == pair[1])
     }
@@ -333,8 +345,8 @@ impl World {
                 ));
             }
         }
-        for cell in self.shape.cells() {
-            let rows = self.masters.values().map(|master| (master.number, master.rows.get(&cell)));
+        for cell in self.cells() {
+            let rows = self.hosts(cell).map(|master| (master.number, master.rows.get(&cell)));
             let stores: Vec<_> = rows.filter_map(|(number, rows)| Some((number, rows?.store()))).collect();
             problems.extend(invariants::same_rows(&stores));
         }

@@ -72,6 +72,7 @@ impl World {
             | Event::Written { master, .. }
             | Event::Flushed { master, .. }
             | Event::Flush { master }
+            | Event::Store { master, .. }
             | Event::PeerLost { master, .. }
             | Event::Closed { master, .. }
             | Event::SnapshotSent { from: master, .. }

@@ -145,7 +145,8 @@ impl World {
             return Ok(());
         };
         let Principal { role, name, .. } = principal(known.addr);
-        let hello = pb::Hello::new(role.into(), &name, Some(CLUSTER), known.levels);
+        let cell = self.tasks.get(&known.task).map_or(0, |slot| slot.cell.raw().into());
+        let hello = pb::Hello { cell, ..pb::Hello::new(role.into(), &name, Some(CLUSTER), known.levels) };
         let hello = match self.shape.geography() {
             Some(geography) => {
                 let region = region_name(geography.region_of(known.addr)).into();
@@ -199,5 +200,5 @@ pub(super) fn principal(addr: NodeAddr) -> Principal {
         NodeAddr::Server(index) => (Role::Chunkserver, crate::server::address(index)),
         NodeAddr::Client(number) => (Role::Client, format!("client {number}")),
     };
-    Principal { role, name, node: 0, client: None }
+    Principal { name, ..Principal::internal(role, "") }
 }

@@ -25,6 +25,9 @@ impl World {
                 problems.extend(invariants.leader_completeness.leads(id, term, commit, term_of));
             }
             problems.extend(invariants.applied.observe(id, group.state().applied_index(), term_of));
+            if let Some(oracle) = self.oracles.get(&group.cell()) {
+                problems.extend(oracle.borrow_mut().documents.observe(group.state(), self.time));
+            }
             if invariants.elections.latest() > latest {
                 elected.push(group.cell());
             }
@@ -32,7 +35,7 @@ impl World {
         self.counter.observe(id, running.core.node(), running.core.state().membership());
         problems.extend(self.observe_level(id));
         problems.extend(self.observe_regions(id));
-        problems.extend(self.shape.cells().into_iter().filter_map(|cell| self.lease(id, cell)));
+        problems.extend(self.invariants.keys().filter_map(|cell| self.lease(id, *cell)));
         for cell in elected {
             // Once a new leader is elected, no other master may still serve reads.
             let others = (1..=self.shape.masters()).filter(|other| *other != id);

@@ -4,14 +4,17 @@
 //! seed decides only latencies, clocks and placement, so an injected bug shows by construction. `driver` has the
 //! commands that scripts use; the other modules have the scripts, by subject.
 
+mod cells;
 mod consistency;
 mod data;
 mod driver;
 mod leases;
 mod locks;
 mod masters;
+mod mirrors;
 mod regions;
 mod repair;
+mod small_files;
 
 use std::time::Duration;
 
@@ -37,10 +40,21 @@ impl Scenario {
 
     /// Returns all scenarios.
     pub fn all() -> impl Iterator<Item = Self> {
-        [masters::ALL, data::ALL, leases::ALL, locks::ALL, repair::ALL, regions::ALL, consistency::ALL]
-            .into_iter()
-            .flatten()
-            .copied()
+        [
+            masters::ALL,
+            data::ALL,
+            leases::ALL,
+            small_files::ALL,
+            locks::ALL,
+            repair::ALL,
+            regions::ALL,
+            consistency::ALL,
+            cells::ALL,
+            mirrors::ALL,
+        ]
+        .into_iter()
+        .flatten()
+        .copied()
     }
 
     /// Returns the scenario with this name.

@@ -51,7 +51,7 @@ detected! {
     read_in_doubt: ReadInDoubt, "power-cut-after-close", "content_is_current";
     close_unchecked: CloseUnchecked, "power-cut-before-close", "content_is_current";
     adopt_nothing: AdoptNothing, "power-cut-before-close", "content_is_current";
-    omit_continues: OmitContinues, "power-cut-before-sync", "content_is_current";
+    omit_continues: OmitContinues, "power-outage-during-sync", "content_is_current";
     hide_losses: HideLosses, "power-cut-before-sync", "content_is_current";
     swallow_errors: SwallowErrors, "power-cut-between-writes", "content_is_current";
     lose_create_intents: LoseCreateIntents, "power-cut-after-create", "content_is_current";
@@ -99,6 +99,13 @@ detected! {
     merge_attributes: MergeAttributes, "eventual-read-converges", "state_existed";
     hide_locks: HideLocks, "lock-recall-after-failover", "lock_is_exclusive";
     replay_after_revocation: ReplayAfterRevocation, "paused-lock-holder", "lock_is_exclusive";
+    packed_rename_before_content: ReplaceBeforeContent, "document-renamed", "content_precedes_replace";
+    packed_unlink_before_content: ReplaceBeforeContent, "document-unlinked", "content_precedes_replace";
+    packed_commit_before_store: CommitBeforeStore, "packed-write-lost", "acked_is_durable";
+    packed_ack_before_sync: AckPackedUnsynced, "power-cut-after-packed-commit", "acked_is_durable";
+    packed_compaction_without_sync: CompactUnsynced, "power-cut-after-compaction", "acked_is_durable";
+    defer_undelegated: DeferUndelegated, "data-sync-with-cached-reader", "pages_are_current";
+    import_short_in_a_mirror: ImportShort, "mirror-first-round", "acked_is_durable";
 }
 
 #[test]
@@ -107,6 +114,55 @@ fn locks_exclude_under_random_faults() {
     for seed in 1..=if crate::is_full_run() { 50 } else { 2 } {
         assert_eq!(scenario.run(seed, None, false).violations, [""; 0], "seed {seed}");
     }
+}
+
+#[test]
+fn cells_are_created_and_removed_under_random_faults() {
+    let scenario = Scenario::named("cells-under-random-faults").unwrap();
+    for seed in 1..=if crate::is_full_run() { 50 } else { 3 } {
+        let outcome = scenario.run(seed, None, false);
+        assert_eq!(outcome.violations, [""; 0], "seed {seed}\n{}", outcome.log.join("\n"));
+    }
+}
+
+/// Four seeds of a sweep crash every kind of machine at every step.
+fn assert_passes(scenario: &str) {
+    let Some(script) = Scenario::named(scenario) else { panic!("no scenario is named {scenario}") };
+    for seed in 1..=if crate::is_full_run() { 24 } else { 1 } {
+        let command =
+            format!("cargo run -p mooseng-sim --bin explore -- --seed {seed} --scenario {scenario}");
+        assert_eq!(script.run(seed, None, false).violations, [""; 0], "{command}");
+    }
+}
+
+#[test]
+fn a_round_survives_a_crash_at_every_step() {
+    assert_passes("mirror-round-sweep");
+}
+
+#[test]
+fn a_planned_promotion_survives_a_crash_at_every_step() {
+    assert_passes("planned-promotion-sweep");
+}
+
+#[test]
+fn a_forced_promotion_and_failback_survive_a_crash_at_every_step() {
+    assert_passes("forced-promotion-sweep");
+}
+
+#[test]
+fn a_mirror_survives_random_faults() {
+    assert_passes("mirror-under-random-faults");
+}
+
+#[test]
+fn packed_copy_survives_a_power_cut_after_unpacking() {
+    assert_passes("power-cut-after-unpacking");
+}
+
+#[test]
+fn packed_copies_of_a_dead_writer_are_deleted() {
+    assert_passes("writer-dies-before-packed-commit");
 }
 
 #[test]

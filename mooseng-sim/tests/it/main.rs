@@ -5,6 +5,7 @@ mod bugs;
 mod delegated_ops;
 mod leases;
 mod seeds;
+mod shared_dirs;
 mod worlds;
 
 /// Whether to run all seeds and the deeper explorations.

@@ -95,4 +95,18 @@ pub(crate) const REGRESSION_SEEDS: &[(u64, Shape)] = &[
     (38, Shape::Tiebreaker),
     // A lost copy was found while Protected, when it could not be removed, and its chunk was never assessed again.
     (29, Shape::Regions),
+    // A recovery ended while a leased chunk still listed a destroyed copy.
+    (1_025_620_772_555, Shape::Tiebreaker),
+    // The simulator itself aged files by the leader's clock, which the other masters had outvoted.
+    (1_040_630_246_013, Shape::Disks),
+    // The simulator itself counted the copies of a deleted chunk that a client had written as shards.
+    (1_040_630_246_079, Shape::Erasure),
+    // The simulator itself expected a full disk to retain a surplus packed copy.
+    (789_926_208_206, Shape::Five),
+    // A surplus packed copy was deleted without quarantine, because the disk had been full when it was last measured.
+    (789_926_208_182, Shape::Healing),
+    // A new cluster started at a format version that a registering chunkserver did not support.
+    (913_562_019_060, Shape::Mixed),
+    // A new cluster stayed at format version 1, because a chunkserver had not reconnected after an election.
+    (913_562_019_067, Shape::Regions),
 ];

@@ -70,6 +70,7 @@ fn of_masters() -> Vec<CountedEvent> {
         &CountedEvent::OF_RELEASES,
         &CountedEvent::OF_OUTAGES,
         &CountedEvent::OF_REGIONS,
+        &CountedEvent::OF_SMALL_FILES,
     ]
     .concat();
     CountedEvent::ALL.into_iter().filter(|what| !others.contains(what)).collect()
@@ -77,7 +78,7 @@ fn of_masters() -> Vec<CountedEvent> {
 
 #[test]
 fn one_master_survives_crashes() {
-    check_shape(&[], Shape::One, SEEDS);
+    check_shape(&CountedEvent::OF_SMALL_FILES, Shape::One, SEEDS);
 }
 
 #[test]
@@ -102,7 +103,11 @@ fn cells_on_five_masters_survive_faults() {
 
 #[test]
 fn repair_restores_goals_after_server_loss() {
-    check_shape(&CountedEvent::OF_HEALING, Shape::Healing, SEEDS);
+    check_shape(
+        &[&CountedEvent::OF_HEALING[..], &CountedEvent::OF_SMALL_FILES].concat(),
+        Shape::Healing,
+        SEEDS,
+    );
 }
 
 #[test]

@@ -58,7 +58,8 @@ impl World {
         self.after(next, Event::Fault);
     }
 
-    fn machine_fault(&mut self) {
+    /// Injects a random fault of one machine, or of the network.
+    pub(in crate::world) fn machine_fault(&mut self) {
         let master = 1 + self.rng.below(self.shape.masters());
         let index = u32::try_from(self.rng.below(self.shape.servers().into())).unwrap_or(0);
         let power = self.rng.chance(600);

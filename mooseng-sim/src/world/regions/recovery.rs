@@ -12,25 +12,37 @@ use crate::world::{CountedEvent, World};
 
 /// Deadline for all masters to be voters and for the cluster to be Protected.
 const PROTECTED_WITHIN: Duration = Duration::from_secs(90);
+/// The bytes that a simulated fetch reads in one round trip. A real one has several such reads in flight.
+const FETCH_PIECE: u64 = 256 << 10;
 /// The time allowed for a leadership transfer, and for the reads after convergence.
 const MARGIN: Duration = Duration::from_secs(5);
 
 impl World {
     /// Waits until the cluster is Protected. Returns whether it is.
     fn await_protection(&mut self) -> bool {
-        let until = self.time + PROTECTED_WITHIN;
+        let (begun, mut within) = (self.time, PROTECTED_WITHIN);
         let is_whole = |world: &Self| world.is_protected() && world.all_are_voters_except(None);
         while !self.has_violation() && !is_whole(self) {
-            if self.time >= until {
+            // A write may make the fetch start again.
+            within = within.max(PROTECTED_WITHIN + 2 * self.pending_fetch_time().unwrap_or_default());
+            if self.time >= begun + within {
                 self.describe();
                 let (state, voters) = (self.region_state(), self.all_are_voters_except(None));
                 self.report_violation(format!(
-                    "regions_recover: {PROTECTED_WITHIN:?} after the faults, the state is {state:?}; all vote: {voters}"
+                    "regions_recover: {within:?} after the faults, the state is {state:?}; all vote: {voters}"
                 ));
             }
             self.advance(self.time + Duration::from_millis(500), |_| false);
         }
         !self.has_violation()
+    }
+
+    /// Returns how long the most urgent chunk takes to cross the slowest link. Most chunks are one piece, but a sparse
+    /// one has its full length after decoding.
+    fn pending_fetch_time(&self) -> Option<Duration> {
+        let core = &self.masters.get(&self.leader()?)?.running.as_ref()?.core;
+        let row = self.state_of(CellId::ROOT)?.chunk(core.repair_progress(CellId::ROOT)?.first?)?;
+        Some(self.stretched.rtt_max * u32::try_from(u64::from(row.valid_length) / FETCH_PIECE).ok()?)
     }
 
     /// Checks the recovery that must happen while the clients work. In some runs that includes the leader's move.

@@ -19,6 +19,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario::new("power-cut-between-writes", Shape::One, |driver| {
         power_cut(driver, &[Send], &[Write(18..19), Send, Sync]);
     }),
+    Scenario::new("power-outage-during-sync", Shape::One, power_outage_during_sync),
     Scenario::new("power-cut-after-create", Shape::One, power_cut_after_create),
     Scenario::new("disk-lost-under-first-lease", Shape::One, |driver| {
         copy_lost_under_first_lease(driver, |driver| driver.replace_disk(0));
@@ -48,6 +49,21 @@ fn power_cut(driver: &mut Driver<'_>, before: &[Step], after: &[Step]) {
     driver.run(0, [&[Write(16..18)], before].concat());
     driver.power_cycle_servers();
     driver.run(0, after.to_vec());
+    driver.run(1, [Read]);
+}
+
+/// All copies lose power during an overwrite, and stay down until the writer has renewed its lease.
+fn power_outage_during_sync(driver: &mut Driver<'_>) {
+    driver.boot(2);
+    driver.run(0, [Write(16..20), Sync]);
+    driver.wait_until_clean();
+    driver.run(0, [Write(16..18), Send]);
+    driver.power_cycle_servers();
+    (0..2).for_each(|index| driver.kill_server(index));
+    driver.start(0, [Sync]);
+    driver.wait_for_chunk("a renewed lease", |_, row| row.granted > row.committed);
+    (0..2).for_each(|index| driver.world.start_server(index));
+    driver.join(0);
     driver.run(1, [Read]);
 }
 

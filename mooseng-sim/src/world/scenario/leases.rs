@@ -4,6 +4,7 @@ use mooseng_history::NameOp;
 
 use super::Scenario;
 use super::driver::Driver;
+use crate::client::Size;
 use crate::client::Step::{self, Name, ReadSmallFile, WriteSmallFile};
 use crate::world::{Event, Shape};
 
@@ -16,7 +17,7 @@ pub(super) const ALL: &[Scenario] = &[
     }),
 ];
 
-fn boot_with_read_leases(driver: &mut Driver<'_>) {
+pub(super) fn boot_with_read_leases(driver: &mut Driver<'_>) {
     driver.world.update_oracles(|oracle, _| oracle.read_leases = true);
     driver.boot(2);
     driver.sleep(500);
@@ -57,7 +58,7 @@ fn read_of_dirty_files(driver: &mut Driver<'_>, failover: bool) {
     boot_with_read_leases(driver);
     for count in [1, 4] {
         for _ in 0..count {
-            driver.run(0, [WriteSmallFile]);
+            driver.run(0, [WriteSmallFile(Size::Inline)]);
         }
         if failover {
             driver.transfer_leadership();

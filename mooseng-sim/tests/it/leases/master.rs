@@ -185,7 +185,7 @@ impl Master {
     fn request(&mut self, client: usize, header: Header, body: Bytes) -> Vec<(usize, Bytes)> {
         let id = [client as u8 + 1; 16];
         let client_id = (client != SETUP_CONN).then_some(id);
-        let from = Principal { role: Role::Client, name: client.to_string(), node: 0, client: client_id };
+        let from = Principal { client: client_id, ..Principal::internal(Role::Client, &client.to_string()) };
         self.core.request(self.time(), &from, ConnId::Framed(self.conns[client]), header, body);
         self.perform()
     }
