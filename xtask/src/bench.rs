@@ -4,6 +4,7 @@
 //! B, B A, …), because the first pays for warming up an idle machine. The report gives medians, spread and each side's
 //! durability.
 
+mod cells;
 pub(crate) mod counts;
 mod empty;
 mod everyday;
@@ -14,12 +15,15 @@ mod metadata;
 mod million;
 mod moosefs;
 mod mooseng;
+mod netns;
 mod rebuild;
 mod regions;
 mod report;
+mod seaweedfs;
 mod servers;
 mod start;
 mod stream;
+mod sustained;
 mod target;
 mod tree;
 pub(crate) mod usage;
@@ -63,7 +67,7 @@ pub(crate) struct BenchArgs {
     /// Repetitions of each fault in the `failover` and `servers` suites.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Number of files in `everyday` [default: 4000] and `million`, and of chunk copies in `start` [default: 1000000].
+    /// Number of files in `everyday` [default: 4000], `sustained` [default: 10000 and 100000] and `million`, and of chunk copies in `start` [default: 1000000].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
     files: Option<u64>,
     /// Take the files of `everyday` from this directory instead of from `cargo vendor`.
@@ -93,9 +97,12 @@ pub(crate) struct BenchArgs {
     /// Measure only the peers, not MooseNG.
     #[arg(long, requires = "peer")]
     peer_only: bool,
-    /// Storage class for everything that this build writes, such as `EC4+2`; `--against` and peers keep theirs.
+    /// Storage class for everything that this build writes, such as `EC4+2`; `--against` and all peers but `plaintext` keep theirs.
     #[arg(long, conflicts_with = "dir")]
     class: Option<String>,
+    /// Send every read of all MooseNG clusters through a socket, as from another machine.
+    #[arg(long, conflicts_with = "dir")]
+    remote_reads: bool,
     /// What fsync waits for on the MooseNG mount.
     #[arg(long, value_enum, default_value = "disk")]
     fsync_mode: FsyncMode,
@@ -147,6 +154,9 @@ impl Group {
 pub(crate) enum SuiteName {
     /// tar, git, rsync, rm and SQLite on real source files; compares with MooseFS unless another peer is given.
     Everyday,
+    /// Writes and deletes 20 KiB files until all background work is done; compares with MooseFS, with and without syncs,
+    /// and SeaweedFS unless another peer is given.
+    Sustained,
     /// How long a mount stalls when the leader fails.
     Failover,
     /// Durable creates by many callers without a mount.
@@ -163,6 +173,8 @@ pub(crate) enum SuiteName {
     Start,
     /// Three regions 100 ms apart: small files, creates, stats, streams, repair and the loss of a region.
     Regions,
+    /// A local cell against a single site, and its mirror: recovery point, planned promotion and the cost of a round.
+    Cells,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -171,6 +183,8 @@ pub(crate) enum Peer {
     Moosefs,
     /// MooseFS configured to sync what it can.
     MoosefsDurable,
+    /// SeaweedFS with its defaults (needs root, and `weed` in PATH).
+    Seaweedfs,
     /// A FUSE server that replies immediately from memory, to show the cost of FUSE itself.
     Empty,
     /// The file system that holds the data of all others.
@@ -181,6 +195,8 @@ pub(crate) enum Peer {
     Coded,
     /// This build with every read through a socket, as from another machine.
     Remote,
+    /// This build without encryption.
+    Plaintext,
 }
 
 impl Peer {
@@ -193,10 +209,12 @@ impl Peer {
         match self {
             Self::Moosefs => "moosefs",
             Self::MoosefsDurable => "moosefs-durable",
+            Self::Seaweedfs => "seaweedfs",
             Self::Local => "local",
             Self::OneMaster => "one-master",
             Self::Coded => "coded",
             Self::Remote => "remote",
+            Self::Plaintext => "plaintext",
             Self::Empty => "empty",
         }
     }
@@ -295,6 +313,7 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
     }
     match args.suite {
         Some(SuiteName::Everyday) => return compare_everyday(root, args, scratch.path()),
+        Some(SuiteName::Sustained) => return compare_sustained(root, args, scratch.path()),
         Some(SuiteName::Failover) => return failover::run(root, args, scratch.path()),
         Some(SuiteName::Wire) => return wire::run(root, args, scratch.path()),
         Some(SuiteName::Groups) => return groups::run(root, args, scratch.path()),
@@ -303,18 +322,31 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         Some(SuiteName::Regions) => return regions::run(root, args, scratch.path()),
+        Some(SuiteName::Cells) => return cells::run(root, args, scratch.path()),
         None => {}
     }
-    let mut targets = targets(root, args, &args.peer, scratch.path())?;
+    compare(root, args, scratch.path(), &[], |targets, report| {
+        rounds(args, scratch.path(), targets, report)?;
+        wait::sleep(IDLE)
+    })
+}
+
+/// Starts the targets, measures them and prints the report. `default_peers` apply if the arguments name none.
+fn compare<T>(
+    root: &Path,
+    args: &BenchArgs,
+    scratch: &Path,
+    default_peers: &[Peer],
+    measure: impl FnOnce(&mut [Box<dyn Target>], &mut Report) -> Result<T>,
+) -> Result<T> {
+    let has_peer = !args.peer.is_empty() || args.against.is_some();
+    let mut targets = targets(root, args, if has_peer { &args.peer } else { default_peers }, scratch)?;
     for target in &targets {
         println!("{}: {}", target.name(), target.durability());
     }
     let mut report =
         Report::new(targets.iter().map(|target| (target.name().to_owned(), target.durability())).collect());
-    let measured = rounds(args, scratch.path(), &mut targets, &mut report);
-    if measured.is_ok() {
-        wait::sleep(IDLE)?;
-    }
+    let measured = measure(&mut targets, &mut report);
     for target in &targets {
         let pids = target.pids();
         report.memory(target.name(), usage::rss_mib(&pids.servers), usage::rss_mib(&pids.clients));
@@ -329,14 +361,19 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
 
 fn compare_everyday(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let source = everyday::Source::prepare(root, args, scratch)?;
-    let has_peer = !args.peer.is_empty() || args.against.is_some();
-    let mut targets = targets(root, args, if has_peer { &args.peer } else { &[Peer::Moosefs] }, scratch)?;
-    let mut report =
-        Report::new(targets.iter().map(|target| (target.name().to_owned(), target.durability())).collect());
-    let measured = everyday::rounds(args, &source, &mut targets, &mut report);
-    report.print();
+    compare(root, args, scratch, &[Peer::Moosefs], |targets, report| {
+        everyday::rounds(args, &source, targets, report)
+    })?;
     println!("A ratio below 1 means that the first target is slower.\n{}", source.summary());
-    measured
+    Ok(())
+}
+
+fn compare_sustained(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
+    let peers = [Peer::Moosefs, Peer::MoosefsDurable, Peer::Seaweedfs];
+    let space =
+        compare(root, args, scratch, &peers, |targets, report| sustained::rounds(args, targets, report))?;
+    println!("{}", space.join("\n"));
+    Ok(())
 }
 
 fn count(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
@@ -355,8 +392,15 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
     let mut targets: Vec<Box<dyn Target>> = Vec::new();
     let mut port_base = args.port_base;
     let mut usual = |binary: PathBuf| {
-        let setup =
-            Setup { binary, port_base, mode: args.fsync_mode, masters: 3, class: None, local_reads: true };
+        let setup = Setup {
+            binary,
+            port_base,
+            mode: args.fsync_mode,
+            masters: 3,
+            class: None,
+            local_reads: !args.remote_reads,
+            plaintext: false,
+        };
         port_base += mooseng::PORTS;
         setup
     };
@@ -380,10 +424,14 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
             Peer::Moosefs | Peer::MoosefsDurable => {
                 Box::new(moosefs::start(&base, PEER_CHUNKSERVERS, peer.syncs())?)
             }
+            Peer::Seaweedfs => Box::new(seaweedfs::start(&base)?),
             Peer::Empty => Box::new(empty::start(root, &base)?),
             Peer::Local => Box::new(Plain::create(name, base)?),
             Peer::OneMaster => start(name, Setup { masters: 1, ..usual(built()?) })?,
             Peer::Coded => start(name, Setup { class: Some(mooseng::CODED.into()), ..usual(built()?) })?,
+            Peer::Plaintext => {
+                start(name, Setup { plaintext: true, class: args.class.clone(), ..usual(built()?) })?
+            }
             Peer::Remote => start(name, Setup { local_reads: false, ..usual(built()?) })?,
         });
     }

@@ -9,12 +9,18 @@ use anyhow::Result;
 use crate::shell;
 
 /// Long enough for a cold build of all dependencies on two cores.
-pub(crate) const BUILD_LIMIT: Duration = Duration::from_secs(20 * 60);
+pub(crate) const BUILD_LIMIT: Duration = Duration::from_secs(40 * 60);
 
 /// Returns a command for the cargo that started this program, run in `root`.
 pub(crate) fn command(root: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(args).current_dir(root);
+    // `cargo run` sets these for this program. The build script of `ring` reruns if they differ from the last build's,
+    // and nearly every crate is then rebuilt.
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    for name in names.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+        command.env_remove(name);
+    }
     command
 }
 

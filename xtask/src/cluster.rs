@@ -279,10 +279,15 @@ impl Cluster {
 
     /// Remounts with a configuration key set to this TOML value.
     pub(crate) fn remount_with(&mut self, key: &str, value: &str) -> Result<()> {
+        self.set_mount_key(key, value)?;
+        self.remount()
+    }
+
+    /// Sets a configuration key to this TOML value, from the next remount on.
+    pub(crate) fn set_mount_key(&self, key: &str, value: &str) -> Result<()> {
         let config = self.config("mount");
         let text = fs::read_to_string(&config).with_context(|| format!("read {}", config.display()))?;
-        fs::write(&config, with_key(&text, key, value))?;
-        self.remount()
+        Ok(fs::write(&config, with_key(&text, key, value))?)
     }
 
     /// Restarts the mount daemon, to empty its caches.

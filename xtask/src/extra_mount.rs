@@ -44,6 +44,11 @@ impl ExtraMount {
         ExtraMount::launch(cluster, template, name, settings, |command| command.envs(variable))
     }
 
+    /// Like `start`, with a certificate instead of the client key.
+    pub(crate) fn start_with_certificate(cluster: &Cluster, name: &str, file: &str) -> Result<ExtraMount> {
+        ExtraMount::start(cluster, name, &format!("certificate_file = {file:?}"))
+    }
+
     /// Like `start`, for a directory of the file system, given relative to its root.
     pub(crate) fn start_at(cluster: &Cluster, name: &str, subdirectory: &str) -> Result<ExtraMount> {
         let source = format!("--source=:/{subdirectory}");
@@ -116,11 +121,14 @@ impl Drop for ExtraMount {
     }
 }
 
-/// Returns the cluster's mount configuration with another name and mount point, and extra settings.
+/// Returns the cluster's mount configuration with another name and mount point, and extra settings. A credential among
+/// them replaces the cluster's.
 fn configuration(own: &str, name: &str, point: &Path, settings: &str) -> String {
+    const CREDENTIALS: [&str; 2] = ["client_key_file", "certificate_file"];
+    let has_credential = CREDENTIALS.iter().any(|key| settings.contains(key));
     let replaced = |line: &&str| {
         let key = line.split('=').next().unwrap_or_default().trim();
-        !matches!(key, "name" | "mount_point")
+        !(matches!(key, "name" | "mount_point") || has_credential && CREDENTIALS.contains(&key))
     };
     let rest: Vec<&str> = own.lines().filter(replaced).collect();
     format!("name = {name:?}\nmount_point = {point:?}\n{}\n{settings}\n", rest.join("\n"))

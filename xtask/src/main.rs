@@ -10,6 +10,7 @@ mod extra_mount;
 mod fixture;
 mod fuzz;
 mod javascript;
+mod metrics;
 mod mounts;
 mod random;
 mod regions;
@@ -81,6 +82,9 @@ struct SuiteArgs {
     rounds: Option<u32>,
     #[arg(long)]
     seed: Option<u64>,
+    /// Run only these steps of the suite `mirrors` or `shared_dirs`.
+    #[arg(long, value_delimiter = ',')]
+    steps: Vec<String>,
     #[arg(long)]
     full: bool,
 }
@@ -108,8 +112,8 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Fuzz(args) => fuzz::run(&root, &args)?,
         Task::Dist(args) => dist::run(&root, &args)?,
         Task::Fixture { release } => fixture::write(&root, &release)?,
-        Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, full }) => {
-            let context = Context { root, binary, scratch, port_base, full, rounds, seed };
+        Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, steps, full }) => {
+            let context = Context { root, binary, scratch, port_base, full, rounds, seed, steps };
             if let Outcome::Skipped(reason) = suite::run(&context, &name)? {
                 println!("{name}: SKIPPED: {reason}");
                 return Ok(ExitCode::from(suite::SKIPPED));

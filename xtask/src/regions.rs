@@ -1,7 +1,10 @@
 //! Clusters of three regions, for the suites and the benchmark: what they offer, and how to wait for their states.
 
+mod daemons;
 mod load;
+mod mirrored;
 mod proxied;
+mod shared_dir;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,8 +13,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
+pub(crate) use self::daemons::daemons;
 pub(crate) use self::load::{Synced, Writer};
+pub(crate) use self::mirrored::{AWAY, HOME, MirrorStatus, Mirrored};
 pub(crate) use self::proxied::Proxied;
+pub(crate) use self::shared_dir::{MemberStatus, SharedDir};
 use crate::{shell, wait};
 
 /// The names that `mooseng up --regions 3` gives.

@@ -3,7 +3,6 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -15,8 +14,6 @@ pub(crate) const FIRST: &str = "113c388";
 pub(crate) const PREVIOUS: &str = "7debab5";
 /// Every release whose data must open.
 pub(crate) const ALL: [&str; 2] = [FIRST, PREVIOUS];
-
-const BUILD_LIMIT: Duration = Duration::from_secs(40 * 60);
 
 /// The `mooseng` binary of a release: the one that `MOOSENG_BINARY_<commit>` names, or a debug build kept in `target/releases`.
 pub(crate) fn binary(root: &Path, commit: &str) -> Result<PathBuf> {
@@ -43,6 +40,6 @@ fn build(root: &Path, commit: &str, releases: &Path, binary: &Path) -> Result<()
     shell::stdout(Command::new("git").args(["archive", commit, "--output"]).arg(&archive).current_dir(root))?;
     shell::stdout(Command::new("tar").arg("-xf").arg(&archive).current_dir(source.path()))?;
     let mut cargo = cargo::command(source.path(), &["build", "--locked", "--bin", "mooseng", "--target-dir"]);
-    shell::visible(cargo.arg(&target), BUILD_LIMIT)?;
+    shell::visible(cargo.arg(&target), cargo::BUILD_LIMIT)?;
     Ok(fs::rename(target.join("debug/mooseng"), binary)?)
 }

@@ -3,6 +3,7 @@
 mod acl;
 mod bad_start;
 mod bit_rot;
+mod cells;
 mod classes;
 mod cli;
 mod copy_range;
@@ -10,6 +11,7 @@ mod counts;
 mod dead_mount;
 mod differential;
 mod erasure_coding;
+mod exports;
 mod failover;
 mod fsx;
 mod full_disk;
@@ -27,6 +29,7 @@ mod killed_mounts;
 mod load;
 pub(crate) mod locks;
 mod membership;
+mod mirrors;
 mod outages;
 mod package;
 mod pjdfstest;
@@ -38,13 +41,18 @@ mod restart;
 mod rolling_upgrade;
 mod shard_loss;
 mod shared;
+mod shared_dirs;
 mod signals;
+mod small_files;
 mod smoke;
 mod soak;
 mod sparse;
 mod sparse_file;
+mod steps;
 mod stream;
 mod syscall;
+mod testbed;
+mod tls;
 pub(crate) mod tools;
 mod two_mounts;
 mod upgrade;
@@ -84,6 +92,8 @@ pub(crate) struct Context {
     pub(crate) rounds: Option<u32>,
     /// The random seed, if the caller set it.
     pub(crate) seed: Option<u64>,
+    /// The steps to run, in a suite that has independent ones; empty for all.
+    pub(crate) steps: Vec<String>,
 }
 
 /// How far apart two clusters of one suite are in ports.
@@ -161,7 +171,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 43] = [
+pub(crate) const SUITES: [Suite; 49] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
@@ -188,9 +198,13 @@ pub(crate) const SUITES: [Suite; 43] = [
     suite("pjdfstest", Busy, |_| minutes(6), pjdfstest::run),
     suite("regions", Idle, |context| minutes(context.scale(10, 30)), regions::run),
     suite("regions_packets", Idle, |_| minutes(15), regions::run_with_packets),
+    suite("cells", Idle, |context| minutes(context.scale(10, 30)), cells::run),
+    suite("mirrors", Idle, |context| minutes(context.scale(10, 30)), mirrors::run),
+    suite("shared_dirs", Idle, |context| minutes(context.scale(10, 30)), shared_dirs::run),
     suite("outages", Idle, |_| minutes(10), outages::run),
     suite("locks", Idle, |context| minutes(context.scale(8, 20) + 2 * locks::rounds(context)), locks::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
+    suite("small_files", Idle, |_| minutes(12), small_files::run),
     suite("health", Idle, |_| minutes(10), health::run),
     suite("restart", Idle, |_| minutes(12), restart::run),
     suite("join", Idle, |_| minutes(10), join::run),
@@ -201,19 +215,21 @@ pub(crate) const SUITES: [Suite; 43] = [
     suite("handles", Idle, |_| minutes(10), handles::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),
+    suite("tls", Idle, |_| minutes(12), tls::run),
+    suite("exports", Idle, |_| minutes(8), exports::run),
     suite("classes", Idle, |_| minutes(8), classes::run),
     suite("cli", Idle, |_| minutes(8), cli::run),
     suite("input", Idle, |_| minutes(6), input::run),
     suite("bad_start", Idle, |_| minutes(6), bad_start::run),
     suite("failover", Exclusive, failover::limit, failover::run),
-    suite("counts", Exclusive, |_| minutes(5), counts::run),
+    suite("counts", Exclusive, |_| minutes(8), counts::run),
     suite(
         "soak",
         Exclusive,
         |context| minutes(if context.full || context.rounds.is_some() { 60 } else { 8 }),
         soak::run,
     ),
-    suite("power_cuts", Exclusive, |context| minutes(3 + 4 * power_cuts::rounds(context)), power_cuts::run),
+    suite("power_cuts", Exclusive, |context| minutes(5 + 4 * power_cuts::rounds(context)), power_cuts::run),
     suite("kill_chunkserver", Exclusive, |_| minutes(5), kill_chunkserver::run),
 ];
 

@@ -26,6 +26,9 @@ const FULL_VARIABLE: &str = "MOOSENG_TEST_FULL";
 /// How long `--only explore` simulates fresh seeds. The simulator's tests use fixed seeds, so they are deterministic.
 const EXPLORE_TIME: &str = "300s";
 const EXPLORE_LIMIT: Duration = Duration::from_secs(10 * 60);
+/// The seeds of the step `histories`, which simulates shared directories.
+const HISTORY_SEEDS: &str = "0..100000";
+const HISTORIES_LIMIT: Duration = Duration::from_secs(120 * 60);
 /// Suites that run only with `--full`, or when they are named.
 const FULL_ONLY: [&str; 2] = ["regions_packets", "rolling_upgrade"];
 const PORTS_PER_SUITE: u16 = 100;
@@ -42,7 +45,7 @@ pub(crate) struct TestArgs {
     /// Accepted for compatibility; the default run uses the small loads.
     #[arg(long = "quick", hide = true)]
     _quick: bool,
-    /// Run only this suite (may be repeated): unit, doc, explore (only when named), smoke, kill_all, …
+    /// Run only this suite (may be repeated): unit, doc, histories, explore (only when named), smoke, kill_all, …
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
     /// Number of rounds in the suites that repeat a fault or a workload.
@@ -61,9 +64,10 @@ impl TestArgs {
     fn selection(&self) -> Result<BTreeSet<&'static str>> {
         let names = || ["unit", "doc"].into_iter().chain(SUITES.iter().map(|suite| suite.name));
         if self.only.is_empty() {
-            return Ok(names().filter(|name| self.full || !FULL_ONLY.contains(name)).collect());
+            let names = names().chain(self.full.then_some("histories"));
+            return Ok(names.filter(|name| self.full || !FULL_ONLY.contains(name)).collect());
         }
-        let known: Vec<&str> = names().chain(["explore"]).collect();
+        let known: Vec<&str> = names().chain(["explore", "histories"]).collect();
         let find = |name: &String| match known.iter().find(|known| **known == suite::current_name(name)) {
             Some(known) => Ok(*known),
             None => bail!("unknown suite {name}; known suites: {}", known.join(", ")),
@@ -89,6 +93,9 @@ pub(crate) fn run(root: &Path, args: &TestArgs) -> Result<()> {
     }
     if selection.contains("explore") {
         summary.record("explore", || explore(root));
+    }
+    if selection.contains("histories") {
+        summary.record("histories", || histories(root));
     }
     if !suites.is_empty() {
         end_to_end(root, args, suites, &missing, &summary);
@@ -187,6 +194,13 @@ fn explore(root: &Path) -> Result<Outcome> {
     shell::visible(explore.args(["--for", EXPLORE_TIME, "--quiet"]), EXPLORE_LIMIT).map(|()| Outcome::Passed)
 }
 
+/// Runs random histories of shared directories. The simulator's tests run the first few hundred.
+fn histories(root: &Path) -> Result<Outcome> {
+    let mut explore = Command::new(cargo::build_debug(root, "explore")?);
+    explore.args(["--shared", "--seeds", HISTORY_SEEDS, "--first"]);
+    shell::visible(&mut explore, HISTORIES_LIMIT).map(|()| Outcome::Passed)
+}
+
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -206,8 +220,9 @@ mod tests {
     #[test]
     fn full_run_includes_default_run() {
         let (default, full) = (selection(&["--quick"]).unwrap(), selection(&["--full"]).unwrap());
-        assert_eq!(full.difference(&default).copied().collect::<Vec<_>>(), FULL_ONLY);
-        assert_eq!(full.len(), SUITES.len() + 2);
+        let added: Vec<_> = full.difference(&default).copied().collect();
+        assert_eq!(added, [&["histories"][..], &FULL_ONLY].concat());
+        assert_eq!(full.len(), SUITES.len() + 3);
     }
 
     #[test]

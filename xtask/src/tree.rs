@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -38,6 +38,19 @@ pub(crate) fn generate(top: &Path, count: usize, seed: u64) -> Result<()> {
         if index % 50 == 49 {
             std::os::unix::fs::symlink(format!("file{index}.txt"), directory.join("last"))?;
         }
+    }
+    Ok(())
+}
+
+/// Adds `count` small files that are synced before they are closed. Their copies are not packed, and each file is placed
+/// separately, whereas the files of [`generate`] may all be on one chain of servers.
+pub(crate) fn add_unpacked(top: &Path, count: usize, seed: u64) -> Result<()> {
+    let mut random = Random::seeded(seed);
+    for index in 0..count {
+        let mut file = File::create(top.join(format!("synced{index}.txt")))?;
+        let length = usize::try_from(SMALL_BYTES_MAX + random.below(SMALL_BYTES_MAX))?;
+        file.write_all(&random.bytes(length))?;
+        file.sync_all()?;
     }
     Ok(())
 }

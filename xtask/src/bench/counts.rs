@@ -2,12 +2,14 @@
 //! syncs, context switches and CPU time.
 //!
 //! Request and round-trip counts are machine-independent, so each has a limit that catches regressions regardless of
-//! load. Futex calls have a limit only in a full run. Context switches and CPU time are only reported.
+//! load; [`small_files`] also limits log records and syncs. Futex calls have a limit only in a full run. Context switches
+//! and CPU time are only reported.
 
 mod bulk;
 mod costs;
 mod perf;
 mod proc;
+mod small_files;
 
 use std::fs;
 use std::path::Path;
@@ -97,6 +99,7 @@ pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, workload: Workload) -> 
     lists(&mut table, cluster, workload.operations)?;
     tree(&mut table, cluster, &directory, workload.operations)?;
     locks(&mut table, cluster, workload.operations)?;
+    small_files::count(&mut table, cluster)?;
     ensure!(table.over.is_empty(), "limits exceeded:\n  {}", table.over.join("\n  "));
     Ok(())
 }

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use rustix::process::Signal;
 
 use super::Peer;
+use super::netns::Netns;
 use super::target::{Pids, Target};
 use crate::{mounts, shell, wait};
 
@@ -30,18 +31,21 @@ pub(crate) struct MooseFs {
     chunkservers: u16,
     /// Whether metadata and data are synced, as far as MooseFS supports it.
     syncs: bool,
+    netns: Netns,
 }
 
 /// Installs the packages if needed, and starts and mounts a new, empty cluster below `base`.
 pub(crate) fn start(base: &Path, chunkservers: u16, syncs: bool) -> Result<MooseFs> {
-    if !rustix::process::geteuid().is_root() {
-        bail!("the peer needs root: a network namespace, packages and a mount");
-    }
+    let netns = Netns::create(name(syncs), &[ADDRESS])?;
     install()?;
-    let peer = MooseFs { base: base.join("state"), mount: base.join("mnt"), chunkservers, syncs };
+    let peer = MooseFs { base: base.join("state"), mount: base.join("mnt"), chunkservers, syncs, netns };
     peer.configure().context("configure the peer")?;
     peer.launch().context("start the peer")?;
     Ok(peer)
+}
+
+fn name(syncs: bool) -> &'static str {
+    if syncs { Peer::MoosefsDurable } else { Peer::Moosefs }.name()
 }
 
 fn install() -> Result<()> {
@@ -118,25 +122,12 @@ impl MooseFs {
         shell::stdout(Command::new("chown").args(["-R", user]).arg(base.to_string())).map(drop)
     }
 
-    fn namespace(&self) -> String {
-        format!("mooseng-bench-{}", self.name())
-    }
-
     /// Returns the changelog mode: 2 is synced.
     fn changelog(&self) -> u8 {
         if self.syncs { 2 } else { 0 }
     }
 
     fn launch(&self) -> Result<()> {
-        let net = |args: &[&str]| shell::finish(Command::new("ip").args(args), STOP_LIMIT);
-        // A killed run may have left any of these behind.
-        for args in [
-            &["netns", "add", &self.namespace()][..],
-            &["-n", &self.namespace(), "link", "set", "lo", "up"],
-            &["-n", &self.namespace(), "addr", "add", &format!("{ADDRESS}/32"), "dev", "lo"],
-        ] {
-            net(args)?;
-        }
         let master = self.base.join("master/mfsmaster.cfg");
         self.inside("mfsmaster", |command| command.arg("-c").arg(master).arg("start"))?;
         for number in 1..=self.chunkservers {
@@ -166,10 +157,9 @@ impl MooseFs {
         wait::until(START_LIMIT, "the peer's mount", || Ok(mounts::is_mounted(&self.mount)))
     }
 
-    /// Runs a program in the network namespace; mounts and pids are shared with the host.
+    /// Runs a program in the network namespace.
     fn inside(&self, program: &str, arguments: impl FnOnce(&mut Command) -> &mut Command) -> Result<String> {
-        let mut command = Command::new("nsenter");
-        command.arg(format!("--net=/run/netns/{}", self.namespace())).arg(program);
+        let mut command = self.netns.command(program);
         arguments(&mut command);
         shell::stdout_within(&mut command, START_LIMIT)
     }
@@ -251,7 +241,7 @@ fn undergoal(output: &str) -> Option<u64> {
 
 impl Target for MooseFs {
     fn name(&self) -> &str {
-        if self.syncs { Peer::MoosefsDurable } else { Peer::Moosefs }.name()
+        name(self.syncs)
     }
 
     fn directory(&self) -> &Path {
@@ -281,6 +271,10 @@ impl Target for MooseFs {
         self.unmount();
         self.mount_it()
     }
+
+    fn disks(&self) -> Vec<PathBuf> {
+        (1..=self.chunkservers).map(|number| self.disk(number)).collect()
+    }
 }
 
 impl Drop for MooseFs {
@@ -291,7 +285,6 @@ impl Drop for MooseFs {
             shell::signal(*pid, Signal::TERM);
         }
         end(&pids);
-        shell::finish(Command::new("ip").args(["netns", "del", &self.namespace()]), STOP_LIMIT).ok();
     }
 }
 

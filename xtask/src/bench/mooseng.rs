@@ -23,6 +23,8 @@ pub(crate) struct MooseNg {
     name: &'static str,
     cluster: Cluster,
     setup: Setup,
+    /// How traffic is protected, according to the cluster.
+    traffic: &'static str,
 }
 
 /// How a cluster is measured.
@@ -36,12 +38,21 @@ pub(super) struct Setup {
     pub(super) class: Option<String>,
     /// Whether the mount uses short-circuit reads.
     pub(super) local_reads: bool,
+    /// Whether traffic is left unencrypted.
+    pub(super) plaintext: bool,
 }
 
 pub(super) fn start(name: &'static str, scratch: &Path, setup: Setup) -> Result<MooseNg> {
     let (data, mount) = (scratch.join(name).join("data"), scratch.join(name).join("mnt"));
     let Setup { binary, port_base, masters, .. } = setup.clone();
-    let mut cluster = Cluster::start(&Options { binary, data, mount, port_base, masters, chunkservers: 6 })?;
+    let options = Options { binary, data, mount, port_base, masters, chunkservers: 6 };
+    let mut cluster = Cluster::start(&options)?;
+    if setup.plaintext {
+        shell::stdout_within(&mut cluster.mooseng(&["tls", "plaintext", "add"]), LIMIT)?;
+        // Connections between the servers stay encrypted for as long as they are open.
+        cluster.stop()?;
+        cluster.launch()?;
+    }
     if matches!(setup.mode, FsyncMode::Memory) {
         cluster.remount_with("fsync", "'memory'")?;
     }
@@ -50,7 +61,18 @@ pub(super) fn start(name: &'static str, scratch: &Path, setup: Setup) -> Result<
         let mut set = cluster.mooseng(&["file", "class", "--set", class]);
         shell::stdout_within(set.arg(cluster.mount_point()), LIMIT)?;
     }
-    Ok(MooseNg { name, cluster, setup })
+    Ok(MooseNg { name, traffic: traffic(&cluster)?, cluster, setup })
+}
+
+/// Describes how a cluster's traffic is protected.
+fn traffic(cluster: &Cluster) -> Result<&'static str> {
+    if shell::stdout_within(&mut cluster.mooseng(&["tls", "--help"]), LIMIT).is_err() {
+        return Ok("a release without TLS");
+    }
+    let status = shell::stdout_within(&mut cluster.mooseng(&["tls", "status", "--json"]), LIMIT)?;
+    let status: serde_json::Value = serde_json::from_str(&status)?;
+    let is_encrypted = status["mode"] != "off" && status["plaintext_regions"] == serde_json::json!([]);
+    Ok(if is_encrypted { "encrypted" } else { "plaintext" })
 }
 
 impl Target for MooseNg {
@@ -68,9 +90,11 @@ impl Target for MooseNg {
             FsyncMode::Memory => "fsync returns when the data is in the memory of all live copies",
         };
         format!(
-            "{} masters, 6 chunkservers, {}; metadata on the disks of a majority within 20 ms and before fsync returns; {data}",
+            "{} masters, 6 chunkservers, {}, {}, {} reads; metadata on the disks of a majority within 20 ms and before fsync returns; {data}",
             self.setup.masters,
-            self.setup.class.as_deref().unwrap_or("2 copies")
+            self.setup.class.as_deref().unwrap_or("2 copies"),
+            self.traffic,
+            if self.setup.local_reads { "short-circuit" } else { "socket" }
         )
     }
 
@@ -83,6 +107,11 @@ impl Target for MooseNg {
 
     fn remount(&mut self) -> Result<()> {
         self.cluster.remount()
+    }
+
+    fn disks(&self) -> Vec<PathBuf> {
+        let disk = |number| self.cluster.data().join(format!("chunkserver-{number}/disk"));
+        (1..=self.cluster.chunkservers()).map(disk).collect()
     }
 
     fn is_coded(&self) -> bool {

@@ -62,13 +62,8 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
         rounds.push(figures);
     }
     println!("3 regions with a master, 2 chunkservers and a mount each, {} ms apart", RTT.as_millis());
-    println!("{:46} {:>9} {:>20} {:12} target", "figure", "median", "[min, max]", "unit");
-    for (index, (name, unit, target)) in FIGURES.iter().enumerate() {
-        let mut values: Vec<f64> = rounds.iter().map(|figures| figures[index]).collect();
-        let middle = median(&mut values);
-        let range = format!("[{:.2}, {:.2}]", values[0], values[values.len() - 1]);
-        println!("{name:46} {middle:9.2} {range:>20} {unit:12} {target}");
-    }
+    let values = |index: usize| rounds.iter().map(|figures| figures[index]).collect();
+    print_figures(FIGURES.iter().enumerate().map(|(index, figure)| (*figure, values(index))));
     println!("For the cost to a single site, run `bench --against` with a build of the previous release.");
     Ok(())
 }
@@ -108,8 +103,18 @@ fn round(far: &mut Proxied, near: &Proxied, number: u32, divisor: usize) -> Resu
     ])
 }
 
+/// Prints the median and range of each figure, which is given as name, unit and target.
+pub(super) fn print_figures<'a>(figures: impl Iterator<Item = ((&'a str, &'a str, &'a str), Vec<f64>)>) {
+    println!("{:46} {:>9} {:>20} {:12} target", "figure", "median", "[min, max]", "unit");
+    for ((name, unit, target), mut values) in figures {
+        let middle = median(&mut values);
+        let range = format!("[{:.2}, {:.2}]", values[0], values[values.len() - 1]);
+        println!("{name:46} {middle:9.2} {range:>20} {unit:12} {target}");
+    }
+}
+
 /// Sorts the values.
-fn median(values: &mut [f64]) -> f64 {
+pub(super) fn median(values: &mut [f64]) -> f64 {
     values.sort_by(f64::total_cmp);
     (values[(values.len() - 1) / 2] + values[values.len() / 2]) / 2.0
 }

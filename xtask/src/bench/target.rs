@@ -21,6 +21,10 @@ pub(crate) trait Target {
     fn pids(&self) -> Pids;
     /// Unmounts and mounts again, so that the client has nothing cached.
     fn remount(&mut self) -> Result<()>;
+    /// The directories in which its servers keep file data.
+    fn disks(&self) -> Vec<PathBuf> {
+        Vec::new()
+    }
     /// Whether it writes an erasure code.
     fn is_coded(&self) -> bool {
         false

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use serde::Serialize;
 
 use super::target::Pids;
@@ -60,6 +61,15 @@ impl Snapshot {
 pub(crate) fn processor_time(pid: u32) -> f64 {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     cpu_seconds(&stat).unwrap_or(0.0)
+}
+
+/// Returns the seconds for which all processors have worked or waited for a disk.
+pub(crate) fn machine_busy_seconds() -> Result<f64> {
+    let stat = std::fs::read_to_string("/proc/stat")?;
+    // user, nice, system, idle, iowait, irq, softirq
+    let ticks: Vec<f64> = stat.split_whitespace().skip(1).take(7).map_while(|it| it.parse().ok()).collect();
+    let idle = ticks.get(3).context("/proc/stat has no processor times")?;
+    Ok((ticks.iter().sum::<f64>() - idle) / TICKS_PER_SECOND)
 }
 
 /// User and system time of every process in seconds, without the kernel's own threads.

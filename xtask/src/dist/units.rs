@@ -9,7 +9,13 @@ use anyhow::{Result, ensure};
 
 use crate::shell;
 
-const UNITS: [&str; 3] = ["mooseng-master.service", "mooseng-chunkserver.service", "mooseng-web.service"];
+const UNITS: [&str; 5] = [
+    "mooseng-master.service",
+    "mooseng-chunkserver.service",
+    "mooseng-web.service",
+    "mooseng-renew.service",
+    "mooseng-renew.timer",
+];
 const VERIFY_LIMIT: Duration = Duration::from_secs(120);
 
 /// Writes the units for programs in `prefix`, and verifies them against the programs in `stage`.

@@ -21,7 +21,12 @@ pub(crate) struct Proxied {
 impl Proxied {
     /// Starts a master, two chunkservers and a mount in each region. The directory may hold a stopped cluster.
     pub(crate) fn start(options: &Options, rtt: Duration) -> Result<Self> {
-        let options = Options { masters: 3, chunkservers: 6, ..options.clone() };
+        Self::start_with_servers(options, rtt, 6)
+    }
+
+    /// Like `start`, with this many chunkservers in all.
+    pub(crate) fn start_with_servers(options: &Options, rtt: Duration, chunkservers: u32) -> Result<Self> {
+        let options = Options { masters: 3, chunkservers, ..options.clone() };
         let flags = ["--regions=3".to_owned(), format!("--rtt={}ms", rtt.as_millis())];
         Ok(Self { cluster: Cluster::start_with(&options, &flags)?, port_base: options.port_base })
     }
@@ -60,7 +65,9 @@ impl Stretched for Proxied {
             Fault::Cut(one, other) => vec![one, other],
             Fault::CutOneWay(from, to) => vec![from, to, "--one-way"],
         };
-        self.run(REGIONS[0], &[&["link", "cut"], &args[..]].concat()).map(drop)
+        self.run(REGIONS[0], &[&["link", "cut"], &args[..]].concat())?;
+        // `up` does not know the daemons that `start_daemon` has started.
+        if let Fault::Kill(region) = fault { self.kill_daemons(region) } else { Ok(()) }
     }
 
     fn end(&mut self, fault: Fault) -> Result<()> {

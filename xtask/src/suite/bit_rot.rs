@@ -30,6 +30,8 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 const OPERATIONS: u64 = 60;
 /// Files that the server did not write, or that are empty.
 const IGNORED_FILES: [&str; 2] = ["config.toml", "lock"];
+/// The kinds of files that hold copies. Only some servers may have containers.
+const COPY_FILES: [&str; 3] = ["disk/data", "disk/meta", "disk/packs/pack"];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let seed = context.seed();
@@ -50,6 +52,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let files = dir.join("files");
     fs::create_dir(&files)?;
     tree::generate(&files, 150, seed)?;
+    tree::add_unpacked(&files, 75, seed)?;
     shell::stdout(Command::new("sync").arg("-f").arg(&files))?;
     let written = tree::digest(&files)?;
     flip_all(&mut cluster, &mut random, &files, &written)?;
@@ -88,6 +91,8 @@ fn kill_pairs(context: &Context, cluster: &mut Cluster, dir: &Path, random: &mut
 /// Flips a bit in a file of every kind that a chunkserver has, one after the other. `files` must stay as they were `written`.
 fn flip_all(cluster: &mut Cluster, random: &mut Random, files: &Path, written: &tree::Digest) -> Result<()> {
     let mut done: Vec<String> = Vec::new();
+    let has_all_copies = |done: &[String]| COPY_FILES.iter().all(|kind| done.iter().any(|it| it == kind));
+    let mut skipped = 0;
     for round in 0.. {
         let server = format!("chunkserver-{}", round % SERVERS + 1);
         cluster.stop_one(&server)?;
@@ -97,7 +102,11 @@ fn flip_all(cluster: &mut Cluster, random: &mut Random, files: &Path, written: &
         kinds.retain(|kind, _| !done.contains(kind));
         let Some((kind, paths)) = kinds.pop_first() else {
             cluster.restart(&server)?;
-            break;
+            skipped += 1;
+            if has_all_copies(&done) || skipped == SERVERS {
+                break;
+            }
+            continue;
         };
         let path = &paths[random.index(paths.len())];
         let before = fs::read(path)?;
@@ -115,8 +124,9 @@ fn flip_all(cluster: &mut Cluster, random: &mut Random, files: &Path, written: &
         }
         wait_at_goal(cluster, &kind, false)?;
         done.push(kind);
+        skipped = 0;
     }
-    ensure!(done.len() > 8, "only these kinds of files were found: {done:?}");
+    ensure!(done.len() > 9 && has_all_copies(&done), "only these kinds of files were found: {done:?}");
     Ok(())
 }
 

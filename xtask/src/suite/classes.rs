@@ -58,6 +58,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let files = cluster.mount_point().join("files");
     fs::create_dir(&files)?;
     tree::generate(&files, 200, 6)?;
+    tree::add_unpacked(&files, 40, 6)?;
     shell::stdout(Command::new("sync").arg("-f").arg(&files))?;
     let written = tree::digest(&files)?;
     wait_healed(&cluster)?;

@@ -1,4 +1,4 @@
-//! Checks each operation's FUSE requests and round trips, which are machine-independent, against their limits.
+//! Checks each operation's FUSE requests, round trips, log records and syncs against their limits.
 
 use anyhow::Result;
 

@@ -45,6 +45,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let earlier = cluster.mount_point().join("earlier");
     fs::create_dir(&earlier)?;
     tree::generate(&earlier, 60, 9)?;
+    tree::add_unpacked(&earlier, 20, 9)?;
     shell::stdout(Command::new("sync").arg("-f").arg(&earlier))?;
     let before = tree::digest(&earlier)?;
 

@@ -1,5 +1,5 @@
 //! Administers a cluster over gRPC, with `mooseng` and with `grpcurl`. Every command must give the result that it gives
-//! over frames, and no call may pass without a valid token.
+//! over frames, and no call may pass without a valid token or certificate.
 
 mod commands;
 mod compare;

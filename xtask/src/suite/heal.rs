@@ -39,6 +39,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let files = cluster.mount_point().join("files");
     fs::create_dir(&files)?;
     tree::generate(&files, context.scale(150, 1500), 4)?;
+    tree::add_unpacked(&files, context.scale(75, 750), 4)?;
     shell::stdout(Command::new("sync").arg("-f").arg(&files))?;
     let written = tree::digest(&files)?;
     // Leases end with the mount, which quiesces every chunk.

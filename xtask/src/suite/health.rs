@@ -1,6 +1,8 @@
 //! Provokes health conditions with real processes, and checks that every condition has a test that provokes it. Also
 //! checks eviction, the event log, wrong clocks and the capacity of a shared disk.
 
+mod cells;
+mod certificates;
 mod clocks;
 mod doctor;
 mod sessions;
@@ -9,7 +11,7 @@ use std::fs::{self, File};
 use std::io::Read as _;
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use rustix::process::Signal;
 
 use self::doctor::Doctor;
@@ -21,7 +23,12 @@ const SERVERS: [&str; 3] = ["chunkserver-1", "chunkserver-2", "chunkserver-3"];
 /// The master whose disk is small.
 const SMALL: &str = "master-3";
 /// The tests that provoke conditions in the master's core.
-const CORE_TESTS: [&str; 3] = ["core/tests/health.rs", "worker/tests/health.rs", "worker/tests/regions.rs"];
+const CORE_TESTS: [&str; 4] = [
+    "core/tests/health.rs",
+    "service/security/tests.rs",
+    "worker/tests/health.rs",
+    "worker/tests/regions.rs",
+];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !rustix::process::geteuid().is_root() {
@@ -35,8 +42,13 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     fs::create_dir_all(&small)?;
     shell::stdout(Command::new("mount").args(["-t", "tmpfs", "-o", "size=256m", "tmpfs"]).arg(&small))?;
     let mut doctor = Doctor::new(Cluster::start(&options)?);
-    let checked = check(&mut doctor);
+    let (checked, in_cells) = std::thread::scope(|scope| {
+        // The programs that this thread starts would otherwise flush the files that the other keeps dirty.
+        let in_cells = super::syscall::spawn_scoped_with_own_descriptors(scope, || cells::provoke(context));
+        (check(&mut doctor), in_cells.join())
+    });
     checked.with_context(|| doctor.cluster.log_tails())?;
+    doctor.provoked.extend(in_cells.map_err(|_| anyhow!("the test of cells panicked"))???);
     check_coverage(context, &doctor)?;
     doctor.cluster.stop()?;
     Ok(Outcome::Passed)
@@ -45,6 +57,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 fn check(doctor: &mut Doctor) -> Result<()> {
     doctor.wait_healthy()?;
     check_capacity(doctor)?;
+    certificates::audit_a_chunkserver(doctor)?;
+    certificates::let_one_expire(doctor)?;
     // Three copies put one on every server.
     doctor.run(&["class", "create", "triple", "--keep", "3"])?;
     let directory = doctor.cluster.mount_point().join("triple");
@@ -111,7 +125,13 @@ fn check_events(doctor: &mut Doctor) -> Result<()> {
     let before = doctor.events(&[])?;
     ensure!(before.iter().zip(1_u64..).all(|(event, number)| event["number"] == number), "a gap: {before:?}");
     let class = doctor.events(&["--subject", "triple"])?;
-    ensure!(class.len() == 1 && class[0]["actor"] == "admin", "the class has the events {class:?}");
+    ensure!(
+        class.len() == 2
+            && class[0]["actor"]
+                .as_str()
+                .is_some_and(|it| it.starts_with("admin ") && it.contains(" at 127.")),
+        "the class has the events {class:?}"
+    );
     ensure!(doctor.events(&["--subject", "triple", "--since", "1d"])?.is_empty(), "it is 30 days old");
     doctor.cluster.kill_all();
     doctor.cluster.launch()?;

@@ -46,6 +46,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let checked = follow_page(context, &machines).and_then(|used_token| {
         check_files(&machines)?;
         check_refusals(&machines, &used_token)?;
+        check_renewal(&machines)?;
+        check_export(&machines)?;
         check_interrupted_join(context, &machines)
     });
     checked.with_context(|| machines.log_tails())?;
@@ -89,13 +91,17 @@ fn json(machines: &Machines, machine: &str, line: &str) -> Result<Value> {
 fn check_files(machines: &Machines) -> Result<()> {
     let listing = |machine| machines.run(machine, "cd /etc/mooseng && stat -c '%n %a' * | xargs");
     let (client1, store) = (listing("client1")?, listing("store1")?);
-    ensure!(client1 == "client.key 600 mount.toml 644\n", "the client has {client1}");
-    let wanted = "admin.key 600 chunkserver.toml 644 client.key 600 cluster.key 600 mount.toml 644\n";
+    ensure!(client1 == "ca.crt 644 client.pem 600 mount.toml 644\n", "the client has {client1}");
+    let wanted = "ca.crt 644 chunkserver.toml 644 client.pem 600 mount.toml 644\n";
     ensure!(store == wanted, "the chunkserver has {store}");
-    machines.refuse("client1", "mooseng cluster token", "on a server")?;
-    machines.refuse("client1", "mooseng cluster token list", "only the client key")?;
+    machines.refuse("store1", "mooseng cluster token", "on a master")?;
+    machines.refuse("client1", "mooseng cluster token list", "on a master")?;
 
-    let token = machines.run("store1", "mooseng cluster token")?;
+    machines.run("moose2", "mooseng cert issue operator --role admin --output /run/operator.pem")?;
+    let token = machines.run(
+        "moose2",
+        "MOOSENG_ROOT=/none mooseng --master 10.0.0.1 --cert-file /run/operator.pem cluster token",
+    )?;
     let content = || machines.run("moose1", "cat /etc/mooseng/*");
     let before = content()?;
     machines.refuse("moose1", "mooseng cluster init", "already set up")?;
@@ -131,6 +137,41 @@ fn check_refusals(machines: &Machines, used: &str) -> Result<()> {
     Ok(())
 }
 
+/// Checks that `join --renew` replaces a lost certificate and a revoked one, and spends its token.
+fn check_renewal(machines: &Machines) -> Result<()> {
+    let renew = || {
+        let token = machines.run("moose1", "mooseng cluster token --role client")?;
+        machines.run("client1", &format!("mooseng join --renew {token}"))?;
+        machines.run("client1", "mooseng cluster status && mooseng cluster refresh --certificates")?;
+        anyhow::Ok(token)
+    };
+    machines.wait_for("moose1", "mooseng cert list | grep client1")?;
+    machines.run("moose1", "mooseng cert revoke client1 --yes")?;
+    machines.wait_for("client1", "mooseng cluster status 2>&1 | grep revoked")?;
+    renew()?;
+    machines.run("client1", "rm /etc/mooseng/client.pem")?;
+    let token = renew()?;
+    machines.refuse("client1", &format!("mooseng join --renew {token}"), "already been used")?;
+    machines.refuse("spare", &format!("mooseng join --renew {token}"), "has not joined")
+}
+
+/// Checks that a machine that joins with a token for an export sees only that export.
+fn check_export(machines: &Machines) -> Result<()> {
+    let mounted = |commands: &str| {
+        format!("mkdir -p /mnt/m && mooseng mount /mnt/m && {commands} && mooseng umount /mnt/m")
+    };
+    machines.run("moose1", &mounted("mkdir -m 755 /mnt/m/team && touch /mnt/m/team/inside"))?;
+    machines.run("moose1", "mooseng export create team /team --output /run/team.pem")?;
+    machines.refuse("moose1", "mooseng cluster token --export team --role master", "only --role client")?;
+    let token = machines.run("moose1", "mooseng cluster token --export team")?;
+    machines.run("spare", &format!("mooseng join --role client {token}"))?;
+    let seen = machines
+        .run("spare", &mounted("ls /mnt/m > /run/seen"))
+        .and_then(|_| machines.run("spare", "cat /run/seen"))?;
+    ensure!(seen == "inside\n", "the confined machine sees {seen:?}");
+    machines.run("spare", "rm /etc/mooseng/*").map(drop)
+}
+
 /// Joins a machine with systemd after the leader has changed. The first attempt fails once the token is spent.
 fn check_interrupted_join(context: &Context, machines: &Machines) -> Result<()> {
     let token = machines.run("moose1", "mooseng cluster token")?.trim().to_owned();
@@ -153,18 +194,18 @@ fn check_interrupted_join(context: &Context, machines: &Machines) -> Result<()> 
     machines.refuse("moose3", &join, "already been used")?;
     let joined = json(machines, "spare", &format!("rm /run/refuse && {join} --json"))?;
     ensure!(joined["daemons"][0]["unit"] == unit, "systemd was not used: {joined}");
-    let owners =
-        machines.run("spare", "stat -c %U /etc/mooseng/cluster.key /var/lib/mooseng/*/lock | sort -u")?;
+    let owners = machines
+        .run("spare", "stat -c %U /var/lib/mooseng/chunkserver/node.pem /var/lib/mooseng/*/lock | sort -u")?;
     ensure!(owners == "mooseng\n", "the chunkserver's files belong to {owners}");
 
-    machines.refuse("spare", "mooseng cluster restart --rolling", "is down")?;
+    machines.refuse("moose3", "mooseng cluster restart --rolling", "is down")?;
     let start =
         "mooseng daemon master --config /etc/mooseng/master.toml >> /var/log/mooseng/master.log 2>&1 &";
     machines.run(&leader, start)?;
     wait::until(LIMIT, "the cluster to recover", || {
-        Ok(machines.run("spare", "mooseng cluster restart --rolling --dry-run").is_ok())
+        Ok(machines.run("moose3", "mooseng cluster restart --rolling --dry-run").is_ok())
     })?;
-    let restarted = json(machines, "spare", "mooseng cluster restart --rolling --json")?;
+    let restarted = json(machines, "moose3", "mooseng cluster restart --rolling --json")?;
     ensure!(restarted["nodes"].as_array().map(Vec::len) == Some(6), "not all daemons restarted: {restarted}");
     let starts = machines.run("spare", &format!("grep -c ' serving ' /var/log/{unit}.log"))?;
     ensure!(starts == "2\n", "the unit's daemon started {starts} times");

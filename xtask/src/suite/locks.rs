@@ -6,7 +6,7 @@ mod calls;
 mod counter;
 mod fencing;
 mod model;
-mod process;
+pub(super) mod process;
 mod sqlite;
 
 use anyhow::{Context as _, Result, anyhow};

@@ -50,7 +50,7 @@ fn use_packages(machine: &Machine) -> Result<()> {
     machine.run("mount -a -t mooseng && cmp /run/sample /mnt/all/sample && umount /mnt/all")?;
     machine.run("/run/packages/mooseng-*/install.sh --remove")?;
     machine.expect("find /usr/local /sbin/ -name '*mooseng*' ! -type d", "")?;
-    machine.run("test -s /etc/mooseng/cluster.key && test -d /var/lib/mooseng/master").map(drop)
+    machine.run("test -s /etc/mooseng/cluster.key -a -s /etc/mooseng/client.pem -a -s /var/lib/mooseng/master/node.pem").map(drop)
 }
 
 fn check_files(machine: &Machine, prefix: &str) -> Result<()> {
@@ -99,6 +99,6 @@ fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
     ensure!(!arguments.is_empty(), "the README has no line `cargo install --git URL CRATE`");
     let mut install = cargo::command(scratch, &["install", "--debug", "--git"]);
     install.arg(format!("file://{}", root.display())).args(arguments).arg("--root").arg(scratch);
-    shell::visible(install.arg("--target-dir").arg(scratch.join("target")), 2 * cargo::BUILD_LIMIT)?;
+    shell::visible(install.arg("--target-dir").arg(scratch.join("target")), cargo::BUILD_LIMIT)?;
     shell::stdout(Command::new(scratch.join("bin/mooseng")).args(["daemon", "master", "--version"])).map(drop)
 }

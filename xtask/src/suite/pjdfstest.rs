@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -38,17 +39,23 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !rustix::process::geteuid().is_root() {
         return Ok(Outcome::Skipped("switching users needs root".to_owned()));
     }
+    let cluster = context.cluster()?;
+    check(context, cluster.mount_point())?;
+    Ok(Outcome::Passed)
+}
+
+/// Runs pjdfstest below `top`. It needs root.
+pub(super) fn check(context: &Context, top: &Path) -> Result<()> {
     let program = tools::PJDFSTEST.install(&context.root)?;
     let wanted = fs::read_to_string(context.root.join("xtask/pjdfstest-score.txt"))?;
     let wanted: u32 = wanted.trim().parse().context("pjdfstest-score.txt holds one number")?;
     let config = context.scratch.join("pjdfstest.toml");
     fs::write(&config, CONFIG)?;
-    let cluster = context.cluster()?;
     // The dummy users need search permission. The name is short because a socket path is limited to 107 bytes, most of
     // which the test names take.
-    let directory = cluster.mount_point().join("p");
+    let directory = top.join("p");
     fs::create_dir(&directory)?;
-    fs::set_permissions(cluster.mount_point(), fs::Permissions::from_mode(0o755))?;
+    fs::set_permissions(top, fs::Permissions::from_mode(0o755))?;
     let mut test = Command::new(program);
     test.arg("-c")
         .arg(&config)
@@ -70,7 +77,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     if score.passed < wanted {
         bail!("{} passed, {wanted} before", score.passed);
     }
-    Ok(Outcome::Passed)
+    Ok(())
 }
 
 /// `Summary: 6 failed, 15 skipped, 377 passed, 0 expected failures, 398 total`

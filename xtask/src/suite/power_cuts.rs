@@ -3,15 +3,18 @@
 //! readable again.
 //!
 //! Each chunkserver has a disk of its own that loses what was not synced ([`disks`]). Masters and mounts go on.
+//! Every round also writes packed files ([`small_files`]). Further rounds cut all servers when one is seen compacting.
 
 mod disks;
 mod load;
 mod model;
 mod shutdown;
+mod small_files;
 mod streams;
 
 use std::fs;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -19,7 +22,8 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 use self::disks::Disks;
 use self::load::Load;
-use self::streams::{Streams, Written};
+use self::small_files::{Activity, SmallFiles};
+use self::streams::Streams;
 use super::{Context, Outcome, erasure_coding};
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::ExtraMount;
@@ -38,7 +42,12 @@ const ROUNDS_KEPT: u32 = 5;
 /// A retry limit short enough for a round to end.
 const SETTINGS: &str = "retry_ms = 20000";
 
+/// Returns the number of all rounds. One that cuts during compaction is added for every three random ones.
 pub(super) fn rounds(context: &Context) -> u32 {
+    random_rounds(context) + random_rounds(context).div_ceil(3)
+}
+
+fn random_rounds(context: &Context) -> u32 {
     context.rounds.unwrap_or(context.scale(2, 3))
 }
 
@@ -60,8 +69,12 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut random = Random::seeded(seed);
     let mut failed = Vec::new();
     for number in 1..=rounds(context) {
-        let mut round =
-            Round { number, points: [a.point(), b.point()], random: Random::seeded(random.next()) };
+        let mut round = Round {
+            number,
+            awaits_compaction: number > random_rounds(context),
+            points: [a.point(), b.point()],
+            random: Random::seeded(random.next()),
+        };
         if !round.run(context, &mut cluster, &disks)? {
             failed.push(number);
         }
@@ -79,6 +92,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     );
     a.stop()?;
     b.stop()?;
+    for number in rounds(context).saturating_sub(ROUNDS_KEPT) + 1..=rounds(context) {
+        fs::remove_dir_all(cluster.mount_point().join(round_directory(number)))?;
+    }
+    small_files::await_no_containers(&cluster)
+        .with_context(|| format!("seed {seed}\n{}", cluster.log_tails()))?;
     Ok(Outcome::Passed)
 }
 
@@ -90,6 +108,8 @@ fn round_directory(round: u32) -> String {
 /// One round, with its own files: a load, a power cut during it, and an audit.
 struct Round<'a> {
     number: u32,
+    /// Whether all servers are cut as soon as one compacts, instead of random ones at a random time.
+    awaits_compaction: bool,
     points: [&'a Path; 2],
     random: Random,
 }
@@ -104,26 +124,32 @@ impl Round<'_> {
         fs::create_dir(cluster.mount_point().join(&coded))?;
         erasure_coding::enable_erasure_coding(cluster, &cluster.mount_point().join(&coded))?;
         let streams = Streams::start(self.points[0], coded, Random::seeded(self.random.next()));
-        wait::sleep(self.between(BEFORE_MS))?;
+        let small = Path::new(&directory).join("small");
+        fs::create_dir(self.points[1].join(&small))?;
+        let random = Random::seeded(self.random.next());
+        let small = SmallFiles::start(self.points[1], small, Arc::clone(&load.shared), random);
+        let victims = self.await_cut(cluster)?;
         let (early, _) = load.findings();
-        let victims = self.victims();
         let how = self.cut(cluster, disks, &load, &victims)?;
         wait::sleep(self.between(AFTER_MS))?;
         let streams = streams.stop().map_err(|error| error.context(cluster.log_tails()))?;
+        let mut small = small.stop().map_err(|error| error.context(cluster.log_tails()))?;
         load.stop().map_err(|error| error.context(cluster.log_tails()))?;
         let (mut errors, mut violations) = load.findings();
         errors.extend_from_slice(&streams.errors);
+        errors.extend_from_slice(&small.errors);
         violations.extend(early.iter().map(|text| format!("error before any power cut: {text}")));
         if victims.len() == 1 {
             violations
                 .extend(errors.iter().map(|text| format!("error although one copy was always up: {text}")));
         }
-        violations.extend(self.audit(cluster, &load, &streams)?);
+        violations.extend(self.audit(cluster, &load, &streams, &mut small)?);
         println!(
-            "power_cuts: round {}: {how}; {} calls acknowledged, {} MiB synced erasure-coded, {} errors reported, {} violations; {} s",
+            "power_cuts: round {}: {how}; {} calls acknowledged, {} MiB synced erasure-coded, {} small files, {} errors reported, {} violations; {} s",
             self.number,
             load.acknowledged(),
             streams.synced(),
+            small.created,
             errors.len(),
             violations.len(),
             started.elapsed().as_secs()
@@ -134,6 +160,17 @@ impl Round<'_> {
             load.write_histories(&context.scratch.join(format!("round-{}.log", self.number)))?;
         }
         Ok(violations.is_empty())
+    }
+
+    /// Waits for the time of the cut, and returns its victims.
+    fn await_cut(&mut self, cluster: &Cluster) -> Result<Vec<u32>> {
+        if self.awaits_compaction {
+            let activity = Activity::await_compaction(cluster).with_context(|| cluster.log_tails())?;
+            println!("power_cuts: round {}: before the cut: {activity:?}", self.number);
+            return Ok((1..=CHUNKSERVERS).collect());
+        }
+        wait::sleep(self.between(BEFORE_MS))?;
+        Ok(self.victims())
     }
 
     fn between(&mut self, (least, most): (u64, u64)) -> Duration {
@@ -173,13 +210,19 @@ impl Round<'_> {
         let down = self.between(DOWN_MS);
         wait::sleep(down)?;
         for number in victims {
-            cluster.restart(&name(number))?;
+            cluster.restart_with_metrics(&name(number))?;
         }
         Ok(format!("power of {} cut at {at} ms for {} ms", how.join(", "), down.as_millis()))
     }
 
     /// Reads everything through a fresh mount, then again through another.
-    fn audit(&self, cluster: &Cluster, load: &Load, streams: &Written) -> Result<Vec<String>> {
+    fn audit(
+        &self,
+        cluster: &Cluster,
+        load: &Load,
+        streams: &streams::Written,
+        small: &mut small_files::Written,
+    ) -> Result<Vec<String>> {
         let mut violations = Vec::new();
         let mut last = Err(anyhow::anyhow!("fsck did not run"));
         let clean = wait::quietly(FSCK_LIMIT, || {
@@ -195,6 +238,7 @@ impl Round<'_> {
             let mount = ExtraMount::start(cluster, "mount-audit", SETTINGS)?;
             let (bytes, mut found) = load.audit(mount.point());
             found.extend(streams.audit(mount.point()));
+            found.extend(small.audit(mount.point(), load.shared.heavy_cuts.load(Ordering::SeqCst)));
             mount.stop()?;
             let additional: Vec<String> =
                 found.into_iter().filter(|text| !violations.contains(text)).collect();

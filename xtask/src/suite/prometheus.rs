@@ -2,7 +2,7 @@
 
 mod server;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
@@ -14,10 +14,10 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use self::server::Prometheus;
-pub(super) use self::server::get;
 use super::erasure_coding::enable_erasure_coding;
 use super::{Context, Outcome, PORTS_PER_CLUSTER};
 use crate::cluster::Cluster;
+pub(super) use crate::metrics::{Targets, get, read_targets};
 use crate::regions::Proxied;
 use crate::{shell, wait};
 
@@ -49,9 +49,6 @@ const EFFECTS: [&str; 21] = [
     "mooseng_region_link_rtt_seconds > 0.005",
 ];
 
-/// The endpoints by daemon name.
-pub(super) type Targets = BTreeMap<String, String>;
-
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !shell::has_program("prometheus") || !shell::has_program("promtool") {
         return Ok(Outcome::Skipped("prometheus and promtool are not installed".into()));
@@ -67,9 +64,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let prometheus = Prometheus::start(&shipped, &targets_file, &context.scratch.join("prometheus"), port)?;
     targets.values().try_for_each(|address| await_status(address, 200))?;
 
+    // An encrypted connection cannot use `sendfile`. Only the writer's region is sure to have a copy.
+    shell::stdout(&mut regions.cluster.mooseng(&["tls", "plaintext", "add", "east"]))?;
     // This mount reads through sockets. It must start although its metrics address is taken.
     let settings = format!("local_reads = false\nmetrics_listen = {:?}", targets["mount-west"]);
-    let remote = regions.mount("west", "remote", &settings)?;
+    let remote = regions.mount("east", "remote", &settings)?;
     let cluster = &mut regions.cluster;
     let mut expressions = dashboard_expressions(&context.root, &cluster_id)?;
     expressions.extend(alert_expressions(&shipped)?);
@@ -84,15 +83,6 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     endpoints_answer_without_a_leader(cluster, &targets)?;
     cluster.stop()?;
     Ok(Outcome::Passed)
-}
-
-/// Returns the cluster's label and its endpoints.
-pub(super) fn read_targets(path: &Path) -> Result<(String, Targets)> {
-    let groups: Vec<Value> = serde_json::from_slice(&fs::read(path)?)?;
-    let text = |value: &Value| value.as_str().map(str::to_owned).context("a malformed targets file");
-    let targets =
-        groups.iter().map(|group| Ok((text(&group["labels"]["instance"])?, text(&group["targets"][0])?)));
-    Ok((text(&groups.first().context("no targets")?["labels"]["cluster"])?, targets.collect::<Result<_>>()?))
 }
 
 fn await_status(address: &str, wanted: u16) -> Result<()> {
@@ -147,6 +137,7 @@ fn load_until_data(
         file.write_all(&content[..length])?;
         Ok(file.sync_all()?)
     };
+    let examples = fs::read_dir(&west)?.count();
     write("plain", FILE_BYTES)?;
     // This file is encoded by the chunkservers.
     write("coded", FILE_BYTES)?;
@@ -155,14 +146,19 @@ fn load_until_data(
     let waited = wait::until(LIMIT, "every expression to return data", || {
         round += 1;
         write(&format!("small-{round}"), 10_000)?;
-        ensure!(fs::read_dir(&west)?.count() == round + 2, "the mounts list different files");
+        ensure!(fs::read_dir(&west)?.count() == examples + round + 2, "the mounts list different files");
         wait::sleep(Duration::from_secs(1))?;
         if round == 2 {
-            // Only a copy that has not just been written is sent zero-copy.
             for mount in [&west, &cluster.mount_point().join("north"), remote] {
                 ensure!(fs::read(mount.join("plain"))? == content, "the mounts read different data");
             }
             shell::stdout(&mut cluster.mooseng(&["scrub", "start"]))?;
+        }
+        if round > 2 {
+            // The reader gets the copy in its own region only after the write lease has ended.
+            let mut read = Command::new("dd");
+            read.args(["if=plain", "of=/dev/null", "bs=1M", "iflag=direct", "status=none"]);
+            shell::stdout(read.current_dir(remote))?;
         }
         if prometheus.has_data("count_over_time(up[5m]) > 2")? {
             for expression in std::mem::take(&mut pending) {
@@ -221,6 +217,8 @@ fn dead_server_raises_its_alert(cluster: &Cluster, prometheus: &Prometheus) -> R
 
 /// With two of three masters frozen, the other daemons are live and export metrics, but are not ready.
 fn endpoints_answer_without_a_leader(cluster: &Cluster, targets: &Targets) -> Result<()> {
+    // The third master would still lead this cell.
+    shell::stdout(&mut cluster.mooseng(&["cell", "remove", "/shared", "--region", "north"]))?;
     let frozen = [cluster.pid("master-1")?, cluster.pid("master-2")?];
     let others = ["master-3", "chunkserver-1", "mount-east"].map(|name| &targets[name]);
     frozen.iter().for_each(|pid| shell::signal(*pid, Signal::STOP));

@@ -1,7 +1,7 @@
 //! Everyday workloads: copying trees, git, databases, rsync and compiling. All data must survive a restart.
 
 mod directories;
-mod trash;
+pub(super) mod trash;
 
 use std::fs::{self, File};
 use std::io::{Read as _, Seek as _, Write as _};
@@ -40,7 +40,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         println!("smoke: {name}: {:.1} s", start.elapsed().as_secs_f64());
     }
     directories::run(&cluster, &top).context("directories after changes of names")?;
-    trash::run(&cluster, &top).context("the trash")?;
+    trash::run(&cluster, &top, 300).context("the trash")?;
     shell::stdout(Command::new("sync").arg("-f").arg(&top))?;
     let before = tree::digest(&top)?;
     cluster.stop().context("an orderly stop")?;

@@ -141,7 +141,7 @@ fn used_by(cluster: &Cluster, server: u32) -> Result<u64> {
     let mut bytes = 0;
     for directory in fs::read_dir(cluster.data().join(format!("chunkserver-{server}/disk")))? {
         let directory = directory?;
-        if directory.file_name().len() == 2 {
+        if directory.file_name().len() == 2 || directory.file_name() == "packs" {
             // A file may be deleted meanwhile.
             let files = fs::read_dir(directory.path())?.flatten().filter_map(|file| file.metadata().ok());
             bytes += files.map(|file| file.blocks() * 512).sum::<u64>();

@@ -8,7 +8,7 @@
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd as _, IntoRawFd as _};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, Scope, ScopedJoinHandle};
 
 /// Closes a file and returns the result of `close(2)`, the last chance to see an error. Dropping a `File` ignores it.
 pub(super) fn close(file: File) -> io::Result<()> {
@@ -78,6 +78,23 @@ pub(super) fn spawn_with_own_descriptors(work: impl FnOnce() + Send + 'static) -
         work();
         Ok(())
     })
+}
+
+/// Like [`spawn_with_own_descriptors`], in a scope. It returns after the table is copied, so that the copy holds no pipe
+/// that the caller opens next.
+pub(super) fn spawn_scoped_with_own_descriptors<'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    work: impl FnOnce() -> T + Send + 'scope,
+) -> ScopedJoinHandle<'scope, io::Result<T>> {
+    let (copied, is_copied) = std::sync::mpsc::sync_channel::<()>(0);
+    let thread = scope.spawn(|| {
+        // SAFETY: the call touches no memory; the thread has just started, and neither captures nor hands out files.
+        check(unsafe { libc::unshare(libc::CLONE_FILES) })?;
+        drop(copied);
+        Ok(work())
+    });
+    is_copied.recv().ok();
+    thread
 }
 
 /// Moves this thread, and the processes that it starts, into a new network namespace. Needs root.

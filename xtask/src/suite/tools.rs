@@ -53,10 +53,15 @@ pub(crate) const PROGRAMS: [Program; 20] = [
         optional_for: &[],
     },
     Program { name: "rsync", package: "rsync", required_by: &["acl"], optional_for: &["smoke"] },
-    Program { name: "setfacl", package: "acl", required_by: &["acl"], optional_for: &[] },
+    Program { name: "setfacl", package: "acl", required_by: &["acl", "mirrors"], optional_for: &[] },
     Program { name: "setfattr", package: "attr", required_by: &["acl"], optional_for: &[] },
     Program { name: "setpriv", package: "util-linux", required_by: &["acl"], optional_for: &[] },
-    Program { name: "sqlite3", package: "sqlite3", required_by: &["outages"], optional_for: &["smoke"] },
+    Program {
+        name: "sqlite3",
+        package: "sqlite3",
+        required_by: &["outages", "mirrors"],
+        optional_for: &["smoke"],
+    },
     Program { name: "systemd-analyze", package: "systemd", required_by: &["package"], optional_for: &[] },
     Program {
         name: "tar",

@@ -35,27 +35,28 @@ fn rises() -> String {
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = context.cluster()?;
-    bootstrap_old_release(&mut cluster)?;
+    bootstrap_at_version(&mut cluster, 1)?;
     let result = scenario(context, &mut cluster);
     result.with_context(|| cluster.log_tails())?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }
 
-/// Bootstraps the cluster again from only its configuration, with old-release daemons; a new cluster would have the new
-/// format version.
-fn bootstrap_old_release(cluster: &mut Cluster) -> Result<()> {
+/// Bootstraps the cluster again from only its configuration, with daemons that support no later format version; a new
+/// cluster would have the latest. Returns the names of the daemons.
+pub(super) fn bootstrap_at_version(cluster: &mut Cluster, version: u32) -> Result<Vec<String>> {
     let fresh = Status::query(cluster.mooseng(&[]))?.level;
     ensure!(fresh == NEW_LEVEL, "a new cluster has format version {fresh}");
+    let daemons: Vec<String> = cluster.pids().into_keys().collect();
     cluster.stop()?;
-    for name in servers().chain(["mount".to_owned()]) {
-        let text = fs::read_to_string(cluster.config(&name))?;
-        fs::remove_dir_all(cluster.data().join(&name))?;
-        fs::create_dir_all(cluster.data().join(&name))?;
-        fs::write(cluster.config(&name), text)?;
-        emulate_old_release(cluster, &name)?;
+    for name in &daemons {
+        let text = fs::read_to_string(cluster.config(name))?;
+        fs::remove_dir_all(cluster.data().join(name))?;
+        fs::create_dir_all(cluster.data().join(name))?;
+        fs::write(cluster.config(name), format!("level_max = {version}\n{text}"))?;
     }
-    cluster.launch()
+    cluster.launch()?;
+    Ok(daemons)
 }
 
 pub(super) fn servers() -> impl Iterator<Item = String> {
@@ -139,10 +140,10 @@ fn query(cluster: &Cluster, args: &[&str]) -> Result<Finished> {
 }
 
 /// Makes a daemon behave like the new release from its next start.
-fn emulate_new_release(cluster: &Cluster, name: &str) -> Result<()> {
+pub(super) fn emulate_new_release(cluster: &Cluster, name: &str) -> Result<()> {
     let config = cluster.config(name);
     let text = fs::read_to_string(&config)?;
-    let kept: Vec<&str> = text.lines().filter(|line| *line != OLD).collect();
+    let kept: Vec<&str> = text.lines().filter(|line| !line.starts_with("level_max = ")).collect();
     Ok(fs::write(&config, kept.join("\n"))?)
 }
 

@@ -40,6 +40,7 @@ pub(super) fn run(
         full: args.full,
         rounds: args.rounds,
         seed: args.seed,
+        steps: Vec::new(),
     };
     let mut command = Command::new(THIS_PROGRAM);
     command.arg0("xtask");

@@ -4,7 +4,7 @@
 use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
 
-const SOCKET: &str = "mooseng-protocol/src/transport/socket.rs";
+const SOCKET: &str = "mooseng-protocol/src/net/socket.rs";
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();

@@ -22,7 +22,7 @@ const EXEMPT: &[&str] = &[
     "sync",
     "umount",
     "mount",
-    "key",
+    "cert show",
     "grpc",
     "daemon",
     "completions",
@@ -111,6 +111,35 @@ const SCRIPTS: &[&str] = &[
      cluster restart --rolling --dry-run
      ! rm -f $TMP/bundle.tar.gz
      debug bundle --output $TMP/bundle.tar.gz",
+    "export create new / --output $TMP/export.pem --dry-run
+     export list
+     1: export change none --read-only
+     1: export remove none --yes
+     export import /dev/null",
+    "cell list
+     cell show 0
+     mirror status
+     conflict list
+     1: conflict resolve /none --keep current
+     cell create /new-cell --dry-run
+     1: mirror add /none --region east
+     1: mirror set /none --region east --interval 1s
+     1: mirror promote /none --region east
+     1: mirror remove /none --region east
+     1: cell add / --region east --dry-run
+     1: cell remove 0",
+    "tls status
+     tls set required
+     tls plaintext add --dry-run
+     0,1: tls plaintext remove --dry-run
+     key revoke server --dry-run --force
+     0,1: key allow client
+     cert list
+     cert issue new --role client --output $TMP/new.pem --dry-run
+     1: cert revoke none --yes
+     cert ca show
+     cert ca rotate --dry-run
+     0,1: cert ca retire --dry-run",
     "region list
      region status
      1: region add east,west --tiebreaker north --rtt-max 5ms
@@ -171,7 +200,8 @@ fn walk(cluster: &Cluster, words: &[&str], found: &mut BTreeMap<String, bool>) -
         .collect();
     let mut usages =
         help.lines().skip_while(|line| !line.starts_with("Usage:")).take_while(|line| !line.is_empty());
-    if usages.any(|usage| !usage.contains("<COMMAND>")) {
+    // Without a subcommand, `key` derives a key locally.
+    if name != "key" && usages.any(|usage| !usage.contains("<COMMAND>")) {
         found.insert(name, help.contains("--json"));
     }
     below.into_iter().try_for_each(|word| walk(cluster, &[words, &[word]].concat(), found))
@@ -220,7 +250,7 @@ impl<'a> Runner<'a> {
         command
     }
 
-    /// Only the gateway names the role of a wrong key, so that error proves the transport as well as the refusal.
+    /// Only this transport verifies the server separately, so the error for a wrong key proves the transport as well as the refusal.
     fn uses_grpc(&self, line: &str) -> Result<()> {
         let mut command = self.command("grpc", line);
         let done =
@@ -228,7 +258,7 @@ impl<'a> Runner<'a> {
         let output = done.stdout + &done.stderr;
         // A bundle is written even if nothing replies.
         let has_failed = !done.status.success() || is(line, "debug bundle");
-        ensure!(has_failed && output.contains("signed with the client key"), "{line}: {output}");
+        ensure!(has_failed && output.contains("verify the server before a gRPC call"), "{line}: {output}");
         Ok(())
     }
 

@@ -22,15 +22,28 @@ pub(super) fn find(context: &Context) -> Option<PathBuf> {
 }
 
 /// `grpcurl` and the address that it calls.
+#[derive(Clone)]
 struct Peer<'a> {
     program: &'a Path,
     address: String,
+    /// The options that select TLS and a client certificate.
+    security: Vec<String>,
 }
 
 impl Peer<'_> {
+    fn in_plaintext(&self) -> Self {
+        Self { security: vec!["-plaintext".into()], ..self.clone() }
+    }
+
+    fn with_certificate(&self, file: &str) -> Self {
+        let mut peer = self.clone();
+        peer.security.extend(["-cert", file, "-key", file].map(String::from));
+        peer
+    }
+
     fn command(&self, flags: &[&str], words: &[&str]) -> Command {
         let mut command = Command::new(self.program);
-        command.arg("-plaintext").args(flags).arg(&self.address).args(words);
+        command.args(&self.security).args(flags).arg(&self.address).args(words);
         command
     }
 
@@ -61,7 +74,9 @@ impl Peer<'_> {
 }
 
 pub(super) fn check(context: &Context, program: &Path, cluster: &mut Cluster) -> Result<()> {
-    let peer = |address| Peer { program, address };
+    let authorities = context.scratch.join("ca.crt").to_string_lossy().into_owned();
+    fs::write(&authorities, shell::stdout(&mut cluster.mooseng(&["cert", "ca", "show", "--pem"]))?)?;
+    let peer = |address| Peer { program, address, security: vec!["-cacert".into(), authorities.clone()] };
     let status = cluster_status(cluster)?;
     let server = status["servers"].as_array().into_iter().flatten().find(|it| it["name"] == "chunkserver-1");
     let server = peer(server.and_then(|it| it["address"].as_str()).context("no chunkserver-1")?.to_owned());
@@ -70,7 +85,10 @@ pub(super) fn check(context: &Context, program: &Path, cluster: &mut Cluster) ->
         [(&leader, ADMIN, "ClusterStatus"), (&server, CHUNKSERVER_ADMIN, "ListDisks")]
     {
         describes_itself(peer, service, method)?;
-        needs_a_valid_token(context, cluster, peer, &format!("{service}/{method}"))?;
+        let method = format!("{service}/{method}");
+        needs_a_valid_token(context, cluster, peer, &method)?;
+        accepts_an_admin_certificate(context, cluster, peer, &method)?;
+        refuses_plaintext(&peer.in_plaintext())?;
     }
     let token = token(cluster, &[])?;
     let token = Some(token.as_str());
@@ -84,7 +102,46 @@ pub(super) fn check(context: &Context, program: &Path, cluster: &mut Cluster) ->
     leader.reply(token, change, SETTING)?;
     ensure!(percent()?.contains("37%"), "the setting did not change");
     leader.refuses(token, "mooseng.v1.Metadata/StatFs", "{}", ["Unimplemented", ADMIN])?;
-    facade_is_unchanged(&peer(format!("127.0.0.1:{}", context.port_base + 10)), cluster)
+    set_mode(cluster, "optional")?;
+    server.in_plaintext().reply(token, "mooseng.v1.ChunkserverAdmin/ListDisks", "{}")?;
+    let facade = peer(format!("127.0.0.1:{}", context.port_base + 10)).in_plaintext();
+    facade_is_unchanged(&facade, cluster)?;
+    set_mode(cluster, "required")?;
+    refuses_plaintext(&facade)
+}
+
+fn set_mode(cluster: &Cluster, mode: &str) -> Result<()> {
+    shell::stdout_within(&mut cluster.mooseng(&["tls", "set", mode]), LIMIT).map(drop)
+}
+
+/// Reflection is the first call of `grpcurl`, and is refused like any other.
+fn refuses_plaintext(peer: &Peer<'_>) -> Result<()> {
+    peer.refuses(None, "mooseng.v1.Admin/ClusterStatus", "{}", ["Unauthenticated", "requires TLS"])
+}
+
+fn accepts_an_admin_certificate(
+    context: &Context,
+    cluster: &Cluster,
+    peer: &Peer<'_>,
+    method: &str,
+) -> Result<()> {
+    let issue = |name: &str, role: &str| -> Result<String> {
+        let file = context.scratch.join(format!("{name}.pem")).to_string_lossy().into_owned();
+        shell::stdout(
+            &mut cluster.mooseng(&["cert", "issue", name, "--role", role, "--force", "--output", &file]),
+        )?;
+        Ok(file)
+    };
+    let client = peer.with_certificate(&issue("grpc-client", "client")?);
+    client.refuses(None, method, "{}", ["PermissionDenied", "role client"])?;
+    let file = issue("grpc-admin", "admin")?;
+    let admin = peer.with_certificate(&file);
+    admin.reply(None, method, "{}")?;
+    let (_, leader) = master(cluster, "leader")?;
+    let mut command = cluster.mooseng(&["--transport", "grpc", "--master", &leader, "--cert-file", &file]);
+    shell::stdout_within(command.args(["disk", "show", "chunkserver-1", &disk(cluster, 1)]), LIMIT)?;
+    shell::stdout(&mut cluster.mooseng(&["cert", "revoke", "grpc-admin", "--yes"]))?;
+    wait::until(LIMIT, "a revoked certificate to be refused", || Ok(admin.call(None, method, "{}")?.is_err()))
 }
 
 fn describes_itself(peer: &Peer<'_>, service: &str, method: &str) -> Result<()> {

@@ -10,12 +10,16 @@ use super::SERVERS;
 use super::doctor::{Doctor, LIMIT};
 use crate::{shell, wait};
 
-/// Starts a stopped daemon with its clock ahead. `faketime` itself would stay between the harness and the daemon.
 fn restart_ahead(doctor: &mut Doctor, name: &str) -> Result<()> {
+    restart_ahead_with(doctor, name, &[])
+}
+
+/// Starts a stopped daemon with its clock ahead. `faketime` itself would stay between the harness and the daemon.
+pub(super) fn restart_ahead_with(doctor: &mut Doctor, name: &str, variables: &[(&str, &str)]) -> Result<()> {
     let library = shell::stdout(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]))?;
     let environment =
         [("LD_PRELOAD", library.trim()), ("FAKETIME", "+30d"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
-    doctor.cluster.restart_with(name, &environment)
+    doctor.cluster.restart_with(name, &[&environment, variables].concat())
 }
 
 /// Writes and syncs a file in another process, which can be killed if the write stalls.

@@ -12,29 +12,29 @@ use anyhow::{Context as _, Result, ensure};
 use crate::{shell, wait};
 
 /// The limit of every wait in this suite.
-pub(super) const LIMIT: Duration = Duration::from_secs(90);
+pub(crate) const LIMIT: Duration = Duration::from_secs(90);
 
 /// A running process; it is killed when dropped.
-pub(super) struct Process {
+pub(crate) struct Process {
     child: Child,
     lines: Receiver<String>,
 }
 
 impl Process {
     /// Starts a lock agent in `directory`.
-    pub(super) fn agent(directory: &Path) -> Result<Self> {
+    pub(crate) fn agent(directory: &Path) -> Result<Self> {
         // Building the tests may have replaced this program's file.
         Self::spawn(Command::new("/proc/self/exe").arg("lock-agent").current_dir(directory))
     }
 
     /// Starts a lock agent that has the file at `path` open for writing, under the name `f`.
-    pub(super) fn with_file(directory: &Path, path: &str) -> Result<Self> {
+    pub(crate) fn with_file(directory: &Path, path: &str) -> Result<Self> {
         let mut agent = Self::agent(directory)?;
         agent.run(&format!("open f rw {path}"))?;
         Ok(agent)
     }
 
-    pub(super) fn spawn(command: &mut Command) -> Result<Self> {
+    pub(crate) fn spawn(command: &mut Command) -> Result<Self> {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut child = command.spawn().with_context(|| format!("start {}", shell::describe(command)))?;
         let (output, (sender, lines)) = (child.stdout.take().context("no pipe")?, sync_channel(16));
@@ -44,48 +44,48 @@ impl Process {
         Ok(Self { child, lines })
     }
 
-    pub(super) fn pid(&self) -> u32 {
+    pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    pub(super) fn send(&mut self, line: &str) -> Result<()> {
+    pub(crate) fn send(&mut self, line: &str) -> Result<()> {
         Ok(self.child.stdin.as_mut().context("no pipe")?.write_all(format!("{line}\n").as_bytes())?)
     }
 
     /// Waits for the next line of output.
-    pub(super) fn reply(&mut self) -> Result<String> {
+    pub(crate) fn reply(&mut self) -> Result<String> {
         wait::check_interrupt()?;
         self.lines.recv_timeout(LIMIT).context("wait for a process to reply")
     }
 
     /// Returns the next line of output if it is there.
-    pub(super) fn poll(&mut self) -> Option<String> {
+    pub(crate) fn poll(&mut self) -> Option<String> {
         self.lines.try_recv().ok()
     }
 
-    pub(super) fn ask(&mut self, command: &str) -> Result<String> {
+    pub(crate) fn ask(&mut self, command: &str) -> Result<String> {
         self.send(command).and_then(|()| self.reply()).with_context(|| command.to_owned())
     }
 
     /// Sends a command that must have this result.
-    pub(super) fn expect(&mut self, command: &str, expected: &str) -> Result<()> {
+    pub(crate) fn expect(&mut self, command: &str, expected: &str) -> Result<()> {
         let reply = self.ask(command)?;
         ensure!(reply == expected, "`{command}` returned `{reply}`, not `{expected}`");
         Ok(())
     }
 
     /// Sends a command that must succeed.
-    pub(super) fn run(&mut self, command: &str) -> Result<()> {
+    pub(crate) fn run(&mut self, command: &str) -> Result<()> {
         self.expect(command, "ok")
     }
 
     /// Sends a command that must fail with this error.
-    pub(super) fn fails(&mut self, command: &str, errno: i32) -> Result<()> {
+    pub(crate) fn fails(&mut self, command: &str, errno: i32) -> Result<()> {
         self.expect(command, &format!("errno {errno}"))
     }
 
     /// Waits until a command that was sent earlier has succeeded.
-    pub(super) fn succeeds(&mut self, what: &str) -> Result<()> {
+    pub(crate) fn succeeds(&mut self, what: &str) -> Result<()> {
         let reply = self.reply().with_context(|| what.to_owned())?;
         ensure!(reply == "ok", "{what}: {reply}");
         Ok(())

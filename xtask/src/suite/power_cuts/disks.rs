@@ -19,7 +19,8 @@ use crate::cluster::Options;
 use crate::random::Random;
 use crate::{shell, wait};
 
-const DISK_BYTES: u64 = 768 << 20;
+/// With less than 1 GiB free, a `close` waits for its data and does not pack it. The images are sparse.
+const DISK_BYTES: u64 = 2 << 30;
 const COMMAND_LIMIT: Duration = Duration::from_secs(30);
 const UNMOUNTED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -110,22 +111,24 @@ impl Disks {
 
 /// Makes the kernel write back random ranges of a disk's files, as it may at any time.
 fn write_back_some(point: &Path, random: &mut Random) -> Result<()> {
-    const RANGE_BYTES: u64 = 64 << 10;
     let directories = fs::read_dir(point)?.flatten().map(|entry| entry.path()).filter(|path| path.is_dir());
     // Reading `lost+found` needs root, which the suite has.
     for path in directories.filter_map(|path| fs::read_dir(path).ok()).flatten().flatten() {
         let path = path.path();
-        if path.extension().is_none_or(|end| end != "data") {
-            continue;
-        }
+        let range_bytes: u64 = match path.extension().and_then(|end| end.to_str()) {
+            Some("data") => 64 << 10,
+            // Single pages, so that records are torn.
+            Some("pack") => 4 << 10,
+            _ => continue,
+        };
         let file = File::open(&path)?;
-        for range in 0..file.metadata()?.len().div_ceil(RANGE_BYTES) {
+        for range in 0..file.metadata()?.len().div_ceil(range_bytes) {
             if random.below(2) == 0 {
                 // Dropping pages makes the kernel start writing the dirty ones.
                 rustix::fs::fadvise(
                     &file,
-                    range * RANGE_BYTES,
-                    NonZeroU64::new(RANGE_BYTES),
+                    range * range_bytes,
+                    NonZeroU64::new(range_bytes),
                     Advice::DontNeed,
                 )?;
             }

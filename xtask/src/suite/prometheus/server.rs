@@ -1,8 +1,6 @@
 //! A Prometheus server on loopback, and the HTTP requests to it and to the daemons.
 
 use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -10,22 +8,10 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
+use crate::metrics::get;
 use crate::wait;
 
 const LIMIT: Duration = Duration::from_secs(60);
-
-/// Returns the status code and the body of a reply.
-pub(crate) fn get(address: &str, path: &str) -> Result<(u16, String)> {
-    let mut stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
-    stream.set_read_timeout(Some(LIMIT))?;
-    // A reply to HTTP/1.0 is not chunked.
-    stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
-    let mut reply = String::new();
-    stream.read_to_string(&mut reply).with_context(|| format!("GET {address}{path}"))?;
-    let (head, body) =
-        reply.split_once("\r\n\r\n").with_context(|| format!("no reply from {address}{path}"))?;
-    Ok((head.split(' ').nth(1).unwrap_or_default().parse()?, body.to_owned()))
-}
 
 /// A running server; dropping it stops it.
 pub(super) struct Prometheus {

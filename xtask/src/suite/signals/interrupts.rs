@@ -29,6 +29,18 @@ const FILE_BYTES: usize = 256 << 10;
 const STALL: Duration = Duration::from_secs(2);
 const PROMPTLY: Duration = Duration::from_secs(10);
 const RECOVERY: Duration = Duration::from_secs(90);
+/// A signal without a handler wakes a thread if the main thread blocks it, as it does during `posix_spawn(3)`.
+const IGNORED_SIGNAL: &str = "
+import os, signal, sys, threading
+made = []
+thread = threading.Thread(target=lambda: made.append(os.mkdir(sys.argv[1])))
+thread.start()
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
+while thread.is_alive():
+    os.kill(os.getpid(), signal.SIGCHLD)
+    thread.join(0.1)
+sys.exit(not made)
+";
 
 pub(super) fn run(cluster: &Cluster) -> Result<()> {
     // Lets a signal interrupt threads of this process.
@@ -47,8 +59,18 @@ impl Program {
     }
 
     fn wait(&mut self, limit: Duration) -> Result<bool> {
-        wait::until(limit, &format!("{} to end", self.1), || Ok(self.0.try_wait()?.is_some()))?;
+        wait::until(limit, &format!("{} to end", self.1), || Ok(self.0.try_wait()?.is_some())).with_context(
+            || {
+                let stack = fs::read_to_string(format!("/proc/{}/stack", self.0.id()));
+                format!("its kernel stack: {}", stack.unwrap_or_else(|error| error.to_string()))
+            },
+        )?;
         Ok(self.0.wait()?.success())
+    }
+
+    fn has_opened(&self, path: &Path) -> bool {
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", self.0.id())).into_iter().flatten().flatten();
+        descriptors.filter_map(|it| fs::read_link(it.path()).ok()).any(|target| target == path)
     }
 }
 
@@ -87,6 +109,7 @@ fn write_files(cluster: &Cluster, content: &[u8]) -> Result<String> {
     ["dead", "healthy"].iter().try_for_each(|name| fs::create_dir(top.join(name)))?;
     let (server, mut counts) = ("chunkserver-1", [0, 0]);
     let wanted = READERS + 5;
+    // Consecutive packed files share a server, so one round may yield only one kind.
     for _ in 0..40 {
         let paths: Vec<_> = (0..100).map(|number| top.join(format!("new-{number}"))).collect();
         paths.iter().try_for_each(|path| fs::write(path, content))?;
@@ -99,7 +122,7 @@ fn write_files(cluster: &Cluster, content: &[u8]) -> Result<String> {
             fs::rename(path, top.join(if is_dead { "dead" } else { "healthy" }).join(count.to_string()))?;
             *count += 1;
         }
-        if counts[1] >= wanted {
+        if counts[0] >= 20 && counts[1] >= wanted {
             break;
         }
     }
@@ -121,6 +144,12 @@ fn with_a_chunkserver_stopped(cluster: &Cluster) -> Result<()> {
         Program::start(Command::new("cmp").arg(format!("-n{FILE_BYTES}")).arg(dead(number)).arg(&expected))
     };
     let mut readers = (0..READERS).map(start_reader).collect::<Result<Vec<_>>>()?;
+    // `O_CREAT` locks the directory once the lookups in it have ended, and no signal ends the wait for that lock.
+    for (number, reader) in readers.iter().enumerate() {
+        wait::until(3 * PROMPTLY, &format!("{} to open its file", reader.1), || {
+            Ok(reader.has_opened(&dead(number)))
+        })?;
+    }
     let script = |script: &str, number| shell_in(&dead(READERS + number), script);
     are_killable([
         script("cat \"$D\"", 0),
@@ -185,10 +214,17 @@ fn with_the_masters_stopped(cluster: &Cluster) -> Result<()> {
     let outage = Outage::begin(cluster, "master");
     append.send(())?;
     appender.signal_for(STALL)?;
+    let mut python = Command::new("python3");
+    python.args(["-c", IGNORED_SIGNAL]).arg(top.join("y"));
+    let unaffected = shell::has_program("python3").then(|| Program::start(&mut python)).transpose()?;
     let scripts = ["ls \"$D\"", "df \"$D\"", "mkdir \"$D/x\"", "cat \"$D/dead/0\""];
     are_killable(scripts.map(|script| shell_in(&top, script)))?;
     drop(outage);
     appender.outcome(RECOVERY)??;
+    match unaffected {
+        Some(mut it) => ensure!(it.wait(RECOVERY)?, "a signal without an effect has interrupted a call"),
+        None => println!("signals: skipped the ignored signal, which needs python3"),
+    }
     let records = fs::read_to_string(cluster.mount_point().join("records"))?;
     ensure!(records == "first second", "after an interrupted append the file has {records:?}");
     println!("signals: calls that wait for the masters can be killed, and a retried append happens once");

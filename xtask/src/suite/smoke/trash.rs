@@ -10,8 +10,6 @@ use crate::cluster::Cluster;
 use crate::shell;
 use crate::tree;
 
-const FILES: usize = 300;
-
 #[derive(Deserialize)]
 struct Listed {
     path: String,
@@ -24,7 +22,7 @@ fn listed(cluster: &Cluster, path: &str) -> Result<Vec<Listed>> {
     text.lines().map(|line| serde_json::from_str(line).context("a line of `trash list`")).collect()
 }
 
-pub(super) fn run(cluster: &Cluster, top: &Path) -> Result<()> {
+pub(crate) fn run(cluster: &Cluster, top: &Path, files: usize) -> Result<()> {
     let dir = top.join("kept");
     let path = dir.to_str().context("a path")?;
     let mooseng = |args: &[&str]| shell::stdout(&mut cluster.mooseng(args));
@@ -33,7 +31,7 @@ pub(super) fn run(cluster: &Cluster, top: &Path) -> Result<()> {
     mooseng(&["file", "class", "--set", "kept", path])?;
     let tree = dir.join("tree");
     fs::create_dir(&tree)?;
-    tree::generate(&tree, FILES, 7)?;
+    tree::generate(&tree, files, 7)?;
     let before = tree::digest(&tree)?;
 
     fs::remove_dir_all(&tree)?;
