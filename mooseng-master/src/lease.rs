@@ -40,7 +40,7 @@ pub(crate) use self::conflict::{Access, may_be_delegated};
 pub(crate) use self::counts::LeaseCounts;
 pub(crate) use self::grant::{Creation, CreatorRights, EntryChange};
 pub(crate) use self::holder::InvalidationBatch;
-pub(crate) use self::reservations::{RESERVATION_BYTES, Reservations};
+pub(crate) use self::reservations::{RESERVATION_BYTES, Reservations, SpaceCheck};
 pub(crate) use self::rights::Rights;
 pub(crate) use self::table::{FENCE, LeaseTable, TERM, epoch_at};
 pub(crate) use self::waiters::{Waiters, WaitingReply, WaitingRequest, Waits};

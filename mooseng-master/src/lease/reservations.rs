@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_types::{ClassId, SessionId};
+use mooseng_types::{ClassId, ServerId, SessionId};
 
 /// The size of one session's reservation.
 pub(crate) const RESERVATION_BYTES: u64 = 32 << 20;
@@ -14,8 +14,18 @@ pub(crate) const RESERVATION_BYTES: u64 = 32 << 20;
 const RESERVED_FOR: Duration = Duration::from_millis(2500);
 /// How long a session may still use a delegation in a class.
 const DELEGATED_FOR: Duration = Duration::from_secs(90);
-/// How long the result of a space check is reused. Chunkservers report their free space about once a second.
+/// How long the result of a scan of all servers or all sessions is reused. Chunkservers report their free space about
+/// once a second.
 const CHECKED_FOR: Duration = Duration::from_millis(250);
+
+/// The result of a search for space in a class.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SpaceCheck {
+    /// This server had space. It may have reported less since, so each use must check it again.
+    FoundOn(ServerId),
+    /// No server had space.
+    Full,
+}
 
 #[derive(Debug, Default)]
 struct Holder {
@@ -28,8 +38,12 @@ struct Holder {
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
     holders: BTreeMap<SessionId, Holder>,
-    /// Whether each class had space, and when that was checked.
-    checked: BTreeMap<ClassId, (bool, Duration)>,
+    /// The last space check of each class, and its time.
+    checked: BTreeMap<ClassId, (SpaceCheck, Duration)>,
+    /// An upper bound on the number of reservations. It includes those that have expired since the last count.
+    count: u64,
+    /// When they are counted again.
+    count_due: Duration,
 }
 
 impl Reservations {
@@ -56,23 +70,28 @@ impl Reservations {
 
     /// Grants or extends the session's reservation.
     pub(crate) fn renew(&mut self, session: SessionId, now: Duration) {
-        self.holders.entry(session).or_default().reserved_until = now + RESERVED_FOR;
+        let holder = self.holders.entry(session).or_default();
+        self.count += u64::from(now >= holder.reserved_until);
+        holder.reserved_until = now + RESERVED_FOR;
     }
 
     /// The sum of all reservations, and one more.
-    pub(crate) fn needed_bytes(&self, now: Duration) -> u64 {
-        let current = self.holders.values().filter(|holder| now < holder.reserved_until).count();
-        (current as u64 + 1) * RESERVATION_BYTES
+    pub(crate) fn needed_bytes(&mut self, now: Duration) -> u64 {
+        if now >= self.count_due {
+            self.count = self.holders.values().filter(|holder| now < holder.reserved_until).count() as u64;
+            self.count_due = now + CHECKED_FOR;
+        }
+        (self.count + 1) * RESERVATION_BYTES
     }
 
     /// The result of a recent space check of the class.
-    pub(crate) fn checked(&self, class: ClassId, now: Duration) -> Option<bool> {
-        self.checked.get(&class).filter(|(_, at)| now < *at + CHECKED_FOR).map(|(has_space, _)| *has_space)
+    pub(crate) fn checked(&self, class: ClassId, now: Duration) -> Option<SpaceCheck> {
+        self.checked.get(&class).filter(|(_, at)| now < *at + CHECKED_FOR).map(|(check, _)| *check)
     }
 
     /// Records the result of a space check.
-    pub(crate) fn set_checked(&mut self, class: ClassId, has_space: bool, now: Duration) {
-        self.checked.insert(class, (has_space, now));
+    pub(crate) fn set_checked(&mut self, class: ClassId, check: SpaceCheck, now: Duration) {
+        self.checked.insert(class, (check, now));
     }
 
     /// The session has ended.

@@ -10,8 +10,8 @@ use mooseng_types::{
 };
 
 use super::Service;
-use crate::lease::RESERVATION_BYTES;
-use crate::multiregion::placement::{Candidate, PlacementRequest, choose};
+use crate::lease::{RESERVATION_BYTES, SpaceCheck};
+use crate::multiregion::placement::{Candidate, Placed, PlacementRequest, choose};
 use crate::registry::KnownServer;
 use crate::repair::Availability;
 
@@ -33,6 +33,16 @@ impl Service {
         class: Option<&StorageClass>,
         is_usable: impl Fn(ServerId, &KnownServer) -> bool,
     ) -> usize {
+        self.place_idle(state, class, is_usable).len()
+    }
+
+    /// Returns the copies that [`Service::placeable`] counts.
+    fn place_idle(
+        &self,
+        state: &MetaState,
+        class: Option<&StorageClass>,
+        is_usable: impl Fn(ServerId, &KnownServer) -> bool,
+    ) -> Vec<Placed> {
         let usable = self.registry.of_cell(state).filter(|(id, server)| is_usable(*id, server));
         let idle = |(id, server)| Candidate {
             free_bytes: 2 * CHUNK_SIZE,
@@ -52,7 +62,6 @@ impl Service {
             seed: 0,
         })
         .placed
-        .len()
     }
 
     /// Whether a server has been down for so long that repair replaces its copies.
@@ -71,23 +80,22 @@ impl Service {
 
     /// Whether a chunkserver of the class is up and has space for all reservations.
     fn has_space(&mut self, state: &MetaState, class: ClassId, now: Duration) -> bool {
-        let reservations = &self.cell(state.cell()).reservations;
-        if let Some(has_space) = reservations.checked(class, now) {
-            return has_space;
+        let reservations = &mut self.cell(state.cell()).reservations;
+        let (needed, recent) = (reservations.needed_bytes(now), reservations.checked(class, now));
+        let fits = |server: &KnownServer| {
+            let headroom = (server.total_bytes() / 50).clamp(HEADROOM_BYTES, HEADROOM_MAX_BYTES);
+            server.is_up(now) && server.mode == ServerMode::Normal && server.free_bytes() >= needed + headroom
+        };
+        match recent {
+            Some(SpaceCheck::Full) => return false,
+            Some(SpaceCheck::FoundOn(id)) if self.registry.get(id).is_some_and(fits) => return true,
+            _ => {}
         }
-        let needed = reservations.needed_bytes(now);
-        let has_space = self.placeable(
-            state,
-            state.class(class).map(|class| state.at_home(class)).as_ref(),
-            |_, server| {
-                let headroom = (server.total_bytes() / 50).clamp(HEADROOM_BYTES, HEADROOM_MAX_BYTES);
-                server.is_up(now)
-                    && server.mode == ServerMode::Normal
-                    && server.free_bytes() >= needed + headroom
-            },
-        ) > 0;
-        self.cell(state.cell()).reservations.set_checked(class, has_space, now);
-        has_space
+        let definition = state.class(class).map(|class| state.at_home(class));
+        let placed = self.place_idle(state, definition.as_ref(), |_, server| fits(server));
+        let check = placed.first().map_or(SpaceCheck::Full, |copy| SpaceCheck::FoundOn(copy.server));
+        self.cell(state.cell()).reservations.set_checked(class, check, now);
+        check != SpaceCheck::Full
     }
 
     /// Whether the session may get a delegation under which it closes new files in the class of `object` early.

@@ -90,15 +90,50 @@ fn access_recalls_data_delegation() {
     assert_eq!(Leader::read::<pb::LocateRequest>(&replies[4].1).unwrap().inline.unwrap(), "content");
 }
 
+/// Reports a disk whose headroom is 1 GiB.
+fn report_space(leader: &mut Leader, server: u32, free_bytes: u64) {
+    let disks = vec![pb::DiskStatus { total_bytes: 1 << 35, free_bytes, ..Default::default() }];
+    leader
+        .call(100 + u64::from(server), &pb::HeartbeatRequest { server, disks, ..Default::default() })
+        .unwrap();
+}
+
+fn has_reservation(leader: &mut Leader, client: u8, session: u64) -> bool {
+    let keep_alive = pb::ResumeSessionRequest { session, ..Default::default() };
+    leader.call(client.into(), &keep_alive).unwrap().write_back_bytes.unwrap() > 0
+}
+
+#[test]
+fn reservation_lasts_until_the_last_server_reports_full() {
+    let mut leader = Leader::new();
+    let servers = [1, 2, 3].map(|number| leader.serve_chunks(number));
+    let session = leader.open(1);
+    for server in servers {
+        assert!(has_reservation(&mut leader, 1, session));
+        report_space(&mut leader, server, 3 << 20);
+    }
+    assert!(!has_reservation(&mut leader, 1, session));
+}
+
+#[test]
+fn burst_of_sessions_reserves_no_more_than_is_free() {
+    let mut leader = Leader::new();
+    let sessions: Vec<_> = (1..=20).map(|client| (client, leader.open(client))).collect();
+    leader.serve_chunks(1);
+    leader.pass(Duration::from_millis(300));
+    report_space(&mut leader, 1, (1 << 30) + 4 * (32 << 20));
+    let reserved = sessions.into_iter().filter(|(client, id)| has_reservation(&mut leader, *client, *id));
+    assert_eq!(reserved.count(), 4);
+}
+
 #[test]
 fn full_class_gets_no_reservation_or_delegation() {
     let (mut leader, _) = delegated();
-    let disk = |free_bytes| pb::DiskStatus { total_bytes: 1 << 40, free_bytes, ..Default::default() };
     leader.serve_chunks(1);
+    leader.pass(Duration::from_millis(300));
+    // No time passes, so the second report follows a recent check.
     let mut delegates = |seq, free_bytes| {
-        leader.pass(Duration::from_millis(300));
-        let beat = pb::HeartbeatRequest { server: 1, disks: vec![disk(free_bytes)], ..Default::default() };
-        leader.call(101, &beat).unwrap();
+        report_space(&mut leader, 1, free_bytes);
         let create = pb::CreateRequest {
             meta: meta(1, seq),
             parent: 1,
@@ -112,7 +147,7 @@ fn full_class_gets_no_reservation_or_delegation() {
         let keep_alive = pb::ResumeSessionRequest { session: 1, read_epoch: EPOCH, ..Default::default() };
         (is_delegated, leader.call(1, &keep_alive).unwrap().write_back_bytes)
     };
-    assert_eq!(delegates(2, 1 << 39), (true, Some(32 << 20)));
+    assert_eq!(delegates(2, 1 << 34), (true, Some(32 << 20)));
     assert_eq!(delegates(3, 1 << 30), (false, Some(0)));
 }
 
