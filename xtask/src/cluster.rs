@@ -128,7 +128,9 @@ impl Cluster {
         if let Some(mount) = &self.mount {
             pids.insert("mount".to_owned(), mount.id());
         }
-        pids.retain(|_, pid| is_ours(*pid));
+        // Right after a spawn, the kernel may not show a child's command line yet. Its pid cannot have been reused.
+        let is_child = |pid| self.restarted.values().chain(&self.mount).any(|child| child.id() == pid);
+        pids.retain(|_, pid| if is_child(*pid) { shell::is_alive(*pid) } else { is_ours(*pid) });
         pids
     }
 
@@ -424,6 +426,20 @@ fn is_ours(pid: u32) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn restarted_server_counts_whatever_its_command_line() {
+        let scratch = tempfile::tempdir().unwrap();
+        let (data, mount) = (scratch.path().join("data"), scratch.path().join("mnt"));
+        fs::create_dir_all(data.join("run")).unwrap();
+        let options =
+            Options { binary: PathBuf::new(), data, mount, port_base: 0, masters: 1, chunkservers: 0 };
+        let mut cluster =
+            Cluster { options, flags: Vec::new(), up: None, mount: None, restarted: BTreeMap::new() };
+        cluster.record("master-1", Command::new("sleep").arg("1000").spawn().unwrap()).unwrap();
+        cluster.kill("master-1").unwrap();
+        assert!(cluster.pid("master-1").is_err());
+    }
 
     #[test]
     fn sweep_spares_reused_pid() {
