@@ -14,7 +14,7 @@ pub struct Limits {
     pub patience_in_danger: Duration,
     /// The delay before a chunk is assessed after its row changes, because rows and reports arrive separately.
     pub report_lag: Duration,
-    /// A job without a result after this time is reissued.
+    /// A job without a result after this time is reissued. The time doubles for a transfer that has timed out before.
     pub job_timeout: Duration,
     /// Copies that one server may fetch, or be the source of, at a time.
     pub fetches: usize,

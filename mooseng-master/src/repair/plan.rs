@@ -15,6 +15,8 @@ const EXAMINED_MAX: usize = 256;
 const CHANGES_MAX: usize = 256;
 /// The retry delay after a chunk's job has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// The maximum number of times that the timeout of a chunk's transfers doubles.
+const DOUBLINGS_MAX: u32 = 4;
 
 /// An action to perform on a chunk now.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -117,6 +119,13 @@ pub(crate) struct Jobs {
     cursors: BTreeMap<Urgency, ChunkId>,
     /// Chunks whose shard job timed out. Each server then builds its own shard, so that one cannot delay the others.
     apart: BTreeSet<ChunkId>,
+    /// How often a transfer of each chunk has timed out. The next one gets twice the time, so that it can finish on a
+    /// slow link.
+    timeouts: BTreeMap<ChunkId, u32>,
+}
+
+fn is_transfer(tasks: &[(ServerId, Task)]) -> bool {
+    tasks.iter().any(|(_, task)| matches!(task, Task::Fetch(_)))
 }
 
 impl Load {
@@ -150,6 +159,7 @@ impl Jobs {
     pub(crate) fn follow(&mut self, chunk: ChunkId, step: Option<&Step>) {
         if step.is_none() {
             self.apart.remove(&chunk);
+            self.timeouts.remove(&chunk);
         }
         let serves = |job: &RunningJob| step.is_some_and(|step| job.step.covers(step));
         if self.running.get(&chunk).is_some_and(|job| !serves(job)) {
@@ -177,8 +187,13 @@ impl Jobs {
         while let Some(&(until, chunk)) = self.by_time.first()
             && until <= now
         {
-            if self.end(chunk).is_some_and(|job| matches!(job.step, Step::Build(_))) {
+            let Some(job) = self.end(chunk) else { continue };
+            if matches!(job.step, Step::Build(_)) {
                 self.apart.insert(chunk);
+            }
+            if is_transfer(&job.tasks) {
+                let count = self.timeouts.entry(chunk).or_default();
+                *count = DOUBLINGS_MAX.min(*count + 1);
             }
         }
     }
@@ -263,7 +278,8 @@ impl Jobs {
         plan: &mut Plan,
     ) -> bool {
         let Some((jobs, tasks)) = self.assign(chunk, &step, bytes, limits, cluster) else { return false };
-        self.begin(chunk, step.given(&jobs), tasks, now + limits.job_timeout);
+        let doublings = self.timeouts.get(&chunk).copied().filter(|_| is_transfer(&tasks)).unwrap_or(0);
+        self.begin(chunk, step.given(&jobs), tasks, now + limits.job_timeout * 2u32.pow(doublings));
         plan.jobs.extend(jobs.into_iter().map(|job| (chunk, job)));
         true
     }

@@ -63,3 +63,21 @@ fn deferred_job_runs_when_server_is_free() {
     }
     assert_eq!(plan(&mut jobs, &mut room), [(2, verify(busy))]);
 }
+
+#[test]
+fn transfer_timeout_doubles_until_the_chunk_is_repaired() {
+    let (mut jobs, mut ledger, chunk) = (Jobs::default(), Ledger::default(), ChunkId::from_raw(1));
+    ledger.note(chunk, None, Some(Urgency::TooFew));
+    let mut room = Steps([(1, (Step::Fetch { sources: vec![(server(1), version(1))] }, 64 << 20))].into());
+    let mut starts = |jobs: &mut Jobs, minutes: std::ops::Range<u64>| -> Vec<u64> {
+        let mut plan =
+            |minute| jobs.plan(Duration::from_secs(60 * minute), &Limits::default(), &ledger, &mut room);
+        minutes.filter(|minute| !plan(*minute).jobs.is_empty()).collect()
+    };
+    assert_eq!(starts(&mut jobs, 0..50), [0, 1, 3, 7, 15, 31, 47]);
+    jobs.follow(chunk, None);
+    assert_eq!(starts(&mut jobs, 50..51), [50]);
+    // A reported failure is not a timeout.
+    jobs.failed(chunk, Duration::from_secs(60 * 50));
+    assert_eq!(starts(&mut jobs, 51..55), [51, 52, 54]);
+}
