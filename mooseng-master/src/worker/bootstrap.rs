@@ -46,8 +46,14 @@ impl Worker for Bootstrap {
             return;
         }
         let survey = round.versions.survey_servers(round.group, round.registry, round.now);
+        let is_first = self.first_survey.is_none();
         let waited = round.now.saturating_sub(*self.first_survey.get_or_insert(round.now));
-        let Some(level) = round.versions.initial_version(&survey, round.group, waited) else { return };
+        let Some(level) = round.versions.initial_version(&survey, round.group, waited) else {
+            if is_first {
+                tracing::info!(missing = ?survey.missing, "waiting for nodes to connect before choosing the new cluster's format version");
+            }
+            return;
+        };
         if level > survey.level {
             round.propose(ClusterCommand::RaiseLevel { level });
         }
