@@ -48,3 +48,31 @@ fn encoded_chunk_tolerates_parity_count_of_failures() {
     );
     assert_eq!(fails(&mut lease, 1), Verdict::NoWritableCopy);
 }
+
+#[test]
+fn silent_server_is_kept_while_it_may_have_the_only_intact_copy() {
+    let (id, version) = (ServerId::from_raw, ChunkVersion::from_raw(1));
+    // The last server of the chain has lost unsynced data, and the first one does not reply.
+    let excluded = |copies: u32| {
+        let servers =
+            (1..=copies).map(|raw| Placement { server: id(raw), address: format!("s{raw}") }).collect();
+        let chunk = ChunkRef { chunk: ChunkId::from_raw(1), version, token: Bytes::new() };
+        let grant = Grant { chunk, servers, parts: None };
+        let mut lease = WriteLease::new(1);
+        lease.granted(Granted {
+            grant: grant.clone(),
+            valid_length: CHUNK_SIZE,
+            inline: None,
+            fresh: true,
+            attr: None,
+            below: None,
+        });
+        lease.confirm(version, Duration::ZERO);
+        lease.interrupted.insert(id(copies));
+        let fault = Fault { server: Some(id(1)), cause: ChunkCause::Silent };
+        assert_eq!(lease.failed(&grant, fault, Duration::ZERO), Verdict::Again);
+        lease.begin_grant().failed
+    };
+    assert_eq!(excluded(2), []);
+    assert_eq!(excluded(3), [id(3)], "the silent server and another one remain");
+}
