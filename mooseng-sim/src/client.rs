@@ -58,6 +58,9 @@ const FILE_MAX: u64 = 150_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Expired;
 
+/// The interval at which a client tries to create its directory in a read-only cell.
+const READ_ONLY_RETRY: Duration = Duration::from_millis(100);
+
 /// One incarnation of a client.
 #[derive(Debug)]
 pub(crate) struct Client {
@@ -154,11 +157,19 @@ impl Client {
     async fn run_workload(&mut self, script: Option<Script>) -> Result<Infallible, Expired> {
         self.call.open_session().await?;
         let name = self.oracle.borrow().private[self.incarnation].name.clone();
-        let inode = match self.call.create(self.call.root(), &name, true).await? {
-            Ok(attr) => attr.inode,
-            Err(error) => {
-                self.report_violation(format!("applied_once: mkdir of a fresh name was refused: {error}"));
-                return Err(Expired);
+        let inode = loop {
+            match self.call.create(self.call.root(), &name, true).await? {
+                Ok(attr) => break attr.inode,
+                Err(FsError::ReadOnly) if self.oracle.borrow().may_be_read_only => {
+                    script.iter().for_each(|steps| steps.borrow_mut().clear());
+                    self.call.port.sleep(READ_ONLY_RETRY).await;
+                }
+                Err(error) => {
+                    self.report_violation(format!(
+                        "applied_once: mkdir of a fresh name was refused: {error}"
+                    ));
+                    return Err(Expired);
+                }
             }
         };
         {

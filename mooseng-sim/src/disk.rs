@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-use mooseng_chunkserver::sidecar::{HEADER_SIZE, Header};
+use mooseng_chunkserver::sidecar::{HEADER_SIZE, Header, TABLE_OFFSET, encode_table};
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile, MemoryDisk};
+use mooseng_protocol::checksum;
 use mooseng_types::ReplicaId;
 
 use crate::config::ROOTS;
@@ -157,10 +158,15 @@ impl FusedDisk {
         in_use.filter_map(|sidecar| content(&sidecar)).collect()
     }
 
-    /// For an injected bug: marks every copy as being written when its server stopped.
+    /// For an injected bug: marks every copy as being written when its server stopped, with running checksums that
+    /// match its data.
     pub(crate) fn make_all_dirty(&self) {
-        for (file, header) in self.sidecars().iter().filter_map(|path| self.header(path)) {
-            let done = file.write_all_at(&Header { dirty: true, ..header }.encode(), 0);
+        for path in self.sidecars() {
+            let Some((file, header)) = self.header(&path) else { continue };
+            let data = self.of(&path).read_whole(&path.with_extension("data")).unwrap_or_default();
+            let table = encode_table(&checksum::of_range(header.part, 0, &data));
+            let done = file.write_all_at(&table, TABLE_OFFSET);
+            let done = done.and_then(|()| file.write_all_at(&Header { dirty: true, ..header }.encode(), 0));
             done.and_then(|()| file.sync_data()).unwrap_or_default();
         }
     }

@@ -48,6 +48,8 @@ pub struct Oracle {
     pub(crate) read_leases: bool,
     /// Whether a scenario directs the run. Clients then add no random delays and write back only on demand.
     pub(crate) scripted: bool,
+    /// Whether a planned promotion is under way, so that a client that restarts may find its cell read-only.
+    pub(crate) may_be_read_only: bool,
     pub(crate) private: Vec<PrivateDir>,
     /// Whether clients often write a file sequentially and then overwrite its middle, which produces shards, patches
     /// and merges.

@@ -6,7 +6,7 @@ use mooseng_types::{BLOCKS_PER_CHUNK, ChunkId, ChunkVersion, ClusterId, ReplicaI
 /// Bytes of the header; one sector, so that a write of it is never torn.
 pub const HEADER_SIZE: usize = 512;
 /// Where the table of block checksums begins.
-pub(crate) const TABLE_OFFSET: u64 = 4096;
+pub const TABLE_OFFSET: u64 = 4096;
 /// Bytes of a sidecar.
 pub(crate) const SIDECAR_SIZE: u64 = TABLE_OFFSET + 4 * BLOCKS_PER_CHUNK as u64;
 

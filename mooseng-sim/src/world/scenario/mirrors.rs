@@ -103,9 +103,11 @@ fn planned(pair: &mut Pair<'_, '_>, faults: Faults) {
     let [old, new] = pair.cells();
     let request = pb::PromoteRequest { cell: new.raw().into(), ..Default::default() };
     let is_done = |world: &World| is_steady(world, new, true) && is_steady(world, old, false);
+    pair.allow_read_only(true);
     pair.run_until("the planned promotion", |world| world.admin_in(old, &request), is_done);
     pair.exchange_roles();
     pair.settle();
+    pair.allow_read_only(false);
 }
 
 /// The primary is cut off and keeps working. The mirror takes over with the state of some cut, and then the former

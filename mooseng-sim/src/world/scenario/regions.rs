@@ -109,7 +109,9 @@ fn operator_declares_loss(driver: &mut Driver<'_>) {
     driver.start(1, steps);
     driver.sleep(15_000);
     let is_waiting = driver.world.scripts.values().any(|steps| !steps.borrow().is_empty());
-    if !(is_waiting && driver.world.is_protected()) {
+    // The region's servers fall silent one by one, so the state may also be `Recovering`, as after a single failure.
+    let is_undeclared = driver.world.region_state().is_some_and(|state| state.degraded().is_none());
+    if !(is_waiting && is_undeclared) {
         driver.world.report_violation("survives_region: the cluster did not wait for the operator".into());
     }
     let region = Some(region_name(0).to_owned());

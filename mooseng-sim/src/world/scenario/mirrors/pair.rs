@@ -126,6 +126,11 @@ impl<'a, 'b> Pair<'a, 'b> {
         writers.into_iter().for_each(|writer| self.driver.world.end_client(writer));
     }
 
+    /// Sets whether a writer that restarts may find its cell read-only.
+    pub(super) fn allow_read_only(&mut self, is_allowed: bool) {
+        self.oracle.borrow_mut().may_be_read_only = is_allowed;
+    }
+
     pub(super) fn inject(&mut self, faults: Faults) {
         (self.crash, self.has_crashed) = (None, false);
         match faults {
@@ -227,11 +232,7 @@ impl<'a, 'b> Pair<'a, 'b> {
     /// the files that were lost.
     pub(super) fn roll_back(&mut self) -> Tree {
         let [old, new] = self.cells();
-        self.run_until(
-            "both leaders",
-            |_| {},
-            |world| [old, new].iter().all(|it| world.leader_of(*it).is_some()),
-        );
+        self.run_until("both leaders", |_| {}, |world| [old, new].iter().all(|it| serves_reads(world, *it)));
         let trees = history::tree_of(self.driver.world, old).zip(history::tree_of(self.driver.world, new));
         let Some((old, promoted)) = trees.filter(|_| !self.driver.world.has_violation()) else {
             return Tree::new();
@@ -291,6 +292,14 @@ impl<'a, 'b> Pair<'a, 'b> {
         world.describe();
         world.report_violation(violation);
     }
+}
+
+/// Whether a cell's leader has applied its whole log. A master that has restarted leads before that.
+fn serves_reads(world: &World, cell: CellId) -> bool {
+    world.masters.values().any(|master| {
+        let group = master.running.as_ref().and_then(|it| it.core.groups().get(cell));
+        group.is_some_and(|group| group.node().may_serve_reads(master.now(world.time).mono))
+    })
 }
 
 /// Whether the mirror has acknowledged a round after which the primary has not changed.
