@@ -76,7 +76,7 @@ impl Inspector<'_> {
             let mut view =
                 shard_view((registry, state.home_region()), ledger, (chunk, &row), &goal, &replicas);
             if let Some(rule) = rule {
-                view.limit_per_region(rule, registry);
+                view.apply_protection(rule, registry);
             }
             if let Some(patch) = &patch {
                 view.is_patched_now = !patch.is_quiet();

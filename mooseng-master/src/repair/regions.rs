@@ -81,9 +81,30 @@ impl Moves {
 }
 
 impl ShardView {
+    /// Adjusts the view so that no step leaves the chunk dependent on one region.
+    pub(super) fn apply_protection(&mut self, rule: Protection<'_>, registry: &Registry) {
+        self.limit_per_region(rule, registry);
+        self.await_other_region(rule, registry);
+    }
+
+    /// Keeps a decoding incomplete while its finished copies depend on one region, by hiding the excess among them.
+    /// After a timeout more copies are built than needed, and the first to finish may be neighbours.
+    fn await_other_region(&mut self, rule: Protection<'_>, registry: &Registry) {
+        let is_decoding = self.code.is_some() && self.wanted != self.code && self.copies_wanted > 1;
+        let Some(version) = self.build().filter(|_| is_decoding && rule.is_protected()) else { return };
+        let finished = CopyState::Good { version, verified: true };
+        let is_finished = |&(_, index, state): &(ServerId, u8, CopyState)| index == 0 && state == finished;
+        let servers: Vec<ServerId> =
+            self.unlisted.iter().filter(|it| is_finished(it)).map(|it| it.0).collect();
+        if !rule.survives(servers.iter().map(|server| registry.region_of(*server)), 1) {
+            let excess = servers.get(self.copies_wanted - 1..).unwrap_or_default();
+            self.unlisted.retain(|it| !(is_finished(it) && excess.contains(&it.0)));
+        }
+    }
+
     /// Limits the shards per region to what the code may lose. Excess shards move. If the servers cannot hold the
     /// shards that way, the chunk is kept as full copies.
-    pub(super) fn limit_per_region(&mut self, rule: Protection<'_>, registry: &Registry) {
+    fn limit_per_region(&mut self, rule: Protection<'_>, registry: &Registry) {
         let Some(code) = self.code.or(self.wanted) else { return };
         let room_on = |servers: &mut dyn Iterator<Item = ServerId>| {
             let mut room = ShardRoom::new(rule, code);

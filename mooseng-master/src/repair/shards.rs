@@ -90,7 +90,7 @@ impl ShardView {
     /// Returns the version under which the new layout is built. Shards are never written. For copies that were
     /// identical and quiescent at reservation, it directly follows the committed version. Shards of different codes do
     /// not combine, so each code has its own version.
-    fn build(&self) -> Option<ChunkVersion> {
+    pub(super) fn build(&self) -> Option<ChunkVersion> {
         let reserved = self.reserved?;
         let should_continue = match self.code {
             Some(_) => true,

@@ -109,4 +109,6 @@ pub(crate) const REGRESSION_SEEDS: &[(u64, Shape)] = &[
     (913_562_019_060, Shape::Mixed),
     // A new cluster stayed at format version 1, because a chunkserver had not reconnected after an election.
     (913_562_019_067, Shape::Regions),
+    // A decoding started again whenever the first two copies to finish were in one region.
+    (772_684_897_670, Shape::Regions),
 ];

@@ -293,3 +293,31 @@ fn states_of_the_regions_are_reported_and_recorded() {
     let states = ["protected", "degraded: writes leave out b", "recovering", "protected"];
     assert_eq!(sites.leader.events("region"), states.map(|state| format!("the regions are {state}")));
 }
+
+#[test]
+fn decoding_keeps_its_copies_until_one_is_in_another_region() {
+    let mut sites = Sites::stretched("aabc", LossPolicy::Auto);
+    // Chunk 99 is the file's second, with a shard in each region (docs/formats/metadata-rows.md). Its class wants copies.
+    let file = [&b"f"[..], &sites.inode.to_be_bytes(), &1u32.to_be_bytes()].concat();
+    let chunk = [&b"c"[..], &99u64.to_be_bytes()].concat();
+    let row = [2, u8::try_from(sites.inode).unwrap(), 1, 1, 1, 0, 1, 2, 1, 3, 1, 3, 4, 10, 0];
+    let rows = [(file, Bytes::from_static(&[1, 99])), (chunk, Bytes::copy_from_slice(&row))];
+    let rows = rows.map(|(key, value)| (key, Some(value))).into();
+    sites.leader.core.state().store().write(&Batch { applied_index: 0, rows });
+    let mut report = |replicas: &[(u32, u32, u32)]| {
+        for &(server, part, version) in replicas {
+            let chunks =
+                vec![pb::CopyStatus { chunk: 99, part, version, verified: true, ..Default::default() }];
+            let report = pb::ChunkReportRequest { server, chunks, ..Default::default() };
+            sites.leader.call(100 + u64::from(server), &report).unwrap();
+        }
+        pass_with(&mut sites.leader, &[1, 2, 3, 4], Duration::from_secs(8));
+        assert_eq!(sites.state(), RegionState::Protected);
+        let row = sites.leader.core.state().chunk(ChunkId::from_raw(99)).unwrap();
+        (row.granted.raw(), row.layout.code().is_some())
+    };
+    assert_eq!(report(&[(1, 1, 1), (3, 2, 1), (4, 3, 1)]), (2, true));
+    assert_eq!(report(&[(1, 0, 2), (2, 0, 2)]), (2, true), "the version must not be abandoned");
+    assert_eq!(report(&[(3, 0, 2)]), (2, false));
+    assert_eq!(sites.spread(), ["ab"]);
+}
