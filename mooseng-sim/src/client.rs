@@ -154,8 +154,8 @@ impl Drop for Client {
 }
 
 impl Client {
-    async fn run_workload(&mut self, script: Option<Script>) -> Result<Infallible, Expired> {
-        self.call.open_session().await?;
+    /// Creates this incarnation's directory. While the cell may be read-only, it retries and drops its steps.
+    async fn create_private_dir(&mut self, script: Option<&Script>) -> Result<(), Expired> {
         let name = self.oracle.borrow().private[self.incarnation].name.clone();
         let inode = loop {
             match self.call.create(self.call.root(), &name, true).await? {
@@ -172,11 +172,15 @@ impl Client {
                 }
             }
         };
-        {
-            let mut oracle = self.oracle.borrow_mut();
-            oracle.private[self.incarnation].is_created = true;
-            oracle.private[self.incarnation].model.set_inode(0, inode);
-        }
+        let private = &mut self.oracle.borrow_mut().private[self.incarnation];
+        private.is_created = true;
+        private.model.set_inode(0, inode);
+        Ok(())
+    }
+
+    async fn run_workload(&mut self, script: Option<Script>) -> Result<Infallible, Expired> {
+        self.call.open_session().await?;
+        self.create_private_dir(script.as_ref()).await?;
         if let Some(script) = script {
             return self.run_script(&script).await;
         }
