@@ -23,6 +23,7 @@ mod names;
 mod read;
 mod rescue;
 mod resources;
+mod retained;
 mod roles;
 mod small_files;
 mod sparse;

@@ -1,6 +1,6 @@
 //! The client: state shared by its threads, startup and shutdown.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -89,6 +89,8 @@ pub struct Client {
     pub(super) inodes: Mutex<HashMap<InodeId, Arc<Inode>>>,
     /// Write-back errors of files not in `inodes`; locked after a file.
     pub(crate) kept_losses: Mutex<KeptLosses>,
+    /// Files that are kept open for an open that is about to follow, and until when; oldest first.
+    pub(super) retained: Mutex<VecDeque<(Duration, InodeId)>>,
     pub(super) remembered: Mutex<HashMap<InodeId, u64>>,
     /// Files written through a mapping, and when to commit them.
     pub(super) mapped: Mutex<BTreeMap<InodeId, Duration>>,
@@ -192,6 +194,7 @@ impl Client {
         meta_cache.begin(masters.session().read_lease, begun);
         let ((events, receiver), timers) = (Events::new(), masters.timers());
         let dirty_expire = Duration::from_millis(options.dirty_expire_ms);
+        let dirty_files = DirtyFileQueue::new(config.close_delay(), Arc::clone(&clock), startup);
         let client = Arc::new(Self {
             confined: Confined::of(shared),
             root: shared.export.get().map_or(InodeId::ROOT, |it| root_in(&it.export(), identity.cell.id)),
@@ -211,9 +214,7 @@ impl Client {
             fetchers: workers("fetch", timers.pieces_in_flight(), FETCHES_QUEUED)?,
             write_recalls: WriteRecallPool::new(Arc::clone(&clock)),
             cleaners: workers("clean", CLEANERS, CLEANUPS_QUEUED)?,
-            dirty_files: Arc::new(
-                DirtyFileQueue::new(config.close_delay(), Arc::clone(&clock), startup).map_err(no_thread)?,
-            ),
+            dirty_files: Arc::new(dirty_files.map_err(no_thread)?),
             deferred_commits: SharedCommits::new(Arc::clone(&clock)),
             write_back: WriteBackQueue::new(dirty_expire, Arc::clone(&clock)),
             connectors: workers("connect", CONNECTORS, CONNECTS_QUEUED)?,
@@ -223,6 +224,7 @@ impl Client {
             opens: Arc::default(),
             inodes: Mutex::default(),
             kept_losses: Mutex::default(),
+            retained: Mutex::default(),
             remembered: Mutex::default(),
             mapped: Mutex::default(),
             has_acls: options.acl,

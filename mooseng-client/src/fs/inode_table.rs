@@ -128,6 +128,7 @@ impl Client {
 
     /// Releases closed files. Across regions another thread does it, because its round trips would delay keep-alives.
     pub(crate) fn release_closed_soon(self: &Arc<Self>) {
+        self.close_retained();
         if !self.masters.timers().is_wan() {
             return self.release_closed();
         }

@@ -70,8 +70,11 @@ impl FuseFs {
                 return self.client.lookup_current(self.id(parent), &name);
             }
             // Prefetched entries may be stale too.
-            let attr = self.client.lookup(self.id(parent), &name)?;
-            self.stale_retries.found(thread, attr);
+            let attr = match self.stale_retries.may_precede_open(thread) {
+                true => self.client.lookup_and_retain(self.id(parent), &name),
+                false => self.client.lookup(self.id(parent), &name),
+            }?;
+            self.stale_retries.found(thread, attr, self.now());
             Ok((attr, Duration::ZERO))
         });
         if let Err(error) = &found {

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attr, FileKind, InodeId};
 
 use crate::lock;
 
@@ -14,12 +14,16 @@ use crate::lock;
 const THREADS_MAX: usize = 4096;
 /// The retry follows at once. If it causes no request here, the record expires after this time.
 const TRIES_FOR: Duration = Duration::from_secs(1);
+/// A retry may look its file up several times while other threads do too. Later lookups belong to other calls.
+const FILE_LOOKUPS_MAX: u8 = 8;
 
 #[derive(Debug, Clone, Copy)]
 struct Retry {
     at: Duration,
     /// The result of the last lookup. The kernel caches it only for the call that looked it up.
     found: Option<Attr>,
+    /// The lookups that have found a regular file, up to the maximum.
+    file_lookups: u8,
 }
 
 /// How a retrying thread reached an object.
@@ -41,7 +45,7 @@ impl StaleRetries {
         if threads.len() >= THREADS_MAX {
             threads.clear();
         }
-        threads.insert(thread, Retry { at: now, found: None });
+        threads.insert(thread, Retry { at: now, found: None, file_lookups: 0 });
     }
 
     /// Whether the thread received `ESTALE` and may be about to retry.
@@ -54,10 +58,18 @@ impl StaleRetries {
         threads.contains_key(&thread)
     }
 
-    /// Records the result of the retrying thread's lookup.
-    pub(super) fn found(&self, thread: u32, attr: Attr) {
+    /// Whether the thread's next lookup may be the last step before the retry's open.
+    pub(super) fn may_precede_open(&self, thread: u32) -> bool {
+        lock(&self.0).get(&thread).is_some_and(|retry| retry.file_lookups < FILE_LOOKUPS_MAX)
+    }
+
+    /// Records the result of the retrying thread's lookup. The time for an open starts again.
+    pub(super) fn found(&self, thread: u32, attr: Attr, now: Duration) {
         if let Some(retry) = lock(&self.0).get_mut(&thread) {
             retry.found = Some(attr);
+            if attr.kind == FileKind::File && retry.file_lookups < FILE_LOOKUPS_MAX {
+                (retry.at, retry.file_lookups) = (now, retry.file_lookups + 1);
+            }
         }
     }
 
@@ -95,14 +107,29 @@ mod tests {
         retry.note(1, NOW);
         assert_eq!(retry.again(2, inode, NOW), None, "another thread");
         assert_eq!(retry.again(1, inode, NOW), Some(RetryPath::Directly));
-        retry.found(1, attr(8));
+        retry.found(1, attr(8), NOW);
         assert_eq!(retry.again(1, inode, NOW), None, "the name has another target now");
-        retry.found(1, attr(7));
+        retry.found(1, attr(7), NOW);
         assert_eq!([retry.again(1, inode, NOW); 2], [Some(RetryPath::ByName(attr(7))); 2], "stat, then open");
         assert_eq!(retry.again(1, inode, NOW + TRIES_FOR), None, "that is another call");
         retry.note(1, NOW);
         retry.end(1);
         assert!(!retry.has(1, NOW));
+    }
+
+    #[test]
+    fn only_the_first_lookups_of_files_prolong_a_retry() {
+        let (retry, file) = (StaleRetries::default(), Attr { kind: FileKind::File, ..attr(7) });
+        retry.note(1, NOW);
+        let at = |lookups: u8| NOW + TRIES_FOR / 2 * lookups.into();
+        for lookups in 1..=FILE_LOOKUPS_MAX {
+            assert!(retry.has(1, at(lookups)) && retry.may_precede_open(1));
+            retry.found(1, attr(6), at(lookups));
+            retry.found(1, file, at(lookups));
+        }
+        assert!(!retry.may_precede_open(1));
+        retry.found(1, file, at(FILE_LOOKUPS_MAX + 1));
+        assert!(retry.has(1, at(FILE_LOOKUPS_MAX + 1)) && !retry.has(1, at(FILE_LOOKUPS_MAX + 2)));
     }
 
     #[test]

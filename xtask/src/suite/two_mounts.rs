@@ -15,6 +15,7 @@ mod model;
 mod open_files;
 mod reopened;
 mod replaced;
+mod stalled;
 mod storm;
 mod write_back;
 
@@ -113,6 +114,7 @@ fn with_cache_timeouts(cluster: &Cluster, rounds: u32) -> Result<()> {
     reopened::reopened([a.point(), b.point()], rounds)?;
     replaced::replaced([a.point(), b.point()], rounds)?;
     replaced::contested([a.point(), b.point()])?;
+    stalled::stalled_opens(cluster, [&a, &b], "mount-d")?;
     a.stop()?;
     b.stop()
 }

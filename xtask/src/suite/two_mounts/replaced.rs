@@ -44,7 +44,7 @@ pub(super) fn replaced([writes, reads]: [&Path; 2], rounds: u32) -> Result<()> {
     Ok(())
 }
 
-fn replace(directory: &Path, name: &str, content: u32) -> Result<()> {
+pub(super) fn replace(directory: &Path, name: &str, content: u32) -> Result<()> {
     let next = directory.join(format!("next-{name}"));
     fs::write(&next, content.to_string())?;
     Ok(fs::rename(&next, directory.join(name))?)

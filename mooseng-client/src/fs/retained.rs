@@ -1,0 +1,50 @@
+//! Keeps a file open at the masters between a lookup and the open that follows it, so that it is not reaped if another
+//! client replaces it meanwhile. The kernel retries an open only once.
+
+use std::time::Duration;
+
+use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
+
+use super::Client;
+use crate::{Result, lock};
+
+/// How long a file is kept. This is well beyond the time for which a retry is recognized.
+const RETAINED_FOR: Duration = Duration::from_secs(5);
+/// Maximum number of retained files. Further lookups retain nothing.
+const RETAINED_MAX: usize = 4096;
+/// Lookups while other clients keep replacing the file before it can be retained.
+const TRIES: u32 = 8;
+
+impl Client {
+    /// Like [`Client::lookup`]. A regular file that it finds can still be opened after it has lost its last name.
+    pub(crate) fn lookup_and_retain(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
+        let mut attr = self.lookup(parent, name)?;
+        for _ in 0..TRIES {
+            match (attr.kind == FileKind::File).then(|| self.retain(attr.inode)) {
+                Some(Err(error)) if error.is(FsError::NotFound) => attr = self.lookup(parent, name)?,
+                // The open reports any other error.
+                _ => break,
+            }
+        }
+        Ok(attr)
+    }
+
+    fn retain(&self, inode: InodeId) -> Result<()> {
+        if lock(&self.retained).len() >= RETAINED_MAX {
+            return Ok(());
+        }
+        let number = self.opens().begin(inode);
+        let opened = self.masters.open(inode, number);
+        self.opens().end(inode, opened.is_ok());
+        opened.map(|_| lock(&self.retained).push_back((self.clock.monotonic() + RETAINED_FOR, inode)))
+    }
+
+    /// Closes the retained files whose time is over.
+    pub(super) fn close_retained(&self) {
+        let now = self.clock.monotonic();
+        let next = || lock(&self.retained).pop_front_if(|(until, _)| *until <= now);
+        while let Some((_, inode)) = next() {
+            self.opens().closed(inode);
+        }
+    }
+}
