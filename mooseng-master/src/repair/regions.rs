@@ -88,7 +88,7 @@ impl ShardView {
     }
 
     /// Keeps a decoding incomplete while its finished copies depend on one region, by hiding the excess among them.
-    /// After a timeout more copies are built than needed, and the first to finish may be neighbours.
+    /// After a timeout more copies are built than needed, and the first to finish may share a region.
     fn await_other_region(&mut self, rule: Protection<'_>, registry: &Registry) {
         let is_decoding = self.code.is_some() && self.wanted != self.code && self.copies_wanted > 1;
         let Some(version) = self.build().filter(|_| is_decoding && rule.is_protected()) else { return };

@@ -139,7 +139,7 @@ impl Connection {
     }
 
     /// Whether the peer has neither authenticated, nor asked to join, nor been counted as denied.
-    pub(super) fn is_stranger(&self) -> bool {
+    pub(super) fn is_unidentified(&self) -> bool {
         self.principal.is_none() && !self.joining && !self.denied
     }
 

@@ -126,7 +126,7 @@ impl Server {
             if connection.is_master() {
                 self.snapshots.closed(token);
             }
-            if connection.is_stranger() {
+            if connection.is_unidentified() {
                 self.metrics.rejections().unauthenticated(&connection.peer(), &"it did not authenticate");
             }
             let now = self.now();

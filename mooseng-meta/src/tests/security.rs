@@ -86,7 +86,7 @@ fn of_two_concurrent_rotations_one_is_refused() {
 }
 
 #[test]
-fn revocation_is_dropped_only_when_it_can_readmit_nobody() {
+fn revocation_is_dropped_only_when_it_readmits_no_peer() {
     let mut world = world();
     let past = TimeNs::from_raw(1);
     world.done(rotation(&world, 1));

@@ -243,22 +243,22 @@ impl<T> OpQueue<T> {
             let mut queued = self.contents.at(Stage::Queued).filter(|it| Some(it.inode) != kept).peekable();
             (*queued.peek()?, queued.map(|content| content.due).min()?)
         };
-        let holds_back = |count: u64| {
+        let blocks_ops = |count: u64| {
             let ops = (self.sent..count).zip(&self.waiting);
             ops.skip(first.after.saturating_sub(self.sent) as usize).any(|(_, op)| op.follows_contents())
         };
         let is_wanted = match goal {
             Goal::Due => false,
-            Goal::Sent { count } | Goal::Passing { count, .. } => holds_back(count),
+            Goal::Sent { count } | Goal::Passing { count, .. } => blocks_ops(count),
             Goal::Closed { count, contents, except } => {
                 let is_earlier =
                     |content: &Content| content.number < contents && Some(content.inode) != except;
-                holds_back(count) || self.contents.at(Stage::Queued).any(is_earlier)
+                blocks_ops(count) || self.contents.at(Stage::Queued).any(is_earlier)
             }
             Goal::Stored(inode) => self.is_queued(inode),
         };
         // Contents that are almost due join the operations' batch.
-        let with_ops = self.due().filter(|ops| due <= now.max(*ops) + GATHER || holds_back(self.count()));
+        let with_ops = self.due().filter(|ops| due <= now.max(*ops) + GATHER || blocks_ops(self.count()));
         Some(if is_wanted { now } else { with_ops.map_or(due, |ops| ops.min(due)) })
     }
 

@@ -103,7 +103,7 @@ fn copy_that_changes_during_a_step_is_not_moved() {
 }
 
 #[test]
-fn disk_without_free_space_punches_deleted_records_once_nobody_reads_them() {
+fn disk_without_free_space_punches_deleted_records_after_their_last_read() {
     for sealed in [false, true] {
         let disk = TestDisk::new();
         let packs = disk.load().with_limits(Limits { container_bytes: 1 << 20, ..SMALL });
