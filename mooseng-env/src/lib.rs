@@ -14,6 +14,8 @@ pub mod fd_passing;
 pub mod host;
 pub mod http;
 pub mod metrics;
+#[doc(hidden)]
+pub mod reserved_port;
 pub mod restart;
 pub mod secret;
 mod signal;

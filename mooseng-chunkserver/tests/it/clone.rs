@@ -1,9 +1,9 @@
 //! Tests clones: copies of a chunk under another id.
 
 use std::io::IoSlice;
-use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
+use mooseng_env::reserved_port::ReservedPort;
 use mooseng_protocol::token::{Token, TokenKey};
 use mooseng_protocol::{checksum, pb};
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
@@ -96,10 +96,14 @@ fn clone_has_the_valid_bytes_of_exactly_one_version() {
 fn import_falls_back_and_keeps_its_limit_within_a_chunk() {
     let ((mut master, server), source, bytes) = (with_master(), start(vec![]), content());
     put(&source, 1, &bytes);
-    let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let closed = ReservedPort::new().unwrap();
     let fallbacks = vec![server.address(), source.address()];
-    let command =
-        pb::CopyChunk { fallbacks, is_import: true, bytes_per_s: 1 << 20, ..clone(2, 900_000, &closed) };
+    let command = pb::CopyChunk {
+        fallbacks,
+        is_import: true,
+        bytes_per_s: 1 << 20,
+        ..clone(2, 900_000, &closed.address())
+    };
     let begun = Instant::now();
     assert!(run(&mut master, &server, &command).unwrap() == bytes);
     assert!(begun.elapsed() >= Duration::from_millis(750), "three pieces precede the last");

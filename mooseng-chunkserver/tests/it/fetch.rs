@@ -1,11 +1,11 @@
 //! Tests concurrent fetches from another server and their failure reports.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
 use mooseng_chunkserver::{ChunkServer, Config};
+use mooseng_env::reserved_port::ReservedPort;
 use mooseng_protocol::pb;
 
 use crate::master::Master;
@@ -33,7 +33,7 @@ fn fetch_failures_are_reported_promptly_with_reason() {
     let data = |disk: &str| source.dir.path().join(disk).join("02/0000000000000002.data");
     let data = ["disk-a", "disk-b"].map(data).into_iter().find(|path| path.exists()).unwrap();
     std::fs::OpenOptions::new().write(true).open(&data).unwrap().write_all_at(b"x", 250_000).unwrap();
-    let unreachable = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let unreachable = ReservedPort::new().unwrap();
 
     let mut master = Master::new();
     let server = start(vec![master.address()]);
@@ -42,7 +42,7 @@ fn fetch_failures_are_reported_promptly_with_reason() {
     master.push(&copy(1, 1, &source.address()));
     master.push(&copy(2, 1, &source.address()));
     master.push(&copy(3, 2, &source.address()));
-    master.push(&copy(4, 1, &unreachable));
+    master.push(&copy(4, 1, &unreachable.address()));
     master.push(&copy(99, 1, &source.address()));
     let (mut present, mut failed) = (Vec::new(), BTreeMap::new());
     while present.len() + failed.len() < 5 {
@@ -55,7 +55,7 @@ fn fetch_failures_are_reported_promptly_with_reason() {
     let expected = [
         (2, (Damaged, source.address())),
         (3, (Older, source.address())),
-        (4, (Unreachable, unreachable)),
+        (4, (Unreachable, unreachable.address())),
         (99, (Other, source.address())),
     ];
     assert_eq!(failed, BTreeMap::from(expected));

@@ -1,7 +1,6 @@
 //! One master and one chunkserver, as processes.
 
 use std::fs;
-use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -9,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_client::{Client, ClientConfig, ClientOptions};
+use mooseng_env::reserved_port::ReservedPort;
 use mooseng_env::{Clock as _, SystemClock, nonce};
 use mooseng_protocol::handshake::{Caller, Endpoint};
 use mooseng_protocol::pb;
@@ -27,6 +27,7 @@ pub(crate) struct Cluster {
     pub(crate) chunkserver: String,
     daemons: Vec<Child>,
     dir: tempfile::TempDir,
+    _ports: [ReservedPort; 2],
 }
 
 /// Waits until `find` returns something.
@@ -49,10 +50,15 @@ fn mooseng() -> Command {
 
 impl Cluster {
     pub(crate) fn start() -> Self {
-        let ports = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
-        let [master, chunkserver] = ports.map(|it| it.local_addr().unwrap().to_string());
-        let mut cluster =
-            Self { master, chunkserver, daemons: Vec::new(), dir: tempfile::tempdir().unwrap() };
+        let ports = [(); 2].map(|()| ReservedPort::new().unwrap());
+        let [master, chunkserver] = ports.each_ref().map(ReservedPort::address);
+        let mut cluster = Self {
+            master,
+            chunkserver,
+            daemons: Vec::new(),
+            dir: tempfile::tempdir().unwrap(),
+            _ports: ports,
+        };
         let (key, disk) = (cluster.path("cluster.key"), cluster.path("disk"));
         fs::write(&key, "5a".repeat(32)).unwrap();
         fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
@@ -185,7 +191,8 @@ fn chunkserver_serves_with_only_an_issued_certificate() {
     let [file, key, data, disk, config] =
         ["second.pem", "absent.key", "second", "second-disk", "second.toml"].map(|name| cluster.path(name));
     [&data, &disk].into_iter().try_for_each(fs::create_dir).unwrap();
-    let listen = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
+    let port = ReservedPort::new().unwrap();
+    let listen = port.address();
     let (master, id) = (cluster.master.clone(), "0123456789abcdef".repeat(2));
     let text = format!(
         "name = 'second'\ndata = {data:?}\ncluster_id = '{id}'\nkey_file = {key:?}\ncertificate_file = {file:?}\n\

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use mooseng_client::Client;
+use mooseng_env::reserved_port::ReservedPort;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::rpc_metrics::RequestStats;
@@ -67,8 +68,8 @@ fn announcement_avoids_timeout_on_frozen_leader() {
 #[test]
 fn one_reachable_master_suffices_to_connect() {
     let world = World::new(0);
-    let closed_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-    Client::connect(config(vec![closed_port, world.master()]), key()).unwrap();
+    let closed_port = ReservedPort::new().unwrap();
+    Client::connect(config(vec![closed_port.address(), world.master()]), key()).unwrap();
 }
 
 #[test]

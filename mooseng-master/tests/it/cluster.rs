@@ -1,12 +1,12 @@
 //! Test cluster: masters on the loopback interface, and a client that retries each request until it gets a reply.
 
 use std::collections::BTreeMap;
-use std::net::TcpListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use mooseng_env::reserved_port::ReservedPort;
 use mooseng_env::{Clock, SystemClock, Threads};
 use mooseng_master::cache_config::CacheConfig;
 use mooseng_master::config::{Config, Peer};
@@ -32,6 +32,7 @@ struct Running {
 pub(crate) struct TestCluster {
     dir: tempfile::TempDir,
     peers: Vec<Peer>,
+    ports: Vec<ReservedPort>,
     /// Groups that each master hosts.
     pub(crate) cells: u16,
     running: BTreeMap<u64, Running>,
@@ -43,16 +44,9 @@ impl TestCluster {
     }
 
     pub(crate) fn with_cells(count: u64, cells: u16) -> Self {
-        // The ports are all reserved before any is released, so they are distinct.
-        let held: Vec<_> = (0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let peer = |(id, listener): (u64, &TcpListener)| Peer {
-            id,
-            name: format!("master-{id}"),
-            address: listener.local_addr().unwrap().to_string(),
-        };
-        let peers = (1..).zip(&held).map(peer).collect();
-        drop(held);
-        let mut cluster = Self { dir: tempfile::tempdir().unwrap(), peers, cells, running: BTreeMap::new() };
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = Self { dir, peers: Vec::new(), ports: Vec::new(), cells, running: BTreeMap::new() };
+        (1..=count).for_each(|id| cluster.add_peer(id));
         (1..=count).for_each(|id| cluster.start(id));
         cluster
     }
@@ -60,10 +54,15 @@ impl TestCluster {
     /// Starts another master, which sends a join request.
     pub(crate) fn start_another(&mut self) -> u64 {
         let id = self.peers.last().unwrap().id + 1;
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        self.peers.push(Peer { id, name: format!("master-{id}"), address });
+        self.add_peer(id);
         self.start(id);
         id
+    }
+
+    fn add_peer(&mut self, id: u64) {
+        let port = ReservedPort::new().unwrap();
+        self.peers.push(Peer { id, name: format!("master-{id}"), address: port.address() });
+        self.ports.push(port);
     }
 
     pub(crate) fn data(&self, id: u64) -> PathBuf {

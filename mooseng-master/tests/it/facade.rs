@@ -1,10 +1,10 @@
 //! Tests the gRPC facade of a real master process: replies equal to those over frames, health checks and clean
 //! shutdown.
 
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use mooseng_env::reserved_port::ReservedPort;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::grpc::METADATA;
 use mooseng_protocol::pb;
@@ -22,16 +22,15 @@ const LIMIT: Duration = Duration::from_secs(20);
 struct Master {
     child: Child,
     _dir: tempfile::TempDir,
+    _ports: [ReservedPort; 2],
     grpc: String,
 }
 
 impl Master {
     fn start(settings: &str) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let held: Vec<_> = (0..2).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let address = |i: usize| held[i].local_addr().unwrap().to_string();
-        let (listen, grpc) = (address(0), address(1));
-        drop(held);
+        let ports = [(); 2].map(|()| ReservedPort::new().unwrap());
+        let [listen, grpc] = ports.each_ref().map(ReservedPort::address);
         let key = dir.path().join("key");
         std::fs::write(&key, "ab".repeat(32)).unwrap();
         let config = format!(
@@ -47,7 +46,7 @@ impl Master {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        Self { child, _dir: dir, grpc }
+        Self { child, _dir: dir, _ports: ports, grpc }
     }
 
     async fn channel(&self) -> Channel {

@@ -12,6 +12,8 @@ use crate::extra_mount::ExtraMount;
 
 /// The proxy's port, counted from the cluster's first.
 const PROXY_PORT: u16 = 19;
+/// A port that no daemon of the cluster uses, counted from its first.
+const SPARE_PORT: u16 = 49;
 
 pub(crate) struct Proxied {
     pub(crate) cluster: Cluster,
@@ -34,6 +36,11 @@ impl Proxied {
     /// The variable that sends a process's connections to other regions through the proxy.
     pub(crate) fn environment(&self, region: &str) -> (&'static str, String) {
         ("MOOSENG_PROXY", format!("127.0.{}.1:{}", number(region), self.port_base + PROXY_PORT))
+    }
+
+    /// An address for one more listener. It is in the suite's own range of ports, so no parallel suite takes it.
+    pub(crate) fn spare_address(&self) -> String {
+        format!("127.0.0.1:{}", self.port_base + SPARE_PORT)
     }
 
     /// Starts a further mount in a region; `settings` are lines of TOML.

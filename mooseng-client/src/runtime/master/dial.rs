@@ -26,6 +26,7 @@ mod tests {
     use std::net::TcpListener;
 
     use mooseng_env::SystemEntropy;
+    use mooseng_env::reserved_port::ReservedPort;
     use mooseng_protocol::principal::PrincipalKey;
     use mooseng_protocol::status::TransportError;
 
@@ -53,8 +54,8 @@ mod tests {
 
     #[test]
     fn dial_of_closed_port_fails_at_once() {
-        let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let outcome = dial(&address.to_string(), &caller(), Duration::from_secs(60), || true);
+        let closed = ReservedPort::new().unwrap();
+        let outcome = dial(&closed.address(), &caller(), Duration::from_secs(60), || true);
         assert!(matches!(outcome, Err(CallError::Transport(TransportError::Io { .. }))), "{outcome:?}");
     }
 }

@@ -31,7 +31,9 @@ fn dial_reports_connection_or_error() {
     assert!(dialled.wait_writable(LIMIT).unwrap());
     assert!(dialled.is_connected().unwrap());
     assert_eq!(dialled.peer_address().unwrap(), address);
-    drop((listener, dialled));
+    // The accepted socket keeps the port from being assigned to a parallel test.
+    let _accepted = listener.accept().unwrap();
+    drop(listener);
     let refused = Socket::dial(address).and_then(|socket| {
         assert!(socket.wait_writable(LIMIT)?);
         socket.is_connected()

@@ -1,7 +1,6 @@
 //! Overwrites that `fdatasync` made durable without a commit reach a mount with cached pages, and the mirror.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
@@ -78,7 +77,7 @@ pub(super) fn run(regions: &Proxied, load: Load) -> Result<()> {
     let (home, mut random) = (cell.directory(HOME), Random::seeded(load.seed));
     let content = random.bytes(PAGE * PAGES);
     write_synced(&home.join(NAME), &content)?;
-    let metrics = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
+    let metrics = regions.spare_address();
     let mut writer = regions.mount(HOME, "overwriter", &format!("metrics_listen = {metrics:?}"))?;
     let top = writer.point().join("overwrite");
     let file = File::options().read(true).write(true).open(top.join(NAME))?;
