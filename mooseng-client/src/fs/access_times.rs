@@ -26,7 +26,7 @@ impl Client {
         else {
             return false;
         };
-        let open = self.loaded_inode(inode).and_then(|loaded| loaded.enter(self).visible());
+        let open = self.loaded_attr(inode);
         // The read itself reports an object that is gone or unreachable.
         let attr = open.or_else(|| self.getattr_current(inode).ok().map(|(attr, _)| attr));
         attr.is_some_and(|attr| lock(&relatime.times).read(&attr, self.clock.wall(), self.clock.monotonic()))

@@ -72,8 +72,7 @@ impl Client {
 
     /// Returns this client's own view of an object if it has one, and otherwise the attributes from a follower.
     pub(crate) fn newest(&self, attr: Attr) -> Attr {
-        let open = self.loaded_inode(attr.inode).and_then(|inode| inode.enter(self).visible());
-        open.or_else(|| Some(self.cached_attr(attr.inode)?.0)).unwrap_or(attr)
+        self.loaded_attr(attr.inode).or_else(|| Some(self.cached_attr(attr.inode)?.0)).unwrap_or(attr)
     }
 
     /// Whether a follower may answer for an object: the level allows it, and this client buffers no changes of it.

@@ -200,8 +200,16 @@ impl Client {
         lock(&self.remembered).get(&inode).copied()
     }
 
+    /// Returns a loaded file's attributes as local programs see them.
+    pub(crate) fn loaded_attr(&self, inode: InodeId) -> Option<Attr> {
+        self.loaded_inode(inode)?.enter(self).visible()
+    }
+
     /// Returns attributes requested at stamp `requested_at` as local programs should see them: including uncommitted
     /// local writes, and never older than what the client has learned since.
+    ///
+    /// The file records `attr` as committed, so it must not include local writes. Use [`Client::still_visible`] to update
+    /// an earlier result.
     pub(crate) fn visible(&self, attr: Attr, requested_at: u64) -> Attr {
         let Some(inode) = self.loaded_inode(attr.inode) else { return attr };
         let mut core = inode.enter(self);
@@ -213,5 +221,13 @@ impl Client {
             self.stale_pages.note(attr.inode);
         }
         visible.unwrap_or(attr)
+    }
+
+    /// Updates an earlier result of [`Client::visible`] with later local writes.
+    pub(crate) fn still_visible(&self, earlier: Attr) -> Attr {
+        let Some(inode) = self.loaded_inode(earlier.inode) else { return earlier };
+        // The cache is newer than a file whose open overlapped the earlier request.
+        let cached = self.cached_attr(earlier.inode).map(|(attr, _)| attr);
+        cached.or_else(|| inode.enter(self).visible()).unwrap_or(earlier)
     }
 }

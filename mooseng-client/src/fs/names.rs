@@ -259,7 +259,7 @@ impl Client {
     /// was opened.
     pub(super) fn are_cached_as_visible(&self, inodes: [Option<InodeId>; 2]) -> bool {
         inodes.into_iter().flatten().all(|inode| {
-            let visible = self.loaded_inode(inode).and_then(|cached| cached.enter(self).visible());
+            let visible = self.loaded_attr(inode);
             let cached = self.meta_cache.enter().attr(inode, self.meta_cache.now());
             visible.is_none_or(|visible| {
                 cached.is_some_and(|cached| cached.attr.content_version == visible.content_version)

@@ -194,9 +194,10 @@ impl FuseFs {
         let may_cache = !plus || self.may_cache_names(directory);
         for position in from..page.page.entries.len() {
             let entry = &page.page.entries[position];
+            // The page already includes local writes, but more may have followed it.
             let attr = entry.attr.map(|attr| match page.follower_until {
                 Some(_) => self.client.newest(attr),
-                None => self.client.visible(attr, page.requested_at.stamp),
+                None => self.client.still_visible(attr),
             });
             let ttl = attr.map_or(ttl, |attr| {
                 if !may_cache {

@@ -31,7 +31,7 @@ impl FuseFs {
         if !self.features.drops_privileges {
             return Ok(None);
         }
-        let open = self.client.loaded_inode(inode).and_then(|file| file.enter(&self.client).visible());
+        let open = self.client.loaded_attr(inode);
         let attr = match open {
             Some(attr) => attr,
             None => self.client.getattr_current(inode)?.0,

@@ -37,6 +37,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     dirty_data(&exclusive.point().join("cached"), &data).context("an exclusive mount")?;
     drop(exclusive);
     dirty_data(&cluster.mount_point().join("dirty"), &data)?;
+    listed_while_dirty(&cluster.mount_point().join("listed"), &data).context("a listing")?;
     for is_coded in [false, true] {
         punch(&mut cluster, second.point(), &data, is_coded).with_context(|| format!("coded: {is_coded}"))?;
     }
@@ -120,6 +121,23 @@ print(os.fstat(fd).st_blocks > 0, os.lseek(fd, 196608, os.SEEK_HOLE), os.lseek(f
     }
     let seen = shell::stdout(Command::new("python3").args(["-c", SCRIPT]).arg(mount.join("mapped")))?;
     ensure!(seen.trim() == "True 262144 196608", "has blocks, hole, data: {seen}");
+    Ok(())
+}
+
+/// A listing shows a dirty file's size and estimated blocks. The mount must not take these for committed.
+fn listed_while_dirty(directory: &Path, data: &[u8]) -> Result<()> {
+    fs::create_dir(directory)?;
+    let file = create(&directory.join("file"))?;
+    file.write_all_at(&data[..(4 * MIB - BLOCK) as usize], BLOCK)?;
+    wait::until(LIMIT, "overwritten data to count twice", || {
+        file.write_all_at(&data[..MIB as usize / 2], MIB)?;
+        Ok(file.metadata()?.blocks() * 512 >= 4 * MIB)
+    })?;
+    let sizes = fs::read_dir(directory)?.map(|entry| Ok(entry?.metadata()?.len()));
+    let sizes: Vec<u64> = sizes.collect::<Result<_>>()?;
+    ensure!(sizes == [4 * MIB], "the listed sizes are {sizes:?}");
+    let found = extents(&file)?;
+    ensure!(found == [(BLOCK, 4 * MIB)], "the data is at {found:?}");
     Ok(())
 }
 
