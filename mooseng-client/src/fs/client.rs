@@ -89,7 +89,7 @@ pub struct Client {
     pub(super) inodes: Mutex<HashMap<InodeId, Arc<Inode>>>,
     /// Write-back errors of files not in `inodes`; locked after a file.
     pub(crate) kept_losses: Mutex<KeptLosses>,
-    /// Files that are kept open for an open that is about to follow, and until when; oldest first.
+    /// Files that are kept open for a request that is about to follow, and until when; oldest first.
     pub(super) retained: Mutex<VecDeque<(Duration, InodeId)>>,
     pub(super) remembered: Mutex<HashMap<InodeId, u64>>,
     /// Files written through a mapping, and when to commit them.

@@ -1,5 +1,5 @@
-//! Keeps a file open at the masters between a lookup and the open that follows it, so that it is not reaped if another
-//! client replaces it meanwhile. The kernel retries an open only once.
+//! Keeps a file open at the masters between a lookup and the request that follows it, so that it is not reaped if
+//! another client replaces it meanwhile. The kernel retries a system call only once.
 
 use std::time::Duration;
 
@@ -16,13 +16,13 @@ const RETAINED_MAX: usize = 4096;
 const TRIES: u32 = 8;
 
 impl Client {
-    /// Like [`Client::lookup`]. A regular file that it finds can still be opened after it has lost its last name.
+    /// Like [`Client::lookup`]. Anything but a directory that it finds remains usable without its last name.
     pub(crate) fn lookup_and_retain(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
         let mut attr = self.lookup(parent, name)?;
         for _ in 0..TRIES {
-            match (attr.kind == FileKind::File).then(|| self.retain(attr.inode)) {
+            match (attr.kind != FileKind::Directory).then(|| self.retain(attr.inode)) {
                 Some(Err(error)) if error.is(FsError::NotFound) => attr = self.lookup(parent, name)?,
-                // The open reports any other error.
+                // The next request reports any other error.
                 _ => break,
             }
         }

@@ -19,9 +19,9 @@ impl FuseFs {
         };
         match attr.and_then(|attr| self.client.acl(&attr, kind)) {
             Ok(acl) => Ok(acl.ok_or(FsError::NoAttribute)?.encode()),
-            // Another client has replaced the object. `ESTALE` makes the kernel look the name up again.
-            Err(error) if error.is(FsError::NotFound) => {
-                Err(if self.kernel.had_acl(inode) { FsError::Stale } else { FsError::NoAttribute }.into())
+            // Another client has replaced the object. Only one with an ACL needs another lookup.
+            Err(error) if error.is(FsError::NotFound) && !self.kernel.had_acl(inode) => {
+                Err(FsError::NoAttribute.into())
             }
             Err(error) => Err(error),
         }

@@ -206,6 +206,7 @@ impl Filesystem for Adapter {
             if sets_permissions && result.as_ref().is_ok_and(|attr| attr.kind == FileKind::Directory) {
                 fs.revoke_names(fs.id(ino));
             }
+            let result = if is_write_back { result } else { fs.stale_if_gone(ids.thread, result) };
             call.finish(result, |reply, attr| {
                 reply.attr(&fs.timeouts(&attr, None, Duration::MAX).0, &fs.record_attr(&attr));
             });
@@ -213,9 +214,11 @@ impl Filesystem for Adapter {
     }
 
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
+        let thread = req.pid();
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             fs.client.record_read(fs.id(ino));
-            call.finish(fs.client.readlink(fs.id(ino)), |reply, target| reply.data(&target));
+            let target = fs.stale_if_gone(thread, fs.client.readlink(fs.id(ino)));
+            call.finish(target, |reply, target| reply.data(&target));
         });
     }
 
@@ -654,7 +657,7 @@ impl Filesystem for Adapter {
     fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let (ids, wanted) = (self.0.ids(req), mask.bits() as u16 & (READ | WRITE | SEARCH));
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            empty(fs.check_access(ids, fs.id(ino), wanted), call);
+            empty(fs.stale_if_gone(ids.thread, fs.check_access(ids, fs.id(ino), wanted)), call);
         });
     }
 

@@ -70,7 +70,7 @@ impl FuseFs {
                 return self.client.lookup_current(self.id(parent), &name);
             }
             // Prefetched entries may be stale too.
-            let attr = match self.stale_retries.may_precede_open(thread) {
+            let attr = match self.stale_retries.may_precede_use(thread) {
                 true => self.client.lookup_and_retain(self.id(parent), &name),
                 false => self.client.lookup(self.id(parent), &name),
             }?;
@@ -153,6 +153,16 @@ impl FuseFs {
                 Err(FsError::Stale.into())
             }
         }
+    }
+
+    /// Returns the result of a request that a path may have led to. If its object is gone, another client may have
+    /// replaced it since the lookup, and `ESTALE` makes the kernel look the name up again.
+    pub(super) fn stale_if_gone<T>(&self, thread: u32, result: Result<T>) -> Result<T> {
+        if !result.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
+            return result;
+        }
+        self.stale_retries.note(thread, self.now());
+        Err(FsError::Stale.into())
     }
 
     /// Returns the kernel's timeouts for attributes and for the name that led to them. `ttl` is their remaining

@@ -15,6 +15,7 @@ use super::calls::Call;
 use super::convert::{file_name, generation};
 use super::flags::check_open;
 use super::privileges::Cause;
+use super::stale::RetryPath;
 use super::unreported::Scope;
 use crate::file::Pages;
 use crate::fs::inode::OpenFile;
@@ -34,10 +35,12 @@ pub(super) struct Write {
 
 impl FuseFs {
     fn open_current(&self, ino: INodeNo, only_reads: bool, thread: u32) -> Result<Arc<OpenFile>> {
-        if self.stale_retries.again(thread, self.id(ino), self.now()).is_some() {
+        if let Some(path) = self.stale_retries.again(thread, self.id(ino), self.now()) {
             // The kernel does not retry again once it has found an object.
             self.stale_retries.end(thread);
-            return self.client.open(self.id(ino));
+            let opened = self.client.open(self.id(ino));
+            // The lookup may have belonged to a later call than the retry, and then has not retained the file.
+            return if path == RetryPath::Directly { opened } else { self.stale_if_gone(thread, opened) };
         }
         self.client.open_named(self.id(ino), only_reads).inspect_err(|error| {
             if error.is(FsError::Stale) {

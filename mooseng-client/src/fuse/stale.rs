@@ -22,7 +22,7 @@ struct Retry {
     at: Duration,
     /// The result of the last lookup. The kernel caches it only for the call that looked it up.
     found: Option<Attr>,
-    /// The lookups that have found a regular file, up to the maximum.
+    /// The lookups that have found anything but a directory, up to the maximum.
     file_lookups: u8,
 }
 
@@ -58,16 +58,16 @@ impl StaleRetries {
         threads.contains_key(&thread)
     }
 
-    /// Whether the thread's next lookup may be the last step before the retry's open.
-    pub(super) fn may_precede_open(&self, thread: u32) -> bool {
+    /// Whether the thread's next lookup may be the last step before the retry uses its object.
+    pub(super) fn may_precede_use(&self, thread: u32) -> bool {
         lock(&self.0).get(&thread).is_some_and(|retry| retry.file_lookups < FILE_LOOKUPS_MAX)
     }
 
-    /// Records the result of the retrying thread's lookup. The time for an open starts again.
+    /// Records the result of the retrying thread's lookup. The time to use a file starts again.
     pub(super) fn found(&self, thread: u32, attr: Attr, now: Duration) {
         if let Some(retry) = lock(&self.0).get_mut(&thread) {
             retry.found = Some(attr);
-            if attr.kind == FileKind::File && retry.file_lookups < FILE_LOOKUPS_MAX {
+            if attr.kind != FileKind::Directory && retry.file_lookups < FILE_LOOKUPS_MAX {
                 (retry.at, retry.file_lookups) = (now, retry.file_lookups + 1);
             }
         }
@@ -123,11 +123,11 @@ mod tests {
         retry.note(1, NOW);
         let at = |lookups: u8| NOW + TRIES_FOR / 2 * lookups.into();
         for lookups in 1..=FILE_LOOKUPS_MAX {
-            assert!(retry.has(1, at(lookups)) && retry.may_precede_open(1));
+            assert!(retry.has(1, at(lookups)) && retry.may_precede_use(1));
             retry.found(1, attr(6), at(lookups));
             retry.found(1, file, at(lookups));
         }
-        assert!(!retry.may_precede_open(1));
+        assert!(!retry.may_precede_use(1));
         retry.found(1, file, at(FILE_LOOKUPS_MAX + 1));
         assert!(retry.has(1, at(FILE_LOOKUPS_MAX + 1)) && !retry.has(1, at(FILE_LOOKUPS_MAX + 2)));
     }

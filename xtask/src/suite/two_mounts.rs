@@ -114,7 +114,7 @@ fn with_cache_timeouts(cluster: &Cluster, rounds: u32) -> Result<()> {
     reopened::reopened([a.point(), b.point()], rounds)?;
     replaced::replaced([a.point(), b.point()], rounds)?;
     replaced::contested([a.point(), b.point()])?;
-    stalled::stalled_opens(cluster, [&a, &b], "mount-d")?;
+    stalled::stalled_calls(cluster, [&a, &b], "mount-d")?;
     a.stop()?;
     b.stop()
 }

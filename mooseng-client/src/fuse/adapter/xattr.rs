@@ -49,7 +49,8 @@ impl Adapter {
             [name.as_bytes(), value],
             move |fs, call, [name, value]| {
                 let checked = fs.check_set_xattr(ids, fs.id(ino), name, false);
-                empty(checked.and_then(|()| fs.client.setxattr(fs.id(ino), name, value, mode)), call);
+                let set = checked.and_then(|()| fs.client.setxattr(fs.id(ino), name, value, mode));
+                empty(fs.stale_if_gone(ids.thread, set), call);
             },
         );
     }
@@ -81,7 +82,7 @@ impl Adapter {
                         .and_then(|()| fs.client.getxattr(fs.id(ino), name))
                         .map_err(|error| unlabelled(name, error)),
                 };
-                xattr_bytes(value, size, call);
+                xattr_bytes(fs.stale_if_gone(ids.thread, value), size, call);
             },
             |router, _, directory, [name]| pinned::xattr(directory, name, router.features().checks_acls),
             move |_, value, call| xattr_bytes(value, size, call),
@@ -92,7 +93,9 @@ impl Adapter {
         let ids = self.0.ids(req);
         self.0.query(
             (self.on(req, Kind::Query, ino), reply, []),
-            move |fs, call, []| xattr_names(fs.list_xattrs(fs.id(ino), ids), size, call),
+            move |fs, call, []| {
+                xattr_names(fs.stale_if_gone(ids.thread, fs.list_xattrs(fs.id(ino), ids)), size, call)
+            },
             |router, _, directory, []| pinned::xattr_names(directory, router.features().checks_acls),
             move |_, names, call| xattr_names(Ok(names), size, call),
         );
@@ -105,14 +108,15 @@ impl Adapter {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
             let checked = fs.check_set_xattr(ids, fs.id(ino), name, true);
-            empty(checked.and_then(|()| fs.client.removexattr(fs.id(ino), name)), call);
+            let removed = checked.and_then(|()| fs.client.removexattr(fs.id(ino), name));
+            empty(fs.stale_if_gone(ids.thread, removed), call);
         });
     }
 
     fn set_acl(&self, req: &Request, ino: INodeNo, kind: AclKind, value: &[u8], reply: ReplyEmpty) {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [value], move |fs, call, [value]| {
-            empty(fs.set_acl(fs.id(ino), kind, value, ids), call);
+            empty(fs.stale_if_gone(ids.thread, fs.set_acl(fs.id(ino), kind, value, ids)), call);
         });
     }
 

@@ -1,13 +1,16 @@
-//! Opens a file that another mount keeps replacing, while `strace` delays some FUSE requests as a busy machine would. The
-//! masters can then reap the file between the lookup and the open.
+//! Uses a file and a symbolic link that another mount keeps replacing, while `strace` delays some FUSE requests as a busy
+//! machine would. The masters can then reap the object between the lookup and the next request.
 
-use std::fs;
-use std::io::ErrorKind;
+use std::fs::{self, Permissions};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use rustix::fs::XattrFlags;
 use rustix::process::Signal;
 
 use super::replaced::replace;
@@ -16,7 +19,8 @@ use crate::extra_mount::ExtraMount;
 use crate::{shell, wait};
 
 const NAME: &str = "stalled";
-const DURATION: Duration = Duration::from_secs(10);
+const LINK: &str = "stalled-link";
+const DURATION: Duration = Duration::from_secs(4);
 /// Delays every third request of each thread by 150 ms, which is longer than the masters take to reap a file.
 const DELAYS: [&str; 5] = [
     "--follow-forks",
@@ -26,28 +30,28 @@ const DELAYS: [&str; 5] = [
     "--inject=read:delay_exit=150000:when=1+3",
 ];
 
-pub(super) fn stalled_opens(
+pub(super) fn stalled_calls(
     cluster: &Cluster,
     [writes, reads]: [&ExtraMount; 2],
     reader: &str,
 ) -> Result<()> {
     if !rustix::process::geteuid().is_root() || !shell::has_program("strace") {
-        println!("two_mounts: skipping stalled opens: they need root and strace");
+        println!("two_mounts: skipping stalled calls: they need root and strace");
         return Ok(());
     }
-    replace(writes.point(), NAME, 0)?;
+    replace_both(writes.point(), 0)?;
     let mut strace = Command::new("strace");
     strace.args(DELAYS).arg(format!("--attach={}", cluster.pid(reader)?)).stderr(Stdio::null());
     let mut strace = strace.spawn().context("start strace")?;
     let is_over = AtomicBool::new(false);
-    let (opened, replaced) = std::thread::scope(|scope| {
+    let (succeeded, replaced) = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let mut numbers = (1..u32::MAX).take_while(|_| !is_over.load(Ordering::SeqCst));
-            numbers.try_for_each(|number| replace(writes.point(), NAME, number))
+            numbers.try_for_each(|number| replace_both(writes.point(), number))
         });
-        let opened = open_repeatedly(reads);
+        let succeeded = call_repeatedly(reads.point());
         is_over.store(true, Ordering::SeqCst);
-        (opened, writer.join())
+        (succeeded, writer.join())
     });
     let is_attached = strace.try_wait()?.is_none();
     if is_attached {
@@ -55,26 +59,45 @@ pub(super) fn stalled_opens(
         strace.wait()?;
     }
     replaced.ok().context("the writer panicked")??;
-    let opened = opened?;
+    let succeeded = succeeded?;
     match is_attached {
-        true => println!("two_mounts: stalled opens: {opened} succeeded, and none missed the file"),
-        false => println!("two_mounts: skipping stalled opens: strace cannot attach to the mount"),
+        true => println!("two_mounts: stalled calls: {succeeded} succeeded, and none missed the file"),
+        false => println!("two_mounts: skipping stalled calls: strace cannot attach to the mount"),
     }
     Ok(())
 }
 
-/// Returns the number of successful opens.
-fn open_repeatedly(mount: &ExtraMount) -> Result<u32> {
-    let (start, mut opened) = (Instant::now(), 0);
-    while start.elapsed() < DURATION {
-        wait::check_interrupt()?;
-        match fs::read(mount.point().join(NAME)) {
-            Ok(_) => opened += 1,
-            // The documented result of a stall of more than a second.
-            Err(error) if error.kind() == ErrorKind::StaleNetworkFileHandle => {}
-            Err(error) => bail!("open a file that is being replaced: {error}"),
+fn replace_both(directory: &Path, number: u32) -> Result<()> {
+    replace(directory, NAME, number)?;
+    let next = directory.join("next-link");
+    symlink(NAME, &next)?;
+    Ok(fs::rename(&next, directory.join(LINK))?)
+}
+
+/// Makes each call for [`DURATION`], and until it has succeeded once. Returns the number of successes.
+fn call_repeatedly(directory: &Path) -> Result<u32> {
+    let (file, link) = (&directory.join(NAME), &directory.join(LINK));
+    let calls: [(&str, &dyn Fn() -> io::Result<()>); 6] = [
+        ("open", &|| fs::read(file).map(drop)),
+        ("open through a link", &|| fs::read(link).map(drop)),
+        ("readlink", &|| fs::read_link(link).map(drop)),
+        ("chmod", &|| fs::set_permissions(file, Permissions::from_mode(0o600))),
+        ("setxattr", &|| Ok(rustix::fs::setxattr(file, "user.a", b"1", XattrFlags::empty())?)),
+        ("listxattr", &|| Ok(rustix::fs::listxattr(file, &mut [0; 256]).map(drop)?)),
+    ];
+    let mut total = 0;
+    for (name, call) in calls {
+        let (start, before) = (Instant::now(), total);
+        while start.elapsed() < DURATION || total == before {
+            wait::check_interrupt()?;
+            ensure!(start.elapsed() < 10 * DURATION, "every {name} failed with ESTALE");
+            match call() {
+                Ok(()) => total += 1,
+                // The documented result of a stall of more than a second.
+                Err(error) if error.kind() == ErrorKind::StaleNetworkFileHandle => {}
+                Err(error) => bail!("{name} of a file that is being replaced: {error}"),
+            }
         }
     }
-    ensure!(opened > 0, "every open failed with ESTALE");
-    Ok(opened)
+    Ok(total)
 }
