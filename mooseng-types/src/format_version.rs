@@ -49,6 +49,8 @@ impl FormatVersion {
     pub const SECURITY: Self = Self(18);
     /// Chunk reservations, and small chunks in shared containers.
     pub const PACKED: Self = Self(19);
+    /// Protection against restored, full and damaged masters, and against partial failures of other nodes.
+    pub const RESILIENCE: Self = Self(20);
 
     /// The format version with this number; for codecs.
     #[must_use]
@@ -84,7 +86,7 @@ pub struct FormatVersions {
 
 /// The format versions of this release.
 pub const SUPPORTED: FormatVersions =
-    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::PACKED };
+    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::RESILIENCE };
 
 impl FormatVersions {
     /// A range; `None` if it is empty or holds the format version 0.
