@@ -95,6 +95,7 @@ impl Process {
                 wait: true,
                 ticket,
                 delegate: true,
+                probe: false,
             };
             let reply = self.numbered(Kind::Bound, "set a lock", request).await?;
             match reply.outcome() {
@@ -119,7 +120,14 @@ impl Process {
             while self.port.now() < until && !std::mem::take(&mut self.memory().locks.is_ready) {
                 self.port.sleep(TICK).await;
             }
-            let request = |session| pb::QueryLockRequest { session, inode, lock: Some(lock), action, ticket };
+            let request = |session| pb::QueryLockRequest {
+                session,
+                inode,
+                lock: Some(lock),
+                action,
+                ticket,
+                probe: false,
+            };
             if self.query_now("wait for a lock", request).await?.outcome() != LockOutcome::Pending {
                 return Ok(());
             }

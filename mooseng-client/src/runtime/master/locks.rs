@@ -33,7 +33,8 @@ impl MasterClient {
     }
 
     pub(crate) fn report_locks(&self, survey: u64, files: &[pb::FileLocks]) -> Result<()> {
-        let request = |session| pb::ReportLocksRequest { session, survey, files: files.to_vec() };
+        let request =
+            |session| pb::ReportLocksRequest { session, survey, files: files.to_vec(), probe: None };
         self.query_now("report locks", request).map(drop)
     }
 

@@ -27,7 +27,7 @@ pub fn request(job: &Job) -> LockRequest {
     let set = |lock: Lock| pb::SetLockRequest { inode, lock: Some(lock.into()), ..Default::default() };
     match job.action {
         Action::Acquire { lock, wait, ticket, delegate, .. } => {
-            LockRequest::Set(pb::SetLockRequest { wait, ticket, delegate, ..set(lock) })
+            LockRequest::Set(pb::SetLockRequest { wait, ticket, delegate, probe: !wait, ..set(lock) })
         }
         Action::Release { lock, unlock, .. } => LockRequest::Set(pb::SetLockRequest { unlock, ..set(lock) }),
         Action::Query(query, lock, ticket) => {
@@ -37,7 +37,14 @@ pub fn request(job: &Job) -> LockRequest {
                 Query::Cancel => pb::LockQuery::Cancel,
             };
             let (lock, action) = (Some(lock.into()), action.into());
-            LockRequest::Query(pb::QueryLockRequest { session: 0, inode, lock, action, ticket })
+            LockRequest::Query(pb::QueryLockRequest {
+                session: 0,
+                inode,
+                lock,
+                action,
+                ticket,
+                probe: query == Query::Test,
+            })
         }
         Action::Return(ref locks) => LockRequest::Return(file_locks(job.inode, locks, &[])),
     }

@@ -75,8 +75,14 @@ impl Fixture {
     }
 
     fn ask(&mut self, session: u64, action: pb::LockQuery, ticket: u64) -> pb::LockOutcome {
-        let request =
-            pb::QueryLockRequest { session, inode: self.inode, lock: byte(0), action: action.into(), ticket };
+        let request = pb::QueryLockRequest {
+            session,
+            inode: self.inode,
+            lock: byte(0),
+            action: action.into(),
+            ticket,
+            probe: ticket != 0,
+        };
         self.leader.call(session, &request).unwrap().outcome()
     }
 
@@ -216,7 +222,7 @@ fn listing_asks_the_delegate_and_breaking_is_an_event() {
     assert_eq!(it.notified(|notice| notice.survey == first.survey), [1]);
     let (inode, survey) = (it.inode, first.survey);
     let files = vec![pb::FileLocks { inode, locks: byte(7).into_iter().collect(), waiting: vec![] }];
-    it.leader.call(1, &pb::ReportLocksRequest { session: 1, survey, files }).unwrap();
+    it.leader.call(1, &pb::ReportLocksRequest { session: 1, survey, files, probe: None }).unwrap();
     let second = it.leader.call(9, &pb::ListLocksRequest { survey, inode, ..Default::default() }).unwrap();
     let rows = second.locks.iter().map(|it| (it.session, it.lock.unwrap().first, it.delegated, it.waiting));
     assert_eq!(rows.collect::<Vec<_>>(), [(1, 7, true, false), (2, 0, false, true)]);
