@@ -69,6 +69,34 @@ groups:
         annotations:
           summary: "A disk has failed."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGDiskFull
+        expr: max by (cluster) (mooseng_health_conditions{id="DISK_FULL"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: DISK_FULL}
+        annotations:
+          summary: "A chunkserver's disk is full."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGDiskSlow
+        expr: max by (cluster) (mooseng_health_conditions{id="DISK_SLOW"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: DISK_SLOW}
+        annotations:
+          summary: "A disk is slow or hangs."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGServerSlow
+        expr: max by (cluster) (mooseng_health_conditions{id="SERVER_SLOW"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: SERVER_SLOW}
+        annotations:
+          summary: "A chunkserver or its link is slow."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGContainersSkipped
+        expr: max by (cluster) (mooseng_health_conditions{id="CONTAINERS_SKIPPED"}) > 0
+        for: 5m
+        labels: {severity: warning, health_id: CONTAINERS_SKIPPED}
+        annotations:
+          summary: "A chunkserver has skipped containers of small files."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
       - alert: MooseNGScrubOverdue
         expr: max by (cluster) (mooseng_health_conditions{id="SCRUB_OVERDUE"}) > 0
         for: 1h
@@ -124,6 +152,13 @@ groups:
         labels: {severity: warning, health_id: WRITE_BACK_FAILED}
         annotations:
           summary: "A client could not store changes that it had accepted."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGSessionHoldsSpace
+        expr: max by (cluster) (mooseng_health_conditions{id="SESSION_HOLDS_SPACE"}) > 0
+        for: 1h
+        labels: {severity: warning, health_id: SESSION_HOLDS_SPACE}
+        annotations:
+          summary: "A lapsed session holds the space of deleted files."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
       - alert: MooseNGLostAndFound
         expr: max by (cluster) (mooseng_health_conditions{id="LOST_AND_FOUND"}) > 0

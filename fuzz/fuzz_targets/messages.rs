@@ -45,7 +45,7 @@ fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
         CreateUnnamedRequest WhiteoutRequest SetAccessTimesRequest GetParentRequest
         ReserveChunksRequest
         FallocateRequest CheckSpaceRequest MapDataRequest
-        DeliverPartRequest CopyRangeRequest WritePackedRequest WriteExtentsRequest
+        DeliverPartRequest CopyRangeRequest WritePackedRequest WriteExtentsRequest EchoRequest
         WriteChunkRequest SyncChunkRequest TruncateChunkRequest ReadChunkRequest ClusterStatusRequest CheckRequest
         AddMasterRequest RemoveMasterRequest TransferLeaderRequest UpgradeRequest FindNamesRequest BalanceStatusRequest RescueChunkRequest
         ListTrashRequest RestoreTrashRequest PurgeTrashRequest

@@ -132,6 +132,7 @@ rpcs! {
     0x040c CopyRangeRequest [Client] => CopyRangeReply,
     0x040d WritePackedRequest [Client Chunkserver] => WritePackedReply,
     0x040e WriteExtentsRequest [Client Chunkserver] => WriteChunkReply,
+    0x0410 EchoRequest [Chunkserver] => EchoReply,
 
     0x0501 ClusterStatusRequest [Client Admin] => ClusterStatusReply,
     0x0502 CheckRequest [Client Admin] => CheckReply,

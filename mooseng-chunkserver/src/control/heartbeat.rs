@@ -129,6 +129,7 @@ impl HeartbeatState {
                 clock_skew_ms: 0,
                 policy: None,
                 actions: None,
+                peers: Vec::new(),
                 door: self
                     .beats
                     .is_multiple_of(RPC_METRICS_EVERY)

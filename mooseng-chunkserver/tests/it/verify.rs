@@ -37,8 +37,11 @@ fn leader_verifies_copies_and_admin_controls_scrub() {
     assert_eq!((verified, lost), (vec![good], vec![2, 3]));
 
     let mut admin = FrameStream::connect(&server.address(), &caller(Role::Admin), TIMEOUT).unwrap().0;
-    let scrub =
-        |action: pb::ScrubAction, disk: &str| pb::ScrubRequest { action: action.into(), disk: disk.into() };
+    let scrub = |action: pb::ScrubAction, disk: &str| pb::ScrubRequest {
+        action: action.into(),
+        disk: disk.into(),
+        bytes_per_s: None,
+    };
     for action in [pb::ScrubAction::Pause, pb::ScrubAction::Resume, pb::ScrubAction::Start] {
         admin.call(&scrub(action, ""), &[], TIMEOUT).unwrap();
     }

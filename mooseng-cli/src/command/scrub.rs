@@ -60,7 +60,8 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
     let disk = args.disk.clone().unwrap_or_default();
     let (mut did, mut failed) = (Vec::new(), Vec::new());
     for server in servers {
-        match masters.call_server(server, &pb::ScrubRequest { action: action.into(), disk: disk.clone() }) {
+        let request = pb::ScrubRequest { action: action.into(), disk: disk.clone(), bytes_per_s: None };
+        match masters.call_server(server, &request) {
             Ok(_) => did.push(server.name.as_str()),
             Err(error) => failed.push(error),
         }

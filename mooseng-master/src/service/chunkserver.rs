@@ -138,6 +138,8 @@ pub(super) fn heartbeat(
             .collect(),
         root_index: root.state().applied_index(),
         follows_root: !root.leads(),
+        probe_peers: Vec::new(),
+        slow_disks: Vec::new(),
         packing: root.state().format_version() >= FormatVersion::PACKED,
     })
 }

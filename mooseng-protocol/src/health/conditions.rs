@@ -35,7 +35,7 @@ pub const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "MASTER_LAGGING",
-        meaning: "A master has lacked a committed log entry for more than 10 s. It cannot take over until it has caught up.",
+        meaning: "A master has lacked a committed log entry for more than 10 s, or stores entries far more slowly than the others. It cannot take over until it has caught up.",
         remedy: "Wait if it has just started or is receiving a snapshot. Otherwise check its process, its disk and its network link.",
         command: "mooseng cluster status",
     },
@@ -61,6 +61,30 @@ pub const CONDITIONS: &[Condition] = &[
         id: "DISK_FAILED",
         meaning: "A chunkserver has taken a disk out of service.",
         remedy: "Its copies are re-replicated automatically. Replace the disk, or mount and enable it again.",
+        command: "mooseng disk list",
+    },
+    Condition {
+        id: "DISK_FULL",
+        meaning: "A chunkserver's disk has less than 64 MiB and less than 1 % free, beyond its reserve. New copies go to other disks.",
+        remedy: "Delete files, empty the trash, or add disks. Check whether other programs fill that file system.",
+        command: "mooseng disk list",
+    },
+    Condition {
+        id: "DISK_SLOW",
+        meaning: "A chunkserver's disk hangs, or takes far longer for a write than the other disks. New chunks and reads avoid its server.",
+        remedy: "Check the kernel's log, the disk's SMART data and its other users. Drain and replace it if it stays slow.",
+        command: "mooseng disk list",
+    },
+    Condition {
+        id: "SERVER_SLOW",
+        meaning: "A chunkserver answers its peers far more slowly than the others in its region. New chunks and reads avoid it.",
+        remedy: "Check its network link, its advertised address and the load of its machine. Drain it if it stays slow.",
+        command: "mooseng top",
+    },
+    Condition {
+        id: "CONTAINERS_SKIPPED",
+        meaning: "A chunkserver has not loaded some containers of small files, because they are unreadable or belong to another disk. Their copies count as lost.",
+        remedy: "The server's log names them. If they are unreadable, drain and replace the disk. Otherwise move them off the disk.",
         command: "mooseng disk list",
     },
     Condition {
@@ -109,6 +133,12 @@ pub const CONDITIONS: &[Condition] = &[
         id: "WRITE_BACK_FAILED",
         meaning: "Within the last hour, a mount could not store data or a name change that it had accepted.",
         remedy: "Restore or rewrite the files that the mount's log names.",
+        command: "mooseng session list",
+    },
+    Condition {
+        id: "SESSION_HOLDS_SPACE",
+        meaning: "Deleted files keep their space until session_reclaim has passed, because a lapsed session may have them open.",
+        remedy: "Reconnect that client. If it is gone for good, evict its session.",
         command: "mooseng session list",
     },
     Condition {
