@@ -193,6 +193,8 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
             reason: disk.reason(),
             volume: disk.volume(),
             scrub_paused: scrub.paused,
+            freeing: false,
+            stalled: false,
             probe_ms: 0,
             skipped_containers: 0,
             scrub_period_s: scrubbers.get(number).map_or(0, Scrubber::period_s),

@@ -55,6 +55,7 @@ pub fn grant(
         nothing_written: params.nothing_written,
         renew: params.renew,
         piece: params.piece,
+        ..Default::default()
     }
 }
 

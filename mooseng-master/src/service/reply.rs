@@ -245,6 +245,7 @@ fn grant_reply(
         data_parts: code.map_or(0, |code| code.data().into()),
         part_tokens,
         below,
+        handles_full_servers: false,
     })
 }
 
