@@ -115,6 +115,36 @@ pub fn finish() -> io::Result<()> {
     }
 }
 
+/// Whether this process is restartable.
+#[must_use]
+pub fn is_enabled() -> bool {
+    PROCESS.get().is_some()
+}
+
+/// Restarts without a shutdown, which leaves the files as a crash would. Exits instead if a stop was requested, and aborts
+/// if the process cannot restart.
+pub fn immediately() -> ! {
+    if let Some(process) = PROCESS.get() {
+        if process.terminated.load(Ordering::SeqCst) {
+            std::process::exit(0);
+        }
+        let error = process.command().exec();
+        tracing::error!(%error, program = %process.program.display(), "failed to restart; aborting");
+    }
+    std::process::abort()
+}
+
+/// Sleeps before a write is retried. A requested stop or restart cannot wait for that write, so it then happens
+/// [`immediately`].
+pub fn pause_before_retry(pause: Duration) {
+    let is_ending =
+        |it: &Process| it.terminated.load(Ordering::SeqCst) || it.restarting.load(Ordering::SeqCst);
+    SystemClock::default().sleep(pause);
+    if PROCESS.get().is_some_and(is_ending) {
+        immediately();
+    }
+}
+
 impl Process {
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program);

@@ -19,6 +19,7 @@ pub mod confinement;
 pub mod conflict;
 mod counters;
 pub mod crdt;
+pub mod damage;
 pub mod detached;
 mod digest;
 pub mod event;

@@ -234,7 +234,9 @@ impl Tables {
         let chunk = self.row::<Number>(&key::file_chunk(inode, index))?.chunk();
         match self.chunk(chunk) {
             Some(row) => Some((chunk, row)),
-            None => panic!("{inode} {index:?} maps to {chunk}, which does not exist"),
+            None => {
+                crate::damage::stop(&key::file_chunk(inode, index), None, format!("{chunk} does not exist"))
+            }
         }
     }
 

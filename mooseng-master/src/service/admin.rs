@@ -176,6 +176,7 @@ fn masters(service: &Service, root: &Group, group: &Group, now: Duration) -> Vec
             slow_log_ms: 0,
             disk_total_bytes,
             disk_free_bytes,
+            storage: None,
             lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
             region: root.state().regions().of_master(id.number()).to_owned(),
         }

@@ -51,7 +51,9 @@ impl View<'_> {
                 self.check_command(deferred.change()).and_then(|()| self.check_own_time(deferred.change())),
             ),
             Command::Batch(_) | Command::Cluster(ClusterCommand::CloseSession { .. }) => unchanged(Ok(())),
-            Command::Cluster(ClusterCommand::ReserveInodes) => unchanged(self.check_writable()),
+            Command::Cluster(ClusterCommand::ReserveInodes | ClusterCommand::RefuseGrowth) => {
+                unchanged(self.check_writable())
+            }
             // A session that may not write still returns its reservations.
             Command::Cluster(ClusterCommand::ReserveChunks(command)) => {
                 let returning = || ReserveChunks { count: 0, ..ReserveChunks::clone(command) };

@@ -76,6 +76,9 @@ pub enum ClusterCommand {
     },
     /// Reserves inode numbers for a client that creates objects under a delegation.
     ReserveInodes,
+    /// Stands for a request for which the masters have no space. Its `ENOSPC` is stored like any reply, so that all
+    /// attempts of the request have one outcome.
+    RefuseGrowth,
     /// Returns and makes chunk reservations.
     ReserveChunks(Box<ReserveChunks>),
     /// Sets a chunkserver's mode.
@@ -178,6 +181,7 @@ impl ClusterCommand {
             Self::Security(_) => FormatVersion::SECURITY,
             Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
+            Self::RefuseGrowth => FormatVersion::RESILIENCE,
             Self::LapseSession { .. } | Self::RevokeLease { .. } => FormatVersion::RECLAIM,
             Self::Region(_) | Self::AdjustClock { .. } => FormatVersion::REGIONS,
             Self::RecordEvents { .. } => FormatVersion::OPERATIONS,
@@ -206,6 +210,7 @@ impl ClusterCommand {
             | Self::IndexChunks { .. }
             | Self::Stage(_)
             | Self::ReserveInodes
+            | Self::RefuseGrowth
             | Self::ReserveChunks(_)
             | Self::SetServerMode { .. }
             | Self::ForgetServer { .. }
@@ -253,6 +258,7 @@ impl ClusterCommand {
             }
             Self::IndexChunks { from, count } => index::chunks(t, *from, *count),
             Self::ReserveInodes => reserve::reserve(t, stamp),
+            Self::RefuseGrowth => Err(FsError::NoSpace),
             Self::ReserveChunks(command) => command.run(t),
             Self::SetServerMode { server, mode } => member::set_server_mode(t, *server, *mode),
             Self::ForgetServer { server } => member::forget_server(t, *server),
@@ -316,6 +322,7 @@ impl ClusterCommand {
                 w.var((*count).into());
             }
             Self::ReserveInodes => w.u8(tag::RESERVE_INODES),
+            Self::RefuseGrowth => w.u8(tag::REFUSE_GROWTH),
             Self::ReserveChunks(command) => command.encode(w),
             Self::SetServerMode { server, mode } => {
                 w.u8(tag::SET_SERVER_MODE);
@@ -382,6 +389,7 @@ impl ClusterCommand {
             tag::RAISE_LEVEL => Self::RaiseLevel { level: known_format_version(r)? },
             tag::INDEX_CHUNKS => Self::IndexChunks { from: r.chunk()?, count: r.narrow()? },
             tag::RESERVE_INODES => Self::ReserveInodes,
+            tag::REFUSE_GROWTH => Self::RefuseGrowth,
             tag::RESERVE_CHUNKS => Self::ReserveChunks(Box::new(ReserveChunks::decode(r)?)),
             tag::SET_SERVER_MODE => Self::SetServerMode { server: r.server()?, mode: r.mode()? },
             tag::FORGET_SERVER => Self::ForgetServer { server: r.server()? },

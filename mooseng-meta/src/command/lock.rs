@@ -82,7 +82,8 @@ impl From<LockCommand> for Command {
 
 impl LockCommand {
     /// Returns the command that this one wraps.
-    pub(super) fn change(&self) -> Option<&Command> {
+    #[must_use]
+    pub fn change(&self) -> Option<&Command> {
         if let Self::Create { change, .. } = self { Some(change) } else { None }
     }
 

@@ -151,7 +151,7 @@ impl MetaState {
         let key = key::response(id.session, id.seq);
         self.tables.rows.read(&key, |value| match Response::decode(value) {
             Ok(response) => response,
-            Err(error) => panic!("metadata row {} is damaged: {error}", key.escape_ascii()),
+            Err(error) => crate::damage::stop(&key, Some(value), error),
         })
     }
 }

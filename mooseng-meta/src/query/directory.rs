@@ -49,7 +49,7 @@ impl MetaState {
             }
             let Dentry { inode, kind } = decode(key, value);
             let Ok(name) = FileName::parse(key.get(17..).unwrap_or_default()) else {
-                panic!("metadata row {} has no name", key.escape_ascii());
+                crate::damage::stop(key, None, "invalid name");
             };
             entries.push(DirEntry { inode, kind, name, cookie });
             true

@@ -250,7 +250,7 @@ impl Export<'_> {
                 return Continue(());
             }
             let Ok(name) = FileName::parse(key::dentry_name(key)) else {
-                panic!("metadata row {} has an invalid name", key.escape_ascii())
+                crate::damage::stop(key, None, "invalid name")
             };
             let dentry = value.map(|value| decode::<Dentry>(key, &value));
             let target = dentry.map(|dentry| (ObjectId::of(dentry.inode), dentry.kind));

@@ -37,7 +37,7 @@ impl MetaState {
         Some(self.tables.rows.collect(&key::replicas_on(server), &from, limit, |key, _| {
             match key::parse_replica(key) {
                 Some((_, replica)) => replica,
-                None => panic!("metadata row {} is damaged", key.escape_ascii()),
+                None => crate::damage::stop(key, None, "invalid key"),
             }
         }))
     }

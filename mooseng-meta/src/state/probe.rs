@@ -1,4 +1,4 @@
-//! Checks at start-up that the store's rows are in formats that this release decodes.
+//! Checks that the store's rows are in formats that this release decodes.
 
 use mooseng_types::{StorageClass, Topology};
 
@@ -50,13 +50,18 @@ const TABLES: &[(&[u8], Decoder)] = &[
 ];
 
 impl MetaState {
+    /// Decodes a row if it belongs to one of the main tables.
+    pub fn verify_row(key: &[u8], value: &[u8]) -> Result<(), FormatError> {
+        let Some((_, decode)) = TABLES.iter().find(|(prefix, _)| key.starts_with(prefix)) else {
+            return Ok(());
+        };
+        decode(value).map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
+    }
+
     /// Decodes the first rows of each table, so that a store in an unknown format is refused before it is used.
     pub fn probe_formats(&self) -> Result<(), FormatError> {
-        for (prefix, decode) in TABLES {
-            let results = self.tables.rows.collect(prefix, &[], SAMPLE_ROWS, |key, value| {
-                decode(value)
-                    .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
-            });
+        for (prefix, _) in TABLES {
+            let results = self.tables.rows.collect(prefix, &[], SAMPLE_ROWS, Self::verify_row);
             results.into_iter().collect::<Result<(), _>>()?;
         }
         Ok(())

@@ -61,7 +61,7 @@ pub(crate) trait RowValue: Sized {
 pub(crate) fn decode<T: RowValue>(key: &[u8], value: &[u8]) -> T {
     match T::decode(value) {
         Ok(row) => row,
-        Err(error) => panic!("metadata row {} is damaged: {error}", key.escape_ascii()),
+        Err(error) => crate::damage::stop(key, Some(value), error),
     }
 }
 
