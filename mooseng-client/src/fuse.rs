@@ -18,6 +18,7 @@ mod flags;
 mod handles;
 mod invalidate;
 mod junctions;
+mod killable;
 mod listings;
 mod locks;
 mod permissions;
@@ -72,6 +73,7 @@ struct FuseFs {
     dirs: Arc<Handles<Mutex<OpenDir>>>,
     listings: Listings,
     lock_users: Arc<LockUsers>,
+    killable: killable::Killable,
     bypass: Mutex<Bypass>,
     page_writers: sparse::PageWriters,
     attr_timeout: Duration,
@@ -96,6 +98,7 @@ impl FuseFs {
             dirs: Arc::clone(&router.dirs),
             listings: Listings::default(),
             lock_users: LockUsers::new(Arc::clone(&client.locks)),
+            killable: killable::Killable::default(),
             bypass: Mutex::default(),
             page_writers: sparse::PageWriters::default(),
             attr_timeout: Duration::from_millis(client.config().attr_timeout_ms),

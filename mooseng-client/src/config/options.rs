@@ -46,6 +46,8 @@ pub struct ClientOptions {
     pub birth_time: bool,
     /// Whether reads through a mount update access times, by the `relatime` rule of `mount(8)`.
     pub relatime: bool,
+    /// Whether a handled signal ends a call that waits for the servers, with `EINTR`. A fatal signal always does.
+    pub intr: bool,
     /// Whether to use a read-only mirror in `region`. Otherwise every junction leads to its primary.
     pub mirrors: bool,
     /// The file with the client's private key and certificate, which is renewed in place. Empty: a client that has the
@@ -66,6 +68,7 @@ impl From<ClientConfig> for ClientOptions {
             acl: true,
             birth_time: true,
             relatime: false,
+            intr: false,
             mirrors: true,
             certificate_file: PathBuf::new(),
             ca_file: PathBuf::new(),
@@ -221,6 +224,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for ConfigKeys<'_, A> {
                         OptionKey::Acl => self.options.acl = self.map.next_value()?,
                         OptionKey::BirthTime => self.options.birth_time = self.map.next_value()?,
                         OptionKey::Relatime => self.options.relatime = self.map.next_value()?,
+                        OptionKey::Intr => self.options.intr = self.map.next_value()?,
                         OptionKey::Mirrors => self.options.mirrors = self.map.next_value()?,
                         OptionKey::CertificateFile => {
                             self.options.certificate_file = self.map.next_value()?
@@ -260,6 +264,7 @@ const OPTION_KEYS: &[(&str, OptionKey)] = &[
     ("acl", OptionKey::Acl),
     ("birth_time", OptionKey::BirthTime),
     ("relatime", OptionKey::Relatime),
+    ("intr", OptionKey::Intr),
     ("mirrors", OptionKey::Mirrors),
     ("certificate_file", OptionKey::CertificateFile),
     ("ca_file", OptionKey::CaFile),
@@ -273,6 +278,7 @@ enum OptionKey {
     CaFile,
     BirthTime,
     Relatime,
+    Intr,
     Mirrors,
     Acl,
     DirtyExpire,

@@ -1,7 +1,7 @@
 //! POSIX ACLs. The kernel reads them as extended attributes, caches them and checks access against them.
 
 use bytes::Bytes;
-use mooseng_types::{AclKind, Attr, FsError, InodeFlags, InodeId};
+use mooseng_types::{AclKind, Attr, FileKind, FsError, InodeFlags, InodeId};
 
 use super::FuseFs;
 use super::caller::Ids;
@@ -39,7 +39,10 @@ impl FuseFs {
         self.check_set_xattr(ids, inode, kind.attribute(), value.is_empty())?;
         let changed = self.client.set_acl((inode, kind), value, |gid| {
             let caller = ids.credentials();
-            caller.keeps_set_id || caller.groups.contains(&gid)
+            // On a directory the bit confers no privilege, so a caller with unknown groups keeps it.
+            let is_directory =
+                || self.client.current_attr(inode).is_ok_and(|attr| attr.kind == FileKind::Directory);
+            caller.keeps_set_id || caller.groups.contains(&gid) || ids.is_hidden() && is_directory()
         });
         self.kernel.distrust_sent(inode);
         self.revoke_names(inode);

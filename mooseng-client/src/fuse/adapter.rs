@@ -96,9 +96,7 @@ impl Filesystem for Adapter {
 
     fn interrupt(&self, _req: &Request, request_id: RequestId) -> std::result::Result<(), Errno> {
         // After `EAGAIN` fuser repeats the interrupt for as long as the request is unanswered.
-        let is_known = self.0.open_cells().iter().any(|fs| fs.client.locks.interrupt(request_id.0))
-            || self.0.calls.interrupt(request_id.0);
-        if is_known { Ok(()) } else { Err(Errno::EAGAIN) }
+        if self.0.interrupt(request_id.0) { Ok(()) } else { Err(Errno::EAGAIN) }
     }
 
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {

@@ -10,6 +10,11 @@ const CAP_FOWNER: u32 = 3;
 const CAP_FSETID: u32 = 4;
 const CAP_LINUX_IMMUTABLE: u32 = 9;
 const CAP_SYS_ADMIN: u32 = 21;
+/// The task flags `PF_EXITING` and `PF_SIGNALED`.
+const EXITING_BY_SIGNAL: u64 = 0x404;
+const IGNORED_BY_DEFAULT: u64 =
+    bit(libc::SIGCHLD) | bit(libc::SIGCONT) | bit(libc::SIGURG) | bit(libc::SIGWINCH);
+const STOPPING: u64 = bit(libc::SIGSTOP) | bit(libc::SIGTSTP) | bit(libc::SIGTTIN) | bit(libc::SIGTTOU);
 
 /// The ids that come with a request, after squash.
 #[derive(Debug, Clone, Copy)]
@@ -21,6 +26,8 @@ pub(super) struct Ids {
     pub(super) squash: Squash,
     /// Whether the anonymous identity has replaced one of the ids.
     pub(super) is_mapped: bool,
+    /// Whether it has replaced the uid.
+    pub(super) is_user_mapped: bool,
     anon_gid: u32,
 }
 
@@ -43,8 +50,8 @@ impl Ids {
         Self::new(request.pid(), request.uid(), request.gid())
     }
 
-    fn new(thread: u32, uid: Option<u32>, gid: Option<u32>) -> Self {
-        Self { thread, uid, gid, squash: Squash::None, is_mapped: false, anon_gid: 0 }
+    pub(super) fn new(thread: u32, uid: Option<u32>, gid: Option<u32>) -> Self {
+        Self { thread, uid, gid, squash: Squash::None, is_mapped: false, is_user_mapped: false, anon_gid: 0 }
     }
 
     /// Applies an export's squash, or all squash if `squashes_all`.
@@ -57,13 +64,19 @@ impl Ids {
             Some(self.uid.filter(|_| !squashes_all).map_or(export.anon_uid, |uid| export.squash_uid(uid)));
         let gid =
             Some(self.gid.filter(|_| !squashes_all).map_or(export.anon_gid, |gid| export.squash_gid(gid)));
-        let is_mapped = squash == Squash::All || (uid, gid) != (self.uid, self.gid);
-        Self { thread: self.thread, uid, gid, squash, is_mapped, anon_gid: export.anon_gid }
+        let is_user_mapped = squash == Squash::All || uid != self.uid;
+        let is_mapped = is_user_mapped || gid != self.gid;
+        Self { thread: self.thread, uid, gid, squash, is_mapped, is_user_mapped, anon_gid: export.anon_gid }
     }
 
     /// Returns the owner of a new object, for which the kernel has named `owner`.
     pub(super) fn owner(self, owner: Caller) -> Caller {
         self.uid.zip(self.gid).filter(|_| self.is_mapped).map_or(owner, |(uid, gid)| Caller { uid, gid })
+    }
+
+    /// Whether the caller's supplementary groups and capabilities are unknown, as for one in another pid namespace.
+    pub(super) fn is_hidden(self) -> bool {
+        self.squash != Squash::All && status(self.thread).is_empty()
     }
 
     /// Returns the caller's groups.
@@ -93,9 +106,20 @@ impl Ids {
     }
 }
 
-/// Whether `SIGKILL` is pending. The kernel also sets it for other signals that end a process without a core dump.
+/// Whether a signal is ending the thread, or will when its call returns. False if `/proc` does not tell.
 pub(super) fn is_killed(thread: u32) -> bool {
-    pending(&status(thread)).is_some_and(|pending| pending & bit(libc::SIGKILL) != 0)
+    let flags = || read(thread, "stat").rsplit_once(')')?.1.split_whitespace().nth(6)?.parse::<u64>().ok();
+    has_fatal_signal(&status(thread))
+        || flags().is_some_and(|flags| flags & EXITING_BY_SIGNAL == EXITING_BY_SIGNAL)
+}
+
+/// The kernel turns a fatal signal into `SIGKILL` only if it dumps no core and no other signal is pending.
+fn has_fatal_signal(status: &str) -> bool {
+    let of = |name| mask(status, name).unwrap_or(0);
+    let survived = of("SigBlk:") | of("SigIgn:") | of("SigCgt:") | IGNORED_BY_DEFAULT | STOPPING;
+    // A debugger may discard any other signal.
+    let fatal = if of("TracerPid:") == 0 { !survived } else { bit(libc::SIGKILL) };
+    pending(status).is_some_and(|pending| pending & fatal != 0)
 }
 
 /// Whether a pending signal runs a handler in the thread, stops it or ends it. True if `/proc` does not tell.
@@ -105,9 +129,7 @@ pub(super) fn is_signalled(thread: u32) -> bool {
 
 fn has_effective_signal(status: &str) -> bool {
     let of = |name| mask(status, name).unwrap_or(0);
-    let ignored_by_default =
-        bit(libc::SIGCHLD) | bit(libc::SIGCONT) | bit(libc::SIGURG) | bit(libc::SIGWINCH);
-    let ignored = of("SigIgn:") | ignored_by_default & !of("SigCgt:");
+    let ignored = of("SigIgn:") | IGNORED_BY_DEFAULT & !of("SigCgt:");
     pending(status).is_none_or(|pending| pending & !of("SigBlk:") & !ignored != 0)
 }
 
@@ -115,18 +137,23 @@ fn pending(status: &str) -> Option<u64> {
     Some(mask(status, "SigPnd:")? | mask(status, "ShdPnd:")?)
 }
 
-fn bit(signal: libc::c_int) -> u64 {
+const fn bit(signal: libc::c_int) -> u64 {
     1 << (signal - 1)
 }
 
 /// Whether the thread is blocked outside any system call, which means in a page fault.
 pub(super) fn is_faulting(thread: u32) -> bool {
-    fs::read_to_string(format!("/proc/{thread}/syscall")).is_ok_and(|call| call.starts_with("-1 "))
+    read(thread, "syscall").starts_with("-1 ")
 }
 
 fn status(thread: u32) -> String {
+    read(thread, "status")
+}
+
+fn read(thread: u32, file: &str) -> String {
     // A thread's name need not be UTF-8.
-    String::from_utf8_lossy(&fs::read(format!("/proc/{thread}/status")).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&fs::read(format!("/proc/{thread}/task/{thread}/{file}")).unwrap_or_default())
+        .into_owned()
 }
 
 fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
@@ -190,6 +217,22 @@ mod tests {
         assert!(!counts(0, 0, 0, child) && !counts(child, 0, 0, 0));
         assert!(!counts(term, term, 0, 0) && !counts(term, 0, term, 0));
         assert!(is_signalled(0));
+    }
+
+    #[test]
+    fn fatal_signal_counts_behind_a_handled_one() {
+        let handled = bit(libc::SIGALRM);
+        let is_fatal = |signal, more: &str| {
+            has_fatal_signal(&format!(
+                "SigPnd:\t{handled:x}\nShdPnd:\t{:x}\nSigCgt:\t{handled:x}\n{more}",
+                bit(signal)
+            ))
+        };
+        assert_eq!([libc::SIGKILL, libc::SIGTERM, libc::SIGQUIT].map(|it| is_fatal(it, "")), [true; 3]);
+        assert_eq!([libc::SIGALRM, libc::SIGCHLD, libc::SIGTSTP].map(|it| is_fatal(it, "")), [false; 3]);
+        for more in ["SigBlk:\t4000", "SigIgn:\t4000", "TracerPid:\t9"] {
+            assert!(!is_fatal(libc::SIGTERM, more) && is_fatal(libc::SIGKILL, more), "{more}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ mod table;
 
 use std::cell::Cell;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
 use fuser::Errno;
@@ -225,7 +225,11 @@ impl Calls {
     }
 
     /// Cancels interrupted requests and stalled read-ahead, until the mount has stopped. Calls `on_tick` each time.
-    pub(crate) fn monitor(self: &Arc<Self>, on_tick: impl Fn()) {
+    ///
+    /// Without `intr` only a fatal signal counts. The kernel interrupts a request once, for its first signal, so the
+    /// caller is inspected for as long as it waits.
+    pub(crate) fn monitor(self: &Arc<Self>, intr: bool, on_tick: impl Fn()) {
+        let warning = Once::new();
         loop {
             let state = lock(&self.state);
             if state.table.phase() == Phase::Stopped {
@@ -234,15 +238,19 @@ impl Calls {
             let tick = if state.table.has_interrupts() { BUSY_TICK } else { IDLE_TICK };
             let due = wait(&self.interrupted, state, tick).table.due(self.clock.monotonic());
             for (key, thread, condition) in due {
-                let is_signalled = || caller::is_signalled(thread) || lock(&self.state).is_locked_out;
+                if thread == 0 && !intr && condition == Condition::Signalled {
+                    warning.call_once(|| tracing::warn!(
+                        "a program outside the mount's pid namespace waits for the servers and cannot be killed; \
+                         run the mount in the host's pid namespace, or with the option intr"
+                    ));
+                }
+                let is_signalled = || intr && caller::is_signalled(thread) || lock(&self.state).is_locked_out;
                 let holds = match condition {
                     Condition::Always => true,
                     Condition::Signalled => is_signalled(),
-                    Condition::Killed => caller::is_killed(thread),
-                    Condition::KilledOrNotFaulting => {
-                        caller::is_killed(thread) || is_signalled() && !caller::is_faulting(thread)
-                    }
-                };
+                    Condition::Killed => false,
+                    Condition::KilledOrNotFaulting => is_signalled() && !caller::is_faulting(thread),
+                } || caller::is_killed(thread);
                 let reply = holds.then(|| lock(&self.state).table.cancel(key, self.clock.monotonic()));
                 if let Some(reply) = reply.flatten() {
                     self.abandoned(key, reply, self.cancellation());

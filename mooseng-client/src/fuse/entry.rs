@@ -148,6 +148,7 @@ impl FuseFs {
         match self.stale_retries.again(thread, inode, self.now()) {
             Some(RetryPath::ByName(found)) => Ok((found, Duration::ZERO)),
             Some(RetryPath::Directly) => result,
+            Some(RetryPath::Unknown) => self.stale_if_gone(thread, result),
             None => {
                 self.stale_retries.note(thread, self.now());
                 Err(FsError::Stale.into())

@@ -45,11 +45,13 @@ pub(super) struct Features {
     pub(super) checks_acls: bool,
     /// Whether the kernel checks permissions.
     pub(super) kernel_checks: bool,
+    /// Whether handled signals end waiting calls.
+    pub(super) intr: bool,
 }
 
 impl Features {
     pub(super) fn negotiate(options: &ClientOptions, kernel_checks: bool, config: &mut KernelConfig) -> Self {
-        let mut features = Self { kernel_checks, ..Self::default() };
+        let mut features = Self { kernel_checks, intr: options.intr, ..Self::default() };
         for capability in CAPABILITIES {
             // An older kernel may lack the capability.
             let granted = config.add_capabilities(capability).is_ok();

@@ -241,6 +241,7 @@ impl FuseFs {
         let length = u32::try_from(data.len()).unwrap_or(u32::MAX);
         if let Some(Ok(())) = call.deliver(written, |reply, ()| reply.written(length))
             && appends
+            && self.features.intr
         {
             self.unreported.keep_append(write.handle.0, data);
         }

@@ -244,6 +244,7 @@ impl FuseFs {
             Ok(_) => reply.ok(),
             Err(error) => reply.error(errno(&error)),
         };
+        let done = self.until_killed(&request, kind, done);
         match kind {
             CallKind::Unlock => {
                 self.client.locks.call(request.id, file.inode(), kind, wanted, Box::new(done))
@@ -263,6 +264,7 @@ impl FuseFs {
             Ok(None) => reply.locked(request.range.0, request.range.1, libc::F_UNLCK, 0),
             Err(error) => reply.error(errno(&error)),
         };
+        let done = self.until_killed(&request, CallKind::Test, done);
         match self.begin_lock_call(&request) {
             Ok((file, Lock { owner, range, .. })) if request.typ == libc::F_UNLCK => {
                 done(Ok(self.client.locks.inspect(|locks| locks.own_lock(file.inode(), owner, range))));
@@ -271,6 +273,21 @@ impl FuseFs {
                 self.client.locks.call(request.id, file.inode(), CallKind::Test, wanted, Box::new(done))
             }
             Err(error) => done(Err(error)),
+        }
+    }
+
+    /// Keeps handled signals from ending a call until `done` runs, unless the call may wait for a holder.
+    fn until_killed<T, F: FnOnce(T)>(
+        &self,
+        request: &LockRequest,
+        kind: CallKind,
+        done: F,
+    ) -> impl FnOnce(T) + use<T, F> {
+        let is_interruptible = kind == CallKind::Wait || self.features.intr;
+        let watch = (!is_interruptible).then(|| self.killable.watch(request.id, request.thread));
+        move |result| {
+            done(result);
+            drop(watch);
         }
     }
 

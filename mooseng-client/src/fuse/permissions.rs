@@ -72,9 +72,14 @@ impl Router {
 
 impl Ids {
     /// Runs `judge` for a caller under squash. The kernel has checked a caller whose ids are unchanged, so that only the
-    /// masters' rule remains.
-    fn as_actor<T>(self, judge: impl FnOnce(Actor<'_>) -> T) -> T {
-        match self.uid.filter(|_| self.is_mapped) {
+    /// masters' rule remains. Its check also stands for a user with unknown groups, if gid 0 gives no rights here.
+    fn as_actor<T>(self, attr: &Attr, acl: Option<&Acl>, judge: impl FnOnce(Actor<'_>) -> T) -> T {
+        let names_root =
+            || attr.gid == 0 || acl.is_some_and(|acl| acl.names(Accessor { uid: 0, groups: &[0] }));
+        match self
+            .uid
+            .filter(|_| self.is_mapped && (self.is_user_mapped || names_root() || !self.is_hidden()))
+        {
             Some(uid) => judge(Actor::One(Accessor { uid, groups: &self.groups() })),
             None => judge(Actor::AnyUser),
         }
@@ -82,9 +87,10 @@ impl Ids {
 
     /// Whether the caller may search a directory of the cell map.
     pub(super) fn may_search(self, directory: &PinnedDirectory) -> bool {
-        let acl = || Acl::parse(&directory.access_acl).ok().flatten();
-        self.squash == Squash::None
-            || self.as_actor(|actor| actor.permits(&directory.attr, acl().as_ref(), SEARCH))
+        self.squash == Squash::None || {
+            let (attr, acl) = (&directory.attr, Acl::parse(&directory.access_acl).ok().flatten());
+            self.as_actor(attr, acl.as_ref(), |actor| actor.permits(attr, acl.as_ref(), SEARCH))
+        }
     }
 }
 
@@ -96,7 +102,9 @@ impl FuseFs {
         }
         let with_acl = |attr| Ok((attr, self.client.acl(&attr, AclKind::Access)?));
         match self.client.current_attr(inode).and_then(with_acl) {
-            Ok((attr, acl)) => ids.as_actor(|actor| rule(Attempt { actor, attr: &attr, acl: acl.as_ref() })),
+            Ok((attr, acl)) => ids.as_actor(&attr, acl.as_ref(), |actor| {
+                rule(Attempt { actor, attr: &attr, acl: acl.as_ref() })
+            }),
             Err(error) if error.is(FsError::NotFound) => Ok(()),
             Err(error) => Err(error),
         }
@@ -246,6 +254,17 @@ mod tests {
                 Attempt { actor: ANONYMOUS, attr: &file(uid, mode), acl: None }.open(OpenFlags(flags));
             assert_eq!(opened.is_ok(), expected, "{uid} {mode:o} {flags}");
         }
+    }
+
+    #[test]
+    fn hidden_user_keeps_its_groups_under_root_squash() {
+        let export = mooseng_types::Export::new("a", b"/", InodeId::ROOT);
+        let may_write = |uid, gid| {
+            let (ids, attr) =
+                (Ids::new(0, Some(uid), Some(0)).squashed(&export, false), Attr { gid, ..file(9, 0o660) });
+            ids.as_actor(&attr, None, |actor| actor.permits(&attr, None, WRITE))
+        };
+        assert_eq!([may_write(5, 20), may_write(5, 0), may_write(0, 20)], [true, false, false]);
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::invalidate::{Kernel, pages};
 use super::junctions::Junctions;
 use super::pinned::Outage;
 use super::reply::Reply;
-use super::{FuseFs, Root, Unreported, entry};
+use super::{FuseFs, Root, Unreported, caller, entry};
 use crate::fs::Client;
 use crate::runtime::kernel_leases::{KernelCache as _, KernelLeases};
 use crate::{Namespace, Result};
@@ -101,15 +101,24 @@ impl Router {
         self.namespace.on_open(Box::new(move |client| attach(client, &kernel, &calls)))
     }
 
+    /// Records an interrupt from the kernel. Returns `false` if that request is not recorded yet.
+    pub(super) fn interrupt(&self, id: u64) -> bool {
+        self.open_cells().iter().any(|fs| fs.killable.interrupt(id) || fs.client.locks.interrupt(id))
+            || self.calls.interrupt(id)
+    }
+
     /// Cancels interrupted requests and runs the timers, until the mount has stopped.
     pub(crate) fn monitor(&self) {
-        self.calls.monitor(|| {
+        self.calls.monitor(self.namespace.options().intr, || {
             self.calls
                 .set_locked_out(self.namespace.resources().identity.credentials.lockout.check().is_err());
             self.junctions.follow_map();
             self.follow_root();
             self.drop_removed_cells();
             for fs in self.open_cells() {
+                for id in fs.killable.killed(caller::is_killed) {
+                    fs.client.locks.interrupt(id);
+                }
                 fs.lock_users.tick();
                 self.expire_mirror(&fs);
             }

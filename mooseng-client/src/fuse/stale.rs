@@ -33,6 +33,8 @@ pub(super) enum RetryPath {
     ByName(Attr),
     /// Without a lookup.
     Directly,
+    /// In either way: all callers outside the mount's pid namespace share the record of thread 0.
+    Unknown,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +62,7 @@ impl StaleRetries {
 
     /// Whether the thread's next lookup may be the last step before the retry uses its object.
     pub(super) fn may_precede_use(&self, thread: u32) -> bool {
-        lock(&self.0).get(&thread).is_some_and(|retry| retry.file_lookups < FILE_LOOKUPS_MAX)
+        lock(&self.0).get(&thread).is_some_and(|retry| thread == 0 || retry.file_lookups < FILE_LOOKUPS_MAX)
     }
 
     /// Records the result of the retrying thread's lookup. The time to use a file starts again.
@@ -75,7 +77,9 @@ impl StaleRetries {
 
     /// Ends tracking: the thread found no such name, so it will not retry.
     pub(super) fn end(&self, thread: u32) {
-        lock(&self.0).remove(&thread);
+        if thread != 0 {
+            lock(&self.0).remove(&thread);
+        }
     }
 
     /// Returns how the thread reached this object, if it is retrying.
@@ -84,7 +88,9 @@ impl StaleRetries {
             return None;
         }
         match lock(&self.0).get(&thread)?.found {
-            Some(found) => (found.inode == inode).then_some(RetryPath::ByName(found)),
+            Some(found) if found.inode == inode => Some(RetryPath::ByName(found)),
+            _ if thread == 0 => Some(RetryPath::Unknown),
+            Some(_) => None,
             None => Some(RetryPath::Directly),
         }
     }
@@ -130,6 +136,15 @@ mod tests {
         assert!(!retry.may_precede_use(1));
         retry.found(1, file, at(FILE_LOOKUPS_MAX + 1));
         assert!(retry.has(1, at(FILE_LOOKUPS_MAX + 1)) && !retry.has(1, at(FILE_LOOKUPS_MAX + 2)));
+    }
+
+    #[test]
+    fn callers_with_pid_0_do_not_end_each_others_retry() {
+        let retry = StaleRetries::default();
+        retry.note(0, NOW);
+        retry.found(0, attr(8), NOW);
+        retry.end(0);
+        assert_eq!(retry.again(0, InodeId::from_raw(7), NOW), Some(RetryPath::Unknown));
     }
 
     #[test]

@@ -69,6 +69,7 @@ impl Options {
                 self.relatime = (key != "atime").then_some(key == "relatime").or(self.relatime);
             }
             ("noacl", None) => self.set("acl", Some("false"))?,
+            ("nointr", None) => self.set("intr", Some("false"))?,
             ("_netdev", None) => self.is_network_device = true,
             ("config", _) => self.config = Some(required()?.into()),
             ("log_file", _) => self.log_file = Some(required()?.into()),

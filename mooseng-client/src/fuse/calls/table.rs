@@ -10,8 +10,7 @@ use crate::interrupt::Interrupt;
 
 /// A request that has run for this long is stalled, and no longer counts towards the concurrency limit.
 const STALLED: Duration = Duration::from_millis(10);
-/// An interrupted request may run until it is this old. The kernel sends an interrupt for every handled signal, and most
-/// programs do not expect `EINTR` from a file system that is working.
+/// An interrupted request may run until it is this old, so that calls on a working cluster complete.
 pub(super) const GRACE: Duration = Duration::from_millis(600);
 /// The grace period of a close that follows a cancelled request of the same thread. A killed process closes its files
 /// one by one.
@@ -92,7 +91,7 @@ pub(super) enum Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Always,
-    /// The kernel also interrupts a request for a signal that the program ignores, or that another thread takes.
+    /// It has a signal that ends waits on this mount.
     Signalled,
     /// An error would turn a page fault into `SIGBUS`.
     KilledOrNotFaulting,
@@ -328,9 +327,10 @@ impl<R> Table<R> {
         }
     }
 
-    /// Whether an interrupt has yet to take effect.
+    /// Whether an interrupt awaits its first inspection, or a cancelled change its end.
     pub(super) fn has_interrupts(&self) -> bool {
-        self.entries().any(|(_, entry)| entry.deadline.is_some() && entry.is_cancellable())
+        let is_urgent = |entry: &Entry<R>| entry.inspected.is_none() || entry.cancelled.is_some();
+        self.entries().any(|(_, entry)| is_urgent(entry) && entry.is_cancellable())
     }
 
     /// Returns the requests to cancel now if their thread meets the condition.
@@ -453,7 +453,8 @@ fn condition<R>(
             });
             (!is_repeated).then_some(Condition::Always)
         }
-        (None, _) => (*is_direct && age >= GRACE).then_some(Condition::Killed),
+        // A dying process may have taken its signal before it closes its files.
+        (None, _) => ((*is_direct || *kind == Kind::Flush) && age >= GRACE).then_some(Condition::Killed),
     }
 }
 

@@ -111,6 +111,18 @@ fn page_read_and_direct_io_cancellation_depends_on_thread() {
 }
 
 #[test]
+fn caller_is_inspected_for_as_long_as_it_waits() {
+    let mut table = Table::new(2);
+    let [sync, close] =
+        [(1, Kind::Sync), (2, Kind::Flush)].map(|(id, kind)| insert(&mut table, id, kind, START).0);
+    table.interrupt(1);
+    for now in [START + GRACE, 1000 * START] {
+        assert_eq!(table.due(now), [(sync, 7, Condition::Signalled), (close, 7, Condition::Killed)]);
+        assert!(!table.has_interrupts(), "the monitor slows down again");
+    }
+}
+
+#[test]
 fn committed_reply_is_not_abandoned() {
     let mut table = Table::new(2);
     let (key, _) = insert(&mut table, 1, Kind::Query, START);

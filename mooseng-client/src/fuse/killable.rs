@@ -1,0 +1,56 @@
+//! Lock calls that wait for no holder, such as `F_SETLK`. Programs expect no `EINTR` from them, so their interrupts are
+//! held back until the caller has a fatal signal.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use crate::lock;
+
+/// The calls in progress by request id, each with its thread and whether the kernel has interrupted it.
+#[derive(Debug, Default, Clone)]
+pub(super) struct Killable(Arc<Mutex<BTreeMap<u64, (u32, bool)>>>);
+
+/// Removes a call when it is dropped.
+pub(super) struct Watch(Killable, u64);
+
+impl Killable {
+    pub(super) fn watch(&self, id: u64, thread: u32) -> Watch {
+        lock(&self.0).insert(id, (thread, false));
+        Watch(self.clone(), id)
+    }
+
+    /// Records the kernel's interrupt. Returns `false` if there is no such call.
+    pub(super) fn interrupt(&self, id: u64) -> bool {
+        lock(&self.0).get_mut(&id).map(|(_, is_interrupted)| *is_interrupted = true).is_some()
+    }
+
+    /// Returns the interrupted calls whose thread `is_killed`.
+    pub(super) fn killed(&self, is_killed: impl Fn(u32) -> bool) -> Vec<u64> {
+        let calls = lock(&self.0).clone().into_iter();
+        calls
+            .filter_map(|(id, (thread, is_interrupted))| (is_interrupted && is_killed(thread)).then_some(id))
+            .collect()
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        lock(&self.0.0).remove(&self.1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_interrupt_lasts_until_the_caller_is_killed() {
+        let calls = Killable::default();
+        let watches = [1, 2].map(|id| calls.watch(id, 7));
+        assert!(calls.interrupt(1) && !calls.interrupt(3));
+        assert!(calls.killed(|_| false).is_empty());
+        assert_eq!(calls.killed(|thread| thread == 7), [1]);
+        drop(watches);
+        assert!(!calls.interrupt(1));
+    }
+}
