@@ -24,6 +24,7 @@ mod locks;
 mod permissions;
 mod pinned;
 mod privileges;
+mod races;
 mod reply;
 mod roles;
 mod root;

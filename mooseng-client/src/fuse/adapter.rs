@@ -23,6 +23,7 @@ use mooseng_env::disk::page_size;
 use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::{CellId, FileKind, NAME_MAX, SetAttr};
 
+use super::caller::Ids;
 use super::calls::{self, Call, Kind};
 use super::convert::{self, file_name, kind_of_mode, set_time};
 use super::copy::CopyRange;
@@ -337,7 +338,9 @@ impl Filesystem for Adapter {
                 let result = file_name(name).and_then(|name| {
                     let to = (fs.id(newparent), &file_name(newname)?);
                     fs.check_rename(ids, [(fs.id(parent), &name), to], mode)?;
-                    fs.client.rename_with((fs.id(parent), &name), to, mode, whiteout)
+                    fs.rename_checked(ids, to, mode, |mode| {
+                        fs.client.rename_with((fs.id(parent), &name), to, mode, whiteout)
+                    })
                 });
                 fs.names_changed(parent);
                 fs.names_changed(newparent);
@@ -390,7 +393,7 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let ids = self.0.ids(req);
+        let (real, ids) = (Ids::of(req), self.0.ids(req));
         self.0.serve(
             self.on(req, Kind::Change, parent),
             reply,
@@ -398,7 +401,7 @@ impl Filesystem for Adapter {
             move |fs, call, [name]| {
                 let created =
                     fs.check_create(ids, fs.id(parent), node(owner, FileKind::File, mode)).and_then(|node| {
-                        fs.create_file(parent, name, (&node, umask as u16), OpenFlags(flags), ids.thread)
+                        fs.create_file(parent, name, (&node, umask as u16), OpenFlags(flags), [real, ids])
                     });
                 fs.names_changed(parent);
                 let late = call.deliver(created, |reply, (attr, handle, how)| {

@@ -6,6 +6,7 @@ use mooseng_types::{Export, Squash};
 
 use crate::types::Caller;
 
+const CAP_DAC_OVERRIDE: u32 = 1;
 const CAP_FOWNER: u32 = 3;
 const CAP_FSETID: u32 = 4;
 const CAP_LINUX_IMMUTABLE: u32 = 9;
@@ -43,6 +44,15 @@ pub(super) struct Credentials {
     pub(super) sets_flags: bool,
     /// `CAP_SYS_ADMIN`.
     pub(super) sees_trusted: bool,
+}
+
+/// Whether a caller is exempt from permissions and the sticky bit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Privilege {
+    None,
+    Full,
+    /// It has some capabilities, has them in another user namespace, or is hidden.
+    Unknown,
 }
 
 impl Ids {
@@ -84,14 +94,26 @@ impl Ids {
         if self.squash == Squash::All { vec![self.anon_gid] } else { self.credentials().groups }
     }
 
+    pub(super) fn privilege(self) -> Privilege {
+        let full = 1 << CAP_DAC_OVERRIDE | 1 << CAP_FOWNER;
+        match mask(&status(self.thread), "CapEff:") {
+            Some(0) => Privilege::None,
+            Some(mask) if mask & full == full && self.shares_user_namespace() => Privilege::Full,
+            _ => Privilege::Unknown,
+        }
+    }
+
+    /// Capabilities in another user namespace do not count here.
+    fn shares_user_namespace(self) -> bool {
+        let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
+        namespace(&self.thread.to_string()) == namespace("self")
+    }
+
     /// Without `/proc`, root has all capabilities and a caller has only its primary group.
     pub(super) fn credentials(self) -> Credentials {
         let status = if self.squash == Squash::All { String::new() } else { status(self.thread) };
-        // Capabilities in another user namespace do not count here.
-        let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
         let is_root = self.uid == Some(0);
-        let is_local = is_root
-            || self.squash == Squash::None && namespace(&self.thread.to_string()) == namespace("self");
+        let is_local = is_root || self.squash == Squash::None && self.shares_user_namespace();
         let capabilities = mask(&status, "CapEff:").filter(|_| is_local);
         let has = |capability: u32| capabilities.map_or(is_root, |mask| mask >> capability & 1 == 1);
         let groups = field(&status, "Groups:").unwrap_or_default().split_whitespace();

@@ -78,10 +78,7 @@ impl FuseFs {
             Ok((attr, Duration::ZERO))
         });
         if let Err(error) = &found {
-            // At a weaker level a create may follow, which must know that it is the retry.
-            if !self.client.masters.has_weak_level() {
-                self.stale_retries.end(thread);
-            }
+            self.stale_retries.end(thread);
             if error.is(FsError::NotFound) && self.features.kernel_leases {
                 return self.absent(parent, name, call);
             }

@@ -117,11 +117,15 @@ impl FuseFs {
 
     /// Closes a file again if its flags forbid the open.
     fn admit_open(&self, file: &OpenFile, flags: OpenFlags) -> Result<()> {
-        file.as_opened().map_or(Ok(()), |(attr, _)| check_open(&attr, flags)).inspect_err(|_| {
-            // The reply would have been the one to invalidate old pages.
-            self.client.stale_pages.note(file.inode());
-            interrupt::masked(|| self.client.release(file));
-        })
+        file.as_opened()
+            .map_or(Ok(()), |(attr, _)| check_open(&attr, flags))
+            .inspect_err(|_| self.close_refused(file))
+    }
+
+    fn close_refused(&self, file: &OpenFile) {
+        // The reply would have been the one to invalidate old pages.
+        self.client.stale_pages.note(file.inode());
+        interrupt::masked(|| self.client.release(file));
     }
 
     /// Appends. If the end is not where the kernel expected, its cached length and pages are invalidated.
@@ -140,27 +144,17 @@ impl FuseFs {
         name: &[u8],
         (node, umask): (&NewNode, u16),
         flags: OpenFlags,
-        thread: u32,
+        ids: [Ids; 2],
     ) -> Result<(Attr, FileHandle, FopenFlags)> {
         let exclusive = flags.0 & libc::O_EXCL != 0;
-        // A follower may have missed the name. The kernel neither truncates a file that it treats as new nor checks its
-        // permissions, so it must look again, at the leader.
-        let may_retry =
-            !exclusive && self.client.masters.has_weak_level() && !self.stale_retries.has(thread, self.now());
-        let (attr, file) = match self.client.create_masked(
-            self.id(parent),
-            &file_name(name)?,
-            node,
-            exclusive || may_retry,
-            umask,
-        ) {
-            Err(error) if may_retry && error.is(FsError::Exists) => {
-                self.stale_retries.note(thread, self.now());
-                return Err(FsError::Stale.into());
-            }
-            created => created?,
-        };
-        self.admit_open(&file, flags)?;
+        let (mut attr, file) =
+            self.client.create_masked(self.id(parent), &file_name(name)?, node, exclusive, umask)?;
+        if let Some((existing, _)) = file.as_opened() {
+            self.admit_open(&file, flags)?;
+            attr = self
+                .open_existing(self.id(parent), (&file, existing), flags, ids)
+                .inspect_err(|_| self.close_refused(&file))?;
+        }
         let (handle, how) = self.add_handle(file, self.cache_flags(attr.inode, flags));
         Ok((attr, handle, how))
     }

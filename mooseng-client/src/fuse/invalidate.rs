@@ -21,6 +21,7 @@ use mooseng_env::{Clock, waits};
 use mooseng_types::{Attr, InodeFlags, InodeId};
 
 use self::notify::InvalidationScope;
+use super::permissions::STICKY;
 use super::root::Root;
 use crate::file::Pages;
 use crate::lock;
@@ -53,6 +54,7 @@ struct SentAttr {
     size: u64,
     until: Duration,
     has_acl: bool,
+    is_sticky: bool,
     /// The object has changed, or may have, since.
     is_distrusted: bool,
 }
@@ -92,7 +94,14 @@ impl Kernel {
         }
         let until = now + self.timeout;
         let (content_version, has_acl) = (attr.content_version, attr.flags().has(InodeFlags::ACLS));
-        let sent = SentAttr { content_version, size: attr.size, until, has_acl, is_distrusted: false };
+        let sent = SentAttr {
+            content_version,
+            size: attr.size,
+            until,
+            has_acl,
+            is_sticky: attr.mode & STICKY != 0,
+            is_distrusted: false,
+        };
         shard.sent.insert(attr.inode, sent);
     }
 
@@ -105,6 +114,16 @@ impl Kernel {
     /// Whether the last attributes sent to the kernel showed an ACL.
     pub(super) fn had_acl(&self, inode: InodeId) -> bool {
         lock(self.shard(inode)).sent.get(&inode).is_some_and(|sent| sent.has_acl)
+    }
+
+    /// Whether the kernel is known to have received the object's attributes.
+    pub(super) fn has_seen(&self, inode: InodeId) -> bool {
+        lock(self.shard(inode)).sent.contains_key(&inode)
+    }
+
+    /// Whether the last attributes sent to the kernel may have shown the sticky bit.
+    pub(super) fn may_be_sticky(&self, inode: InodeId) -> bool {
+        lock(self.shard(inode)).sent.get(&inode).is_none_or(|sent| sent.is_sticky)
     }
 
     /// Records that the last attributes sent to the kernel may be outdated.

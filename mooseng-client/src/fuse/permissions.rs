@@ -18,7 +18,7 @@ use crate::types::{NewNode, RenameMode};
 
 /// The flag of an open for `execve(2)` (`__FMODE_EXEC`).
 const OPEN_TO_EXECUTE: i32 = 0x20;
-const STICKY: u16 = 0o1000;
+pub(super) const STICKY: u16 = 0o1000;
 
 /// A caller, and the object that it acts on.
 #[derive(Clone, Copy)]
@@ -165,7 +165,7 @@ impl FuseFs {
         Ok(())
     }
 
-    fn target(&self, (parent, name): (InodeId, &FileName)) -> Result<Option<Attr>> {
+    pub(super) fn target(&self, (parent, name): (InodeId, &FileName)) -> Result<Option<Attr>> {
         match self.client.lookup_current(parent, name) {
             Err(error) if error.is(FsError::NotFound) => Ok(None),
             found => Ok(Some(found?.0)),

@@ -17,7 +17,7 @@ const GROUP_EXECUTE: u16 = 0o010;
 pub(super) enum Cause {
     /// A write or truncate by a caller that the kernel has found to lack `CAP_FSETID`.
     UnprivilegedWrite,
-    /// `fallocate(2)`, for which the kernel does not pass that on.
+    /// `fallocate(2)` and other changes for which the kernel does not pass that on.
     Allocate,
     /// `chown(2)`, which the kernel has permitted.
     Chown,

@@ -1,0 +1,149 @@
+//! Makes the checks that the kernel omits when another client creates a name between its lookup and its request
+//! (docs/design/fuse.md).
+
+use fuser::{OpenAccMode, OpenFlags};
+use mooseng_types::permission::{Actor, READ, WRITE};
+use mooseng_types::{Accessor, Acl, AclKind, Attr, FileKind, FileName, FsError, InodeId, SetAttr};
+
+use super::FuseFs;
+use super::caller::{Ids, Privilege};
+use super::permissions::STICKY;
+use super::privileges::Cause;
+use crate::fs::inode::OpenFile;
+use crate::types::RenameMode;
+use crate::{ClientError, Result};
+
+/// Attempts at a rename while other clients keep creating and removing its target.
+const RENAME_TRIES: u32 = 8;
+
+/// Decides an open as the kernel would. `ESTALE` leaves the decision to the kernel.
+fn judge_open(
+    (who, privilege): (Accessor<'_>, Privilege),
+    (attr, acl): (&Attr, Option<&Acl>),
+    wanted: u16,
+) -> std::result::Result<(), FsError> {
+    let permits = |groups| Actor::One(Accessor { groups, ..who }).permits(attr, acl, wanted);
+    let member = [attr.gid];
+    match privilege {
+        Privilege::Full => Ok(()),
+        Privilege::None if permits(who.groups) => Ok(()),
+        Privilege::None => Err(FsError::AccessDenied),
+        // An unknown group may have fewer rights than others have.
+        Privilege::Unknown
+            if permits(who.groups) && (who.uid == attr.uid || acl.is_none() && permits(&member)) =>
+        {
+            Ok(())
+        }
+        Privilege::Unknown => Err(FsError::Stale),
+    }
+}
+
+impl FuseFs {
+    /// Checks and truncates an existing file that a create has opened, and returns its attributes. The kernel knows the
+    /// caller as `real`, and the export as `ids`.
+    pub(super) fn open_existing(
+        &self,
+        parent: InodeId,
+        (file, attr): (&OpenFile, Attr),
+        flags: OpenFlags,
+        [real, ids]: [Ids; 2],
+    ) -> Result<Attr> {
+        let uid = match (attr.kind, real.uid) {
+            (FileKind::File, Some(uid)) => uid,
+            _ => return Err(self.look_up_again(ids)),
+        };
+        let truncates = flags.0 & libc::O_TRUNC != 0;
+        if self.features.kernel_checks {
+            let wanted = match flags.acc_mode() {
+                OpenAccMode::O_RDONLY if !truncates => READ,
+                OpenAccMode::O_WRONLY => WRITE,
+                _ => READ | WRITE,
+            };
+            let acl = self.client.acl(&attr, AclKind::Access)?.filter(|_| self.features.checks_acls);
+            match judge_open(
+                (Accessor { uid, groups: &real.groups() }, real.privilege()),
+                (&attr, acl.as_ref()),
+                wanted,
+            ) {
+                Err(FsError::Stale) => return Err(self.look_up_again(ids)),
+                verdict => verdict?,
+            }
+        }
+        self.check_open_mode(ids, attr.inode, flags)?;
+        if !truncates {
+            return Ok(attr);
+        }
+        // The kernel would apply `fs.protected_regular` only after the truncation.
+        if uid != attr.uid && self.client.current_attr(parent)?.mode & STICKY != 0 {
+            return Err(self.look_up_again(ids));
+        }
+        self.check_access(ids, attr.inode, WRITE)?;
+        attr.flags().check_unrestricted()?;
+        self.clear_set_id(attr.inode, Cause::Allocate, ids)?;
+        self.client.drop_capabilities(&file.inode)?;
+        self.client.setattr(attr.inode, SetAttr { size: Some(0), ..SetAttr::default() })
+    }
+
+    /// Runs `rename` so that it replaces no file which another user has just created in a sticky directory.
+    pub(super) fn rename_checked(
+        &self,
+        ids: Ids,
+        to: (InodeId, &FileName),
+        mode: RenameMode,
+        rename: impl Fn(RenameMode) -> Result<()>,
+    ) -> Result<()> {
+        let is_restricted = |directory: Attr| directory.mode & STICKY != 0 && ids.uid != Some(directory.uid);
+        if mode != RenameMode::Replace
+            || ids.uid == Some(0)
+            || !self.kernel.may_be_sticky(to.0)
+            || !is_restricted(self.client.current_attr(to.0)?)
+        {
+            return rename(mode);
+        }
+        for _ in 0..RENAME_TRIES {
+            match self.target(to)? {
+                None => match rename(RenameMode::NoReplace) {
+                    Err(error) if error.is(FsError::Exists) => {}
+                    renamed => return renamed,
+                },
+                Some(target) if ids.uid == Some(target.uid) => return rename(mode),
+                Some(target) => match ids.privilege() {
+                    Privilege::None => return Err(FsError::NotPermitted.into()),
+                    Privilege::Unknown if !self.kernel.has_seen(target.inode) => break,
+                    _ => return rename(mode),
+                },
+            }
+        }
+        Err(self.look_up_again(ids))
+    }
+
+    /// Returns the error after which the kernel repeats the call once, with fresh lookups.
+    fn look_up_again(&self, ids: Ids) -> ClientError {
+        self.stale_retries.note(ids.thread, self.now());
+        FsError::Stale.into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fuse::dir::bare_directory;
+
+    #[test]
+    fn kernel_decides_what_depends_on_unknown_credentials() {
+        for (privilege, uid, mode, expected) in [
+            (Privilege::None, 1, 0o600, Ok(())),
+            (Privilege::None, 1, 0o400, Err(FsError::AccessDenied)),
+            (Privilege::None, 2, 0o660, Err(FsError::AccessDenied)),
+            (Privilege::Full, 2, 0o600, Ok(())),
+            (Privilege::Unknown, 1, 0o600, Ok(())),
+            (Privilege::Unknown, 2, 0o666, Ok(())),
+            (Privilege::Unknown, 2, 0o660, Err(FsError::Stale)),
+            (Privilege::Unknown, 2, 0o606, Err(FsError::Stale)),
+        ] {
+            let attr = Attr { uid: 1, gid: 1, mode, ..bare_directory(InodeId::ROOT) };
+            let verdict = judge_open((Accessor { uid, groups: &[9] }, privilege), (&attr, None), WRITE);
+            assert_eq!(verdict, expected, "{privilege:?} {uid} {mode:o}");
+        }
+    }
+}
