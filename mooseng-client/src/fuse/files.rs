@@ -23,6 +23,9 @@ use crate::runtime::kernel_leases::KernelCache as _;
 use crate::types::NewNode;
 use crate::{Result, interrupt, lock};
 
+/// How long an open waits for old pages to be dropped. That can take as long as another file's stalled write.
+const PAGES_WAIT: Duration = Duration::from_secs(1);
+
 /// A write request without its data.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Write {
@@ -62,6 +65,9 @@ impl FuseFs {
         self.admit_open(&file, flags)?;
         let mut open_flags = self.cache_flags(self.id(ino), flags);
         if let Some((attr, pages)) = file.as_opened() {
+            if pages != Pages::Right && !self.features.writes_back && self.kernel.has_shorter(&attr) {
+                self.refresh_length(&file);
+            }
             // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted
             // there.
             let noted = self.client.stale_pages.is_noted(attr.inode);
@@ -86,6 +92,15 @@ impl FuseFs {
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
         Ok(self.add_handle(file, open_flags))
+    }
+
+    /// Tells the kernel that a file which is being opened has grown.
+    fn refresh_length(&self, file: &OpenFile) {
+        let (inode, Some(kernel)) = (file.inode(), self.client.meta_cache.kernel_leases()) else { return };
+        let await_pages =
+            || self.client.stale_pages.await_dropped(&[inode], PAGES_WAIT) && !self.kernel.is_deferred(inode);
+        mooseng_env::waits::begin();
+        kernel.refresh_file(inode, || file.inode.enter(&self.client).file.size(), await_pages);
     }
 
     /// Handles a read through a handle with these flags. Returns whether the access time changed.

@@ -126,6 +126,11 @@ impl Kernel {
         lock(self.shard(inode)).sent.get(&inode).is_none_or(|sent| sent.is_sticky)
     }
 
+    /// Whether the last attributes sent to the kernel showed a shorter file.
+    pub(super) fn has_shorter(&self, attr: &Attr) -> bool {
+        lock(self.shard(attr.inode)).sent.get(&attr.inode).is_some_and(|sent| sent.size < attr.size)
+    }
+
     /// Records that the last attributes sent to the kernel may be outdated.
     pub(super) fn distrust_sent(&self, inode: InodeId) {
         if let Some(sent) = lock(self.shard(inode)).sent.get_mut(&inode) {
@@ -219,6 +224,12 @@ impl KernelCache for Kernel {
     fn invalidate_attributes(&self, inode: InodeId) -> bool {
         self.mark_suspect(inode, self.clock.monotonic());
         self.invalidate(inode, InvalidationScope::Attributes)
+    }
+
+    fn extend(&self, inode: InodeId, length: u64) {
+        let Some(device) = self.device.get() else { return };
+        waits::begin();
+        self.root.nodes(inode).for_each(|node| notify::extend(device, node, length));
     }
 
     fn invalidate_listing(&self, directory: InodeId) {

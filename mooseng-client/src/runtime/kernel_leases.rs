@@ -40,6 +40,8 @@ pub(crate) trait KernelCache: std::fmt::Debug + Send + Sync {
     fn invalidate_name(&self, directory: InodeId, name: &[u8]);
     /// Invalidates a directory listing.
     fn invalidate_listing(&self, directory: InodeId);
+    /// Raises a file's length. Waits for readers of its last page.
+    fn extend(&self, inode: InodeId, length: u64);
 }
 
 /// The invalidation that an acknowledgement refers to.
@@ -65,6 +67,28 @@ pub(crate) struct KernelLeases {
 impl KernelLeases {
     pub(crate) fn start(kernel: Arc<dyn KernelCache>, pages: Arc<StalePages>) -> io::Result<Self> {
         Ok(Self { kernel, pages, worker: Workers::start("ack", 1, ACKS_MAX)?, waiting: Arc::default() })
+    }
+
+    /// Drops the pages of a file that another client has changed, and raises the kernel's length to `length()`. An
+    /// invalidation is not enough: `copy_file_range`, `sendfile` and page faults use the length without refreshing it.
+    ///
+    /// `await_pages` returns whether the pages are gone. The old last page would show zeros behind the old end.
+    pub(crate) fn refresh_file(
+        &self,
+        inode: InodeId,
+        length: impl Fn() -> u64,
+        await_pages: impl FnOnce() -> bool,
+    ) {
+        let before = length();
+        self.pages.note(inode);
+        if await_pages() {
+            let sent = before.min(length());
+            self.kernel.extend(inode, sent);
+            if length() < sent {
+                // A truncation came between. The next short read corrects the length.
+                self.pages.note(inode);
+            }
+        }
     }
 
     /// Acknowledges once the kernel has invalidated everything that the metadata cache has so far. Acknowledgements are
@@ -179,6 +203,8 @@ mod tests {
         }
 
         fn invalidate_listing(&self, _: InodeId) {}
+
+        fn extend(&self, _: InodeId, _: u64) {}
     }
 
     /// Returns the order of events when the oldest request has waited for `waited`. The directory is unlocked after the

@@ -64,8 +64,17 @@ impl Client {
             let await_change = AwaitChange::new(&inode.enter(self).file, self.clock.monotonic());
             self.run(&inode, await_change)?;
             let changes = inode.enter(self).file.foreign_changes();
-            if inode.changes_at_lock.swap(changes, Ordering::AcqRel) != changes {
-                self.stale_pages.note(id);
+            if inode.changes_at_lock.swap(changes, Ordering::AcqRel) != changes
+                && let Some(kernel) = self.meta_cache.kernel_leases()
+            {
+                kernel.refresh_file(
+                    id,
+                    || inode.enter(self).file.size(),
+                    || {
+                        self.await_pages(id);
+                        true
+                    },
+                );
             }
         }
         let pass = self.meta_cache.pass_needed();

@@ -2,7 +2,7 @@
 //! does not report whether the kernel knew the invalidated object.
 
 use std::io;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd as _};
 
 use fuser::INodeNo;
 
@@ -12,6 +12,7 @@ pub(crate) const EXPIRES_SINCE: (u32, u32) = (7, 38);
 
 const FUSE_NOTIFY_INVAL_INODE: i32 = 2;
 const FUSE_NOTIFY_INVAL_ENTRY: i32 = 3;
+const FUSE_NOTIFY_STORE: i32 = 4;
 const FUSE_EXPIRE_ONLY: u32 = 1;
 /// `struct fuse_out_header`.
 const HEADER_BYTES: usize = 16;
@@ -36,6 +37,25 @@ pub(crate) fn invalidate(device: impl AsFd, inode: INodeNo, scope: InvalidationS
 /// directory.
 pub(crate) fn expire_name(device: impl AsFd, directory: INodeNo, name: &[u8]) -> io::Result<()> {
     send(device, &expire_message(directory, name))
+}
+
+/// Raises the kernel's length of a file. Waits for readers of the last page.
+///
+/// No notification sets a length, but a store raises it before it copies its data. This one stores the last byte from a
+/// null pointer, so that the copy fails and cannot overwrite what a program is writing.
+#[expect(unsafe_code, reason = "a slice cannot describe unreadable memory")]
+pub(crate) fn extend(device: impl AsFd, inode: INodeNo, length: u64) {
+    let Some(last) = length.checked_sub(1) else { return };
+    // `struct fuse_notify_store_out` and one byte.
+    let mut message = begin(FUSE_NOTIFY_STORE, 24 + 1);
+    message.extend([inode.0, last].map(u64::to_ne_bytes).as_flattened());
+    message.extend([1, 0].map(u32::to_ne_bytes).as_flattened());
+    let parts = [
+        libc::iovec { iov_base: message.as_mut_ptr().cast(), iov_len: message.len() },
+        libc::iovec { iov_base: std::ptr::null_mut(), iov_len: 1 },
+    ];
+    // SAFETY: the call only reads, `parts` and `message` outlive it, and the kernel checks every address.
+    unsafe { libc::writev(device.as_fd().as_raw_fd(), parts.as_ptr(), 2) };
 }
 
 fn send(device: impl AsFd, message: &[u8]) -> io::Result<()> {
