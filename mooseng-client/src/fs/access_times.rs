@@ -9,7 +9,10 @@ use mooseng_types::{Attr, FsError, InodeId, TimeNs};
 
 use super::Client;
 use crate::writeback::access_times::AccessTimes;
-use crate::{Result, lock};
+use crate::{ClientError, Result, interrupt, lock};
+
+/// How long a sync waits for a leader only to store access times. It covers an election.
+const LEADER_WAIT: Duration = Duration::from_secs(3);
 
 /// The state of a client that updates access times.
 #[derive(Debug, Default)]
@@ -59,6 +62,21 @@ impl Client {
         };
         if !self.cleaners.try_submit(send) {
             relatime.is_sending.store(false, Ordering::Release);
+        }
+    }
+
+    /// Sends the access times for a sync. In an outage they stay queued, so that a mount which has only read can stop.
+    pub(super) fn save_access_times(&self) -> Result<()> {
+        let mut patience = LEADER_WAIT;
+        loop {
+            match interrupt::within(patience, || self.send_access_times()) {
+                Err(ClientError::Interrupted) if self.masters.leader_silence() < LEADER_WAIT => {
+                    interrupt::check()?
+                }
+                Err(ClientError::Interrupted | ClientError::Denied { .. }) => return Ok(()),
+                sent => return sent,
+            }
+            patience = patience.saturating_mul(2);
         }
     }
 

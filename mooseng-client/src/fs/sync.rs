@@ -30,7 +30,7 @@ impl Client {
                 outcome = outcome.and(self.flush_and_commit(&inode, true));
             }
         }
-        outcome.and_then(|()| self.send_access_times())
+        outcome.and_then(|()| self.save_access_times())
     }
 
     /// Saves the fenced data that waits for a write-back thread.

@@ -120,7 +120,7 @@ impl Calls {
             reply.error(if request.kind == Kind::Change { Errno::EROFS } else { Errno::ENOTCONN });
             return None;
         }
-        if state.is_locked_out && !request.kind.saves_data() {
+        if state.is_locked_out && !request.kind.saves_data() && request.kind != Kind::Status {
             drop(state);
             reply.error(Errno::EACCES);
             return None;
@@ -350,7 +350,7 @@ fn class_of(kind: &Kind, reply: &AnyReply) -> usize {
     match (kind, reply) {
         // A read that bypasses the page cache has the kind of a query.
         (Kind::ReadPage | Kind::ReadPages(_), _) | (Kind::Query, AnyReply::Data(_)) => 1,
-        (Kind::Query, _) => 0,
+        (Kind::Query | Kind::Status, _) => 0,
         (Kind::Change, _) => 2,
         (Kind::WriteBack, _) => 3,
         (Kind::Flush, _) => 4,

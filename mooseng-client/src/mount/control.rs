@@ -1,4 +1,7 @@
 //! Syncs and unmounts a mount from another process. The daemon's side is `fuse/control.rs`.
+//!
+//! Opening a directory makes the kernel ask for its permissions, which needs the masters. `O_PATH` descriptors do not, so
+//! a mount without open files and unsaved data is unmounted even in an outage.
 
 use std::ffi::OsString;
 use std::io;
@@ -66,12 +69,12 @@ pub fn sync_mount(path: &Path) -> Result<PathBuf> {
     // The nearest directory that the caller may read tells the daemon which cell is meant.
     let mut directory = Err(ControlError::NotMooseng);
     for candidate in resolved.ancestors().take_while(|candidate| candidate.starts_with(&point)) {
-        directory = open_directory(candidate);
+        directory = if candidate == point { open_path(candidate) } else { open_directory(candidate) };
         if directory.is_ok() {
             break;
         }
     }
-    sync(&directory.or_else(|_| open_directory(&point))?)?;
+    sync(&directory.or_else(|_| open_path(&point))?)?;
     Ok(point)
 }
 
@@ -84,7 +87,7 @@ pub fn unmount(path: &Path) -> Result<PathBuf> {
     if resolved != point {
         return Err(ControlError::NotMountPoint(point));
     }
-    match open_directory(&point).and_then(|root| sync(&root)) {
+    match open_path(&point).and_then(|root| sync_daemon(&root)) {
         Err(ControlError::Disconnected) => return detach(&point).and(Err(ControlError::Disconnected)),
         synced => synced?,
     }
@@ -92,11 +95,10 @@ pub fn unmount(path: &Path) -> Result<PathBuf> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let root = if let Ok(clone) = rustix::mount::open_tree(CWD, &point, flags) {
         // A descriptor on a private clone does not make the mount itself busy.
-        let root = open_directory(&descriptor_path(&clone))?;
         rustix::mount::unmount(&point, UnmountFlags::empty())?;
-        root
+        clone
     } else {
-        let root = open_directory(&point)?;
+        let root = open_path(&point)?;
         if status(&root)?.open_files > 0 {
             return Err(ControlError::Busy);
         }
@@ -141,13 +143,17 @@ pub fn mount_source(path: &Path) -> Option<(OsString, PathBuf)> {
 
 /// The canonical form of `path`, and its mount point.
 fn locate(path: &Path) -> Result<(PathBuf, PathBuf)> {
-    let file = retry_on_intr(|| rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()))?;
+    let file = open_path(path)?;
     let entry = table::of(file.as_fd())?.filter(|entry| entry.is_mooseng).ok_or(ControlError::NotMooseng)?;
     Ok((std::fs::read_link(descriptor_path(&file))?, entry.point))
 }
 
 fn descriptor_path(file: &OwnedFd) -> PathBuf {
     format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}
+
+fn open_path(path: &Path) -> Result<OwnedFd> {
+    Ok(retry_on_intr(|| rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()))?)
 }
 
 fn open_directory(path: &Path) -> Result<OwnedFd> {
@@ -157,8 +163,12 @@ fn open_directory(path: &Path) -> Result<OwnedFd> {
 
 fn sync(directory: &OwnedFd) -> Result<()> {
     let mut before = status(directory)?;
+    // Only open files, which include mapped ones, have dirty pages in the kernel.
+    if before.open_files == 0 {
+        return sync_daemon(directory);
+    }
     // This queues a write for each dirty page of the kernel, but does not wait for the replies.
-    let queued = rustix::fs::syncfs(directory);
+    let queued = rustix::fs::syncfs(open_directory(&descriptor_path(directory))?);
     // The kernel passes on requests in order, but keeps writes back while its background queue is full. The queue was
     // not full when a request was sent if few others were outstanding then.
     loop {
@@ -170,11 +180,24 @@ fn sync(directory: &OwnedFd) -> Result<()> {
         SystemClock::default().sleep(PROBE_INTERVAL);
         before = status(directory)?;
     }
-    let outcome = read_attribute(directory, SYNC)?;
-    if outcome != SYNCED {
-        return Err(ControlError::NotSaved(outcome));
-    }
+    sync_daemon(directory)?;
     queued.map_err(|errno| ControlError::NotSaved(format!("the kernel's write-back failed: {errno}")))
+}
+
+/// Makes what the daemon has received durable.
+fn sync_daemon(directory: &OwnedFd) -> Result<()> {
+    match read_attribute(directory, SYNC) {
+        Ok(outcome) if outcome == SYNCED => Ok(()),
+        Ok(outcome) => Err(ControlError::NotSaved(outcome)),
+        Err(ControlError::Io(error))
+            if error.kind() == io::ErrorKind::PermissionDenied && status(directory).is_ok() =>
+        {
+            let message = "the masters refuse this mount, which has unsaved data; restore its access, or stop its \
+                           daemon with SIGTERM to give the data up";
+            Err(io::Error::new(error.kind(), message).into())
+        }
+        Err(error) => Err(error),
+    }
 }
 
 fn status(directory: &OwnedFd) -> Result<Status> {
@@ -183,7 +206,7 @@ fn status(directory: &OwnedFd) -> Result<Status> {
 
 fn read_attribute(directory: &OwnedFd, name: &str) -> Result<String> {
     let mut value = [0; VALUE_MAX];
-    match retry_on_intr(|| rustix::fs::fgetxattr(directory, name, &mut value[..])) {
+    match retry_on_intr(|| rustix::fs::getxattr(descriptor_path(directory), name, &mut value[..])) {
         Ok(length) => Ok(String::from_utf8_lossy(&value[..length]).into_owned()),
         Err(Errno::NODATA | Errno::OPNOTSUPP) => Err(ControlError::Unsupported),
         Err(errno) => Err(errno.into()),

@@ -67,7 +67,7 @@ impl Adapter {
             return self.sync(req, ino, size, reply);
         }
         if name == control::STATUS {
-            let (request, cell) = self.control(req, Kind::Query, ino);
+            let (request, cell) = self.control(req, Kind::Status, ino);
             return self.0.dispatch(request, reply, [], move |router, _, call, []| {
                 xattr_bytes(Ok(router.status(cell)), size, call)
             });

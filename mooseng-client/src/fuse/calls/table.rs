@@ -36,6 +36,8 @@ const OFFLOADED_BYTES_MAX: usize = 512 << 20;
 pub(crate) enum Kind {
     /// Changes nothing that a program can see.
     Query,
+    /// Reads the mount's own counters, before a sync.
+    Status,
     /// Fills one page of the kernel's cache.
     ReadPage,
     /// Fills several pages: read-ahead, unless it repeats a range that has failed.
