@@ -175,6 +175,8 @@ pub(crate) enum SuiteName {
     Regions,
     /// A local cell against a single site, and its mirror: recovery point, planned promotion and the cost of a round.
     Cells,
+    /// The tests that have limits on stall times, one at a time and with those limits enforced.
+    Stalls,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -323,6 +325,7 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         Some(SuiteName::Regions) => return regions::run(root, args, scratch.path()),
         Some(SuiteName::Cells) => return cells::run(root, args, scratch.path()),
+        Some(SuiteName::Stalls) => return crate::test::run_timed(root, args.binary(root)?, args.port_base),
         None => {}
     }
     compare(root, args, scratch.path(), &[], |targets, report| {

@@ -5,9 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 
-use crate::shell;
+use crate::{shell, skip};
 
 pub(crate) const DIRECTORY: &str = "xtask/js";
 const LIMIT: Duration = Duration::from_secs(300);
@@ -36,6 +36,7 @@ pub(crate) fn install(root: &Path) -> Result<Option<String>> {
 /// Lints all JavaScript, and checks the types of the web view.
 pub(crate) fn check(root: &Path) -> Result<()> {
     if let Some(reason) = install(root)? {
+        ensure!(!skip::is_forbidden(), "the JavaScript checks cannot be skipped in CI: {reason}");
         println!("javascript: SKIPPED: {reason}");
         return Ok(());
     }

@@ -16,6 +16,8 @@ mod random;
 mod regions;
 mod release;
 mod shell;
+mod skip;
+mod stall;
 mod status;
 mod suite;
 mod test;

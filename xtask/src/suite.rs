@@ -69,6 +69,8 @@ use crate::random::Random;
 
 /// The conventional exit code of a skipped test.
 pub(crate) const SKIPPED: u8 = 77;
+/// The seed of the default run.
+pub(crate) const DEFAULT_SEED: u64 = 1;
 
 /// The result of a suite that did not fail.
 #[derive(Debug)]
@@ -105,9 +107,9 @@ impl Context {
         if self.full { full } else { default }
     }
 
-    /// Returns the seed of this run, which the suite must print.
+    /// Returns the seed of this run, which the suite must print. Only `--full` explores new ones.
     fn seed(&self) -> u64 {
-        self.seed.unwrap_or_else(Random::fresh_seed)
+        self.seed.unwrap_or_else(|| self.scale(DEFAULT_SEED, Random::fresh_seed()))
     }
 
     /// Returns the options of the default cluster: three masters and three chunkservers.
@@ -248,7 +250,11 @@ pub(crate) fn current_name(name: &str) -> &str {
 /// Runs one suite in this process.
 pub(crate) fn run(context: &Context, name: &str) -> Result<Outcome> {
     let suite = SUITES.iter().find(|suite| suite.name == current_name(name));
-    (suite.with_context(|| format!("unknown suite {name}"))?.run)(context)
+    let outcome = (suite.with_context(|| format!("unknown suite {name}"))?.run)(context)?;
+    Ok(match (outcome, crate::skip::noted()) {
+        (Outcome::Passed, Some(reasons)) => Outcome::Skipped(format!("{reasons}; the rest passed")),
+        (outcome, _) => outcome,
+    })
 }
 
 fn minutes(count: u32) -> Duration {

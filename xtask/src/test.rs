@@ -1,12 +1,13 @@
 //! `test`: runs the crates' tests, including the simulator's, and then the end-to-end suites.
 //!
-//! The default run covers every feature once. `--full` adds larger loads, more seeds and rounds, and every variant.
+//! The default run covers every feature once, with fixed seeds. `--full` adds larger loads, new seeds, more rounds
+//! and every variant.
 
 mod child;
 mod summary;
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 use std::thread;
@@ -18,7 +19,7 @@ use clap::Args;
 use self::summary::Summary;
 use crate::suite::tools::{FSX, FUSERMOUNT, PJDFSTEST, PROGRAMS, Program};
 use crate::suite::{self, Outcome, SUITES, Suite, Usage};
-use crate::{cargo, shell, wait};
+use crate::{cargo, shell, skip, stall, wait};
 
 const UNIT_LIMIT: Duration = Duration::from_secs(45 * 60);
 /// Set to 1 for the crates' tests with `--full`.
@@ -36,8 +37,9 @@ const PORTS_PER_SUITE: u16 = 100;
 const SHARED_LANES: [&[Usage]; 3] =
     [&[Usage::Busy, Usage::Idle], &[Usage::Busy, Usage::Idle], &[Usage::Idle]];
 const EXCLUSIVE_LANE: [&[Usage]; 1] = [&[Usage::Exclusive]];
+const SINGLE_LANE: [&[Usage]; 1] = [&[Usage::Busy, Usage::Idle]];
 
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub(crate) struct TestArgs {
     /// Add long soaks, more seeds and rounds, every variant, regions_packets, and rolling_upgrade, which builds the previous release.
     #[arg(long)]
@@ -57,6 +59,12 @@ pub(crate) struct TestArgs {
     /// The first port on 127.0.0.0/8; each suite takes the next 100.
     #[arg(long, default_value_t = 23_000, value_parser = clap::value_parser!(u16).range(1024..=62_000))]
     port_base: u16,
+    /// Run the suites on this `mooseng` binary instead of building one.
+    #[arg(long, value_name = "PATH")]
+    binary: Option<PathBuf>,
+    /// Whether the limits on stall times apply.
+    #[arg(skip)]
+    timed: bool,
 }
 
 impl TestArgs {
@@ -74,6 +82,20 @@ impl TestArgs {
         };
         self.only.iter().map(find).collect()
     }
+
+    /// Returns the environment of the tests.
+    fn variables(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let seed = self.seed.or((!self.full).then_some(suite::DEFAULT_SEED));
+        let flags = [(FULL_VARIABLE, self.full), (stall::TIMED_VARIABLE, self.timed)];
+        let flags = flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (name, "1".to_owned()));
+        flags.chain(seed.map(|seed| ("PROPTEST_RNG_SEED", seed.to_string())))
+    }
+}
+
+/// Runs the tests that have limits on stall times, and enforces those.
+pub(crate) fn run_timed(root: &Path, binary: PathBuf, port_base: u16) -> Result<()> {
+    let only = ["unit"].into_iter().chain(stall::SUITES).map(str::to_owned).collect();
+    run(root, &TestArgs { only, port_base, binary: Some(binary), timed: true, ..TestArgs::default() })
 }
 
 pub(crate) fn run(root: &Path, args: &TestArgs) -> Result<()> {
@@ -86,10 +108,10 @@ pub(crate) fn run(root: &Path, args: &TestArgs) -> Result<()> {
         ensure!(!args.full, "--full needs all programs");
     }
     if selection.contains("unit") {
-        summary.record("unit", || unit(root, args.full));
+        summary.record("unit", || unit(root, args));
     }
     if selection.contains("doc") {
-        summary.record("doc", || cargo_test(root, &["test", "--workspace", "--doc", "--quiet"], args.full));
+        summary.record("doc", || cargo_test(root, &["test", "--workspace", "--doc", "--quiet"], args));
     }
     if selection.contains("explore") {
         summary.record("explore", || explore(root));
@@ -103,7 +125,7 @@ pub(crate) fn run(root: &Path, args: &TestArgs) -> Result<()> {
     if !missing.is_empty() {
         println!("{}", describe_missing(&missing));
     }
-    summary.finish(start.elapsed())
+    summary.finish(start.elapsed(), skip::is_forbidden())
 }
 
 fn missing_programs(suites: &[(u16, &Suite)], is_installed: impl Fn(&str) -> bool) -> Vec<&'static Program> {
@@ -132,10 +154,13 @@ fn end_to_end(
     missing: &[&Program],
     summary: &Summary,
 ) {
-    let has_fuse = Path::new("/dev/fuse").exists();
+    if let Err(error) = std::fs::File::options().read(true).write(true).open("/dev/fuse") {
+        return summary.record("mount", || {
+            bail!("no suite can mount: open /dev/fuse: {error}. Run `modprobe fuse`, or start the container with `--device /dev/fuse`")
+        });
+    }
     suites.retain(|(_, suite)| {
         let reason = match missing.iter().find(|program| program.required_by.contains(&suite.name)) {
-            _ if !has_fuse => "there is no /dev/fuse: NO FILE SYSTEM WAS MOUNTED".to_owned(),
             Some(Program { name, package, .. }) => format!("needs {name} from the package {package}"),
             None => return true,
         };
@@ -145,7 +170,11 @@ fn end_to_end(
     if suites.is_empty() {
         return;
     }
-    let binary = match cargo::build_debug(root, "mooseng") {
+    let binary = match args
+        .binary
+        .clone()
+        .map_or_else(|| cargo::build_debug(root, "mooseng"), |it| Ok(it.canonicalize()?))
+    {
         Ok(binary) => binary,
         Err(error) => return summary.record("build", || Err(error)),
     };
@@ -165,7 +194,7 @@ fn end_to_end(
             summary.record(suite.name, || child::run(root, args, &binary, port_base, suite));
         }
     };
-    for lanes in [SHARED_LANES.as_slice(), &EXCLUSIVE_LANE] {
+    for lanes in [if args.timed { &SINGLE_LANE } else { SHARED_LANES.as_slice() }, &EXCLUSIVE_LANE] {
         thread::scope(|scope| lanes.iter().for_each(|kinds| drop(scope.spawn(|| lane(kinds)))));
     }
 }
@@ -177,15 +206,15 @@ fn take_next<'a>(queue: &Mutex<Vec<(u16, &'a Suite)>>, kinds: &[Usage]) -> Optio
     Some(queue.remove(position))
 }
 
-fn unit(root: &Path, full: bool) -> Result<Outcome> {
+fn unit(root: &Path, args: &TestArgs) -> Result<Outcome> {
     let nextest: &[&str] = &["nextest", "run", "--workspace", "--no-fail-fast"];
     let plain: &[&str] = &["test", "--workspace", "--lib", "--bins", "--tests", "--no-fail-fast"];
-    cargo_test(root, if shell::has_program("cargo-nextest") { nextest } else { plain }, full)
+    cargo_test(root, if shell::has_program("cargo-nextest") { nextest } else { plain }, args)
 }
 
-fn cargo_test(root: &Path, args: &[&str], full: bool) -> Result<Outcome> {
-    let mut command = cargo::command(root, args);
-    shell::visible(command.envs(full.then_some((FULL_VARIABLE, "1"))), UNIT_LIMIT).map(|()| Outcome::Passed)
+fn cargo_test(root: &Path, words: &[&str], args: &TestArgs) -> Result<Outcome> {
+    let mut command = cargo::command(root, words);
+    shell::visible(command.envs(args.variables()), UNIT_LIMIT).map(|()| Outcome::Passed)
 }
 
 /// Runs the simulator on fresh seeds. It prints the first seed and how to reproduce a failure.
@@ -223,6 +252,13 @@ mod tests {
         let added: Vec<_> = full.difference(&default).copied().collect();
         assert_eq!(added, [&["histories"][..], &FULL_ONLY].concat());
         assert_eq!(full.len(), SUITES.len() + 3);
+    }
+
+    #[test]
+    fn only_full_run_draws_new_seeds() {
+        let variables = |args: &[&str]| Cli::parse_from(args).args.variables().collect::<Vec<_>>();
+        assert_eq!(variables(&["test"]), [("PROPTEST_RNG_SEED", "1".into())]);
+        assert_eq!(variables(&["test", "--full"]), [(FULL_VARIABLE, "1".into())]);
     }
 
     #[test]

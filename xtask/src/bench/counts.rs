@@ -90,7 +90,7 @@ pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, workload: Workload) -> 
     fs::create_dir(&directory)?;
     let counter = Counter::new(&directory);
     if !counter.has_events() {
-        println!("kernel events need perf and root; FUSE requests, system calls and syncs are not counted");
+        crate::skip::note("counting FUSE requests, system calls and syncs needs perf and root");
     }
     let ((), idle) = counter.during(cluster, || wait::sleep(IDLE))?;
     let mut table = Table { counter, idle, is_full: workload.is_full, over: Vec::new() };

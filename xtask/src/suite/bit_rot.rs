@@ -84,7 +84,7 @@ fn kill_pairs(context: &Context, cluster: &mut Cluster, dir: &Path, random: &mut
         "bit_rot: {pairs} pairs of servers were killed; the longest operation took {} ms",
         stall.as_millis()
     );
-    ensure!(stall < STALL_MAX, "an operation took {stall:?}");
+    ensure!(stall < crate::stall::limit(STALL_MAX), "an operation took {stall:?}");
     load.finish().map(drop)
 }
 

@@ -101,7 +101,7 @@ fn check_errors(cluster: &Cluster) -> Result<()> {
 /// A drain without a destination never ends, so its progress line must appear on a terminal.
 fn check_progress(context: &Context, cluster: &Cluster) -> Result<()> {
     if !shell::has_program("script") {
-        println!("progress is not checked: script(1) is missing");
+        crate::skip::note("progress needs script(1)");
         return Ok(());
     }
     let screen = context.scratch.join("terminal");

@@ -219,6 +219,7 @@ impl Test {
     /// A copy by another user clears set-user-ID, and one by root keeps it.
     fn set_uid(&self) -> Result<()> {
         if !rustix::process::geteuid().is_root() {
+            crate::skip::note("set-user-ID needs root");
             return Ok(());
         }
         let (source, target) = (File::open(self.path("plain/source"))?, create(&self.path("set-uid"))?);

@@ -100,6 +100,7 @@ fn options(cluster: &Cluster) -> Result<()> {
         ensure!(usual.iter().any(|have| have == flag), "without {flag}: {usual:?}");
     }
     if !rustix::process::geteuid().is_root() {
+        crate::skip::note("the options dev and suid need root");
         return Ok(());
     }
     let mount =

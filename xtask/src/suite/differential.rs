@@ -35,8 +35,6 @@ use crate::extra_mount::{EXCLUSIVE, ExtraMount};
 use crate::random::Random;
 use crate::{shell, wait};
 
-/// The default run always has the same programs. `--full` explores new ones.
-const DEFAULT_SEED: u64 = 1;
 const STEPS: usize = 150;
 /// How long a lock or an inode may outlast its last close.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -108,7 +106,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         Ok(ext4) => ext4,
         Err(error) => return Ok(Outcome::Skipped(format!("{error:#}"))),
     };
-    let seed = if context.full { context.seed() } else { context.seed.unwrap_or(DEFAULT_SEED) };
+    let seed = context.seed();
     println!("differential: seed {seed}");
     let cluster = Cluster::start(&Options { masters: 1, chunkservers: 6, ..context.options() })?;
     for variant in &VARIANTS {

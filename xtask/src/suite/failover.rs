@@ -33,7 +33,7 @@ const MASTERS: u8 = 3;
 /// Load before the fault, and after its end.
 const BEFORE: Duration = Duration::from_millis(700);
 const AFTER: Duration = Duration::from_millis(1500);
-/// A longer stall is a failure for any fault, as is a stall that lasts until the fault ends.
+/// A longer stall fails the benchmark for any fault, as does one of the fault's own length.
 const STALL_MAX: Duration = Duration::from_secs(5);
 const SYNC_LIMIT: Duration = Duration::from_secs(60);
 const FSCK_LIMIT: Duration = Duration::from_secs(60);
@@ -67,7 +67,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let rounds = context.rounds.unwrap_or(1);
     let can_transfer = status::can_transfer(deployment.mooseng());
     if !can_transfer {
-        println!("failover: this build has no `mooseng cluster transfer-leader`; skipping that fault");
+        crate::skip::note("this build has no `mooseng cluster transfer-leader`");
     }
     let mut kinds = KINDS.to_vec();
     kinds.retain(|(fault, _)| can_transfer || *fault != Fault::Transfer);
@@ -129,11 +129,11 @@ impl Round {
         shared.join(&on.mounts[0], &self.directory(WORKERS), KernelLeases::On)?;
         let started = Instant::now();
         wait::sleep(BEFORE)?;
-        wait::until(SYNC_LIMIT, "the first operation", || Ok(load.done() > 0))
-            .with_context(|| deployment.log_tails())?;
+        load.wait_for_progress().with_context(|| deployment.log_tails())?;
         let fault_start = shared.now();
         self.fault.begin(deployment, &victim)?;
         wait::sleep(self.fault.lasts())?;
+        load.wait_for_progress().with_context(|| deployment.log_tails())?;
         let output = self.fault.end(deployment, &victim)?;
         if self.victim == Victim::Leader {
             shared.record_leader_change(fault_start);
@@ -160,7 +160,7 @@ impl Round {
             started.elapsed().as_secs(),
         );
         ensure!(
-            stall < self.fault.lasts().min(STALL_MAX),
+            stall < crate::stall::limit(self.fault.lasts().min(STALL_MAX)),
             "a client stalled for {} ms\n{}",
             stall.as_millis(),
             deployment.log_tails()

@@ -83,7 +83,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 
 /// Runs the operations on sparse files. Each coded file starts as shards, so there are several short runs.
 fn run_sparse(context: &Context, cluster: &Cluster, exclusive: &Path) -> Result<()> {
-    let (first_seed, coded) = (context.seed.unwrap_or(1), cluster.mount_point().join(CODED));
+    let (first_seed, coded) = (context.seed() % u64::from(u32::MAX), cluster.mount_point().join(CODED));
     let (runs, operations) = context.scale((2, 200), (12, 500));
     let places = [("replicated", cluster.mount_point()), ("exclusive", exclusive), (CODED, coded.as_path())];
     for (name, directory) in places {

@@ -41,7 +41,7 @@ fn expect_no_stall(what: &str, streamed: &StreamResult) -> Result<()> {
     println!(
         "kill_chunkserver: longest stall of one call in the {what}: {stall} ms; the sync after it: {sync} ms"
     );
-    if streamed.stall > STALL_MAX {
+    if streamed.stall > crate::stall::limit(STALL_MAX) {
         bail!("a {what} stalled for {stall} ms when a chunkserver died");
     }
     Ok(())

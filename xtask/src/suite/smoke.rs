@@ -181,7 +181,7 @@ fn git(context: &Context, top: &Path) -> Result<()> {
 
 fn sqlite(context: &Context, top: &Path) -> Result<()> {
     if !shell::has_program("sqlite3") {
-        println!("smoke: sqlite3 is not installed; skipped");
+        crate::skip::note("sqlite3 is not installed");
         return Ok(());
     }
     let transactions = context.scale(50, 300);
@@ -207,7 +207,7 @@ fn sqlite(context: &Context, top: &Path) -> Result<()> {
 
 fn rsync(context: &Context, top: &Path) -> Result<()> {
     if !shell::has_program("rsync") {
-        println!("smoke: rsync is not installed; skipped");
+        crate::skip::note("rsync is not installed");
         return Ok(());
     }
     let source = context.scratch.join("rsync-source");
@@ -228,7 +228,7 @@ fn rsync(context: &Context, top: &Path) -> Result<()> {
 
 fn fio(context: &Context, top: &Path) -> Result<()> {
     if !shell::has_program("fio") {
-        println!("smoke: fio is not installed; skipped");
+        crate::skip::note("fio is not installed");
         return Ok(());
     }
     let size = context.scale("--size=16m", "--size=64m");

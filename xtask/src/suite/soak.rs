@@ -89,7 +89,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     is_idle(&cluster)?;
     match Group::new(SHARED_MIB)? {
         Some(group) => share(&cluster, &group)?,
-        None => println!("soak: no memory cgroups; skipping the memory pressure test"),
+        None => crate::skip::note("memory pressure needs memory cgroups"),
     }
     Ok(Outcome::Passed)
 }

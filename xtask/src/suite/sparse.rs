@@ -116,7 +116,7 @@ pages = mmap.mmap(fd, 1 << 20)
 pages[200000] = 1
 print(os.fstat(fd).st_blocks > 0, os.lseek(fd, 196608, os.SEEK_HOLE), os.lseek(fd, 0, os.SEEK_DATA))";
     if !shell::has_program("python3") {
-        println!("sparse: skipped the mapped page, which needs python3");
+        crate::skip::note("the mapped page needs python3");
         return Ok(());
     }
     let seen = shell::stdout(Command::new("python3").args(["-c", SCRIPT]).arg(mount.join("mapped")))?;

@@ -43,7 +43,7 @@ pub(super) fn run(
         steps: Vec::new(),
     };
     let mut command = Command::new(THIS_PROGRAM);
-    command.arg0("xtask");
+    command.arg0("xtask").envs(args.variables());
     command.arg("suite").arg(suite.name).arg("--binary").arg(binary).arg("--scratch").arg(scratch.path());
     command.arg(format!("--port-base={port_base}")).args(args.full.then_some("--full"));
     command.args(args.rounds.map(|rounds| format!("--rounds={rounds}")));

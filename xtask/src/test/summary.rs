@@ -29,7 +29,7 @@ impl Summary {
     }
 
     /// Prints the failures and a table of all steps, so that the end of a long log is enough. Fails if a step did.
-    pub(super) fn finish(&self, elapsed: Duration) -> Result<()> {
+    pub(super) fn finish(&self, elapsed: Duration, forbids_skips: bool) -> Result<()> {
         let mut entries = wait::lock(&self.0);
         entries.sort_by_key(|entry| std::cmp::Reverse(entry.elapsed));
         let mut failed = Vec::new();
@@ -46,6 +46,7 @@ impl Summary {
         let skipped = entries.len() - passed - failed.len();
         println!("{passed} passed, {} failed, {skipped} skipped in {} s", failed.len(), elapsed.as_secs());
         ensure!(failed.is_empty(), "failed: {}", failed.join(", "));
+        ensure!(skipped == 0 || !forbids_skips, "CI allows no skipped check; the table gives the reasons");
         Ok(())
     }
 }
@@ -57,5 +58,20 @@ impl Entry {
             Ok(Outcome::Skipped(reason)) => format!("SKIPPED: {reason}"),
             Err(_) => "FAILED".to_owned(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skip_fails_only_where_forbidden() {
+        let summary = Summary::default();
+        summary.record("first", || Ok(Outcome::Passed));
+        assert!(summary.finish(Duration::ZERO, true).is_ok());
+        summary.record("second", || Ok(Outcome::Skipped("needs root".into())));
+        assert!(summary.finish(Duration::ZERO, false).is_ok());
+        assert!(summary.finish(Duration::ZERO, true).is_err());
     }
 }

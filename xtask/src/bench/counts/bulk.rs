@@ -30,6 +30,9 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster, mib: u64) -> R
     let kind = rustix::fs::statfs(cluster.data())?.f_type;
     let is_exact = rustix::process::geteuid().is_root()
         && [libc::EXT4_SUPER_MAGIC, libc::XFS_SUPER_MAGIC].contains(&kind);
+    if !is_exact {
+        crate::skip::note("counting page cache fills needs root, and ext4 or XFS");
+    }
     let copies = |table: &mut Table<'_>,
                   name: &str,
                   costs: &Costs,

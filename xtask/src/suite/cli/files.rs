@@ -65,7 +65,7 @@ pub(super) fn check(context: &Context, cluster: &Cluster) -> Result<()> {
     if rustix::process::geteuid().is_root() && shell::has_program("setpriv") {
         check_owners(context, cluster)
     } else {
-        println!("other users are not checked: that needs root and setpriv(1)");
+        crate::skip::note("other users need root and setpriv(1)");
         Ok(())
     }
 }

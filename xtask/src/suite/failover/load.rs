@@ -38,26 +38,33 @@ pub(super) struct Acknowledged {
 /// The running workers.
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
-    done: Arc<AtomicU64>,
+    /// The files that each worker has completed.
+    done: Vec<Arc<AtomicU64>>,
     workers: Vec<JoinHandle<Result<Acknowledged>>>,
 }
 
 impl Load {
     /// Creates each of `directories` and starts a worker in it.
     pub(super) fn start(directories: &[PathBuf]) -> Result<Load> {
-        let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let stop = Arc::new(AtomicBool::new(false));
+        let done: Vec<Arc<AtomicU64>> = directories.iter().map(|_| Arc::default()).collect();
         directories.iter().try_for_each(fs::create_dir_all).context("make the workers' directories")?;
-        let worker = |directory: &PathBuf| {
-            let (directory, stop, done) = (directory.clone(), Arc::clone(&stop), Arc::clone(&done));
+        let worker = |(directory, done): (&PathBuf, &Arc<AtomicU64>)| {
+            let (directory, stop, done) = (directory.clone(), Arc::clone(&stop), Arc::clone(done));
             std::thread::spawn(move || work(&directory, &stop, &done))
         };
-        let workers = directories.iter().map(worker).collect();
+        let workers = directories.iter().zip(&done).map(worker).collect();
         Ok(Load { stop, done, workers })
     }
 
-    /// Operations done so far by all.
-    pub(super) fn done(&self) -> u64 {
-        self.done.load(Ordering::Relaxed)
+    /// Waits until every worker has begun and completed another file, or has failed.
+    pub(super) fn wait_for_progress(&self) -> Result<()> {
+        self.done.iter().zip(&self.workers).try_for_each(|(done, worker)| {
+            let goal = done.load(Ordering::Relaxed) + 2;
+            wait::until(END_LIMIT, "a worker to make progress", || {
+                Ok(done.load(Ordering::Relaxed) >= goal || worker.is_finished())
+            })
+        })
     }
 
     /// Waits for operations in progress and returns the first worker error, if any.
@@ -170,7 +177,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let directory = scratch.path().join("w");
         let load = Load::start(std::slice::from_ref(&directory)).unwrap();
-        wait::until(Duration::from_secs(20), "six files", || Ok(load.done() >= 6)).unwrap();
+        (0..3).for_each(|_| load.wait_for_progress().unwrap());
         let acknowledged = load.stop().unwrap().pop().unwrap();
         (scratch, directory, acknowledged)
     }

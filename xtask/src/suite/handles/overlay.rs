@@ -41,7 +41,7 @@ pub(super) fn run(on_mount: &Path, local: &Path) -> Result<()> {
     let is_known =
         || fs::read_to_string("/proc/filesystems").is_ok_and(|known| known.contains("\toverlay\n"));
     if !is_known() {
-        println!("handles: skipped overlayfs, which this kernel has not loaded");
+        crate::skip::note("this kernel has not loaded overlayfs");
         return Ok(());
     }
     for directory in

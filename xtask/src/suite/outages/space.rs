@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Gives one server a small disk. Returns `false` if this user may not mount one.
 pub(super) fn prepare(options: &Options) -> Result<bool> {
     if !rustix::process::geteuid().is_root() {
-        println!("outages: skipping the full class: mounting a small disk needs root");
+        crate::skip::note("the full class needs root, to mount a small disk");
         return Ok(false);
     }
     let disk = options.data.join(SERVER).join("disk");

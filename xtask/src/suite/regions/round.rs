@@ -8,7 +8,7 @@ use crate::regions::{Fault, REGIONS, Stretched, Synced, Writer, others};
 use crate::{shell, wait};
 
 const WRITE_LIMIT: Duration = Duration::from_secs(60);
-/// Twice the target, which the benchmark measures; this suite shares its machine with others.
+/// Twice the target of `bench --suite regions`.
 const STALL_MAX: Duration = Duration::from_secs(20);
 /// The ends of a cut link take turns if both append to chunks that have their copies at those ends.
 const END_STALL_MAX: Duration = Duration::from_secs(100);
@@ -35,7 +35,7 @@ fn run(cluster: &mut dyn Stretched, fault: Fault, round: u64, seed: u64) -> Resu
     let survivors = survivors(cluster, fault)?;
     let mut stalls = Vec::new();
     for (region, writer) in writers.iter_mut().filter(|(region, _)| survivors.contains(region)) {
-        let limit = if ends(fault).contains(region) { END_STALL_MAX } else { STALL_MAX };
+        let limit = crate::stall::limit(if ends(fault).contains(region) { END_STALL_MAX } else { STALL_MAX });
         writer.wait_for_progress(limit + WRITE_LIMIT)?;
         let stall = writer.synced().stall;
         ensure!(stall < limit, "the writer in {region} stalled for {} ms", stall.as_millis());

@@ -31,7 +31,7 @@ pub(super) fn run(options: &Options, mut random: Random) -> Result<()> {
         || !Path::new("/dev/loop-control").exists()
         || !shell::has_program("mkfs.ext4")
     {
-        println!("small_files: skipping full disks: they need root, loop devices and mkfs.ext4");
+        crate::skip::note("full disks need root, loop devices and mkfs.ext4");
         return Ok(());
     }
     for number in 1..=options.chunkservers {

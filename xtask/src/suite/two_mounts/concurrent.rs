@@ -79,7 +79,7 @@ pub(super) fn mapped(points: [&Path; 2], rounds: u32) -> Result<()> {
         mapping.store(0, &bytes);
         drop(mapping);
         let started = Instant::now();
-        wait::until(SHOWN_WITHIN, "the other mount to show what was stored", || {
+        wait::until(crate::stall::limit(SHOWN_WITHIN), "the other mount to show what was stored", || {
             Ok(fs::read(&theirs)? == bytes)
         })
         .with_context(|| format!("store {number}"))?;

@@ -98,5 +98,5 @@ fn names(directory: &Path) -> io::Result<usize> {
 }
 
 fn shows(what: &str, mut is_visible: impl FnMut() -> bool) -> Result<()> {
-    wait::until(LATEST, &format!("the other mount to show {what}"), || Ok(is_visible()))
+    wait::until(crate::stall::limit(LATEST), &format!("the other mount to show {what}"), || Ok(is_visible()))
 }

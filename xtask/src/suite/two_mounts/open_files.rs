@@ -78,7 +78,9 @@ pub(super) fn frozen(writes: &ExtraMount, reads: &ExtraMount) -> Result<()> {
     let written = fs::remove_file(other).and_then(|()| write(1));
     reads.signal(Signal::CONT);
     written?;
-    wait::until(SHOWN_WITHIN, "what was written while the reader was frozen", || shows(1))?;
+    wait::until(crate::stall::limit(SHOWN_WITHIN), "what was written while the reader was frozen", || {
+        shows(1)
+    })?;
     write(2)?;
     ensure!(shows(2)?, "the next change is not shown at once");
     Ok(())
@@ -87,6 +89,7 @@ pub(super) fn frozen(writes: &ExtraMount, reads: &ExtraMount) -> Result<()> {
 /// A write takes away the capabilities that another mount has given to the open file.
 pub(super) fn capabilities(points: [&Path; 2]) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
+        crate::skip::note("file capabilities need root");
         return Ok(());
     }
     let [ours, theirs] = points.map(|point| point.join("capable"));

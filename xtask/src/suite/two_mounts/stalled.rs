@@ -36,7 +36,7 @@ pub(super) fn stalled_calls(
     reader: &str,
 ) -> Result<()> {
     if !rustix::process::geteuid().is_root() || !shell::has_program("strace") {
-        println!("two_mounts: skipping stalled calls: they need root and strace");
+        crate::skip::note("stalled calls need root and strace");
         return Ok(());
     }
     replace_both(writes.point(), 0)?;
@@ -62,7 +62,7 @@ pub(super) fn stalled_calls(
     let succeeded = succeeded?;
     match is_attached {
         true => println!("two_mounts: stalled calls: {succeeded} succeeded, and none missed the file"),
-        false => println!("two_mounts: skipping stalled calls: strace cannot attach to the mount"),
+        false => crate::skip::note("strace cannot attach to the mount"),
     }
     Ok(())
 }

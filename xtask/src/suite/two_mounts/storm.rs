@@ -39,7 +39,7 @@ pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
         times.len()
     );
     // One create per mount may have been slowed by a busy disk.
-    ensure!(times[times.len() - 3] < DEADLOCK, "creates have waited for each other");
+    ensure!(times[times.len() - 3] < crate::stall::limit(DEADLOCK), "creates have waited for each other");
     for directory in &directories {
         ensure!(fs::read_dir(directory)?.count() == 2 * FILES, "{} lacks names", directory.display());
     }
