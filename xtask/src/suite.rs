@@ -1,6 +1,7 @@
 //! The end-to-end suites. Each drives a real, mounted cluster as a user would, within a time limit.
 
 mod acl;
+mod applications;
 mod bad_start;
 mod bit_rot;
 mod cells;
@@ -28,6 +29,7 @@ mod kill_chunkserver;
 mod killed_mounts;
 mod load;
 pub(crate) mod locks;
+mod loop_disk;
 mod membership;
 mod mirrors;
 mod outages;
@@ -136,6 +138,7 @@ impl Context {
 
     /// Kills and unmounts the leftovers of this suite's clusters.
     pub(crate) fn sweep(&self) {
+        loop_disk::thaw_below(&self.scratch);
         for number in 0..3 {
             let options = self.options_for(number);
             crate::cluster::sweep(&options.data, &options.mount);
@@ -173,8 +176,9 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 49] = [
+pub(crate) const SUITES: [Suite; 50] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
+    suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
     suite("bit_rot", Busy, |_| minutes(12), bit_rot::run),

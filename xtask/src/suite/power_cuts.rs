@@ -8,7 +8,6 @@
 mod disks;
 mod load;
 mod model;
-mod shutdown;
 mod small_files;
 mod streams;
 

@@ -48,6 +48,7 @@ pub(super) fn run(
     command.arg(format!("--port-base={port_base}")).args(args.full.then_some("--full"));
     command.args(args.rounds.map(|rounds| format!("--rounds={rounds}")));
     command.args(args.seed.map(|seed| format!("--seed={seed}")));
+    command.args(args.steps.iter().map(|step| format!("--steps={step}")));
     let mut output = shell::Output::of(&mut command)?;
     let mut child = command.process_group(0).spawn().context("start the suite")?;
     let ended = wait::until((suite.limit)(&context), &format!("the suite {}", suite.name), || {

@@ -7,56 +7,26 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::path::Path;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use rustix::fs::Advice;
 
-use super::shutdown::{JournalFlush, shut_down};
 use crate::cluster::Options;
 use crate::random::Random;
-use crate::{shell, wait};
+use crate::suite::loop_disk::{JournalFlush, LoopDisk};
 
-/// With less than 1 GiB free, a `close` waits for its data and does not pack it. The images are sparse.
-const DISK_BYTES: u64 = 2 << 30;
-const COMMAND_LIMIT: Duration = Duration::from_secs(30);
-const UNMOUNTED_WITHIN: Duration = Duration::from_secs(60);
-
-pub(super) struct Disks {
-    images: PathBuf,
-    data: PathBuf,
-}
+pub(super) struct Disks(Vec<LoopDisk>);
 
 impl Disks {
     /// Makes and mounts a disk for each chunkserver of a cluster that is about to be made.
     pub(super) fn make(options: &Options) -> Result<Disks> {
-        let disks = Disks { images: options.data.with_extension("disks"), data: options.data.clone() };
-        fs::create_dir_all(&disks.images)?;
-        for number in 1..=options.chunkservers {
-            let image = disks.image(number);
-            File::create(&image)?.set_len(DISK_BYTES)?;
-            let mut make = Command::new("mkfs.ext4");
-            shell::stdout_within(make.args(["-q", "-F", "-m", "0"]).arg(&image), COMMAND_LIMIT)?;
-            fs::create_dir_all(disks.point(number))?;
-            disks.mount(number)?;
-        }
-        Ok(disks)
+        let disk = |number| LoopDisk::create(&options.data, &format!("chunkserver-{number}/disk"));
+        (1..=options.chunkservers).map(disk).collect::<Result<_>>().map(Disks)
     }
 
-    fn image(&self, number: u32) -> PathBuf {
-        self.images.join(format!("{number}.img"))
-    }
-
-    fn point(&self, number: u32) -> PathBuf {
-        self.data.join(format!("chunkserver-{number}/disk"))
-    }
-
-    fn mount(&self, number: u32) -> Result<()> {
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "ext4", "-o", "loop"]).arg(self.image(number)).arg(self.point(number));
-        shell::stdout_within(&mut mount, COMMAND_LIMIT).map(drop)
+    fn disk(&self, number: u32) -> &LoopDisk {
+        &self.0[number as usize - 1]
     }
 
     /// Cuts power to a dead server's disk and remounts it. Returns a description of the cut.
@@ -67,28 +37,21 @@ impl Disks {
             _ => ("all lost", JournalFlush::None),
         };
         if how == "some written back" {
-            write_back_some(&self.point(number), random)?;
+            write_back_some(&self.disk(number).point, random)?;
         }
         self.lose(number, flush)?;
         Ok(how)
     }
 
     fn lose(&self, number: u32, flush: JournalFlush) -> Result<()> {
-        let point = self.point(number);
-        shut_down(&point, flush).with_context(|| format!("shut {} down", point.display()))?;
-        // On a busy machine the kernel is slow to release the dead server's files, and mounts may hold some for a
-        // second. After a lazy unmount, the same dead file system would be mounted again.
-        let is_unmounted = wait::quietly(UNMOUNTED_WITHIN, || {
-            shell::clean_up(Command::new("umount").arg(&point), COMMAND_LIMIT).is_some()
-        });
-        ensure!(is_unmounted, "{} is still busy", point.display());
-        self.mount(number).with_context(|| format!("mount disk {number} again"))
+        self.disk(number).shut_down(flush)?;
+        self.disk(number).remount()
     }
 
     /// Cuts power to an unused disk and checks that it loses exactly the unsynced data; a simulation that loses nothing
     /// would prove nothing.
     pub(super) fn prove(&self, number: u32) -> Result<()> {
-        let names = ["synced", "not-synced"].map(|name| self.point(number).join(name));
+        let names = ["synced", "not-synced"].map(|name| self.disk(number).point.join(name));
         let content = vec![7; 300_000];
         for name in &names {
             fs::write(name, &content)?;

@@ -4,7 +4,6 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::fs::FallocateFlags;
@@ -13,11 +12,10 @@ use super::{LIMIT, sum};
 use crate::cluster::{Cluster, Options};
 use crate::metrics::{COMPACTED_BYTES, PACKED_COPIES};
 use crate::random::Random;
+use crate::suite::loop_disk::{DISK_BYTES, LoopDisk};
 use crate::suite::syscall;
-use crate::{shell, wait};
+use crate::wait;
 
-/// Large enough for the headroom that packing needs. The images are sparse.
-const DISK_BYTES: u64 = 2 << 30;
 /// What a ballast file leaves free on each disk, beside its reserve.
 const FREE_BYTES: u64 = 3 << 20;
 const FILE_BYTES: usize = 40_000;
@@ -27,20 +25,12 @@ const PACKED_FILES: usize = 400;
 const FILES_MAX: usize = PACKED_FILES + 4 * FREE_BYTES as usize / FILE_BYTES;
 
 pub(super) fn run(options: &Options, mut random: Random) -> Result<()> {
-    if !rustix::process::geteuid().is_root()
-        || !Path::new("/dev/loop-control").exists()
-        || !shell::has_program("mkfs.ext4")
-    {
+    if !LoopDisk::is_supported() {
         crate::skip::note("full disks need root, loop devices and mkfs.ext4");
         return Ok(());
     }
     for number in 1..=options.chunkservers {
-        let disk = options.data.join(format!("chunkserver-{number}/disk"));
-        let image = options.data.with_extension(format!("{number}.img"));
-        fs::create_dir_all(&disk)?;
-        File::create(&image)?.set_len(DISK_BYTES)?;
-        shell::stdout(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(&image))?;
-        shell::stdout(Command::new("mount").args(["-t", "ext4", "-o", "loop"]).arg(&image).arg(&disk))?;
+        LoopDisk::create(&options.data, &format!("chunkserver-{number}/disk"))?;
     }
     let mut cluster = Cluster::start(options)?;
     check(&mut cluster, random.next()).with_context(|| cluster.log_tails())

@@ -11,7 +11,7 @@ const SHUTDOWN: libc::c_ulong = 0x8004_587D;
 
 /// How much of its journal a file system writes at shutdown (`EXT4_GOING_FLAGS_*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum JournalFlush {
+pub(crate) enum JournalFlush {
     /// The journal but no data: names and lengths may survive without their content.
     Log,
     /// Nothing: data that was neither synced nor written back is lost.

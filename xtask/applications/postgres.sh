@@ -1,0 +1,29 @@
+# PostgreSQL under pgbench, with its default durability settings and with page checksums.
+for bin in /usr/lib/postgresql/*/bin; do PATH=$bin:$PATH; done
+export PGHOST=$LOCAL PGDATABASE=postgres
+
+prepare() {
+    initdb --data-checksums --no-sync "$HERE/db"
+}
+
+serve() {
+    exec postgres -D "$HERE/db" -k "$LOCAL" -h '' -c shared_buffers=4MB 2>"$LOCAL/server.log"
+}
+
+step() {
+    if ((STEP == 0)); then
+        until grep -qs 'ready to accept' "$LOCAL/server.log"; do sleep 0.1; done
+        pgbench --initialize --quiet
+    fi
+    pgbench --no-vacuum --client 3 --transactions 5
+    psql -c checkpoint
+}
+
+check() {
+    local sums
+    if grep -E 'WARNING|ERROR|FATAL|PANIC' "$LOCAL/server.log"; then false; fi
+    pg_checksums "$HERE/db"
+    sums='(select sum(abalance) from pgbench_accounts), (select sum(bbalance) from pgbench_branches)'
+    echo "select count(*) = 15 * $1 and sum(delta) = all (array[$sums]) as intact from pgbench_history" |
+        postgres --single -D "$HERE/db" postgres | grep 'intact = "t"'
+}

@@ -1,0 +1,74 @@
+//! The cluster of a case: one of its chunkservers and one of its masters have disks that can fail.
+
+use std::fs;
+
+use anyhow::{Context as _, Result};
+use serde_json::Value;
+
+use super::LIMIT;
+use crate::cluster::{Cluster, Options};
+use crate::status::Status;
+use crate::suite::loop_disk::LoopDisk;
+use crate::suite::testbed::eventually;
+use crate::{shell, wait};
+
+pub(super) const SERVER: &str = "chunkserver-1";
+pub(super) const MASTER: &str = "master-3";
+
+pub(super) struct Site {
+    pub(super) cluster: Cluster,
+    pub(super) server_disks: [LoopDisk; 2],
+    pub(super) master_disk: LoopDisk,
+}
+
+impl Site {
+    pub(super) fn start(options: &Options) -> Result<Self> {
+        let disk = |name: &str| LoopDisk::create(&options.data, name);
+        let server_disks = [disk(&format!("{SERVER}/disk"))?, disk(&format!("{SERVER}/second"))?];
+        // Placement follows free space, so larger disks on the other servers would take nearly all chunks.
+        for number in 2..=options.chunkservers {
+            disk(&format!("chunkserver-{number}/disk"))?;
+        }
+        let master_disk = disk(MASTER)?;
+        let mut cluster = Cluster::start(options)?;
+        let config = cluster.config(SERVER);
+        let both = format!("disks = [{:?}, ", server_disks[1].point);
+        fs::write(&config, fs::read_to_string(&config)?.replace("disks = [", &both))?;
+        cluster.replace(SERVER, |_| Ok(()))?;
+        let site = Self { cluster, server_disks, master_disk };
+        site.wait_healthy()?;
+        Ok(site)
+    }
+
+    /// Makes this master the leader.
+    pub(super) fn lead_from(&self, master: &str) -> Result<()> {
+        eventually(&format!("{master} to lead"), || {
+            if Status::query(self.cluster.mooseng(&[]))?.leader.as_deref() != Some(master) {
+                self.cluster.admin(&["cluster", "transfer-leader", master])?;
+            }
+            Ok(())
+        })
+    }
+
+    pub(super) fn wait_healthy(&self) -> Result<()> {
+        self.wait_for_findings("a healthy cluster", <[Value]>::is_empty)
+    }
+
+    /// Waits until `health` reports one of these conditions for a node.
+    pub(super) fn wait_named(&self, node: &str, conditions: &[&str]) -> Result<()> {
+        let names_it = |finding: &Value| {
+            conditions.iter().any(|id| finding["id"] == *id) && finding.to_string().contains(node)
+        };
+        self.wait_for_findings(&format!("{conditions:?} of {node}"), |findings| findings.iter().any(names_it))
+    }
+
+    fn wait_for_findings(&self, what: &str, are_wanted: impl Fn(&[Value]) -> bool) -> Result<()> {
+        let mut last = Value::Null;
+        let waited = wait::until(LIMIT, what, || {
+            let done = shell::finish(&mut self.cluster.mooseng(&["health", "--json"]), LIMIT)?;
+            last = serde_json::from_str(&done.stdout).unwrap_or_else(|_| done.stderr.into());
+            Ok(last["findings"].as_array().is_some_and(|findings| are_wanted(findings)))
+        });
+        waited.with_context(|| format!("`health` printed {last}"))
+    }
+}
