@@ -125,6 +125,13 @@ groups:
         annotations:
           summary: "Chunks have fewer copies than their goal."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGMetadataRestored
+        expr: max by (cluster) (mooseng_health_conditions{id="METADATA_RESTORED"}) > 0
+        for: 1m
+        labels: {severity: warning, health_id: METADATA_RESTORED}
+        annotations:
+          summary: "The metadata was restored, and deletion waits for a confirmation."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
       - alert: MooseNGChunksInDoubt
         expr: max by (cluster) (mooseng_health_conditions{id="CHUNKS_IN_DOUBT"}) > 0
         for: 30m

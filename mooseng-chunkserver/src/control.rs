@@ -5,4 +5,5 @@ pub(crate) mod cell_epochs;
 pub(crate) mod command;
 pub(crate) mod epoch;
 pub(crate) mod heartbeat;
+pub(crate) mod marks;
 pub(crate) mod master_list;

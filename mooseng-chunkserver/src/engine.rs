@@ -16,6 +16,7 @@ use prost::Message as _;
 
 use crate::control::command::{self, Command};
 use crate::control::heartbeat::{Reporter, Topology};
+use crate::control::marks::Marks;
 use crate::copy_events::CopyEvents;
 use crate::identity::mark_disk;
 use crate::repair::fetch::Fetch;
@@ -89,6 +90,7 @@ impl ChunkEngine {
             topology: Topology::default(),
             address,
             number: AtomicU32::new(0),
+            marks: Marks::default(),
             rpc_metrics: Arc::default(),
         };
         Ok(Self { reporter, buffers: BufferPool::new(PAYLOAD_MAX) })

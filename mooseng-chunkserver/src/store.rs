@@ -22,7 +22,7 @@ pub mod sidecar;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use mooseng_env::Disk;
 use mooseng_erasure::Sketch;
-use mooseng_types::{ChunkVersion, ClusterId, ReplicaId};
+use mooseng_types::{ChunkId, ChunkVersion, ClusterId, ReplicaId};
 
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::placement::{self, Space};
@@ -321,6 +321,16 @@ impl Store {
             .collect();
         copies.sort_by_key(|copy| copy.replica);
         copies
+    }
+
+    /// Returns the highest chunk of each cell.
+    pub(crate) fn highest_chunks(&self) -> Vec<ChunkId> {
+        let mut highest = BTreeMap::new();
+        for chunk in self.lock().keys().map(|replica| replica.chunk()) {
+            let known = highest.entry(chunk.cell()).or_insert(chunk);
+            *known = chunk.max(*known);
+        }
+        highest.into_values().collect()
     }
 
     /// Returns up to `max` copies of a disk after `after`, in order, and the total number after it.

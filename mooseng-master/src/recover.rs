@@ -1,4 +1,4 @@
-//! Force-recovers a cell's group from one master's data directory, after the permanent loss of a majority.
+//! Force-recovers a cell's group from one master's data directory, after the loss of a majority or a restore.
 //!
 //! ```text
 //! before   store: applied a, epoch e         log: .. entries up to n, term t
@@ -64,7 +64,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Whether this master is already the only voter, so that there is nothing to recover.
+    /// Whether this master is already the only voter, so that only a restore from a backup calls for a recovery.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.group.voters() == [self.id]
@@ -100,7 +100,6 @@ pub fn recover(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     with_directory(config, |config, opened| {
         let found = read_plan(config, &opened, plan.cell)?;
         ensure!(found == *plan, "{} has changed meanwhile: review the plan again", config.data.display());
-        ensure!(!plan.is_alone(), "this master is alone in its group: there is nothing to recover");
         let Opened { root, others, mut segments, .. } = opened;
         let found = std::iter::once(root).chain(others).find(|(state, _)| state.cell() == plan.cell);
         let (mut state, mut recovered) = found.context("find the cell of the plan")?;

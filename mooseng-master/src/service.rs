@@ -15,6 +15,7 @@
 //! - `security`: the TLS policy, certificate authorities and the nodes' certificates.
 //! - `protection`: the rule of regions for write grants.
 //! - `snapshots`: cuts, and clones of pinned chunks.
+//! - `restore`: detects that a cell is behind the chunkservers.
 //! - `report`: the state that monitoring exports.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
@@ -40,6 +41,7 @@ mod pending;
 mod protection;
 mod reply;
 mod report;
+mod restore;
 mod role_reports;
 mod roles;
 mod rounds;
@@ -142,6 +144,7 @@ pub struct Service {
     versions: NodeVersions,
     pending: PendingProposals,
     scans: Scans,
+    witnesses: restore::Witnesses,
     audit: audit::AuditState,
     security: security::SecurityWork,
     cells: BTreeMap<CellId, CellState>,
@@ -176,6 +179,7 @@ pub(crate) struct CellState {
     /// The data that inbound rounds are waiting for, while this master leads.
     imports: Imports,
     rounds: rounds::Rounds,
+    start: restore::StartCheck,
     /// Whether this master leads the cell's group, according to the events processed so far.
     leads: bool,
 }
@@ -200,8 +204,15 @@ impl CellState {
             ledger: Ledger::default(),
             imports: Imports::default(),
             rounds: rounds::Rounds::default(),
+            start: restore::StartCheck::default(),
             leads: false,
         }
+    }
+
+    fn session_closed(&mut self, session: SessionId) {
+        self.sessions.closed(session);
+        self.leases.closed(session);
+        self.reservations.closed(session);
     }
 }
 
@@ -225,6 +236,7 @@ impl Service {
             versions: NodeVersions::default(),
             pending: PendingProposals::default(),
             scans: Scans::default(),
+            witnesses: restore::Witnesses::new(),
             audit: audit::AuditState::default(),
             security: security::SecurityWork::default(),
             cells: BTreeMap::new(),
@@ -250,9 +262,13 @@ impl Service {
     pub(crate) fn tick(&mut self, group: &mut Group, root: Option<&Group>, reports: &CellReports, now: Now) {
         self.last_tick = now.mono;
         self.tokens.observe(group.state().format_version());
+        self.poll_timeline(group, now.mono);
+        let awaits_timeline = self.awaits_timeline(group, now.mono);
+        let holds_deletions = awaits_timeline || self.holds_deletions(group, now.mono);
         let cell = self.cells.entry(group.cell()).or_insert_with(|| CellState::new(&self.config));
         (cell.leases.rtt, cell.recalls.rtt) = (group.rtt_max(), group.rtt_max());
         if cell.leads {
+            cell.ledger.holds_deletions = holds_deletions;
             let context = WorkerContext {
                 root: root.map(|group| LocalRoot { group, unchanged_since: self.root_unchanged_since }),
                 reports,
@@ -272,7 +288,9 @@ impl Service {
             }
         }
         if let Some(root) = root {
-            self.tick_rounds(group, root, reports, now);
+            if !awaits_timeline {
+                self.tick_rounds(group, root, reports, now);
+            }
         } else {
             self.tick_security(group, now);
             self.tick_audit(group, now);
@@ -319,6 +337,9 @@ impl Service {
     /// Handles a closed connection.
     pub(crate) fn closed(&mut self, now: Duration, conn: ConnId) {
         self.registry.closed(conn);
+        for witnesses in self.witnesses.values_mut() {
+            witnesses.remove(&conn);
+        }
         let credential = self.registry.credentials.peers.remove(&conn).map(|peer| peer.credential);
         for cell in self.cells.values_mut() {
             cell.sessions.remember_peer(conn, self.versions.address(conn), credential.as_ref());
@@ -351,7 +372,7 @@ impl Service {
                 confine::dispatch(self, groups, now, (from, export), (conn, header), body.clone())
             }
         };
-        let result = may.and_then(dispatch);
+        let result = may.and_then(dispatch).and_then(|action| self.in_timeline(groups, now.mono, action));
         match result.map(|action| self.audited(groups, now, from, (conn, header, &body), action)) {
             Ok(Action::Reply(body)) => {
                 self.out.reply(conn, header, Ok(&body));

@@ -57,6 +57,11 @@ pub(crate) trait Worker: std::fmt::Debug {
         true
     }
 
+    /// Whether its work ends in deletions, which wait while the state may be behind the chunkservers.
+    fn deletes(&self) -> bool {
+        false
+    }
+
     /// Performs a bounded amount of the work that is due.
     fn work(&mut self, round: &mut Round<'_>);
 

@@ -35,6 +35,7 @@ mod security;
 mod snapshot;
 mod stage;
 mod tag;
+mod timeline;
 mod trash;
 
 use mooseng_types::{FileName, FormatVersion, FsError, InodeId, RequestId, TimeNs};
@@ -64,6 +65,7 @@ pub use self::role::RoleCommand;
 pub use self::security::SecurityCommand;
 pub use self::snapshot::SnapshotCommand;
 pub use self::stage::{STAGE_STEPS_MAX, StageCommand, StageStep};
+pub use self::timeline::TimelineCommand;
 pub use self::trash::{PURGE_MAX, TrashCommand};
 
 use crate::codec::{CodecError, Reader, Writer};

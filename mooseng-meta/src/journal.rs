@@ -31,6 +31,8 @@ pub(crate) enum Journal {
 pub(crate) struct EntryContext {
     /// The leader's stamp. A client's own timestamp never ranks a version.
     pub(crate) stamp: TimeNs,
+    /// The entry's index.
+    pub(crate) index: u64,
     /// The cell's epoch.
     pub(crate) epoch: u64,
     /// The requesting session, if it is confined to an export.

@@ -39,6 +39,7 @@
 //! Kp                         security policy and authorities  Kn node          newest certificate of a node
 //! Ss                         snapshots and subscribers        Si snapshot key  before-image of a row
 //! Fp source inode index      staged chunk      Fc chunk   tag of an imported chunk      Ft tag chunk   the reverse
+//! Hc                         current timeline                 Hp number        past timeline
 //! E                          confined sessions, and the places of objects; see `confinement::rows`
 //! M                          map of a shared directory; see `shared`
 //! P, T                       pins and content tags; see `pin`
@@ -70,6 +71,7 @@ pub(crate) const TOPOLOGY: [u8; 2] = *b"mt";
 pub(crate) const REGIONS: [u8; 2] = *b"mr";
 pub(crate) const CLOCK: [u8; 2] = *b"mk";
 pub(crate) const HOME: [u8; 2] = *b"mi";
+pub(crate) const TIMELINE: [u8; 2] = *b"Hc";
 pub(crate) const CLASS_FLOOR: [u8; 2] = *b"my";
 
 /// `.` and `..` have the cookies 1 and 2, and 0 is the start of a directory.
@@ -113,6 +115,10 @@ fn named(prefix: &[u8], name: &[u8]) -> NameKey {
 #[must_use]
 pub fn cookie(name: &FileName) -> u64 {
     (xxh3_64(name.as_bytes()) >> 2).max(FIRST_HASH)
+}
+
+pub(crate) fn past_timeline(number: u64) -> NameKey {
+    named(b"Hp", &number.to_be_bytes())
 }
 
 pub(crate) fn inode(inode: InodeId) -> [u8; 9] {

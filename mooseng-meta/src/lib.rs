@@ -63,6 +63,7 @@ mod tables;
 mod testing;
 #[cfg(test)]
 mod tests;
+pub mod timeline;
 pub mod trash;
 mod trash_row;
 
@@ -73,7 +74,6 @@ pub use check::{CheckReport, Violation, check, check_view};
 pub use chunk::{ChunkRow, PatchBase};
 pub use clock::LogClock;
 pub use codec::CodecError;
-pub use command::ConfineCommand;
 pub use command::{
     AttrCommand, BATCH_MAX, CellCommand, ClassCommand, ClusterCommand, Command, CommandBatch, CommittedChunk,
     ContentCommand, DeferredChange, DelegatedOp, Entry, INSTALL_ROWS_MAX, InheritCommand, InstallCommand,
@@ -81,6 +81,7 @@ pub use command::{
     Request, RoleCommand, SET_CLASS_MAX, STAGE_STEPS_MAX, SnapshotCommand, StageCommand, StageStep,
     TokenCommand, TrashCommand, XattrMode,
 };
+pub use command::{ConfineCommand, TimelineCommand};
 pub use command::{ExportCommand, MemberCommand, PinCommand, ReserveChunks};
 pub use command::{MERGE_PATHS_MAX, MergeCommand, SecurityCommand};
 pub use confinement::Confinement;

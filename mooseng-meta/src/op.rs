@@ -49,6 +49,7 @@ pub(crate) mod shared;
 pub(crate) mod shared_map;
 pub(crate) mod snapshot;
 pub(crate) mod stage;
+pub(crate) mod timeline;
 pub(crate) mod trash;
 pub(crate) mod unlink;
 pub(crate) mod unnamed;

@@ -21,6 +21,7 @@ mod security;
 mod shared;
 mod snapshot;
 mod stage;
+mod timeline;
 
 pub use directory::{DirEntry, Listing};
 

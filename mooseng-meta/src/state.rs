@@ -30,7 +30,7 @@ use crate::journal::{EntryContext, Journal};
 use crate::key;
 use crate::locks::Locks;
 use crate::membership::Membership;
-use crate::op::{chunk_reservation, lock, snapshot};
+use crate::op::{lock, snapshot, timeline};
 use crate::overlay::Overlay;
 use crate::regions::Regions;
 use crate::response::Response;
@@ -158,6 +158,7 @@ impl MetaState {
                 security: Security::default(),
                 nodes: BTreeMap::new(),
                 home: Home::default(),
+                timeline: crate::timeline::Timeline::default(),
                 cell_map: CellMap::default(),
                 cell_state: CellState::default(),
                 role: crate::role::RoleState::default(),
@@ -205,6 +206,7 @@ impl MetaState {
             exports: exports::load(&rows)?,
             journal: Journal::Off,
             context: EntryContext::default(),
+            timeline: stored(&rows, &key::TIMELINE)?.unwrap_or_default(),
             home: stored(&rows, &key::HOME)?.unwrap_or_default(),
             clock: stored(&rows, &key::CLOCK)?.unwrap_or_default(),
             rows,
@@ -242,7 +244,8 @@ impl MetaState {
         self.advance(index);
         let session = entry.request.map(|request| request.id.session);
         let confined = session.and_then(|session| Some((session, self.tables.confined.of(session)?)));
-        self.tables.context = EntryContext { stamp: entry.stamp, epoch: self.membership.epoch, confined };
+        self.tables.context =
+            EntryContext { stamp: entry.stamp, index, epoch: self.membership.epoch, confined };
         let response = match entry.request {
             None => self.run(entry),
             Some(request) => self.run_once(request, entry),
@@ -299,18 +302,14 @@ impl MetaState {
 
     /// Converts this state for a group that is force-recovered after a permanent loss of its majority; its log
     /// continues after this entry. Entries after the applied one may be lost with the other masters, so the id counters
-    /// jump far ahead to avoid reissuing ids.
+    /// jump far ahead to avoid reissuing ids, and deletion waits for an operator.
     pub fn force_recover(&mut self, index: u64, term: u64, membership: Membership) {
         assert!(membership.epoch > self.membership.epoch, "forced recovery requires a later epoch");
+        let first_lost = self.applied_index + 1;
         self.advance(index);
         self.tables.rows.put_local(&key::BASE, Base { index, term }.encode().into());
         self.put_membership(membership);
-        self.tables.counters.skip_ids();
-        self.tables.skip_cell_ids();
-        self.tables.skip_export_ids();
-        self.tables.void_merged_rounds();
-        self.tables.void_content_tags();
-        chunk_reservation::forget_all(&mut self.tables);
+        timeline::force_recover(&mut self.tables, first_lost);
         snapshot::end_entry(&mut self.tables);
         self.tables.rows.digest.entry(index, &self.tables.counters);
     }

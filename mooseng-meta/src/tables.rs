@@ -50,6 +50,8 @@ pub(crate) struct Tables {
     /// Mirrors its row.
     pub(crate) home: Home,
     /// Mirrors its row.
+    pub(crate) timeline: crate::timeline::Timeline,
+    /// Mirrors its row.
     pub(crate) security: Security,
     /// Mirrors table `Kn`.
     pub(crate) nodes: BTreeMap<NodeId, NodeCertificate>,

@@ -35,4 +35,5 @@ mod setting;
 mod snapshot;
 mod sparse;
 mod stage;
+mod timeline;
 mod trash;

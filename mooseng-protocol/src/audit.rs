@@ -50,7 +50,8 @@ table! {
         SetServerModeRequest ForgetServerRequest PurgeTrashRequest ChangeSettingRequest SetTopologyRequest
         ChangeRegionsRequest EvictSessionRequest CreateJoinTokenRequest RevokeJoinTokenRequest RestartRequest
         BreakLocksRequest CreateCellRequest RemoveCellRequest AddMirrorRequest SetMirrorRequest PromoteRequest
-        ChangeSecurityRequest IssueCertificateRequest RevokeCertificateRequest PutExportRequest RemoveExportRequest;
+        ChangeSecurityRequest IssueCertificateRequest RevokeCertificateRequest PutExportRequest RemoveExportRequest
+        ConfirmRestoreRequest;
     Bounded:
         SetClassRequest RescueChunkRequest RestoreTrashRequest ResolveConflictRequest;
 }

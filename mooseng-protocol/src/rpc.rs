@@ -165,6 +165,7 @@ rpcs! {
     0x0590 ListSessionsRequest [Admin] => ListSessionsReply,
     0x0591 EvictSessionRequest [Admin] => Empty,
     0x0592 ListEventsRequest [Admin] => ListEventsReply,
+    0x0598 ConfirmRestoreRequest [Admin] => Empty,
     0x05b0 CreateJoinTokenRequest [Admin] => JoinTokenStatus,
     0x05b1 ListJoinTokensRequest [Admin] => ListJoinTokensReply,
     0x05b2 RevokeJoinTokenRequest [Admin] => JoinTokenStatus,

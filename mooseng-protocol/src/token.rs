@@ -9,7 +9,7 @@
 //!       4  u32  base version: a copy older than this is stale and must not be used
 //!       8  u64  chunk
 //!      16  u32  version: adopted by a copy on the first write
-//!      20  u32  zero
+//!      20  u32  origin of an uncommitted chunk, or zero
 //!      24  u64  session
 //!      32  u64  expiry, seconds since the epoch
 //!      40  16 bytes of HMAC-SHA-256 over bytes 0..40
@@ -152,6 +152,12 @@ impl TokenKey {
     /// The signed bytes of `token`.
     #[must_use]
     pub fn sign(&self, token: &Token) -> [u8; TOKEN_SIZE] {
+        self.sign_with_origin(token, 0)
+    }
+
+    /// Like [`TokenKey::sign`], for an uncommitted chunk. Only copies that were created with this origin accept it.
+    #[must_use]
+    pub fn sign_with_origin(&self, token: &Token, origin: u32) -> [u8; TOKEN_SIZE] {
         let mut out = [0; TOKEN_SIZE];
         out[0] = if token.part.is_full_copy() { FORMAT_FULL_COPY } else { FORMAT_SHARD };
         out[1] =
@@ -160,6 +166,7 @@ impl TokenKey {
         out[4..8].copy_from_slice(&token.base_version.raw().to_le_bytes());
         out[8..16].copy_from_slice(&token.part.chunk().raw().to_le_bytes());
         out[16..20].copy_from_slice(&token.version.raw().to_le_bytes());
+        out[20..24].copy_from_slice(&origin.to_le_bytes());
         out[24..32].copy_from_slice(&token.session.raw().to_le_bytes());
         out[32..40].copy_from_slice(&token.expiry_unix_s.to_le_bytes());
         self.seal(out)
@@ -239,6 +246,12 @@ impl TokenKey {
         };
         if token.expiry_unix_s < now_unix_s { Err(TokenError::Expired) } else { Ok(token) }
     }
+}
+
+/// Returns the origin in the bytes of a verified [`Token`]; 0 if it has none.
+#[must_use]
+pub fn origin(bytes: &[u8]) -> u32 {
+    bytes.try_into().map_or(0, |bytes| word(bytes, 20))
 }
 
 fn word(bytes: &[u8; TOKEN_SIZE], at: usize) -> u32 {

@@ -12,6 +12,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::ReplicaId;
 
 use crate::config::Config;
+use crate::control::marks::Marks;
 use crate::copy_events::{CopyEvent, CopyEvents, FailedFetch, FetchReason, PendingReport, Subscription};
 use crate::scrub::scrubber::Scrubbers;
 use crate::service::disk_admin::disk_status;
@@ -38,6 +39,7 @@ pub struct Reporter {
     pub(crate) address: String,
     /// The number that the masters gave this server; 0 for none yet.
     pub(crate) number: AtomicU32,
+    pub(crate) marks: Marks,
     /// RPC metrics.
     pub(crate) rpc_metrics: Arc<RpcMetrics>,
 }
@@ -120,6 +122,7 @@ impl HeartbeatState {
                 labels: reporter.topology.labels.clone(),
                 region: reporter.topology.region.clone(),
                 rack: reporter.topology.rack.clone(),
+                marks: reporter.marks.with(&reporter.store.highest_chunks()),
             }),
             Phase::Beat => MasterMessage::Beat(pb::HeartbeatRequest {
                 server,
@@ -237,6 +240,7 @@ impl HeartbeatState {
         (self.beats, self.reports) = (self.beats.wrapping_add(1), 0);
         self.registered &= !reply.register_again;
         reporter.store.set_packing(reply.packing);
+        reporter.marks.observe(&reply.marks);
         self.phase = if reply.leader { Phase::Report } else { Phase::Idle { leader: false } };
         if !reply.leader {
             self.subscription = None;
@@ -339,6 +343,7 @@ mod tests {
             topology: Topology { labels: vec!["A".into()], ..Topology::default() },
             address: "s:1".into(),
             number: AtomicU32::new(0),
+            marks: Marks::default(),
             rpc_metrics: Arc::default(),
         }
     }

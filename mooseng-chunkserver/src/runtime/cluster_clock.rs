@@ -14,6 +14,8 @@ use crate::time::Now;
 const UNKNOWN: i64 = i64::MIN;
 /// In place of an offset: the leader is of a release that does not state its time.
 const UNSTATED: i64 = i64::MIN + 1;
+/// A hold on deletions outlasts its last heartbeat by this time, in which the masters may be restored again.
+const HOLD: Duration = Duration::from_secs(3600);
 
 /// The relation of the leader's time to this machine's clocks.
 #[derive(Debug)]
@@ -21,11 +23,17 @@ pub(crate) struct ClusterClock {
     /// The leader's time at the origin of the monotonic clock.
     offset_ms: AtomicI64,
     skew_ms: AtomicI64,
+    /// The monotonic time until which nothing expires.
+    held_until_ms: AtomicI64,
 }
 
 impl Default for ClusterClock {
     fn default() -> Self {
-        Self { offset_ms: AtomicI64::new(UNKNOWN), skew_ms: AtomicI64::new(0) }
+        Self {
+            offset_ms: AtomicI64::new(UNKNOWN),
+            skew_ms: AtomicI64::new(0),
+            held_until_ms: AtomicI64::new(0),
+        }
     }
 }
 
@@ -75,10 +83,16 @@ impl ClusterClock {
         Now { mono, unix_s: seconds(ms) }
     }
 
+    /// Suspends expiry, because restored metadata may refer to quarantined copies.
+    pub(crate) fn hold_deletions(&self, now: Duration) {
+        self.held_until_ms.store(millis(now + HOLD), Ordering::Relaxed);
+    }
+
     /// Returns the time by which data may be deleted: the earlier of the leader's and this machine's, so that one wrong
-    /// clock deletes nothing. `None` until a leader has replied.
+    /// clock deletes nothing. `None` until a leader has replied, and during a hold.
     pub(crate) fn deletion_time(&self, clock: &dyn Clock) -> Option<Now> {
-        self.has_leader_replied().then(|| {
+        let is_held = millis(clock.monotonic()) < self.held_until_ms.load(Ordering::Relaxed);
+        (self.has_leader_replied() && !is_held).then(|| {
             let now = self.now(clock);
             Now { unix_s: now.unix_s.min(seconds(wall_ms(clock))), ..now }
         })

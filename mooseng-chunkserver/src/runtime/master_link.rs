@@ -2,11 +2,12 @@
 //! They also supply the list of masters, which the configuration only seeds.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::Threads;
+use mooseng_env::{FsDisk, Threads};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
@@ -16,6 +17,7 @@ use mooseng_protocol::transport::Mux;
 use crate::control::cell_epochs::{CellEpochs, StatedEpochs};
 use crate::control::epoch::Epoch;
 use crate::control::heartbeat::{HeartbeatState, MasterMessage, Reporter};
+use crate::control::marks::MarkFile;
 use crate::control::master_list::MasterList;
 use crate::runtime::connection::Service;
 use crate::runtime::dispatch::Dispatcher;
@@ -42,6 +44,8 @@ pub(crate) struct LinkContext {
     pub(crate) leader: Mutex<String>,
     pub(crate) epoch: Epoch,
     pub(crate) cell_epochs: CellEpochs,
+    /// The data directory.
+    pub(crate) data: PathBuf,
 }
 
 impl LinkContext {
@@ -64,6 +68,8 @@ pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
     let threads = Threads::default();
     let mut running = BTreeSet::new();
     let mut agent = None;
+    // This thread stores the marks, so that a slow disk delays no heartbeat.
+    let mut mark_file = MarkFile::load(Arc::new(FsDisk), &context.data, &context.reporter.marks);
     while !context.reporter.events.stopping() {
         if agent.is_none() {
             let for_agent = Arc::clone(context);
@@ -87,8 +93,10 @@ pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
             }
         }
         context.reporter.events.wait_for_stop(context.heartbeat);
+        mark_file.update(&context.reporter.marks, context.dispatcher.service().clock.monotonic());
     }
     threads.join();
+    mark_file.update(&context.reporter.marks, Duration::MAX);
 }
 
 /// Maintains the link to `master` until shutdown or until it leaves the group.
@@ -178,6 +186,9 @@ fn exchange(
                 context.epoch.observe(reply.epoch)?;
                 let epochs = context.cell_epochs.observe(&reply.cells);
                 *stated.lock().unwrap_or_else(PoisonError::into_inner) = epochs;
+                if reply.holds_deletions {
+                    cluster_clock.hold_deletions(sent);
+                }
                 if reply.leader {
                     cluster_clock.learn(&**clock, sent, reply.wall_ns);
                     master.clone_into(&mut context.leader.lock().unwrap_or_else(PoisonError::into_inner));

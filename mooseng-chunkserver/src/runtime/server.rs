@@ -18,6 +18,7 @@ use crate::config::Config;
 use crate::control::cell_epochs::CellEpochs;
 use crate::control::epoch::Epoch;
 use crate::control::heartbeat::{Reporter, Topology};
+use crate::control::marks::Marks;
 use crate::control::master_list::MasterList;
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
@@ -89,14 +90,13 @@ impl ChunkServer {
         let round_trip = Arc::<RoundTrip>::default();
         credentials.endpoint.node().set_cluster(cluster);
         let caller = credentials.caller(hello.clone(), Role::Chunkserver);
-        let scrubbers = Arc::new(Scrubbers::new(&store, config.scrub_period()));
         let rpc_metrics = Arc::<RpcMetrics>::default();
         let gateway = gateway(&config, &credentials, &rpc_metrics)?;
         let service = Arc::new(Service {
+            scrubbers: Arc::new(Scrubbers::new(&store, config.scrub_period())),
             store,
             disk_set,
             events: Arc::clone(&events),
-            scrubbers,
             pools: start_pools(&config)?,
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
             copier: Copier::new(caller.clone()),
@@ -115,6 +115,7 @@ impl ChunkServer {
         let fetcher = Fetcher::new(Arc::clone(&service), caller, config.fetches, config.fetch_bytes_per_s);
         let context = Arc::new(LinkContext {
             reporter: reporter(&service, &config, uuid, address),
+            data: config.data.clone(),
             dispatcher: Dispatcher::new(Arc::clone(&service), Arc::clone(&fetcher)),
             caller: service.credentials.caller(hello, Role::Master).enrolling(&host_of(&config, address)),
             leader: Mutex::default(),
@@ -251,6 +252,7 @@ fn reporter(service: &Service, config: &Config, uuid: ServerUuid, address: Socke
         topology: Topology::of(config),
         address: config.advertised(address),
         number: AtomicU32::new(0),
+        marks: Marks::default(),
         rpc_metrics: Arc::clone(&service.rpc_metrics),
     }
 }

@@ -41,6 +41,8 @@ impl Change {
 pub(crate) struct CopyChange {
     pub(super) chunk: Arc<Chunk>,
     pub(super) token: Token,
+    /// The origin in the token; 0 if it has none.
+    pub(super) origin: u32,
     pub(super) kind: ChangeKind,
 }
 
@@ -64,6 +66,9 @@ impl ChangeKind {
 impl CopyChange {
     fn execute(&self, store: &Store, now: Duration, payload: &[u8]) -> Result<(), CallError> {
         let (chunk, token) = (&self.chunk, &self.token);
+        if self.origin != 0 {
+            chunk.claim(token, self.origin)?;
+        }
         let done = match &self.kind {
             ChangeKind::Write { offset, hole_length, checksums, sync, dependency } => match hole_length {
                 0 => chunk.write(now, token, *dependency, *offset, payload, checksums),

@@ -122,7 +122,7 @@ impl Request {
             }
         };
         let id = convert::replica(chunk, index)?;
-        let token = tokens.check(token, id, now_unix_s)?;
+        let (token, origin) = (tokens.check(token, id, now_unix_s)?, mooseng_protocol::token::origin(token));
         let kind = match self {
             Self::Read(it) => return admit_read(store, &token, it).map(Work::Read),
             Self::Write(it) => {
@@ -160,7 +160,7 @@ impl Request {
             None if token.create && !kind.expects_data() => store.find_or_place(id)?,
             None => return Err(StoreError::NotFound { part: id }.into()),
         };
-        Ok(Work::Change(Change::Copy(CopyChange { chunk, token, kind })))
+        Ok(Work::Change(Change::Copy(CopyChange { chunk, token, origin, kind })))
     }
 }
 
@@ -204,7 +204,7 @@ fn admit_delivery(store: &Store, token: Token, it: &pb::DeliverPartRequest) -> R
     };
     let (offset, checksums) = (it.offset.into(), it.checksums.clone());
     let piece = DeliveredPiece { version: token.version, offset, checksums, is_last: it.last };
-    Ok(Change::Copy(CopyChange { chunk, token, kind: ChangeKind::Deliver(piece) }))
+    Ok(Change::Copy(CopyChange { chunk, token, origin: 0, kind: ChangeKind::Deliver(piece) }))
 }
 
 fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Result<Read, CallError> {

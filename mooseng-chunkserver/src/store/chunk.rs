@@ -6,6 +6,7 @@
 
 mod failure;
 mod open;
+mod origin;
 mod overwrite;
 pub(super) mod packed;
 mod quarantine;
@@ -16,7 +17,7 @@ pub(super) mod staging;
 pub(super) mod verify;
 mod write;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub(crate) struct Chunk {
     last_used_ms: AtomicU64,
     /// Whether the copy is marked to move to an emptier disk.
     surplus: AtomicBool,
+    /// The origin for the sidecar, or 0. It is known once the copy has been opened, and changes under the lock.
+    origin: AtomicU32,
     state: Mutex<State>,
     idle: Signal,
 }
@@ -194,6 +197,7 @@ impl Chunk {
             sketch: AtomicU64::new(0),
             last_used_ms: AtomicU64::new(0),
             surplus: AtomicBool::new(false),
+            origin: AtomicU32::new(0),
             state: Mutex::new(state),
             idle: Signal::default(),
         }

@@ -18,6 +18,7 @@ const FORMAT_SHARD: u16 = 2;
 const DIRTY: u16 = 1;
 const INTERRUPTED: u16 = 2;
 const IN_DOUBT: u16 = 4;
+const ORIGIN_AT: usize = 52;
 const CRC_AT: usize = HEADER_SIZE - 4;
 
 /// The first sector of a sidecar.
@@ -76,6 +77,11 @@ impl Header {
     /// Encodes the sector.
     #[must_use]
     pub fn encode(&self) -> [u8; HEADER_SIZE] {
+        self.encode_with_origin(0)
+    }
+
+    /// Encodes the sector with the origin from the token that created the copy.
+    pub(super) fn encode_with_origin(&self, origin: u32) -> [u8; HEADER_SIZE] {
         let mut out = [0; HEADER_SIZE];
         out[0..8].copy_from_slice(MAGIC);
         let format = if self.part.is_full_copy() { FORMAT_FULL } else { FORMAT_SHARD };
@@ -90,6 +96,7 @@ impl Header {
         out[28..32].copy_from_slice(&self.length.to_le_bytes());
         out[32..48].copy_from_slice(&self.cluster.bytes());
         out[48..52].copy_from_slice(&self.table_crc.to_le_bytes());
+        out[ORIGIN_AT..ORIGIN_AT + 4].copy_from_slice(&origin.to_le_bytes());
         let crc = crc32c::crc32c(&out[..CRC_AT]);
         out[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
         out
@@ -124,6 +131,11 @@ impl Header {
             table_crc: word(48),
         })
     }
+}
+
+/// Returns the origin in a valid or unwritten header; 0 if it has none.
+pub(super) fn origin(sector: &[u8; HEADER_SIZE]) -> u32 {
+    u32::from_le_bytes(std::array::from_fn(|at| sector[ORIGIN_AT + at]))
 }
 
 /// Encodes a checksum table.

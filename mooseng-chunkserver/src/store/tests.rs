@@ -12,6 +12,7 @@ mod killed;
 mod leases;
 mod new_copies;
 mod open;
+mod origins;
 mod overwrites;
 mod packed;
 mod quarantine;

@@ -1,5 +1,6 @@
 //! `mooseng cluster`: creating a cluster, its status, and changes of its masters and daemons.
 
+mod confirm_restore;
 mod init;
 mod members;
 mod recover;
@@ -40,8 +41,10 @@ pub(crate) enum ClusterCommand {
     /// Map addresses to regions and racks, for rack-aware placement and nearest-copy reads
     #[command(subcommand)]
     Topology(topology::TopologyCommand),
-    /// Force-recover the group from one stopped master's data directory after a majority is permanently lost
+    /// Force-recover the group from one stopped master's data directory after a lost majority or a restore
     Recover(recover::RecoverArgs),
+    /// Accept restored or force-recovered metadata, so that the masters resume deleting
+    ConfirmRestore(confirm_restore::ConfirmArgs),
 }
 
 pub(crate) fn run(target: &Target, command: &ClusterCommand) -> anyhow::Result<ExitCode> {
@@ -57,5 +60,6 @@ pub(crate) fn run(target: &Target, command: &ClusterCommand) -> anyhow::Result<E
         ClusterCommand::Upgrade(args) => upgrade::run(target, args),
         ClusterCommand::Topology(command) => topology::run(target, command),
         ClusterCommand::Recover(args) => recover::run(target, args),
+        ClusterCommand::ConfirmRestore(args) => confirm_restore::run(target, args),
     }
 }

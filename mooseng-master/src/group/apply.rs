@@ -75,6 +75,7 @@ impl Group {
                 let touched = self.state.take_touched();
                 let session = entry.request.map(|request| request.id.session);
                 self.events.push(Event::Applied {
+                    index: logged.index,
                     command: entry.command,
                     response,
                     session,

@@ -13,6 +13,8 @@ use super::{Ticket, Unready};
 pub(crate) enum Event {
     /// A command was applied.
     Applied {
+        /// Its index in the log.
+        index: u64,
         /// The command.
         command: Command,
         /// The state's response.

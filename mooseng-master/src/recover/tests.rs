@@ -116,8 +116,8 @@ fn recovery_applies_whole_log_and_raises_term() {
     check_recovered(&config, id);
     let again = plan(&config).unwrap();
     assert!(again.is_alone());
-    let refused = recover(&config, &again).unwrap_err().to_string();
-    assert!(refused.contains("nothing to recover"), "{refused}");
+    recover(&config, &again).unwrap();
+    assert_eq!(plan(&config).unwrap().group.epoch, 3, "a sole voter may have been restored");
 }
 
 #[test]

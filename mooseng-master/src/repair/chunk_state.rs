@@ -110,6 +110,11 @@ impl Inspector<'_> {
         let reserved = ledger.reserved(chunk);
         let mut view =
             ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
+        // A lost history wrote these versions, perhaps not to every copy. Reconciliation overwrites copies, so it waits too.
+        let is_of_lost_history =
+            |version| row.granted < version && version < state.next_version(chunk, row.granted);
+        view.differs |= !state.timeline().holds_deletions
+            && view.listed.iter().filter_map(|(_, copy)| copy.version()).any(is_of_lost_history);
         view.accepted = ledger.accepted(chunk);
         view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);

@@ -232,13 +232,14 @@ impl Jobs {
     ) -> Plan {
         self.expire(now);
         let (mut plan, mut changes) = (Plan::default(), 0);
+        let is_held = |step: &Step| ledger.holds_deletions && matches!(step, Step::Quarantine { .. });
         let most = usize::MAX;
         let unlimited =
             Limits { fetches: most, fetch_bytes: u64::MAX, verifications: most, removals: most, ..*limits };
         for chunk in
             ledger.quiescer.held().filter(|chunk| !self.running.contains_key(chunk)).collect::<Vec<_>>()
         {
-            if let Some((step, bytes)) = cluster.step(chunk) {
+            if let Some((step, bytes)) = cluster.step(chunk).filter(|(step, _)| !is_held(step)) {
                 self.take(now, &unlimited, chunk, (step, bytes), cluster, &mut plan);
             }
         }
@@ -257,7 +258,7 @@ impl Jobs {
                     continue;
                 };
                 let is_change = step.is_change();
-                if is_change && changes == CHANGES_MAX {
+                if is_held(&step) || (is_change && changes == CHANGES_MAX) {
                     continue;
                 }
                 let taken = self.take(now, limits, chunk, (step, bytes), cluster, &mut plan);

@@ -137,6 +137,8 @@ pub(super) fn heartbeat(
             .map(|group| pb::CellEpoch { cell: group.cell().raw().into(), epoch: group.members().epoch })
             .collect(),
         root_index: root.state().applied_index(),
+        marks: service.marks(groups, now),
+        holds_deletions: groups.iter().any(|group| service.holds_deletions(group, now)),
         follows_root: !root.leads(),
         probe_peers: Vec::new(),
         slow_disks: Vec::new(),

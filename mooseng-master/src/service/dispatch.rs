@@ -198,7 +198,9 @@ pub(super) fn dispatch(
             respond(&pb::ChunkReportReply {})
         }
         pb::RegisterServerRequest::KIND => {
-            chunkserver::register(&mut service.registry, groups.root(), now.mono, conn, decode(body)?)
+            let it: pb::RegisterServerRequest = decode(body)?;
+            service.witness(conn, &it.marks)?;
+            chunkserver::register(&mut service.registry, groups.root(), now.mono, conn, it)
         }
         0x0130..=0x0134 => locks::dispatch(service, groups, now, from, header.kind, body),
         kind if kind & 0xff00 == 0x0100 => metadata::dispatch(service, groups, now, from, conn, kind, body),
@@ -260,6 +262,7 @@ fn ask_group(
         pb::ListChunksRequest::KIND => health::list_chunks(service, group, now, &decode(body)?),
         pb::ListSessionsRequest::KIND => admin::sessions::list(service, group, now.mono, &decode(body)?),
         pb::EvictSessionRequest::KIND => service.begin_eviction(groups, now.mono, caller, &decode(body)?),
+        pb::ConfirmRestoreRequest::KIND => super::restore::confirm(group, now.mono),
         pb::ListEventsRequest::KIND => admin::event_log::list(group, now.mono, &decode(body)?),
         pb::PromoteRequest::KIND => super::roles::promote(groups, group, now, &decode(body)?),
         pb::GetRoleRequest::KIND => super::roles::get(service, group, now.mono),
@@ -293,6 +296,7 @@ fn is_in_cell(kind: u16) -> bool {
             | pb::ListChunksRequest::KIND
             | pb::ListSessionsRequest::KIND
             | pb::EvictSessionRequest::KIND
+            | pb::ConfirmRestoreRequest::KIND
             | pb::ListEventsRequest::KIND
             | pb::ListLocksRequest::KIND
             | pb::PromoteRequest::KIND

@@ -25,12 +25,15 @@ impl Service {
             Event::ReadIndex { number, index } => {
                 self.cell(group.cell()).follower_reads.confirmed(number, index)
             }
-            Event::Applied { command, response, session, ticket, touched } => {
+            Event::Applied { index, command, response, session, ticket, touched } => {
                 self.touched(group, &touched.chunks, now.mono);
                 let waits = self.invalidate_changed(group.cell(), &touched, session, now.mono);
                 // Applications have long seen a delegated operation, and its client waits for this reply before it
                 // acknowledges any invalidation. Delaying the reply could deadlock two clients.
                 let waits = if command.is_delegated() { Waits::default() } else { waits };
+                if !matches!(response, Response::Refused(_)) {
+                    self.follow_timeline(group, index, &command, session.is_some() && ticket.is_none());
+                }
                 self.applied(group, now, &command, &response, ticket.is_some());
                 if let Some(ticket) = ticket {
                     self.complete(group, now, ticket, (response, session, &touched.inodes), waits);
@@ -102,18 +105,15 @@ impl Service {
                     let goal = state.goal_for(&row, now.wall);
                     let code = goal.and_then(|(goal, _)| goal.code());
                     let length_bytes = state.copy_length(&row);
-                    let reserved =
-                        ReservedVersion { version: granted.next(), length_bytes, code, chosen: None };
+                    let version = state.next_version(*chunk, *granted);
+                    let reserved = ReservedVersion { version, length_bytes, code, chosen: None };
                     cell.ledger.reserve_version(*chunk, reserved);
                 }
             }
             Command::Cluster(ClusterCommand::CloseSession { session })
                 if !group.state().session_exists(*session) =>
             {
-                let cell = self.cell(group.cell());
-                cell.sessions.closed(*session);
-                cell.leases.closed(*session);
-                cell.reservations.closed(*session);
+                self.cell(group.cell()).session_closed(*session);
             }
             Command::Cluster(ClusterCommand::LapseSession { session }) => {
                 let cell = self.cell(group.cell());

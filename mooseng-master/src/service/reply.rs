@@ -222,13 +222,14 @@ fn grant_reply(
         // request.
         None if row.is_none() => (Bytes::new(), registry.in_order(&grant.servers), Vec::new()),
         None => (
-            tokens.for_writing(now, session, &grant, ReplicaId::full_copy(grant.chunk)),
+            tokens.for_writing(now, session, (state, &grant), ReplicaId::full_copy(grant.chunk)),
             registry.chain(writer, grant.chunk, &grant.servers, now.mono),
             Vec::new(),
         ),
         Some(code) => {
             let parts = (1..=code.shards()).filter_map(|index| ReplicaId::new(grant.chunk, index));
-            let to_write = parts.map(|part| tokens.for_writing(now, session, &grant, part)).collect();
+            let to_write =
+                parts.map(|part| tokens.for_writing(now, session, (state, &grant), part)).collect();
             let to_read = tokens.for_reading(now, session, grant.chunk, grant.base_version);
             (to_read, registry.in_order(&grant.servers), to_write)
         }

@@ -1,8 +1,8 @@
 //! Issues the tokens that authorize access to chunks.
 
 use bytes::Bytes;
-use mooseng_meta::Grant;
 use mooseng_meta::chunk_reservation::{ChunkReservation, RESERVED_VERSION};
+use mooseng_meta::{Grant, MetaState};
 use mooseng_protocol::token::{ReservationToken, Token, TokenKey};
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, ReplicaId, SessionId};
 
@@ -62,10 +62,10 @@ impl Tokens {
         &self,
         now: Now,
         session: SessionId,
-        grant: &Grant,
+        (state, grant): (&MetaState, &Grant),
         replica: ReplicaId,
     ) -> Bytes {
-        self.sign(&Token {
+        let token = Token {
             part: replica,
             base_version: grant.base_version,
             version: grant.version,
@@ -75,7 +75,9 @@ impl Tokens {
             create: grant.base_version.raw() == 0,
             session,
             expiry_unix_s: expiry(now),
-        })
+        };
+        let origin = if token.create { state.origin_of(grant.chunk) } else { 0 };
+        Bytes::copy_from_slice(&self.key.sign_with_origin(&token, origin))
     }
 
     /// Returns a token for a session to create the chunks of its reservation.

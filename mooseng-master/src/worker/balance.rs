@@ -69,6 +69,10 @@ impl Worker for Balance {
         *self = Self::default();
     }
 
+    fn deletes(&self) -> bool {
+        true
+    }
+
     fn work(&mut self, round: &mut Round<'_>) {
         let tuning = round.limits.tuning;
         if round.now < self.next && tuning == self.tuning {

@@ -27,6 +27,10 @@ impl Worker for DeleteDeadChunks {
         *self = Self::default();
     }
 
+    fn deletes(&self) -> bool {
+        true
+    }
+
     fn work(&mut self, round: &mut Round<'_>) {
         if round.now.saturating_sub(self.repeated) >= RESEND_EVERY {
             self.repeated = round.now;

@@ -70,6 +70,10 @@ impl Worker for EmptyTrash {
         "empty-trash"
     }
 
+    fn deletes(&self) -> bool {
+        true
+    }
+
     fn work(&mut self, round: &mut Round<'_>) {
         let steady = round.group.steady_time(Now { mono: round.now, wall: round.wall });
         let due = round.state().trash_ending_by(steady, PURGE_MAX);

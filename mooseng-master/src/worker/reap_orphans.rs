@@ -33,6 +33,10 @@ impl Worker for ReapOrphans {
         *self = Self::default();
     }
 
+    fn deletes(&self) -> bool {
+        true
+    }
+
     fn work(&mut self, round: &mut Round<'_>) {
         if round.sessions.all_listed() {
             self.inherited = Some(BTreeSet::new());

@@ -145,7 +145,8 @@ impl Supervisor {
         let bootstrapped = group.state().settings().is_some();
         let limits = Limits { tuning: group.state().tuning(self.limits.tuning), ..self.limits };
         for (index, slot) in self.workers.iter_mut().enumerate() {
-            if slot.status.pending > 0 || (slot.worker.needs_state() && !bootstrapped) {
+            let is_held = ledger.holds_deletions && slot.worker.deletes();
+            if slot.status.pending > 0 || is_held || (slot.worker.needs_state() && !bootstrapped) {
                 continue;
             }
             let jobs = Jobs::default();

@@ -26,6 +26,7 @@ mod packed;
 mod quiesce;
 mod reconcile;
 mod regions;
+mod restore;
 mod trash;
 
 const SERVERS: [u8; 2] = [1, 2];

@@ -8,7 +8,7 @@ use mooseng_types::{
 use super::{
     CellCommand, Command, ConfineCommand, ExportCommand, InheritCommand, InstallCommand, LeaseChanges,
     MemberCommand, MergeCommand, PinCommand, RegionCommand, ReserveChunks, RoleCommand, SecurityCommand,
-    SnapshotCommand, StageCommand, TokenCommand, tag,
+    SnapshotCommand, StageCommand, TimelineCommand, TokenCommand, tag,
 };
 use crate::codec::{CodecError, Reader, Writer};
 use crate::event::EventRecord;
@@ -138,6 +138,8 @@ pub enum ClusterCommand {
     Install(Box<InstallCommand>),
     /// Maintains the map of a shared directory.
     Merge(Box<MergeCommand>),
+    /// Begins a timeline, or confirms a restore.
+    Timeline(Box<TimelineCommand>),
     /// Relates the entry's stamp to steady time. This is the only entry whose stamp may set the clock back.
     AdjustClock {
         /// The steady time at the entry's stamp.
@@ -179,6 +181,7 @@ impl ClusterCommand {
             Self::Inherit(_) | Self::Install(_) | Self::Merge(_) => FormatVersion::CELLS,
             Self::Stage(_) => FormatVersion::CELLS,
             Self::Security(_) => FormatVersion::SECURITY,
+            Self::Timeline(_) => FormatVersion::RESILIENCE,
             Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::RefuseGrowth => FormatVersion::RESILIENCE,
@@ -197,7 +200,9 @@ impl ClusterCommand {
     pub(super) fn lease_changes(&self) -> LeaseChanges {
         match self {
             // The end of a snapshot releases its pins.
-            Self::CloseSession { .. } | Self::Role(_) | Self::Snapshot(_) => LeaseChanges::Any,
+            Self::CloseSession { .. } | Self::Role(_) | Self::Timeline(_) | Self::Snapshot(_) => {
+                LeaseChanges::Any
+            }
             Self::Pin(command) => command.lease_changes(),
             // A former primary may still have leases on the chunks that a round replaces.
             Self::Install(_) => LeaseChanges::Any,
@@ -279,6 +284,7 @@ impl ClusterCommand {
             Self::Inherit(command) => command.run(t, stamp),
             Self::Install(command) => command.run(t, stamp),
             Self::Merge(command) => command.run(t),
+            Self::Timeline(command) => command.run(t),
             Self::AdjustClock { steady } => member::adjust_clock(t, stamp, *steady),
         }
     }
@@ -360,6 +366,7 @@ impl ClusterCommand {
             Self::Inherit(command) => command.encode(w),
             Self::Install(command) => command.encode(w),
             Self::Merge(command) => command.encode(w),
+            Self::Timeline(command) => command.encode(w),
             Self::AdjustClock { steady } => {
                 w.u8(tag::ADJUST_CLOCK);
                 w.time(*steady);
@@ -414,6 +421,9 @@ impl ClusterCommand {
             tag::BEGIN_ROUND..=tag::SET_INSTALLED => Self::Install(Box::new(InstallCommand::decode(tag, r)?)),
             tag::MATERIALIZE_PATHS | tag::COLLECT_TOMBSTONES => {
                 Self::Merge(Box::new(MergeCommand::decode(tag, r)?))
+            }
+            tag::BEGIN_TIMELINE | tag::CONFIRM_RESTORE => {
+                Self::Timeline(Box::new(TimelineCommand::decode(tag, r)?))
             }
             tag::STAGE_CHUNKS => Self::Stage(StageCommand::decode(r)?),
             tag::RECORD_EVENTS => Self::RecordEvents { records: r.list(Reader::event_record)? },

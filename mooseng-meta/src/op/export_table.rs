@@ -79,11 +79,11 @@ impl Tables {
         self.cell == CellId::ROOT && self.format_version >= FormatVersion::SECURITY
     }
 
-    fn next_export(&self) -> u64 {
+    pub(super) fn next_export(&self) -> u64 {
         self.row(key::NEXT_EXPORT).map_or(1, |Number(next)| next)
     }
 
-    fn set_next_export(&mut self, next: u64) {
+    pub(super) fn set_next_export(&mut self, next: u64) {
         self.rows.put(key::NEXT_EXPORT, Number(next).encode().into());
     }
 }

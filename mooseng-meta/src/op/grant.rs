@@ -101,7 +101,8 @@ pub(crate) fn grant(
 
     let before = std::mem::replace(&mut row.layout, Layout::Copies(kept));
     t.note_layout(Some(&before), &row.layout);
-    row.granted = row.granted.next();
+    // A holder would take a gap for the loss of its lease.
+    row.granted = if row.lease.is_some() { row.granted.next() } else { t.next_version(chunk, row.granted) };
     t.set_lease(chunk, &mut row, Some(session));
     t.put_chunk(chunk, &row);
     Ok(grant_reply(t, chunk, &row, false, attr))

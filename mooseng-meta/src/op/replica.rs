@@ -64,7 +64,7 @@ impl Tables {
     /// Issues a version under which nothing is written, so that the chunk keeps its content tag.
     pub(super) fn reserve_version(&mut self, chunk: ChunkId, row: &mut ChunkRow) {
         let tag = self.tag_to_keep(chunk, row);
-        row.granted = row.granted.next();
+        row.granted = self.next_version(chunk, row.granted);
         self.put_chunk(chunk, row);
         if let Some(tag) = tag {
             self.set_content_tag(chunk, row, tag);

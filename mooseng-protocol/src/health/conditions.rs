@@ -46,6 +46,12 @@ pub const CONDITIONS: &[Condition] = &[
         command: "mooseng cluster status",
     },
     Condition {
+        id: "METADATA_RESTORED",
+        meaning: "The metadata was restored from a backup or force-recovered, and may be behind the chunkservers. The masters delete nothing, so no space is freed.",
+        remedy: "If newer metadata exists, restore that. Otherwise check the files, and confirm.",
+        command: "mooseng cluster confirm-restore",
+    },
+    Condition {
         id: "CLOCK_SKEW",
         meaning: "The clock of a master or a chunkserver differs from the masters' time by more than a second, or file times are more than a minute ahead of it.",
         remedy: "Run NTP on that machine. Data is not at risk, but times in logs and on files may be wrong.",

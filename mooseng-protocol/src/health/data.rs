@@ -17,6 +17,17 @@ const CHUNKS: [(ChunkCondition, &str, Severity, &str); 4] = [
 ];
 
 pub(super) fn chunks(health: &pb::ChunkHealthReply) -> Vec<Finding> {
+    let restored = health.holds_deletions.then(|| {
+        let message = format!(
+            "the metadata was restored or force-recovered, and nothing is deleted until that is confirmed; {} chunks belong to no file",
+            health.unknown
+        );
+        Finding::warning("METADATA_RESTORED", message)
+    });
+    restored.into_iter().chain(copies(health)).collect()
+}
+
+fn copies(health: &pb::ChunkHealthReply) -> Vec<Finding> {
     if health.provisional {
         let message = "the leader is still counting the copies on the chunkservers, which are all up";
         return vec![Finding::warning("CHUNKS_NOT_COUNTED", message.into())];

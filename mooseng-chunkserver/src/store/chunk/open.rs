@@ -1,6 +1,7 @@
 //! Creates and opens copies, and switches them between clean and dirty.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use mooseng_env::{DiskFile, disk::OpenMode};
@@ -13,7 +14,9 @@ use super::{Chunk, OpenCopy, Phase, State, blocks};
 use crate::copy_events::CopyEvent;
 use crate::store::disk::anchor::out_of_files;
 use crate::store::error::StoreError;
-use crate::store::sidecar::{Header, HeaderFlags, SIDECAR_SIZE, TABLE_OFFSET, decode_table, encode_table};
+use crate::store::sidecar::{
+    self, HEADER_SIZE, Header, HeaderFlags, SIDECAR_SIZE, TABLE_OFFSET, decode_table, encode_table,
+};
 use mooseng_env::disk::CacheBypass;
 
 impl State {
@@ -72,7 +75,12 @@ impl Chunk {
     pub(in crate::store) fn load(&self, state: &mut State) -> Result<(), StoreError> {
         let broken = |why: String| StoreError::Broken { part: self.id(), why };
         let meta = self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::Read).map_err(self.io())?;
-        let header = self.disk.read_header(self.id(), &*meta).map_err(self.io())?.map_err(broken)?;
+        let mut sector = [0; HEADER_SIZE];
+        let header =
+            self.disk.read_header_into(self.id(), &*meta, &mut sector).map_err(self.io())?.map_err(broken)?;
+        if let origin @ 1.. = sidecar::origin(&sector) {
+            self.origin.store(origin, Ordering::Relaxed);
+        }
         if state.untouched {
             meta.sync_data().map_err(|source| self.disk_failure(source))?;
             state.untouched = false;
@@ -208,9 +216,13 @@ impl Chunk {
         let data = self.disk.disk.open(&self.disk.data_path(self.id()), OpenMode::CreateNew)?;
         let meta = self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::CreateNew)?;
         let flags = HeaderFlags { version, interrupted: false, in_doubt: false };
-        meta.write_all_at(&self.dirty_header(flags).encode(), 0)?;
+        meta.write_all_at(&self.sector(self.dirty_header(flags)), 0)?;
         meta.set_len(SIDECAR_SIZE)?;
         Ok((data, meta))
+    }
+
+    fn sector(&self, header: Header) -> [u8; HEADER_SIZE] {
+        header.encode_with_origin(self.origin.load(Ordering::Relaxed))
     }
 
     fn dirty_header(&self, flags: HeaderFlags) -> Header {
@@ -268,7 +280,7 @@ impl Chunk {
         self.disk.change_log.record(self.id()).map_err(self.io())?;
         let meta =
             self.disk.disk.open(&self.disk.meta_path(self.id()), OpenMode::Write).map_err(self.io())?;
-        meta.write_all_at(&self.dirty_header(flags).encode(), 0).map_err(self.io())?;
+        meta.write_all_at(&self.sector(self.dirty_header(flags)), 0).map_err(self.io())?;
         meta.sync_data()
             .and_then(|()| self.disk.retire_create_record(self.id()))
             .map_err(|source| self.disk_failure(source))?;
@@ -291,7 +303,8 @@ impl Chunk {
         if self.disk.create_log.version(self.id()).is_none() {
             meta.sync_data().map_err(|source| self.disk_failure(source))?;
         }
-        meta.write_all_at(&self.clean_header(flags, &table, copy.length).encode(), 0).map_err(self.io())?;
+        meta.write_all_at(&self.sector(self.clean_header(flags, &table, copy.length)), 0)
+            .map_err(self.io())?;
         meta.sync_data()
             .and_then(|()| self.disk.retire_create_record(self.id()))
             .map_err(|source| self.disk_failure(source))?;

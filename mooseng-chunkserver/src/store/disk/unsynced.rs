@@ -55,6 +55,16 @@ impl ChunkDisk {
         replica: ReplicaId,
         file: &dyn DiskFile,
     ) -> io::Result<Result<Header, String>> {
+        self.read_header_into(replica, file, &mut [0; HEADER_SIZE])
+    }
+
+    /// Like [`Self::read_header`], and leaves the header's bytes in `sector`.
+    pub(in crate::store) fn read_header_into(
+        &self,
+        replica: ReplicaId,
+        file: &dyn DiskFile,
+        sector: &mut [u8; HEADER_SIZE],
+    ) -> io::Result<Result<Header, String>> {
         let logged = self.create_log.version(replica).map(|version| Header {
             part: replica,
             version,
@@ -65,15 +75,14 @@ impl ChunkDisk {
             length: 0,
             table_crc: 0,
         });
-        let mut sector = [0; HEADER_SIZE];
-        match file.read_exact_at(&mut sector, 0) {
-            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => sector = [0; HEADER_SIZE],
+        match file.read_exact_at(sector, 0) {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => sector.fill(0),
             other => other?,
         }
-        if let Some(logged) = logged.filter(|_| sector == [0; HEADER_SIZE]) {
+        if let Some(logged) = logged.filter(|_| *sector == [0; HEADER_SIZE]) {
             return Ok(Ok(logged));
         }
-        let header = match Header::decode(&sector) {
+        let header = match Header::decode(sector) {
             Ok(header) => header,
             Err(bad) => return Ok(Err(bad.to_string())),
         };

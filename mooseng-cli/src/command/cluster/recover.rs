@@ -147,11 +147,10 @@ pub(super) fn run(target: &Target, args: &RecoverArgs) -> anyhow::Result<ExitCod
     let plan = recover::plan_cell(&config, cell)?;
     let mut report = PlanReport::new(&config, &plan);
     if plan.is_alone() {
-        bail!(
-            "{} is the only member of its group (epoch {}): no recovery is needed; start it",
-            config.name,
-            plan.group.epoch
-        );
+        output::note(&format!(
+            "{} is the only voter of its group: a recovery is needed only after a restore from a backup",
+            config.name
+        ));
     }
     if !args.force {
         if args.json {
@@ -172,7 +171,7 @@ pub(super) fn run(target: &Target, args: &RecoverArgs) -> anyhow::Result<ExitCod
         output::json(&report)?;
     } else {
         output::line(&format!(
-            "recovered: {} is {} in epoch {}; start it",
+            "recovered: {} is {} in epoch {}; start it, check the files, and run `mooseng cluster confirm-restore`",
             config.name,
             report.position(),
             report.next_epoch

@@ -37,6 +37,7 @@ pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> R
     let ledger = &cell.ledger;
     let matrix: BTreeMap<(u8, u8), u64> = ledger.matrix().collect();
     let conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, ledger.count(condition))));
+    reply.holds_deletions = service.holds_deletions(group, now);
     reply.unknown = ledger.unknown();
     reply.todo = ledger.todo_len() as u64;
     reply.complete = ledger.is_complete();

@@ -19,6 +19,7 @@ const ADMIN: u64 = 9;
 fn serve(leader: &mut Leader, number: u8, labels: &[&str], rack: &str) -> u32 {
     let disk = pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() };
     let request = pb::RegisterServerRequest {
+        marks: Vec::new(),
         uuid: vec![number; 16].into(),
         name: format!("s{number}"),
         address: format!("s{number}:1"),

@@ -25,6 +25,7 @@ mod role;
 mod security;
 mod shared;
 mod snapshot;
+mod timeline;
 mod trash;
 
 use bytes::Bytes;

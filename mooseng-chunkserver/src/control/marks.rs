@@ -1,0 +1,137 @@
+//! Keeps a mark of each cell's latest state. Masters that were restored from a backup recognize that by these marks.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mooseng_env::Disk;
+use mooseng_protocol::pb;
+use mooseng_types::ChunkId;
+use prost::Message as _;
+
+/// The file in the data directory: a CRC-32C, and a `HeartbeatReply` with only the marks.
+const FILE: &str = "timeline-marks";
+/// Limits the syncs for marks that move within their timelines.
+const STORE_EVERY: Duration = Duration::from_secs(30);
+
+/// The latest mark of each cell.
+#[derive(Debug, Default)]
+pub(crate) struct Marks(Mutex<BTreeMap<u32, pb::TimelineMark>>);
+
+impl Marks {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, pb::TimelineMark>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adopts a leader's marks, unless a forced recovery has excluded it from their cell.
+    pub(crate) fn observe(&self, marks: &[pb::TimelineMark]) {
+        let mut known = self.lock();
+        for mark in marks {
+            if known.get(&mark.cell).is_none_or(|known| known.epoch <= mark.epoch) {
+                // A slice would keep the connection's buffer alive.
+                let position = mark.position.to_vec().into();
+                known.insert(mark.cell, pb::TimelineMark { position, ..*mark });
+            }
+        }
+    }
+
+    /// Returns the marks, with the highest stored chunk of each cell.
+    pub(crate) fn with(&self, highest: &[ChunkId]) -> Vec<pb::TimelineMark> {
+        let mut marks = self.lock().clone();
+        for chunk in highest {
+            let cell = chunk.cell().raw().into();
+            let mark = marks.entry(cell).or_default();
+            (mark.cell, mark.highest_chunk) = (cell, chunk.raw());
+        }
+        marks.into_values().collect()
+    }
+}
+
+/// The file in which the marks survive a restart.
+#[derive(Debug)]
+pub(crate) struct MarkFile {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    stored: Vec<pb::TimelineMark>,
+    next_write: Duration,
+    has_failed: bool,
+}
+
+impl MarkFile {
+    /// Loads the file in `data` into `marks`. A damaged one is ignored, because the other servers have the same marks.
+    pub(crate) fn load(disk: Arc<dyn Disk>, data: &Path, marks: &Marks) -> Self {
+        let path = data.join(FILE);
+        let read =
+            disk.read_whole(&path).and_then(|bytes| decode(&bytes).ok_or(io::ErrorKind::InvalidData.into()));
+        let stored = read.unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(path = %path.display(), %error, "failed to read the masters' marks; their next ones replace them");
+            }
+            Vec::new()
+        });
+        marks.observe(&stored);
+        Self { disk, path, stored, next_write: Duration::ZERO, has_failed: false }
+    }
+
+    /// Stores changed marks: at once if a timeline has begun, and otherwise at intervals.
+    pub(crate) fn update(&mut self, marks: &Marks, now: Duration) {
+        let reply = pb::HeartbeatReply { marks: marks.with(&[]), ..Default::default() };
+        let is_new = reply.marks.iter().map(|it| it.timeline).ne(self.stored.iter().map(|it| it.timeline));
+        if reply.marks == self.stored || (now < self.next_write && !is_new) {
+            return;
+        }
+        let body = reply.encode_to_vec();
+        match self.disk.write_whole(&self.path, &[&crc32c::crc32c(&body).to_le_bytes()[..], &body].concat()) {
+            Ok(()) => {
+                (self.stored, self.next_write, self.has_failed) =
+                    (reply.marks, now.saturating_add(STORE_EVERY), false)
+            }
+            Err(error) if !std::mem::replace(&mut self.has_failed, true) => {
+                tracing::warn!(path = %self.path.display(), %error, "failed to store the masters' marks; retrying");
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<Vec<pb::TimelineMark>> {
+    let (crc, body) = bytes.split_first_chunk()?;
+    let reply = pb::HeartbeatReply::decode(body).ok()?;
+    (u32::from_le_bytes(*crc) == crc32c::crc32c(body)).then_some(reply.marks)
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_env::MemoryDisk;
+
+    use super::*;
+
+    #[test]
+    fn marks_of_the_latest_epoch_survive_a_power_cut() {
+        let (disk, data) = (MemoryDisk::new(1 << 20), Path::new("/data"));
+        disk.create_dir_all(data).unwrap();
+        disk.sync_dir(Path::new("/")).unwrap();
+        let load = || {
+            let marks = Marks::default();
+            (MarkFile::load(Arc::new(disk.clone()), data, &marks), marks)
+        };
+        let mark = |epoch, timeline| pb::TimelineMark { epoch, timeline, ..Default::default() };
+        let (mut file, marks) = load();
+        for seen in [mark(1, 7), mark(2, 8), mark(1, 9)] {
+            marks.observe(&[seen]);
+            file.update(&marks, Duration::ZERO);
+        }
+        disk.power_cut(|| false);
+        assert_eq!(
+            load().1.with(&[ChunkId::from_raw(5)]),
+            [pb::TimelineMark { highest_chunk: 5, ..mark(2, 8) }]
+        );
+
+        let mut bytes = disk.read_whole(&data.join(FILE)).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        disk.write_whole(&data.join(FILE), &bytes).unwrap();
+        assert_eq!(load().1.with(&[]), [], "a damaged mark would pass for a rollback");
+    }
+}

@@ -1,0 +1,200 @@
+//! Detects that a cell was restored from a backup, by comparing its state with what the chunkservers have seen
+//! (`docs/design/restore.md`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::timeline::{Mark, Start};
+use mooseng_meta::{ClusterCommand, Command, InheritCommand, TimelineCommand};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, ChunkId, FormatVersion, SessionId};
+
+use super::dispatch::{Action, Context, at_most, require_version};
+use super::{Service, audit};
+use crate::conn::ConnId;
+use crate::group::{Group, Groups, Proposal, Ticket};
+use crate::wire::read_cell;
+
+/// A timeline that has not begun after this time is proposed again.
+const PROPOSE_EVERY: Duration = Duration::from_millis(500);
+/// The most sessions that fit in one log entry.
+const ENDED_MAX: usize = 20_000;
+/// One for each cell id.
+const MARKS_MAX: usize = 1 << 16;
+
+/// By cell and connection, a chunkserver's mark and highest chunk, until they are found to prove no rollback.
+pub(super) type Witnesses = BTreeMap<CellId, BTreeMap<ConnId, (Mark, ChunkId)>>;
+
+/// What this process knows about the start of a cell's group.
+#[derive(Debug, Default)]
+pub(super) struct StartCheck {
+    /// The end of the log that the process started with.
+    recovered_index: Option<u64>,
+    /// The group has served or begun a timeline since then, so an election is only a failover.
+    is_running: bool,
+    /// The newest session when this process first led. Later ones were opened after any restore.
+    last_old_session: Option<SessionId>,
+    next_proposal: Duration,
+    has_warned: bool,
+}
+
+fn has_timelines(group: &Group) -> bool {
+    group.state().format_version() >= FormatVersion::RESILIENCE && group.state().settings().is_some()
+}
+
+impl Service {
+    /// Keeps the marks of a registering chunkserver. A restored master has only new connections, so it receives them
+    /// before it can use the server.
+    pub(super) fn witness(&mut self, conn: ConnId, marks: &[pb::TimelineMark]) -> Result<(), CallError> {
+        at_most(marks.len(), MARKS_MAX, "marks")?;
+        for it in marks {
+            let seen = (Mark::decode(&it.position).unwrap_or_default(), ChunkId::from_raw(it.highest_chunk));
+            self.witnesses.entry(read_cell(it.cell)?).or_default().insert(conn, seen);
+        }
+        Ok(())
+    }
+
+    /// Returns what chunkservers have seen beyond a cell's state. Only a leader with a lease can tell.
+    fn rollback(&self, group: &Group, now: Duration) -> Option<Mark> {
+        let witnesses = self.witnesses.get(&group.cell())?.values();
+        group.must_serve_reads(now).ok()?;
+        witnesses
+            .filter_map(|&(mark, chunk)| group.state().rollback_shown_by(mark, chunk))
+            .reduce(Mark::merge)
+    }
+
+    /// Whether a leader must begin a timeline before it issues an id.
+    pub(super) fn awaits_timeline(&self, group: &Group, now: Duration) -> bool {
+        let is_running = self.cells.get(&group.cell()).is_some_and(|cell| cell.start.is_running);
+        group.leads() && has_timelines(group) && (!is_running || self.rollback(group, now).is_some())
+    }
+
+    /// Whether a cell is known to be behind the chunkservers, and no operator has confirmed that.
+    pub(super) fn holds_deletions(&self, group: &Group, now: Duration) -> bool {
+        group.state().timeline().holds_deletions || self.rollback(group, now).is_some()
+    }
+
+    /// Refuses the changes of clients, and new chunkservers, while their cell awaits a timeline.
+    pub(super) fn in_timeline(
+        &self,
+        groups: &Groups,
+        now: Duration,
+        action: Action,
+    ) -> Result<Action, CallError> {
+        let Action::Propose { cell, request, command, .. } = &action else { return Ok(action) };
+        let Some(group) = groups.get(*cell).filter(|it| self.awaits_timeline(it, now)) else {
+            return Ok(action);
+        };
+        let issues_ids = match &**command {
+            Command::Cluster(ClusterCommand::RegisterServer { uuid, .. }) => {
+                group.state().servers().iter().all(|row| row.uuid != *uuid)
+            }
+            Command::Cluster(
+                ClusterCommand::OpenSession { .. } | ClusterCommand::Cell(_) | ClusterCommand::Export(_),
+            ) => true,
+            _ => request.is_some(),
+        };
+        let message = "the masters have just started, and compare their state with the chunkservers'".into();
+        if issues_ids { Err(CallError::Unavailable { message }) } else { Ok(action) }
+    }
+
+    /// Returns the marks of the cells that this master serves. They replace the server's, which are checked by then.
+    pub(super) fn marks(&self, groups: &Groups, now: Duration) -> Vec<pb::TimelineMark> {
+        let serves = |group: &&Group| {
+            has_timelines(group) && group.must_serve_reads(now).is_ok() && !self.awaits_timeline(group, now)
+        };
+        let mark = |group: &Group| pb::TimelineMark {
+            cell: group.cell().raw().into(),
+            epoch: group.members().epoch,
+            timeline: group.state().timeline().id,
+            position: group.state().mark().encode().into(),
+            highest_chunk: 0,
+        };
+        groups.iter().filter(serves).map(mark).collect()
+    }
+
+    /// Checks new marks, and proposes a timeline if one is due.
+    pub(super) fn poll_timeline(&mut self, group: &mut Group, now: Duration) {
+        self.cell(group.cell()).start.recovered_index.get_or_insert(group.node().last_index());
+        if group.must_serve_reads(now).is_err() {
+            return;
+        }
+        let state = group.state();
+        if let Some(witnesses) = self.witnesses.get_mut(&group.cell()) {
+            witnesses.retain(|_, (mark, chunk)| state.rollback_shown_by(*mark, *chunk).is_some());
+        }
+        let (is_held, start) = (self.holds_deletions(group, now), self.due_start(group, now));
+        let check = &mut self.cell(group.cell()).start;
+        if !std::mem::replace(&mut check.has_warned, is_held) && is_held {
+            tracing::error!(
+                cell = %group.cell(),
+                "the metadata was restored or force-recovered, and may be behind the chunkservers; nothing is deleted until you run `mooseng cluster confirm-restore`"
+            );
+        }
+        let sessions = || state.sessions().into_iter().map(|row| row.session);
+        let last_old =
+            *check.last_old_session.get_or_insert_with(|| sessions().max().unwrap_or(SessionId::from_raw(0)));
+        check.is_running |= !has_timelines(group);
+        let Some(start) = start.filter(|_| now >= check.next_proposal) else { return };
+        check.next_proposal = now + PROPOSE_EVERY;
+        let is_ended = |session: &SessionId| matches!(start, Start::Rollback(_)) && *session <= last_old;
+        let ended = sessions().filter(is_ended).take(ENDED_MAX).collect();
+        let (number, id) = (state.timeline().number + 1, self.entropy.next_u64());
+        let command = TimelineCommand::Begin { number, id, start, ended }.into();
+        group.enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
+    }
+
+    /// Returns how a timeline begins now, or `None` if none is needed or more chunkservers may yet connect.
+    fn due_start(&self, group: &Group, now: Duration) -> Option<Start> {
+        if !self.awaits_timeline(group, now) {
+            return None;
+        }
+        let connected = self.registry.iter().filter(|(_, server)| server.conn.is_some()).count();
+        let absent = self.registry.iter().count() - connected;
+        match self.rollback(group, now) {
+            Some(seen) => Some(Start::Rollback(seen)),
+            None if absent == 0 || connected > absent => Some(Start::Witnessed),
+            None => (!self.is_young(now)).then_some(Start::Unwitnessed),
+        }
+    }
+
+    /// Follows a command that was applied and not refused. `is_served` means that another leader took it from a client.
+    pub(super) fn follow_timeline(&mut self, group: &Group, index: u64, command: &Command, is_served: bool) {
+        let cell = self.cell(group.cell());
+        let shows_running = match command {
+            Command::Cluster(ClusterCommand::Timeline(command)) => match &**command {
+                TimelineCommand::Begin { ended, .. } => {
+                    ended.iter().for_each(|session| cell.session_closed(*session));
+                    cell.start.next_proposal = Duration::ZERO;
+                    true
+                }
+                _ => {
+                    // Repair has deferred some of its work.
+                    cell.ledger.sweep_rows();
+                    false
+                }
+            },
+            Command::Cluster(ClusterCommand::Bootstrap { .. }) => true,
+            Command::Cluster(ClusterCommand::Inherit(command)) => {
+                matches!(**command, InheritCommand::Bootstrap { .. })
+            }
+            _ => is_served,
+        };
+        cell.start.is_running |= shows_running && cell.start.recovered_index.is_some_and(|last| index > last);
+    }
+}
+
+/// Handles an operator's confirmation that a cell keeps its restored state.
+pub(super) fn confirm(group: &Group, now: Duration) -> Result<Action, CallError> {
+    group.must_serve_reads(now)?;
+    require_version(group.state(), FormatVersion::RESILIENCE, "confirmations of a restore")?;
+    let event = audit::event("admin", "cluster", "the restored metadata was confirmed, and deletion resumes");
+    let context = Context::Audited(Box::new((event, Context::Empty)));
+    Ok(Action::Propose {
+        cell: group.cell(),
+        request: None,
+        command: Box::new(TimelineCommand::Confirm.into()),
+        context,
+    })
+}

@@ -1,0 +1,68 @@
+//! Encoding of timelines and marks.
+
+use super::RowValue;
+use crate::codec::v1::{FORMAT, open};
+use crate::codec::{CodecError, Writer};
+use crate::timeline::{ISSUED_MAX, Issued, Mark, Timeline};
+
+impl Timeline {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut w = Writer::new(FORMAT, 64);
+        for number in [
+            self.number,
+            self.id,
+            self.first_index,
+            self.skipped_chunk,
+            self.first_chunk,
+            self.generation,
+            self.last_rollback,
+            self.version_floor,
+            self.floor_below,
+        ] {
+            w.var(number);
+        }
+        w.u8(self.holds_deletions.into());
+        w.finish()
+    }
+}
+
+impl RowValue for Timeline {
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut r = open(bytes)?;
+        let row = Self {
+            number: r.var()?,
+            id: r.var()?,
+            first_index: r.var()?,
+            skipped_chunk: r.var()?,
+            first_chunk: r.var()?,
+            generation: r.var()?,
+            last_rollback: r.var()?,
+            version_floor: r.var()?,
+            floor_below: r.var()?,
+            holds_deletions: r.bool()?,
+        };
+        r.finish(row)
+    }
+}
+
+impl Mark {
+    /// Returns the bytes that chunkservers keep.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut w = Writer::new(FORMAT, 64);
+        let position = [self.timeline, self.timeline_id, self.index, self.generation];
+        position.into_iter().chain(self.issued).for_each(|number| w.var(number));
+        w.finish()
+    }
+
+    /// Decodes a mark, and refuses counters that a rollback could not exceed.
+    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut r = open(bytes)?;
+        let (timeline, timeline_id, index) = (r.var()?, r.var()?, r.var()?);
+        let (generation, mut issued) = (r.narrow::<u32>()?.into(), Issued::default());
+        for (counter, max) in issued.iter_mut().zip(ISSUED_MAX) {
+            *counter = Some(r.var()?).filter(|it| *it <= max).ok_or(CodecError::Value("counter"))?;
+        }
+        r.finish(Self { timeline, timeline_id, index, generation, issued })
+    }
+}

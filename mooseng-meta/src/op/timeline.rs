@@ -1,0 +1,143 @@
+//! Begins [timelines](crate::timeline), and skips the ids that a lost history may have issued.
+
+use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, FsError, SessionId};
+
+use super::{chunk_reservation, member};
+use crate::key;
+use crate::response::Response;
+use crate::tables::Tables;
+use crate::timeline::{ISSUED_MAX, Issued, Mark, Start, Timeline};
+
+/// More versions than a lost history can have given to a chunk.
+const VERSIONS_SKIPPED: u64 = 1 << 24;
+/// Covers the last heartbeat interval, which no mark shows. Small, because users see inode and session numbers.
+const SKIPPED_IF_WITNESSED: Issued = [1 << 16, 1 << 24, 1 << 8, 0, 0, 0, 0, 0];
+/// An ordinary power cut may cause this too, so inode numbers must long stay within 32 bits.
+const SKIPPED_IF_UNWITNESSED: Issued = [1 << 24, 1 << 32, 1 << 16, 1 << 6, 0, 0, 0, 0];
+/// The marks may be old, because their servers were down.
+const SKIPPED_ON_ROLLBACK: Issued =
+    [1 << 32, 1 << 32, 1 << 32, 1 << 12, 1 << 6, 1 << 16, 1 << 16, VERSIONS_SKIPPED];
+/// A skip is limited to about this fraction of the remaining ids, so that a crash loop cannot soon use them up.
+const REMAINDER_DIVISOR: u64 = 128;
+
+/// Begins the timeline with this number and id, and closes the `ended` sessions.
+pub(crate) fn begin(
+    t: &mut Tables,
+    (number, id): (u64, u64),
+    start: Start,
+    ended: &[SessionId],
+) -> Result<Response, FsError> {
+    if number != t.timeline.number + 1 {
+        return Err(FsError::Stale);
+    }
+
+    let (seen, skipped) = match start {
+        Start::Witnessed => (Mark::default(), SKIPPED_IF_WITNESSED),
+        Start::Unwitnessed => (Mark::default(), SKIPPED_IF_UNWITNESSED),
+        Start::Rollback(seen) => (seen, SKIPPED_ON_ROLLBACK),
+    };
+    let (own, mut limits) = (t.issued(), ISSUED_MAX);
+    limits[0] = t.cell_state.last_inode_count();
+    t.end_timeline(t.context.index, id);
+    t.raise_issued(std::array::from_fn(|kind| {
+        let next = own[kind].max(seen.issued[kind]);
+        let least = skipped[kind].min(limits[kind].saturating_sub(next) / REMAINDER_DIVISOR);
+        // The random part separates two restores of one backup that have no chunkserver in common.
+        next + least + id.checked_rem(least).unwrap_or(0)
+    }));
+    t.timeline.first_chunk = t.counters.next_chunk;
+    if matches!(start, Start::Rollback(_)) {
+        t.timeline.generation = t.timeline.generation.max(seen.generation) + 1;
+        t.timeline.last_rollback = number;
+        t.distrust_past();
+    }
+    for &session in ended {
+        member::close_session(t, session);
+    }
+    t.put_timeline();
+    Ok(Response::Done)
+}
+
+/// Lets deletion resume.
+pub(crate) fn confirm(t: &mut Tables) -> Response {
+    if std::mem::take(&mut t.timeline.holds_deletions) {
+        t.put_timeline();
+    }
+    Response::Done
+}
+
+/// Prepares the state of a forced recovery, which loses the entries from `first_lost` on.
+pub(crate) fn force_recover(t: &mut Tables, first_lost: u64) {
+    let has_timelines = t.format_version >= FormatVersion::RESILIENCE;
+    if has_timelines {
+        // No mark names this timeline, because the master's start begins another.
+        t.end_timeline(first_lost, 0);
+    }
+    t.counters.skip_ids();
+    t.distrust_past();
+    if has_timelines {
+        let [.., floor_max] = ISSUED_MAX;
+        t.timeline.first_chunk = t.counters.next_chunk;
+        t.timeline.version_floor = (t.timeline.version_floor + VERSIONS_SKIPPED).min(floor_max);
+        t.put_timeline();
+    }
+}
+
+impl Tables {
+    /// Returns the version that follows `granted` for a chunk without a lease. Its copies may have higher versions
+    /// from a lost history, which must become stale.
+    pub(crate) fn next_version(&self, chunk: ChunkId, granted: ChunkVersion) -> ChunkVersion {
+        let floor = if chunk.count() < self.timeline.floor_below { self.timeline.version_floor } else { 0 };
+        ChunkVersion::from_raw(granted.raw().saturating_add(1).max(u32::try_from(floor).unwrap_or(0)))
+    }
+
+    pub(crate) fn issued(&self) -> Issued {
+        [
+            self.counters.next_inode,
+            self.counters.next_chunk,
+            self.counters.next_session,
+            self.counters.next_server.into(),
+            self.cell_map.last_id.into(),
+            self.next_export(),
+            self.security.number,
+            self.timeline.version_floor,
+        ]
+    }
+
+    fn raise_issued(&mut self, [inode, chunk, session, server, cell, export, policy, floor]: Issued) {
+        let counters = &mut self.counters;
+        (counters.next_inode, counters.next_chunk, counters.next_session) = (inode, chunk, session);
+        counters.next_server = server.try_into().unwrap_or(counters.next_server);
+        self.timeline.version_floor = floor;
+        // Only a rollback raises these, and `distrust_past` then stores the cell map.
+        if self.cell == CellId::ROOT && policy > self.security.number {
+            self.cell_map.last_id = cell.try_into().unwrap_or(u16::MAX);
+            self.set_next_export(export);
+            self.security.number = policy;
+            self.raise_policy_version();
+        }
+    }
+
+    /// Voids whatever lost entries may have used up or made known to other nodes.
+    fn distrust_past(&mut self) {
+        self.skip_cell_ids();
+        self.skip_export_ids();
+        self.void_merged_rounds();
+        self.void_content_tags();
+        chunk_reservation::forget_all(self);
+        if self.format_version >= FormatVersion::RESILIENCE {
+            (self.timeline.holds_deletions, self.timeline.floor_below) = (true, self.counters.next_chunk);
+        }
+    }
+
+    /// Stores the current timeline as a past one. The caller completes and stores its successor.
+    fn end_timeline(&mut self, first_index: u64, id: u64) {
+        let (ended, skipped_chunk) = (self.timeline, self.counters.next_chunk);
+        self.rows.put(&key::past_timeline(ended.number), ended.encode().into());
+        self.timeline = Timeline { number: ended.number + 1, id, first_index, skipped_chunk, ..ended };
+    }
+
+    fn put_timeline(&mut self) {
+        self.rows.put(&key::TIMELINE, self.timeline.encode().into());
+    }
+}

@@ -1,0 +1,72 @@
+//! Queries of the [timelines](crate::timeline).
+
+use mooseng_types::{CellId, ChunkId, ChunkVersion};
+
+use crate::key;
+use crate::state::MetaState;
+use crate::timeline::{ID_KINDS, ISSUED_MAX, Mark, Timeline};
+
+/// The counters that every cell has. The others matter only in the root cell, or change only with the timeline.
+const CELL_ID_KINDS: usize = 3;
+
+impl MetaState {
+    /// Returns the current timeline.
+    #[must_use]
+    pub fn timeline(&self) -> &Timeline {
+        &self.tables.timeline
+    }
+
+    /// Returns the mark of this state.
+    #[must_use]
+    pub fn mark(&self) -> Mark {
+        let (Timeline { number, id, generation, .. }, issued) = (self.tables.timeline, self.tables.issued());
+        let issued = std::array::from_fn(|kind| issued[kind].min(ISSUED_MAX[kind]));
+        Mark { timeline: number, timeline_id: id, index: self.applied_index(), generation, issued }
+    }
+
+    /// Checks what a chunkserver has seen of this cell: its last mark, and the highest chunk that it stores. Returns
+    /// the counters to exceed if that proves a new rollback. The state must include every committed entry.
+    #[must_use]
+    pub fn rollback_shown_by(&self, mut mark: Mark, highest: ChunkId) -> Option<Mark> {
+        let [_, next_chunk, ..] = &mut mark.issued;
+        *next_chunk = (highest.count() + 1).min(ISSUED_MAX[1]).max(*next_chunk);
+        let kinds = if self.cell() == CellId::ROOT { ID_KINDS } else { CELL_ID_KINDS };
+        let is_ahead =
+            mark.issued.iter().zip(self.tables.issued()).take(kinds).any(|(seen, own)| *seen > own);
+        let has_diverged = mark.generation >= self.timeline().generation && !self.has_passed(&mark);
+        let timeline = self.timeline_of(highest);
+        let was_skipped =
+            highest.count() < timeline.first_chunk && timeline.number > self.timeline().last_rollback;
+        (is_ahead || has_diverged || was_skipped).then_some(mark)
+    }
+
+    /// Returns a number that distinguishes a chunk from those with its id in other histories; 0 in the first timeline.
+    #[must_use]
+    pub fn origin_of(&self, chunk: ChunkId) -> u32 {
+        let Timeline { number, id, .. } = self.timeline_of(chunk);
+        ((id >> 32) as u32).max((number > 0).into())
+    }
+
+    /// Returns the version that follows `granted` for a chunk without a lease.
+    #[must_use]
+    pub fn next_version(&self, chunk: ChunkId, granted: ChunkVersion) -> ChunkVersion {
+        self.tables.next_version(chunk, granted)
+    }
+
+    fn has_passed(&self, mark: &Mark) -> bool {
+        let end =
+            || self.timeline_at(mark.timeline + 1).map_or(self.applied_index() + 1, |it| it.first_index);
+        self.timeline_at(mark.timeline).is_some_and(|it| it.id == mark.timeline_id) && mark.index < end()
+    }
+
+    fn timeline_at(&self, number: u64) -> Option<Timeline> {
+        let current = Some(self.tables.timeline).filter(|it| it.number == number);
+        current.or_else(|| self.tables.row(&key::past_timeline(number)))
+    }
+
+    /// Returns the timeline that issued or skipped a chunk id.
+    fn timeline_of(&self, chunk: ChunkId) -> Timeline {
+        let mut latest_first = (1..=self.timeline().number).rev().filter_map(|it| self.timeline_at(it));
+        latest_first.find(|it| it.skipped_chunk <= chunk.count()).unwrap_or_default()
+    }
+}

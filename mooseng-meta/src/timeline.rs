@@ -1,0 +1,72 @@
+//! Timelines, by which masters notice that their state was restored from a backup (`docs/design/restore.md`).
+//!
+//! A restore looks like a restart, so every start of a whole group begins a timeline with a random id. Chunkservers
+//! keep a [`Mark`] of the latest state that they have seen. A mark outside the state's history proves a *rollback*.
+
+use mooseng_types::id::ID_COUNT_MAX;
+
+/// The number of entries in [`Issued`].
+pub(crate) const ID_KINDS: usize = 8;
+
+/// The counters that a rollback must not repeat: inodes, chunks, sessions, chunkservers, cells, exports, the security
+/// policy, and the floor of chunk versions.
+pub(crate) type Issued = [u64; ID_KINDS];
+
+/// The highest value to which a timeline raises each counter.
+pub(crate) const ISSUED_MAX: Issued =
+    [ID_COUNT_MAX, ID_COUNT_MAX, ID_COUNT_MAX, 1 << 31, u16::MAX as u64, 1 << 31, 1 << 62, 1 << 31];
+
+/// The entries between two starts of a group. The default is the timeline of a new cell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Timeline {
+    /// Counts the timelines of this history.
+    pub number: u64,
+    /// Distinguishes it from timelines with the same number in other histories.
+    pub id: u64,
+    /// Whether nothing may be deleted until an operator confirms a rollback or a forced recovery.
+    pub holds_deletions: bool,
+    /// The first index that does not belong to the previous timeline.
+    pub(crate) first_index: u64,
+    /// The chunk counts from this one to `first_chunk` were skipped.
+    pub(crate) skipped_chunk: u64,
+    pub(crate) first_chunk: u64,
+    /// Rises with each rollback above that of the marks which proved it, so that they prove no second one.
+    pub(crate) generation: u64,
+    /// The number of the timeline that the last rollback began.
+    pub(crate) last_rollback: u64,
+    /// The next version of a chunk with a count below `floor_below` is at least this.
+    pub(crate) version_floor: u64,
+    pub(crate) floor_below: u64,
+}
+
+/// A point in a cell's history. The default precedes every history.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Mark {
+    pub(crate) timeline: u64,
+    pub(crate) timeline_id: u64,
+    pub(crate) index: u64,
+    pub(crate) generation: u64,
+    pub(crate) issued: Issued,
+}
+
+impl Mark {
+    /// Raises the counters to those of `other`.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        let issued = std::array::from_fn(|kind| self.issued[kind].max(other.issued[kind]));
+        Self { generation: self.generation.max(other.generation), issued, ..self }
+    }
+}
+
+/// What the leader knows when it begins a timeline. The less certain its state is, the more ids are skipped.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Start {
+    /// Most chunkservers have seen no later state.
+    Witnessed,
+    /// Too few chunkservers have connected to tell.
+    Unwitnessed,
+    /// Chunkservers have seen a later state, with these counters.
+    Rollback(Mark),
+}
