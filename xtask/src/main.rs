@@ -84,7 +84,7 @@ struct SuiteArgs {
     rounds: Option<u32>,
     #[arg(long)]
     seed: Option<u64>,
-    /// Run only these steps of the suite `applications`, `mirrors` or `shared_dirs`.
+    /// Run only these steps of the suite `applications`, `mirrors`, `shared_dirs` or `two_mounts`.
     #[arg(long, value_delimiter = ',')]
     steps: Vec<String>,
     #[arg(long)]

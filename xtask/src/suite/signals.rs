@@ -12,6 +12,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
@@ -21,6 +22,9 @@ use super::{Context, Outcome};
 use crate::cluster::Cluster;
 use crate::random::Random;
 use crate::shell;
+
+/// A step that takes this long hangs.
+const HANG: Duration = Duration::from_secs(90);
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let mut cluster = context.cluster()?;

@@ -103,6 +103,12 @@ pub(super) fn enter_own_network() -> io::Result<()> {
     check(unsafe { libc::unshare(libc::CLONE_NEWNET) })
 }
 
+/// Makes the next process that this thread starts the first of a new pid namespace. Needs root.
+pub(super) fn unshare_pids() -> io::Result<()> {
+    // SAFETY: the call touches no memory.
+    check(unsafe { libc::unshare(libc::CLONE_NEWPID) })
+}
+
 fn check(result: libc::c_int) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

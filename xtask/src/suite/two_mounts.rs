@@ -10,9 +10,11 @@ mod driver;
 mod exclusive;
 mod first_write;
 mod kernel_cache;
+mod length;
 mod listings;
 mod model;
 mod open_files;
+mod races;
 mod reopened;
 mod replaced;
 mod stalled;
@@ -53,7 +55,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let b = ExtraMount::start(&cluster, "mount-b", "")?;
     let points = [a.point(), b.point()];
     let mut failed = Vec::new();
-    let cases: [(&str, &dyn Fn() -> Result<()>); 19] = [
+    let cases: [(&str, &dyn Fn() -> Result<()>); _] = [
         ("write-back", &|| write_back_variants(context, &cluster)),
         ("linearizable", &|| linearizable(points, rounds(context), seed)),
         ("first write", &|| first_write::first_write(points, rounds(context))),
@@ -64,6 +66,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("frozen reader", &|| open_files::frozen(&a, &b)),
         ("kernel cache", &|| kernel_cache::kernel_cache(&a, &b)),
         ("contested", &|| replaced::contested(points)),
+        ("races", &|| races::races(points)),
+        ("length", &|| length::extended(points, false)),
         ("storm", &|| storm::storm(points)),
         ("negative entries", &|| storm::negative_entries(points)),
         ("listings", &|| listings::listed(points, rounds(context), seed)),
@@ -74,8 +78,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("exclusive", &|| exclusive::exclusive(&cluster, points[0])),
         ("sequential", &|| sequential(context, &cluster, points, seed)),
     ];
+    let names = cases.map(|(name, _)| name);
+    ensure!(context.steps.iter().all(|it| names.contains(&it.as_str())), "the steps are {names:?}");
+    let is_selected = |name: &str| context.steps.is_empty() || context.steps.iter().any(|it| it == name);
     // Each case covers something different, so all run even after a failure.
-    for (name, case) in cases {
+    for (name, case) in cases.into_iter().filter(|(name, _)| is_selected(name)) {
         wait::check_interrupt()?;
         if let Err(error) = case() {
             println!("two_mounts: {name}: FAILED: {error:#}");
@@ -111,6 +118,7 @@ fn linearizable(points: [&Path; 2], rounds: u32, seed: u64) -> Result<()> {
 fn with_cache_timeouts(cluster: &Cluster, rounds: u32) -> Result<()> {
     let a = ExtraMount::start(cluster, "mount-c", CACHE_TIMEOUTS)?;
     let b = ExtraMount::start(cluster, "mount-d", CACHE_TIMEOUTS)?;
+    length::extended([a.point(), b.point()], true)?;
     reopened::reopened([a.point(), b.point()], rounds)?;
     replaced::replaced([a.point(), b.point()], rounds)?;
     replaced::contested([a.point(), b.point()])?;

@@ -67,12 +67,15 @@ pub(super) fn change(bed: &Bed) -> Result<()> {
 
 pub(super) fn removal(bed: &Bed) -> Result<()> {
     let (full, mount) = bed.export("removed", &[])?;
+    let idle = ExtraMount::start_with_certificate(&bed.cluster, "removed-idle", &bed.credential("removed"))?;
     write_synced(&mount.point().join("file"), &large(1))?;
     bed.cluster.refuses(&["export", "remove", "removed"], "--yes")?;
     bed.cluster.admin(&["export", "remove", "removed", "--dry-run"])?;
     write_synced(&mount.point().join("still"), b"x")?;
     bed.cluster.admin(&["export", "remove", "removed", "--yes"])?;
     await_refusal(mount.point())?;
+    eventually("the idle mount's refusal", || fs::metadata(idle.point()).err().context("it still answers"))?;
+    crate::shell::stdout(bed.cluster.mooseng(&["umount"]).arg(idle.point()))?;
     drop(mount);
     expect_content(&full.join("file"), &large(1))?;
     // A new export of the same name does not revive the old credential.

@@ -6,12 +6,13 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
-use super::Unsynced;
+use super::{HANG, Outage, Unsynced};
 use crate::cluster::Cluster;
 use crate::extra_mount::{EXCLUSIVE, ExtraMount};
-use crate::{mounts, shell};
+use crate::{mounts, shell, wait};
 
-const LIMIT: Duration = Duration::from_secs(60);
+/// After this much of an outage, a mount answers nothing from its cache.
+const READ_LEASES_END: Duration = Duration::from_secs(4);
 
 pub(super) fn run(cluster: &Cluster) -> Result<()> {
     for (name, settings) in [("sync", ""), ("sync-exclusive", EXCLUSIVE)] {
@@ -39,6 +40,13 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
     ensure!(!mounts::is_mounted(mount.point()), "still mounted after umount");
     Unsynced::verify(cluster, "umount")?;
 
+    let idle = ExtraMount::start(cluster, "umount-idle", "relatime = true")?;
+    std::fs::read(idle.point().join("umount/small"))?;
+    let outage = Outage::begin(cluster, "master");
+    wait::sleep(READ_LEASES_END)?;
+    succeeds(cluster, "umount", idle.point())?;
+    drop(outage);
+
     for command in ["sync", "umount"] {
         fails(cluster, command, cluster.data(), "not on a MooseNG mount")?;
         fails(cluster, command, &cluster.data().join("missing"), "No such file")?;
@@ -50,7 +58,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
 /// Runs a command without the cluster's addresses and keys. Returns its report and its messages.
 fn mooseng(cluster: &Cluster, command: &str, path: &Path) -> Result<(serde_json::Value, String)> {
     let mut command = cluster.mooseng_elsewhere(&cluster.data().join("missing"), &[command, "--json"]);
-    let done = shell::finish(command.arg(path), LIMIT)?;
+    let done = shell::finish(command.arg(path), HANG)?;
     let report: serde_json::Value = serde_json::from_str(&done.stdout)?;
     ensure!(report["ok"] == done.status.success(), "{}, but the report is {report}", done.status);
     Ok((report, done.stderr))

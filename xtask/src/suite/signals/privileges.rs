@@ -60,7 +60,7 @@ const OF_CONTENT: [Change; 7] = [
 
 pub(super) fn match_a_local_file_system(cluster: &Cluster, local: &Path) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
-        println!("signals: set-user-ID is not compared, which needs root");
+        crate::skip::note("signals: set-user-ID is not compared, which needs root");
         return Ok(());
     }
     let expected = modes(&local.join("privileges"))?;

@@ -8,13 +8,12 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use rustix::process::Signal;
 
-use super::{Outage, Unsynced};
+use super::{HANG, Outage, Unsynced};
 use crate::cluster::Cluster;
 use crate::extra_mount::{EXCLUSIVE, ExtraMount};
 use crate::suite::syscall::spawn_with_own_descriptors;
 use crate::{mounts, wait};
 
-const LIMIT: Duration = Duration::from_secs(30);
 const RECORD: [u8; 100] = [b'x'; 100];
 
 pub(super) fn run(cluster: &Cluster) -> Result<()> {
@@ -37,7 +36,7 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
 
 fn terminate(mount: &ExtraMount) -> Result<()> {
     mount.signal(Signal::TERM);
-    wait::until(LIMIT, "a busy mount to be detached", || Ok(!mounts::is_mounted(mount.point())))
+    wait::until(HANG, "a busy mount to be detached", || Ok(!mounts::is_mounted(mount.point())))
 }
 
 /// Every write either fails or is in the file.
@@ -59,9 +58,9 @@ fn under_a_writer(cluster: &Cluster) -> Result<()> {
         });
         report.send((accepted, failed.err().map(|error| error.kind()))).ok();
     });
-    reports.recv_timeout(LIMIT)?;
+    reports.recv_timeout(HANG)?;
     terminate(&mount)?;
-    let (accepted, error) = reports.recv_timeout(LIMIT)?;
+    let (accepted, error) = reports.recv_timeout(HANG)?;
     ensure!(error == Some(ErrorKind::ReadOnlyFilesystem), "the writer ended with {error:?}");
     let status = mount.wait()?;
     ensure!(status.success(), "under a writer: {status}");
