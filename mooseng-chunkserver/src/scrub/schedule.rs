@@ -3,6 +3,7 @@
 //!
 //! Pacing is by copies, not bytes: the remaining time is divided among the remaining copies. A pass therefore stays on
 //! schedule as copies come and go, and a server that was down for days catches up, limited by [`SPEEDUP_MAX`].
+//! A pass that an administrator has started is paced by bytes instead.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -70,13 +71,22 @@ pub(crate) struct ScrubSchedule {
     /// The earliest time to read the next copy.
     next_read_at: Duration,
     saved: Option<Duration>,
+    /// The read rate of a pass that an administrator has started; 0 for unlimited.
+    bytes_per_s: Option<u64>,
 }
 
 impl ScrubSchedule {
     /// Creates a schedule that resumes from `progress`.
     pub(crate) fn new(period: Option<Duration>, progress: Progress) -> Self {
         let period = period.filter(|period| !period.is_zero());
-        Self { period, progress, batch: VecDeque::new(), next_read_at: Duration::ZERO, saved: None }
+        Self {
+            period,
+            progress,
+            batch: VecDeque::new(),
+            next_read_at: Duration::ZERO,
+            saved: None,
+            bytes_per_s: None,
+        }
     }
 
     /// Creates a schedule with the same period for another disk's `progress`.
@@ -109,7 +119,7 @@ impl ScrubSchedule {
             if self.progress.started_unix_s != 0 && since < period.as_secs() {
                 return ScrubStep::Wait;
             }
-            self.start(now);
+            self.start(now, None);
         }
         if now.mono < self.next_read_at {
             return ScrubStep::Wait;
@@ -120,8 +130,9 @@ impl ScrubSchedule {
         }
     }
 
-    /// Starts a pass, replacing any in progress.
-    pub(crate) fn start(&mut self, now: Now) {
+    /// Starts a pass, replacing any in progress. Without a rate, it is spread over the period.
+    pub(crate) fn start(&mut self, now: Now, bytes_per_s: Option<u64>) {
+        self.bytes_per_s = bytes_per_s;
         let Progress { last_complete_unix_s, damaged_found, .. } = self.progress;
         self.progress = Progress {
             started_unix_s: now.unix_s,
@@ -172,12 +183,23 @@ impl ScrubSchedule {
             progress.damaged_found += 1;
             self.saved = None;
         }
-        if progress.remaining == 0 {
-            // The next listing shows whether this was the last copy.
-            return;
+        // The next listing shows whether this was the last copy.
+        if progress.remaining > 0 && self.bytes_per_s.is_none() {
+            self.delay(now, self.interval(now));
         }
-        let earliest = now.mono.saturating_sub(MISSED_MAX);
-        self.next_read_at = self.next_read_at.max(earliest) + self.interval(now);
+    }
+
+    /// Records that a piece of a copy was read.
+    pub(crate) fn piece_read(&mut self, now: Now, bytes: u64) {
+        if let Some(nanos) =
+            self.bytes_per_s.and_then(|rate| bytes.saturating_mul(1_000_000_000).checked_div(rate))
+        {
+            self.delay(now, Duration::from_nanos(nanos));
+        }
+    }
+
+    fn delay(&mut self, now: Now, pause: Duration) {
+        self.next_read_at = self.next_read_at.max(now.mono.saturating_sub(MISSED_MAX)) + pause;
     }
 
     /// Returns the pause between two copies.
@@ -243,6 +265,7 @@ mod tests {
                     }
                     ScrubStep::Read(replica) => {
                         read.push((s, replica));
+                        scrub.piece_read(now(s), 1000);
                         scrub.read(now(s), replica, false);
                     }
                 }
@@ -300,8 +323,19 @@ mod tests {
         assert!(run(&mut scrub, &copies, 1, 5000).is_empty());
         scrub.resume();
         assert_eq!(run(&mut scrub, &copies, 5000, 5001)[0], (5000, replica(1)));
-        scrub.start(now(5001));
+        scrub.start(now(5001), None);
         assert_eq!(run(&mut scrub, &copies, 5001, 5002)[0], (5001, replica(0)));
+    }
+
+    #[test]
+    fn started_pass_runs_at_its_rate_and_the_next_over_the_period() {
+        let copies: BTreeSet<_> = (0..100).map(replica).collect();
+        for (rate, end) in [(0, 10), (10_000, 18), (1000, 107)] {
+            let mut scrub = ScrubSchedule::new(Some(Duration::from_secs(DAY)), Progress::default());
+            scrub.start(now(10), Some(rate));
+            assert_eq!(run(&mut scrub, &copies, 10, 200).last(), Some(&(end, replica(99))));
+            assert_eq!(run(&mut scrub, &copies, DAY + 10, DAY + 200).len(), 1);
+        }
     }
 
     #[test]

@@ -149,7 +149,11 @@ impl Scrubber {
             Work::Nothing => false,
             Work::List(after) => {
                 let (replicas, remaining) = store.copies_after(self.disk, after, LIST_BATCH);
-                self.lock().scrub.listed(now, replicas, remaining);
+                let scrub = &mut self.lock().scrub;
+                // A pass that was started meanwhile must not skip the earlier copies.
+                if scrub.progress().position == after {
+                    scrub.listed(now, replicas, remaining);
+                }
                 true
             }
             Work::Requested(verification) => {
@@ -211,7 +215,10 @@ impl Scrubber {
 
     fn scrub(&self, now: Now, mut verification: Verification) {
         let replica = verification.replica();
-        let damaged = match verification.step() {
+        let before = verification.verified_bytes();
+        let status = verification.step();
+        self.lock().scrub.piece_read(now, verification.verified_bytes().saturating_sub(before));
+        let damaged = match status {
             Ok(VerifyStatus::InProgress) => {
                 self.lock().scrubbed = Some(verification);
                 return;

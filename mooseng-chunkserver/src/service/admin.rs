@@ -14,6 +14,8 @@ use crate::time::Now;
 
 /// Maximum number of copies in one listing.
 const LIST_MAX: usize = 1000;
+/// The default rate of a scrub pass that an administrator starts: about half of what a hard disk reads.
+const SCRUB_BYTES_PER_S: u64 = 100 << 20;
 
 /// An admin request.
 #[derive(Debug)]
@@ -23,7 +25,7 @@ pub(crate) enum Admin {
     /// Restores a copy from quarantine.
     Restore { replica: ReplicaId, version: ChunkVersion },
     /// Restarts, pauses or resumes scrubbing of one disk or all disks.
-    Scrub { action: pb::ScrubAction, disk: Option<String> },
+    Scrub { action: pb::ScrubAction, disk: Option<String>, bytes_per_s: u64 },
 }
 
 /// The sort key of a copy in a listing.
@@ -69,7 +71,8 @@ impl Admin {
             let message = "unknown scrub action: use start, pause or resume".to_owned();
             return Err(CallError::Rejected { message });
         }
-        Ok(Self::Scrub { action, disk: Some(request.disk).filter(|disk| !disk.is_empty()) })
+        let bytes_per_s = request.bytes_per_s.unwrap_or(SCRUB_BYTES_PER_S);
+        Ok(Self::Scrub { action, bytes_per_s, disk: Some(request.disk).filter(|disk| !disk.is_empty()) })
     }
 
     /// Returns the store index of the disk that the request accesses, if any.
@@ -87,7 +90,7 @@ impl Admin {
             Self::Restore { replica, version } => {
                 Some(format!("version {version} of {replica} was restored from quarantine"))
             }
-            Self::Scrub { action, disk } => {
+            Self::Scrub { action, disk, .. } => {
                 let done = match action {
                     pb::ScrubAction::Pause => "paused",
                     pb::ScrubAction::Resume => "resumed",
@@ -112,8 +115,8 @@ impl Admin {
                 tracing::info!(copy = %replica, %version, "restored a copy from quarantine");
                 Ok(AdminReply::Done)
             }
-            Self::Scrub { action, disk } => {
-                control_scrub(store, scrubbers, now, *action, disk.as_deref())?;
+            Self::Scrub { action, disk, bytes_per_s } => {
+                control_scrub(store, scrubbers, now, *action, disk.as_deref(), *bytes_per_s)?;
                 Ok(AdminReply::Done)
             }
         }
@@ -127,6 +130,7 @@ fn control_scrub(
     now: Now,
     action: pb::ScrubAction,
     wanted: Option<&str>,
+    bytes_per_s: u64,
 ) -> Result<(), CallError> {
     let is_wanted = |root: String| wanted.is_none_or(|wanted| *wanted == root);
     let disks = store.disks().iter().zip(scrubbers.iter());
@@ -140,7 +144,7 @@ fn control_scrub(
     }
     for (disk, scrubber) in chosen {
         scrubber.update_schedule(|scrub| match action {
-            pb::ScrubAction::Start => scrub.start(now),
+            pb::ScrubAction::Start => scrub.start(now, Some(bytes_per_s)),
             pb::ScrubAction::Pause => scrub.pause(),
             pb::ScrubAction::Resume => scrub.resume(),
             pb::ScrubAction::Unknown => {}

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use mooseng_protocol::pb;
+use mooseng_types::size;
 use serde::Serialize;
 
 use crate::Target;
@@ -18,7 +19,13 @@ pub(crate) enum ScrubCommand {
     /// Show each disk's progress, its last complete pass and the damage found
     Status(status::StatusArgs),
     /// Start a new scrub pass now, replacing any in progress
-    Start(ScrubArgs),
+    Start {
+        #[command(flatten)]
+        args: ScrubArgs,
+        /// The most bytes per second to read from each disk; 0 for no limit [default: 100MiB]
+        #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+        rate: Option<u64>,
+    },
     /// Pause scrubbing until it is resumed, even across restarts
     Pause(ScrubArgs),
     /// Resume scrubbing
@@ -47,7 +54,7 @@ struct Done<'a> {
 pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<ExitCode> {
     let (args, action, done) = match command {
         ScrubCommand::Status(args) => return status::run(target, args),
-        ScrubCommand::Start(args) => (args, pb::ScrubAction::Start, "started"),
+        ScrubCommand::Start { args, .. } => (args, pb::ScrubAction::Start, "started"),
         ScrubCommand::Pause(args) => (args, pb::ScrubAction::Pause, "paused"),
         ScrubCommand::Resume(args) => (args, pb::ScrubAction::Resume, "resumed"),
     };
@@ -58,9 +65,10 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
         words => words.iter().map(|word| status.find_server(word)).collect::<Result<_, _>>()?,
     };
     let disk = args.disk.clone().unwrap_or_default();
+    let bytes_per_s = if let ScrubCommand::Start { rate, .. } = command { *rate } else { None };
+    let request = pb::ScrubRequest { action: action.into(), disk, bytes_per_s };
     let (mut did, mut failed) = (Vec::new(), Vec::new());
     for server in servers {
-        let request = pb::ScrubRequest { action: action.into(), disk: disk.clone(), bytes_per_s: None };
         match masters.call_server(server, &request) {
             Ok(_) => did.push(server.name.as_str()),
             Err(error) => failed.push(error),

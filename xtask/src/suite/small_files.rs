@@ -180,8 +180,7 @@ fn change(cluster: &mut Cluster, files: &mut Files) -> Result<()> {
     files.check()
 }
 
-/// Scrubbing finds damage that no client reads, and the repair replaces the copy. A pass reads only its first copy at
-/// once, so the damaged chunk must be the cluster's oldest.
+/// Scrubbing finds damage that no client reads, and the repair replaces the copy.
 fn scrub(cluster: &mut Cluster, files: &mut Files) -> Result<()> {
     let name = files.write_packed(cluster, "rotten", 1, FILE_BYTES)?.swap_remove(0);
     files.write(cluster, "rotten", [FILE_BYTES; CANDIDATES])?;
@@ -191,10 +190,8 @@ fn scrub(cluster: &mut Cluster, files: &mut Files) -> Result<()> {
     let Record { container, offset, server } = damaged;
     File::options().write(true).open(container)?.write_all_at(&[!files.content(&name)[999]], offset + 999)?;
     let found = || sum(cluster, "mooseng_disk_damaged_copies_total");
-    wait::until(LIMIT, "the scrub to find the damage", || {
-        cluster.admin(&["scrub", "start", server])?;
-        Ok(wait::quietly(Duration::from_secs(3), || found().is_ok_and(|count| count > 0)))
-    })?;
+    cluster.admin(&["scrub", "start", server])?;
+    wait::until(LIMIT, "the scrub to find the damage", || Ok(found().is_ok_and(|count| count > 0)))?;
     wait::until(LIMIT, "a new copy", || Ok(files.good_copies(cluster, &name)? >= 2))?;
     await_healed(cluster)?;
     ensure!(found()? == 1, "{} copies are damaged after one flipped byte", found()?);

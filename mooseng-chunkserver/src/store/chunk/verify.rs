@@ -106,6 +106,11 @@ impl Verification {
         self.chunk.id()
     }
 
+    /// Returns the bytes verified in this attempt.
+    pub(crate) fn verified_bytes(&self) -> u64 {
+        self.at
+    }
+
     /// Verifies the next piece. Copy and disk errors are already handled on return: a damaged copy is moved aside and
     /// reported lost.
     pub(crate) fn step(&mut self) -> Result<VerifyStatus, StoreError> {
