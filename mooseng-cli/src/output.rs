@@ -122,6 +122,16 @@ pub(crate) fn bytes(count: u64) -> String {
     if unit == 0 { format!("{count} B") } else { format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit]) }
 }
 
+/// Formats a value, or a dash if it is unknown.
+pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Formats a size, or a dash if it is unknown.
+pub(crate) fn bytes_or_dash(count: Option<u64>) -> String {
+    or_dash(count.map(bytes))
+}
+
 /// Formats a time: Sun, 01 Mar 2026 12:30:05 GMT.
 pub(crate) fn time(time: TimeNs) -> String {
     let (seconds, _) = time.timespec();

@@ -66,11 +66,11 @@ pub(crate) struct Overview {
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Capacity {
-    /// Of all chunkservers' disks.
-    pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
+    /// Of the live chunkservers' disks.
+    pub(crate) total_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
     /// The sum of the files' lengths.
-    pub(crate) file_bytes: u64,
+    pub(crate) file_bytes: Option<u64>,
 }
 
 /// Work in progress.
@@ -97,12 +97,13 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let mut cluster = admin::quick_status(masters)?;
     let (masters, status) = (masters.clone().with_discovered(&cluster), cluster.clone());
     let is_led = cluster.leader().is_some();
-    let has_regions = is_led && cluster.level >= u32::from(FormatVersion::REGIONS.raw());
+    let has_details = is_led && !cluster.is_confined();
+    let has_regions = has_details && cluster.level >= u32::from(FormatVersion::REGIONS.raw());
     let findings = start(&masters, move |masters| admin::findings(masters, &status))?;
     let status = cluster.clone();
     let map = start(&masters, move |masters| admin::map_after(masters, &status))?;
     let ask_chunks = |masters: &Masters| admin::call_leader(masters, &pb::ChunkHealthRequest {});
-    let chunks = is_led.then(|| start(&masters, ask_chunks)).transpose()?;
+    let chunks = has_details.then(|| start(&masters, ask_chunks)).transpose()?;
     let regions = has_regions.then(|| start(&masters, admin::region_status)).transpose()?;
     let (deadline, mut incomplete) = (Instant::now() + DETAILS_TIMEOUT, None);
     let findings = wait(&findings, deadline, &mut incomplete).unwrap_or_default();
@@ -112,19 +113,22 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
         chunks.and_then(|asked| wait(&asked, deadline, &mut incomplete)).filter(|_| map.is_some());
     let map = map.unwrap_or_default();
     health::add_reports(&map, &mut cluster.reply, chunks.as_mut());
-    (cluster.inodes, cluster.chunks, cluster.used_bytes) =
-        (cluster.reply.inodes, cluster.reply.chunks, cluster.reply.used_bytes);
+    if cluster.inodes.is_some() {
+        let pb::ClusterStatusReply { inodes, chunks, used_bytes, .. } = cluster.reply;
+        [cluster.inodes, cluster.chunks, cluster.used_bytes] = [inodes, chunks, used_bytes].map(Some);
+    }
     let (chunks, cells) = (chunks.map(ChunkHealth::from), cells::table(&map));
     let regions = regions.and_then(|asked| wait(&asked, deadline, &mut incomplete));
     let regions = regions.filter(|status: &RegionStatus| !status.regions.is_empty());
     let verdict = match (cluster.leader(), &chunks) {
         (None, _) => (Safety::Unavailable, "no leader; programs wait until there is one".into()),
+        _ if cluster.is_confined() => (Safety::Unknown, "not shown to a client of an export".into()),
         (_, None) => (Safety::Unknown, "the leader has not reported on the chunks".into()),
         (_, Some(chunks)) => {
             let lost_region = regions.as_ref().and_then(|regions| regions.degraded.as_deref());
             judge(
                 chunks,
-                cluster.chunks,
+                cluster.reply.chunks,
                 cluster.voters.saturating_sub(cluster.voters_reachable),
                 lost_region,
             )
@@ -140,7 +144,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
             free_bytes: cluster.free_bytes,
             file_bytes: cluster.used_bytes,
         },
-        tls: Tls::of(&cluster.reply),
+        tls: Tls::of(&cluster),
         activity: activity(&cluster, chunks.as_ref(), &cells),
         findings,
         incomplete,
@@ -222,7 +226,7 @@ fn activity(cluster: &ClusterStatus, chunks: Option<&ChunkHealth>, cells: &[Cell
         let name = &server.name;
         match server.mode {
             "draining" if server.empty == Some(true) => add("drain", format!("{name} is safe to pull now")),
-            "draining" => add("drain", format!("{name} has {} copies left", server.chunks)),
+            "draining" => add("drain", format!("{name} has {} copies left", output::or_dash(server.chunks))),
             "maintenance" => {
                 let until = output::time(TimeNs::from_raw(server.maintenance_until_ns));
                 add("maintenance", format!("{name} until {until}"));

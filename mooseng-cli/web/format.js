@@ -11,8 +11,9 @@ function short(value) {
   return String(value >= 100 ? Math.round(value) : Number(value.toPrecision(3)));
 }
 
-/** @param {number} value */
+/** @param {number | null} value */
 export function bytes(value) {
+  if (value === null) return UNKNOWN;
   const unit = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), SIZES.length - 1);
   return `${short(value / 1024 ** unit)} ${SIZES[unit]}`;
 }
@@ -51,7 +52,7 @@ export function clock(unixMs) {
 }
 
 /**
- * @param {number} value
+ * @param {number | null} value
  * @param {string} noun
  */
 export function plural(value, noun) {

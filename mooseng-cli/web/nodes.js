@@ -112,7 +112,7 @@ export function cells(all) {
       `${count(it.voters_reachable)} of ${it.voters}`,
       count(it.inodes),
       count(it.chunks),
-      it.file_bytes === null ? count(null) : bytes(it.file_bytes),
+      bytes(it.file_bytes),
     ],
   }));
   return [title("Cells"), table(columns, rows)];

@@ -57,13 +57,16 @@ function tile(heading, [value, unit], detail, tone = "") {
 export function summary(view, cluster) {
   const { voters, voters_reachable: reachable, failures_survived: spare } = cluster;
   const up = view.servers.filter((it) => it.state !== "down" && it.state !== "unreachable").length;
-  const failed = view.servers.reduce((sum, it) => sum + it.disks_failed, 0);
-  const disks = view.servers.reduce((sum, it) => sum + it.disks.length, 0);
-  const open = view.clients.reduce((sum, it) => sum + (it.open_files ?? 0), 0);
+  const failed = view.servers.reduce((sum, it) => sum + (it.disks_failed ?? 0), 0);
+  const listed = view.servers.reduce((sum, it) => sum + it.disks.length, 0);
+  const disks = listed === 0 && up > 0 ? null : listed;
+  const counts = view.clients.flatMap((it) => it.open_files ?? []);
+  const open = counts.length === 0 && cluster.sessions !== 0 ? null : counts.reduce((sum, it) => sum + it, 0);
+  const noSpace = cluster.total_bytes === null ? "unknown" : "no space is online";
   const quorum = spare > 0 ? `${count(spare)} more may fail` : "no more may fail";
   const leads = cluster.leader !== null;
   return [
-    tile("Capacity", [bytes(cluster.free_bytes), "free"], usage(cluster) ?? "no space is online"),
+    tile("Capacity", [bytes(cluster.free_bytes), "free"], usage(cluster) ?? noSpace),
     tile("Files", [bytes(cluster.file_bytes), ""], `${plural(cluster.inodes, "inode")}, ${plural(cluster.chunks, "chunk")}`),
     tile(
       "Chunkservers",

@@ -1,4 +1,4 @@
-// The reply of `api/view`. It mirrors src/monitor/view.rs; a rate is null while it is unknown.
+// The reply of `api/view`. It mirrors src/monitor/view.rs; a figure is null while it is unknown.
 
 export type Rate = number | null;
 export type Percentile = "p50_us" | "p99_us";
@@ -30,12 +30,12 @@ export interface Cluster {
   voters: number;
   voters_reachable: number;
   failures_survived: number;
-  total_bytes: number;
-  free_bytes: number;
-  file_bytes: number;
-  inodes: number;
-  chunks: number;
-  sessions: number;
+  total_bytes: number | null;
+  free_bytes: number | null;
+  file_bytes: number | null;
+  inodes: number | null;
+  chunks: number | null;
+  sessions: number | null;
 }
 
 export interface Finding {
@@ -69,10 +69,10 @@ export interface Server extends Throughput {
   region: string;
   address: string;
   labels: string[];
-  total_bytes: number;
-  free_bytes: number;
-  copies: number;
-  disks_failed: number;
+  total_bytes: number | null;
+  free_bytes: number | null;
+  copies: number | null;
+  disks_failed: number | null;
   requests: Requests;
   disks: Disk[];
 }

@@ -48,10 +48,10 @@ export function pill(label, tone = toneOf(label)) {
 
 /**
  * A bar of the space in use, with its percentage.
- * @param {{ total_bytes: number, free_bytes: number }} space
+ * @param {{ total_bytes: number | null, free_bytes: number | null }} space
  */
 export function usage({ total_bytes, free_bytes }) {
-  if (total_bytes === 0) return null;
+  if (!total_bytes || free_bytes === null) return null;
   const percent = Math.max(0, Math.round(100 * (1 - free_bytes / total_bytes)));
   const tone = percent >= 95 ? "error" : percent >= 85 ? "warning" : "metadata";
   const bar = html("progress", { class: tone, max: 100, value: percent, "aria-label": "space in use" });

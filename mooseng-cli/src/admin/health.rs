@@ -48,6 +48,10 @@ impl From<health::Finding> for Finding {
 
 /// Returns all problems, errors first. Without a leader, these are the problems that the other masters can see.
 pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<Vec<Finding>> {
+    anyhow::ensure!(
+        !status.is_confined() || status.leader().is_none(),
+        "a client of an export cannot see the cluster's health: ask on a master"
+    );
     let has = |version: FormatVersion| status.level >= u32::from(version.raw());
     let (mut chunks, mut classes, mut regions) = (None, None, None);
     if status.leader().is_some() {

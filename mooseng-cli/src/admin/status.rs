@@ -5,7 +5,7 @@
 
 use anyhow::Context as _;
 use mooseng_protocol::pb;
-use mooseng_types::ClusterId;
+use mooseng_types::{ClusterId, FormatVersion};
 use serde::Serialize;
 
 use super::Masters;
@@ -15,7 +15,7 @@ use super::select::{is_named, select};
 use super::survey::{Patience, survey};
 use crate::exit::Exit;
 
-/// The cluster, as status shows it.
+/// The cluster, as status shows it. A figure is `None` if the masters do not know it, or withhold it.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct ClusterStatus {
     pub(crate) cluster_id: String,
@@ -29,18 +29,18 @@ pub(crate) struct ClusterStatus {
     /// How many more voters can fail without losing the quorum.
     pub(crate) failures_survived: u64,
     pub(crate) servers: Vec<Server>,
-    pub(crate) sessions: u64,
-    pub(crate) inodes: u64,
-    pub(crate) used_bytes: u64,
-    pub(crate) chunks: u64,
-    pub(crate) orphans: u64,
+    pub(crate) sessions: Option<u64>,
+    pub(crate) inodes: Option<u64>,
+    pub(crate) used_bytes: Option<u64>,
+    pub(crate) chunks: Option<u64>,
+    pub(crate) orphans: Option<u64>,
     /// The leader's background work, by kind.
     pub(crate) workers: Vec<Worker>,
     /// The groups that the masters host.
     pub(crate) cells: Vec<Cell>,
-    /// The raw space of all chunkservers. A file system that several share counts once.
-    pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
+    /// The raw space of the live chunkservers. A file system that several share counts once.
+    pub(crate) total_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
     /// The most authoritative reply. Its members are the first of `masters`, in the same order.
     #[serde(skip)]
     pub(crate) reply: pb::ClusterStatusReply,
@@ -123,16 +123,16 @@ pub(crate) struct Server {
     pub(crate) name: String,
     pub(crate) state: String,
     pub(crate) address: String,
-    pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
-    pub(crate) chunks: u64,
-    pub(crate) disks: u64,
-    pub(crate) disks_failed: u64,
+    pub(crate) total_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
+    pub(crate) chunks: Option<u64>,
+    pub(crate) disks: Option<u64>,
+    pub(crate) disks_failed: Option<u64>,
     /// The labels that storage classes match.
     pub(crate) labels: Vec<String>,
     pub(crate) region: String,
     pub(crate) rack: String,
-    /// Its mode: normal, draining or maintenance.
+    /// Its mode: normal, draining, maintenance or unknown.
     pub(crate) mode: &'static str,
     pub(crate) maintenance_until_ns: i64,
     /// Whether no chunk counts a copy on it; `None` if the master does not know.
@@ -144,7 +144,25 @@ pub(crate) struct Server {
     pub(crate) scrub: Option<Scrub>,
 }
 
+impl Server {
+    /// Returns the space that can be used now. The last report of a server that is down says nothing about it.
+    pub(crate) fn usable_bytes(&self) -> Option<u64> {
+        self.free_bytes.filter(|_| self.state == "up")
+    }
+}
+
+/// Whether a reply is the one for a client of an export, which names the nodes and has no figures. Every release with
+/// exports states its time in a complete reply.
+fn is_confined(reply: &pb::ClusterStatusReply) -> bool {
+    reply.level >= FormatVersion::SECURITY.raw().into() && reply.wall_ns.is_none()
+}
+
 impl ClusterStatus {
+    /// Whether the masters withhold the cluster's state, because the caller is a client of an export.
+    pub(crate) fn is_confined(&self) -> bool {
+        is_confined(&self.reply)
+    }
+
     /// Returns the leader.
     pub(crate) fn leader(&self) -> Option<&Master> {
         self.masters.iter().find(|master| master.role == "leader")
@@ -284,6 +302,9 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
     };
     let cluster_id = <[u8; 16]>::try_from(&best.cluster_id[..]).map(ClusterId::from_bytes);
     let sum = |of: fn(&pb::ServerStatus) -> u64| best.servers.iter().map(of).fold(0, u64::saturating_add);
+    // A master that is still joining has no metadata.
+    let known = |figure| (!is_confined(best) && !members.is_empty()).then_some(figure);
+    let has_reports = best.servers.is_empty() || best.servers.iter().any(|it| it.disks > 0);
     Some(ClusterStatus {
         cluster_id: cluster_id.map_or_else(|_| String::new(), |id| id.to_string()),
         epoch: best.epoch,
@@ -295,33 +316,37 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
         voters,
         voters_reachable,
         failures_survived: voters_reachable.saturating_sub(voters / 2 + 1),
-        servers: best.servers.iter().map(server).collect(),
-        sessions: best.sessions,
-        inodes: best.inodes,
-        used_bytes: best.used_bytes,
-        chunks: best.chunks,
-        orphans: best.orphans,
-        total_bytes: best.total_bytes.unwrap_or_else(|| sum(|it| it.total_bytes)),
-        free_bytes: best.free_bytes.unwrap_or_else(|| sum(|it| it.free_bytes)),
+        servers: best.servers.iter().map(|it| server(it, is_confined(best))).collect(),
+        sessions: known(best.sessions),
+        inodes: known(best.inodes),
+        used_bytes: known(best.used_bytes),
+        chunks: known(best.chunks),
+        orphans: known(best.orphans),
+        total_bytes: known(best.total_bytes.unwrap_or_else(|| sum(|it| it.total_bytes)))
+            .filter(|_| has_reports),
+        free_bytes: known(best.free_bytes.unwrap_or_else(|| sum(|it| it.free_bytes))).filter(|_| has_reports),
         reply: best.clone(),
     })
 }
 
-fn server(s: &pb::ServerStatus) -> Server {
+fn server(s: &pb::ServerStatus, is_confined: bool) -> Server {
+    // Every report of a server lists a disk.
+    let known = |figure| (s.disks > 0).then_some(figure);
     Server {
         id: s.id,
         name: s.name.clone(),
         state: s.state.clone(),
         address: s.address.clone(),
-        total_bytes: s.total_bytes,
-        free_bytes: s.free_bytes,
-        chunks: s.chunks,
-        disks: s.disks,
-        disks_failed: s.disks_failed,
+        total_bytes: known(s.total_bytes),
+        free_bytes: known(s.free_bytes),
+        chunks: known(s.chunks),
+        disks: known(s.disks),
+        disks_failed: known(s.disks_failed),
         labels: s.labels.clone(),
         region: s.region.clone(),
         rack: s.rack.clone(),
         mode: match s.mode() {
+            _ if is_confined => "unknown",
             pb::ServerMode::Normal => "normal",
             pb::ServerMode::Draining => "draining",
             pb::ServerMode::Maintenance => "maintenance",
@@ -329,7 +354,7 @@ fn server(s: &pb::ServerStatus) -> Server {
         maintenance_until_ns: s.maintenance_until_ns,
         empty: s.empty,
         rpc_metrics: s.door.clone().map(RpcMetrics::from),
-        scrub: s.scrub.map(Scrub::from),
+        scrub: s.scrub.filter(|_| s.disks > 0).map(Scrub::from),
     }
 }
 
@@ -433,6 +458,25 @@ mod tests {
         assert_eq!(peers, [Some(1), Some(2), None, Some(4)], "each master reports its own metrics");
         assert_eq!(merged.find_joining("m5").map(|it| it.returns), Some(false));
         assert_eq!(merged.find("4").map(|it| it.voter), Some(false));
+    }
+
+    #[test]
+    fn withheld_or_unreported_figures_are_unknown() {
+        let figures = |wall_ns, disks| {
+            let mut leader = response(1, 1, &[(1, "leader")], &[]);
+            (leader.reply.level, leader.reply.wall_ns) = (FormatVersion::SECURITY.raw().into(), wall_ns);
+            leader.reply.servers.push(pb::ServerStatus { disks, ..Default::default() });
+            let status = merge(&[leader]).unwrap();
+            (
+                crate::overview::Tls::of(&status).mode,
+                status.inodes,
+                status.free_bytes,
+                status.servers[0].chunks,
+            )
+        };
+        assert_eq!(figures(None, 0), ("unknown", None, None, None));
+        assert_eq!(figures(Some(1), 0), ("off", Some(0), None, None));
+        assert_eq!(figures(Some(1), 1), ("off", Some(0), Some(0), Some(0)));
     }
 
     #[test]

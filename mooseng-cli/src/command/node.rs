@@ -162,7 +162,7 @@ impl NodeArgs {
 
 /// Admits the master with this number once it asks to join. Returns its name when it votes.
 fn admit(masters: &Masters, status: &ClusterStatus, id: u64) -> anyhow::Result<String> {
-    status.leader().filter(|_| status.inodes > 0).context("the masters have no leader")?;
+    status.leader().filter(|_| status.inodes > Some(0)).context("the masters have no leader")?;
     match status.masters.iter().find(|master| master.id == id) {
         Some(master) if master.voter && master.role != "unreachable" => return Ok(master.name.clone()),
         Some(_) => {}

@@ -65,12 +65,12 @@ pub(crate) struct Cluster {
     pub(crate) voters: u64,
     pub(crate) voters_reachable: u64,
     pub(crate) failures_survived: u64,
-    pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
-    pub(crate) file_bytes: u64,
-    pub(crate) inodes: u64,
-    pub(crate) chunks: u64,
-    pub(crate) sessions: u64,
+    pub(crate) total_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
+    pub(crate) file_bytes: Option<u64>,
+    pub(crate) inodes: Option<u64>,
+    pub(crate) chunks: Option<u64>,
+    pub(crate) sessions: Option<u64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -93,10 +93,10 @@ pub(crate) struct Server {
     pub(crate) region: String,
     pub(crate) address: String,
     pub(crate) labels: Vec<String>,
-    pub(crate) total_bytes: u64,
-    pub(crate) free_bytes: u64,
-    pub(crate) copies: u64,
-    pub(crate) disks_failed: u64,
+    pub(crate) total_bytes: Option<u64>,
+    pub(crate) free_bytes: Option<u64>,
+    pub(crate) copies: Option<u64>,
+    pub(crate) disks_failed: Option<u64>,
     #[serde(flatten)]
     pub(crate) throughput: Throughput,
     pub(crate) requests: Requests,
@@ -131,7 +131,7 @@ impl Server {
 
     /// Sorts servers that need attention first.
     pub(crate) fn urgency(&self) -> (bool, bool, bool) {
-        (self.is_online(), self.disks_failed == 0, self.state == "up")
+        (self.is_online(), self.disks_failed.unwrap_or(0) == 0, self.state == "up")
     }
 }
 
@@ -215,14 +215,14 @@ impl Sources {
                 ("maintenance", _) => it.mode,
                 _ if it.state != "up" => "down",
                 (_, Some(Err(CallError::Transport(_)))) => "unreachable",
-                ("normal", _) => "up",
+                ("normal" | "unknown", _) => "up",
                 (mode, _) => mode,
             },
             region: it.region.clone(),
             address: it.address.clone(),
             labels: it.labels.clone(),
             total_bytes: it.total_bytes,
-            free_bytes: it.free_bytes,
+            free_bytes: it.usable_bytes(),
             copies: it.chunks,
             disks_failed: it.disks_failed,
             throughput: load.map(Throughput::from).unwrap_or_default(),

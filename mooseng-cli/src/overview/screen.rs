@@ -21,8 +21,6 @@ impl Overview {
             Safety::Unavailable => "UNAVAILABLE",
             Safety::Unknown => "unknown",
         };
-        let (total, free) = (self.capacity.total_bytes, self.capacity.free_bytes);
-        let (objects, length) = (cluster.inodes, output::bytes(cluster.used_bytes));
         let mut lines = vec![
             row("data", &format!("{safety}: {}", self.summary)),
             row(
@@ -39,9 +37,7 @@ impl Overview {
         }
         // The findings name the cells in trouble, and need the rows.
         lines.extend(self.cell_lines(if self.findings.len() > 1 { 0 } else { CELLS_MAX }));
-        lines.push(row("space", &format!("{} free of {}", output::bytes(free), output::bytes(total))));
-        lines.push(row("files", &format!("{objects} objects, {length}, {} chunks", cluster.chunks)));
-        lines.push(row("clients", &cluster.sessions.to_string()));
+        lines.extend(totals(cluster));
         lines.extend(self.activity_lines());
         lines.push(String::new());
         lines.extend(self.finding_lines());
@@ -118,6 +114,26 @@ fn two_rows(label: &str, text: &str) -> Vec<String> {
     }
 }
 
+fn totals(cluster: &ClusterStatus) -> [String; 3] {
+    let space = || {
+        Some(format!(
+            "{} free of {}",
+            output::bytes(cluster.free_bytes?),
+            output::bytes(cluster.total_bytes?)
+        ))
+    };
+    let files = || {
+        Some(format!(
+            "{} objects, {}, {} chunks",
+            cluster.inodes?,
+            output::bytes(cluster.used_bytes?),
+            cluster.chunks?
+        ))
+    };
+    [("space", space()), ("files", files()), ("clients", cluster.sessions.map(|count| count.to_string()))]
+        .map(|(label, text)| row(label, text.as_deref().unwrap_or("unknown")))
+}
+
 fn masters(cluster: &ClusterStatus) -> String {
     let up = format!("{} of {} up", cluster.voters_reachable, cluster.voters);
     if let Some(leader) = cluster.leader() {
@@ -132,8 +148,12 @@ fn masters(cluster: &ClusterStatus) -> String {
 
 fn servers(cluster: &ClusterStatus) -> String {
     let up = cluster.servers.iter().filter(|it| it.state == "up");
-    let (disks, failed) =
-        up.clone().fold((0, 0), |(all, failed), it| (all + it.disks, failed + it.disks_failed));
-    let failed = if failed > 0 { format!(", {failed} failed") } else { String::new() };
-    format!("{} of {} up, with {disks} disks{failed}", up.count(), cluster.servers.len())
+    let sum =
+        up.clone().try_fold((0, 0), |(all, failed), it| Some((all + it.disks?, failed + it.disks_failed?)));
+    let disks = match sum {
+        None => String::new(),
+        Some((all, 0)) => format!(", with {all} disks"),
+        Some((all, failed)) => format!(", with {all} disks, {failed} failed"),
+    };
+    format!("{} of {} up{disks}", up.count(), cluster.servers.len())
 }

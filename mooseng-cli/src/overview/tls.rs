@@ -3,10 +3,12 @@
 use mooseng_protocol::pb;
 use serde::Serialize;
 
+use crate::admin::ClusterStatus;
+
 /// The TLS mode and its exceptions.
 #[derive(Debug, Serialize)]
 pub(crate) struct Tls {
-    /// `off`, `optional` or `required`.
+    /// `off`, `optional`, `required` or `unknown`.
     pub(crate) mode: &'static str,
     /// The empty name stands for the nodes without a region.
     pub(crate) plaintext_regions: Vec<String>,
@@ -14,9 +16,10 @@ pub(crate) struct Tls {
 
 impl Tls {
     /// A cluster below the format version has no summary, and no TLS.
-    pub(crate) fn of(status: &pb::ClusterStatusReply) -> Self {
-        let summary = status.security.clone().unwrap_or_default();
+    pub(crate) fn of(status: &ClusterStatus) -> Self {
+        let summary = status.reply.security.clone().unwrap_or_default();
         let mode = match summary.mode() {
+            _ if status.is_confined() || status.reply.masters.is_empty() => "unknown",
             pb::TlsMode::Off => "off",
             pb::TlsMode::Optional => "optional",
             pb::TlsMode::Required => "required",

@@ -13,7 +13,7 @@ use ratatui::widgets::{Paragraph, Row, Sparkline, Table, Widget as _, Wrap};
 
 use crate::monitor::view::{Client, Cluster, Server, State, View};
 use crate::monitor::{Point, Repair, Requests, Throughput};
-use crate::output;
+use crate::output::{self, or_dash};
 use crate::overview::Cell;
 
 /// The width of the request table, right of the throughput graphs.
@@ -234,8 +234,9 @@ fn health(view: &View) -> Line<'static> {
 }
 
 fn space(cluster: &Cluster) -> Line<'static> {
-    let (free, total) = (output::bytes(cluster.free_bytes), output::bytes(cluster.total_bytes));
-    let (files, inodes) = (output::bytes(cluster.file_bytes), cluster.inodes);
+    let (free, total) =
+        (output::bytes_or_dash(cluster.free_bytes), output::bytes_or_dash(cluster.total_bytes));
+    let (files, inodes) = (output::bytes_or_dash(cluster.file_bytes), or_dash(cluster.inodes));
     Line::from(vec!["space   ".bold(), format!("{free} free of {total}; {files} in {inodes} inodes").into()])
 }
 
@@ -281,7 +282,7 @@ fn draw_activity(now: &Point, history: &[Point], area: Rect, buffer: &mut Buffer
 
 fn servers(servers: &[Server]) -> Listing {
     let row = |it: &Server| {
-        let has_failed_disk = it.state == "up" && it.disks_failed > 0;
+        let has_failed_disk = it.state == "up" && it.disks_failed > Some(0);
         let cells = vec![
             it.name.clone(),
             if has_failed_disk { "disk failed" } else { it.state }.to_owned(),
@@ -339,7 +340,8 @@ fn clients(clients: &[Client]) -> Listing {
     Listing { title: "CLIENTS", columns, rows: clients.iter().map(row).collect() }
 }
 
-fn percent_used(total: u64, free: u64) -> Option<u64> {
+fn percent_used(total: Option<u64>, free: Option<u64>) -> Option<u64> {
+    let (total, free) = (total?, free?);
     (total > 0).then(|| (total.saturating_sub(free) as f64 * 100.0 / total as f64).round() as u64)
 }
 
@@ -353,10 +355,6 @@ fn latency(us: Option<u64>) -> String {
         1000..1_000_000 => format!("{:.1} ms", us as f64 / 1e3),
         _ => format!("{:.1} s", us as f64 / 1e6),
     }))
-}
-
-fn or_dash(value: Option<String>) -> String {
-    value.unwrap_or_else(|| "-".to_owned())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::sharing::Sharing;
 use crate::admin::Cells;
+use crate::output::or_dash;
 use crate::overview::Replication;
 use crate::{Target, output};
 
@@ -162,10 +163,6 @@ impl Summary {
                 .unwrap_or_default(),
         ]
     }
-}
-
-fn or_dash(value: Option<impl ToString>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
 const HEAD: [&str; 9] =

@@ -61,9 +61,14 @@ fn print(status: &ClusterStatus, scope: &str) {
         .servers
         .iter()
         .map(|s| {
-            let disks = format!("{}{}", s.disks, if s.disks_failed > 0 { " (failed!)" } else { "" });
-            let (free, total) = (output::bytes(s.free_bytes), output::bytes(s.total_bytes));
-            let (copies, labels) = (s.chunks.to_string(), s.labels.join(","));
+            let disks = format!(
+                "{}{}",
+                output::or_dash(s.disks),
+                if s.disks_failed > Some(0) { " (failed!)" } else { "" }
+            );
+            let (free, total) =
+                (output::bytes_or_dash(s.usable_bytes()), output::bytes_or_dash(s.total_bytes));
+            let (copies, labels) = (output::or_dash(s.chunks), s.labels.join(","));
             let region = output::name(&s.region);
             vec![
                 output::name(&s.name),
@@ -83,10 +88,10 @@ fn print(status: &ClusterStatus, scope: &str) {
     output::line("");
     output::line(&format!(
         "{} objects, {} in files, {} chunks, {} sessions{scope}",
-        status.inodes,
-        output::bytes(status.used_bytes),
-        status.chunks,
-        status.sessions
+        output::or_dash(status.inodes),
+        output::bytes_or_dash(status.used_bytes),
+        output::or_dash(status.chunks),
+        output::or_dash(status.sessions)
     ));
 }
 
@@ -101,7 +106,7 @@ fn print_masters(status: &ClusterStatus) {
                 m.role.clone(),
                 m.address.clone(),
                 m.term.to_string(),
-                m.applied_index.to_string(),
+                output::or_dash(Some(m.applied_index).filter(|index| *index > 0 || m.role != "unreachable")),
             ]
         })
         .collect();
@@ -195,15 +200,15 @@ mod tests {
             voters_reachable: reachable,
             failures_survived: reachable.saturating_sub(voters / 2 + 1),
             servers: Vec::new(),
-            sessions: 0,
-            inodes: 0,
-            used_bytes: 0,
-            chunks: 0,
-            orphans: 0,
+            sessions: None,
+            inodes: None,
+            used_bytes: None,
+            chunks: None,
+            orphans: None,
             workers: Vec::new(),
             cells: Vec::new(),
-            total_bytes: 0,
-            free_bytes: 0,
+            total_bytes: None,
+            free_bytes: None,
             reply: mooseng_protocol::pb::ClusterStatusReply::default(),
         }
     }

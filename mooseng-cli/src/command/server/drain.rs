@@ -137,8 +137,10 @@ fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
             // An election in the root cell does not end the wait.
             Ok(None) | Err(_) => all_answered = clock.monotonic(),
         }
-        let first = *first.get_or_insert(server.chunks);
-        progress.update(first.saturating_sub(server.chunks), Some(first));
+        if let Some(copies) = server.chunks {
+            let first = *first.get_or_insert(copies);
+            progress.update(first.saturating_sub(copies), Some(first));
+        }
         clock.sleep(INTERVAL);
     }
 }

@@ -48,9 +48,9 @@ fn row(it: &Server) -> Vec<String> {
         output::name(&it.region),
         it.state.clone(),
         mode(it),
-        it.chunks.to_string(),
-        output::bytes(it.free_bytes),
-        output::bytes(it.total_bytes),
+        output::or_dash(it.chunks),
+        output::bytes_or_dash(it.usable_bytes()),
+        output::bytes_or_dash(it.total_bytes),
         it.labels.join(","),
     ]
 }
