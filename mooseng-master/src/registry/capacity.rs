@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use super::{Disk, KnownServer, Registry};
 
+/// A silent server's space counts for this long, so that a restart does not make programs see a full file system.
+const RESTART_GRACE: Duration = Duration::from_secs(20);
+
 impl Registry {
-    /// Returns the total and the free bytes of all working disks.
+    /// Returns the total and the free bytes of the working disks of all live servers.
     #[must_use]
     pub fn capacity(&self, now: Duration) -> (u64, u64) {
         self.capacity_in("", now)
@@ -15,9 +18,19 @@ impl Registry {
     /// Like [`Registry::capacity`], for the servers of a region, or of all regions if it is empty.
     #[must_use]
     pub fn capacity_in(&self, region: &str, now: Duration) -> (u64, u64) {
+        self.capacity_heard_since(region, now, now.saturating_sub(RESTART_GRACE))
+    }
+
+    /// Like [`Registry::capacity_in`], and includes the last reports of dead servers.
+    pub(crate) fn last_known_capacity_in(&self, region: &str, now: Duration) -> (u64, u64) {
+        self.capacity_heard_since(region, now, Duration::ZERO)
+    }
+
+    fn capacity_heard_since(&self, region: &str, now: Duration, since: Duration) -> (u64, u64) {
         sum(self
             .servers
             .values()
+            .filter(|server| server.heard >= Some(since))
             .filter(|server| region.is_empty() || server.place.region == region)
             .flat_map(|server| server.disks.iter().map(move |disk| (server.is_up(now), disk))))
     }

@@ -156,7 +156,7 @@ impl Service {
         if open.is_empty() || self.is_young(now) {
             return;
         }
-        let (total, free) = self.registry.capacity_in(group.state().home_region(), now);
+        let (total, free) = self.registry.last_known_capacity_in(group.state().home_region(), now);
         for snapshot in open {
             let (bytes, limit) = (group.state().preserved_bytes(snapshot), budget(total, free));
             if bytes > limit {
