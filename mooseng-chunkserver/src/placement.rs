@@ -44,7 +44,7 @@ impl Space {
         u64::try_from(share).unwrap_or(u64::MAX)
     }
 
-    fn fits_a_chunk(&self) -> bool {
+    pub(crate) fn fits_a_chunk(&self) -> bool {
         self.free_space >= CHUNK_SIZE
     }
 }

@@ -15,6 +15,7 @@ pub(crate) mod io_pool;
 pub(crate) mod master_link;
 mod metrics;
 pub(crate) mod outbox;
+mod peer_probes;
 mod pending_reply;
 mod pipeline;
 pub(crate) mod program;

@@ -201,9 +201,11 @@ impl Store {
         }
     }
 
-    /// Returns the disks that accept new copies.
+    /// Returns the disks that accept new copies, without the slow ones if another has space.
     fn spaces(&self) -> Vec<Space> {
-        self.disks.iter().enumerate().filter_map(|(place, disk)| disk.as_space(place)).collect()
+        let all = self.disks.iter().enumerate().filter_map(|(place, disk)| disk.as_space(place));
+        let (slow, fast): (Vec<_>, Vec<_>) = all.partition(|space| self.disks[space.disk].latency().is_slow);
+        if fast.iter().any(Space::fits_a_chunk) { fast } else { [fast, slow].concat() }
     }
 
     /// Places a copy on a disk that accepts new copies.

@@ -7,6 +7,9 @@ mod capacity;
 mod cells;
 mod chunkserver;
 pub(crate) mod lag;
+pub(crate) mod log_probes;
+mod outlier;
+mod problems;
 mod regions;
 pub(crate) mod security;
 pub mod sessions;
@@ -112,6 +115,8 @@ pub struct Registry {
     /// The credentials of this master and its peers.
     pub(crate) credentials: security::Credentials,
     kept: cells::Kept,
+    /// When the servers' probes are compared next.
+    next_comparison: Duration,
 }
 
 impl Registry {
@@ -349,7 +354,7 @@ impl Registry {
         known.into_iter().map(|(id, server)| (id, server.address.clone())).collect()
     }
 
-    /// Returns the addresses for a reader that may use any copy, the nearest first among equally good ones. Also
+    /// Returns the addresses for a reader that may use any copy, the nearest first and slow ones last. Also
     /// returns how many leading entries are better than the rest, or 0 if all are equal. If all copies are in doubt,
     /// every reader gets the same order.
     #[must_use]
@@ -365,6 +370,7 @@ impl Registry {
             Some((
                 !server.is_up(now),
                 server.has_in_doubt(chunk),
+                server.is_slow(),
                 Distance::between(reader, &server.location()),
                 self.links.distance(reader.region, &server.place.region),
             ))

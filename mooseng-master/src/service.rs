@@ -85,6 +85,7 @@ use crate::multiregion::importer::Imports;
 use crate::multiregion::placement::Place;
 use crate::registry::Registry;
 use crate::registry::lag::CommitHistory;
+use crate::registry::log_probes::LogProbes;
 use crate::registry::sessions::Sessions;
 use crate::registry::versions::{NodeVersions, Survey};
 use crate::repair::{Ledger, Urgency};
@@ -174,6 +175,7 @@ pub(crate) struct CellState {
     follower_reads: FollowerReads,
     /// The group's commit index over time, while this master leads.
     commits: CommitHistory,
+    log_probes: LogProbes,
     /// The state of the cell's chunks, while this master leads.
     ledger: Ledger,
     /// The data that inbound rounds are waiting for, while this master leads.
@@ -201,6 +203,7 @@ impl CellState {
             workers,
             follower_reads: FollowerReads::default(),
             commits: CommitHistory::default(),
+            log_probes: LogProbes::default(),
             ledger: Ledger::default(),
             imports: Imports::default(),
             rounds: rounds::Rounds::default(),
@@ -294,6 +297,7 @@ impl Service {
         } else {
             self.tick_security(group, now);
             self.tick_audit(group, now);
+            self.probe_logs(group, now.mono);
         }
         self.poll_evictions(group, now.mono);
         self.prompt_successor(group);
@@ -307,6 +311,22 @@ impl Service {
         if group.leads() {
             self.cell(group.cell()).commits.sample(now.mono, group.node().commit_index());
         }
+    }
+
+    /// Measures how long the root group's members take to store its entries.
+    fn probe_logs(&mut self, root: &Group, now: Duration) {
+        if !root.leads() {
+            return;
+        }
+        let (links, node) = (root.region_manager(), root.node());
+        let member = |it: &mooseng_meta::Member| {
+            let rtt =
+                links.stated_region(it.id.number(), now).and_then(|to| links.rtt(&root.config().region, to));
+            // An entry may wait for the acknowledgement of an earlier one.
+            (it.id, node.matched(it.id), 2 * rtt.unwrap_or_default())
+        };
+        let members: Vec<_> = root.members().members.iter().map(member).collect();
+        self.cell(root.cell()).log_probes.sample(now, node.last_index(), &members);
     }
 
     /// Records the source address of an accepted node.

@@ -10,12 +10,14 @@ mod data;
 mod members;
 mod mirrors;
 mod nodes;
+mod probes;
 
 pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missing_voters, reported_chunks};
 pub use self::conditions::{CONDITIONS, Condition, condition};
 pub use self::members::Member;
 pub use self::mirrors::Mirror;
 pub use self::nodes::is_scrub_overdue;
+pub use self::probes::ProbeSeries;
 
 use crate::pb;
 

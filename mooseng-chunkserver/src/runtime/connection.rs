@@ -30,6 +30,7 @@ use crate::runtime::counters::Counters;
 use crate::runtime::credentials::Credentials;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
+use crate::runtime::peer_probes::{self, PeerProbes};
 use crate::runtime::pending_reply::PendingReply;
 use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
@@ -57,6 +58,7 @@ pub(crate) struct Service {
     pub(crate) pools: Vec<IoPool>,
     pub(crate) chain: WriteChain,
     pub(crate) copier: Copier,
+    pub(crate) peer_probes: PeerProbes,
     pub(crate) round_trip: Arc<RoundTrip>,
     pub(crate) credentials: Credentials,
     pub(crate) clock: Arc<dyn Clock>,
@@ -224,6 +226,10 @@ impl Connection {
         if let Err(error) = self.principal.may_send(frame.header.kind) {
             self.service.rpc_metrics.rejections().forbidden(&self.principal.name, &error);
             return Ok(Err(error));
+        }
+        if frame.header.kind == pb::EchoRequest::KIND {
+            let reply = admin::decode(&frame.body).and_then(peer_probes::echo);
+            return Ok(reply.map(|reply| self.outbox.reply(in_flight, Reply::Echo(reply))));
         }
         // Every other kind counts as a change, so that a new one is refused until it is listed here.
         let is_read = matches!(frame.header.kind, pb::ReadChunkRequest::KIND | pb::LendCopyRequest::KIND);

@@ -45,6 +45,10 @@ impl Dispatcher {
     /// Applies the cluster-wide settings from a heartbeat reply.
     pub(crate) fn apply_settings(&self, reply: &pb::HeartbeatReply) {
         self.learn_regions(reply.regions.as_ref());
+        self.service.peer_probes.set_peers(&reply.probe_peers);
+        for (number, disk) in (0..).zip(self.service.store.disks()) {
+            disk.latency().is_slow = reply.slow_disks.contains(&number);
+        }
         self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);
         self.fetcher.set_limits(ThrottleLimits {
             bytes_per_s: reply.fetch_bytes_per_s,

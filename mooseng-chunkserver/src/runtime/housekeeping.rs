@@ -69,10 +69,15 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
     let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
         return;
     };
+    if !disk.failed() {
+        disk.latency().tick(service.clock.monotonic());
+    }
     if !disk.failed() && !running.probing.swap(true, Ordering::AcqRel) {
         let (disk, done) = (Arc::clone(disk), Arc::clone(&running.probing));
+        let clock = Arc::clone(&service.clock);
         let probe = move || {
             disk.probe();
+            disk.probe_latency(|| clock.monotonic());
             done.store(false, Ordering::Release);
         };
         if pool.try_submit(None, probe).is_err() {

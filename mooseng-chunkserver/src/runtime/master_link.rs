@@ -180,6 +180,7 @@ fn exchange(
                 request.clock_skew_ms = cluster_clock.skew_ms();
                 request.policy = credentials.endpoint.node().policy().map(|policy| policy.version().into());
                 request.actions = audit.batch();
+                request.peers = context.dispatcher.service().peer_probes.latencies();
                 let sent = clock.monotonic();
                 let reply = mux.call(&request, &[], CALL_TIMEOUT)?;
                 audit.replied(request.actions.map(|batch| batch.id), &reply);

@@ -111,6 +111,8 @@ pub(crate) enum Reply {
     Quarantine(pb::ListQuarantineReply),
     /// To a restart request.
     Restart(pb::RestartReply),
+    /// To a peer's probe.
+    Echo(pb::EchoReply),
     /// To a server-side copy.
     Copy(pb::CopyRangeReply),
     /// To a disk listing.
@@ -301,7 +303,7 @@ impl Outbox {
     /// Whether the first reply can be started without blocking.
     fn front_is_nonblocking(&self, state: &State) -> bool {
         match state.pending.front() {
-            Some((_, Reply::File(..) | Reply::Remainder(..))) | None => false,
+            Some((_, Reply::File(..) | Reply::Remainder(..) | Reply::Echo(_))) | None => false,
             Some((_, Reply::Read(_, Some(_)))) => true,
             Some(_) => self.lock_writer().socket().wait_writable(Duration::ZERO).unwrap_or(false),
         }
@@ -341,6 +343,7 @@ impl Outbox {
             Reply::Truncate => self.lock_writer().send(header, &pb::TruncateChunkReply {}, &[]),
             Reply::Done => self.lock_writer().send(header, &pb::Empty {}, &[]),
             Reply::Quarantine(reply) => self.lock_writer().send(header, &reply, &[]),
+            Reply::Echo(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Copy(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Restart(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Disks(reply) => self.lock_writer().send(header, &reply, &[]),
@@ -455,6 +458,7 @@ impl Reply {
             | Self::Disks(_)
             | Self::Restart(_)
             | Self::Copy(_)
+            | Self::Echo(_)
             | Self::ShortCircuit(_)
             | Self::Read(..)
             | Self::Remainder(..)

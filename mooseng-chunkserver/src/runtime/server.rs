@@ -100,6 +100,7 @@ impl ChunkServer {
             pools: start_pools(&config)?,
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
             copier: Copier::new(caller.clone()),
+            peer_probes: Default::default(),
             round_trip,
             credentials,
             clock,
@@ -197,6 +198,11 @@ impl ChunkServer {
                 service.chain.check_health();
                 events.wait_for_stop(CHAIN_ROUND);
             }
+        })?;
+        let service = Arc::clone(&self.service);
+        let caller = service.credentials.caller(context.caller.hello.clone(), Role::Chunkserver);
+        self.threads.spawn("peer-probes", move || {
+            service.peer_probes.run(&caller, &*service.clock, &service.events)
         })?;
         for _ in 0..fetches {
             let fetcher = Arc::clone(&self.fetcher);

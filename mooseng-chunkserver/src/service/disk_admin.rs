@@ -175,6 +175,7 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
             return pb::DiskStatus { path, state: state.into(), ..Default::default() };
         }
         let (total_bytes, _) = disk.space();
+        let probe_ms = disk.latency().probe_ms();
         let scrub = scrubbers.get(number).map(Scrubber::progress).unwrap_or_default();
         let (quarantine_bytes, quarantine_copies) = disk.quarantine().totals();
         pb::DiskStatus {
@@ -195,8 +196,8 @@ pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskS
             scrub_paused: scrub.paused,
             freeing: false,
             stalled: false,
-            probe_ms: 0,
-            skipped_containers: 0,
+            probe_ms,
+            skipped_containers: u32::try_from(disk.skipped_containers()).unwrap_or(u32::MAX),
             scrub_period_s: scrubbers.get(number).map_or(0, Scrubber::period_s),
         }
     };

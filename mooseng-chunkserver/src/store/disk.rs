@@ -5,6 +5,7 @@ pub(super) mod change_log;
 pub(super) mod create_log;
 pub(super) mod damaged;
 mod expiry;
+mod latency;
 mod mount_marker;
 mod packs;
 mod purge;
@@ -84,6 +85,7 @@ pub(crate) struct ChunkDisk {
     /// that may block on this disk take it.
     purge_lock: Mutex<()>,
     expiry: Mutex<expiry::ExpiryClock>,
+    latency: Mutex<latency::Latency>,
     /// Some copy may have lost data without its sidecar recording that.
     pub(super) unrecorded_loss: AtomicBool,
     damaged: Damaged,
@@ -124,6 +126,7 @@ impl ChunkDisk {
             refused_for_space: AtomicBool::new(false),
             purge_lock: Mutex::default(),
             expiry: Mutex::default(),
+            latency: Mutex::default(),
             disk,
             root,
             cluster,
@@ -268,6 +271,9 @@ impl ChunkDisk {
     pub(crate) fn probe(&self) {
         if let Err(error) = self.check_mounted().and_then(|()| self.measure()) {
             self.fail(&error);
+        }
+        if let Some(packs) = self.packs.get() {
+            packs.recount_skipped();
         }
     }
 

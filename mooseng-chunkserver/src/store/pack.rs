@@ -124,6 +124,8 @@ pub(crate) struct Packs {
     writer: Mutex<Writer>,
     /// Never held during reads, writes or syncs.
     table: Mutex<Table>,
+    /// The containers that were not loaded. Never held during I/O.
+    skipped: Mutex<Vec<PathBuf>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -149,6 +151,7 @@ impl Packs {
             next_writer: Mutex::default(),
             writer: Mutex::default(),
             table: Mutex::default(),
+            skipped: Mutex::default(),
         };
         packs.recover()?;
         Ok(packs)

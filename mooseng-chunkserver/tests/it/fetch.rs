@@ -62,7 +62,8 @@ fn fetch_failures_are_reported_promptly_with_reason() {
     assert!(!data.exists(), "the source has moved it aside");
     assert!(read(&mut source.connect(), 2, 1, 250_000, 1).is_err());
     for disk in ["disk-a", "disk-b"] {
-        let left = std::fs::read_dir(server.dir.path().join(disk).join("incoming")).unwrap().count();
+        let left = std::fs::read_dir(server.dir.path().join(disk).join("incoming")).unwrap();
+        let left = left.filter(|file| file.as_ref().unwrap().file_name() != "probe").count();
         assert_eq!(left, 0, "failed fetches leave no files");
     }
     drop(master);

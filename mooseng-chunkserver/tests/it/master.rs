@@ -220,3 +220,33 @@ fn heartbeats_carry_rpc_counts_and_outcomes() {
     drop((client, master));
     server.server.stop();
 }
+
+#[test]
+fn heartbeats_report_probes_of_disks_and_named_peers() {
+    let (mut master, other) = (Master::new(), Master::new());
+    let (server, peer) = (start(vec![master.address()]), start(vec![other.address()]));
+    let named = pb::ServerAddress { server: 7, address: peer.address(), ..Default::default() };
+    let masters = vec![master.address()];
+    let reply = pb::HeartbeatReply { leader: true, masters, probe_peers: vec![named], ..Default::default() };
+    master.accept();
+    let began = std::time::Instant::now();
+    loop {
+        assert!(began.elapsed() < TIMEOUT, "no probe was reported");
+        let frame = master.next();
+        if frame.header.kind != pb::HeartbeatRequest::KIND {
+            master.reply(frame.header, 0, &pb::RegisterServerReply { server: 3 });
+            continue;
+        }
+        master.reply(frame.header, 0, &reply);
+        let beat = pb::HeartbeatRequest::decode(frame.body).unwrap();
+        let served = peer.server.rpc_metrics().snapshot().requests;
+        if served.iter().any(|it| it.kind == pb::EchoRequest::KIND && it.refused == 0)
+            && matches!(beat.peers[..], [pb::PeerLatency { server: 7, probe_ms: 1.. }])
+            && beat.disks.iter().all(|disk| disk.probe_ms > 0)
+            && server.dir.path().join("disk-a/incoming/probe").exists()
+        {
+            break;
+        }
+    }
+    drop((master, other));
+}

@@ -32,6 +32,7 @@ use mooseng_types::{Distinguish, Goal, LabelExpression, Labels, ServerId, Strict
 pub use choice::{Choice, Missing, Placed};
 pub use domains::{Crowded, Level};
 pub use fit::Fit;
+pub(crate) use network::AVOIDED;
 pub use network::Distance;
 pub use route::Links;
 

@@ -12,7 +12,7 @@ use mooseng_types::{CHUNK_SIZE, ChunkId, ReplicaId, ServerId};
 
 use super::{Copy, Disk, DiskLabel, Scrubbed};
 use crate::conn::ConnId;
-use crate::multiregion::placement::{Candidate, Place};
+use crate::multiregion::placement::{AVOIDED, Candidate, Place};
 
 /// The number of requests in flight at which a server is overloaded: enough to fill a disk's queue.
 const IN_FLIGHT_MAX: u64 = 1024;
@@ -62,6 +62,7 @@ pub struct KnownServer {
     /// Deletions that were sent and confirmed.
     pub confirmed: BTreeSet<ReplicaId>,
     pub(super) coverage: super::cells::Coverage,
+    pub(super) probes: super::problems::Probes,
     pub(super) recently_given: u64,
     pub(super) partial_report: BTreeMap<ReplicaId, Copy>,
 }
@@ -160,7 +161,7 @@ impl KnownServer {
             free_bytes: self.space_for_copies(),
             total_bytes: self.total_bytes(),
             recently_given: self.recently_given,
-            latency: self.latency,
+            latency: if self.is_slow() { Some(AVOIDED) } else { self.latency },
             is_overloaded: self.door.as_ref().is_some_and(|metrics| under_way(metrics) >= IN_FLIGHT_MAX),
         }
     }

@@ -3,6 +3,7 @@
 //! timed out. A session that times out lapses: it keeps its open files and write leases, but delays no other client.
 
 mod exports;
+mod held;
 mod open_files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -118,6 +119,8 @@ pub struct Sessions {
     sessions: BTreeMap<SessionId, Session>,
     /// Write leases of lapsed sessions that another client or repair waits for.
     revocations: BTreeSet<(InodeId, ChunkIndex)>,
+    /// Some of the deleted files that the previous leader left.
+    inherited: Vec<InodeId>,
 }
 
 impl Sessions {

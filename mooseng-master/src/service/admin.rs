@@ -91,8 +91,8 @@ fn server_status(
         total_bytes,
         free_bytes,
         clock_skew_ms: server.clock_skew_ms,
-        slow_link_ms: 0,
-        disk_problems: Vec::new(),
+        slow_link_ms: if server.is_up(now) { server.slow_link_ms() } else { 0 },
+        disk_problems: if server.is_up(now) { server.disk_problems() } else { Vec::new() },
         chunks: server.disks.iter().map(|disk| disk.copies).fold(0, u64::saturating_add),
         disks: server.disks.len() as u64,
         disks_failed: server.disks.iter().filter(|disk| disk.failed).count() as u64,
@@ -173,7 +173,11 @@ fn masters(service: &Service, root: &Group, group: &Group, now: Duration) -> Vec
             commit_index: group.node().commit_index(),
             applied_index: if own { group.state().applied_index() } else { group.node().matched(id) },
             voter: member.voter,
-            slow_log_ms: 0,
+            slow_log_ms: service
+                .cells
+                .get(&group.cell())
+                .filter(|_| leads)
+                .map_or(0, |cell| cell.log_probes.slow_ms(id)),
             disk_total_bytes,
             disk_free_bytes,
             storage: None,

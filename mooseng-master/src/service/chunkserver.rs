@@ -106,6 +106,8 @@ pub(super) fn heartbeat(
     server.scrubbed = scrubbed(&it.disks);
     server.disk_labels = it.disks.iter().map(disk_label).collect();
     server.clock_skew_ms = it.clock_skew_ms;
+    server.record_probes(&it.disks, &it.peers);
+    let slow_disks = server.slow_disks().collect();
     // RPC metrics are sent only occasionally; the last report is kept.
     if let Some(metrics) = it.door {
         server.record_metrics(metrics.into(), pb::ReadChunkRequest::KIND);
@@ -117,6 +119,8 @@ pub(super) fn heartbeat(
     if let Some(policy) = it.policy {
         registry.credentials.confirmed.insert(id, (policy.epoch, policy.number));
     }
+    registry.compare_probes(now);
+    let all_echo = root.state().format_version() >= FormatVersion::RESILIENCE;
     let masters = if leader { master_addresses(groups.root()) } else { Vec::new() };
     let epoch = groups.root().members().epoch;
     respond(&pb::HeartbeatReply {
@@ -140,8 +144,8 @@ pub(super) fn heartbeat(
         marks: service.marks(groups, now),
         holds_deletions: groups.iter().any(|group| service.holds_deletions(group, now)),
         follows_root: !root.leads(),
-        probe_peers: Vec::new(),
-        slow_disks: Vec::new(),
+        probe_peers: if all_echo { registry.probe_peers(id, now) } else { Vec::new() },
+        slow_disks,
         packing: root.state().format_version() >= FormatVersion::PACKED,
     })
 }

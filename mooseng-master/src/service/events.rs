@@ -264,6 +264,7 @@ impl Service {
         cell.imports = Default::default();
         cell.recalls.begin(group.node().term());
         cell.commits = CommitHistory::default();
+        cell.log_probes = Default::default();
         let leader_address = group.config().address.clone();
         self.out.announce(group.cell(), &pb::LeaderChanged { leader_address });
     }

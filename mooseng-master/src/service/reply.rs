@@ -287,6 +287,10 @@ pub(super) fn location(
     found: &(ChunkIndex, ChunkId, ChunkRow),
 ) -> Result<pb::ChunkLocation, CallError> {
     let (index, chunk, row) = found;
+    // A reader whose location is unknown avoids slow servers too.
+    let is_slow = |(server, _)| service.registry.get(server).is_some_and(|it| it.is_slow());
+    let nowhere = &Place { region: "", rack: "", host: "" };
+    let reader = reader.or_else(|| row.layout.replicas(*chunk).any(is_slow).then_some(nowhere));
     let (servers, nearest) = match &row.layout {
         Layout::Striped(stripe) => (service.registry.in_order(stripe.servers()), 0),
         // If copies differ or may diverge, all readers must try them in the same order.

@@ -45,7 +45,7 @@ pub(crate) struct Report {
     pub(crate) led: Vec<CellId>,
 }
 
-/// The most clients whose losses a cell's report lists. The map with all reports must fit in one reply.
+/// The most clients whose losses or held space a cell's report lists. All reports must fit in one reply.
 const REPORTED_LOSSES_MAX: usize = 4;
 
 /// Returns the encoded chunk totals for the report of a cell that this master leads.
@@ -53,6 +53,7 @@ pub(super) fn chunk_summary(service: &Service, group: &Group, now: Now) -> Optio
     let Ok(Action::Reply(reply)) = chunk_health(service, group, now.mono) else { return None };
     let mut totals = pb::ChunkHealthReply::decode(&reply[..]).ok()?;
     totals.losses.truncate(REPORTED_LOSSES_MAX);
+    totals.held.truncate(REPORTED_LOSSES_MAX);
     Some(totals.encode_to_vec().into())
 }
 

@@ -41,8 +41,11 @@ impl Worker for ReapOrphans {
         if round.sessions.all_listed() {
             self.inherited = Some(BTreeSet::new());
         }
-        let inherited =
-            self.inherited.get_or_insert_with(|| round.state().orphans(INHERITED_MAX).into_iter().collect());
+        let inherited = self.inherited.get_or_insert_with(|| {
+            let orphans = round.state().orphans(INHERITED_MAX);
+            round.sessions.inherit_orphans(&orphans);
+            orphans.into_iter().collect()
+        });
         let (unconfirmed, unlisted) = (round.sessions.unconfirmed(), round.sessions.unlisted());
         let is_incomplete = inherited.len() == INHERITED_MAX;
         if unconfirmed.is_unconfined || (is_incomplete && unlisted.is_unconfined) {

@@ -52,6 +52,7 @@ pub fn add_chunks(sum: &mut pb::ChunkHealthReply, cell: pb::ChunkHealthReply) {
     sum.marked += cell.marked;
     sum.lost_and_found += cell.lost_and_found;
     sum.losses.extend(cell.losses);
+    sum.held.extend(cell.held);
     sum.complete &= cell.complete;
     sum.provisional |= cell.provisional;
 }

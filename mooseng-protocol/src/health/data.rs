@@ -44,7 +44,7 @@ fn copies(health: &pb::ChunkHealthReply) -> Vec<Finding> {
         .collect()
 }
 
-/// Reports changes that clients accepted but could not store as made.
+/// Reports changes that clients accepted but could not store as made, and the space that absent clients hold.
 pub(super) fn clients(health: &pb::ChunkHealthReply) -> Vec<Finding> {
     let lost = health.losses.iter().map(|pb::ClientLosses { client, count }| {
         let message =
@@ -58,7 +58,13 @@ pub(super) fn clients(health: &pb::ChunkHealthReply) -> Vec<Finding> {
             format!("/lost+found has {entries} entries from changes that could not be applied"),
         )
     });
-    lost.chain(kept).collect()
+    let held = health.held.iter().map(|pb::HeldSpace { session, client, files, file_bytes }| {
+        let mib = file_bytes.div_ceil(1 << 20);
+        let message =
+            format!("lapsed session {session} of \"{client}\" holds {files} deleted files of {mib} MiB");
+        Finding::warning("SESSION_HOLDS_SPACE", message)
+    });
+    lost.chain(kept).chain(held).collect()
 }
 
 /// Checks one class. Unused classes are ignored.

@@ -28,6 +28,9 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
         } else if master.lag_ms > LAG_MAX_MS {
             let message = format!("{name} is at least {}s behind the leader", master.lag_ms / 1000);
             found.push(Finding::warning("MASTER_LAGGING", message));
+        } else if master.slow_log_ms > 0 {
+            let message = format!("{name} takes {} ms to store a log entry", master.slow_log_ms);
+            found.push(Finding::warning("MASTER_LAGGING", message));
         }
         let (total, free) = (master.disk_total_bytes, master.disk_free_bytes);
         found.extend(disk_severity(total, free).map(|severity| {
@@ -58,6 +61,12 @@ pub(super) fn server(server: &pb::ServerStatus, now_unix_s: u64) -> Vec<Finding>
             format!("{disks_failed} of {disks} disks of {name} failed"),
         ));
     }
+    found.extend(server.disk_problems.iter().flat_map(|problem| disk(name, problem)));
+    if server.slow_link_ms > 0 {
+        let message =
+            format!("chunkserver {name} at {address} takes {} ms to answer its peers", server.slow_link_ms);
+        found.push(Finding::warning("SERVER_SLOW", message));
+    }
     if is_up && clock_skew_ms.unsigned_abs() > SKEW_MAX_MS {
         let seconds = clock_skew_ms.unsigned_abs() as f64 / 1e3;
         let way = if *clock_skew_ms > 0 { "ahead of" } else { "behind" };
@@ -75,6 +84,20 @@ pub(super) fn server(server: &pb::ServerStatus, now_unix_s: u64) -> Vec<Finding>
         found.push(Finding::warning("SCRUB_OVERDUE", message));
     }
     found
+}
+
+fn disk(server: &str, problem: &pb::DiskProblem) -> impl Iterator<Item = Finding> {
+    let pb::DiskProblem { path, full, slow_ms, skipped_containers: skipped } = problem;
+    let problems = [
+        full.then(|| ("DISK_FULL", "is full".to_owned())),
+        (*slow_ms > 0).then(|| ("DISK_SLOW", format!("takes {slow_ms} ms or more for a small write"))),
+        (*skipped > 0)
+            .then(|| ("CONTAINERS_SKIPPED", format!("has {skipped} containers that are not loaded"))),
+    ];
+    problems
+        .into_iter()
+        .flatten()
+        .map(move |(id, what)| Finding::warning(id, format!("disk {path} of {server} {what}")))
 }
 
 /// Whether more than two periods have passed since the last pass ended, or since the first began.

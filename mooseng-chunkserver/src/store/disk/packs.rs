@@ -67,6 +67,11 @@ impl ChunkDisk {
         Ok(())
     }
 
+    /// Returns the number of containers that were not loaded.
+    pub(crate) fn skipped_containers(&self) -> usize {
+        self.packs.get().map_or(0, |packs| packs.skipped())
+    }
+
     /// Makes a change to the containers on behalf of `replica`. A lack of space or descriptors is transient; any other
     /// error takes the disk out of service.
     pub(in crate::store) fn change_packs<T>(

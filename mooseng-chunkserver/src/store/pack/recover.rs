@@ -66,11 +66,13 @@ impl Packs {
                 Ok(()) => {}
                 Err(LoadError::Foreign(why)) => {
                     tracing::error!(path = %path.display(), why, "ignoring a container");
+                    lock(&self.skipped).push(path);
                     continue;
                 }
                 Err(LoadError::Unreadable(error)) if unreadable < UNREADABLE_MAX => {
                     unreadable += 1;
                     tracing::error!(%error, path = %path.display(), "a container is unreadable and its copies are missing; drain and replace the disk");
+                    lock(&self.skipped).push(path);
                 }
                 // The caller recognizes a lack of descriptors by its code.
                 Err(LoadError::Fatal(error))
@@ -89,6 +91,20 @@ impl Packs {
             writer.last_number = name.number;
         }
         self.save_deletions(&mut writer)
+    }
+
+    /// Returns the number of containers that were not loaded.
+    pub(crate) fn skipped(&self) -> usize {
+        lock(&self.skipped).len()
+    }
+
+    /// Stops counting the skipped containers that an operator has removed.
+    pub(crate) fn recount_skipped(&self) {
+        let mut skipped = lock(&self.skipped).clone();
+        skipped.retain(|path| {
+            !self.io.open(path, OpenMode::Read).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        });
+        *lock(&self.skipped) = skipped;
     }
 
     fn load(&self, writer: &mut Writer, name: Name) -> Result<(), LoadError> {

@@ -25,8 +25,11 @@ pub(super) struct Ticket {
 }
 
 /// Returns a server's weight: its free MiB, halved for every four copies assigned since its last report, and reduced if
-/// it is slow; at least 1.
+/// it is slow; at least 1 unless it is avoided.
 pub(super) fn weight(candidate: &Candidate<'_>) -> f64 {
+    if candidate.latency == Some(network::AVOIDED) {
+        return network::speed(candidate.latency);
+    }
     let halvings = u32::try_from(candidate.recently_given / 4).unwrap_or(u32::MAX).min(20);
     let free_mib = ((candidate.free_bytes >> 20) >> halvings).clamp(1, 1 << 40);
     (free_mib as f64 * network::speed(candidate.latency)).max(1.0)

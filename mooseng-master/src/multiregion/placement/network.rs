@@ -7,6 +7,9 @@ use super::{Candidate, Place};
 
 /// The latency that halves a server's weight.
 const SLOW: Duration = Duration::from_millis(20);
+/// The latency that stands for a server that is known to be slow. Its weight is negligible, so it gets a copy only if
+/// labels, failure domains or space leave no other choice.
+pub(crate) const AVOIDED: Duration = Duration::from_secs(100_000);
 /// How many percentage points above the overall utilization a server may be and still be preferred for nearby writers.
 /// This is below the threshold that moves copies to emptier servers.
 const FULLER_PERCENT: u128 = 2;
@@ -69,7 +72,7 @@ pub(super) fn near(writer: &Place<'_>, ready: &[(usize, Candidate<'_>)]) -> Vec<
         used(candidate) * all * 100 <= (all_used * 100 + all * FULLER_PERCENT) * size(candidate)
     };
     let chosen = ready.iter().filter(|(_, candidate)| is_near(candidate) && has_space(candidate));
-    chosen.map(|(at, _)| *at).collect()
+    chosen.filter(|(_, candidate)| candidate.latency != Some(AVOIDED)).map(|(at, _)| *at).collect()
 }
 
 #[cfg(test)]

@@ -33,6 +33,98 @@ fn losses_of_a_client_are_reported() {
     assert_provoked("WRITE_BACK_FAILED", &before, &leader.health());
 }
 
+/// Sends the heartbeats of `count` servers for 10 s. `link_ms` gives the time from one server to another, and `first`
+/// is the disk of server 1.
+fn probe(leader: &mut Leader, count: u32, first: &pb::DiskStatus, link_ms: fn(u32, u32) -> u32) {
+    for _ in 0..20 {
+        for server in 1..=count {
+            let peers = (1..=2).map(|step| (server + step - 1) % count + 1).filter(|to| *to != server);
+            let peers: Vec<_> =
+                peers.map(|to| pb::PeerLatency { server: to, probe_ms: link_ms(server, to) }).collect();
+            let disks = vec![if server == 1 { first.clone() } else { good_disk() }];
+            let beat = pb::HeartbeatRequest { server, disks, peers, ..Default::default() };
+            let asked = leader.call(100 + u64::from(server), &beat).unwrap().probe_peers;
+            assert!(asked.iter().map(|it| it.server).eq(beat.peers.iter().map(|it| it.server)));
+        }
+        leader.call(1, &pb::ResumeSessionRequest { session: 1, ..Default::default() }).unwrap();
+        leader.pass(SECOND / 2);
+    }
+}
+
+fn good_disk() -> pb::DiskStatus {
+    pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, probe_ms: 5, ..Default::default() }
+}
+
+/// Returns how many new chunks, one for each sequence number, get a copy on server 1.
+fn placed_on_first(leader: &mut Leader, inode: u64, numbers: std::ops::Range<u32>) -> usize {
+    let has_copy = |index: &u32| {
+        let meta = Some(pb::RequestMeta { session: 1, seq: (*index).into(), acked_below: (*index).into() });
+        let grant = pb::GrantWriteRequest { meta, inode, index: *index, ..Default::default() };
+        leader.call(1, &grant).unwrap().servers.iter().any(|it| it.server == 1)
+    };
+    numbers.filter(has_copy).count()
+}
+
+#[test]
+fn slow_link_is_named_and_avoided_until_it_recovers() {
+    let (mut leader, inode, _) = with_a_chunk();
+    assert_eq!([3, 4].map(|number| leader.serve_chunks(number)), [3, 4]);
+    probe(&mut leader, 4, &good_disk(), |_, to| 300 * to);
+    let evenly_slow = leader.health();
+    probe(&mut leader, 4, &good_disk(), |from, to| if from == 1 || to == 1 { 200 } else { 2 });
+    let found = leader.health();
+    assert_provoked("SERVER_SLOW", &evenly_slow, &found);
+    assert!(found.iter().all(|it| it.id != "SERVER_SLOW" || it.message.contains("s1:1")), "{found:?}");
+    let locate = pb::LocateRequest { session: 1, inode, first_index: 0, count: 1 };
+    let chunk = leader.call(1, &locate).unwrap().chunks.remove(0);
+    assert_eq!((chunk.servers[0].server, chunk.nearest), (2, 1));
+    assert_eq!(placed_on_first(&mut leader, inode, 4..200), 0);
+    probe(&mut leader, 4, &good_disk(), |_, _| 2);
+    assert!(leader.health().iter().all(|it| it.id != "SERVER_SLOW"));
+    assert!(placed_on_first(&mut leader, inode, 200..220) > 0);
+}
+
+#[test]
+fn problems_of_a_disk_come_and_go() {
+    let (mut leader, inode, _) = with_a_chunk();
+    let mut with = |disk| {
+        probe(&mut leader, 2, &disk, |_, _| 1);
+        leader.health()
+    };
+    let bad = with(pb::DiskStatus { free_bytes: 4096, probe_ms: 400, skipped_containers: 1, ..good_disk() });
+    let good = with(good_disk());
+    assert_provoked("DISK_FULL", &good, &bad);
+    assert_provoked("CONTAINERS_SKIPPED", &good, &bad);
+    assert_eq!(with(pb::DiskStatus { state: pb::DiskState::ReadOnly.into(), ..good_disk() }), good);
+    assert_provoked("DISK_SLOW", &good, &with(pb::DiskStatus { probe_ms: 400, ..good_disk() }));
+    assert_eq!(placed_on_first(&mut leader, inode, 4..24), 20, "the goal needs the slow server");
+}
+
+#[test]
+fn space_of_a_dead_server_is_not_free() {
+    let (mut leader, ..) = with_a_chunk();
+    for (seconds, free) in [(10, 2 << 40), (15, 1 << 40)] {
+        pass_with(&mut leader, &[1], seconds * SECOND);
+        assert_eq!(leader.call(99, &pb::ClusterStatusRequest {}).unwrap().free_bytes, Some(free));
+        assert_eq!(leader.call(1, &pb::StatFsRequest {}).unwrap().free_bytes, free / 2);
+    }
+}
+
+#[test]
+fn lapsed_session_with_a_deleted_file_is_reported_until_it_ends() {
+    let (mut leader, inode, _) = with_a_chunk();
+    leader.call(1, &pb::OpenRequest { session: 1, inode, number: 1 }).unwrap();
+    let meta = Some(pb::RequestMeta { session: 1, seq: 4, acked_below: 4 });
+    leader.call(1, &pb::UnlinkRequest { meta, parent: 1, name: "f".into(), ..Default::default() }).unwrap();
+    let active = leader.health();
+    pass(&mut leader, 70 * SECOND);
+    let lapsed = leader.health();
+    assert_provoked("SESSION_HOLDS_SPACE", &active, &lapsed);
+    leader.send(99, 1, &pb::EvictSessionRequest { session: 1 });
+    leader.pass(FENCE + SECOND);
+    assert_provoked("SESSION_HOLDS_SPACE", &leader.health(), &lapsed);
+}
+
 #[test]
 fn flapping_server_does_not_flood_the_log() {
     let mut leader = Leader::new();

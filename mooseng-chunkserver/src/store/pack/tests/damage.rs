@@ -158,6 +158,19 @@ fn lack_of_descriptors_at_startup_is_not_taken_for_a_disk_error() {
 }
 
 #[test]
+fn skipped_container_is_counted_until_it_is_removed() {
+    let (disk, path, _) = container(true);
+    assert_eq!(disk.load().skipped(), 0);
+    disk.probes.reads_fail.store(true, SeqCst);
+    let packs = disk.load();
+    packs.recount_skipped();
+    assert_eq!(packs.skipped(), 1);
+    disk.memory.remove(&path).unwrap();
+    packs.recount_skipped();
+    assert_eq!(packs.skipped(), 0);
+}
+
+#[test]
 fn other_files_are_ignored() {
     let (disk, path, _) = container(true);
     disk.memory.write_whole(&path.with_extension("bak"), b"notes").unwrap();

@@ -1,0 +1,142 @@
+//! The problems of chunkservers that are up: slow links, and disks that are slow, full or partly loaded.
+//!
+//! Each server probes its own disks, and the links to the next servers of its region. Clients have no say.
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::time::Duration;
+
+use mooseng_protocol::pb;
+use mooseng_types::{CHUNK_SIZE, ServerId};
+
+use super::outlier::{Limits, SYNC, Verdict};
+use super::{KnownServer, Registry};
+
+/// How many servers probe each link. The best result counts, so one with a bad link of its own condemns no other.
+const WITNESSES: usize = 2;
+const LINK: Limits = Limits { floor_ms: 50, hold: Duration::from_secs(3) };
+/// The interval between comparisons of all servers.
+const COMPARE_EVERY: Duration = Duration::from_millis(500);
+/// The most disks with problems that a server's status lists, so that all servers fit in one reply.
+const LISTED_MAX: usize = 16;
+
+/// What a server has measured, and the verdicts on it.
+#[derive(Debug, Default)]
+pub(super) struct Probes {
+    peers: Vec<pb::PeerLatency>,
+    link: Verdict,
+    disks: Vec<DiskProbe>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct DiskProbe {
+    /// 0 if unknown.
+    ms: u32,
+    verdict: Verdict,
+    skipped_containers: u32,
+}
+
+impl KnownServer {
+    /// Records the measurements in a heartbeat.
+    pub(crate) fn record_probes(&mut self, disks: &[pb::DiskStatus], peers: &[pb::PeerLatency]) {
+        self.probes.peers = peers.iter().take(WITNESSES).copied().collect();
+        self.probes.disks.resize(disks.len(), DiskProbe::default());
+        for (known, disk) in self.probes.disks.iter_mut().zip(disks) {
+            *known = match disk.failed {
+                true => DiskProbe::default(),
+                false => {
+                    DiskProbe { ms: disk.probe_ms, skipped_containers: disk.skipped_containers, ..*known }
+                }
+            };
+        }
+    }
+
+    /// Whether its link or any disk is slow. The masters do not know which disk has a copy.
+    pub(crate) fn is_slow(&self) -> bool {
+        self.slow_link_ms() > 0 || self.slow_disks().next().is_some()
+    }
+
+    /// Returns how long a probe of its link takes; 0 unless that is slow.
+    pub(crate) fn slow_link_ms(&self) -> u32 {
+        self.probes.link.slow_ms
+    }
+
+    /// Returns the positions of its slow disks.
+    pub(crate) fn slow_disks(&self) -> impl Iterator<Item = u32> {
+        (0..).zip(&self.probes.disks).filter(|(_, disk)| disk.verdict.slow_ms > 0).map(|(at, _)| at)
+    }
+
+    /// Returns the problems of its disks that are in service.
+    pub(crate) fn disk_problems(&self) -> Vec<pb::DiskProblem> {
+        let disks = self.disks.iter().zip(&self.disk_labels).zip(&self.probes.disks);
+        let all = disks.map(|((disk, label), probe)| pb::DiskProblem {
+            path: label.path.clone(),
+            full: !disk.failed && !disk.closed && disk.free_bytes < (disk.total_bytes / 100).min(CHUNK_SIZE),
+            slow_ms: probe.verdict.slow_ms,
+            skipped_containers: probe.skipped_containers,
+        });
+        all.filter(|it| it.full || it.slow_ms > 0 || it.skipped_containers > 0).take(LISTED_MAX).collect()
+    }
+}
+
+impl Registry {
+    /// Returns the servers that `id` should probe: the next ones of its region that are up, in a ring.
+    pub(crate) fn probe_peers(&self, id: ServerId, now: Duration) -> Vec<pb::ServerAddress> {
+        let ring = self.servers.range((Excluded(id), Unbounded)).chain(self.servers.range(..id));
+        let region = self.region_of(id);
+        ring.filter(|(_, peer)| peer.is_up(now) && peer.place.region == region)
+            .take(WITNESSES)
+            .map(|(id, peer)| pb::ServerAddress {
+                server: id.raw(),
+                address: peer.address.clone(),
+                ..Default::default()
+            })
+            .collect()
+    }
+
+    /// Updates the verdicts on all servers, if that is due.
+    pub(crate) fn compare_probes(&mut self, now: Duration) {
+        if now < self.next_comparison {
+            return;
+        }
+        self.next_comparison = now + COMPARE_EVERY;
+        let mut links = BTreeMap::new();
+        for server in self.servers.values_mut() {
+            if !server.is_up(now) {
+                server.probes = Probes::default();
+            }
+            for peer in &server.probes.peers {
+                let best = links.entry(ServerId::from_raw(peer.server)).or_insert(u32::MAX);
+                *best = peer.probe_ms.min(*best);
+            }
+        }
+        let (mut regions, mut kinds) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());
+        for (id, KnownServer { place, probes, .. }) in &mut self.servers {
+            let link = (links.get(id).copied().unwrap_or(0), &mut probes.link);
+            regions.entry(&place.region).or_default().push(link);
+            // Labels tell hard disks from faster ones.
+            let kind = (&place.region, Vec::from_iter(place.labels.iter()));
+            kinds.entry(kind).or_default().extend(probes.disks.iter_mut().map(|it| (it.ms, &mut it.verdict)));
+        }
+        regions.into_values().for_each(|links| compare(now, LINK, links, &[]));
+        let all_disks = known_times(kinds.values().flatten());
+        kinds.into_values().for_each(|disks| compare(now, SYNC, disks, &all_disks));
+    }
+}
+
+/// A time in milliseconds, or 0 if unknown, and the verdict that follows from it.
+type Subject<'a> = (u32, &'a mut Verdict);
+
+/// Compares the members of a group with each other, or a single one with `wider`.
+fn compare(now: Duration, limits: Limits, group: Vec<Subject<'_>>, wider: &[u32]) {
+    let times = known_times(group.iter());
+    for (ms, verdict) in group {
+        verdict.update(now, limits, ms, if times.len() > 1 { &times } else { wider });
+    }
+}
+
+fn known_times<'a, 'b: 'a>(subjects: impl Iterator<Item = &'a Subject<'b>>) -> Vec<u32> {
+    let mut times: Vec<u32> = subjects.map(|(ms, _)| *ms).filter(|ms| *ms > 0).collect();
+    times.sort_unstable();
+    times
+}

@@ -1,0 +1,49 @@
+//! Finds the deleted files that are kept only for lapsed sessions.
+
+use std::collections::BTreeSet;
+
+use mooseng_meta::MetaState;
+use mooseng_protocol::pb;
+use mooseng_types::InodeId;
+
+use super::{Sessions, display_name};
+
+/// The most deleted files that are examined, because the leader serves nothing meanwhile.
+const ORPHANS_MAX: usize = 4096;
+/// The most sessions that are listed.
+const LISTED_MAX: usize = 16;
+
+impl Sessions {
+    /// Records the deleted files that the previous leader left. They are kept for every session that has not listed its
+    /// open files since.
+    pub(crate) fn inherit_orphans(&mut self, orphans: &[InodeId]) {
+        self.inherited = orphans.iter().copied().take(ORPHANS_MAX).collect();
+    }
+
+    /// Returns the lapsed sessions that hold space. Each file counts for one of them.
+    pub(crate) fn held_space(&self, state: &MetaState) -> Vec<pb::HeldSpace> {
+        if self.sessions.values().all(|session| session.lapse.is_none()) {
+            return Vec::new();
+        }
+        let mut orphans = BTreeSet::from_iter(state.orphans(ORPHANS_MAX));
+        let mut take = |open: &mut dyn Iterator<Item = InodeId>| -> Vec<InodeId> {
+            if orphans.is_empty() { Vec::new() } else { open.filter(|inode| orphans.remove(inode)).collect() }
+        };
+        for active in self.sessions.values().filter(|session| session.lapse.is_none()) {
+            take(&mut active.files.inodes());
+        }
+        let mut inherited = self.inherited.iter().copied();
+        let held = state.sessions().into_iter().filter_map(|row| {
+            let session = self.sessions.get(&row.session).filter(|session| session.lapse.is_some())?;
+            let files = if session.listed { take(&mut session.files.inodes()) } else { take(&mut inherited) };
+            let sizes = files.iter().filter_map(|inode| Some(state.getattr(*inode).ok()?.size));
+            Some(pb::HeldSpace {
+                session: row.session.raw(),
+                client: display_name(&row.name).into(),
+                files: files.len() as u64,
+                file_bytes: sizes.fold(0, u64::saturating_add),
+            })
+        });
+        held.filter(|it| it.file_bytes > 0).take(LISTED_MAX).collect()
+    }
+}
