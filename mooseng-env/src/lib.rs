@@ -19,6 +19,8 @@ pub mod reserved_port;
 pub mod restart;
 pub mod secret;
 mod signal;
+#[doc(hidden)]
+pub mod stall;
 pub mod standby;
 pub mod text;
 pub mod threads;

@@ -25,7 +25,7 @@ fn unauthenticated_peer_is_refused_and_counted() {
         let begun = Instant::now();
         let error = FrameStream::connect(&server.address(), &intruder, TIMEOUT).unwrap_err();
         assert!(matches!(&error, CallError::Rejected { message } if message.contains("key_file")), "{error}");
-        assert!(begun.elapsed() < HANDSHAKE_MAX + SLACK);
+        mooseng_env::stall::assert_below(begun.elapsed(), HANDSHAKE_MAX + SLACK);
     }
     let mut silent = TcpStream::connect(server.address()).unwrap();
     let mut garbage = TcpStream::connect(server.address()).unwrap();
@@ -33,9 +33,10 @@ fn unauthenticated_peer_is_refused_and_counted() {
     let begun = Instant::now();
     for socket in [&mut garbage, &mut silent] {
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-        assert!(matches!(socket.read(&mut [0; 100]), Ok(0) | Err(_)));
+        let read = socket.read(&mut [0; 100]).map_err(|error| error.kind());
+        assert!(matches!(read, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{read:?}");
     }
-    assert!(begun.elapsed() < HANDSHAKE_MAX + SLACK, "{:?}", begun.elapsed());
+    mooseng_env::stall::assert_below(begun.elapsed(), HANDSHAKE_MAX + SLACK);
     server.server.stop();
     assert_eq!(server.server.rpc_metrics().snapshot().strangers, 6);
 }

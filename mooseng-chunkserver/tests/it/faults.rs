@@ -104,14 +104,7 @@ fn slow_hello_is_disconnected() {
     let server = start(vec![]);
     let mut peer = TcpStream::connect(server.address()).unwrap();
     peer.set_read_timeout(Some(Duration::from_millis(700))).unwrap();
-    let begun = Instant::now();
-    let mut byte = [0];
-    // Trickle the first bytes of a frame.
-    for header in b"\x4d\x4e\x47\x31".iter().chain(&[1; 16]) {
-        if peer.write_all(&[*header]).is_err() || matches!(peer.read(&mut byte), Ok(0)) {
-            break;
-        }
-    }
-    let took = begun.elapsed();
-    assert!(took < Duration::from_secs(9), "{took:?}");
+    // Trickle the first bytes of a frame, too few for the server to reject its header.
+    let mut bytes = b"MNG1".iter().chain(&[1; 9]);
+    assert!(bytes.any(|byte| peer.write_all(&[*byte]).is_err() || matches!(peer.read(&mut [0]), Ok(0))));
 }

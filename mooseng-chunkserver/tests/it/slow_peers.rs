@@ -88,8 +88,8 @@ fn hung_server_is_named_before_client_timeout() {
             .collect();
         writes.into_iter().map(|write| write.join().unwrap()).collect()
     });
-    let took = begun.elapsed();
-    assert!(took < Duration::from_secs(8), "the client waits for 10 s: {took:?}");
+    // The client waits for 10 s.
+    mooseng_env::stall::assert_below(begun.elapsed(), Duration::from_secs(8));
     assert!(errors.iter().any(|error| fault(error) == Some((2, ChunkCause::Silent))));
     for error in &errors {
         let (server, cause) = fault(error).unwrap();

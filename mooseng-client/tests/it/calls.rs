@@ -62,7 +62,7 @@ fn announcement_avoids_timeout_on_frozen_leader() {
     create(&client, "thawed");
     done.store(true, Ordering::Relaxed);
     announcing.join().unwrap();
-    assert!(start.elapsed() < std::time::Duration::from_secs(3), "{:?}", start.elapsed());
+    mooseng_env::stall::assert_below(start.elapsed(), std::time::Duration::from_secs(3));
 }
 
 #[test]

@@ -150,7 +150,8 @@ fn frozen_chain_head_is_excluded_before_write_timeout() {
     let begun = std::time::Instant::now();
     writer.write(&file, MIB as u64, &data[MIB..]).unwrap();
     writer.fsync(&file).unwrap();
-    assert!(begun.elapsed().as_secs() < 8, "a write has 10 s");
+    // A write has 10 s.
+    mooseng_env::stall::assert_below(begun.elapsed(), std::time::Duration::from_secs(8));
     assert_eq!(world.state().granted.last().unwrap(), &[1]);
     world.state().servers.get_mut(&1).unwrap().frozen = false;
     assert!(read_all(&client(&world), attr.inode) == data);
@@ -240,7 +241,8 @@ fn frozen_server_is_hedged_and_late_replies_are_skipped() {
         world.state().servers.get_mut(&frozen).unwrap().frozen = true;
         let begun = std::time::Instant::now();
         read_all();
-        assert!(begun.elapsed().as_secs() < 4, "a read has waited for a server until its time was over");
+        // The read does not wait for its timeout.
+        mooseng_env::stall::assert_below(begun.elapsed(), std::time::Duration::from_secs(4));
         world.state().servers.get_mut(&frozen).unwrap().frozen = false;
         read_all();
     }

@@ -14,6 +14,7 @@ use crate::pattern;
 #[test]
 fn mount_serves_file_operations() {
     if !Path::new("/dev/fuse").exists() || !rustix::process::geteuid().is_root() {
+        assert!(std::env::var("CI").as_deref() != Ok("true"), "CI needs root and /dev/fuse");
         return;
     }
     let world = World::new(2);

@@ -55,7 +55,7 @@ fn unauthenticated_peer_is_refused_and_counted() {
         let error = FrameStream::connect(&cluster.address(1), &outsider, SLACK).unwrap_err();
         assert!(matches!(&error, CallError::Rejected { message } if message.contains("key_file")), "{error}");
         assert!(!error.to_string().contains("master-1"), "{error}");
-        assert!(begun.elapsed() < HANDSHAKE_MAX + SLACK);
+        mooseng_env::stall::assert_below(begun.elapsed(), HANDSHAKE_MAX + SLACK);
     }
     assert_eq!(refused(&cluster), (4, 0));
     let (answer, _) =
@@ -75,7 +75,7 @@ fn handshake_times_out() {
     for said in [&b""[..], &hello[..40]] {
         let (answer, took) = send(&cluster, said);
         assert_eq!(answer, b"");
-        assert!(took < HANDSHAKE_MAX + SLACK, "{took:?}");
+        mooseng_env::stall::assert_below(took, HANDSHAKE_MAX + SLACK);
     }
     assert_eq!(refused(&cluster), (2, 0));
 }

@@ -183,7 +183,7 @@ fn leadership_transfers_on_request_and_stop() {
     cluster.stop(to);
     client.call(&mkdir(session, 2, "b")).unwrap();
     // A leadership transfer needs no election timeout, so it is faster than an election.
-    assert!(begun.elapsed() < Duration::from_secs(5), "{:?}", begun.elapsed());
+    mooseng_env::stall::assert_below(begun.elapsed(), Duration::from_secs(5));
     assert_eq!(names(&mut client), ["a", "b"]);
 }
 

@@ -103,20 +103,25 @@ pub(crate) const FUSERMOUNT: Program =
 pub(crate) struct Tool {
     pub(crate) name: &'static str,
     version: &'static str,
+    /// A higher level takes longer to build than it saves.
+    opt_level: &'static str,
 }
 
-pub(crate) const FSX: Tool = Tool { name: "fsx", version: "0.3.2" };
-pub(crate) const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2" };
+pub(crate) const FSX: Tool = Tool { name: "fsx", version: "0.3.2", opt_level: "1" };
+pub(crate) const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2", opt_level: "0" };
 
 impl Tool {
     /// Installs the tool into `target/tools` on first use, and returns its path.
     pub(crate) fn install(&self, root: &Path) -> Result<PathBuf> {
-        let (Self { name, version }, directory) = (self, root.join("target/tools"));
+        let (Self { name, version, opt_level }, directory) = (self, root.join("target/tools"));
         let program = directory.join("bin").join(name);
         if !program.is_file() {
             println!("installing {name} {version} into {}", directory.display());
-            let mut install =
-                cargo::command(root, &["install", name, "--version", version, "--locked", "--root"]);
+            let mut install = cargo::command(
+                root,
+                &["install", name, "--version", version, "--locked", "--debug", "--root"],
+            );
+            install.env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_PROFILE_DEV_OPT_LEVEL", opt_level);
             shell::stdout_within(install.arg(&directory), INSTALL_LIMIT)
                 .with_context(|| format!("install {name}"))?;
         }

@@ -175,7 +175,7 @@ fn client_finds_leader_at_any_position() {
     let ((a, _a), (b, _b), (c, _c)) =
         (MockMaster::start(Rule::Follows), MockMaster::start(Rule::Follows), MockMaster::start(Rule::Target));
     let client = client(&[&a, &b, &c]);
-    assert!(timed_query(&client) < SOON);
+    mooseng_env::stall::assert_below(timed_query(&client), SOON);
     assert_eq!(*client.leader().0, *c.address);
 }
 
@@ -187,7 +187,7 @@ fn leader_crash_stalls_only_until_election() {
     drop(a);
     let caller = request_unanswered(&client, &responded);
     b.set(Rule::Target);
-    assert!(caller.join().unwrap() < SOON);
+    mooseng_env::stall::assert_below(caller.join().unwrap(), SOON);
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn restarted_leader_is_retried_at_once() {
     // Reset the connections but keep listening, which is how a restart looks to an idle client.
     lock(&a.shared.open).drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
     let term = client.leader().1;
-    assert!(timed_query(&client) < SOON);
+    mooseng_env::stall::assert_below(timed_query(&client), SOON);
     assert_eq!(client.leader().1, term, "the client switched to another master");
 }
 
@@ -211,7 +211,7 @@ fn leader_announcement_wakes_caller_of_frozen_leader() {
     a.set(Rule::Frozen);
     let caller = request_unanswered(&client, &responded);
     client.watch().claimed(&b.address);
-    assert!(caller.join().unwrap() < SOON);
+    mooseng_env::stall::assert_below(caller.join().unwrap(), SOON);
 }
 
 #[test]
@@ -223,7 +223,7 @@ fn probe_finds_leader_after_missed_announcement() {
     a.set(Rule::Frozen);
     let caller = request_unanswered(&client, &responded);
     b.set(Rule::Target);
-    assert!(caller.join().unwrap() < SOON);
+    mooseng_env::stall::assert_below(caller.join().unwrap(), SOON);
 }
 
 #[test]

@@ -60,11 +60,12 @@ impl Case {
         match (self.0, self.1) {
             (Fault::Damaged, _) => &[],
             (Fault::Frozen | Fault::Restarted, Part::Server) => &["SERVER_DOWN"],
-            (Fault::Slow, Part::Server) | (Fault::Frozen | Fault::Slow, Part::Disk) => &["SERVER_SLOW"],
+            (Fault::Slow, Part::Server) => &["SERVER_SLOW"],
+            (Fault::Frozen | Fault::Slow, Part::Disk) => &["DISK_SLOW"],
             (Fault::Full, Part::Server | Part::Disk) => &["DISK_FULL"],
             (Fault::Restarted, Part::Disk) => &["DISK_FAILED"],
             (Fault::Frozen | Fault::Restarted, Part::Leader | Part::Follower) => &["MASTER_DOWN"],
-            (Fault::Slow, Part::Leader | Part::Follower) => &["MASTER_SLOW"],
+            (Fault::Slow, Part::Leader | Part::Follower) => &["MASTER_LAGGING"],
             (Fault::Full, Part::Leader | Part::Follower) => &["METADATA_DISK_FULL"],
         }
     }
