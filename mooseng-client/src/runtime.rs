@@ -24,6 +24,7 @@ pub(crate) mod recall;
 pub(crate) mod reservations;
 pub(crate) mod revocations;
 pub(crate) mod small_file;
+pub(crate) mod spares;
 pub(crate) mod stale_pages;
 pub(crate) mod timers;
 pub(crate) mod wire;

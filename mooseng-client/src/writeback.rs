@@ -3,6 +3,7 @@
 //! [`OpQueue`] orders the changes of entries and attributes. [`DirtyFiles`] has the closed files whose data is dirty.
 
 pub(crate) mod access_times;
+pub(crate) mod budget;
 pub(crate) mod deferred_attrs;
 mod deferred_commits;
 mod dirty_files;

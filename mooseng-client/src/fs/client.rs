@@ -21,7 +21,7 @@ use crate::config::{ClientConfig, ClientOptions};
 use crate::file::KeptLosses;
 use crate::lease::OpenFiles;
 use crate::rpc::Timers;
-use crate::runtime::budget::Budget;
+use crate::runtime::budget::SharedBudget;
 use crate::runtime::cell_link::CellLink;
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::data_cache::{DataCache, FetchTime};
@@ -32,6 +32,7 @@ use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::op_queue::SharedOpQueue;
 use crate::runtime::reservations::SharedReservations;
+use crate::runtime::spares::Growth;
 use crate::runtime::stale_pages::StalePages;
 use crate::runtime::wire::Identity;
 use crate::runtime::workers::{Startup, Workers};
@@ -66,7 +67,7 @@ pub struct Client {
     pub(crate) masters: Arc<MasterClient>,
     pub(crate) chunks: ChunkClient,
     pub(crate) reservations: Arc<SharedReservations>,
-    pub(crate) write_budget: Arc<Budget>,
+    pub(crate) write_budget: Arc<SharedBudget>,
     /// Buffers for dirty data.
     pub(crate) write_memory: Arc<BufferPool>,
     pub(crate) cache: Arc<DataCache>,
@@ -206,7 +207,7 @@ impl Client {
                 &config,
             ),
             reservations: SharedReservations::new(Arc::clone(&masters)),
-            write_budget: shared.write_budget.part(),
+            write_budget: Arc::clone(&shared.write_budget),
             write_memory: Arc::clone(&shared.write_memory),
             cache: Arc::clone(&shared.cache),
             fetch_time: FetchTime::default(),
@@ -281,16 +282,17 @@ impl Client {
         self.dirty_files.set_reserved(self.masters.session().write_back_bytes);
         let client = Arc::downgrade(self);
         self.dirty_files.start(move |queue| dirty_files::work(queue, &client))?;
-        self.start_writers(true)?;
-        if self.has_writers.load(Ordering::Relaxed) { self.start_writers(false) } else { Ok(()) }
+        self.start_writers(Growth::First)?;
+        if self.has_writers.load(Ordering::Relaxed) { self.start_writers(Growth::Others) } else { Ok(()) }
     }
 
-    /// Starts the first thread of each pool for write-back, or else the others.
-    fn start_writers(self: &Arc<Self>, is_first: bool) -> std::io::Result<()> {
+    /// Starts threads for recalls of write leases and for expired data.
+    pub(super) fn start_writers(self: &Arc<Self>, growth: Growth) -> std::io::Result<()> {
         let client = Arc::downgrade(self);
-        self.write_recalls.start(is_first, move |what| Some(client.upgrade()?.serve_write_recall(what)))?;
+        self.write_recalls
+            .start(growth, move |what| client.upgrade().is_none_or(|it| it.serve_write_recall(what)))?;
         let client = Arc::downgrade(self);
-        self.write_back.start(is_first, move |queue| write_back::work(queue, &client))
+        self.write_back.start(growth, move |queue, job| write_back::work(queue, job, &client))
     }
 
     /// Starts the remaining threads for write-back once a file has been opened. Called by the keep-alive thread.
@@ -299,7 +301,7 @@ impl Client {
             return;
         }
         self.has_writers.store(true, Ordering::Relaxed);
-        if let Err(error) = self.start_writers(false) {
+        if let Err(error) = self.start_writers(Growth::Others) {
             tracing::warn!(%error, "failed to start more threads; write-back will be slower");
         }
     }

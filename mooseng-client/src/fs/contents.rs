@@ -1,6 +1,6 @@
 //! Writes back closed files whose content has a place among the delegated operations (docs/design/small-files.md).
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use mooseng_types::InodeId;
 
@@ -12,7 +12,7 @@ use crate::file::SmallOutcome;
 use crate::runtime::op_queue::ContentHost;
 use crate::runtime::small_file::SmallFile;
 use crate::writeback::{Goal, OpQueue};
-use crate::{Result, interrupt, lock};
+use crate::{Result, lock};
 
 impl ContentHost for Client {
     fn store(self: Arc<Self>, inodes: Vec<InodeId>) {
@@ -162,18 +162,7 @@ impl Client {
 
     /// Runs `job` on a thread for closed files, or on this one if they have ended.
     fn in_saver(self: &Arc<Self>, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
-        let slot = Arc::new(Mutex::new(Some(job)));
-        let run = {
-            let (client, slot) = (Arc::clone(self), Arc::clone(&slot));
-            move || {
-                let job = lock(&slot).take();
-                if let Some(job) = job {
-                    job(&client);
-                }
-            }
-        };
-        if !self.dirty_files.savers.try_submit(run.clone()) {
-            interrupt::masked(run);
-        }
+        let client = Arc::clone(self);
+        self.dirty_files.savers.submit_or_run(move || job(&client));
     }
 }

@@ -2,25 +2,20 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::{Attr, FILE_SIZE_MAX, FileKind, FileName, FsError, InodeFlags, InodeId};
 
 use super::Client;
-use super::executor::WaitLimit;
 use super::inode::{Inode, OpenFile};
 use crate::file::write::buffer::PIECE_SIZE;
-use crate::file::{Append, AwaitChange, Flush, Syscall};
-use crate::runtime::budget::Permit;
+use crate::file::{Append, AwaitChange, Syscall};
 use crate::types::NewNode;
 use crate::writeback::deferred_attrs::DeferredAttrs;
-use crate::{ClientError, Result, interrupt};
+use crate::{ClientError, Result};
 
 /// Attempts at create and lookup while other clients keep creating and removing the name.
 const CREATE_TRIES: u32 = 8;
-/// How long a writer waits for buffer space before it flushes data itself.
-const BUFFER_WAIT: Duration = Duration::from_millis(100);
 
 impl Client {
     /// Creates and opens a regular file. An existing file is opened as it is, unless `exclusive`.
@@ -219,54 +214,6 @@ impl Client {
             }
         }
         Ok(begins.unwrap_or(0))
-    }
-
-    /// Reserves space in the write buffer. After waiting in vain, it flushes this file's dirty data and then that of
-    /// all others.
-    fn reserve_buffer(self: &Arc<Self>, inode: &Arc<Inode>, bytes: usize) -> Result<Permit> {
-        let start = self.clock.monotonic();
-        let mut growing = true;
-        loop {
-            if let Some(permit) = self.write_budget.acquire(bytes, BUFFER_WAIT) {
-                return Ok(permit);
-            }
-            interrupt::check()?;
-            // A flush ends only when nothing is in flight, which leaves a long link idle.
-            let may_drain = self.clock.monotonic() < start + self.masters.timers().buffer_drain();
-            if may_drain && inode.enter(self).file.is_streaming() {
-                continue;
-            }
-            // The next sync reports any failure to send.
-            self.send_all(inode, growing);
-            if let Some(permit) = self.write_budget.acquire(bytes, Duration::ZERO) {
-                return Ok(permit);
-            }
-            for other in self.loaded_inodes() {
-                if other.id != inode.id && other.enter(self).file.buffered() > 0 {
-                    self.send_all(&other, growing);
-                }
-            }
-            // The growing extents of many files add up to too much, so send them too.
-            growing = false;
-            let since = self.clock.monotonic().saturating_sub(start);
-            if since > 2 * self.time_limit() {
-                let after_ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-                let last = "the write buffer stays full".to_owned();
-                return Err(ClientError::GaveUp { what: "write", after_ms, last });
-            }
-        }
-    }
-
-    /// Sends dirty data; with `growing`, keeps extents that may still grow.
-    fn send_all(&self, inode: &Inode, growing: bool) {
-        let now = self.clock.monotonic();
-        let send = match growing {
-            true => Flush::only_send(&inode.enter(self).file, now),
-            false => Flush::new(&inode.enter(self).file, false, now),
-        };
-        if let Err(error) = self.run_with(inode, send, WaitLimit::Slice) {
-            tracing::debug!(inode = %inode.id, %error, "failed to flush dirty data to free buffer space");
-        }
     }
 
     /// Implements `close(2)`: all written data is on the chunkservers and visible to all clients, though not

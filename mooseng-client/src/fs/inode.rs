@@ -12,7 +12,7 @@ use mooseng_types::{Attr, FsError, InodeId};
 use super::Client;
 use crate::file::read::ahead::ReadAhead;
 use crate::file::{ErrorCursor, File, Pages, Syscall};
-use crate::runtime::budget::Permit;
+use crate::runtime::budget::{Account, Permit};
 use crate::runtime::flusher::Rescue;
 use crate::writeback::deferred_attrs::DeferredAttrs;
 use crate::{Result, lock};
@@ -34,6 +34,10 @@ pub(crate) struct Inode {
     fences: AtomicU64,
     /// The file has been read, so the kernel may have pages that a mapping can change.
     pub(crate) was_read: AtomicBool,
+    /// Its part of the write buffer.
+    pub(super) account: Arc<Account>,
+    /// A job is about to send its dirty data, or does, because another file needs the space.
+    pub(super) is_draining: AtomicBool,
 }
 
 /// The state protected by the lock.
@@ -69,6 +73,8 @@ impl Inode {
         let id = core.file.id();
         Arc::new(Self {
             id,
+            account: core.permit.account(),
+            is_draining: AtomicBool::new(false),
             core: Mutex::new(core),
             changed: Signal::default(),
             may_be_capable: AtomicBool::new(false),
@@ -139,6 +145,7 @@ impl Core {
             client.stale_pages.note(attr.inode);
         }
         self.permit.keep(self.file.buffered());
+        self.permit.set_stalled(self.file.buffered() > 0 && self.file.is_stalled());
         let id = self.file.id();
         if let Some((error, count)) = self.file.take_log(now) {
             tracing::error!(inode = %id, %error, count, "written data was lost");

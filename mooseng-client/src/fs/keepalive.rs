@@ -166,6 +166,7 @@ pub(crate) fn run(
         if now.saturating_sub(last_tick) >= TICK {
             last_tick = now;
             release_idle(&client, now);
+            client.relieve_pools();
             client.send_access_times_soon(now);
             lock(&masters.contents).trim(now);
             client.reservations.maintain();

@@ -48,7 +48,7 @@ pub(crate) struct LockService {
     state: Mutex<State>,
     /// Set when the file system is mounted.
     mount: OnceLock<(Weak<Client>, IsDeferred)>,
-    workers: Workers,
+    pub(super) workers: Workers,
     jobs: AtomicUsize,
     has_fenced_processes: AtomicBool,
     masters: Arc<MasterClient>,

@@ -15,7 +15,7 @@ use crate::runtime::metrics::RpcMetrics;
 use crate::runtime::wire::Identity;
 use crate::{ClientError, Result};
 
-/// Each cell can always use this fraction of the write buffer, even if stalled cells have filled it.
+/// Each storage class of a cell can always use this fraction of the write buffer, even if stalled files have filled it.
 const GUARANTEED_SHARE: usize = 8;
 /// Bytes of read buffers kept for reuse, in addition to read-ahead data.
 const KEPT_BYTES: usize = 32 << 20;

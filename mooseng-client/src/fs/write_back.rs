@@ -13,37 +13,33 @@ use crate::runtime::flusher::{Job, Lane, RETRY_PAUSE, Schedule};
 /// A lease that is not used for this long is released.
 pub(super) const IDLE: Duration = Duration::from_secs(5);
 
-/// The body of a write-back thread.
-pub(super) fn work(shared: &Schedule, client: &Weak<Client>) {
-    while let Some(job) = shared.next() {
-        let Some(client) = client.upgrade() else { return };
-        let (id, lane) = match job {
-            Job::File(id, lane) => (id, lane),
-            Job::Rescue(rescue) => {
-                client.save_to_lost_and_found(&rescue);
-                continue;
+/// Runs a job of a write-back thread.
+pub(super) fn work(shared: &Schedule, job: Job, client: &Weak<Client>) {
+    let Some(client) = client.upgrade() else { return };
+    let (id, lane) = match job {
+        Job::File(id, lane) => (id, lane),
+        Job::Rescue(rescue) => return client.save_to_lost_and_found(&rescue),
+    };
+    let next = match client.loaded_inode(id).map_or(Ok(None), |inode| client.write_back(&inode)) {
+        Ok(dirty_since) => dirty_since.map(|since| (Lane::Healthy, since + client.write_back.start_age)),
+        Err(error) => {
+            let now = client.clock.monotonic();
+            if shared.should_log(now) {
+                tracing::warn!(inode = %id, %error, "write-back has stalled; the client keeps retrying");
             }
-        };
-        let next = match client.loaded_inode(id).map_or(Ok(None), |inode| client.write_back(&inode)) {
-            Ok(dirty_since) => dirty_since.map(|since| (Lane::Healthy, since + client.write_back.start_age)),
-            Err(error) => {
-                let now = client.clock.monotonic();
-                if shared.should_log(now) {
-                    tracing::warn!(inode = %id, %error, "write-back has stalled; the client keeps retrying");
-                }
-                Some((Lane::Stalled, now + RETRY_PAUSE))
-            }
-        };
-        if next.is_none_or(|(lane, _)| lane == Lane::Healthy) {
-            client.finish_stalled(id);
+            Some((Lane::Stalled, now + RETRY_PAUSE))
         }
-        shared.done(id, lane, next);
+    };
+    if next.is_none_or(|(lane, _)| lane == Lane::Healthy) {
+        client.finish_stalled(id);
     }
+    shared.done(id, lane, next);
 }
 
 impl Client {
     /// Does the write-back that is due for the file. Returns when the remaining data became dirty.
     fn write_back(self: &Arc<Self>, inode: &Arc<Inode>) -> Result<Option<Duration>> {
+        self.discard_if_deleted(inode);
         let now = self.clock.monotonic();
         let is_idle = now.saturating_sub(inode.enter(self).last_used) >= IDLE;
         if self.dirty_files.is_stalled(inode.id) {

@@ -1,110 +1,106 @@
-//! Limits the bytes held at once. A permit returns its bytes when dropped.
+//! The lock around the [`Budget`] for dirty data. A permit returns its bytes when dropped.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_env::Signal;
 
 use crate::lock;
+use crate::writeback::budget::{Budget, Group, Share};
 
-/// A byte limit for all cells together. A cell may exceed it while it holds at most `guaranteed` bytes, because stalled
-/// cells never return theirs.
+/// The budget of all cells together.
 #[derive(Debug)]
 pub(crate) struct SharedBudget {
-    limit: usize,
-    guaranteed: usize,
-    used: Mutex<usize>,
+    budget: Mutex<Budget>,
     freed: Signal,
 }
 
-/// One cell's part of a [`SharedBudget`].
+/// One file's part of a [`SharedBudget`].
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct Account {
     shared: Arc<SharedBudget>,
-    /// Changed only while the total is locked.
-    own: AtomicUsize,
+    /// Locked after the budget.
+    share: Mutex<Share>,
 }
 
-/// Some of a budget's bytes.
+/// Some of an account's bytes.
 #[derive(Debug)]
 pub(crate) struct Permit {
-    budget: Arc<Budget>,
+    account: Arc<Account>,
     bytes: usize,
+    is_stalled: bool,
 }
 
 impl SharedBudget {
     pub(crate) fn new(limit: usize, guaranteed: usize) -> Arc<Self> {
-        Arc::new(Self { limit, guaranteed, used: Mutex::new(0), freed: Signal::default() })
+        Arc::new(Self { budget: Mutex::new(Budget::new(limit, guaranteed)), freed: Signal::default() })
     }
 
-    /// Returns the part of a new cell.
-    pub(crate) fn part(self: &Arc<Self>) -> Arc<Budget> {
-        Arc::new(Budget { shared: Arc::clone(self), own: AtomicUsize::new(0) })
+    /// Returns an empty permit of a new account, to merge others into.
+    pub(crate) fn empty_permit(self: &Arc<Self>) -> Permit {
+        let account = Arc::new(Account { shared: Arc::clone(self), share: Mutex::default() });
+        Permit { account, bytes: 0, is_stalled: false }
     }
 
     /// Returns the bytes in use.
     pub(crate) fn used(&self) -> usize {
-        *lock(&self.used)
+        lock(&self.budget).used()
     }
 }
 
-impl Budget {
-    /// Returns an empty permit, to merge others into.
-    pub(crate) fn empty_permit(self: &Arc<Self>) -> Permit {
-        Permit { budget: Arc::clone(self), bytes: 0 }
-    }
-
+impl Account {
     /// Acquires `bytes`, waiting at most `time_limit`. Returns `None` on timeout.
-    pub(crate) fn acquire(self: &Arc<Self>, bytes: usize, time_limit: Duration) -> Option<Permit> {
-        let shared = &*self.shared;
-        let used = lock(&shared.used);
-        let fits = |used: &usize| {
-            *used + bytes <= shared.limit || self.own.load(Ordering::Relaxed) + bytes <= shared.guaranteed
-        };
-        let mut used = if fits(&used) {
-            used
-        } else {
-            let waited = shared.freed.wait_timeout_while(used, time_limit, |used| !fits(used));
-            waited.unwrap_or_else(std::sync::PoisonError::into_inner).0
-        };
-        if !fits(&used) {
-            return None;
-        }
-        *used += bytes;
-        self.own.fetch_add(bytes, Ordering::Relaxed);
-        Some(Permit { budget: Arc::clone(self), bytes })
+    pub(crate) fn acquire(
+        self: &Arc<Self>,
+        group: Group,
+        bytes: usize,
+        time_limit: Duration,
+    ) -> Option<Permit> {
+        let mut is_taken = false;
+        drop(self.shared.freed.wait_timeout_while(lock(&self.shared.budget), time_limit, |budget| {
+            is_taken = is_taken || budget.take(&mut lock(&self.share), group, bytes);
+            !is_taken
+        }));
+        is_taken.then(|| Permit { account: Arc::clone(self), bytes, is_stalled: false })
     }
 
-    fn release(&self, bytes: usize) {
-        if bytes > 0 {
-            let mut used = lock(&self.shared.used);
-            *used -= bytes;
-            self.own.fetch_sub(bytes, Ordering::Relaxed);
-            drop(used);
-            self.shared.freed.notify_all();
-        }
+    fn change(&self, change: impl FnOnce(&mut Budget, &mut Share)) {
+        change(&mut lock(&self.shared.budget), &mut lock(&self.share));
+        self.shared.freed.notify_all();
     }
 }
 
 impl Permit {
+    pub(crate) fn account(&self) -> Arc<Account> {
+        Arc::clone(&self.account)
+    }
+
     /// Releases any bytes beyond `bytes`.
     pub(crate) fn keep(&mut self, bytes: usize) {
         let surplus = self.bytes.saturating_sub(bytes);
-        self.bytes -= surplus;
-        self.budget.release(surplus);
+        if surplus > 0 {
+            self.bytes = bytes;
+            self.account.change(|budget, share| budget.release(share, surplus));
+        }
     }
 
-    /// Merges `other`, which must belong to the same budget.
+    /// Records whether the account's data waits for a retry. Only one of its permits may do so.
+    pub(crate) fn set_stalled(&mut self, is_stalled: bool) {
+        if std::mem::replace(&mut self.is_stalled, is_stalled) != is_stalled {
+            self.account.change(|budget, share| budget.set_stalled(share, is_stalled));
+        }
+    }
+
+    /// Merges `other`, which must belong to the same account.
     pub(crate) fn merge(&mut self, mut other: Self) {
-        debug_assert!(Arc::ptr_eq(&self.budget, &other.budget));
+        debug_assert!(Arc::ptr_eq(&self.account, &other.account));
         self.bytes += std::mem::take(&mut other.bytes);
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.budget.release(self.bytes);
+        self.keep(0);
     }
 }
 
@@ -112,37 +108,28 @@ impl Drop for Permit {
 mod tests {
     use super::*;
 
-    #[test]
-    fn dropped_permit_returns_its_bytes() {
-        let budget = SharedBudget::new(10, 2).part();
-        let mut held = budget.empty_permit();
-        held.merge(budget.acquire(6, Duration::ZERO).unwrap());
-        assert!(budget.acquire(5, Duration::ZERO).is_none());
-        held.keep(5);
-        held.merge(budget.acquire(5, Duration::ZERO).unwrap());
-        assert_eq!(budget.shared.used(), 10);
-        drop(held);
-        assert_eq!(budget.shared.used(), 0);
-    }
+    const GROUP: Group = (mooseng_types::CellId::ROOT, None);
 
     #[test]
-    fn stalled_cell_leaves_others_their_guaranteed_bytes() {
-        let shared = SharedBudget::new(10, 2);
-        let (stalled, healthy) = (shared.part(), shared.part());
-        let _stuck = stalled.acquire(10, Duration::ZERO).unwrap();
-        let held = healthy.acquire(2, Duration::ZERO).unwrap();
-        assert!(healthy.acquire(1, Duration::ZERO).is_none() && stalled.acquire(1, Duration::ZERO).is_none());
+    fn dropped_permit_returns_its_bytes() {
+        let mut held = SharedBudget::new(10, 2).empty_permit();
+        let account = held.account();
+        held.merge(account.acquire(GROUP, 6, Duration::ZERO).unwrap());
+        assert!(account.acquire(GROUP, 5, Duration::ZERO).is_none());
+        held.keep(5);
+        held.merge(account.acquire(GROUP, 5, Duration::ZERO).unwrap());
+        assert_eq!(account.shared.used(), 10);
         drop(held);
-        assert!(healthy.acquire(2, Duration::ZERO).is_some());
+        assert_eq!(account.shared.used(), 0);
     }
 
     #[test]
     fn acquire_blocks_until_bytes_are_released() {
-        let budget = SharedBudget::new(10, 2).part();
-        let held = budget.acquire(10, Duration::ZERO).unwrap();
-        let other = Arc::clone(&budget);
-        let waiter =
-            std::thread::spawn(move || other.acquire(10, Duration::from_secs(10)).map(|permit| permit.bytes));
+        let account = SharedBudget::new(10, 2).empty_permit().account();
+        let held = account.acquire(GROUP, 10, Duration::ZERO).unwrap();
+        let waiter = std::thread::spawn(move || {
+            account.acquire(GROUP, 10, Duration::from_secs(10)).map(|permit| permit.bytes)
+        });
         drop(held);
         assert_eq!(waiter.join().unwrap(), Some(10));
     }

@@ -12,12 +12,15 @@ use mooseng_env::{Clock, Signal, Threads};
 use mooseng_types::{Attr, InodeId};
 
 use super::heap::IdleTrim;
+use super::spares::{Growth, Spares};
 use crate::file::Piece;
 use crate::lock;
 
 const THREADS: usize = 8;
 /// The pause before a stalled file is retried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// If the retries in progress have taken this long, another starts beside them.
+const RETRY_BLOCKED: Duration = Duration::from_secs(5);
 /// The longest sleep of a thread, in case the clock does not advance.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The most fenced data that waits to be copied to `lost+found`.
@@ -53,6 +56,7 @@ pub(crate) struct WriteBackQueue {
 pub(crate) struct Schedule {
     state: Mutex<State>,
     changed: Signal,
+    spares: Spares,
     clock: Arc<dyn Clock>,
 }
 
@@ -71,6 +75,8 @@ struct State {
     /// Files that were scheduled while a thread worked on them.
     again: BTreeMap<InodeId, Duration>,
     retrying: usize,
+    /// When the last retry began.
+    retried: Duration,
     rescues: VecDeque<Rescue>,
     log_at: Duration,
     closed: bool,
@@ -103,7 +109,8 @@ impl State {
     /// The file whose turn is next, with its due time.
     fn first(&self, now: Duration) -> Option<(Duration, InodeId, Lane)> {
         let first = |lane: Lane| self.lanes[lane as usize].first().map(|(due, inode)| (*due, *inode, lane));
-        let stalled = first(Lane::Stalled).filter(|_| self.retrying < THREADS / 2);
+        let stalled = first(Lane::Stalled)
+            .filter(|_| self.retrying < THREADS / 2 || now >= self.retried + RETRY_BLOCKED);
         match (first(Lane::Healthy), stalled) {
             (Some(healthy), Some(stalled)) => {
                 Some(if stalled.0 <= healthy.0.max(now) { stalled } else { healthy })
@@ -116,22 +123,28 @@ impl State {
 impl WriteBackQueue {
     /// A queue without threads, for data that has to be durable within `expire`.
     pub(crate) fn new(expire: Duration, clock: Arc<dyn Clock>) -> Self {
-        let shared = Arc::new(Schedule { state: Mutex::default(), changed: Signal::default(), clock });
+        let shared = Arc::new(Schedule {
+            state: Mutex::default(),
+            changed: Signal::default(),
+            spares: Spares::default(),
+            clock,
+        });
         let slack = expire / 4;
         Self { shared, threads: Threads::default(), start_age: expire.saturating_sub(slack), slack }
     }
 
-    /// Starts the first thread, or else the others. Each runs `work`.
+    /// Starts threads, which pass each job to `work`.
     pub(crate) fn start(
         &self,
-        is_first: bool,
-        work: impl Fn(&Schedule) + Clone + Send + 'static,
+        growth: Growth,
+        work: impl Fn(&Schedule, Job) + Clone + Send + 'static,
     ) -> io::Result<()> {
-        for number in if is_first { 0..1 } else { 1..THREADS } {
+        self.shared.spares.grow(growth, THREADS, |number| {
             let (shared, work) = (Arc::clone(&self.shared), work.clone());
-            self.threads.spawn(&format!("write-back-{number}"), move || work(&shared))?;
-        }
-        Ok(())
+            self.threads.spawn(&format!("write-back-{number}"), move || {
+                while shared.next().is_some_and(|job| shared.spares.run(|| work(&shared, job))) {}
+            })
+        })
     }
 
     /// Schedules a file that has had dirty data since `since`.
@@ -193,7 +206,7 @@ impl Schedule {
     }
 
     /// Waits for a job; returns `None` once closed.
-    pub(crate) fn next(&self) -> Option<Job> {
+    fn next(&self) -> Option<Job> {
         let mut trim = IdleTrim::default();
         let mut state = lock(&self.state);
         while !state.closed {
@@ -205,7 +218,9 @@ impl Schedule {
             if let Some((due, inode, lane)) = first.filter(|(due, ..)| *due <= now) {
                 state.lanes[lane as usize].remove(&(due, inode));
                 state.files.insert(inode, None);
-                state.retrying += usize::from(lane == Lane::Stalled);
+                if lane == Lane::Stalled {
+                    (state.retrying, state.retried) = (state.retrying + 1, now);
+                }
                 if state.first(now).is_some() {
                     // Another thread takes over the wait for the next file.
                     self.changed.notify_one();

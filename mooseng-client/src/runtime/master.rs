@@ -57,6 +57,8 @@ use crate::{ClientError, Result, interrupt, lock};
 const RENEWALS_MAX: u32 = 4;
 /// The same for revocations of locks.
 const REVOCATIONS_MAX: u32 = 16;
+/// How long a request that waits for a lease keeps its number. The session's window of numbers cannot move past it.
+const RENUMBER_AFTER: Duration = Duration::from_millis(500);
 
 /// The session state that requests need.
 #[derive(Debug)]
@@ -355,19 +357,37 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn(pb::RequestMeta) -> R,
     ) -> Result<R::Reply> {
-        let limit = Limits { outlasts_lockout: kind == Kind::Bound, ..limit };
-        let send = |session: &Session| {
+        let limit = Limits { outlasts_lockout: kind == Kind::Bound, renumber_after: RENUMBER_AFTER, ..limit };
+        let send_once = |session: &Session, limit: Limits| {
             let number = self.revocations.await_handled(self.retry).map(|()| SequenceNumber::begin(session));
             let number = match number.and_then(|number| self.revocations.check().map(|()| number)) {
                 Ok(number) => number,
                 Err(error) => return (Err(error), false),
             };
-            let attempts = || self.attempts_in(session, limit, what, || make(number.meta()));
-            match attempts() {
+            let attempts = |limit| self.attempts_in(session, limit, what, || make(number.meta()));
+            match attempts(limit) {
                 // A master may still apply it, and only the reply updates this client's cache. The FUSE layer has
                 // released the caller.
-                (Err(ClientError::Interrupted), true) => (interrupt::masked(attempts).0, true),
+                (Err(ClientError::Interrupted), true) => {
+                    (interrupt::masked(|| attempts(limit.in_doubt())).0, true)
+                }
                 other => other,
+            }
+        };
+        let send = |session: &Session| {
+            let (start, mut left) = (self.clock.monotonic(), limit);
+            loop {
+                let (result, in_doubt) = send_once(session, left);
+                left = limit.after(self.clock.monotonic().saturating_sub(start));
+                if in_doubt
+                    || left.lease_held.is_zero()
+                    || !result.as_ref().is_err_and(|error| error.is(FsError::LeaseHeld))
+                {
+                    return (result, in_doubt);
+                }
+                if let Err(error) = interrupt::check() {
+                    return (Err(error), false);
+                }
             }
         };
         for _ in 0..REVOCATIONS_MAX {
@@ -394,6 +414,7 @@ impl MasterClient {
         let mut in_doubt = false;
         for _ in 0..RENEWALS_MAX {
             let renewals = self.renewals();
+            let limit = if in_doubt { limit.in_doubt() } else { limit };
             let (result, is_in_doubt) = self.attempts(limit, what, &make);
             in_doubt |= is_in_doubt;
             if !result.as_ref().is_err_and(|error| error.is(FsError::SessionExpired)) {

@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use mooseng_env::{Signal, Threads};
 
 use super::heap::IdleTrim;
-use crate::lock;
+use super::spares::{Growth, Spares};
+use crate::{interrupt, lock};
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -40,6 +41,7 @@ struct Shared {
     work: Signal,
     /// Jobs that are queued or running.
     unfinished: AtomicUsize,
+    spares: Spares,
 }
 
 #[derive(Default)]
@@ -95,11 +97,22 @@ impl Workers {
     fn spawn_up_to(&self, count: usize) -> io::Result<()> {
         let mut started = lock(&self.count);
         while *started < count && !lock(&self.shared.queue).is_closed {
-            let shared = Arc::clone(&self.shared);
-            self.threads.spawn(&format!("{}-{started}", self.name), move || shared.work())?;
+            self.spawn(*started)?;
             *started += 1;
         }
         Ok(())
+    }
+
+    /// Starts [spare threads](Spares) if they are needed.
+    pub(crate) fn relieve(&self, has_stalls: bool) -> io::Result<()> {
+        let size = lock(&self.count);
+        let has_stalls = has_stalls && !lock(&self.shared.queue).is_closed;
+        self.shared.spares.grow(Growth::Spares { has_stalls }, *size, |number| self.spawn(number))
+    }
+
+    fn spawn(&self, number: usize) -> io::Result<()> {
+        let shared = Arc::clone(&self.shared);
+        self.threads.spawn(&format!("{}-{number}", self.name), move || shared.work())
     }
 
     /// Whether a job waits for a thread.
@@ -109,6 +122,15 @@ impl Workers {
 
     /// Queues a job. If the queue is full or closed, drops the job and returns `false`.
     pub(crate) fn try_submit(&self, job: impl FnOnce() + Send + 'static) -> bool {
+        self.submit(job).is_ok()
+    }
+
+    /// Queues a job. If the queue is full or closed, runs it on this thread without interrupts.
+    pub(crate) fn submit_or_run(&self, job: impl FnOnce() + Send + 'static) {
+        self.submit(job).unwrap_or_else(interrupt::masked);
+    }
+
+    fn submit<J: FnOnce() + Send + 'static>(&self, job: J) -> Result<(), J> {
         let unfinished = self.shared.unfinished.fetch_add(1, Ordering::Relaxed) + 1;
         let has_thread = self.startup == Startup::Immediate
             || self.spawn_up_to(unfinished.min(self.count_max.load(Ordering::Relaxed))).is_ok()
@@ -116,12 +138,12 @@ impl Workers {
         let mut queue = lock(&self.shared.queue);
         if !has_thread || queue.is_closed || queue.jobs.len() >= self.queued_max {
             self.shared.unfinished.fetch_sub(1, Ordering::Relaxed);
-            return false;
+            return Err(job);
         }
         queue.jobs.push_back(Box::new(job));
         drop(queue);
         self.shared.work.notify_one();
-        true
+        Ok(())
     }
 
     /// Stops accepting jobs and waits for the queued ones.
@@ -147,8 +169,11 @@ impl Shared {
 
     fn work(&self) {
         while let Some(job) = self.next() {
-            job();
+            let is_needed = self.spares.run(job);
             self.unfinished.fetch_sub(1, Ordering::Relaxed);
+            if !is_needed {
+                return;
+            }
         }
     }
 
@@ -186,6 +211,25 @@ mod tests {
         drop(held);
         workers.close();
         assert_eq!(*lock(&gate), 4);
+    }
+
+    #[test]
+    fn stalled_jobs_do_not_block_later_ones() {
+        let (workers, gate) = (Workers::start("test", 2, 100).unwrap(), Arc::new(Mutex::new(())));
+        let (held, (sender, begun)) = (lock(&gate), std::sync::mpsc::sync_channel(6));
+        for _ in 0..6 {
+            let (gate, sender) = (Arc::clone(&gate), sender.clone());
+            workers.try_submit(move || drop((sender.send(()), lock(&gate))));
+        }
+        for _ in 0..3 {
+            (0..2).for_each(|_| begun.recv_timeout(std::time::Duration::from_secs(60)).unwrap());
+            assert!(!workers.shared.spares.are_needed(2, false), "a pool that is only busy");
+            workers.relieve(true).unwrap();
+        }
+        workers.relieve(false).unwrap();
+        assert_eq!((0..9).filter(|_| !workers.shared.spares.run(|| {})).count(), 6, "the spares end");
+        drop(held);
+        workers.close();
     }
 
     #[test]

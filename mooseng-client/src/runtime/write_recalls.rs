@@ -11,6 +11,7 @@ use mooseng_protocol::recall::{Recall, Recalled};
 use prost::Message as _;
 
 use super::AckChannel;
+use super::spares::{Growth, Spares};
 use crate::lease::Recalls;
 use crate::lock;
 
@@ -29,6 +30,7 @@ pub(crate) struct RecallQueue {
     state: Mutex<State>,
     /// Wakes all waiters, because each one's deadline may be outdated.
     changed: Condvar,
+    spares: Spares,
     clock: Arc<dyn Clock>,
 }
 
@@ -47,27 +49,28 @@ impl std::fmt::Debug for WriteRecallPool {
 impl WriteRecallPool {
     /// Creates the queue without threads; recalls wait until they start.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        let queue = RecallQueue { state: Mutex::default(), changed: Condvar::new(), clock };
+        let queue = RecallQueue {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            spares: Spares::default(),
+            clock,
+        };
         Self { queue: Arc::new(queue), threads: Threads::default() }
     }
 
-    /// Starts the first thread, or else the others. `serve` returns whether it has dealt with a recall, or `None` to
-    /// end the thread.
+    /// Starts threads. `serve` returns whether it has dealt with a recall.
     pub(crate) fn start(
         &self,
-        is_first: bool,
-        serve: impl Fn(Recalled) -> Option<bool> + Clone + Send + 'static,
+        growth: Growth,
+        serve: impl Fn(Recalled) -> bool + Clone + Send + 'static,
     ) -> io::Result<()> {
-        for number in if is_first { 0..1 } else { 1..RECALL_THREADS } {
+        self.queue.spares.grow(growth, RECALL_THREADS, |number| {
             let (queue, serve) = (Arc::clone(&self.queue), serve.clone());
             self.threads.spawn(&format!("recall-{number}"), move || {
-                while let Some(what) = queue.next() {
-                    let Some(is_served) = serve(what) else { return };
-                    if is_served { queue.served(what) } else { queue.defer(what) }
-                }
-            })?;
-        }
-        Ok(())
+                let serve = |what| if serve(what) { queue.served(what) } else { queue.defer(what) };
+                while queue.next().is_some_and(|what| queue.spares.run(|| serve(what))) {}
+            })
+        })
     }
 
     /// Returns the recall queue.

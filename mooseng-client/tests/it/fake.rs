@@ -165,7 +165,10 @@ impl World {
             let result = match &fault {
                 Some(Fault::NotLeader(leader)) => Err(CallError::NotLeader { leader: Some(leader.clone()) }),
                 Some(Fault::Unavailable) => Err(CallError::Unavailable { message: "busy".into() }),
-                Some(Fault::Refuse(refusal)) => Err(CallError::Refused(*refusal)),
+                Some(Fault::Refuse(refusal)) => {
+                    state.metas.extend(meta_of(&frame).map(|meta| (name, meta)));
+                    Err(CallError::Refused(*refusal))
+                }
                 Some(Fault::Hang) => continue,
                 Some(Fault::DoAndReset) | None => state.once(name, &frame),
             };

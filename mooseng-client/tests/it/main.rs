@@ -14,6 +14,7 @@ mod fake;
 mod files;
 mod mount;
 mod refused;
+mod stalls;
 
 use std::sync::Arc;
 

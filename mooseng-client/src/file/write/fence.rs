@@ -95,6 +95,14 @@ impl File {
 
     fn drop_uncommitted(&mut self, loss: Loss) {
         self.fence.rescue(self.buffer.overlay(0, self.buffer.end()));
+        if self.discard() {
+            self.losses.note(loss);
+        }
+    }
+
+    /// Forgets all dirty data and leases, without recording an error. Returns whether any data was not durable.
+    pub(crate) fn discard(&mut self) -> bool {
+        self.wakeup = true;
         let lost = self.buffer.clear() | self.leases.values().any(WriteLease::is_at_risk);
         self.leases.clear();
         self.mtime = None;
@@ -103,9 +111,7 @@ impl File {
         if let Some(attr) = self.content.attr() {
             self.size = attr.size;
         }
-        if lost {
-            self.losses.note(loss);
-        }
+        lost
     }
 
     /// Returns the content version that an inline write requires, if the dirty data is subject to the check.

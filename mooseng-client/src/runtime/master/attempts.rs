@@ -7,6 +7,7 @@ use std::time::Duration;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_types::FsError;
 
 use super::pool::{Acquired, Slot};
 use super::watch::Connection;
@@ -34,11 +35,26 @@ pub(super) struct Limits {
     pub(super) lease_held: Duration,
     /// Whether the request waits while the client is locked out, because accepted data depends on it.
     pub(super) outlasts_lockout: bool,
+    /// A request that has certainly had no effect ends after this time if a lease is held, to get a new number.
+    pub(super) renumber_after: Duration,
 }
 
 impl From<Duration> for Limits {
     fn from(total: Duration) -> Self {
-        Self { total, lease_held: total, outlasts_lockout: false }
+        Self { total, lease_held: total, outlasts_lockout: false, renumber_after: Duration::MAX }
+    }
+}
+
+impl Limits {
+    /// Returns what remains after this time.
+    pub(super) fn after(self, spent: Duration) -> Self {
+        let lease_held = self.lease_held.min(self.total).saturating_sub(spent);
+        Self { total: self.total.saturating_sub(spent), lease_held, ..self }
+    }
+
+    /// Returns the limits for a request that may still be applied under its number.
+    pub(super) fn in_doubt(self) -> Self {
+        Self { renumber_after: Duration::MAX, ..self }
     }
 }
 
@@ -95,6 +111,11 @@ impl MasterClient {
                 // The caller has run out of time, which says nothing about the leader.
                 Err(CallError::Transport(_)) if interrupt::is_overdue() => {
                     return (Err(ClientError::Interrupted), lacks_reply);
+                }
+                Err(CallError::Refused(held @ FsError::LeaseHeld))
+                    if !retry.is_in_doubt() && now.saturating_sub(start) >= limit.renumber_after =>
+                {
+                    return (Err(held.into()), false);
                 }
                 // Another master may know better, so the next one is tried.
                 Err(error @ CallError::Denied { .. }) => {

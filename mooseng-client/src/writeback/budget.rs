@@ -1,0 +1,126 @@
+//! Decides which files may buffer more dirty data, so that stalled files block no others and memory stays bounded. Pure.
+//!
+//! See docs/design/data-path.md for the rules and their reasons.
+
+use std::collections::BTreeMap;
+
+use mooseng_types::{CellId, ClassId};
+
+/// What a file may hold in place of stalled data before any of its own has reached a server.
+const FIRST_WINDOW: usize = 1 << 20;
+
+/// Files that tend to stall together: those of one storage class in one cell.
+pub(crate) type Group = (CellId, Option<ClassId>);
+
+/// One file's part of the budget.
+#[derive(Debug, Default)]
+pub(crate) struct Share {
+    group: Option<Group>,
+    bytes: usize,
+    /// The bytes released since the file last stalled.
+    drained: usize,
+    is_stalled: bool,
+}
+
+/// The dirty data of a mount.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    limit: usize,
+    /// What each group may always hold, and the largest window of a file.
+    guaranteed: usize,
+    used: usize,
+    stalled: usize,
+    groups: BTreeMap<Group, usize>,
+}
+
+impl Budget {
+    pub(crate) fn new(limit: usize, guaranteed: usize) -> Self {
+        Self { limit, guaranteed, used: 0, stalled: 0, groups: BTreeMap::new() }
+    }
+
+    pub(crate) fn used(&self) -> usize {
+        self.used
+    }
+
+    /// Adds `bytes` to a file's share if they fit. A file changes its group only while it holds nothing.
+    pub(crate) fn take(&mut self, share: &mut Share, group: Group, bytes: usize) -> bool {
+        let group = share.group.filter(|_| share.bytes > 0).unwrap_or(group);
+        let window = share.drained.saturating_add(FIRST_WINDOW).min(self.guaranteed);
+        let may_borrow = !share.is_stalled && share.bytes < window;
+        let borrowed = if may_borrow { self.stalled.min(self.limit) } else { 0 };
+        let in_group = self.groups.entry(group).or_default();
+        if self.used + bytes > self.limit + borrowed && *in_group + bytes > self.guaranteed {
+            return false;
+        }
+        *in_group += bytes;
+        self.used += bytes;
+        self.stalled += if share.is_stalled { bytes } else { 0 };
+        (share.group, share.bytes) = (Some(group), share.bytes + bytes);
+        true
+    }
+
+    pub(crate) fn release(&mut self, share: &mut Share, bytes: usize) {
+        if let Some(in_group) = share.group.and_then(|group| self.groups.get_mut(&group)) {
+            *in_group -= bytes;
+        }
+        self.used -= bytes;
+        share.bytes -= bytes;
+        match share.is_stalled {
+            true => self.stalled -= bytes,
+            false => share.drained = share.drained.saturating_add(bytes),
+        }
+    }
+
+    /// Records whether a file's data waits for a retry.
+    pub(crate) fn set_stalled(&mut self, share: &mut Share, is_stalled: bool) {
+        match (std::mem::replace(&mut share.is_stalled, is_stalled), is_stalled) {
+            (false, true) => (self.stalled, share.drained) = (self.stalled + share.bytes, 0),
+            (true, false) => self.stalled -= share.bytes,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+    const GROUP: Group = (CellId::ROOT, None);
+
+    /// Returns how many more MiB the file gets.
+    fn fill(budget: &mut Budget, share: &mut Share, group: Group) -> usize {
+        (0..1000).take_while(|_| budget.take(share, group, MIB)).count()
+    }
+
+    #[test]
+    fn healthy_file_gets_a_growing_window_in_place_of_stalled_data() {
+        let (mut budget, mut stalled, mut healthy) =
+            (Budget::new(64 * MIB, 8 * MIB), Share::default(), Share::default());
+        assert_eq!([&mut stalled, &mut healthy].map(|share| fill(&mut budget, share, GROUP)), [64, 0]);
+        budget.set_stalled(&mut stalled, true);
+        for window in [1, 2, 4, 8, 8] {
+            assert_eq!(
+                [&mut stalled, &mut healthy].map(|share| fill(&mut budget, share, GROUP)),
+                [0, window]
+            );
+            budget.release(&mut healthy, window * MIB);
+        }
+        budget.release(&mut stalled, 64 * MIB);
+        assert_eq!((fill(&mut budget, &mut healthy, GROUP), budget.stalled), (64, 0));
+    }
+
+    #[test]
+    fn any_number_of_stalled_files_is_bounded_and_leaves_other_groups_their_bytes() {
+        let mut budget = Budget::new(64 * MIB, 8 * MIB);
+        for _ in 0..1000 {
+            let mut share = Share::default();
+            fill(&mut budget, &mut share, GROUP);
+            budget.set_stalled(&mut share, true);
+        }
+        assert_eq!(budget.used(), 128 * MIB);
+        for other in [(CellId::ROOT, Some(ClassId::from_raw(1))), (CellId::from_raw(1), None)] {
+            assert_eq!(fill(&mut budget, &mut Share::default(), other), 8);
+        }
+    }
+}
