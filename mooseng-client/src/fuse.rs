@@ -61,7 +61,6 @@ use self::stale::StaleRetries;
 pub(crate) use self::unreported::{Scope, Unreported};
 use crate::fs::Client;
 use crate::fs::inode::OpenFile;
-use crate::runtime::revocations::Subject;
 
 /// The state that the requests for one cell share.
 #[derive(Debug)]
@@ -120,7 +119,7 @@ impl FuseFs {
 
     /// Runs the handler of a request that changes names, attributes or data.
     fn change<R: Reply>(&self, request: &Request, call: &Call<'_, R>, handler: impl FnOnce(&Self)) {
-        self.client.masters.revocations.scope(Subject::Names, || match self.check_process(request.thread) {
+        self.under_fence(request, |allowed| match allowed {
             Ok(()) => handler(self),
             Err(error) => call.fail(error),
         });

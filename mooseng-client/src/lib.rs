@@ -6,7 +6,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | `types`, [`chunk`], [`cell_map`], `file_request` | shared types |
+//! | `types`, [`chunk`], [`cell_map`], `file_request`, `program` | shared types |
 //! | [`rpc`] | pure: the leader hint, retries, request numbers and server liveness |
 //! | [`lease`] | pure: the rights on an inode, recalls and open files |
 //! | [`cache`] | pure: cached attributes, entries and listings, and kernel leases |
@@ -33,6 +33,7 @@ pub mod lease;
 pub mod locks;
 mod mount;
 mod namespace;
+mod program;
 pub mod rpc;
 mod runtime;
 mod types;

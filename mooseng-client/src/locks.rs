@@ -5,6 +5,7 @@
 
 mod file;
 mod job;
+mod programs;
 mod remote;
 mod surplus;
 #[cfg(test)]
@@ -18,6 +19,7 @@ use mooseng_types::lock::{DELEGATIONS_MAX, Lock, LockKind, LockOwner, LockRange,
 use self::file::{FileLocks, Place, Totals};
 pub use self::job::{Action, CallKind, Conditions, Effect, Job, Outcome, Query};
 use crate::Result;
+use crate::program::Program;
 
 /// With more delegations than this, the idle ones that were used least recently are returned.
 const DELEGATIONS_KEPT: usize = DELEGATIONS_MAX / 4 * 3;
@@ -39,8 +41,8 @@ pub struct Locks {
     files: BTreeMap<InodeId, FileLocks>,
     /// The files with calls or work in progress.
     active: BTreeSet<InodeId>,
-    /// The owners that have lost locks and still have the file open, with their processes.
-    fenced: BTreeMap<(InodeId, LockOwner), u32>,
+    /// The owners that have lost locks and still have the file open, with their last processes and their programs.
+    fenced: BTreeMap<(InodeId, LockOwner), (u32, Vec<Program>)>,
     totals: Totals,
 }
 
@@ -101,7 +103,9 @@ impl Locks {
         let Some(file) = self.files.get_mut(&inode).filter(|file| file.place != Place::Mount) else {
             return Revoked::default();
         };
-        self.fenced.extend(file.held.iter().map(|lock| ((inode, lock.owner), lock.pid)));
+        for Lock { owner, pid, .. } in file.held.iter() {
+            self.fenced.insert((inode, owner), (pid, file.programs.of(owner).collect()));
+        }
         let revoked = file.revoke(&mut self.totals);
         self.advance(inode, now);
         revoked
@@ -152,13 +156,17 @@ impl Locks {
     /// Whether a call of this owner is about to set a lock, or waits to.
     #[must_use]
     pub fn may_hold_later(&self, inode: InodeId, owner: LockOwner) -> bool {
-        let mut calls = self.files.get(&inode).into_iter().flat_map(|file| &file.calls);
-        calls.any(|call| call.lock.owner == owner && matches!(call.kind, CallKind::Try | CallKind::Wait))
+        self.files.get(&inode).is_some_and(|file| file.may_hold_later(owner))
+    }
+
+    /// Whether the masters may have locks on the file that programs have given up.
+    pub(crate) fn is_releasing(&self, inode: InodeId) -> bool {
+        self.files.get(&inode).is_some_and(|file| !file.surplus.is_empty())
     }
 
     /// Returns the processes that have lost a lock and not closed its file yet.
     pub fn fenced_processes(&self) -> impl Iterator<Item = u32> + '_ {
-        self.fenced.values().copied()
+        self.fenced.values().map(|(pid, _)| *pid)
     }
 
     /// Returns each delegated file with its held and wanted locks.

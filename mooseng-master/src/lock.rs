@@ -4,7 +4,9 @@
 //! places after a leader change.
 
 mod arbiter;
+mod probes;
 mod survey;
 
 pub(crate) use self::arbiter::{Arbiter, Ask, LockCounts, Signal, Verdict};
+pub(crate) use self::probes::Confirmation;
 pub(crate) use self::survey::{Reported, Survey};

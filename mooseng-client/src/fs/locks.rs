@@ -3,6 +3,7 @@
 //! No call blocks its thread. It leaves a function behind that gets the result, and workers make the requests.
 
 mod caches;
+mod closes;
 mod revoke;
 
 use std::collections::HashMap;
@@ -15,8 +16,10 @@ use mooseng_env::Clock;
 use mooseng_types::lock::{DELEGATIONS_MAX, Lock};
 use mooseng_types::{FsError, InodeId};
 
+use self::closes::MayBeClosed;
 use super::Client;
 use crate::locks::{Action, CallKind, Conditions, Effect, Job, Locks};
+use crate::program::Program;
 use crate::runtime::master::MasterClient;
 use crate::runtime::messages::locks::{file_locks, notice};
 use crate::runtime::revocations::{Revocations, Subject};
@@ -48,7 +51,10 @@ pub(crate) struct LockService {
     state: Mutex<State>,
     /// Set when the file system is mounted.
     mount: OnceLock<(Weak<Client>, IsDeferred)>,
+    may_be_closed: OnceLock<MayBeClosed>,
     pub(super) workers: Workers,
+    /// Separate from `workers`, whose releases they wait for.
+    close_waiters: Workers,
     jobs: AtomicUsize,
     has_fenced_processes: AtomicBool,
     masters: Arc<MasterClient>,
@@ -72,6 +78,8 @@ impl LockService {
             state: Mutex::default(),
             mount: OnceLock::new(),
             workers: Workers::start("lock", 0, JOBS_MAX)?,
+            may_be_closed: OnceLock::new(),
+            close_waiters: Workers::on_demand("lock-close", WORKERS_MAX, CALLS_MAX),
             jobs: AtomicUsize::new(0),
             has_fenced_processes: AtomicBool::new(false),
             masters,
@@ -81,7 +89,14 @@ impl LockService {
     }
 
     /// Starts a call. `id` must differ from that of every call in progress.
-    pub(crate) fn call(self: &Arc<Self>, id: u64, inode: InodeId, kind: CallKind, wanted: Lock, done: Done) {
+    pub(crate) fn call(
+        self: &Arc<Self>,
+        (id, program): (u64, Program),
+        inode: InodeId,
+        kind: CallKind,
+        wanted: Lock,
+        done: Done,
+    ) {
         let acquires = matches!(kind, CallKind::Try | CallKind::Wait);
         let refused = self.update(|state, now| {
             if state.calls.len() >= CALLS_MAX && !matches!(kind, CallKind::Unlock | CallKind::Close) {
@@ -95,6 +110,10 @@ impl LockService {
             }
             state.calls.insert(id, (inode, done));
             state.locks.call(id, inode, kind, wanted, now);
+            if acquires {
+                let has_changes = |former| self.masters.op_queue().read(|queue| queue.has_ops_of(former));
+                state.locks.attribute(inode, wanted.owner, program, has_changes);
+            }
             None
         });
         refused.into_iter().for_each(|done| done(Err(FsError::NoLocks.into())));
@@ -118,12 +137,10 @@ impl LockService {
         read(&lock(&self.state).locks)
     }
 
-    /// Returns the processes that have lost a lock and not closed its file yet.
-    pub(crate) fn fenced_processes(&self) -> Vec<u32> {
-        match self.has_fenced_processes.load(Ordering::Acquire) {
-            true => self.inspect(|locks| locks.fenced_processes().collect()),
-            false => Vec::new(),
-        }
+    /// Whether the program has lost a lock and not closed its file yet.
+    pub(crate) fn is_fenced(&self, program: impl FnOnce() -> Program) -> bool {
+        let program = self.has_fenced_processes.load(Ordering::Acquire).then(program);
+        program.is_some_and(|program| self.inspect(|locks| locks.is_fenced(program)))
     }
 
     /// Handles a notice that the leader has pushed, without blocking.
@@ -140,6 +157,7 @@ impl LockService {
             let recalled = notice.recalled.iter().take(DELEGATIONS_MAX);
             recalled.for_each(|inode| state.locks.recall(InodeId::from_raw(*inode), now));
         });
+        notice.probe.into_iter().for_each(|probe| self.answer_probe(probe));
         // The leader asks again if it gets no answer.
         if notice.survey != 0 && !self.workers.has_backlog() {
             self.submit(move |service| service.report(notice.survey));
@@ -225,6 +243,7 @@ impl LockService {
     /// Ends the threads. The locks end with the session.
     pub(super) fn close(&self) {
         self.masters.revocations.serve(false);
+        self.close_waiters.close();
         self.workers.close();
     }
 }

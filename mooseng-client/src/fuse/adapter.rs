@@ -65,7 +65,8 @@ impl Adapter {
 
     fn between(&self, req: &Request, kind: Kind, objects: [INodeNo; 2]) -> calls::Request {
         let objects = objects.map(|node| self.0.current_root().inode(node));
-        calls::Request { id: req.request_id().0, thread: req.pid(), kind, objects, is_direct: false }
+        let (thread, uid) = (req.pid(), req.uid());
+        calls::Request { id: req.request_id().0, thread, uid, kind, objects, is_direct: false }
     }
 
     /// Rejects a request without calling the client.
@@ -508,7 +509,7 @@ impl Filesystem for Adapter {
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
         let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
-        let unlocking = fs.lock_users.flush(self.0.current_root().inode(ino), locks::owner(owner, false));
+        let unlocking = fs.lock_users.flush(self.0.current_root().inode(ino), fh, locks::owner(owner, false));
         self.0.serve(self.on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
             // The client itself repeats the error of a close at the handle's next close or sync.
             let flushed = fs

@@ -5,9 +5,9 @@
 //! for locks when it was opened; `/proc` shows when a process with POSIX locks closes such a handle.
 
 mod descriptor;
+mod processes;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Mutex};
@@ -17,12 +17,16 @@ use mooseng_types::lock::{Lock, LockKind, LockMode, LockOwner, LockRange};
 use mooseng_types::{FsError, InodeId, SessionId};
 
 use self::descriptor::Descriptor;
+use self::processes::Processes;
 use super::FuseFs;
+use super::calls::Request;
 use super::convert::errno;
 use crate::fs::inode::OpenFile;
 use crate::fs::locks::{Done, LockService};
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::locks::CallKind;
+use crate::program::Program;
+use crate::runtime::revocations::Subject;
 use crate::{ClientError, Result, lock};
 
 /// Ids of the calls that closes make. The kernel's request ids stay below.
@@ -39,6 +43,7 @@ pub(super) struct LockRequest {
     /// `F_RDLCK`, `F_WRLCK` or `F_UNLCK`.
     pub(super) typ: i32,
     pub(super) pid: u32,
+    pub(super) uid: Option<u32>,
 }
 
 /// A handle through which an owner has asked for a lock.
@@ -50,6 +55,10 @@ struct Use {
     descriptor: Option<Descriptor>,
     /// The process's other read-only descriptors of the file.
     siblings: Vec<Descriptor>,
+    /// A descriptor of the handle was closed since the last call, perhaps the last one.
+    is_flushed: bool,
+    /// Only the handle's `RELEASE` shows that it was closed.
+    closes_silently: bool,
 }
 
 type Files = BTreeMap<InodeId, Vec<Use>>;
@@ -63,6 +72,7 @@ pub(super) struct Unlocking(Option<Receiver<Result<Option<Lock>>>>);
 pub(crate) struct LockUsers {
     files: Mutex<Files>,
     next_id: AtomicU64,
+    processes: Processes,
     service: Arc<LockService>,
 }
 
@@ -90,7 +100,13 @@ impl LockRequest {
             range,
             typ,
             pid,
+            uid: request.uid(),
         }
+    }
+
+    /// Returns the call's id and program.
+    fn caller(&self) -> (u64, Program) {
+        (self.id, Program { process: Some(self.pid), uid: self.uid })
     }
 
     fn lock(&self) -> Result<Lock> {
@@ -124,7 +140,31 @@ impl Unlocking {
 
 impl LockUsers {
     pub(super) fn new(service: Arc<LockService>) -> Arc<Self> {
-        Arc::new(Self { files: Mutex::default(), next_id: AtomicU64::new(FIRST_CLOSE_ID), service })
+        let next_id = AtomicU64::new(FIRST_CLOSE_ID);
+        let users =
+            Arc::new(Self { files: Mutex::default(), next_id, processes: Processes::default(), service });
+        let weak = Arc::downgrade(&users);
+        users.service.watch_closes(Box::new(move |inode, wanted| {
+            weak.upgrade().is_some_and(|users| users.may_be_closed(inode, wanted))
+        }));
+        users
+    }
+
+    /// Whether the `RELEASE` of a handle with locks may be on its way. With `wanted`, only conflicting locks count.
+    fn may_be_closed(&self, inode: InodeId, wanted: Option<Lock>) -> bool {
+        // A local call has checked them already.
+        if wanted.is_none() {
+            self.check_descriptors(inode, None);
+        }
+        let files = lock(&self.files);
+        let mut uncertain =
+            files.get(&inode).into_iter().flatten().filter(|it| it.is_flushed || it.closes_silently);
+        let matters = |held: &Lock| wanted.is_none_or(|wanted| held.conflicts_with(&wanted));
+        uncertain.any(|it| {
+            self.service.inspect(|locks| {
+                locks.held(inode).is_some_and(|held| held.of_owner(it.owner).iter().any(matters))
+            })
+        })
     }
 
     /// Whether a new handle of this file must report its closes.
@@ -169,18 +209,25 @@ impl LockUsers {
         let is_wanted = is_watched && !is_known(&lock(&self.files));
         let descriptor = is_wanted.then(|| Descriptor::of_call(request.pid, request.thread)).flatten();
         let siblings = descriptor.as_ref().map_or_else(Vec::new, |it| it.read_only_siblings(request.thread));
-        let descriptor = descriptor.filter(|_| file.skips_flush.load(Ordering::Relaxed));
+        let skips_flush = file.skips_flush.load(Ordering::Relaxed);
+        let descriptor = descriptor.filter(|_| skips_flush);
+        let closes_silently = skips_flush && descriptor.is_none();
         // The mutex orders the call with the closes of other threads.
         let mut files = lock(&self.files);
-        if !is_known(&files) {
-            files.entry(inode).or_default().push(Use { owner, handle, descriptor, siblings });
+        let uses = files.entry(inode).or_default();
+        match uses.iter_mut().find(|it| (it.owner, it.handle) == (owner, handle)) {
+            Some(known) => known.is_flushed = false,
+            None => {
+                uses.push(Use { owner, handle, descriptor, siblings, is_flushed: false, closes_silently })
+            }
         }
-        self.service.call(request.id, inode, kind, wanted, done);
+        self.service.call(request.caller(), inode, kind, wanted, done);
     }
 
     /// Releases the POSIX locks of a process that closes a descriptor.
-    pub(super) fn flush(&self, inode: InodeId, owner: LockOwner) -> Unlocking {
+    pub(super) fn flush(&self, inode: InodeId, handle: FileHandle, owner: LockOwner) -> Unlocking {
         let mut files = lock(&self.files);
+        files.get_mut(&inode).into_iter().flatten().for_each(|it| it.is_flushed |= it.handle == handle);
         if !files.get(&inode).is_some_and(|uses| uses.iter().any(|it| it.owner == owner)) {
             return Unlocking(None);
         }
@@ -215,7 +262,8 @@ impl LockUsers {
 
     fn unlock(&self, inode: InodeId, owner: LockOwner, done: Done) {
         let all = Lock { owner, mode: LockMode::Shared, range: LockRange::ALL, pid: 0 };
-        self.service.call(self.next_id.fetch_add(1, Ordering::Relaxed), inode, CallKind::Close, all, done);
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        self.service.call((id, Program::default()), inode, CallKind::Close, all, done);
     }
 }
 
@@ -247,7 +295,13 @@ impl FuseFs {
         let done = self.until_killed(&request, kind, done);
         match kind {
             CallKind::Unlock => {
-                self.client.locks.call(request.id, file.inode(), kind, wanted, Box::new(done))
+                self.client.locks.call(request.caller(), file.inode(), kind, wanted, Box::new(done))
+            }
+            CallKind::Try => {
+                let users = Arc::clone(&self.lock_users);
+                self.client.locks.after_closes(file.inode(), wanted, move || {
+                    users.acquire(&file, &request, kind, wanted, Box::new(done));
+                });
             }
             _ => self.lock_users.acquire(&file, &request, kind, wanted, Box::new(done)),
         }
@@ -270,7 +324,10 @@ impl FuseFs {
                 done(Ok(self.client.locks.inspect(|locks| locks.own_lock(file.inode(), owner, range))));
             }
             Ok((file, wanted)) => {
-                self.client.locks.call(request.id, file.inode(), CallKind::Test, wanted, Box::new(done))
+                let locks = Arc::clone(&self.client.locks);
+                self.client.locks.after_closes(file.inode(), wanted, move || {
+                    locks.call(request.caller(), file.inode(), CallKind::Test, wanted, Box::new(done));
+                });
             }
             Err(error) => done(Err(error)),
         }
@@ -297,19 +354,26 @@ impl FuseFs {
         Ok((file, request.lock()?))
     }
 
-    /// Fails for a thread of a process that has lost a lock. It would go on changing what the lock protected, such as a
-    /// journal that it finds by name.
-    pub(super) fn check_process(&self, thread: u32) -> Result<()> {
-        self.client.masters.revocations.await_handled(self.client.time_limit())?;
-        self.check_fence(thread)
+    /// Runs a change so that a revocation can fence it. Its argument says whether the caller may make it.
+    pub(super) fn under_fence(&self, request: &Request, change: impl FnOnce(Result<()>)) {
+        let revocations = &self.client.masters.revocations;
+        revocations.scope(Subject::Names(self.program(request)), || {
+            let handled = revocations.await_handled(self.client.time_limit());
+            change(handled.and_then(|()| self.check_fence(request)));
+        });
     }
 
-    /// Like [`FuseFs::check_process`], without waiting for revocations that are being handled.
-    pub(super) fn check_fence(&self, thread: u32) -> Result<()> {
-        let is_caller = |process: &u32| Path::new(&format!("/proc/{process}/task/{thread}")).exists();
-        match self.client.locks.fenced_processes().iter().any(is_caller) {
+    /// Fails for a program that has lost a lock. It would go on changing what the lock protected, such as a journal that
+    /// it finds by name.
+    pub(super) fn check_fence(&self, request: &Request) -> Result<()> {
+        match self.client.locks.is_fenced(|| self.program(request)) {
             true => Err(FsError::LocksRevoked.into()),
             false => Ok(()),
         }
+    }
+
+    fn program(&self, request: &Request) -> Program {
+        let process = self.lock_users.processes.of(request.thread, self.client.clock.monotonic());
+        Program { process, uid: request.uid }
     }
 }

@@ -264,7 +264,7 @@ impl Router {
         }
         let cells = self.open_cells();
         let mut others = cells.iter().filter(|fs| fs.client.cell() != request.cell());
-        others.try_for_each(|fs| fs.check_fence(request.thread))
+        others.try_for_each(|fs| fs.check_fence(request))
     }
 }
 

@@ -13,6 +13,7 @@ use mooseng_types::lock::{
 use mooseng_types::{FsError, InodeId};
 
 use super::job::{Action, CallKind, Conditions, Effect};
+use super::programs::Programs;
 use super::{Revoked, surplus};
 use crate::{ClientError, Result};
 
@@ -94,7 +95,9 @@ pub(super) struct FileLocks {
     queue: WaitQueue,
     /// Queued calls that have yet to be checked for a deadlock.
     unchecked: Vec<(u64, LockOwner)>,
-    changes: u64,
+    pub(super) programs: Programs,
+    /// [`Conditions::changes`] when a lock was last released.
+    pub(super) changes: u64,
 }
 
 impl Call {
@@ -120,12 +123,16 @@ impl FileLocks {
             used: now.time,
             queue: WaitQueue::default(),
             unchecked: Vec::new(),
+            programs: Programs::default(),
             changes: 0,
         }
     }
 
     pub(super) fn call(&mut self, id: u64, kind: CallKind, lock: Lock, now: Conditions, totals: &mut Totals) {
         self.used = now.time;
+        if kind == CallKind::Close && !self.may_hold_later(lock.owner) {
+            self.programs.closed(lock.owner);
+        }
         let own = self.held.of_owner(lock.owner);
         let (is_covered, is_holder) = (surplus::covers(own, &lock), !own.is_empty());
         let stage = match kind {
@@ -343,6 +350,12 @@ impl FileLocks {
             self.unchecked.push((id, call.lock.owner));
         }
         self.has_new_wait = true;
+    }
+
+    pub(super) fn may_hold_later(&self, owner: LockOwner) -> bool {
+        self.calls
+            .iter()
+            .any(|call| call.lock.owner == owner && matches!(call.kind, CallKind::Try | CallKind::Wait))
     }
 
     pub(super) fn take_new_wait(&mut self) -> bool {

@@ -41,9 +41,10 @@ impl FileLocks {
     fn next_call(&self, now: Conditions) -> Option<usize> {
         let is_due = |call: &Call| match call.stage {
             Stage::New => true,
-            // A notice cannot be meant for a call that a local holder blocks.
+            // A notice cannot be meant for a waiter that a local holder blocks.
             Stage::Pending(due) => {
-                now.time >= due || (call.is_notified && self.held.conflict(&call.lock).is_none())
+                let is_blocked = || call.kind == CallKind::Wait && self.held.conflict(&call.lock).is_some();
+                now.time >= due || (call.is_notified && !is_blocked())
             }
             _ => false,
         };
@@ -54,7 +55,9 @@ impl FileLocks {
     fn request(&self, call: &Call, delegate: bool) -> Action {
         let Call { lock, ticket, .. } = *call;
         match (call.kind, call.stage) {
-            (CallKind::Test, _) => Action::Query(Query::Test, lock, 0),
+            (CallKind::Test, _) => Action::Query(Query::Test, lock, ticket),
+            // Most probes end in a refusal, and a query needs no log record.
+            (CallKind::Try, Stage::Pending(_)) if ticket != 0 => Action::Query(Query::Test, lock, ticket),
             (CallKind::Wait, Stage::Pending(_)) => Action::Query(Query::Wait, lock, ticket),
             (kind, _) => {
                 let own = self.held.of_owner(lock.owner);

@@ -99,6 +99,34 @@ fn only_the_first_lock_of_an_unshared_file_makes_a_request() {
 }
 
 #[test]
+fn probed_call_keeps_its_ticket_and_takes_a_lock_that_was_closed() {
+    let mut client = Client::new();
+    let call = client.call(FILE, Try, whole(1));
+    client.answer(FILE, Ok(Outcome::Pending(5)));
+    client.with(|locks, now| locks.ready(FILE, now));
+    assert_eq!(client.answer(FILE, Ok(Outcome::Free(5))), Action::Query(Query::Test, whole(1), 5));
+    assert!(matches!(client.answer(FILE, Ok(Outcome::Granted)), Action::Acquire { ticket: 5, .. }));
+    assert_eq!((client.result(call), client.locks.is_releasing(FILE)), (Some(0), false));
+    client.call(FILE, Close, whole(1));
+    assert!(client.locks.is_releasing(FILE));
+}
+
+#[test]
+fn revocation_concerns_holders_and_former_holders_with_queued_changes() {
+    let mut client = Client::delegated();
+    let [done, former, holder] = [1, 2, 3].map(|uid| Program { process: Some(0), uid: Some(uid) });
+    for program in [done, former, holder] {
+        client.call(FILE, Close, whole(1));
+        client.call(FILE, Try, whole(1));
+        client.locks.attribute(FILE, whole(1).owner, program, |it| it != done);
+    }
+    assert_eq!(client.locks.dependents(FILE, |_| false), [former, holder].into());
+    assert_eq!(client.locks.dependents(FILE, |_| true), [holder].into());
+    client.locks.revoke(FILE, client.now);
+    assert_eq!([done, former, holder].map(|it| client.locks.is_fenced(it)), [false, false, true]);
+}
+
+#[test]
 fn recall_returns_the_locks_and_sends_waiters_to_the_masters() {
     let mut client = Client::delegated();
     client.call(FILE, Try, whole(1));

@@ -2,7 +2,7 @@
 
 mod contents;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
@@ -13,8 +13,10 @@ pub(crate) use self::contents::ContentHost;
 use super::Ack;
 use super::incidents::Incidents;
 use super::meta_cache::SharedCache;
+use super::revocations::Revocations;
 use super::small_file::SmallFile;
 use crate::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
+use crate::program::Program;
 use crate::rpc::Timers;
 use crate::types::NewNode;
 use crate::writeback::{DelegatedOp, Goal, OpKind, OpQueue, OpResult, RejectedOp, Step};
@@ -188,7 +190,7 @@ impl SharedOpQueue {
             return None;
         }
         let (change, result) = change(&mut cache, &state.changes, when)?;
-        let is_sooner = state.changes.changed(change, when.asked.at);
+        let is_sooner = state.changes.changed_by(Revocations::program(), change, when.asked.at);
         drop((state, cache));
         if is_sooner {
             self.due.notify_all();
@@ -263,16 +265,17 @@ impl SharedOpQueue {
         });
     }
 
-    /// Drops the operations that the masters do not have, after a revocation of locks.
-    pub(crate) fn fence(&self) {
-        self.end_with(OpQueue::fence);
+    /// Drops the queued operations of programs whose locks were revoked. Returns whether there are any.
+    pub(crate) fn fence(&self, programs: &BTreeSet<Program>) -> bool {
+        self.end_with(|changes, cache, now| changes.fence_programs(programs, cache, now))
     }
 
-    fn end_with(&self, end: impl FnOnce(&mut OpQueue<Ack>, &mut MetaCache, Duration)) {
+    fn end_with<T>(&self, end: impl FnOnce(&mut OpQueue<Ack>, &mut MetaCache, Duration) -> T) -> T {
         let mut cache = self.meta_cache.enter();
-        end(&mut lock(&self.state).changes, &mut cache, self.meta_cache.now());
+        let result = end(&mut lock(&self.state).changes, &mut cache, self.meta_cache.now());
         drop(cache);
         self.notify_progress();
+        result
     }
 
     /// Returns the total number of operations so far.

@@ -5,7 +5,7 @@
 //! [`Revocations::scope`], and each request is [checked](Revocations::check) once it has its number.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -14,10 +14,11 @@ use mooseng_env::Signal;
 use mooseng_types::{FsError, InodeId};
 
 use crate::interrupt::{self, POLL_INTERVAL};
+use crate::program::Program;
 use crate::{Loss, Result, lock};
 
-/// Revoked files that are remembered one by one. Beyond it, every change in progress counts as fenced.
-const FILES_MAX: usize = 1 << 16;
+/// Revoked files and fenced programs that are remembered one by one. Beyond it, every change in progress counts as fenced.
+const FENCED_MAX: usize = 1 << 16;
 
 thread_local! {
     /// What this thread prepares, and the number of fences before it began.
@@ -29,11 +30,11 @@ thread_local! {
 pub(crate) enum Subject {
     /// Something that is sent again after any revocation.
     Unaffected,
-    /// Names or attributes.
-    Names,
+    /// Names or attributes that a program changes.
+    Names(Program),
     /// The content of a file.
     Data(InodeId),
-    /// The content of several files. After any fence the caller must choose them again.
+    /// Queued operations, or the content of several files. After any fence the caller must choose them again.
     Batch,
     /// The locks of a file.
     Locks(InodeId),
@@ -56,7 +57,7 @@ struct State {
     /// Whether a thread handles them. A client without a mount takes no locks.
     is_served: bool,
     files: BTreeMap<InodeId, Fenced>,
-    names: u64,
+    programs: BTreeMap<Program, u64>,
     everything: u64,
 }
 
@@ -145,18 +146,19 @@ impl Revocations {
         Ok(())
     }
 
-    /// Fences the requests in preparation for the file's locks, and optionally for its data and for all names. What is
-    /// buffered must have been dropped first.
-    pub(crate) fn fence(&self, inode: InodeId, data: bool, names: bool) {
+    /// Fences the requests in preparation for the file's locks, optionally for its data, and for the names that `programs`
+    /// change. What is buffered must have been dropped first.
+    pub(crate) fn fence(&self, inode: InodeId, data: bool, programs: &BTreeSet<Program>) {
         let mut state = lock(&self.state);
         let number = self.fences.fetch_add(1, Ordering::AcqRel) + 1;
-        if state.files.len() >= FILES_MAX {
+        if state.files.len() + state.programs.len() >= FENCED_MAX {
+            state.programs.clear();
             state.files.clear();
             state.everything = number;
         }
         let file = state.files.entry(inode).or_default();
         *file = Fenced { locks: number, data: if data { number } else { file.data } };
-        state.names = if names { number } else { state.names };
+        state.programs.extend(programs.iter().map(|program| (*program, number)));
     }
 
     /// Returns the number of fences so far.
@@ -167,7 +169,7 @@ impl Revocations {
     /// Runs `prepare`, whose requests are about `subject`. Data counts from the start of the call that writes it.
     pub(crate) fn scope<T>(&self, subject: Subject, prepare: impl FnOnce() -> T) -> T {
         match (SCOPE.get(), subject) {
-            ((Subject::Names, since), Subject::Data(_)) => Self::scope_since(subject, since, prepare),
+            ((Subject::Names(_), since), Subject::Data(_)) => Self::scope_since(subject, since, prepare),
             _ => Self::scope_since(subject, self.fences(), prepare),
         }
     }
@@ -178,6 +180,11 @@ impl Revocations {
         let result = prepare();
         SCOPE.set(outer);
         result
+    }
+
+    /// Returns the program whose change this thread prepares.
+    pub(crate) fn program() -> Program {
+        if let (Subject::Names(program), _) = SCOPE.get() { program } else { Program::default() }
     }
 
     /// Fails if what this thread prepares has been fenced since it began.
@@ -191,7 +198,10 @@ impl Revocations {
         let last = match subject {
             Subject::Unaffected | Subject::Acknowledgement => return Ok(()),
             Subject::Batch => self.fences(),
-            Subject::Names => state.names,
+            Subject::Names(program) => {
+                let fences = state.programs.iter().filter(|(fenced, _)| fenced.may_be(program));
+                fences.map(|(_, number)| *number).max().unwrap_or(0)
+            }
             Subject::Data(inode) => file(inode).data,
             Subject::Locks(inode) => file(inode).locks,
         };
@@ -208,24 +218,26 @@ mod tests {
     #[test]
     fn fence_hits_only_earlier_changes_of_its_subjects() {
         let (revocations, [file, other]) = (Revocations::default(), [7, 8].map(InodeId::from_raw));
+        let [holder, unrelated] = [1, 2].map(|process| Program { process: Some(process), uid: None });
         let subjects = [
             Subject::Locks(file),
             Subject::Data(file),
-            Subject::Names,
+            Subject::Names(holder),
+            Subject::Names(unrelated),
             Subject::Data(other),
             Subject::Unaffected,
         ];
-        let hit = |data, names| {
+        let hit = |data, programs: BTreeSet<Program>| {
             subjects.map(|subject| {
                 revocations.scope(subject, || {
                     assert!(revocations.check().is_ok(), "an earlier fence does not count");
-                    revocations.fence(file, data, names);
+                    revocations.fence(file, data, &programs);
                     revocations.check().is_err()
                 })
             })
         };
-        assert_eq!(hit(true, true), [true, true, true, false, false]);
-        assert_eq!(hit(false, false), [true, false, false, false, false]);
+        assert_eq!(hit(true, [holder].into()), [true, true, true, false, false, false]);
+        assert_eq!(hit(false, [].into()), [true, false, false, false, false, false]);
     }
 
     #[test]

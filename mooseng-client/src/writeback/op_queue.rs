@@ -17,12 +17,14 @@ use mooseng_types::{FsError, InodeId};
 
 pub(crate) use self::contents::CONTENT_WAIT;
 use self::contents::Contents;
+use self::locks::Standing;
 pub use self::steps::{Entry, Goal, Needs, Step};
 use super::dirty_files::DIRTY_FILES_MAX;
 use super::op::{DelegatedOp, OpKind, OpResult, RejectedOp};
 use super::rejections::Rejections;
 use crate::cache::{MetaCache, RequestStamp};
 use crate::lease::AckQueue;
+use crate::program::Program;
 use crate::rpc::Timers;
 
 /// Maximum queue length; further operations go to the masters directly. Each may involve two directories, and all are
@@ -67,6 +69,8 @@ pub struct OpQueue<T> {
     /// Whether the masters have delegated any directory to this client.
     is_permitted: bool,
     waiting: VecDeque<DelegatedOp>,
+    /// One for each of `waiting`.
+    standings: VecDeque<Standing>,
     contents: Contents,
     /// The number of leading operations in the batch in flight, if there is one.
     in_flight: Option<usize>,
@@ -84,8 +88,6 @@ pub struct OpQueue<T> {
     backlog: Backlog,
     /// The operations up to this count have been in a batch.
     attempted: u64,
-    /// Those up to this count must not be sent any more.
-    fenced: u64,
     /// The files whose queued creates ask for the lock delegation.
     with_locks: BTreeSet<InodeId>,
 }
@@ -100,6 +102,7 @@ impl<T> OpQueue<T> {
             rejections: Rejections::default(),
             is_permitted: false,
             waiting: VecDeque::new(),
+            standings: VecDeque::new(),
             contents: Contents::default(),
             in_flight: None,
             due: Duration::ZERO,
@@ -110,7 +113,6 @@ impl<T> OpQueue<T> {
             timers: Timers::default(),
             backlog: Backlog::default(),
             attempted: 0,
-            fenced: 0,
             with_locks: BTreeSet::new(),
         }
     }
@@ -151,10 +153,11 @@ impl<T> OpQueue<T> {
 
     /// Returns the number of operations in the next batch.
     fn batch_len(&self) -> usize {
+        let sendable = self.standings.iter().take_while(|it| **it != Standing::Dropped).count();
         if !self.has_large_batches() {
-            return self.waiting.len().min(BATCH_MAX);
+            return sendable.min(BATCH_MAX);
         }
-        let sums = self.waiting.iter().take(LARGE_BATCH_MAX).scan(0, |sum, change| {
+        let sums = self.waiting.iter().take(sendable.min(LARGE_BATCH_MAX)).scan(0, |sum, change| {
             *sum += change.logged_bytes();
             Some(*sum)
         });
@@ -234,6 +237,12 @@ impl<T> OpQueue<T> {
     /// Queues an operation; a create consumes the next inode number. Returns whether the queue is due sooner than
     /// before.
     pub fn changed(&mut self, change: DelegatedOp, now: Duration) -> bool {
+        self.changed_by(Program::default(), change, now)
+    }
+
+    /// Like `changed`, for an operation of a known program.
+    pub(crate) fn changed_by(&mut self, program: Program, change: DelegatedOp, now: Duration) -> bool {
+        self.standings.push_back(Standing::MadeBy(program));
         if matches!(change.what, OpKind::Make { .. })
             && let Some((range, _)) = self.numbers.front_mut()
         {
@@ -308,6 +317,7 @@ impl<T> OpQueue<T> {
     fn end(&mut self, done: usize, now: Duration) {
         self.in_flight = None;
         self.contents.end_batch(now);
+        self.standings.drain(..done.min(self.waiting.len()));
         self.sent += self.waiting.drain(..done.min(self.waiting.len())).count() as u64;
         if done > 0 {
             self.since = now;
@@ -365,7 +375,10 @@ impl<T> OpQueue<T> {
         let change = self.waiting.pop_front()?;
         let refused = self.rejections.rejected(change, error, &mut self.waiting);
         self.measure();
-        self.sent += u64::from(refused.as_ref().is_some_and(|refused| refused.is_lost));
+        if refused.as_ref().is_some_and(|refused| refused.is_lost) {
+            self.standings.pop_front();
+            self.sent += 1;
+        }
         refused
     }
 

@@ -9,6 +9,8 @@ use mooseng_types::lock::{
 };
 use mooseng_types::{FsError, InodeId, SessionId, TimeNs};
 
+use super::probes::Probes;
+
 /// How long a request is remembered that its client does not repeat.
 const EXPIRY: Duration = POLL.saturating_mul(3);
 /// The interval at which all contended files are examined.
@@ -100,6 +102,7 @@ pub(crate) struct Arbiter {
     users: BTreeMap<InodeId, User>,
     last_ticket: u64,
     next_sweep: Duration,
+    pub(crate) probes: Probes,
     pub(crate) counts: LockCounts,
 }
 
@@ -302,6 +305,7 @@ impl Arbiter {
         for (owner, inode, ticket) in expired {
             self.leave(inode, (ticket, owner));
         }
+        self.probes.expire(now);
         self.users.retain(|_, user| now < user.at + SHARED_FOR);
         self.files.retain(|inode, file| {
             file.callers.retain(|_, until| now < *until);

@@ -33,7 +33,7 @@ use crate::lock::{Ask, Verdict};
 pub(crate) struct LockAttempt {
     inode: InodeId,
     owner: LockOwner,
-    /// Its place in the queue; 0 if it does not wait.
+    /// Its place in the queue, or the number of its probe; otherwise 0.
     ticket: u64,
     /// The leader's decision, from which the command was chosen.
     verdict: Result<Verdict, FsError>,
@@ -125,7 +125,13 @@ fn set(
     if verdict == Ok(Verdict::Pending) {
         service.poll_lock(state, inode, now.mono);
     }
-    let attempt = LockAttempt { inode, owner: lock.owner, ticket, verdict };
+    let mut attempt = LockAttempt { inode, owner: lock.owner, ticket, verdict };
+    if it.probe
+        && matches!(verdict, Ok(Verdict::Conflict(_)))
+        && let Some(ticket) = service.probe_holder(state, (inode, lock), it.ticket, now)
+    {
+        (attempt.ticket, attempt.verdict) = (ticket, Ok(Verdict::Pending));
+    }
     Ok(ChangeRequest::new(it.meta, command, Context::Lock(attempt)))
 }
 
@@ -196,6 +202,12 @@ fn query(
     // The sweep covers a waiter that only repeats its request.
     if action != pb::LockQuery::Wait || verdict == Verdict::Deadlock {
         service.poll_lock(state, inode, now.mono);
+    }
+    if it.probe
+        && matches!(verdict, Verdict::Conflict(_))
+        && let Some(ticket) = service.probe_holder(state, (inode, lock), ticket, now)
+    {
+        return respond(&reply_of(Verdict::Pending, ticket));
     }
     respond(&reply_of(verdict, ticket))
 }

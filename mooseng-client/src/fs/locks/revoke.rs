@@ -53,7 +53,10 @@ impl Client {
 
     /// An idle delegation costs nothing, unless changes that were made under its locks are still here.
     fn fence(&self, id: InodeId) {
-        let revoked = self.locks.update(|state, now| state.locks.revoke(id, now));
+        let queue = self.masters.op_queue();
+        let (programs, revoked) = self.locks.update(|state, now| {
+            (state.locks.dependents(id, |changes| queue.is_sent(changes)), state.locks.revoke(id, now))
+        });
         let has_lost_data = self.loaded_inode(id).is_some_and(|inode| {
             let mut core = inode.enter(self);
             let is_affected = revoked.was_locked || !core.file.is_clean();
@@ -63,15 +66,12 @@ impl Client {
             }
             is_affected
         });
-        let has_lost_names = revoked.was_locked || !self.masters.op_queue().is_sent(revoked.changes);
-        if has_lost_names {
-            self.masters.op_queue().fence();
-        }
-        self.masters.revocations.fence(id, has_lost_data, has_lost_names);
+        let has_lost_names = !programs.is_empty() && queue.fence(&programs);
+        self.masters.revocations.fence(id, has_lost_data, &programs);
         self.meta_cache.invalidate([id]);
         self.stale_pages.note(id);
-        if has_lost_data || has_lost_names {
-            self.masters.op_queue().incidents.add(self.clock.monotonic());
+        if revoked.was_locked || has_lost_data || has_lost_names {
+            queue.incidents.add(self.clock.monotonic());
             tracing::error!(inode = %id, "the locks of a file were revoked; its descriptors fail until it is opened again");
         }
     }

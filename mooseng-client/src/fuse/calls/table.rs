@@ -60,6 +60,8 @@ pub(crate) struct Request {
     pub(crate) id: u64,
     /// The calling thread; 0 if it is outside this process's pid namespace.
     pub(crate) thread: u32,
+    /// Its user, before squash.
+    pub(crate) uid: Option<u32>,
     pub(crate) kind: Kind,
     /// The file, or the directories whose entries it uses.
     pub(crate) objects: [InodeId; 2],

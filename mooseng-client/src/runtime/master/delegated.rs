@@ -151,9 +151,7 @@ impl MasterClient {
                 }
             }
         }
-        let has_contents = batch.iter().any(|item| matches!(item, Item::Content(_)));
-        let subject = if has_contents { Subject::Batch } else { Subject::Names };
-        let send = || Revocations::scope_since(subject, since, || self.send_batch(&batch));
+        let send = || Revocations::scope_since(Subject::Batch, since, || self.send_batch(&batch));
         // A batch that is sent again under a new number could conflict with itself.
         let answers = match is_whole.then(|| interrupt::masked(send)) {
             Some(Ok(answers)) => answers,

@@ -38,6 +38,11 @@ impl MasterClient {
         self.query_now("report locks", request).map(drop)
     }
 
+    pub(crate) fn answer_probe(&self, probe: pb::LockProbe) -> Result<()> {
+        let request = |session| pb::ReportLocksRequest { session, probe: Some(probe), ..Default::default() };
+        self.query_now("confirm locks", request).map(drop)
+    }
+
     /// Confirms that these files are fenced. Returns the revoked files that remain.
     pub(crate) fn acknowledge_revocation(&self, fenced: &[InodeId]) -> Result<Vec<InodeId>> {
         let inodes: Vec<u64> = fenced.iter().map(|inode| inode.raw()).collect();

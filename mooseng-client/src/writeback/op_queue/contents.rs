@@ -162,11 +162,6 @@ impl Contents {
             }
         }
     }
-
-    /// Keeps every content behind its create, after the first `count` operations were dropped or rearranged.
-    pub(super) fn move_behind(&mut self, count: u64) {
-        self.all.iter_mut().for_each(|content| content.after = content.after.max(count));
-    }
 }
 
 impl<T> OpQueue<T> {

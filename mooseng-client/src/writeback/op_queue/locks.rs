@@ -8,7 +8,27 @@ use mooseng_types::{FileKind, InodeId};
 
 use super::{OpQueue, SYNCHRONOUS_FOR};
 use crate::cache::MetaCache;
+use crate::program::Program;
 use crate::writeback::op::{DelegatedOp, OpKind};
+
+/// Whether a queued operation may be sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Standing {
+    /// It may, until this program loses a lock.
+    MadeBy(Program),
+    /// It is dropped or diverted, unless the batch in flight applies it.
+    Fenced,
+    /// It creates its file in `lost+found`.
+    Diverted,
+    /// It only keeps its place until it is first, because contents and waiting callers count operations.
+    Dropped,
+}
+
+impl Standing {
+    fn may_be_of(self, program: Program) -> bool {
+        matches!(self, Self::MadeBy(author) if author.may_be(program))
+    }
+}
 
 fn creates_file(change: &DelegatedOp) -> bool {
     matches!(&change.what, OpKind::Make { node, .. } if node.kind == FileKind::File)
@@ -33,35 +53,65 @@ impl<T> OpQueue<T> {
 
     /// Fences all operations so far, because locks were revoked. A batch in flight first gets its reply.
     pub fn fence(&mut self, cache: &mut MetaCache, now: Duration) {
-        self.fenced = self.count();
+        self.fence_programs(&[Program::default()].into(), cache, now);
+    }
+
+    /// Like `fence`, for the operations of these programs. Returns whether there are any.
+    pub(crate) fn fence_programs(
+        &mut self,
+        programs: &BTreeSet<Program>,
+        cache: &mut MetaCache,
+        now: Duration,
+    ) -> bool {
+        let is_hit = |it: &&mut Standing| programs.iter().any(|program| it.may_be_of(*program));
+        self.standings.iter_mut().filter(is_hit).for_each(|it| *it = Standing::Fenced);
+        let has_any = self.standings.contains(&Standing::Fenced);
+        // A call in progress must not be queued behind the fence.
+        self.synchronous_until = now + SYNCHRONOUS_FOR;
         self.drop_fenced(cache, now);
+        has_any
+    }
+
+    /// Whether a queued operation may be this program's.
+    pub(crate) fn has_ops_of(&self, program: Program) -> bool {
+        self.standings.iter().any(|it| it.may_be_of(program))
     }
 
     /// Drops the fenced operations; the next `fsync` of what they concerned fails. A new file goes to `lost+found`
-    /// instead, because it may have content.
+    /// instead, because it may have content. To be called after each batch.
     pub fn drop_fenced(&mut self, cache: &mut MetaCache, now: Duration) {
         if self.is_in_flight() {
             return;
         }
-        let count = std::mem::take(&mut self.fenced).saturating_sub(self.sent) as usize;
-        let fenced: Vec<DelegatedOp> = self.waiting.drain(..count.min(self.waiting.len())).collect();
-        if fenced.is_empty() {
-            return;
+        if self.standings.contains(&Standing::Fenced) {
+            self.reject_fenced();
+            self.synchronous_until = now + SYNCHRONOUS_FOR;
+            cache.new_epoch();
         }
-        self.contents.move_behind(self.sent + fenced.len() as u64);
+        let dropped = self.standings.iter().take_while(|it| **it == Standing::Dropped).count();
+        if dropped > 0 {
+            self.end(dropped, now);
+        }
+    }
+
+    fn reject_fenced(&mut self) {
+        let fenced: Vec<usize> =
+            (0..self.waiting.len()).filter(|at| self.standings[*at] == Standing::Fenced).collect();
         let removes = |change: &&DelegatedOp| matches!(change.what, OpKind::Remove { .. });
-        let removed: BTreeSet<InodeId> = fenced.iter().filter(removes).map(|change| change.inode).collect();
-        for change in fenced.iter().rev() {
+        let changes = fenced.iter().map(|at| &self.waiting[*at]);
+        let removed: BTreeSet<InodeId> = changes.filter(removes).map(|change| change.inode).collect();
+        if fenced.first() == Some(&0) {
+            self.rejections.head_done();
+        }
+        for at in fenced {
+            let change = &self.waiting[at];
             self.rejections.fail(change, &self.waiting);
             let is_kept = creates_file(change) && !removed.contains(&change.inode);
             match change.diverted(InodeId::LOST_AND_FOUND).filter(|_| is_kept) {
-                Some(diverted) => self.waiting.push_front(diverted),
-                None => self.sent += 1,
+                Some(diverted) => (self.waiting[at], self.standings[at]) = (diverted, Standing::Diverted),
+                None => self.standings[at] = Standing::Dropped,
             }
         }
-        self.rejections.head_done();
-        self.synchronous_until = now + SYNCHRONOUS_FOR;
         self.measure();
-        cache.new_epoch();
     }
 }

@@ -50,6 +50,26 @@ fn fence_waits_for_the_batch_in_flight_and_keeps_only_new_files() {
 }
 
 #[test]
+fn fence_leaves_the_operations_of_other_programs_in_their_places() {
+    let (mut changes, mut cache) = (changes(), MetaCache::new(MS));
+    let [holder, other] = [1, 2].map(|process| Program { process: Some(process), uid: None });
+    let inodes = [1, 2, 3, 4].map(InodeId::from_raw);
+    for (inode, program) in inodes.into_iter().zip([other, holder, other, holder]) {
+        let what = OpKind::Set { change: Default::default(), takes_rights_away: false };
+        changes.changed_by(program, DelegatedOp { inode, made: TimeNs::from_raw(1), what }, MS);
+    }
+    assert!(changes.fence_programs(&[holder].into(), &mut cache, MS));
+    for kept in [1, 3] {
+        assert!(!changes.is_sent(kept), "an fsync would return early");
+        assert_eq!(changes.begin().unwrap().iter().map(|op| op.inode.raw()).collect::<Vec<_>>(), [kept]);
+        changes.end(1, MS);
+        changes.drop_fenced(&mut cache, MS);
+    }
+    assert!(changes.is_sent(4));
+    assert_eq!(inodes.map(|inode| changes.take_rejection(inode)), [false, true, false, true]);
+}
+
+#[test]
 fn ops_are_batched_and_sent_in_order() {
     let mut changes = changes();
     assert_eq!([0, 5].map(|ms| make(&mut changes, "n", ms * MS)), [Some(true), Some(false)]);

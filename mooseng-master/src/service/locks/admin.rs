@@ -100,6 +100,10 @@ pub(super) fn report(
 ) -> Result<Action, CallError> {
     let session = session(it.session);
     let state = state_for(service, groups, now.mono, from, session)?;
+    if let Some(probe) = it.probe {
+        service.probe_answered(session, probe);
+        return respond(&pb::Empty {});
+    }
     let (mut reported, mut room) = (Reported::new(), REPORTED_MAX);
     for file in it.files.iter().filter(|file| state.locks().delegate(inode(file.inode)) == Some(session)) {
         let held = locks_of(&file.locks, session)?.into_iter().map(|lock| (lock, false));

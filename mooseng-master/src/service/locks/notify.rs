@@ -1,4 +1,5 @@
-//! Acts for pending lock requests: wakes waiters, recalls delegations, and revokes the locks of lapsed sessions.
+//! Acts for pending lock requests: wakes waiters, probes holders, recalls delegations, and revokes the locks of lapsed
+//! sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,11 +8,12 @@ use mooseng_meta::event::Event;
 use mooseng_meta::{LockCommand, MetaState, Response};
 use mooseng_protocol::limits::LOCK_FILES_MAX;
 use mooseng_protocol::pb;
-use mooseng_types::{InodeId, SessionId};
+use mooseng_types::lock::Lock;
+use mooseng_types::{FormatVersion, InodeId, SessionId};
 
 use super::admin::client_name;
-use crate::group::{Group, Proposal, Ticket};
-use crate::lock::Signal;
+use crate::group::{Group, Now, Proposal, Ticket};
+use crate::lock::{Confirmation, Signal};
 use crate::service::{Service, audit};
 
 impl Service {
@@ -19,6 +21,39 @@ impl Service {
     pub(super) fn notify(&mut self, session: SessionId, notice: pb::LockNotice) {
         if let Some(conn) = self.cells.get(&session.cell()).and_then(|cell| cell.sessions.conn(session)) {
             self.out.push(conn, &pb::LockNotice { session: session.raw(), ..notice });
+        }
+    }
+
+    /// Asks a holder to confirm the lock that refuses `wanted`. Returns the request's ticket if it must wait for that.
+    pub(super) fn probe_holder(
+        &mut self,
+        state: &MetaState,
+        (inode, wanted): (InodeId, Lock),
+        ticket: u64,
+        now: Now,
+    ) -> Option<u64> {
+        // Clients of earlier releases do not answer.
+        if state.format_version() < FormatVersion::RESILIENCE {
+            return None;
+        }
+        // One lock that stands is enough, however many readers there are.
+        let mut holders = state.locks().file(inode)?.table.conflicts(&wanted).map(|held| held.owner.session);
+        let holder = holders.find(|holder| state.session_lapsed_at(*holder).is_none())?;
+        let arbiter = &mut self.cell(state.cell()).arbiter;
+        let ticket = if ticket == 0 { arbiter.ticket(now.wall) } else { ticket };
+        let confirmation = arbiter.probes.ask((inode, holder), wanted.owner.session, ticket, now.mono);
+        if confirmation != Confirmation::Given {
+            let probe = Some(pb::LockProbe { inode: inode.raw(), ticket });
+            self.notify(holder, pb::LockNotice { probe, ..Default::default() });
+        }
+        (confirmation == Confirmation::Awaited).then_some(ticket)
+    }
+
+    /// Wakes the requests that wait for this answer.
+    pub(super) fn probe_answered(&mut self, holder: SessionId, probe: pb::LockProbe) {
+        let held = (InodeId::from_raw(probe.inode), holder);
+        for caller in self.cell(holder.cell()).arbiter.probes.answered(held, probe.ticket) {
+            self.notify(caller, pb::LockNotice { ready: vec![probe.inode], ..Default::default() });
         }
     }
 

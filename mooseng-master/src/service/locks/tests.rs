@@ -158,6 +158,35 @@ fn delayed_copy_of_a_refused_request_takes_no_lock() {
 }
 
 #[test]
+fn holder_is_asked_before_each_refusal() {
+    let mut it = Fixture::new();
+    it.lock(1, 0);
+    for outcome in [Conflict, Free] {
+        let reply = it.set(2, 0, |it| it.probe = true);
+        let probe = Some(pb::LockProbe { inode: it.inode, ticket: reply.ticket });
+        assert_eq!((reply.outcome(), it.notified(|notice| notice.probe == probe)), (Pending, vec![1]));
+        if outcome == Free {
+            it.unlock(1, 0);
+        }
+        it.leader.call(1, &pb::ReportLocksRequest { session: 1, probe, ..Default::default() }).unwrap();
+        assert_eq!(it.notified(|notice| !notice.ready.is_empty()), [2]);
+        assert_eq!(it.ask(2, pb::LockQuery::Test, reply.ticket), outcome);
+    }
+}
+
+#[test]
+fn silent_holder_delays_only_the_first_refusal() {
+    let mut it = Fixture::new();
+    it.lock(1, 0);
+    let ticket = it.set(2, 0, |it| it.probe = true).ticket;
+    for outcome in [Pending, Conflict] {
+        it.pass(1, &[2, 3]);
+        assert_eq!(it.ask(2, pb::LockQuery::Test, ticket), outcome);
+    }
+    assert_eq!(it.set(3, 0, |it| it.probe = true).outcome(), Conflict);
+}
+
+#[test]
 fn cycle_across_sessions_is_a_deadlock() {
     let mut it = Fixture::new();
     assert_eq!([1, 2, 3].map(|session| it.lock(session, session)), [Granted; 3]);

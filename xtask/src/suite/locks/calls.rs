@@ -100,7 +100,7 @@ fn waits(cluster: &Cluster, a: &Path, b: &Path, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Locks through a read-only descriptor end with it, although the kernel does not report its close.
+/// A lock is gone when its close has returned, although the kernel reports that close late or not at all.
 fn closes(a: &Path, b: &Path, name: &str) -> Result<()> {
     for (number, (class, end)) in
         [("posix", "close f"), ("posix", "dup"), ("posix", "exit"), ("ofd", "close f"), ("flock", "exit")]
@@ -121,9 +121,13 @@ fn closes(a: &Path, b: &Path, name: &str) -> Result<()> {
             }
             _ => holder.run("close f")?,
         }
-        wait::until(LIMIT, &format!("the release of a {class} lock on {end}"), || {
-            Ok(other.ask(&take)? == "ok")
-        })?;
+        other.run(&take).with_context(|| format!("a {class} lock after {end}"))?;
+    }
+    let mut users = [Process::agent(a)?, Process::agent(b)?];
+    for turn in 0..20 {
+        let open = format!("open f rw closes-{name}");
+        let steps = [open.as_str(), "try f flock exclusive 0 0", "close f"];
+        steps.iter().try_for_each(|step| users[turn % 2].run(step))?;
     }
     Ok(())
 }

@@ -37,6 +37,7 @@ fn scenario(paused: &ExtraMount, other: &ExtraMount) -> Result<()> {
     let (mut gone, mut uncontested) = (start("unlocked", "stale")?, start("uncontested", "kept")?);
     gone.run("try f posix unlock 0 0")?;
     holders[0].run("unlink journal")?;
+    uncontested.run("open g rw unrelated")?;
     paused.signal(Signal::STOP);
     let taken = ["small", "large", "unlocked"].map(|name| {
         let mut taker = Process::with_file(&b, name)?;
@@ -52,6 +53,8 @@ fn scenario(paused: &ExtraMount, other: &ExtraMount) -> Result<()> {
         }
     }
     gone.fails("sync f", libc::EIO)?;
+    uncontested.run("sync g")?;
+    ensure!(b.join("unrelated").exists(), "the queued file of another program was dropped");
     let mut reader = Process::with_file(&b, "uncontested")?;
     reader.fails("try f posix shared 0 0", libc::EAGAIN)?;
     uncontested.run("try f posix unlock 0 0")?;

@@ -1,0 +1,73 @@
+//! Waits for closes that the kernel has yet to report, before a lock of this mount refuses a call here or elsewhere.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_protocol::pb;
+use mooseng_types::InodeId;
+use mooseng_types::lock::{Lock, POLL};
+
+use super::LockService;
+
+/// How often to look for the kernel's report of a close, which is queued before the close returns. Unlike a time, a
+/// count grows with the load that delays the report's handler.
+const REPORT_CHECKS: usize = 50;
+const CHECK_EVERY: Duration = Duration::from_millis(1);
+
+/// Tells whether a lock on the file may have ended with a close. With a lock, only those that conflict with it count.
+pub(crate) type MayBeClosed = Box<dyn Fn(InodeId, Option<Lock>) -> bool + Send + Sync>;
+
+impl LockService {
+    /// Connects the service to the mount's record of handles.
+    pub(crate) fn watch_closes(&self, may_be_closed: MayBeClosed) {
+        self.may_be_closed.get_or_init(|| may_be_closed);
+    }
+
+    /// Runs `call` once the earlier closes of locks that conflict with `wanted` are known. Does not block.
+    pub(crate) fn after_closes(
+        self: &Arc<Self>,
+        inode: InodeId,
+        wanted: Lock,
+        call: impl FnOnce() + Send + 'static,
+    ) {
+        if !self.may_be_closed(inode, Some(wanted)) {
+            return call();
+        }
+        let (service, until) = (Arc::clone(self), self.clock.monotonic() + POLL);
+        self.close_waiters.submit_or_run(move || {
+            service.wait_while(until, REPORT_CHECKS, || service.may_be_closed(inode, Some(wanted)));
+            call();
+        });
+    }
+
+    /// Answers a probe once the masters have only those locks of the file that programs still hold. The leader repeats a
+    /// probe that gets no answer.
+    pub(super) fn answer_probe(self: &Arc<Self>, probe: pb::LockProbe) {
+        let (service, until) = (Arc::clone(self), self.clock.monotonic() + POLL);
+        self.close_waiters.try_submit(move || {
+            let inode = InodeId::from_raw(probe.inode);
+            service.wait_while(until, REPORT_CHECKS, || service.may_be_closed(inode, None));
+            if service.wait_while(until, usize::MAX, || service.inspect(|locks| locks.is_releasing(inode)))
+                && let Err(error) = service.masters.answer_probe(probe)
+            {
+                tracing::debug!(%inode, %error, "failed to confirm locks; the leader will ask again");
+            }
+        });
+    }
+
+    fn may_be_closed(&self, inode: InodeId, wanted: Option<Lock>) -> bool {
+        self.may_be_closed.get().is_some_and(|may_be_closed| may_be_closed(inode, wanted))
+    }
+
+    /// Returns whether the condition has ended in time.
+    fn wait_while(&self, until: Duration, mut checks: usize, condition: impl Fn() -> bool) -> bool {
+        while condition() {
+            checks -= 1;
+            if checks == 0 || self.clock.monotonic() >= until {
+                return false;
+            }
+            self.clock.sleep(CHECK_EVERY);
+        }
+        true
+    }
+}
