@@ -116,7 +116,10 @@ impl Service {
 
     /// Checks new marks, and proposes a timeline if one is due.
     pub(super) fn poll_timeline(&mut self, group: &mut Group, now: Duration) {
-        self.cell(group.cell()).start.recovered_index.get_or_insert(group.node().last_index());
+        let last_index = group.node().last_index();
+        let recovered = self.cell(group.cell()).start.recovered_index.get_or_insert(last_index);
+        // A leader may have cut off the end of that log.
+        *recovered = last_index.min(*recovered);
         if group.must_serve_reads(now).is_err() {
             return;
         }

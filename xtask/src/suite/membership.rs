@@ -126,6 +126,10 @@ fn recover(masters: &mut Masters, journals: &[Arc<Mutex<Journal>>]) -> Result<()
     masters.add(2, &[])?;
     masters.wait_until_all_vote(2)?;
     masters.mooseng(&["fsck"])?;
+    masters.refused(&["cluster", "confirm-restore"], 2, "confirm with --yes")?;
+    masters.mooseng(&["cluster", "confirm-restore", "--yes"])?;
+    let output = masters.mooseng(&["cluster", "confirm-restore"])?;
+    ensure!(output.contains("no restore to confirm"), "{output}");
     println!("membership: two of three destroyed, recovered: {:.1} s", started.elapsed().as_secs_f64());
     Ok(())
 }

@@ -91,6 +91,7 @@ pub(super) fn recover(cluster: &mut Cluster, seed: u64) -> Result<()> {
         expect_tree(&fresh.point().join(name), written)?;
     }
     fresh.stop()?;
+    cluster.admin(&["cluster", "confirm-restore", "--yes"])?;
     cluster.admin(&["fsck"]).map(drop)
 }
 
@@ -131,5 +132,6 @@ pub(super) fn recover_root(cluster: &mut Cluster, seed: u64) -> Result<()> {
     let fresh = ExtraMount::start(cluster, "mount-recover-root", "")?;
     written.iter().try_for_each(|(name, tree)| expect_tree(&fresh.point().join(name), tree))?;
     fresh.stop()?;
+    cluster.admin(&["cluster", "confirm-restore", "--yes"])?;
     cluster.admin(&["fsck"]).map(drop)
 }
