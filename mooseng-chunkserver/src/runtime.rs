@@ -21,4 +21,5 @@ mod pipeline;
 pub(crate) mod program;
 mod round_trip;
 pub(crate) mod server;
+mod watchdog;
 pub(crate) mod write_chain;

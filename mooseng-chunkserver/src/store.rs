@@ -204,7 +204,8 @@ impl Store {
     /// Returns the disks that accept new copies, without the slow ones if another has space.
     fn spaces(&self) -> Vec<Space> {
         let all = self.disks.iter().enumerate().filter_map(|(place, disk)| disk.as_space(place));
-        let (slow, fast): (Vec<_>, Vec<_>) = all.partition(|space| self.disks[space.disk].latency().is_slow);
+        let is_slow = |disk: &ChunkDisk| disk.latency().is_slow || disk.is_stalled();
+        let (slow, fast): (Vec<_>, Vec<_>) = all.partition(|space| is_slow(&self.disks[space.disk]));
         if fast.iter().any(Space::fits_a_chunk) { fast } else { [fast, slow].concat() }
     }
 

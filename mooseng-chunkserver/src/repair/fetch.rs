@@ -36,7 +36,7 @@ pub struct Fetch {
     store: Arc<Store>,
     events: Arc<CopyEvents>,
     chunk: Arc<Chunk>,
-    /// The copy on a draining disk that this one replaces.
+    /// The copy on a draining or full disk that this one replaces.
     relocation: Option<Relocation>,
     command: pb::CopyChunk,
     incoming: Option<StagedCopy>,
@@ -94,10 +94,11 @@ impl Fetch {
         };
         let version = ChunkVersion::from_raw(command.version);
         let mut relocation = None;
+        let is_cramped = chunk.disk().is_short_of_space();
         if let Some((have, in_doubt)) = chunk.has(version)
             && !(command.replace && in_doubt && have == version)
         {
-            if !(command.replace && have == version && chunk.is_leaving()) {
+            if !(command.replace && have == version && (chunk.is_leaving() || is_cramped)) {
                 events.report_again(replica, have, in_doubt);
                 return Ok(None);
             }
@@ -105,6 +106,12 @@ impl Fetch {
             let placed = old.and_then(|old| Ok((old, store.place_on_other_disk(&chunk)?)));
             let (old, target) =
                 placed.map_err(|error| report_failure(events, replica, &command.source, error.into()))?;
+            (relocation, chunk) = (Some(old), target);
+        } else if let Some((stale, _)) = chunk.published().filter(|(have, _)| is_cramped && *have < version)
+            && let Ok(old) = Relocation::new(&chunk, stale, unix_s.saturating_add(RETENTION_S))
+            && let Ok(target) = store.place_on_other_disk(&chunk)
+        {
+            // The copy left its chain because this disk was full.
             (relocation, chunk) = (Some(old), target);
         }
         let gathered = match command.parts[..] {
@@ -289,7 +296,9 @@ impl Fetch {
     fn publish(&mut self, version: u32) -> Result<(), FetchError> {
         if let Some(incoming) = self.incoming.take() {
             match self.relocation.take() {
-                Some(old) => self.store.relocate(old, &self.chunk, incoming)?,
+                Some(old) => {
+                    self.store.relocate(old, &self.chunk, incoming, ChunkVersion::from_raw(version))?
+                }
                 None => incoming.publish(ChunkVersion::from_raw(version), self.command.replace)?,
             }
         }

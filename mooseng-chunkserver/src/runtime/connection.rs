@@ -31,7 +31,7 @@ use crate::runtime::credentials::Credentials;
 use crate::runtime::io_pool::IoPool;
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::peer_probes::{self, PeerProbes};
-use crate::runtime::pending_reply::PendingReply;
+use crate::runtime::pending_reply::{DiskReplies, PendingReply, check_responsive};
 use crate::runtime::round_trip::RoundTrip;
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
@@ -56,6 +56,8 @@ pub(crate) struct Service {
     pub(crate) scrubbers: Arc<Scrubbers>,
     /// In the order of the store's disks.
     pub(crate) pools: Vec<IoPool>,
+    /// In the same order.
+    pub(crate) replies: Vec<DiskReplies>,
     pub(crate) chain: WriteChain,
     pub(crate) copier: Copier,
     pub(crate) peer_probes: PeerProbes,
@@ -272,6 +274,9 @@ impl Connection {
         };
         let (disk, id) = change.queue(store);
         let Some(pool) = self.service.pools.get(disk) else { return Ok(Err(stopping())) };
+        if let Err(error) = check_responsive(&store.disks()[disk]) {
+            return Ok(Err(error));
+        }
         let payload = if request.has_payload() {
             let mut buffer = pool.write_buffers.take(frame.payload_length);
             reader.read_payload(&mut buffer)?;
@@ -284,12 +289,14 @@ impl Connection {
             return Err(TransportError::Closed { peer: reader.peer().to_owned() });
         }
         let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, &request, next.is_some());
-        let (service, local) = (Arc::clone(&self.service), Arc::clone(&completion));
+        let (service, number) = (Arc::clone(&self.service), self.service.replies[disk].add(&completion));
         let bytes = payload.clone();
-        let job = move || local.finish_local(execute(&service, &change, bytes.as_deref()));
+        let job = move || service.replies[disk].finish(number, execute(&service, &change, bytes.as_deref()));
         // Queue the local write first so that it overlaps with forwarding.
         if pool.submit(Some(id), job).is_err() {
-            return Ok(Err(stopping()));
+            self.service.replies[disk].finish(number, Err(stopping()));
+            completion.finish_downstream(Ok(()));
+            return Ok(Ok(()));
         }
         if let Some(next) = next {
             let slices = payload.as_deref().map(|bytes| [IoSlice::new(bytes)]);
@@ -373,6 +380,7 @@ impl Connection {
             return Ok(());
         }
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        check_responsive(short_circuit.chunk.disk())?;
         let pool = self.service.pool(&short_circuit.chunk).ok_or_else(stopping)?;
         let job = move || match short_circuit.execute(service.clock.monotonic()) {
             Ok(reply) => outbox.reply(in_flight, Reply::ShortCircuit(reply)),
@@ -383,6 +391,7 @@ impl Connection {
 
     fn read(&self, in_flight: InFlight, read: Read) -> Result<(), CallError> {
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        check_responsive(read.chunk.disk())?;
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
         let buffers = Arc::clone(&pool.read_buffers);
         let job = move || {

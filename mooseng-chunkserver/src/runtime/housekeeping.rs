@@ -50,6 +50,7 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
                 queue_catalogue_rewrite(service, number);
             }
         }
+        service.replies.iter().zip(service.store.disks()).for_each(|(replies, disk)| replies.watch(disk));
         clean_idle(service);
         connections.expire(service.clock.monotonic());
         service.store.report_failed_disks();

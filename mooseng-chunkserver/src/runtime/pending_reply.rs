@@ -1,12 +1,15 @@
 //! Joins the local and the downstream result of a modification, which arrive on different threads.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_protocol::status::CallError;
+use mooseng_types::ChunkCause;
 
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
-use crate::service::completion::Completion;
+use crate::runtime::watchdog::Watchdog;
+use crate::service::completion::{Completion, fault};
 use crate::service::request::Request;
+use crate::store::ChunkDisk;
 
 /// Sends the reply to a modification once it has completed locally and downstream.
 pub(super) struct PendingReply {
@@ -52,4 +55,46 @@ impl PendingReply {
             _ => {}
         }
     }
+}
+
+/// The replies that wait for one disk.
+#[derive(Debug, Default)]
+pub(crate) struct DiskReplies(Mutex<Watchdog<Arc<PendingReply>>>);
+
+impl DiskReplies {
+    /// Adds the reply to a change that is about to be queued, and returns its number.
+    pub(super) fn add(&self, reply: &Arc<PendingReply>) -> u64 {
+        self.lock().begin(Arc::clone(reply))
+    }
+
+    /// Records the local result of a change.
+    pub(super) fn finish(&self, number: u64, result: Result<(), CallError>) {
+        let reply = self.lock().end(number);
+        if let Some(reply) = reply {
+            reply.finish_local(result);
+        }
+    }
+
+    /// Fails the waiting replies if the disk hangs. Call it once per round of housekeeping. Their changes may still
+    /// run, as after any timeout.
+    pub(super) fn watch(&self, disk: &ChunkDisk) {
+        let mut watchdog = self.lock();
+        let (overdue, is_stalled) = (watchdog.round(), watchdog.is_stalled());
+        drop(watchdog);
+        disk.set_stalled(is_stalled);
+        overdue.iter().for_each(|reply| reply.finish_local(Err(stalled(disk))));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Watchdog<Arc<PendingReply>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Refuses a request that would wait for a hung disk.
+pub(super) fn check_responsive(disk: &ChunkDisk) -> Result<(), CallError> {
+    if disk.is_stalled() { Err(stalled(disk)) } else { Ok(()) }
+}
+
+fn stalled(disk: &ChunkDisk) -> CallError {
+    fault(ChunkCause::Silent, format!("the disk {} does not respond", disk.root().display()))
 }

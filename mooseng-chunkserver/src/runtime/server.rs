@@ -98,6 +98,7 @@ impl ChunkServer {
             disk_set,
             events: Arc::clone(&events),
             pools: start_pools(&config)?,
+            replies: config.disks.iter().map(|_| Default::default()).collect(),
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
             copier: Copier::new(caller.clone()),
             peer_probes: Default::default(),

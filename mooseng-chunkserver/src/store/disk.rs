@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
 use mooseng_types::metrics::Counter;
-use mooseng_types::{ClusterId, ReplicaId};
+use mooseng_types::{CHUNK_SIZE, ClusterId, ReplicaId};
 
 use self::anchor::{AnchoredDisk, out_of_files};
 use self::change_log::ChangeLog;
@@ -36,6 +36,8 @@ use crate::placement::Space;
 pub(crate) const IDENTITY_FILE: &str = "identity";
 /// The directory of copies being fetched.
 const INCOMING: &str = "incoming";
+/// Probes until freed space has surely been measured. Some file systems free it in the background.
+const FREEING_PROBES: u8 = 2;
 
 /// The administrative state of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -69,6 +71,9 @@ pub(crate) struct ChunkDisk {
     /// The index of its state in [`DiskState::ALL`].
     state: AtomicU8,
     failed: AtomicBool,
+    stalled: AtomicBool,
+    /// For how many more probes it reports that space is being freed.
+    freeing_probes: AtomicU8,
     /// Why it has failed.
     reason: Mutex<String>,
     fingerprint: Mutex<Option<Fingerprint>>,
@@ -134,6 +139,8 @@ impl ChunkDisk {
             events,
             state: AtomicU8::new(0),
             failed: AtomicBool::new(false),
+            stalled: AtomicBool::new(false),
+            freeing_probes: AtomicU8::new(0),
             reason: Mutex::default(),
             fingerprint: Mutex::default(),
             total_bytes: AtomicU64::new(0),
@@ -199,6 +206,38 @@ impl ChunkDisk {
     /// Whether the disk is out of service: failed or removed.
     pub(crate) fn failed(&self) -> bool {
         self.failed.load(Ordering::Acquire)
+    }
+
+    /// Whether the disk is in service, but its changes make no progress.
+    pub(crate) fn is_stalled(&self) -> bool {
+        self.stalled.load(Ordering::Relaxed) && !self.failed()
+    }
+
+    pub(crate) fn set_stalled(&self, is_stalled: bool) {
+        let disk = self.root.display();
+        match (self.stalled.swap(is_stalled, Ordering::Relaxed), is_stalled) {
+            (false, true) => {
+                tracing::error!(%disk, "disk does not respond; clients use other copies until it does")
+            }
+            (true, false) => tracing::info!(%disk, "disk responds again"),
+            _ => {}
+        }
+    }
+
+    /// Whether a full chunk does not fit.
+    pub(crate) fn is_short_of_space(&self) -> bool {
+        self.free_space() < CHUNK_SIZE
+    }
+
+    /// Records that space is being freed, for which writers may wait.
+    pub(super) fn note_freeing(&self) {
+        if self.is_short_of_space() {
+            self.freeing_probes.store(FREEING_PROBES, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_freeing(&self) -> bool {
+        self.freeing_probes.load(Ordering::Relaxed) > 0 && !self.failed()
     }
 
     /// Returns the reason for the failure; empty if there is none.
@@ -272,6 +311,7 @@ impl ChunkDisk {
         if let Err(error) = self.check_mounted().and_then(|()| self.measure()) {
             self.fail(&error);
         }
+        self.freeing_probes.update(Ordering::Relaxed, Ordering::Relaxed, |left| left.saturating_sub(1));
         if let Some(packs) = self.packs.get() {
             packs.recount_skipped();
         }

@@ -170,6 +170,9 @@ impl Store {
             let mut verification = Verification::new(chunk);
             while matches!(verification.step(), Ok(VerifyStatus::InProgress)) {}
         }
+        if step.more || packs.is_compaction_delayed(now) {
+            disk.note_freeing();
+        }
         step.more
     }
 

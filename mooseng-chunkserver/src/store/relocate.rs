@@ -51,10 +51,11 @@ impl Store {
         old: Relocation,
         new: &Arc<Chunk>,
         incoming: StagedCopy,
+        new_version: ChunkVersion,
     ) -> Result<(), StoreError> {
         let Relocation { chunk, version, changes, until_unix_s } = old;
         chunk.replace_with((version, changes), until_unix_s, || {
-            incoming.publish(version, false)?;
+            incoming.publish(new_version, false)?;
             self.insert(new, Some(&chunk))?;
             // An earlier report found the old copy in the index and showed it as still leaving.
             new.report();

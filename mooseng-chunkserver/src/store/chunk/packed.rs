@@ -91,6 +91,7 @@ pub(in crate::store) fn delete_packed(disk: &ChunkDisk, chunks: &[Arc<Chunk>]) -
     let Some(first) = packed.first().map(|locked| locked.0) else { return Ok(()) };
     let ids: Vec<_> = packed.iter().map(|(chunk, _)| chunk.id().chunk()).collect();
     disk.change_packs(first.id(), |packs| packs.delete(&ids))?;
+    disk.note_freeing();
     for (chunk, mut state) in packed {
         (state.phase, state.packed) = (Phase::Gone, false);
         chunk.unpublish();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_env::disk::OpenMode;
 use mooseng_protocol::checksum;
 use mooseng_protocol::token::Token;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ReplicaId};
@@ -337,6 +338,11 @@ impl Chunk {
             self.disk.uncount_copy();
         }
         self.disk.create_log.erase(self.id());
+        // A refused write leaves an empty copy, for whose deletion the next writer must not wait.
+        let is_empty = || self.disk.disk.open(&self.disk.data_path(self.id()), OpenMode::Read)?.is_empty();
+        if self.disk.is_short_of_space() && matches!(is_empty(), Ok(false)) {
+            self.disk.note_freeing();
+        }
         // Remove the sidecar last: a crash in between leaves a sidecar without data, which is never taken for a copy.
         let removed = self
             .disk

@@ -91,6 +91,11 @@ struct Move {
 }
 
 impl Packs {
+    /// Whether there is enough waste to compact once the delay has passed.
+    pub(crate) fn is_compaction_delayed(&self, now: Duration) -> bool {
+        lock(&self.schedule).delay.is_some_and(|(since, _)| now < since + DELAY)
+    }
+
     /// Runs one bounded step of compaction if one is due. Records are moved with their stored checksums. `is_short`
     /// says that the disk is short of space, so that less waste is tolerated.
     pub(crate) fn compact(&self, now: Duration, is_short: bool) -> io::Result<Compaction> {

@@ -118,3 +118,25 @@ fn requeued_failure_yields_to_newer_one() {
     assert_eq!(events.take_failed(1), [(id(1), failed("new"))]);
     assert_eq!(events.take_failed(9), [(id(2), failed("old"))]);
 }
+
+#[test]
+fn fetch_moves_a_current_or_stale_copy_off_a_full_disk() {
+    for version in [3, 4] {
+        let disks = [memory(1 << 30), memory(1 << 30)];
+        let roots = disks.iter().map(|(_, disk, ..)| (Arc::clone(disk), ROOT.into()));
+        let events = Arc::<CopyEvents>::default();
+        let store = Arc::new(Store::open(roots.collect(), super::CLUSTER, 0, Arc::clone(&events)).unwrap());
+        let fetch = |version| {
+            let command = pb::CopyChunk { version, replace: true, ..command() };
+            let mut fetch = Fetch::begin(&store, &events, id(1), command, 0).unwrap().unwrap();
+            assert!(fetch.take(&pb::ReadChunkReply { version, ..piece(b"bytes") }, b"bytes").unwrap());
+            let copy = store.find(id(1)).unwrap();
+            assert_eq!(copy.published().unwrap().0.raw(), version);
+            store.disk_index(&copy)
+        };
+        let full = fetch(3);
+        disks[full].0.set_capacity(0);
+        store.disks()[full].probe();
+        assert_eq!(fetch(version), 1 - full);
+    }
+}

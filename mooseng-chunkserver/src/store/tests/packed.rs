@@ -88,7 +88,7 @@ fn relocate(store: &Store, raw: u64, bytes: &[u8]) -> Result<(), StoreError> {
     let old = store.find(id(raw)).unwrap();
     let relocation = Relocation::new(&old, version(1), 1000)?;
     let new = store.place_on_other_disk(&old)?;
-    store.relocate(relocation, &new, stage(&new, bytes)?)
+    store.relocate(relocation, &new, stage(&new, bytes)?, version(1))
 }
 
 #[test]
