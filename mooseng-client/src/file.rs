@@ -60,7 +60,7 @@ use self::write::fence::Fence;
 pub(crate) use self::write::flush::SendAhead;
 pub use self::write::flush::{Flush, SendFull};
 use self::write::lease::WriteLease;
-pub use self::write::lease::{GrantParams, Prepare};
+pub use self::write::lease::{ChainReport, GrantParams, Prepare};
 use self::write::losses::Losses;
 pub use self::write::losses::{ErrorCursor, KeptLosses, Syscall};
 use self::write::overwrite::Overwrites;

@@ -147,6 +147,10 @@ impl File {
     fn not_granted(&mut self, key: LeaseKey, error: &ClientError, now: Duration) -> Result<(), ClientError> {
         let time_limit = self.options.patience;
         let lease = self.lease_of(key.index);
+        if lease.has_reported_shortage() && error.is(FsError::NoSpace) {
+            lease.space_refused();
+            return Ok(());
+        }
         lease.not_granted(now);
         let is_transient = matches!(
             error,

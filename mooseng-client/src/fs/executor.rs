@@ -134,7 +134,9 @@ impl Client {
     pub(crate) fn execute(&self, inode: InodeId, action: Action) -> Event {
         match action {
             Action::Grant(key, params) => {
-                Event::Granted(key, self.masters.grant_write(inode, key.index, &params))
+                let report = self.loaded_inode(inode).map(|it| it.enter(self).file.chain_report(key));
+                let report = report.unwrap_or_default();
+                Event::Granted(key, self.masters.grant_write(inode, key.index, &params, &report))
             }
             Action::Prepare(key, grant, step) => {
                 let done = match &step {

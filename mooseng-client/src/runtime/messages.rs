@@ -15,11 +15,11 @@ use bytes::Bytes;
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::{checksum, pb};
 use mooseng_types::{
-    Attr, BLOCK_SIZE, ChunkId, ChunkIndex, ChunkVersion, Code, InodeId, ReplicaId, ServerId, TimeNs,
+    Attr, BLOCK_SIZE, ChunkId, ChunkIndex, ChunkVersion, Code, FsError, InodeId, ReplicaId, ServerId, TimeNs,
 };
 
 use crate::chunk::{ChunkRef, Commit, Grant, Granted, GrantedShards, Located, Opened, PatchBase, Placement};
-use crate::file::{GrantParams, InlineJob, LocateJob, ReadRequest, Source};
+use crate::file::{ChainReport, GrantParams, InlineJob, LocateJob, ReadRequest, Source};
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]
@@ -57,6 +57,21 @@ pub fn grant(
         piece: params.piece,
         ..Default::default()
     }
+}
+
+/// Adds a report about the chain to a write lease request.
+#[must_use]
+pub fn with_chain_report(request: pb::GrantWriteRequest, report: &ChainReport) -> pb::GrantWriteRequest {
+    pb::GrantWriteRequest {
+        full_servers: report.full.iter().map(|server| server.raw()).collect(),
+        acknowledged_version: report.acknowledged.map(ChunkVersion::raw),
+        ..request
+    }
+}
+
+/// Fails if the reply is from a master of an earlier release, which does nothing about the reported full servers.
+pub(crate) fn check_space(reply: &pb::GrantWriteReply, report: &ChainReport) -> Result<(), FsError> {
+    if report.full.is_empty() || reply.handles_full_servers { Ok(()) } else { Err(FsError::NoSpace) }
 }
 
 /// Parses the lease in a reply.

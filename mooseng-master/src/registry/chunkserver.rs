@@ -61,6 +61,10 @@ pub struct KnownServer {
     pub deleting: BTreeSet<ReplicaId>,
     /// Deletions that were sent and confirmed.
     pub confirmed: BTreeSet<ReplicaId>,
+    /// Whether a disk that is short of space is about to have more.
+    pub(crate) is_freeing: bool,
+    /// Whether one of its disks hangs.
+    pub(crate) has_stalled_disk: bool,
     pub(super) coverage: super::cells::Coverage,
     pub(super) probes: super::problems::Probes,
     pub(super) recently_given: u64,
@@ -127,6 +131,19 @@ impl KnownServer {
     #[must_use]
     pub fn has_space_for_chunk(&self) -> bool {
         self.disks.iter().any(|disk| !disk.failed && disk.free_bytes >= CHUNK_SIZE)
+    }
+
+    /// Whether it can take a full chunk, if necessary by emptying a quarantine.
+    pub(crate) fn can_fetch(&self) -> bool {
+        let fits = |disk: &Disk| disk.free_bytes.saturating_add(disk.quarantine_bytes) >= CHUNK_SIZE;
+        self.disks.iter().any(|disk| !disk.failed && !disk.closed && fits(disk))
+    }
+
+    /// Whether a copy on a full disk could move to another one.
+    pub(crate) fn can_relocate(&self) -> bool {
+        let working: Vec<_> = self.disks.iter().filter(|disk| !disk.failed && disk.total_bytes > 0).collect();
+        let are_separate = |pair: &[&Disk]| pair[0].volume == 0 || pair[0].volume != pair[1].volume;
+        self.has_space_for_chunk() && working.windows(2).any(are_separate)
     }
 
     /// Records reported RPC metrics. Requests of `kind` determine the latency.

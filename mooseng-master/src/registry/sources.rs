@@ -1,9 +1,9 @@
-//! Finds the servers from which a committed chunk can be cloned.
+//! Finds the servers from which a committed chunk can be cloned or read.
 
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState};
-use mooseng_types::{ChunkId, ChunkVersion};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::Registry;
 use crate::multiregion::extent_source::{ExtentSource, Patch, SourceReplicas};
@@ -40,6 +40,24 @@ impl Registry {
         };
         let source = ExtentSource { chunk, version: self.stored_version(chunk, &row, now), length, replicas };
         (!row.is_uncommitted() && source.is_readable()).then_some(source)
+    }
+
+    /// Returns a server that is up and has a full copy of at least version `from`, although the row does not list it.
+    /// A server leaves a chain only with a new version, so its copy has all that was acknowledged up to its own.
+    pub(crate) fn unlisted_copy(
+        &self,
+        (chunk, row): (ChunkId, &ChunkRow),
+        from: ChunkVersion,
+        now: Duration,
+    ) -> Option<ServerId> {
+        let listed = row.layout.copies().ok()?;
+        let others = self.iter().filter(|(id, server)| {
+            !listed.contains(id) && server.is_up(now) && server.has_reported(chunk.cell())
+        });
+        let copies =
+            others.filter_map(|(id, server)| Some((id, server.copies.get(&ReplicaId::full_copy(chunk))?)));
+        let complete = copies.filter(|(_, copy)| (from..row.granted).contains(&copy.version));
+        complete.max_by_key(|(_, copy)| (!copy.in_doubt, copy.version)).map(|(id, _)| id)
     }
 
     /// Returns the version to read. Until the copies that a writer left without a commit are reconciled, it is that of

@@ -244,7 +244,22 @@ fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
 fn adopt(view: &ChunkView) -> Option<Step> {
     let has_more = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
     let is_hope = view.listed.iter().any(|(_, state)| state.may_return() || has_more(state));
-    if is_hope { None } else { add_unlisted(view, |_| true) }
+    if is_hope { None } else { add_unlisted(view, |_| true).or_else(|| add_dropped(view)) }
+}
+
+/// Adds a copy that left a chain after the last commit, if no listed one is readable. It has all synced data, even if it
+/// is in doubt or has a version without a commit; it is then reconciled.
+fn add_dropped(view: &ChunkView) -> Option<Step> {
+    let is_complete = |(_, state): &&(ServerId, CopyState)| {
+        state.version().is_some_and(|version| (view.committed..view.granted).contains(&version))
+    };
+    let worth =
+        |(_, state): &&(ServerId, CopyState)| (matches!(state, CopyState::Good { .. }), state.version());
+    let &(server, state) = view.unlisted.iter().filter(is_complete).max_by_key(worth)?;
+    Some(match state.is_verified() {
+        true => Step::Add { server, version: view.committed },
+        false => Step::Verify { copies: vec![(server, 0)] },
+    })
 }
 
 /// Makes the first copy in doubt authoritative when none is good. Each has all synced data, and with no lease holder no

@@ -106,6 +106,8 @@ pub(super) fn heartbeat(
     server.scrubbed = scrubbed(&it.disks);
     server.disk_labels = it.disks.iter().map(disk_label).collect();
     server.clock_skew_ms = it.clock_skew_ms;
+    server.is_freeing = it.disks.iter().any(|disk| disk.freeing);
+    server.has_stalled_disk = it.disks.iter().any(|disk| disk.stalled);
     server.record_probes(&it.disks, &it.peers);
     let slow_disks = server.slow_disks().collect();
     // RPC metrics are sent only occasionally; the last report is kept.

@@ -66,7 +66,7 @@ pub(super) fn dispatch(
             let reply = sparse::map_data(state, &it)?;
             reply_with_content(service.access(state, from, it.session, now), state, it.inode, &reply)
         }
-        _ => change(service, groups, now.mono, from, conn, kind, body),
+        _ => change(service, groups, now, from, conn, kind, body),
     }
 }
 
@@ -87,7 +87,7 @@ where
 fn change(
     service: &mut Service,
     groups: &Groups,
-    now: Duration,
+    now: Now,
     from: &Principal,
     conn: ConnId,
     kind: u16,
@@ -124,14 +124,14 @@ fn change(
             ChangeRequest::new(it.meta, ClusterCommand::ReserveInodes, Context::Reserved)
         }
         // Placement uses the current state of the servers.
-        pb::ReserveChunksRequest::KIND => packed::reserve(service, groups, now, conn, &decode(body)?)?,
+        pb::ReserveChunksRequest::KIND => packed::reserve(service, groups, now.mono, conn, &decode(body)?)?,
         pb::GrantWriteRequest::KIND => {
             let it: pb::GrantWriteRequest = decode(body)?;
-            changes::grant_write(service, changing(groups, it.inode)?, now, conn, &it)?
+            changes::grant_write(service, changing(groups, it.inode)?, now, conn, it)?
         }
         _ => return Err(unknown(kind)),
     };
-    propose_change(service, groups, now, from, change)
+    propose_change(service, groups, now.mono, from, change)
 }
 
 /// Returns the proposal for a numbered request, if its sender may make it now.

@@ -119,7 +119,8 @@ impl Service {
             normal.peek().is_some() && normal.all(|known| known.is_up(now) && known.space_for_copies() == 0)
         };
         if missing.clone().next().is_some() && missing.clone().all(|it| is_full(it.name)) {
-            return Err(FsError::NoSpace.into());
+            let must_wait = self.awaits_space(state, chain.at, now);
+            return Err(if must_wait { FsError::LeaseHeld } else { FsError::NoSpace }.into());
         }
         // A silent region is noticed anyway. One that is up may be in maintenance.
         if let Some(region) = missing.find(|it| it.is_up && !is_full(it.name)) {

@@ -20,6 +20,7 @@ use crate::group::{Group, Now};
 use crate::lease::{self, Creation, CreatorRights, Rights};
 use crate::multiregion::placement::Place;
 use crate::registry::sessions::ClientId;
+use crate::repair::Availability;
 
 /// Builds the reply to an applied command, given the response, the requesting session, if any, and the changed inodes.
 #[expect(clippy::too_many_lines, reason = "one arm for each reply")]
@@ -246,7 +247,7 @@ fn grant_reply(
         data_parts: code.map_or(0, |code| code.data().into()),
         part_tokens,
         below,
-        handles_full_servers: false,
+        handles_full_servers: true,
     })
 }
 
@@ -302,6 +303,10 @@ pub(super) fn location(
     if servers.iter().all(|(_, address)| address.is_empty()) {
         return Err(unknown_servers());
     }
+    let (servers, nearest) = match substitute(service, state, (*chunk, row), now.mono) {
+        Some(server) => ([service.registry.in_order(&[server]), servers].concat(), 1),
+        None => (servers, nearest),
+    };
     let (servers, nearest) = match row.layout {
         Layout::Copies(_) => service.registry.with_damaged_copies((servers, nearest), *chunk, row.committed),
         Layout::Striped(_) => (servers, nearest),
@@ -320,6 +325,19 @@ pub(super) fn location(
         data_parts: code.map_or(0, |code| code.data().into()),
         below: below(service, state, now, session, row)?.map(Box::new),
     })
+}
+
+/// Returns a server outside the row that has all committed data, if those in it have been absent for a while.
+fn substitute(
+    service: &Service,
+    state: &MetaState,
+    found: (ChunkId, &ChunkRow),
+    now: Duration,
+) -> Option<ServerId> {
+    let (row, availabilities) = (found.1, &service.cells.get(&state.cell())?.ledger.availabilities);
+    let is_missed = |server: &ServerId| availabilities.of(*server) >= Availability::Missed;
+    let is_needed = row.layout.copies().ok()?.iter().all(is_missed);
+    is_needed.then(|| service.registry.unlisted_copy(found, row.committed, now))?
 }
 
 /// Returns the error for a chunk whose servers are not yet known here. Proceeding without them would treat their copies

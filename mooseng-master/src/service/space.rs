@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{
-    CHUNK_SIZE, ChunkId, ClassId, ClassState, FormatVersion, Goal, InodeId, ReplicaId, ServerId, SessionId,
-    StorageClass, Strictness,
+    CHUNK_SIZE, ChunkId, ChunkIndex, ClassId, ClassState, FormatVersion, Goal, InodeId, ReplicaId, ServerId,
+    SessionId, StorageClass, Strictness,
 };
 
 use super::Service;
@@ -14,7 +14,12 @@ use crate::lease::{RESERVATION_BYTES, SpaceCheck};
 use crate::multiregion::placement::{Candidate, Placed, PlacementRequest, choose};
 use crate::registry::KnownServer;
 use crate::repair::Availability;
+use crate::write_lease::shortages::Wait;
 
+/// How long a writer that makes no progress waits for space. Other writers may keep taking what is freed.
+const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
+/// The most unlinked files, and the most dead chunks, that one such request looks at.
+const EXAMINED_MAX: usize = 256;
 /// Free space that a chunkserver needs beyond all reservations. Other writes use it up during the seconds that a reservation still lasts.
 const HEADROOM_BYTES: u64 = 1 << 30;
 /// Larger servers keep a fiftieth of their size as headroom, up to this.
@@ -137,6 +142,59 @@ impl Service {
             let is_away = !is_serving(server) && server.mode != ServerMode::Draining;
             is_away && (none_serves || (may_have_space && !self.is_gone(state, id)))
         }) > 0
+    }
+
+    /// Returns the record of a writer that has found no space for this chunk of a file.
+    pub(super) fn space_wait(
+        &mut self,
+        state: &MetaState,
+        at: (InodeId, ChunkIndex),
+        now: Duration,
+    ) -> &mut Wait {
+        let content_version = state.getattr(at.0).map_or(0, |attr| attr.content_version);
+        self.cell(state.cell()).parked.shortages.wait(at, content_version, now)
+    }
+
+    /// Whether a writer that has found no space for this chunk of a file should wait, because some is about to appear.
+    pub(super) fn awaits_space(
+        &mut self,
+        state: &MetaState,
+        at: (InodeId, ChunkIndex),
+        now: Duration,
+    ) -> bool {
+        now < self.space_wait(state, at, now).since + SPACE_WAIT_MAX
+            && (self.awaits_orphans(state, at.0, now)
+                || self.awaits_deletions(state, at.0, now)
+                || self.awaits_servers(state, at.0, now))
+    }
+
+    /// Whether unlinked files with chunks are about to be reaped. Recalls their idle leases, which delay that.
+    fn awaits_orphans(&mut self, state: &MetaState, writing: InodeId, now: Duration) -> bool {
+        let mut orphans = state.orphans(EXAMINED_MAX);
+        let shortages = &mut self.cell(state.cell()).parked.shortages;
+        orphans.retain(|orphan| {
+            *orphan != writing
+                && state.getattr(*orphan).is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
+                && shortages.may_be_closed(*orphan, now)
+        });
+        orphans.iter().for_each(|orphan| self.recall(state, *orphan, ChunkIndex::from_raw(0), now));
+        !orphans.is_empty()
+    }
+
+    /// Whether a server that the file's class may use has copies to delete, or has yet to report their space.
+    fn awaits_deletions(&self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
+        let dead = state.dead_chunks(ChunkId::from_raw(0), EXAMINED_MAX);
+        let is_freeing = |id: ServerId, server: &KnownServer| {
+            // A new copy may be unreported, but one on a failed disk is never deleted.
+            let is_sound = server.disks.iter().all(|disk| !disk.failed);
+            let is_due = |replica| {
+                server.copies.contains_key(replica) || (is_sound && !server.confirmed.contains(replica))
+            };
+            let listed = dead.iter().flat_map(|(_, replicas)| replicas).filter(|(holder, _)| *holder == id);
+            let sent = server.deleting.iter().take(EXAMINED_MAX);
+            server.is_up(now) && (server.is_freeing || listed.map(|(_, it)| it).chain(sent).any(is_due))
+        };
+        self.placeable(state, state.class_for(inode).as_ref(), is_freeing) > 0
     }
 
     /// Returns how many bytes of a file fit into the free space of the servers that its class may use. If they are

@@ -1,6 +1,7 @@
 //! Handles requests that conflict with a chunk write lease: recalls the lease, and proposes the parked request once the
 //! lease is gone.
 
+pub(super) mod chain;
 mod recall;
 
 use std::time::Duration;
@@ -85,13 +86,18 @@ impl Service {
     }
 
     /// Whether a request waits for a full patch to be merged into full copies for which there is no space.
-    pub(super) fn cannot_merge_patch(&self, state: &MetaState, lease: LeaseConflict, now: Duration) -> bool {
+    pub(super) fn cannot_merge_patch(
+        &mut self,
+        state: &MetaState,
+        lease: LeaseConflict,
+        now: Duration,
+    ) -> bool {
         let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
         let found = found.first().filter(|_| lease.holder == NO_SESSION);
         found.is_some_and(|(_, chunk, row)| {
             chunk_to_decode(state, *chunk, row)
                 .is_some_and(|whole| !self.fits_full_copies(state, whole, row, now))
-        })
+        }) && !self.awaits_space(state, (lease.inode, lease.index), now)
     }
 
     /// Recalls the lease that blocks a request, or has the erasure-coded chunk decoded into full copies.

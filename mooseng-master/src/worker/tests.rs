@@ -19,6 +19,7 @@ use crate::group::{Proposal, Ticket};
 
 mod archive;
 mod balance;
+mod chains;
 mod disks;
 mod drain;
 mod health;

@@ -8,6 +8,7 @@ use mooseng_meta::{ChunkRow, Command, ContentCommand, LeaseConflict, MetaState};
 use mooseng_types::{ChunkId, FormatVersion, SessionId};
 
 use super::cut::Cutter;
+use super::shortages::Shortages;
 use crate::group::{Proposal, Ticket};
 use crate::repair::Quiescer;
 
@@ -24,6 +25,8 @@ pub(crate) const NO_SESSION: SessionId = SessionId::from_raw(0);
 pub(crate) struct Parked {
     pub(crate) requests: Vec<Waiting>,
     pub(crate) checked_at: Duration,
+    /// The writers that wait for space. They repeat their requests instead.
+    pub(crate) shortages: Shortages,
 }
 
 #[derive(Debug)]

@@ -232,6 +232,7 @@ impl View<'_> {
             }
             ContentCommand::GrantWrite { inode, .. }
             | ContentCommand::GrantParts { inode, .. }
+            | ContentCommand::JoinChain { inode, .. }
             | ContentCommand::CommitWrite { inode, .. }
             | ContentCommand::CommitPacked { inode, .. }
             | ContentCommand::WriteInline { inode, .. } => *inode,

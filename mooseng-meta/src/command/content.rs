@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
-    ByteRanges, ChunkId, ChunkIndex, FormatVersion, FsError, INLINE_MAX, InodeId, ServerId, SessionId, TimeNs,
+    ByteRanges, ChunkId, ChunkIndex, ChunkVersion, FormatVersion, FsError, INLINE_MAX, InodeId, ServerId,
+    SessionId, TimeNs,
 };
 
 use super::{Command, tag};
@@ -49,6 +50,21 @@ pub enum ContentCommand {
         index: ChunkIndex,
         /// The shard placement, chosen by the leader.
         layout: Layout,
+    },
+    /// Renews a session's lease with a server that has all data of the chunk, or of one shard, but is not in its row.
+    JoinChain {
+        /// The lease holder.
+        session: SessionId,
+        /// The file.
+        inode: InodeId,
+        /// The chunk.
+        chunk: ChunkId,
+        /// The lease's version when the leader chose the server.
+        granted: ChunkVersion,
+        /// The server.
+        server: ServerId,
+        /// The shard whose server it replaces, or 0 for a further full copy.
+        shard: u8,
     },
     /// Makes written bytes part of the file.
     CommitWrite {
@@ -113,6 +129,7 @@ impl ContentCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::GrantParts { .. } => FormatVersion::DIRECT,
+            Self::JoinChain { .. } => FormatVersion::RESILIENCE,
             Self::CommitPacked { .. } => FormatVersion::PACKED,
             Self::Fallocate(_) => FormatVersion::POSIX,
             Self::CommitWrite { chunks, .. } if has_blocks(chunks) => FormatVersion::POSIX,
@@ -132,6 +149,7 @@ impl ContentCommand {
             | Self::CommitWrite { .. }
             | Self::CommitPacked { .. }
             | Self::Fallocate(_)
+            | Self::JoinChain { .. }
             | Self::ReleaseLease { .. } => Ok(()),
         }
     }
@@ -145,6 +163,7 @@ impl ContentCommand {
             | Self::CommitWrite { .. }
             | Self::CommitPacked { .. }
             | Self::Fallocate(_)
+            | Self::JoinChain { .. }
             | Self::ReleaseLease { .. } => 0,
         }
     }
@@ -160,7 +179,10 @@ impl ContentCommand {
                 inline::lease_conflict(t, *inode, place_of(*offset, *append), data)
             }
             Self::Fallocate(it) => it.lease_conflict(t),
-            Self::CommitWrite { .. } | Self::CommitPacked { .. } | Self::ReleaseLease { .. } => None,
+            Self::CommitWrite { .. }
+            | Self::CommitPacked { .. }
+            | Self::JoinChain { .. }
+            | Self::ReleaseLease { .. } => None,
         }
     }
 
@@ -173,6 +195,7 @@ impl ContentCommand {
             | Self::CommitPacked { inode, .. }
             | Self::WriteInline { inode, .. }
             | Self::Fallocate(Fallocate { inode, .. })
+            | Self::JoinChain { inode, .. }
             | Self::ReleaseLease { inode, .. } => *inode,
         }
     }
@@ -199,6 +222,9 @@ impl ContentCommand {
                 inline::write(t, stamp, *inode, place_of(*offset, *append), data)
             }
             Self::ReleaseLease { session, inode, indexes } => lease::release(t, *session, *inode, indexes),
+            Self::JoinChain { session, inode, chunk, granted, server, shard } => {
+                grant::join_chain(t, (*session, *inode), (*chunk, *granted), *server, *shard)
+            }
             Self::Fallocate(it) => it.run(t, stamp),
         }
     }
@@ -222,6 +248,15 @@ impl ContentCommand {
                 w.inode(*inode);
                 w.index(*index);
                 w.layout(layout);
+            }
+            Self::JoinChain { session, inode, chunk, granted, server, shard } => {
+                w.u8(tag::JOIN_CHAIN);
+                w.session(*session);
+                w.inode(*inode);
+                w.chunk(*chunk);
+                w.version(*granted);
+                w.server(*server);
+                w.u8(*shard);
             }
             Self::CommitWrite { session, inode, size_at_least, mtime, chunks } => {
                 let tag = commit_tag(chunks);
@@ -282,6 +317,14 @@ impl ContentCommand {
                 inode: r.inode()?,
                 index: r.index()?,
                 layout: r.layout()?,
+            },
+            tag::JOIN_CHAIN => Self::JoinChain {
+                session: r.session()?,
+                inode: r.inode()?,
+                chunk: r.chunk()?,
+                granted: r.version()?,
+                server: r.server()?,
+                shard: r.u8()?,
             },
             tag::COMMIT_WRITE | tag::COMMIT_PATCHES | tag::COMMIT_BLOCKS => Self::CommitWrite {
                 session: r.session()?,

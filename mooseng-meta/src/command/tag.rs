@@ -53,6 +53,7 @@ pub(super) const CHANGE_KEEPING_CLASS: u8 = 67;
 pub(super) const RESHAPE: u8 = 68;
 pub(super) const MOVE_PART: u8 = 69;
 pub(super) const GRANT_PARTS: u8 = 70;
+pub(super) const JOIN_CHAIN: u8 = 165;
 pub(super) const COMMIT_PATCHES: u8 = 71;
 pub(super) const DEFERRED: u8 = 72;
 pub(super) const DELEGATED: u8 = 73;

@@ -135,6 +135,37 @@ pub(crate) fn grant_shards(
     Ok(begin(t, session, place, (chunk, layout.clone()), None, attr))
 }
 
+/// Renews the session's lease with a further copy, or with another server for a shard. If the lease has changed since
+/// the leader chose the server, its replica may lack data, and the holder must ask again.
+pub(crate) fn join_chain(
+    t: &mut Tables,
+    (session, inode): (SessionId, InodeId),
+    (chunk, granted): (ChunkId, ChunkVersion),
+    server: ServerId,
+    shard: u8,
+) -> Result<Response, FsError> {
+    t.need_session(session)?;
+    let is_unchanged = |row: &ChunkRow| {
+        (row.inode, row.lease, row.granted) == (inode, Some(session), granted)
+            && row.layout.replicas(chunk).all(|(listed, _)| listed != server)
+            && t.pins_on(chunk, row).is_empty()
+    };
+    let mut row = t.chunk(chunk).filter(is_unchanged).ok_or(FsError::LeaseHeld)?;
+    let attr = admit(t, session, Place { inode, index: row.index })?;
+    if granted.raw() == u32::MAX {
+        return Err(FsError::Io);
+    }
+    let layout = match row.layout.clone() {
+        Layout::Copies(copies) => Layout::Copies([copies, vec![server]].concat()),
+        Layout::Striped(stripe) => Layout::Striped(stripe.with(shard, server).ok_or(FsError::Invalid)?),
+    };
+
+    t.note_layout(Some(&row.layout), &layout);
+    (row.layout, row.granted) = (layout, granted.next());
+    t.put_chunk(chunk, &row);
+    Ok(grant_reply(t, chunk, &row, false, attr))
+}
+
 /// Grants the lease of a new patch over an erasure-coded chunk. Its commits record which bytes it holds.
 fn patch(
     t: &mut Tables,

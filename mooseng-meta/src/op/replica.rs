@@ -34,6 +34,10 @@ pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result
     if !copies.contains(&server) || copies.len() == 1 {
         return Err(FsError::Invalid);
     }
+    // A copy that left under a lease could have the lease's version without its later writes.
+    if row.lease.is_some() && t.format_version >= FormatVersion::RESILIENCE {
+        return Err(FsError::Stale);
+    }
 
     copies.retain(|&other| other != server);
     change_layout(t, &mut row, Layout::Copies(copies))?;

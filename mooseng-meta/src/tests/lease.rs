@@ -448,3 +448,18 @@ fn orphans_reaped_together_lose_all_their_chunks_and_no_others() {
     assert_eq!((world.state.totals().chunks, world.state.orphans(1)), (kept, Vec::new()));
     assert_eq!(check(&world.state), []);
 }
+
+#[test]
+fn server_joins_the_chain_only_under_the_lease_for_which_it_was_chosen() {
+    let (mut world, inode) = world();
+    let session = world.session;
+    let first = world.grant(inode, 0);
+    let (chunk, granted) = (first.chunk, first.version);
+    let [one, other] = [8, 9].map(ServerId::from_raw);
+    let join = |server| ContentCommand::JoinChain { session, inode, chunk, granted, server, shard: 0 };
+    world.refused(FsError::LeaseHeld, join(first.servers[0]));
+    let second = world.granted(join(one));
+    assert_eq!((second.version, second.servers), (granted.next(), [first.servers, vec![one]].concat()));
+    world.refused(FsError::LeaseHeld, join(other));
+    world.refused(FsError::Stale, RepairCommand::RemoveReplica { chunk, server: one });
+}

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use mooseng_chunkserver::Request;
 use mooseng_client::chunk::{Fault, Grant, Granted, Located, Opened, Placement};
 use mooseng_client::file::{
-    Action, Event, GrantParams, InlineJob, LocateJob, Prepare, RangeRead, RangeStep, ReadReply, ReadRequest,
-    Source, Span, Split, SyncJob, WriteJob,
+    Action, Event, GrantParams, InlineJob, LeaseKey, LocateJob, Prepare, RangeRead, RangeStep, ReadReply,
+    ReadRequest, Source, Span, Split, SyncJob, WriteJob,
 };
 use mooseng_client::messages::{self, WriteOptions};
 use mooseng_client::rpc::Kind;
@@ -30,7 +30,7 @@ impl Process {
             *self.memory().sent.entry(inode).or_default() += 1;
         }
         match action {
-            Action::Grant(key, wish) => Event::Granted(key, self.grant(inode, key.index, &wish).await),
+            Action::Grant(key, wish) => Event::Granted(key, self.grant(inode, key, &wish).await),
             Action::Prepare(key, grant, Prepare::Cut(_)) if self.bug == Some(Bug::SkipTruncate) => {
                 Event::Prepared(key, grant, Ok(()))
             }
@@ -128,8 +128,10 @@ impl Process {
         Ok(convert::attr(reply.attr)?)
     }
 
-    async fn grant(&self, inode: InodeId, index: ChunkIndex, wish: &GrantParams) -> Result<Granted> {
-        let request = |meta| messages::grant(meta, inode, index, wish);
+    async fn grant(&self, inode: InodeId, key: LeaseKey, wish: &GrantParams) -> Result<Granted> {
+        let report = self.with(inode, |file| file.chain_report(key));
+        let request =
+            |meta| messages::with_chain_report(messages::grant(meta, inode, key.index, wish), &report);
         self.check_blame(&wish.failed);
         if self.with(inode, |file| file.visible().is_some_and(|attr| attr.content_version == 0)) {
             self.oracle.borrow_mut().unsynced.insert(inode);

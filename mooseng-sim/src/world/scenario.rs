@@ -5,6 +5,7 @@
 //! commands that scripts use; the other modules have the scripts, by subject.
 
 mod cells;
+mod chains;
 mod consistency;
 mod data;
 mod driver;
@@ -43,6 +44,7 @@ impl Scenario {
         [
             masters::ALL,
             data::ALL,
+            chains::ALL,
             leases::ALL,
             small_files::ALL,
             locks::ALL,

@@ -166,6 +166,19 @@ fn packed_copies_of_a_dead_writer_are_deleted() {
 }
 
 #[test]
+fn dropped_copy_rejoins_its_chain_only_if_it_has_missed_nothing() {
+    assert_passes("dropped-copy-rejoins");
+    assert_passes("dropped-copy-lacks-synced-data");
+    assert_passes("dropped-copy-lacks-sent-data");
+}
+
+#[test]
+fn writer_continues_when_its_servers_run_full() {
+    assert_passes("one-copy-is-full");
+    assert_passes("all-copies-are-full");
+}
+
+#[test]
 fn every_bug_has_a_scenario() {
     let missing: Vec<_> = Bug::ALL.into_iter().filter(|bug| !COVERED.contains(bug)).collect();
     assert!(missing.is_empty(), "{missing:?}");

@@ -168,7 +168,12 @@ impl Cluster {
 
     pub(crate) fn step(&mut self, client: u32, file: &mut File, action: Action) -> Result<()> {
         let request_stamp = self.stamp();
-        let event = self.execute(client, action);
+        let event = match action {
+            Action::Grant(key, _) if !file.chain_report(key).full.is_empty() => {
+                Event::Granted(key, Err(FsError::NoSpace.into()))
+            }
+            action => self.execute(client, action),
+        };
         let at = EventTime::new(self.now, request_stamp, self.stamp());
         file.apply(event, at)
     }

@@ -7,6 +7,7 @@
 
 mod faults;
 mod overwrite;
+mod space;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -17,6 +18,8 @@ use mooseng_protocol::limits::FAILED_MAX;
 use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkId, ChunkVersion, Code, ServerId};
 
 pub(crate) use self::faults::Verdict;
+pub use self::space::ChainReport;
+use self::space::Shortage;
 use super::block_log::BlockLog;
 use super::failures::FailureHistory;
 use crate::chunk::{Grant, Granted, Placement};
@@ -123,8 +126,9 @@ pub(crate) struct WriteLease {
     pub(crate) copies: Copies,
     /// Servers that reported an interruption while the copy was written.
     interrupted: BTreeSet<ServerId>,
-    /// Servers that had no space for the new chunk, which the masters may not know yet.
+    /// Servers that had no space for the chunk, which the masters may not know yet.
     full: BTreeSet<ServerId>,
+    shortage: Shortage,
     /// The number of observed changes by other clients when the lease was granted.
     pub(crate) others: u64,
     /// Set if the chunk is a patch.
@@ -169,6 +173,7 @@ impl WriteLease {
             copies: Copies::Identical,
             interrupted: BTreeSet::new(),
             full: BTreeSet::new(),
+            shortage: Shortage::None,
             others: 0,
             patch: None,
             blocks: BlockLog::default(),
@@ -241,7 +246,7 @@ impl WriteLease {
 
     /// Starts a grant request and returns its parameters.
     pub(crate) fn begin_grant(&mut self) -> GrantParams {
-        self.full.clone().into_iter().for_each(|server| self.exclude(server));
+        self.report_full();
         self.phase = Phase::Granting;
         let nothing_written = self.confirmed == 0 && self.adopted.is_none();
         let params = std::mem::take(&mut self.params);
@@ -313,13 +318,15 @@ impl WriteLease {
         // Raising the version takes a request of its own: together with a refused one that did take effect, it would
         // leave a gap.
         let lacks_fence = std::mem::take(&mut self.must_fence) && self.is_newest(grant.chunk.identity());
+        let lacks_space = self.shortage_remains(&grant);
         let is_given_up = |at: &&mut Placement| self.given_up.contains(&at.server);
         grant.servers.iter_mut().filter(is_given_up).for_each(|at| at.address.clear());
         self.grant = Some(Arc::new(grant));
         self.phase = Phase::Preparing { running: false };
         self.become_ready();
-        if lacks_fence {
-            (self.params.renew, self.phase) = (true, Phase::Wanted);
+        if lacks_fence || lacks_space {
+            self.params.renew |= lacks_fence;
+            self.phase = Phase::Wanted;
         }
         arrival
     }
@@ -361,7 +368,10 @@ impl WriteLease {
 
     fn succeeded(&mut self) {
         self.failures = FailureHistory::default();
-        self.full.clear();
+        if !matches!(self.shortage, Shortage::Found | Shortage::Reported) {
+            self.shortage = Shortage::None;
+            self.full.clear();
+        }
         self.avoided.clear();
     }
 

@@ -83,6 +83,7 @@ impl File {
             return Progress::Wait(Some(lease.failures.not_before));
         }
         match lease.phase {
+            Phase::Wanted if lease.must_drain() => Progress::Wait(None),
             Phase::Wanted => {
                 Progress::Do(Action::Grant(key, GrantParams { piece, ..lease.begin_grant_at(now) }))
             }

@@ -10,7 +10,7 @@ use mooseng_types::{Attr, ChunkIndex, InodeId, SetAttr, TimeNs};
 use super::{Limits, MasterClient};
 use crate::Result;
 use crate::chunk::{Granted, Located, Opened};
-use crate::file::{CommitJob, DataMap, GrantParams, InlineJob, LocateJob};
+use crate::file::{ChainReport, CommitJob, DataMap, GrantParams, InlineJob, LocateJob};
 use crate::rpc::Kind;
 use crate::runtime::messages;
 use crate::runtime::small_file::{SmallFile, combined_result};
@@ -45,6 +45,7 @@ impl MasterClient {
         inode: InodeId,
         index: ChunkIndex,
         params: &GrantParams,
+        report: &ChainReport,
     ) -> Result<Granted> {
         self.flush_ops()?;
         // If no written data is at risk, the file's core does the waiting, which frees the thread between attempts.
@@ -57,8 +58,9 @@ impl MasterClient {
             lease_held: if may_be_needed { timers.grant_try() } else { total },
             ..total.into()
         };
-        let request = |meta| messages::grant(meta, inode, index, params);
+        let request = |meta| messages::with_chain_report(messages::grant(meta, inode, index, params), report);
         let reply = self.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
+        messages::check_space(&reply, report)?;
         Ok(messages::granted(reply)?)
     }
 

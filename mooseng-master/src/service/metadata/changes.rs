@@ -17,13 +17,14 @@ use mooseng_types::{
 };
 
 use crate::conn::ConnId;
-use crate::group::Groups;
+use crate::group::{Groups, Now};
 use crate::lease::{Creation, EntryChange};
 use crate::multiregion::placement::protection::choose_across;
 use crate::multiregion::placement::{Choice, Place, PlacementRequest, choose};
 use crate::service::dispatch::{Context, at_most};
 use crate::service::protection::Chain;
 use crate::service::reply::unknown_servers;
+use crate::service::write_leases::chain::{Leased, Remedy};
 use crate::service::{Service, ServiceConfig};
 
 /// A mutating request.
@@ -187,14 +188,42 @@ impl TryFrom<pb::RenameRequest> for ChangeRequest {
     }
 }
 
+/// Converts a request for a write lease, after deciding what becomes of a chain that its holder cannot use.
 pub(crate) fn grant_write(
+    service: &mut Service,
+    state: &MetaState,
+    now: Now,
+    conn: ConnId,
+    mut it: pb::GrantWriteRequest,
+) -> Result<ChangeRequest, CallError> {
+    at_most(it.failed_servers.len(), FAILED_MAX, "failed_servers")?;
+    at_most(it.full_servers.len(), FAILED_MAX, "full_servers")?;
+    let (session, inode, index) = (session_of(it.meta), inode(it.inode), ChunkIndex::from_raw(it.index));
+    if !(it.failed_servers.is_empty() && it.full_servers.is_empty())
+        && let Some((_, chunk, row)) = state.locate(inode, index, 1).unwrap_or_default().pop()
+        && row.lease == Some(session)
+    {
+        match service.remedy(Leased { state, chunk, row: &row, request: &it }, now)? {
+            Remedy::AsRequested => {}
+            Remedy::DropFull => it.failed_servers.append(&mut it.full_servers),
+            Remedy::Renew => it.renew = true,
+            Remedy::Join(server, replica) => {
+                let (granted, shard) = (row.granted, replica.index());
+                let command = ContentCommand::JoinChain { session, inode, chunk, granted, server, shard };
+                return Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)));
+            }
+        }
+    }
+    place_grant(service, state, now.mono, conn, &it)
+}
+
+fn place_grant(
     service: &mut Service,
     state: &MetaState,
     now: Duration,
     conn: ConnId,
     it: &pb::GrantWriteRequest,
 ) -> Result<ChangeRequest, CallError> {
-    at_most(it.failed_servers.len(), FAILED_MAX, "failed_servers")?;
     let mut failed: Vec<ServerId> = it.failed_servers.iter().map(|id| ServerId::from_raw(*id)).collect();
     let choice = place(service, state, now, (inode(it.inode), service.location_of(conn)), &failed);
     let is_as_asked = choice.missing.is_empty() && choice.placed.iter().all(|placed| placed.is_right);
@@ -239,6 +268,9 @@ pub(crate) fn grant_write(
     if choice.must_wait && is_new {
         let message = "the chunkservers of the storage class are overloaded".into();
         return Err(CallError::Unavailable { message });
+    }
+    if is_new && candidates.is_empty() && service.awaits_space(state, (inode, index), now) {
+        return Err(FsError::LeaseHeld.into());
     }
     if index.start() >= mooseng_types::FILE_SIZE_MAX {
         return Err(FsError::FileTooLarge.into());

@@ -52,7 +52,7 @@ pub(super) fn fallocate(groups: &Groups, it: &pb::FallocateRequest) -> Result<Ch
 /// Refuses a range whose holes cannot fit. Any of the file's allocated bytes are taken to be in the range, so a range
 /// that fits is never refused.
 pub(super) fn check_space(
-    service: &Service,
+    service: &mut Service,
     state: &MetaState,
     now: Duration,
     it: &pb::CheckSpaceRequest,
@@ -70,6 +70,10 @@ pub(super) fn check_space(
     }
     if service.awaits_servers(state, attr.inode, now) {
         return Err(CallError::Unavailable { message: "chunkservers of the storage class are down".into() });
+    }
+    let index = ChunkIndex::of_offset(it.offset).ok_or(FsError::FileTooLarge)?;
+    if needed <= service.registry.capacity(now).0 && service.awaits_space(state, (attr.inode, index), now) {
+        return Err(CallError::Unavailable { message: "the space of deleted files is being freed".into() });
     }
     Err(FsError::NoSpace.into())
 }

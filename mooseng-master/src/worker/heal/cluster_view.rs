@@ -25,6 +25,8 @@ impl<'a> RoundView<'a, '_> {
         candidates.retain(|candidate| {
             self.0.ledger.availabilities.of(candidate.server) == Availability::Serving
                 && usable(candidate.server)
+                // The fetch could go to the hung disk, which may have an old copy, while writers wait for it.
+                && self.0.registry.get(candidate.server).is_some_and(|server| !server.has_stalled_disk)
                 && rule.is_none_or(|rule| takes_data(rule, candidate.region))
         });
         candidates

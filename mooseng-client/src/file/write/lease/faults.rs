@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkCause, Code, ServerId};
 
-use super::{Copies, Phase, Prepare, WriteLease};
+use super::{Copies, Phase, Prepare, Shortage, WriteLease};
 use crate::chunk::{Fault, Grant};
 use crate::file::erasure::patch::Patch;
 use crate::file::write::failures::{FailureHistory, GRACE};
@@ -44,6 +44,9 @@ impl WriteLease {
         }
         match fault.cause {
             ChunkCause::Full if self.confirmed > 0 || self.adopted.is_some() || !self.fresh => {
+                if self.ask_for_space(server, now) {
+                    return Verdict::Again;
+                }
                 self.failures = FailureHistory::default();
                 if grant.servers.len() > 1 {
                     self.copies = Copies::Diverged;
@@ -51,7 +54,7 @@ impl WriteLease {
                 return Verdict::Full;
             }
             ChunkCause::Full => {
-                self.full.insert(server);
+                self.note_full(server);
                 self.exclude(server);
             }
             ChunkCause::Damaged | ChunkCause::NoCopy | ChunkCause::Stale
@@ -140,6 +143,7 @@ impl WriteLease {
                 self.exclude(server);
                 Verdict::Again
             }
+            () if cause == ChunkCause::Full && self.ask_for_space(server, now) => Verdict::Again,
             () => Verdict::NoWritableCopy,
         }
     }
@@ -190,6 +194,9 @@ impl WriteLease {
     pub(crate) fn not_granted(&mut self, now: Duration) {
         self.phase = Phase::Wanted;
         self.avoided.clear();
+        if self.has_reported_shortage() {
+            self.shortage = Shortage::Found;
+        }
         self.failures.pause(now, ChunkCause::Unreachable);
     }
 

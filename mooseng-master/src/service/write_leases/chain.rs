@@ -1,0 +1,211 @@
+//! Finds a way on for a lease holder whose servers are full or gone (docs/design/data-path.md).
+
+use std::time::Duration;
+
+use mooseng_meta::{ChunkRow, MetaState};
+use mooseng_protocol::pb;
+use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, Goal, ReplicaId, ServerId, Strictness};
+
+use crate::group::Now;
+use crate::multiregion::placement::{PlacementRequest, choose};
+use crate::registry::KnownServer;
+use crate::service::Service;
+use crate::worker::{Fetch, ServerCommand, Source};
+
+/// A full server leaves a chain only if the chunk can still have this many copies, or as many as it had.
+const COPIES_KEPT: usize = 2;
+/// How long a writer waits for its chunk to move.
+const MOVE_MAX: Duration = Duration::from_secs(120);
+/// How long a fetch may take before it is requested again, possibly of another server.
+const FETCH_MAX: Duration = Duration::from_secs(10);
+
+/// The change that a grant makes to a chain.
+#[derive(Debug)]
+pub(in crate::service) enum Remedy {
+    /// Only what the holder has asked for.
+    AsRequested,
+    /// The full servers leave.
+    DropFull,
+    /// The version rises.
+    Renew,
+    /// This server joins with its replica.
+    Join(ServerId, ReplicaId),
+}
+
+/// A leased chunk, and its holder's request.
+#[derive(Clone, Copy)]
+pub(in crate::service) struct Leased<'a> {
+    pub(in crate::service) state: &'a MetaState,
+    pub(in crate::service) chunk: ChunkId,
+    pub(in crate::service) row: &'a ChunkRow,
+    pub(in crate::service) request: &'a pb::GrantWriteRequest,
+}
+
+impl Leased<'_> {
+    fn servers(&self) -> Vec<ServerId> {
+        self.row.layout.replicas(self.chunk).map(|(server, _)| server).collect()
+    }
+
+    fn is_full(&self, server: ServerId) -> bool {
+        self.request.full_servers.contains(&server.raw())
+    }
+
+    /// Whether the chunk can simply be replaced.
+    fn is_empty(&self) -> bool {
+        self.request.nothing_written && self.row.is_uncommitted()
+    }
+
+    /// Returns the lowest version that has all committed and acknowledged data, if a server may join at all.
+    fn complete_from(&self) -> Option<ChunkVersion> {
+        let acknowledged = ChunkVersion::from_raw(self.request.acknowledged_version?);
+        let may_join = self.state.format_version() >= FormatVersion::RESILIENCE && !self.is_empty();
+        may_join.then_some(acknowledged.max(self.row.committed))
+    }
+}
+
+impl Service {
+    /// Decides how a chain changes. `LeaseHeld` makes the writer wait.
+    pub(in crate::service) fn remedy(&mut self, it: Leased<'_>, now: Now) -> Result<Remedy, FsError> {
+        match it.row.layout.replicas(it.chunk).find(|(server, _)| it.is_full(*server)) {
+            Some(full) => self.find_space(it, full, now),
+            None => Ok(self.rejoin(it, now.mono).unwrap_or(Remedy::AsRequested)),
+        }
+    }
+
+    /// Takes back a server that left the chain but has missed nothing, once no other one works.
+    fn rejoin(&self, it: Leased<'_>, now: Duration) -> Option<Remedy> {
+        let (listed, from) = (it.row.layout.copies().ok()?, it.complete_from()?);
+        let has_failed = |server: &ServerId| it.request.failed_servers.contains(&server.raw());
+        let up = self.registry.up_with(it.chunk, !it.row.is_uncommitted(), listed, now);
+        if !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
+            return None;
+        }
+        let server = self.registry.unlisted_copy((it.chunk, it.row), from, now)?;
+        Some(Remedy::Join(server, ReplicaId::full_copy(it.chunk)))
+    }
+
+    fn find_space(
+        &mut self,
+        it: Leased<'_>,
+        full: (ServerId, ReplicaId),
+        now: Now,
+    ) -> Result<Remedy, FsError> {
+        let (state, at, listed) = (it.state, (it.row.inode, it.row.index), it.servers());
+        let wait = *self.space_wait(state, at, now.mono);
+        if now.mono >= wait.since + MOVE_MAX {
+            return Err(FsError::NoSpace);
+        }
+        // The fetched copy may have taken most of its server's room.
+        let fetcher = wait.fetch.map(|(server, _)| server).filter(|server| !it.is_full(*server));
+        let mut staying = self.registry.up_with(it.chunk, !it.row.is_uncommitted(), &listed, now.mono);
+        staying.retain(|id| !it.is_full(*id) && (fetcher == Some(*id) || self.has_room(*id)));
+        let (targets, needed) = self.targets(it, full, &staying, now);
+        let is_copy = full.1.is_full_copy();
+        let fits = if is_copy { staying.len() + targets.len() >= needed } else { !targets.is_empty() };
+        let keeps_regions = |rule| self.registry.span(rule, &staying) >= self.registry.span(rule, &listed);
+        let may_drop =
+            is_copy && !staying.is_empty() && state.regions().protection().is_none_or(keeps_regions);
+        if (may_drop && fits) || (it.is_empty() && !targets.is_empty()) {
+            return Ok(Remedy::DropFull);
+        }
+        let running = fetcher.filter(|server| !listed.contains(server));
+        let target = targets.first().copied().filter(|_| fits);
+        if let Some(remedy) = self.move_replica(it, full, (running, target), now)? {
+            return Ok(remedy);
+        }
+        match () {
+            () if self.awaits_space(state, at, now.mono) => Ok(Remedy::AsRequested),
+            // Like a new chunk, it makes do with fewer copies.
+            () if may_drop && it.row.is_uncommitted() => Ok(Remedy::DropFull),
+            () => Err(FsError::NoSpace),
+        }
+    }
+
+    fn has_room(&self, server: ServerId) -> bool {
+        self.registry.get(server).is_some_and(KnownServer::can_fetch)
+    }
+
+    /// Returns the servers that could join the `staying` ones, and how many full copies the chunk must keep.
+    fn targets(
+        &self,
+        it: Leased<'_>,
+        (full, replica): (ServerId, ReplicaId),
+        staying: &[ServerId],
+        now: Now,
+    ) -> (Vec<ServerId>, usize) {
+        let (registry, listed) = (&self.registry, it.servers());
+        let (goal, strictness) =
+            it.state.goal_for(it.row, now.wall).unwrap_or_else(|| (Goal::any(1), Strictness::default()));
+        let is_shard = !replica.is_full_copy() && goal.code().is_some();
+        let goal = if is_shard { goal.shard_group(replica.index()).0 } else { goal.while_written() };
+        let has_regions = it.state.regions().protection().is_some();
+        let mut candidates = registry.candidates_for(it.state, now.mono, &listed);
+        candidates.retain(|other| {
+            !it.is_full(other.server)
+                && (it.is_empty() || self.has_room(other.server))
+                && (!has_regions || other.region == registry.region_of(full))
+        });
+        // A busy server is better than an error.
+        candidates.iter_mut().for_each(|other| other.is_overloaded = false);
+        let taken = staying.iter().filter(|_| is_shard || replica.is_full_copy());
+        let taken: Vec<_> = taken.filter_map(|id| Some(registry.get(*id)?.candidate(*id))).collect();
+        let (goal, candidates, taken, seed) = (&goal, &candidates[..], &taken[..], self.entropy.next_u64());
+        let choice = choose(&PlacementRequest { goal, strictness, candidates, taken, writer: None, seed });
+        (choice.servers(), COPIES_KEPT.min(listed.len()).min(goal.copies().len()))
+    }
+
+    /// Takes the next step in moving a replica off a full disk: to the server whose fetch is `running`, to `target`, or
+    /// to another disk of its own server. Returns `None` if it cannot move.
+    fn move_replica(
+        &mut self,
+        it: Leased<'_>,
+        (full, replica): (ServerId, ReplicaId),
+        (running, target): (Option<ServerId>, Option<ServerId>),
+        now: Now,
+    ) -> Result<Option<Remedy>, FsError> {
+        let at = (it.row.inode, it.row.index);
+        let wait = *self.space_wait(it.state, at, now.mono);
+        let (Some(from), Some(source)) = (it.complete_from(), self.registry.get(full)) else {
+            return Ok(None);
+        };
+        let is_ready = |server: &ServerId| {
+            let known = self.registry.get(*server).filter(|known| known.is_up(now.mono));
+            let copy = known.and_then(|known| known.copies.get(&replica));
+            copy.is_some_and(|copy| !copy.in_doubt && (from..it.row.granted).contains(&copy.version))
+        };
+        if let Some(server) = running.filter(is_ready) {
+            return Ok(Some(Remedy::Join(server, replica)));
+        }
+        match wait.fetch {
+            Some((_, sent)) if running.is_some() && now.mono < sent + FETCH_MAX => {
+                return Err(FsError::LeaseHeld);
+            }
+            // No report shows a move between disks, and a write would cancel it. The writer tries at growing intervals.
+            Some((server, sent)) if server == full => {
+                if now.mono < sent + sent.saturating_sub(wait.since).min(FETCH_MAX) {
+                    return Err(FsError::LeaseHeld);
+                }
+                self.space_wait(it.state, at, now.mono).fetch = None;
+                return Ok(Some(Remedy::AsRequested));
+            }
+            _ => {}
+        }
+        let Some(target) = target.or(source.can_relocate().then_some(full)) else { return Ok(None) };
+        // The server reports a new version with its next heartbeat.
+        let copy =
+            *source.copies.get(&replica).filter(|copy| copy.version >= from).ok_or(FsError::LeaseHeld)?;
+        if copy.in_doubt {
+            return Ok(None);
+        }
+        // A copy outside the chain must never have a version under which the writer can still write.
+        if target != full && copy.version >= it.row.granted {
+            return Ok(Some(Remedy::Renew));
+        }
+        let source = Source::Same(source.address.clone());
+        let fetch = Fetch { replica, version: copy.version, source, replace: true, awaited: true };
+        self.send_command(now, ServerCommand::Fetch(target, fetch));
+        self.registry.record_assignment(target);
+        self.space_wait(it.state, at, now.mono).fetch = Some((target, now.mono));
+        Err(FsError::LeaseHeld)
+    }
+}

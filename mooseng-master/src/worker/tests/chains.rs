@@ -1,0 +1,119 @@
+//! Tests of writers that find no space, and of copies that have left a chain.
+
+use mooseng_types::FsError;
+
+use super::*;
+
+/// A file whose chunk is on servers 1 and 2, and is leased with version 2.
+struct Writer {
+    leader: Leader,
+    inode: u64,
+    chunk: u64,
+    seq: u64,
+}
+
+impl Writer {
+    fn new() -> Self {
+        let (mut leader, inode, grant) = with_a_chunk();
+        SERVERS.iter().for_each(|server| report(&mut leader, *server, grant.chunk, false));
+        let mut writer = Self { leader, inode, chunk: grant.chunk, seq: 3 };
+        writer.ask(pb::GrantWriteRequest::default()).unwrap();
+        writer
+    }
+
+    fn meta(&mut self) -> Option<pb::RequestMeta> {
+        self.seq += 1;
+        Some(pb::RequestMeta { session: 1, seq: self.seq, acked_below: self.seq })
+    }
+
+    /// Returns the granted version and the number of servers.
+    fn ask(&mut self, request: pb::GrantWriteRequest) -> Result<(u32, usize), FsError> {
+        let request = pb::GrantWriteRequest { meta: self.meta(), inode: self.inode, ..request };
+        match self.leader.call(1, &request) {
+            Ok(grant) => Ok((grant.version, grant.servers.len())),
+            Err(CallError::Refused(error)) => Err(error),
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    fn finds_full(&mut self) -> Result<(u32, usize), FsError> {
+        self.ask(pb::GrantWriteRequest {
+            full_servers: vec![1],
+            acknowledged_version: Some(0),
+            ..Default::default()
+        })
+    }
+
+    fn new_chunk(&mut self) -> Result<(u32, usize), FsError> {
+        self.ask(pb::GrantWriteRequest { index: 1, ..Default::default() })
+    }
+
+    /// Lets a second pass, in which both servers are full.
+    fn stay_full(&mut self, freeing: bool) {
+        for server in [1, 2] {
+            let disks = vec![pb::DiskStatus { total_bytes: 1 << 40, freeing, ..Default::default() }];
+            let beat = pb::HeartbeatRequest { server, disks, ..Default::default() };
+            self.leader.call(100 + u64::from(server), &beat).unwrap();
+        }
+        self.leader.pass(Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn full_server_leaves_only_if_its_copy_can_be_replaced() {
+    let mut writer = Writer::new();
+    assert_eq!(writer.finds_full(), Err(FsError::NoSpace));
+    writer.leader.serve_chunks(3);
+    assert_eq!(writer.finds_full(), Ok((3, 1)));
+}
+
+#[test]
+fn writer_waits_for_freed_space_but_not_forever() {
+    let mut writer = Writer::new();
+    let refused = (Err(FsError::NoSpace), Err(FsError::NoSpace));
+    writer.stay_full(false);
+    assert_eq!((writer.finds_full(), writer.new_chunk()), refused);
+    for second in 1..40 {
+        writer.stay_full(true);
+        let outcome = (writer.finds_full(), writer.new_chunk());
+        assert!(second > 25 || outcome == (Ok((2, 2)), Err(FsError::LeaseHeld)), "{outcome:?}");
+        assert!(second < 31 || outcome == refused, "{outcome:?}");
+    }
+}
+
+#[test]
+fn writer_waits_until_an_unlinked_file_is_deleted() {
+    let mut writer = Writer::new();
+    let create =
+        pb::CreateRequest { meta: writer.meta(), parent: 1, name: "g".into(), kind: 8, ..Default::default() };
+    writer.inode = writer.leader.call(1, &create).unwrap().attr.unwrap().inode;
+    let unlink = pb::UnlinkRequest { meta: writer.meta(), parent: 1, name: "f".into(), ..Default::default() };
+    writer.leader.call(1, &unlink).unwrap();
+    writer.stay_full(false);
+    writer.stay_full(false);
+    assert_eq!(writer.new_chunk(), Err(FsError::LeaseHeld));
+    for server in [1, 2] {
+        let report = pb::ChunkReportRequest { server, lost: vec![writer.chunk], ..Default::default() };
+        writer.leader.call(100 + u64::from(server), &report).unwrap();
+    }
+    assert_eq!(writer.new_chunk(), Err(FsError::NoSpace));
+}
+
+#[test]
+fn dropped_copy_is_read_and_counted_unless_it_is_stale() {
+    for (version, first) in [(2, 1), (0, 2)] {
+        let mut writer = Writer::new();
+        writer.ask(pb::GrantWriteRequest { failed_servers: vec![1], ..Default::default() }).unwrap();
+        let release = pb::ReleaseLeaseRequest { meta: writer.meta(), inode: writer.inode, indexes: vec![0] };
+        let Writer { leader, inode, chunk, .. } = &mut writer;
+        report_copy(leader, 1, *chunk, version, true);
+        pass_with(leader, &[1], Duration::from_secs(10));
+        let locate = pb::LocateRequest { session: 1, inode: *inode, first_index: 0, count: 1 };
+        assert_eq!(leader.call(1, &locate).unwrap().chunks[0].servers[0].server, first);
+
+        leader.call(1, &release).unwrap();
+        pass_with(leader, &[1], Duration::from_secs(30));
+        let row = leader.core.state().chunk(ChunkId::from_raw(*chunk)).unwrap();
+        assert_eq!(row.layout.copies().unwrap().contains(&ServerId::from_raw(1)), first == 1);
+    }
+}

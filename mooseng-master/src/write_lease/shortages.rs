@@ -1,0 +1,65 @@
+//! Tracks the writers that wait for space, so that every such wait ends.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_types::{ChunkIndex, InodeId, ServerId};
+
+/// A writer that has not asked for this long no longer waits.
+const IDLE: Duration = Duration::from_secs(10);
+/// The most waits, and the most unlinked files, that are tracked.
+const TRACKED_MAX: usize = 1 << 16;
+/// How long after its last close a client may still report a file as open.
+const CLOSE_LAG: Duration = Duration::from_secs(8);
+/// After this time, an unlinked file that stayed open is waited for again.
+const ORPHAN_KEPT: Duration = Duration::from_secs(60);
+
+/// The wait of one chunk's writer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wait {
+    pub(crate) since: Duration,
+    /// The server that was told to fetch the chunk, and when.
+    pub(crate) fetch: Option<(ServerId, Duration)>,
+    asked: Duration,
+    content_version: u64,
+}
+
+/// The waits of a cell.
+#[derive(Debug, Default)]
+pub(crate) struct Shortages {
+    waits: BTreeMap<(InodeId, ChunkIndex), Wait>,
+    /// When a writer first waited for each unlinked file.
+    orphans: BTreeMap<InodeId, Duration>,
+    pruned: Duration,
+}
+
+impl Shortages {
+    /// Returns the wait for a chunk of a file. It starts anew if the file has changed, because that is progress.
+    pub(crate) fn wait(
+        &mut self,
+        at: (InodeId, ChunkIndex),
+        content_version: u64,
+        now: Duration,
+    ) -> &mut Wait {
+        if now >= self.pruned + IDLE {
+            self.pruned = now;
+            self.waits.retain(|_, wait| now < wait.asked + IDLE);
+            self.orphans.retain(|_, since| now < *since + ORPHAN_KEPT);
+        }
+        if self.waits.len() >= TRACKED_MAX && !self.waits.contains_key(&at) {
+            self.waits.pop_last();
+        }
+        let wait =
+            self.waits.entry(at).or_insert(Wait { since: now, fetch: None, asked: now, content_version });
+        if wait.content_version != content_version || now >= wait.asked + IDLE {
+            (wait.since, wait.content_version) = (now, content_version);
+        }
+        wait.asked = now;
+        wait
+    }
+
+    /// Whether an unlinked file may be closed already, so that it is about to be deleted.
+    pub(crate) fn may_be_closed(&mut self, orphan: InodeId, now: Duration) -> bool {
+        self.orphans.len() < TRACKED_MAX && now < *self.orphans.entry(orphan).or_insert(now) + CLOSE_LAG
+    }
+}
