@@ -475,6 +475,7 @@ impl Service {
             if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
                 cell.snapshots.cloner.failed(chunk);
                 cell.workers.failed(now, chunk);
+                cell.parked.shortages.fetch_failed(chunk);
                 cell.imports.failed(now, server, chunk, is_full);
             }
         }

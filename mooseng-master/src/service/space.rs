@@ -162,9 +162,10 @@ impl Service {
         at: (InodeId, ChunkIndex),
         now: Duration,
     ) -> bool {
+        let deletes = !self.cell(state.cell()).ledger.holds_deletions;
         now < self.space_wait(state, at, now).since + SPACE_WAIT_MAX
-            && (self.awaits_orphans(state, at.0, now)
-                || self.awaits_deletions(state, at.0, now)
+            && ((deletes
+                && (self.awaits_orphans(state, at.0, now) || self.awaits_deletions(state, at.0, now)))
                 || self.awaits_servers(state, at.0, now))
     }
 

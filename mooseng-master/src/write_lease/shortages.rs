@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_types::{ChunkIndex, InodeId, ServerId};
+use mooseng_types::{ChunkId, ChunkIndex, InodeId, ServerId};
 
 /// A writer that has not asked for this long no longer waits.
 const IDLE: Duration = Duration::from_secs(10);
@@ -20,6 +20,8 @@ pub(crate) struct Wait {
     pub(crate) since: Duration,
     /// The server that was told to fetch the chunk, and when.
     pub(crate) fetch: Option<(ServerId, Duration)>,
+    /// The chunk, if it is being fetched by a server that does not have it.
+    pub(crate) moving: Option<ChunkId>,
     asked: Duration,
     content_version: u64,
 }
@@ -49,13 +51,23 @@ impl Shortages {
         if self.waits.len() >= TRACKED_MAX && !self.waits.contains_key(&at) {
             self.waits.pop_last();
         }
-        let wait =
-            self.waits.entry(at).or_insert(Wait { since: now, fetch: None, asked: now, content_version });
+        let wait = self.waits.entry(at).or_insert(Wait {
+            since: now,
+            fetch: None,
+            moving: None,
+            asked: now,
+            content_version,
+        });
         if wait.content_version != content_version || now >= wait.asked + IDLE {
             (wait.since, wait.content_version) = (now, content_version);
         }
         wait.asked = now;
         wait
+    }
+
+    /// Lets the next request start another move of the chunk.
+    pub(crate) fn fetch_failed(&mut self, chunk: ChunkId) {
+        self.waits.values_mut().filter(|wait| wait.moving == Some(chunk)).for_each(|wait| wait.fetch = None);
     }
 
     /// Whether an unlinked file may be closed already, so that it is about to be deleted.

@@ -205,7 +205,8 @@ impl Service {
         let fetch = Fetch { replica, version: copy.version, source, replace: true, awaited: true };
         self.send_command(now, ServerCommand::Fetch(target, fetch));
         self.registry.record_assignment(target);
-        self.space_wait(it.state, at, now.mono).fetch = Some((target, now.mono));
+        let wait = self.space_wait(it.state, at, now.mono);
+        (wait.fetch, wait.moving) = (Some((target, now.mono)), (target != full).then_some(it.chunk));
         Err(FsError::LeaseHeld)
     }
 }
