@@ -152,7 +152,7 @@ impl ChunkView {
 
     /// Returns the view as if the writer had committed and released the lease.
     pub(crate) fn as_if_idle(&self) -> Self {
-        Self { leased: false, differs: false, granted: self.committed, ..self.clone() }
+        Self { leased: false, granted: self.committed, ..self.clone() }
     }
 
     /// Returns the view as if the servers had reported the latest commit. They do so with their next heartbeat; until

@@ -430,5 +430,12 @@ fn has_reported(round: &Round<'_>, (server, state): &(ServerId, CopyState)) -> b
 
 /// Whether a server is available for the step.
 fn is_possible(round: &Round<'_>, chunk: ChunkId, step: &Step) -> bool {
-    !matches!(step, Step::Fetch { .. }) || RoundView(round).target(chunk, &|_| true).is_some()
+    let responds = |id: &ServerId| round.registry.get(*id).is_none_or(|server| !server.has_stalled_disk);
+    match step {
+        Step::Fetch { .. } => RoundView(round).target(chunk, &|_| true).is_some(),
+        Step::Refetch { server, .. } | Step::Reconcile { server, .. } => responds(server),
+        Step::Verify { copies } => copies.iter().all(|(server, _)| responds(server)),
+        Step::Quarantine { copies } => copies.iter().all(|(server, ..)| responds(server)),
+        _ => true,
+    }
 }

@@ -115,3 +115,27 @@ fn writer_is_not_paused_without_target() {
     }
     assert_eq!(recalls(&mut leader), 0);
 }
+
+#[test]
+fn busy_chunk_whose_copies_may_differ_is_quiesced_unless_its_disks_hang() {
+    for stalled in [false, true] {
+        let (mut leader, inode, grant) = with_a_chunk();
+        SERVERS.iter().for_each(|server| report(&mut leader, *server, grant.chunk, false));
+        leader.call(1, &ask_to_write(1, 4, inode, Vec::new())).unwrap();
+        leader.call(1, &pb::ReleaseLeaseRequest { meta: meta(1, 5), inode, indexes: vec![0] }).unwrap();
+        let version = leader.call(1, &ask_to_write(1, 6, inode, Vec::new())).unwrap().version;
+        report_copy(&mut leader, 1, grant.chunk, version, false);
+        report_copy(&mut leader, 2, grant.chunk, version, false);
+        let mut seq = 7;
+        for _ in 0..40 {
+            for server in [1, 2] {
+                let disks = vec![pb::DiskStatus { stalled, ..Default::default() }];
+                let beat = pb::HeartbeatRequest { server, disks, ..Default::default() };
+                leader.call(100 + u64::from(server), &beat).unwrap();
+            }
+            commit(&mut leader, (inode, grant.chunk, version), &mut seq, false);
+            leader.pass(Duration::from_secs(1));
+        }
+        assert_eq!(recalls(&mut leader) == 0, stalled);
+    }
+}
