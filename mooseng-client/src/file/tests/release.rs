@@ -57,6 +57,11 @@ fn requested_lease_is_not_released_unused() {
     // Another client wants the lease that was just released, or the one being granted.
     assert!(LeaseRelease::recalled(&mut a, chunk, cluster.now).is_none());
     cluster.step(1, &mut a, grant).unwrap();
+    for what in ["cut", "locate"] {
+        let Step::Do(action) = append.next(&mut a, cluster.now) else { panic!("no {what}") };
+        assert!(LeaseRelease::recalled(&mut a, chunk, cluster.now).is_none(), "during the {what}");
+        cluster.step(1, &mut a, action).unwrap();
+    }
     assert_eq!(cluster.run(1, &mut a, append).unwrap().offset, 10_000);
     let recalled = LeaseRelease::recalled(&mut a, chunk, cluster.now).unwrap();
     cluster.run(1, &mut a, recalled).unwrap();

@@ -53,6 +53,9 @@ impl Append {
     /// needed.
     fn acquire_leases(file: &mut File, (from, to): (u64, u64), now: Duration) -> Progress {
         for index in chunk_extents(from, to - from).map(|extent| extent.index) {
+            if let Some(lease) = file.leases.get_mut(&index).filter(|lease| lease.grant.is_some()) {
+                lease.appending_since.get_or_insert(now);
+            }
             match file.advance_lease(index, false, now) {
                 Progress::Ready => {}
                 other => return other,

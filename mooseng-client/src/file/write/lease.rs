@@ -121,6 +121,8 @@ pub(crate) struct WriteLease {
     pub(crate) syncing: bool,
     /// The lease is being released; no new work starts under it.
     pub(crate) closing: bool,
+    /// When an append first found the lease granted.
+    pub(crate) appending_since: Option<Duration>,
     pub(crate) failures: FailureHistory,
     params: GrantParams,
     pub(crate) copies: Copies,
@@ -168,6 +170,7 @@ impl WriteLease {
             acked_end: 0,
             syncing: false,
             closing: false,
+            appending_since: None,
             failures: FailureHistory::default(),
             params: GrantParams::default(),
             copies: Copies::Identical,

@@ -12,6 +12,9 @@ use super::lease::{Copies, Phase};
 use super::steps::{Need, Progress, earliest};
 use crate::file::{Action, File, LeaseKey, Operation, ReleaseJob, Step, WriteLease};
 
+/// How long a recall waits for the append that has asked for the lease.
+const APPEND_GRACE: Duration = Duration::from_secs(1);
+
 /// An operation that releases leases.
 #[derive(Debug)]
 pub struct LeaseRelease {
@@ -44,6 +47,13 @@ impl LeaseRelease {
         // Across regions, the next recall always arrives while the copies are being prepared.
         let phase = file.lease_of(index).phase;
         if phase == Phase::Granting || (file.timers.is_wan() && phase == Phase::Preparing { running: true }) {
+            return None;
+        }
+        // The masters take a lease that ends without a commit for a failed write, and reconcile its copies.
+        let lease = file.lease_of(index);
+        let is_awaited = lease.appending_since.is_some_and(|since| now < since + APPEND_GRACE);
+        let is_unused = lease.confirmed == 0 && lease.failures.since.is_none();
+        if is_awaited && is_unused && !file.buffer.holds_of_chunk(index, u64::MAX) {
             return None;
         }
         Some(Self { unknown, ..Self::new(file, Some(index), now) })
