@@ -48,6 +48,13 @@ groups:
         annotations:
           summary: "A master's metadata disk is nearly full."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGMetadataDamaged
+        expr: max by (cluster) (mooseng_health_conditions{id="METADATA_DAMAGED"}) > 0
+        for: 1m
+        labels: {severity: critical, health_id: METADATA_DAMAGED}
+        annotations:
+          summary: "A master's metadata store is damaged."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
       - alert: MooseNGClockSkew
         expr: max by (cluster) (mooseng_health_conditions{id="CLOCK_SKEW"}) > 0
         for: 5m

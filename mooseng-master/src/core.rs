@@ -120,6 +120,7 @@ impl MasterCore {
     /// Advances timers. Must be called at least every 10 ms.
     pub fn tick(&mut self, now: Now) {
         self.poll_hosting(now);
+        self.service.tick_storage(&mut self.groups, now.mono);
         if !self.groups.root().state().cell_map().is_empty() {
             self.service.send_cell_reports(&self.groups, self.groups.root().agreed(now));
         }

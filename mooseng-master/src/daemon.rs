@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 use crate::config::Config;
 use crate::server::grpc;
 use crate::server::{Ended, Server};
+use crate::store::damage::{self, DamagedStore};
 
 /// Run a MooseNG master.
 #[derive(Debug, Parser)]
@@ -37,7 +38,8 @@ pub fn command() -> clap::Command {
     <Args as clap::CommandFactory>::command()
 }
 
-/// Runs a master as the main function of the process. Exit code 2 means a configuration error.
+/// Runs a master as the main function of the process. Exit code 2 means an error that a restart does not fix: in the
+/// configuration, or a damaged store that no other master can replace.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args = match Args::try_parse_from(args) {
         Ok(args) => args,
@@ -60,6 +62,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     config.warn_of_addresses();
     match serve(&config).and_then(|()| restart::finish().context("restart")) {
         Ok(()) => ExitCode::SUCCESS,
+        Err(error) if error.is::<DamagedStore>() => fail(&error, 2),
         Err(error) => fail(&error, 1),
     }
 }
@@ -73,6 +76,7 @@ fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
 fn serve(config: &Config) -> anyhow::Result<()> {
     let _lock = claim(&config.data)?;
     restart::enable().context("prepare for restarts")?;
+    mooseng_meta::damage::set_handler(damage::on_undecodable_row);
     raise_open_files();
     disable_huge_pages();
     let endpoint = Endpoint::start(Daemon::Master, &config.name, &config.metrics_listen);
@@ -96,7 +100,6 @@ fn serve_once(config: &Config, endpoint: &Endpoint) -> anyhow::Result<Ended> {
         let mut signals = signals;
         if restart::wait_for_shutdown(signals.forever()) {
             tracing::info!("stopping");
-            crate::store::stop_retrying();
             on_signal.stop();
         }
     })?;

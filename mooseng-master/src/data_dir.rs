@@ -15,6 +15,7 @@
 pub(crate) mod cells;
 mod identity;
 mod legacy;
+mod stores;
 #[cfg(test)]
 mod tests;
 
@@ -29,11 +30,13 @@ use mooseng_meta::MetaState;
 use mooseng_meta::legacy::LoggedEntry;
 use mooseng_types::{CellId, FormatVersions, MasterId};
 
+use self::stores::{open_store, storeless};
 use crate::cache_enhanced::{HotRows, RowCache};
 use crate::config::Config;
 use crate::group::{follows_map, required_version};
 use crate::raft::log::{LogFormatError, LogOpenError, LogOptions, Segments};
 use crate::raft::{LogEntry, Recovered};
+use crate::store::damage::DamagedStore;
 use crate::store::{FjallStore, StorePlace};
 
 /// The size of a log segment: a few seconds of full load.
@@ -58,6 +61,8 @@ pub(crate) struct Opened {
     pub(crate) others: Vec<(MetaState, Recovered)>,
     /// The cells whose replicas are out of service. Their stores are not open.
     pub(crate) closed: Vec<CellId>,
+    /// The stores that could not be opened. Their cells have empty states; without the root cell's store, all have.
+    pub(crate) damaged: Vec<DamagedStore>,
     pub(crate) segments: Segments,
     pub(crate) place: StorePlace,
     /// The row cache shared by all stores.
@@ -99,7 +104,8 @@ pub(crate) fn open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Ope
 /// Opens the directory of `config` like [`open`], but treats damage as an error and moves nothing aside.
 pub(crate) fn open_undamaged(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     refuse_if_out_of_service(&config.data)?;
-    try_open(config, entropy)
+    let mut opened = try_open(config, entropy)?;
+    opened.damaged.pop().map_or(Ok(opened), |store| Err(store.into()))
 }
 
 fn is_damage(error: &anyhow::Error) -> bool {
@@ -114,6 +120,10 @@ fn try_open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> {
     let data = &config.data;
     let has_format_file = check_format_file(data)?;
     let mut opened = open_files(config, entropy)?;
+    // The store may still have to be converted.
+    if !has_format_file && let Some(store) = opened.damaged.pop() {
+        return Err(store.into());
+    }
     if legacy::is_legacy(&opened.root.0, &opened.root.1, has_format_file) {
         convert(opened).with_context(|| {
             format!("convert {} from release 113c388; the next start tries again", data.display())
@@ -187,16 +197,30 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
     let place = StorePlace::new(data);
     let cache = RowCache::new(config.cache);
     let mut hot = Vec::new();
-    let state = open_store(&cache, &place, CellId::ROOT, &mut hot)?;
+    let store = match open_store(&cache, &place, CellId::ROOT, &mut hot) {
+        Err(error) if !error.is::<DamagedStore>() => return Err(error),
+        store => store,
+    };
     let (mut segments, mut recovered) = Segments::open(Arc::new(FsDisk), options)?;
-    let root = reconcile_log(data, config.levels, state, &mut segments, &mut recovered)?;
-    let mut others = Vec::new();
-    let cells::Found { mut in_service, closed } =
-        cells::find(&place, &root.0, &mut segments, &mut recovered)?;
-    in_service.extend((1..config.cells).map(CellId::from_raw).filter(|cell| !follows_map(&root.0, *cell)));
+    let (mut others, mut damaged) = (Vec::new(), Vec::new());
+    let root = open_replica(config, store, &mut segments, &mut recovered, &mut damaged)?;
+    let mut found = cells::Found::default();
+    if damaged.is_empty() {
+        found = cells::find(&place, &root.0, &mut segments, &mut recovered)?;
+        found
+            .in_service
+            .extend((1..config.cells).map(CellId::from_raw).filter(|cell| !follows_map(&root.0, *cell)));
+    } else {
+        // No cell is served without the root cell's rows, but each keeps this master's vote.
+        recovered.retain(|cell, _| !place.of(*cell).dir().join(OUT_OF_SERVICE).exists());
+        others.extend(
+            std::mem::take(&mut recovered).into_iter().filter_map(|(cell, log)| storeless(cell, log)),
+        );
+    }
+    let cells::Found { in_service, closed } = found;
     for &cell in &in_service {
-        let state = open_store(&cache, &place.of(cell), cell, &mut hot)?;
-        others.push(reconcile_log(data, config.levels, state, &mut segments, &mut recovered)?);
+        let store = open_store(&cache, &place.of(cell), cell, &mut hot);
+        others.push(open_replica(config, store, &mut segments, &mut recovered, &mut damaged)?);
     }
     if let Some(cell) = recovered.into_keys().next() {
         bail!(
@@ -205,28 +229,31 @@ fn open_files(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Opened> 
         );
     }
     // The log has confirmed that the current stores are the right ones. Until now, another one could have been the only copy.
-    for place in in_service.into_iter().chain([CellId::ROOT]).map(|cell| place.of(cell)) {
+    let is_intact = |cell: &CellId| damaged.iter().all(|store| store.cell != *cell);
+    for place in in_service.into_iter().chain([CellId::ROOT]).filter(is_intact).map(|cell| place.of(cell)) {
         place.tidy().with_context(|| format!("remove unused stores in {}", place.dir().display()))?;
     }
     let lost_group = has_moved_aside(data).with_context(|| format!("list {}", data.display()))?;
-    Ok(Opened { id, root, others, closed, segments, place, cache, hot, lost_group })
+    Ok(Opened { id, root, others, closed, damaged, segments, place, cache, hot, lost_group })
 }
 
-/// Opens the store of a cell, creating it if needed.
-fn open_store(
-    cache: &RowCache,
-    place: &StorePlace,
-    cell: CellId,
-    hot: &mut Vec<HotRows<FjallStore>>,
-) -> anyhow::Result<MetaState> {
-    let data = place.dir();
-    std::fs::create_dir_all(data).with_context(|| format!("create {}", data.display()))?;
-    let dir = place.current().with_context(|| format!("find the store in {}", data.display()))?;
-    let opening = || format!("open the store {}", dir.display());
-    let store = Arc::new(cache.wrap(FjallStore::open(&dir).with_context(opening)?));
-    hot.push(HotRows::new(Arc::downgrade(&store), data.join(HOT_ROWS)));
-    let state = MetaState::open(store, cell).with_context(opening)?;
-    Ok(state)
+/// Pairs a store with its log. If the store is damaged and another master may have a copy, the log suffices.
+fn open_replica(
+    config: &Config,
+    store: anyhow::Result<MetaState>,
+    segments: &mut Segments,
+    recovered: &mut BTreeMap<CellId, Recovered>,
+    damaged: &mut Vec<DamagedStore>,
+) -> anyhow::Result<(MetaState, Recovered)> {
+    let store: DamagedStore = match store {
+        Ok(state) => return reconcile_log(&config.data, config.levels, state, segments, recovered),
+        Err(error) => error.downcast()?,
+    };
+    let log = recovered.remove(&store.cell).filter(|_| config.peers.len() > 1 || store.cell != CellId::ROOT);
+    let Some(replica) = log.and_then(|log| storeless(store.cell, log)) else { return Err(store.into()) };
+    tracing::error!(dir = %store.dir.display(), why = store.why, "the metadata store is damaged; waiting for a copy from the leader. If there is none, see docs/masters.md");
+    damaged.push(store);
+    Ok(replica)
 }
 
 /// Reconciles the log with a store.

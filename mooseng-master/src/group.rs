@@ -23,6 +23,7 @@ mod read_index;
 mod regions;
 mod reports;
 mod role_report;
+mod storage;
 mod supersede;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -56,6 +57,7 @@ pub(crate) use self::event::Event;
 pub(crate) use self::membership::change::known_group;
 pub(crate) use self::membership::{JoinRequest, MembershipState};
 pub(crate) use self::propose::{ENTRY_MAX, Proposal, Ticket};
+pub(crate) use self::storage::Impairment;
 pub(crate) use self::supersede::first_term;
 
 use self::clock::Clocks;
@@ -64,6 +66,7 @@ use self::flush::Flushing;
 use self::install::Received;
 use self::leaderless::Leaderless;
 use self::regions::Regional;
+use self::storage::Storage;
 use crate::raft::{Message, Node, Output, Recovered, Role};
 
 /// The current time: `mono` for timeouts and leases, `wall` for user-visible timestamps.
@@ -129,6 +132,7 @@ pub struct Group {
     own_command: Option<Command>,
     clocks: Clocks,
     regional: Regional,
+    storage: Storage,
     /// The parameters from the cell map, if the cell is in it.
     assignment: Option<Assignment>,
     /// The latest epoch of a forced recovery that another master has confirmed; 0 if there is none.
@@ -136,7 +140,8 @@ pub struct Group {
 }
 
 impl Group {
-    /// Creates a group from this master's recovered log and store.
+    /// Creates a group from this master's recovered log and store. With an empty state and a log that begins later,
+    /// the master votes and acknowledges entries, but applies none.
     #[must_use]
     pub fn new(
         config: GroupConfig,
@@ -147,10 +152,22 @@ impl Group {
     ) -> Self {
         let applied = state.applied_index();
         let purged = recovered.purged.0;
-        let members = membership::change::group_of(&config, &state, &recovered);
+        let is_storeless = applied == 0 && purged > 0;
+        let members = if is_storeless {
+            Membership::default()
+        } else {
+            membership::change::group_of(&config, &state, &recovered)
+        };
         let (clocks, regional) =
             (Clocks::new(&state, now), Regional::new(&config, &state, &recovered.entries));
-        let mut node = membership::change::node(&config, &members, applied, recovered, now, &entropy);
+        let mut node = membership::change::node(
+            &config,
+            &members,
+            if is_storeless { purged } else { applied },
+            recovered,
+            now,
+            &entropy,
+        );
         node.set_snapshot_point(Some(applied).filter(|applied| *applied > 0));
         let mut group = Self {
             config,
@@ -172,9 +189,11 @@ impl Group {
             own_command: None,
             clocks,
             regional,
+            storage: Storage::default(),
             assignment: None,
             recovered_epoch: 0,
         };
+        group.storage.is_storeless = is_storeless;
         group.relink();
         group
     }
@@ -209,6 +228,9 @@ impl Group {
             self.regional.manager.receive(now, *probe);
         }
         self.node.set_all_have(batch.all_have);
+        if self.is_saturated() {
+            batch.messages.retain(|message| message.entries.is_empty());
+        }
         for message in batch.messages {
             if message.entries.iter().all(|entry| apply::is_readable(entry, self.config.levels)) {
                 self.node.step_promised(now, message, batch.promise);
@@ -253,7 +275,11 @@ impl Group {
             self.effects.push(Effect::Persist(persist));
         }
         for entry in committed {
-            self.apply(&entry);
+            if self.storage.is_storeless {
+                self.node.applied(entry.index);
+            } else {
+                self.apply(&entry);
+            }
         }
         self.follow_clock(now.mono);
         true

@@ -22,12 +22,14 @@ mod input;
 mod link;
 mod listener;
 mod lookup;
+mod maintenance;
 mod metrics;
 mod outgoing;
 mod peers;
 mod scan;
 mod security;
 mod snapshots;
+mod storage;
 mod stores;
 mod stream;
 mod warm_up;
@@ -53,11 +55,11 @@ use mooseng_types::{CellId, RTT_MAX, Tuning};
 
 use self::connections::Connections;
 use self::direct_write::LoadTracker;
-use self::disk_space::DiskSpace;
 use self::facade::Facade;
 use self::flusher::Flush;
 use self::link::LocalState;
 use self::listener::Listener;
+use self::maintenance::Maintenance;
 use self::metrics::Monitor;
 use self::peers::Peers;
 use self::security::Security;
@@ -121,7 +123,9 @@ pub struct Server {
     /// Dropping this stops the cache warm-up thread.
     _warm_up: SyncSender<()>,
     data: PathBuf,
-    disk_space: DiskSpace,
+    maintenance: Maintenance,
+    /// The cells whose stores were too damaged to be opened.
+    storeless: Vec<CellId>,
     /// The stores of received snapshots that are not yet installed.
     incoming: BTreeMap<CellId, PathBuf>,
     inbox: Arc<Inbox>,
@@ -167,7 +171,7 @@ impl Server {
         clock: Arc<dyn Clock>,
         threads: &Arc<Threads>,
     ) -> io::Result<Self> {
-        let Opened { id, root, others, closed, segments, place, cache, hot, lost_group } = opened;
+        let Opened { id, root, others, closed, segments, place, cache, hot, lost_group, damaged } = opened;
         let poll = Poll::new()?;
         let address = mooseng_env::config::listen_address(&config.listen)?;
         let listener = Listener::bind(address, poll.registry(), LISTENER)?;
@@ -226,7 +230,8 @@ impl Server {
             hot,
             _warm_up: warm_up,
             data: config.data.clone(),
-            disk_space: DiskSpace::start(threads, config.data.clone())?,
+            maintenance: Maintenance::start(threads, config.data.clone())?,
+            storeless: damaged.iter().map(|it| it.cell).collect(),
             incoming: BTreeMap::new(),
             inbox,
             threads: Arc::clone(threads),
@@ -334,7 +339,7 @@ impl Server {
         for token in std::mem::take(&mut self.readable) {
             self.serve(now, token);
         }
-        self.take_inbox(now);
+        self.take_inbox(now)?;
         for peer_hello in self.peers.take_hellos() {
             self.core.hello_received(&peer_hello);
         }
@@ -349,6 +354,7 @@ impl Server {
             if self.listener.has_failed() {
                 self.accept();
             }
+            self.report_storage();
             self.core.tick(now);
             self.check_each_second(now.mono);
             self.monitor.tick(&mut self.core, now);
@@ -365,15 +371,13 @@ impl Server {
         if is_joining { RTT_MAX } else { root.rtt_max() }
     }
 
-    /// Resizes the cache to the cluster setting, if there is one, passes on the disk's free space, and renews the
-    /// master's certificate.
+    /// Resizes the cache to the cluster setting, if there is one, and renews the master's certificate.
     fn check_each_second(&mut self, now: Duration) {
         if now.saturating_sub(self.cache_checked) < CACHE_CHECK_EVERY {
             return;
         }
         self.cache_checked = now;
         self.security.renew(&mut self.core);
-        self.core.set_disk_space(self.disk_space.latest());
         let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
         self.cache.resize((wanted > 0).then_some(wanted));
     }

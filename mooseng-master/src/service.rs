@@ -16,6 +16,7 @@
 //! - `protection`: the rule of regions for write grants.
 //! - `snapshots`: cuts, and clones of pinned chunks.
 //! - `restore`: detects that a cell is behind the chunkservers.
+//! - `storage`: the masters' full disks and damaged stores.
 //! - `report`: the state that monitoring exports.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
@@ -49,6 +50,7 @@ mod scans;
 mod security;
 mod snapshots;
 mod space;
+mod storage;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tokens;
@@ -150,6 +152,7 @@ pub struct Service {
     security: security::SecurityWork,
     cells: BTreeMap<CellId, CellState>,
     cell_messages: cell_messages::CellMessages,
+    pub(crate) storage: storage::StorageReports,
     out: Outbox,
     /// RPC metrics, which the runtime updates.
     metrics: Arc<RpcMetrics>,
@@ -244,6 +247,7 @@ impl Service {
             security: security::SecurityWork::default(),
             cells: BTreeMap::new(),
             cell_messages: cell_messages::CellMessages::default(),
+            storage: storage::StorageReports::default(),
             out: Outbox::default(),
             metrics: Arc::default(),
             started: now,
@@ -411,7 +415,8 @@ impl Service {
                     return None;
                 }
                 let proposer = Proposer::Client { conn, header, context };
-                self.propose(groups.get_mut(cell)?, now.mono, proposer, request, *command);
+                let command = storage::admit(groups.get(cell)?, *command);
+                self.propose(groups.get_mut(cell)?, now.mono, proposer, request, command);
                 Some(cell)
             }
             Ok(Action::MembershipChange(cell, change, member, done)) => {
@@ -509,7 +514,7 @@ impl Service {
 
     /// Handles the result of a scan, or its failure.
     pub(crate) fn scanned(&mut self, groups: &mut Groups, now: Now, found: Result<ScanResult, CallError>) {
-        self.scans.done(found, &mut self.out);
+        self.scans.done(found, |cell| Some(self.storage.damage_in(groups.get(cell)?)), &mut self.out);
         for cell in self.scans.waiting_cells() {
             if let Some(group) = groups.get_mut(cell) {
                 self.scans.begin(group, now.mono, &mut self.out);

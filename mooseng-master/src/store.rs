@@ -1,51 +1,50 @@
 //! On-disk store for the namespace rows, in one fjall keyspace.
 //!
 //! Each batch is written atomically as one table and synced before the Raft log is purged up to it. A write waits for a
-//! full disk or a failed compaction to clear. Any other failure stops the process, because a master without its rows
-//! must not reply.
+//! full disk to clear. No other failure returns, because a master without its rows must not reply (`damage`).
 
+pub(crate) mod damage;
 mod engine;
 mod incoming;
 mod place;
+mod reclaim;
+mod scrub;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use fjall::{Readable as _, Snapshot};
-use mooseng_env::{Clock as _, SystemClock};
+use mooseng_env::restart::pause_before_retry;
 use mooseng_meta::{Batch, MetaStore, StoreView};
 use rustix::io::Errno;
 
-use self::engine::Engine;
+use self::damage::stop_on;
+use self::engine::{Compaction, Engine};
 pub use incoming::{IncomingError, IncomingStore};
 pub use place::StorePlace;
+pub(crate) use scrub::ScrubCursor;
 
-/// A write is retried for this long. Then the process stops, so that another master can lead.
-const RETRY_MAX: Duration = Duration::from_secs(600);
 /// The first and the longest pause between two attempts.
 const RETRY_PAUSE: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(2));
 const REOPEN_POLL: Duration = Duration::from_millis(2);
 
-/// The process is shutting down.
-static STOPPING: AtomicBool = AtomicBool::new(false);
+type EngineSlot = Mutex<Option<Arc<Engine>>>;
 
-/// Makes failing writes of all stores give up, so that a full disk cannot delay a shutdown. The Raft log still has their rows.
-pub(crate) fn stop_retrying() {
-    STOPPING.store(true, Ordering::Relaxed);
-}
+/// The stores of this process by directory, for maintenance and to find the one that holds a damaged row.
+static OPEN: Mutex<BTreeMap<PathBuf, Weak<EngineSlot>>> = Mutex::new(BTreeMap::new());
 
 /// The store of a master.
 pub struct FjallStore {
     dir: PathBuf,
     /// `None` only while [`FjallStore::reopen`] holds the lock.
-    engine: Mutex<Option<Arc<Engine>>>,
+    engine: Arc<EngineSlot>,
 }
 
 impl std::fmt::Debug for FjallStore {
@@ -60,16 +59,33 @@ fn is_transient(error: &fjall::Error) -> bool {
         matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
             || matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
     };
-    match error {
-        fjall::Error::Io(error) | fjall::Error::Storage(fjall::LsmError::Io(error)) => is_exhausted(error),
-        other => matches!(other, fjall::Error::Poisoned),
-    }
+    damage::io_cause(error).map_or(matches!(error, fjall::Error::Poisoned), is_exhausted)
 }
 
 impl FjallStore {
     /// Opens the store in `dir`, creating it if necessary.
     pub fn open(dir: &Path) -> Result<Self, fjall::Error> {
-        Ok(Self { dir: dir.to_owned(), engine: Mutex::new(Some(Arc::new(Engine::open(dir)?))) })
+        let engine = Arc::new(Mutex::new(Some(Arc::new(Engine::open(dir, Compaction::Running)?))));
+        let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+        open.retain(|_, engine| engine.strong_count() > 0);
+        open.insert(dir.to_owned(), Arc::downgrade(&engine));
+        Ok(Self { dir: dir.to_owned(), engine })
+    }
+
+    /// Returns further handles to the open stores below a directory. They keep the stores open.
+    pub(crate) fn open_below(data: &Path) -> Vec<Self> {
+        let open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let below = open.iter().filter(|(dir, _)| dir.starts_with(data));
+        below.filter_map(|(dir, engine)| Some(Self { dir: dir.clone(), engine: engine.upgrade()? })).collect()
+    }
+
+    /// Whether this store is in use, and neither being received nor replaced.
+    pub(crate) fn is_current(&self) -> bool {
+        self.dir.parent().is_some_and(|cell| StorePlace::new(cell).current().is_ok_and(|dir| dir == self.dir))
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Arc<Engine>>> {
@@ -77,42 +93,35 @@ impl FjallStore {
     }
 
     fn engine(&self) -> Arc<Engine> {
-        stop_on(self.lock().clone().ok_or(fjall::Error::Unrecoverable))
+        stop_on(&self.dir, self.lock().clone().ok_or(fjall::Error::Unrecoverable))
     }
 
-    /// Closes and opens the engine, which restarts its worker and frees the space of partial tables. Returns `false`, and does
+    /// Closes and opens the engine, which frees the space of partial tables. Returns `false`, and does
     /// nothing, while a view or a read uses the engine.
-    fn reopen(&self) -> bool {
+    fn reopen(&self, compaction: Compaction) -> bool {
         let mut slot = self.lock();
         let Some(unused) = slot.take_if(|engine| Arc::strong_count(engine) == 1) else { return false };
         drop(unused);
-        *slot = Some(Arc::new(stop_on(Engine::open(&self.dir))));
+        *slot = Some(Arc::new(stop_on(&self.dir, Engine::open(&self.dir, compaction))));
         true
     }
 
     /// Writes the batch as its own table, bypassing the engine's journal and write buffer: it is already sorted, and
     /// the Raft log holds it until this returns.
     fn write_with_retry(&self, batch: &Batch) -> Result<(), fjall::Error> {
-        let clock = SystemClock::default();
-        let deadline = clock.monotonic() + RETRY_MAX;
         let mut pause = RETRY_PAUSE.0;
         loop {
             let rows = batch.rows.iter().map(|(key, value)| (key.as_slice(), value.as_deref()));
             let Err(error) = self.engine().ingest(rows) else { return Ok(()) };
-            // A shutdown allows one more attempt: the compaction may have failed long ago.
-            let is_stopping = || pause > RETRY_PAUSE.0 && STOPPING.load(Ordering::Relaxed);
-            let gives_up = || is_stopping() || clock.monotonic() >= deadline;
-            if !is_transient(&error) || gives_up() {
+            if !is_transient(&error) {
                 return Err(error);
             }
             tracing::warn!(dir = %self.dir.display(), %error, "failed to write the metadata store; reopening it and retrying. Check the disk's free space");
-            while !self.reopen() {
-                if STOPPING.load(Ordering::Relaxed) || gives_up() {
-                    return Err(error);
-                }
-                clock.sleep(REOPEN_POLL);
+            // A compaction would take the freed space again, or fail again, before the batch is written.
+            while !self.reopen(Compaction::Suspended) {
+                pause_before_retry(REOPEN_POLL);
             }
-            clock.sleep(pause);
+            pause_before_retry(pause);
             pause = (pause * 2).min(RETRY_PAUSE.1);
         }
     }
@@ -149,33 +158,26 @@ fn prefix_range(prefix: &[u8], from: &[u8]) -> Option<KeyRange> {
     start.starts_with(prefix).then(|| (Bound::Included(start.to_vec()), end))
 }
 
-/// Aborts the process on a store error.
-fn stop_on<T>(result: Result<T, fjall::Error>) -> T {
-    match result {
-        Ok(value) => value,
-        Err(error) => {
-            tracing::error!(%error, "the metadata store cannot be used; stopping. Check the disk; see docs/masters.md to replace this master");
-            std::process::abort();
-        }
-    }
-}
-
 impl MetaStore for FjallStore {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        stop_on(self.engine().rows.get(key)).map(|value| Bytes::copy_from_slice(&value))
+        stop_on(&self.dir, self.engine().rows.get(key)).map(|value| Bytes::copy_from_slice(&value))
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        stop_on(self.try_scan(prefix, from, visit));
+        stop_on(&self.dir, self.try_scan(prefix, from, visit));
     }
 
     fn write(&self, batch: &Batch) {
-        stop_on(self.write_with_retry(batch));
+        match self.write_with_retry(batch) {
+            // A failed write says nothing about the rows that are stored.
+            Err(error) if damage::io_cause(&error).is_some() => damage::abort(&error),
+            written => stop_on(&self.dir, written),
+        }
     }
 
     fn view(&self) -> Box<dyn StoreView> {
         let engine = self.engine();
-        Box::new(FjallView { snapshot: engine.database.snapshot(), engine })
+        Box::new(FjallView { snapshot: engine.database.snapshot(), engine, dir: self.dir.clone() })
     }
 }
 
@@ -184,6 +186,7 @@ struct FjallView {
     snapshot: Snapshot,
     /// Keeps the engine open while the view exists.
     engine: Arc<Engine>,
+    dir: PathBuf,
 }
 
 impl FjallView {
@@ -200,10 +203,11 @@ impl FjallView {
 
 impl StoreView for FjallView {
     fn scan(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        stop_on(self.try_scan(from, visit));
+        stop_on(&self.dir, self.try_scan(from, visit));
     }
 
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        stop_on(self.snapshot.get(&self.engine.rows, key)).map(|value| Bytes::copy_from_slice(&value))
+        stop_on(&self.dir, self.snapshot.get(&self.engine.rows, key))
+            .map(|value| Bytes::copy_from_slice(&value))
     }
 }

@@ -1,8 +1,9 @@
-//! `mooseng scrub`: controls the passes in which chunkservers verify all their copies.
+//! `mooseng scrub`: controls the passes in which chunkservers verify all their copies, and starts those of the masters.
 
 mod status;
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use mooseng_protocol::pb;
@@ -12,6 +13,9 @@ use serde::Serialize;
 use crate::Target;
 use crate::admin::{self, Server};
 use crate::output;
+
+/// How long a master may take to accept the request.
+const MASTER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Scrub subcommands.
 #[derive(Debug, Subcommand)]
@@ -49,6 +53,7 @@ struct Done<'a> {
     schema: u32,
     done: &'static str,
     servers: &'a [&'a str],
+    masters: &'a [&'a str],
 }
 
 pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<ExitCode> {
@@ -74,10 +79,20 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
             Err(error) => failed.push(error),
         }
     }
+    let mut started = Vec::new();
+    if action == pb::ScrubAction::Start && args.servers.is_empty() && args.disk.is_none() {
+        for master in &status.masters {
+            match masters.call(&master.address, &request, MASTER_TIMEOUT) {
+                Ok(_) => started.push(master.name.as_str()),
+                // One that is down scrubs after its start, and one of an earlier release cannot.
+                Err(error) => output::note(&format!("{}: not started: {error}", output::name(&master.name))),
+            }
+        }
+    }
     if args.json {
-        output::json(&Done { schema: 1, done, servers: &did })?;
+        output::json(&Done { schema: 1, done, servers: &did, masters: &started })?;
     } else {
-        did.iter().for_each(|name| output::line(&format!("{}: {done}", output::name(name))));
+        did.iter().chain(&started).for_each(|name| output::line(&format!("{}: {done}", output::name(name))));
     }
     failed.iter().for_each(output::error);
     Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

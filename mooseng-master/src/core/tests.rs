@@ -1,6 +1,7 @@
 //! Tests three cores in three regions, joined by links that delay messages and can be cut in one direction.
 
 mod health;
+mod storage;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -38,6 +39,8 @@ struct Wan {
     starved: Option<usize>,
     in_flight: VecDeque<(Duration, usize, Vec<PeerMessages>)>,
     replies: Vec<Frame>,
+    /// The last snapshot for each master whose store is damaged.
+    rebuilds: BTreeMap<usize, Message>,
 }
 
 impl Wan {
@@ -57,6 +60,7 @@ impl Wan {
             starved: None,
             in_flight: VecDeque::new(),
             replies: Vec::new(),
+            rebuilds: BTreeMap::new(),
         };
         for (from, to) in
             (0..3).flat_map(|from| (0..3).map(move |to| (from, to))).filter(|(from, to)| from != to)
@@ -136,6 +140,11 @@ impl Wan {
                     Effect::Group(cell, group::Effect::Flush(store, batch)) => {
                         store.write(&batch);
                         self.cores[at].flushed(now, cell);
+                    }
+                    Effect::Group(_, group::Effect::SendSnapshot(to, message))
+                        if self.cores[index(to)].groups.root().needs_store() =>
+                    {
+                        self.rebuilds.insert(index(to), message);
                     }
                     Effect::Group(cell, group::Effect::SendSnapshot(to, message)) => {
                         let (copy, now) = (self.copy_store(at, &message), self.time(index(to)));

@@ -135,8 +135,8 @@ fn unknown_entry_or_row_format_is_refused() {
     let root = (b"i\0\0\0\0\0\0\0\x01".to_vec(), Some(Bytes::from_static(&[8; 90])));
     store.write(&Batch { applied_index: 0, rows: [root].into() });
     drop(store);
-    let error = refusal(&config);
-    assert!(error.contains(UNREADABLE) && error.contains("unknown format 8"), "{error}");
+    let error = refusal(&Config { peers: config.peers[..1].to_vec(), ..config });
+    assert!(error.contains("restore a backup") && error.contains("unknown format 8"), "{error}");
 }
 
 #[test]
@@ -149,4 +149,19 @@ fn only_store_survives_missing_pointer_file() {
         assert!(refusal(&config).contains("the store is at 0"));
         assert!(store.is_dir());
     }
+}
+
+#[test]
+fn undecodable_row_leaves_the_identity_the_log_and_the_store() {
+    let (_dir, config) = legacy_master(1);
+    let (id, log) = {
+        let Opened { id, root: (state, log), .. } = open(&config, &SystemEntropy).unwrap();
+        let root = (b"i\0\0\0\0\0\0\0\x01".to_vec(), Some(Bytes::from_static(&[1; 9])));
+        state.store().write(&Batch { applied_index: 0, rows: [root].into() });
+        (id, log)
+    };
+    assert!(open_undamaged(&config, &SystemEntropy).is_err_and(|error| error.is::<DamagedStore>()));
+    let opened = open(&config, &SystemEntropy).unwrap();
+    assert!(opened.id == id && opened.root.1 == log && opened.damaged[0].dir.is_dir());
+    assert_eq!(opened.root.0.applied_index(), 0);
 }

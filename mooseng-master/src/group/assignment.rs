@@ -39,7 +39,7 @@ impl Group {
     /// Drops the vote requests for an empty replica. It may have had a log under the same member id before it was
     /// removed from the cell, and a candidate may not know of that removal.
     pub(super) fn withhold_votes(&self, batch: &mut PeerMessages) {
-        if self.is_assigned() && self.is_outside() {
+        if self.is_assigned() && self.is_outside() && !self.storage.is_storeless {
             batch.messages.retain(|message| !message.is_vote_request());
         }
     }

@@ -96,6 +96,9 @@ impl Group {
     }
 
     fn purge(&mut self) {
+        if self.awaits_store() {
+            return;
+        }
         let (index, term) = self.node.purge(self.flushing.durable, self.flushing.release_log);
         if index > self.flushing.purged {
             self.flushing.purged = index;

@@ -103,8 +103,13 @@ impl Groups {
     /// Returns this master and the members of all its groups, with one incarnation of each.
     pub(crate) fn all_masters(&self) -> Vec<MasterId> {
         let members = self.iter().flat_map(|group| &group.members().members).map(|member| member.id);
-        let by_number: BTreeMap<u64, MasterId> =
-            members.chain([self.root.config().id]).map(|id| (id.number(), id)).collect();
+        let reported = self.root.membership.reported_members.iter().filter(|_| self.root.needs_store());
+        let by_number: BTreeMap<u64, MasterId> = reported
+            .map(|(id, _)| *id)
+            .chain(members)
+            .chain([self.root.config().id])
+            .map(|id| (id.number(), id))
+            .collect();
         by_number.into_values().collect()
     }
 

@@ -50,6 +50,7 @@ impl Group {
 
     /// Reports whether the rows of an outgoing snapshot reached the peer.
     pub fn snapshot_sent(&mut self, peer: MasterId, arrived: bool) {
+        self.storage.snapshot_sent(peer);
         self.node.snapshot_sent(peer, arrived);
     }
 
@@ -69,6 +70,7 @@ impl Group {
         };
         tracing::info!(index, "a snapshot has brought this master up to date");
         self.state = *state;
+        self.storage.is_storeless = false;
         self.members = self.state.membership().clone();
         self.membership.reported_members.clear();
         self.digests = Digests::new();

@@ -106,7 +106,12 @@ impl Group {
     }
 
     pub(super) fn poll_membership(&mut self, now: Duration) {
-        if self.is_outside() {
+        if self.storage.is_storeless {
+            // The replies name all masters, which this one must reach.
+            if self.cell() == CellId::ROOT {
+                self.send_join_requests(now);
+            }
+        } else if self.is_outside() {
             self.send_join_requests(now);
             if self.assignment.is_none_or(|it| it.may_bootstrap) && self.all_are_joining(now) {
                 self.bootstrap_unless_lost(now);
@@ -125,7 +130,7 @@ impl Group {
             id: self.config.id,
             name: self.config.name.clone(),
             address: self.config.address.clone(),
-            lost_group: self.config.lost_group,
+            lost_group: self.config.lost_group || self.storage.is_storeless,
         };
         for to in self.links().into_keys() {
             let join = Some(join.clone());

@@ -37,6 +37,8 @@ struct Holder {
 /// The reservations of a cell.
 #[derive(Debug, Default)]
 pub(crate) struct Reservations {
+    /// Whether the masters refuse growth. They could not refuse what a client does under a delegation.
+    pub(crate) is_metadata_full: bool,
     holders: BTreeMap<SessionId, Holder>,
     /// The last space check of each class, and its time.
     checked: BTreeMap<ClassId, (SpaceCheck, Duration)>,
@@ -58,7 +60,7 @@ impl Reservations {
     ) -> bool {
         let holder = self.holders.entry(session).or_default();
         holder.classes.insert(class, now);
-        has_space || now >= holder.reserved_until
+        !self.is_metadata_full && (has_space || now >= holder.reserved_until)
     }
 
     /// The classes that the session's reservation has to cover.

@@ -9,6 +9,7 @@
 //!
 //! `docs/formats/raft-log.md` describes the layout.
 
+pub(crate) mod full_disk;
 mod record;
 mod recover;
 mod segments;

@@ -24,7 +24,7 @@ pub(super) struct MemoryLog {
     /// The index and term of the last purged entry.
     purged: (u64, u64),
     entries: VecDeque<Entry>,
-    bytes: usize,
+    pub(super) bytes: usize,
     /// Bytes of commands kept for members that lag behind.
     pub(super) keep_bytes: usize,
     /// `None` while no snapshot can be taken.

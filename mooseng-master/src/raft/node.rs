@@ -21,7 +21,7 @@ pub use group::{ChangeError, MembershipChange};
 pub use output::{Output, Persist};
 pub use timers::Timers;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ use super::{HardState, LogEntry, Message, Recovered, validate};
 const TICK: Duration = Duration::from_millis(10);
 /// Entries proposed and not yet committed, in bytes; beyond it proposals are refused.
 const UNCOMMITTED_MAX: u64 = 64 << 20;
+/// Outputs that may wait for a follower's disk: twice a leader's window, and far less than the log writer's queue.
+const UNPERSISTED_MAX: usize = 512;
 /// Bytes of entries in one message to a peer.
 pub(crate) const MESSAGE_MAX: u64 = 1 << 20;
 
@@ -114,6 +116,8 @@ pub struct Node {
     last_contact: BTreeMap<u64, Duration>,
     /// The term in which this leader has asked another master to take over.
     handed_over: Option<u64>,
+    /// The members whose storage is full or damaged. They are the last choice as successors.
+    pub(crate) impaired: BTreeSet<MasterId>,
     election_timeout_ticks: usize,
     /// The numbers of the last output that needed persisting, and of the last output of any kind.
     submitted: u64,
@@ -196,6 +200,7 @@ impl Node {
             quorum_first: QuorumFirst::default(),
             last_contact: BTreeMap::new(),
             handed_over: None,
+            impaired: BTreeSet::new(),
             election_timeout_ticks: 0,
             submitted: 0,
             last_number: 0,
@@ -251,6 +256,11 @@ impl Node {
             // The message is for an earlier incarnation of this master that is still a member.
             return;
         }
+        // Only the reply to a heartbeat of a durable term does not wait for the disk.
+        let is_durable_term = message.term == self.term() && self.term_submitted.1 <= self.persisted;
+        if self.is_backlogged() && !(message.msg_type == MessageType::MsgHeartbeat && is_durable_term) {
+            return;
+        }
         let checked = validate::check(&message, self.raw.raft.id)
             .and_then(|()| validate::check_against(&message, self.term(), self.last_index()));
         if let Err(error) = checked {
@@ -288,15 +298,19 @@ impl Node {
 
     /// Whether this master may stand for election now.
     fn may_campaign(&self, now: Duration) -> bool {
-        now >= self.silent_until && self.can_campaign()
+        now >= self.silent_until && self.can_campaign() && !self.is_backlogged()
+    }
+
+    /// Whether so much waits for the disk that this master takes on no more.
+    fn is_backlogged(&self) -> bool {
+        self.after_persist.len() >= UNPERSISTED_MAX && self.role() != Role::Leader
     }
 
     /// Whether this master could be elected. It cannot be with a snapshot that is not yet durable. The only voter,
     /// which wins as soon as it stands, also needs all its entries to be durable.
     fn can_campaign(&self) -> bool {
         let alone = self.raw.store().conf_state.voters == [self.raw.raft.id];
-        let snapshot = self.has_accepted_snapshot() || self.installing.is_some();
-        !snapshot && (!alone || self.is_log_durable())
+        !self.is_installing() && (!alone || self.is_log_durable())
     }
 
     fn is_log_durable(&self) -> bool {

@@ -116,7 +116,7 @@ impl Server {
         }
     }
 
-    pub(super) fn take_inbox(&mut self, now: Now) {
+    pub(super) fn take_inbox(&mut self, now: Now) -> std::io::Result<()> {
         let written = self.inbox.take_written();
         self.written(now, written);
         self.take_store_events(now);
@@ -130,8 +130,7 @@ impl Server {
             self.snapshots.gone(&mut self.core, peer);
         }
         for arrived in events.arrived.into_values() {
-            self.incoming.insert(arrived.cell, arrived.dir);
-            self.core.snapshot_received(now, arrived.cell, arrived.message, arrived.store);
+            self.snapshot_arrived(now, arrived)?;
         }
         // This comes after the arrivals, so that a snapshot waiting for the flush is superseded by a later one.
         for cell in flushed {
@@ -150,6 +149,7 @@ impl Server {
             let header = self.facade.enter(&self.metrics, kind, reply, now.mono);
             self.core.request(now, &self.facade.principal, ConnId::Facade(header.request), header, body);
         }
+        Ok(())
     }
 
     pub(super) fn written(&mut self, now: Now, written: Written) {

@@ -24,6 +24,7 @@ use crate::cache_enhanced::RowCache;
 use crate::core::MasterCore;
 use crate::multiregion::raft_multiregion::exchange_limit;
 use crate::raft::Message;
+use crate::raft::log::full_disk::wait_for_space;
 use crate::snapshot::{SnapshotError, SnapshotFrame, SnapshotReceiver};
 use crate::store::{IncomingStore, StorePlace};
 use crate::wire;
@@ -261,7 +262,7 @@ fn take(transfers: &mut Vec<Transfer>, token: Token) -> Option<Transfer> {
 
 /// Replaces the current store, which is closed and removed, with the one in `dir`.
 pub(super) fn switch_store(place: &StorePlace, dir: &Path) -> io::Result<()> {
-    let replaced = place.switch(dir)?;
+    let replaced = wait_for_space(|| place.switch(dir))?;
     // If the removal fails, the next start repeats it.
     if replaced != dir
         && let Err(error) = std::fs::remove_dir_all(&replaced)

@@ -180,7 +180,7 @@ fn masters(service: &Service, root: &Group, group: &Group, now: Duration) -> Vec
                 .map_or(0, |cell| cell.log_probes.slow_ms(id)),
             disk_total_bytes,
             disk_free_bytes,
-            storage: None,
+            storage: service.storage.of(id).cloned(),
             lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
             region: root.state().regions().of_master(id.number()).to_owned(),
         }

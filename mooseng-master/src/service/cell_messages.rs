@@ -101,7 +101,7 @@ impl Service {
             Body::Actions(batch) => {
                 self.record_actions(groups.root_mut(), now.mono, audit::master_subject(from), &batch);
             }
-            Body::Storage(_) => {}
+            Body::Storage(report) => self.storage.record(from, report, now.mono),
             Body::Report(report) => {
                 if let Some(report) = cell_reports::from_wire(report) {
                     groups.reports_mut().record(report, now.mono);

@@ -190,6 +190,7 @@ pub(super) fn dispatch(
             service.restart(groups.root(), now.mono, from, (conn, header), instance);
             Ok(Action::Later(CellId::ROOT))
         }
+        pb::ScrubRequest::KIND => service.start_scrub(groups.root(), from, &decode(body)?),
         pb::HeartbeatRequest::KIND => chunkserver::heartbeat(service, groups, now, conn, decode(body)?),
         pb::ChunkReportRequest::KIND => {
             let report: pb::ChunkReportRequest = decode(body)?;

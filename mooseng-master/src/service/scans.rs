@@ -81,9 +81,13 @@ impl Scan {
 }
 
 impl ScanResult {
-    fn reply(&self) -> Vec<u8> {
+    fn reply(&self, damage: Vec<String>) -> Vec<u8> {
         match self {
-            Self::Checked(found) => checked(found).encode_to_vec(),
+            Self::Checked(found) => {
+                let mut reply = checked(found);
+                reply.violations.extend(damage);
+                reply.encode_to_vec()
+            }
             Self::Names(names) => named(names).encode_to_vec(),
             Self::Trash(trashed) => listed(trashed).encode_to_vec(),
         }
@@ -177,9 +181,14 @@ impl Scans {
         Some(pb::ScanProgress { kind: kind.into(), rows: self.rows.load(Ordering::Relaxed), rows_expected })
     }
 
-    /// Replies with the result of a scan, or its failure.
-    pub(super) fn done(&mut self, found: Result<ScanResult, CallError>, out: &mut Outbox) {
-        let reply = found.map(|found| found.reply());
+    /// Replies with the result of a scan, or its failure. A check also names the `damage` of its cell's stores.
+    pub(super) fn done(
+        &mut self,
+        found: Result<ScanResult, CallError>,
+        damage: impl Fn(CellId) -> Option<Vec<String>>,
+        out: &mut Outbox,
+    ) {
+        let reply = found.map(|found| found.reply(self.cell.and_then(damage).unwrap_or_default()));
         for (conn, header) in std::mem::take(&mut self.running) {
             out.reply(conn, header, reply.as_deref());
         }

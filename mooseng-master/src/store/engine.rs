@@ -6,6 +6,7 @@
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use fjall::compaction::Leveled;
@@ -22,11 +23,21 @@ pub(super) const TABLE_BYTES: usize = 8 << 20;
 pub(super) const L0_RUNS_MAX: usize = 64;
 const COMPACTION_POLL: Duration = Duration::from_millis(10);
 
+/// Whether the engine compacts in the background.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Compaction {
+    Running,
+    Suspended,
+}
+
 /// The database and its only keyspace.
 pub(super) struct Engine {
     /// Runs the engine's compaction for as long as it is held.
     pub(super) database: Database,
     pub(super) rows: Keyspace,
+    pub(super) compaction: Compaction,
+    /// Whether a major compaction has failed, and left partial tables.
+    pub(super) has_partial_tables: AtomicBool,
 }
 
 fn strategy() -> Arc<Leveled> {
@@ -44,14 +55,17 @@ fn options() -> KeyspaceCreateOptions {
 
 impl Engine {
     /// Opens or creates the database. Opening deletes the partial tables of failed writes and compactions.
-    pub(super) fn open(dir: &Path) -> Result<Self, fjall::Error> {
+    pub(super) fn open(dir: &Path, compaction: Compaction) -> Result<Self, fjall::Error> {
         forward_log();
         if dir.exists() {
             sync_names(dir)?;
+            super::scrub::verify_manifests(dir)?;
         }
-        let database = Database::builder(dir).cache_size(BLOCK_CACHE_BYTES).worker_threads(1).open()?;
+        let workers = usize::from(compaction == Compaction::Running);
+        let database =
+            Database::builder(dir).cache_size(BLOCK_CACHE_BYTES).worker_threads_unchecked(workers).open()?;
         let rows = database.keyspace("rows", options)?;
-        Ok(Self { database, rows })
+        Ok(Self { database, rows, compaction, has_partial_tables: AtomicBool::new(false) })
     }
 
     /// Writes sorted rows as one durable table; a value of `None` deletes the row. After an error, the engine must be reopened.

@@ -1,6 +1,7 @@
 //! Tests that the store meets the `MetaStore` contract and that its views are stable.
 
 mod failures;
+mod maintenance;
 
 use std::collections::BTreeMap;
 

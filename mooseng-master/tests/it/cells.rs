@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use mooseng_master::store::StorePlace;
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId, SessionId};
 
@@ -100,6 +101,38 @@ fn lagging_master_gets_snapshot_per_cell() {
         let first = cluster.client_of(1).call(&ask).unwrap();
         of(&first).iter().zip(of(&third.call(&ask).unwrap())).all(|(first, third)| third + 1 >= *first)
     });
+}
+
+#[test]
+fn damaged_stores_of_a_majority_are_rebuilt() {
+    let mut cluster = TestCluster::with_cells(3, CELLS);
+    let made: Vec<u64> = users(&cluster).iter_mut().map(|user| user.create("d")).collect();
+    let applied = |id| -> Vec<u64> {
+        let status = cluster.client_of(id).call(&pb::ClusterStatusRequest {}).unwrap();
+        status.cells.iter().map(|cell| cell.applied_index).collect()
+    };
+    cluster.until("all are current", || applied(1) == applied(2) && applied(1) == applied(3));
+    let identity =
+        |cluster: &TestCluster| [2, 3].map(|id| fs::read(cluster.data(id).join("cluster.id")).unwrap());
+    let before = identity(&cluster);
+    // Without its root cell, master 2 serves no other.
+    let stores = [(2, 0), (3, 1)].map(|(id, cell)| {
+        cluster.stop(id);
+        let store = StorePlace::new(cluster.data(id)).of(CellId::from_raw(cell)).current().unwrap();
+        for table in fs::read_dir(store.join("keyspaces/1/tables")).unwrap() {
+            fs::write(table.unwrap().path(), [0; 999]).unwrap();
+        }
+        store
+    });
+    cluster.start(2);
+    cluster.start(3);
+    for id in [2, 3] {
+        assert!(cluster.end_of(id).to_string().contains("was replaced"));
+        cluster.start(id);
+    }
+    assert!(identity(&cluster) == before && !stores.iter().any(|store| store.exists()));
+    cluster.stop(1);
+    assert_eq!(users(&cluster).iter_mut().filter_map(|user| user.lookup("d")).collect::<Vec<_>>(), made);
 }
 
 #[test]

@@ -41,8 +41,14 @@ pub const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "METADATA_DISK_FULL",
-        meaning: "The disk of a master's data directory has less than 10 % and less than 5 GiB free. Below 5 % and 512 MiB this is an error. A master stops when it cannot write its log.",
-        remedy: "Free space on that disk, or enlarge it. Delete nothing in the data directory.",
+        meaning: "The disk of a master's data directory has less than 10 % and less than 5 GiB free. It is also reported close to the master's reserve. Below that reserve, or 5 % and 512 MiB, this is an error. If half of the voters are below their reserves, new files get ENOSPC.",
+        remedy: "Free space on that disk, enlarge it, or delete files through a mount and purge the trash. Delete nothing in the data directory.",
+        command: "mooseng cluster status",
+    },
+    Condition {
+        id: "METADATA_DAMAGED",
+        meaning: "A master's metadata store has a wrong checksum or an undecodable row. The master still votes, but cannot be relied on to lead.",
+        remedy: "Wait: it is rebuilt from an intact master, if its disk has space for a second store. Check that disk. Without an intact master, copy the files and restore a backup.",
         command: "mooseng cluster status",
     },
     Condition {

@@ -32,14 +32,29 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
             let message = format!("{name} takes {} ms to store a log entry", master.slow_log_ms);
             found.push(Finding::warning("MASTER_LAGGING", message));
         }
-        let (total, free) = (master.disk_total_bytes, master.disk_free_bytes);
-        found.extend(disk_severity(total, free).map(|severity| {
-            let message =
-                format!("the metadata disk of {name} has {} of {} MiB free", free >> 20, total >> 20);
-            Finding::new("METADATA_DISK_FULL", severity, message)
-        }));
+        found.extend(storage(master));
     }
     found
+}
+
+fn storage(master: &pb::MasterStatus) -> Vec<Finding> {
+    let (name, total, free) = (&master.name, master.disk_total_bytes, master.disk_free_bytes);
+    let pb::StorageReport { damaged_cells, reserve_bytes, is_full } =
+        master.storage.clone().unwrap_or_default();
+    let mut severity = disk_severity(total, free);
+    let mut message = match total {
+        0 => format!("the metadata disk of {name} is short of space"),
+        _ => format!("the metadata disk of {name} has {} of {} MiB free", free >> 20, total >> 20),
+    };
+    if reserve_bytes > 0 {
+        severity = Some(Severity::error_if(is_full || severity == Some(Severity::Error)));
+        message = format!("{message}; its reserve is {} MiB", reserve_bytes >> 20);
+    }
+    let damaged = damaged_cells.iter().map(|cell| {
+        let message = format!("the metadata store of cell {cell} on {name} is damaged");
+        Finding::new("METADATA_DAMAGED", Severity::Error, message)
+    });
+    damaged.chain(severity.map(|severity| Finding::new("METADATA_DISK_FULL", severity, message))).collect()
 }
 
 /// Judges a metadata disk by both share and amount, so that neither a small nor a large disk warns without need.

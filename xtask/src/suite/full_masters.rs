@@ -1,6 +1,7 @@
-//! The disks of all masters run out of space for a while. No master stops, and no change is lost.
+//! The masters' disks run out of space, and their stores are damaged. No master stops, and no change is lost.
 
 use std::fs::{self, File};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -27,38 +28,139 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     for master in MASTERS {
         let dir = options.data.join(master);
         fs::create_dir_all(&dir)?;
-        shell::stdout(Command::new("mount").args(["-t", "tmpfs", "-o", "size=128m", "tmpfs"]).arg(&dir))?;
+        shell::stdout(Command::new("mount").args(["-t", "tmpfs", "-o", "size=192m", "tmpfs"]).arg(&dir))?;
     }
     let mut cluster = Cluster::start(&options)?;
-    let survived = fill_and_free(&mut cluster);
+    let survived = [refuse_growth, fill_one, rot, fill_all].iter().try_for_each(|case| case(&mut cluster));
     survived.with_context(|| cluster.log_tails())?;
     cluster.stop()?;
     Ok(Outcome::Passed)
 }
 
-fn fill_and_free(cluster: &mut Cluster) -> Result<()> {
-    let (data, mount) = (cluster.data().to_owned(), cluster.mount_point().to_owned());
-    let ballast = |master: &str| data.join(master).join("ballast");
-    let log = |master: &str| fs::read_to_string(data.join(format!("log/{master}.log"))).unwrap_or_default();
-    write_files(&mount, 0)?;
-    // The Raft log needs no new space for the next round then.
+/// Takes all but `free_bytes` of a master's disk, as another program would.
+fn fill(cluster: &Cluster, master: &str, free_bytes: u64) -> Result<()> {
+    let mut ballast = File::create(cluster.data().join(master).join("ballast"))?;
+    let stat = rustix::fs::fstatvfs(&ballast)?;
+    if free_bytes > 0 {
+        let bytes = (stat.f_bavail * stat.f_frsize).saturating_sub(free_bytes);
+        return Ok(rustix::fs::fallocate(&ballast, rustix::fs::FallocateFlags::empty(), 0, bytes)?);
+    }
+    let filled = std::io::copy(&mut std::io::repeat(1), &mut ballast);
+    ensure!(
+        filled.is_err_and(|error| error.raw_os_error() == Some(libc::ENOSPC)),
+        "{master} did not fill up"
+    );
+    Ok(())
+}
+
+fn free(cluster: &Cluster, masters: &[&str]) -> Result<()> {
+    masters.iter().try_for_each(|master| fs::remove_file(cluster.data().join(master).join("ballast")))?;
+    wait_healthy(cluster)
+}
+
+fn wait_healthy(cluster: &Cluster) -> Result<()> {
+    wait::until(LIMIT, "a healthy cluster", || Ok(shell::stdout(&mut cluster.mooseng(&["health"])).is_ok()))
+}
+
+fn logged(cluster: &Cluster, master: &str, text: &str) -> usize {
+    fs::read_to_string(cluster.data().join(format!("log/{master}.log")))
+        .unwrap_or_default()
+        .matches(text)
+        .count()
+}
+
+fn leader(cluster: &Cluster) -> Result<String> {
+    status::wait_in_sync(LIMIT, || cluster.mooseng(&[]))?.leader.context("no leader")
+}
+
+/// Small files fill the disks. All that were accepted survive a restart, and deleting them returns the space.
+fn refuse_growth(cluster: &mut Cluster) -> Result<()> {
+    let mount = cluster.mount_point().to_owned();
     wait::until(LIMIT, "all masters to have a spare log segment", || {
         // A master fills its spare segment in steps, one after each log batch.
-        setxattr(&mount, "user.step", b"", XattrFlags::empty())?;
-        Ok(MASTERS.iter().all(|master| data.join(master).join("log/prepared.spare").exists()))
+        (0..8).try_for_each(|_| setxattr(&mount, "user.step", b"", XattrFlags::empty()))?;
+        Ok(MASTERS.iter().all(|master| cluster.data().join(master).join("log/prepared.spare").exists()))
     })?;
-    for master in MASTERS {
-        let filled = std::io::copy(&mut std::io::repeat(1), &mut File::create(ballast(master))?);
-        ensure!(
-            filled.is_err_and(|error| error.raw_os_error() == Some(libc::ENOSPC)),
-            "{master} did not fill up"
-        );
+    MASTERS.iter().try_for_each(|master| fill(cluster, master, 60 << 20))?;
+    let small = mount.join("small");
+    fs::create_dir(&small)?;
+    let (path, content) =
+        (|number: u64| small.join(number.to_string()), |number| Random::seeded(number).bytes(4000));
+    let refused =
+        (0..20_000).find_map(|number| Some((number, fs::write(path(number), content(number)).err()?)));
+    let (count, error) = refused.context("no file was refused")?;
+    ensure!(error.raw_os_error() == Some(libc::ENOSPC), "file {count}: {error}");
+    cluster.stop()?;
+    cluster.launch()?;
+    for number in 0..count {
+        ensure!(fs::read(path(number))? == content(number), "file {number} of {count} is wrong");
     }
-    write_files(&mount, 1)?;
-    wait::until(LIMIT, "all masters to retry a write", || {
-        Ok(MASTERS.iter().all(|master| log(master).matches("reopening it and retrying").count() >= 3))
+    fs::remove_dir_all(&small)?;
+    wait_healthy(cluster)?;
+    fs::create_dir(&small)?;
+    free(cluster, &MASTERS)
+}
+
+/// The leader's disk has no byte left until its log needs a new segment, also across a restart.
+fn fill_one(cluster: &mut Cluster) -> Result<()> {
+    let (victim, value) = (leader(cluster)?, vec![1; VALUE_BYTES]);
+    let waits = |cluster: &Cluster| logged(cluster, &victim, "the log waits for space");
+    let before = waits(cluster);
+    fill(cluster, &victim, 0)?;
+    write_files(cluster.mount_point(), 0)?;
+    wait::until(2 * LIMIT, "the log to run out of space", || {
+        (0..50)
+            .try_for_each(|_| setxattr(cluster.mount_point(), "user.step", &value, XattrFlags::empty()))?;
+        Ok(waits(cluster) > before)
     })?;
-    MASTERS.iter().try_for_each(|master| fs::remove_file(ballast(master)))?;
+    cluster.replace(&victim, |_| Ok(()))?;
+    wait::until(LIMIT, "health to name the disk", || {
+        let health = shell::finish(&mut cluster.mooseng(&["health"]), LIMIT)?.stdout;
+        Ok(health.contains(&format!("metadata disk of {victim}")) && !health.contains("MASTER_DOWN"))
+    })?;
+    free(cluster, &[&victim])
+}
+
+/// A scrub finds damage on both followers, and then a read finds it on the leader.
+fn rot(cluster: &mut Cluster) -> Result<()> {
+    let first = leader(cluster)?;
+    let followers: Vec<&str> = MASTERS.into_iter().filter(|master| *master != first).collect();
+    damage_and_rebuild(cluster, &followers, &["scrub", "start"])?;
+    damage_and_rebuild(cluster, &[&leader(cluster)?], &["fsck"])
+}
+
+fn damage_and_rebuild(cluster: &Cluster, masters: &[&str], command: &[&str]) -> Result<()> {
+    let rebuilds = || masters.iter().map(|master| logged(cluster, master, "rebuilt the metadata store"));
+    let before: Vec<usize> = rebuilds().collect();
+    for master in masters {
+        let data = cluster.data().join(master);
+        let store = fs::read_to_string(data.join("store.current")).unwrap_or_else(|_| "store".into());
+        for table in fs::read_dir(data.join(store.trim()).join("keyspaces/1/tables"))? {
+            // A compaction may just have removed it.
+            let Ok(table) = File::options().write(true).open(table?.path()) else { continue };
+            (50..table.metadata()?.len()).step_by(4096).try_for_each(|at| table.write_all_at(b"rot", at))?;
+        }
+    }
+    // `fsck` fails if it ends before the rebuild.
+    shell::finish(&mut cluster.mooseng(command), LIMIT)?;
+    wait::until(2 * LIMIT, "the stores to be rebuilt", || {
+        Ok(rebuilds().zip(&before).all(|(now, before)| now > *before))
+    })?;
+    wait_healthy(cluster)
+}
+
+/// No master can write its store for a while.
+fn fill_all(cluster: &mut Cluster) -> Result<()> {
+    let mount = cluster.mount_point().to_owned();
+    write_files(&mount, 1)?;
+    let retries = || MASTERS.map(|master| logged(cluster, master, "reopening it and retrying"));
+    let before = retries();
+    MASTERS.iter().try_for_each(|master| fill(cluster, master, 0))?;
+    fs::remove_dir(mount.join("small"))?;
+    wait::until(LIMIT, "all masters to retry a write", || {
+        Ok(retries().iter().zip(before).all(|(now, before)| *now >= before + 3))
+    })?;
+    free(cluster, &MASTERS)?;
     write_files(&mount, 2)?;
     for master in MASTERS {
         cluster.pid(master)?;

@@ -45,6 +45,19 @@ fn leader_knows_the_disks_of_followers() {
 }
 
 #[test]
+fn damaged_store_is_reported_and_recorded() {
+    let mut wan = Wan::new(20, 0);
+    let before = wan.health();
+    wan.cores[1].service.storage.own.damaged_cells = vec![0];
+    wan.pass(SECOND);
+    assert_provoked("METADATA_DAMAGED", &before, &wan.health());
+    assert_eq!(wan.events(0).iter().filter(|it| it.message.contains("m2 is damaged")).count(), 1);
+    wan.cores[1].service.storage.own.damaged_cells.clear();
+    wan.pass(SECOND);
+    assert_eq!(wan.health(), before);
+}
+
+#[test]
 fn faults_of_regions_are_reported() {
     let mut wan = Wan::new(20, 0);
     let before = wan.health();

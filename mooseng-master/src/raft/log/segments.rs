@@ -12,10 +12,14 @@ use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile};
 use mooseng_types::{CellId, ClusterId, MasterId};
 
+use super::full_disk::wait_for_space;
 use super::record::{self, Content, HEADER_SIZE, Owner, Place, SegmentHeader};
 use super::recover::{self, Highest, LogOpenError, Tail, path_of};
 use super::spares::{Spares, remove_if_there, write_zeros};
 use crate::raft::{HardState, Persist, Recovered};
+
+/// The name of a segment while it is created.
+const NEXT: &str = "next.tmp";
 
 /// The layout and owner of a log.
 #[derive(Clone, Debug)]
@@ -47,6 +51,8 @@ pub struct Segments {
     /// The highest indexes that are in the log.
     written: Highest,
     buffer: Vec<u8>,
+    /// Whether a write waits while the disk is full, instead of failing.
+    pub(super) waits_for_space: bool,
 }
 
 /// The log's state for one group.
@@ -101,7 +107,19 @@ impl Segments {
         let spares = Spares::open(Arc::clone(&disk), &options.dir, options.segment_bytes).map_err(io)?;
         let buffer = Vec::new();
         let written = replay.highest;
-        let segments = Self { disk, options, current, capacity, tail, full, spares, groups, written, buffer };
+        let segments = Self {
+            disk,
+            options,
+            current,
+            capacity,
+            tail,
+            full,
+            spares,
+            groups,
+            written,
+            buffer,
+            waits_for_space: false,
+        };
         Ok((segments, recovered))
     }
 
@@ -275,18 +293,25 @@ impl Segments {
             self.tail.offset = HEADER_SIZE;
             chain = self.encode(&contents, batch);
             let needed = (HEADER_SIZE + self.buffer.len()) as u64;
-            let spare = self.spares.take();
-            self.current =
-                make(&*self.disk, &self.options, spare, &self.tail, needed.max(self.options.segment_bytes))?;
+            let (mut spare, bytes) = (self.spares.take(), needed.max(self.options.segment_bytes));
+            self.current = self.with_space(|| {
+                // A partial segment would take the space that the store needs to release others.
+                make(&*self.disk, &self.options, spare.take(), &self.tail, bytes)
+                    .inspect_err(|_| drop(self.disk.remove(&self.options.dir.join(NEXT))))
+            })?;
             self.capacity = self.current.len()?;
         }
-        self.current.write_all_at(&self.buffer, self.tail.offset as u64)?;
+        self.with_space(|| self.current.write_all_at(&self.buffer, self.tail.offset as u64))?;
         self.current.sync_data()?;
         self.tail.offset += self.buffer.len();
         self.tail.chain = chain;
         self.tail.batch = batch;
         self.written = self.groups.iter().map(|(cell, group)| (*cell, group.highest)).collect();
         Ok(())
+    }
+
+    fn with_space<T>(&self, mut write: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        if self.waits_for_space { wait_for_space(write) } else { write() }
     }
 
     /// Encodes `contents` into the buffer as records following the tail. Returns the resulting chain value.
@@ -311,7 +336,7 @@ fn make(
     bytes: u64,
 ) -> io::Result<Arc<dyn DiskFile>> {
     let path = path_of(&options.dir, tail.segment);
-    let beside = options.dir.join("next.tmp");
+    let beside = options.dir.join(NEXT);
     let file = match spare {
         Some(spare) => {
             disk.rename(&spare, &beside)?;

@@ -75,7 +75,7 @@ impl Spares {
             return Ok(());
         }
         match self.fill_a_little() {
-            Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+            Err(error) if super::full_disk::is_full(&error) => {
                 self.gave_up = true;
                 self.filling = None;
                 remove_if_there(&*self.disk, &self.beside())

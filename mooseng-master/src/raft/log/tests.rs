@@ -459,3 +459,24 @@ fn reset_group_pins_no_segment() {
         assert_eq!((log.holders(0), recovered[&ROOT].purged), (Vec::new(), (20, 5)));
     }
 }
+
+#[test]
+fn writer_waits_for_space_for_its_next_segment() {
+    use std::time::Duration;
+
+    let (disk, threads) = (disk(), mooseng_env::Threads::default());
+    let (log, _) = open(&disk).unwrap();
+    disk.set_capacity(4096);
+    let (done, written) = std::sync::mpsc::sync_channel(1);
+    let clock = Arc::new(mooseng_env::SystemClock::default());
+    let writer =
+        super::LogWriter::start(&threads, (log, 4), clock, move |it| done.send(it).unwrap()).unwrap();
+    writer.submit(ROOT, super::Work::Append(persist(1, vec![entry(1, 1, 5000)])));
+    assert!(written.recv_timeout(Duration::from_millis(100)).is_err());
+    disk.set_capacity(1 << 24);
+    assert_eq!(written.recv().unwrap().batches[&ROOT], 1);
+    drop(writer);
+    threads.join();
+    disk.power_cut(|| false);
+    assert_eq!(open(&disk).unwrap().1.entries, [entry(1, 1, 5000)]);
+}

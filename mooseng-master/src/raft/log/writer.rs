@@ -87,14 +87,16 @@ pub struct Log {
 }
 
 impl LogWriter {
-    /// Starts the thread, which calls `done` to report what is durable. A disk error aborts the process. More than
-    /// `full_max` full segments are kept only until the groups release the oldest.
+    /// Starts the thread, which calls `done` to report what is durable. It waits while the disk is full; any other
+    /// disk error aborts the process. More than `full_max` full segments are kept only until the groups release the
+    /// oldest.
     pub fn start(
         threads: &Threads,
-        (segments, full_max): (Segments, usize),
+        (mut segments, full_max): (Segments, usize),
         clock: Arc<dyn Clock>,
         done: impl Fn(Written) + Send + 'static,
     ) -> io::Result<Self> {
+        segments.waits_for_space = true;
         let (queue, work) = sync_channel(QUEUE_MAX);
         let (waiting, quick) = (AtomicUsize::new(0), AtomicU32::new(0));
         let log = Arc::new(Log {

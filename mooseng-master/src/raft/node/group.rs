@@ -186,11 +186,14 @@ impl Node {
         }
     }
 
-    /// Returns the best successor: an active voter with the most complete log.
+    /// Returns the best successor: an active voter with sound storage and the most complete log.
     #[must_use]
     pub fn successor(&self) -> Option<MasterId> {
         let ready = |id: &MasterId| id.raw() != self.raw.raft.id && self.is_active(*id);
-        self.voters().into_iter().filter(ready).max_by_key(|id| (self.matched(*id), u64::MAX - id.raw()))
+        self.voters()
+            .into_iter()
+            .filter(ready)
+            .max_by_key(|id| (!self.impaired.contains(id), self.matched(*id), u64::MAX - id.raw()))
     }
 
     /// Asks `peer` to take over. Nothing is proposed meanwhile; within an election timeout either another master leads,

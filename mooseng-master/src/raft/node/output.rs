@@ -123,3 +123,28 @@ impl Node {
         self.persisted < self.submitted
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::UNPERSISTED_MAX;
+    use super::super::testing::{NOW, drain_output, from, node};
+    use super::*;
+
+    #[test]
+    fn follower_with_a_stalled_disk_queues_little_and_answers_heartbeats() {
+        let mut node = node(3);
+        node.step(NOW, from(1, MessageType::MsgHeartbeat, 1));
+        drain_output(&mut node);
+        for index in 0..2 * UNPERSISTED_MAX as u64 {
+            let entries = vec![LogEntry { term: 1, index: index + 1, kind: 0, data: bytes::Bytes::new() }];
+            node.step(
+                NOW,
+                Message { index, log_term: index.min(1), entries, ..from(1, MessageType::MsgAppend, 1) },
+            );
+            drop(node.output());
+        }
+        assert_eq!(node.last_index(), UNPERSISTED_MAX as u64);
+        node.step(NOW, from(1, MessageType::MsgHeartbeat, 1));
+        assert_eq!(node.output().unwrap().messages.len(), 1);
+    }
+}

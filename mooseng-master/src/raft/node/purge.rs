@@ -27,6 +27,11 @@ impl Node {
         }
     }
 
+    /// Returns the bytes of the commands that are not purged.
+    pub(crate) fn log_bytes(&self) -> usize {
+        self.raw.store().bytes
+    }
+
     /// Records the leader's report that every member has the log on disk up to `index`.
     pub fn set_all_have(&mut self, index: u64) {
         self.reported_all_have = self.reported_all_have.max(index);

@@ -4,10 +4,10 @@
 use std::time::Duration;
 
 use mooseng_types::MasterId;
-use raft::SnapshotStatus;
+use raft::{SnapshotStatus, Storage as _, eraftpb};
 
 use super::Node;
-use crate::raft::convert::to_library;
+use crate::raft::convert::{from_library, to_library};
 use crate::raft::memory_log::SnapshotPoint;
 use crate::raft::{Message, validate};
 
@@ -35,6 +35,21 @@ impl Node {
     #[must_use]
     pub fn has_accepted_snapshot(&self) -> bool {
         self.raw.raft.raft_log.unstable.snapshot.is_some()
+    }
+
+    /// Whether an accepted snapshot is not yet durable.
+    pub(crate) fn is_installing(&self) -> bool {
+        self.has_accepted_snapshot() || self.installing.is_some()
+    }
+
+    /// Returns the message of a snapshot at `index` or later, which does not interrupt the replication to `peer`. Returns
+    /// `None` while the store has to be flushed, or the peer is sent a snapshot anyway.
+    pub(crate) fn extra_snapshot(&self, peer: MasterId, index: u64) -> Option<Message> {
+        self.raw.raft.prs().get(peer.raw()).filter(|progress| progress.pending_snapshot == 0)?;
+        let mut message = eraftpb::Message::new();
+        message.set_snapshot(self.raw.store().snapshot(index, peer.raw()).ok()?);
+        message.set_msg_type(eraftpb::MessageType::MsgSnapshot);
+        Some(Message { to: peer.raw(), from: self.raw.raft.id, term: self.term(), ..from_library(message) })
     }
 
     /// Reports whether the rows of a snapshot reached `peer`.

@@ -53,7 +53,7 @@ fn is_recorded(state: &MetaState, subject: &str, id: u64) -> bool {
 
 impl Service {
     /// Queues an action of this master. Below the format version, the leader might not understand it.
-    pub(super) fn relay(&mut self, root: &Group, action: pb::AdminAction) {
+    pub(in crate::service) fn relay(&mut self, root: &Group, action: pb::AdminAction) {
         if root.state().policy_version().is_some() {
             self.audit.queue.push(action);
         }

@@ -64,19 +64,16 @@ fn view_prevents_engine_reopen() {
     let store = FjallStore::open(&data.path().join("store")).unwrap();
     fail_a_compaction(&store);
     let view = store.view();
-    assert!(!store.reopen());
+    assert!(!store.reopen(Compaction::Running));
     assert_eq!(view.get(b"k0001"), store.get(b"k0001"));
     drop(view);
-    assert!(store.reopen());
+    assert!(store.reopen(Compaction::Running));
     assert!(store.get(b"k0001").is_some());
 }
 
 /// An engine whose worker never runs, as after a failed compaction.
 fn without_worker(dir: &Path) -> Engine {
-    drop(Engine::open(dir).unwrap());
-    let database = fjall::Database::builder(dir).worker_threads_unchecked(0).open().unwrap();
-    let rows = database.keyspace("rows", Default::default).unwrap();
-    Engine { database, rows }
+    Engine::open(dir, Compaction::Suspended).unwrap()
 }
 
 #[test]

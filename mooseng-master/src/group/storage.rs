@@ -1,0 +1,146 @@
+//! The members whose storage is full or damaged: the leader's place, the limit on growth, and rebuilds.
+//!
+//! A rebuild replaces only a member's store. The member goes on voting and acknowledging entries, so any number of
+//! followers can be rebuilt at once. One whose store cannot be used at all is *storeless*: it applies nothing, and knows no
+//! membership, so it never stands for election.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_types::{FormatVersion, MasterId};
+
+use super::flush::UNFLUSHED_MAX;
+use super::{Effect, Group};
+use crate::raft::Message;
+
+/// How long a leader's storage is impaired before it hands over. Disks of one size fill at nearly the same time.
+const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
+/// The pause between two snapshots for one member. It outlasts the member's last report.
+const RESEND_AFTER: Duration = Duration::from_secs(5);
+/// The bytes of log that a member keeps while it waits for a store. It then falls behind.
+const REBUILD_LOG_MAX: usize = 512 << 20;
+
+/// What is wrong with a master's storage. Neither is set if only its store of another cell is damaged.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Impairment {
+    pub(crate) is_damaged: bool,
+    pub(crate) is_full: bool,
+}
+
+/// A member to which the leader owes a snapshot.
+#[derive(Debug)]
+struct Rebuild {
+    /// The snapshot must include this entry, up to which the member may have purged its log.
+    index: u64,
+    is_sending: bool,
+    not_before: Duration,
+}
+
+/// A group's unreplicated state about its members' storage.
+#[derive(Debug, Default)]
+pub(super) struct Storage {
+    pub(super) is_storeless: bool,
+    impaired: BTreeMap<MasterId, Impairment>,
+    rebuilds: BTreeMap<MasterId, Rebuild>,
+    hand_over_at: Option<Duration>,
+}
+
+impl Storage {
+    pub(super) fn snapshot_sent(&mut self, to: MasterId) {
+        self.rebuilds.entry(to).and_modify(|rebuild| rebuild.is_sending = false);
+    }
+
+    fn is_damaged(&self, id: MasterId) -> bool {
+        self.impaired.get(&id).is_some_and(|it| it.is_damaged)
+    }
+}
+
+impl Group {
+    /// Acts on the impairments that the masters, including this one, now report.
+    pub(crate) fn poll_storage(&mut self, now: Duration, impaired: BTreeMap<MasterId, Impairment>) {
+        self.node.impaired = impaired.keys().copied().collect();
+        self.storage
+            .rebuilds
+            .retain(|id, it| it.is_sending || impaired.get(id).is_some_and(|it| it.is_damaged));
+        self.storage.impaired = impaired;
+        if self.storage.impaired.is_empty() || self.must_serve_reads(now).is_err() {
+            self.storage.hand_over_at = None;
+            return;
+        }
+        if !self.storage.is_damaged(self.config.id) {
+            self.send_rebuilds(now);
+        }
+        match self.sounder_voter() {
+            Some(to) if now >= *self.storage.hand_over_at.get_or_insert(now + HAND_OVER_AFTER) => {
+                if self.node.has_caught_up(to) {
+                    tracing::warn!(%to, cell = %self.cell(), "this master's storage is full or damaged; transferring leadership");
+                    self.hand_over_to(now, to);
+                }
+            }
+            Some(_) => {}
+            None => self.storage.hand_over_at = None,
+        }
+    }
+
+    /// Returns an active voter whose storage is better than this master's.
+    fn sounder_voter(&self) -> Option<MasterId> {
+        let harm = |id: &MasterId| self.storage.impaired.get(id).map(|it| it.is_damaged);
+        let active = self.node.voters().into_iter().filter(|id| self.node.is_active(*id));
+        active
+            .filter(|id| harm(id) < harm(&self.config.id))
+            .min_by_key(|id| (harm(id), !self.node.has_caught_up(*id)))
+    }
+
+    fn send_rebuilds(&mut self, now: Duration) {
+        let index = self.state.applied_index();
+        for (&to, _) in self.storage.impaired.iter().filter(|(_, it)| it.is_damaged) {
+            let rebuild = self.storage.rebuilds.entry(to).or_insert(Rebuild {
+                index,
+                is_sending: false,
+                not_before: now,
+            });
+            if rebuild.is_sending {
+                (rebuild.index, rebuild.not_before) = (index, now + RESEND_AFTER);
+            } else if now >= rebuild.not_before
+                && let Some(message) = self.node.extra_snapshot(to, rebuild.index)
+            {
+                (rebuild.is_sending, rebuild.not_before) = (true, now + RESEND_AFTER);
+                self.effects.push(Effect::SendSnapshot(to, message));
+            }
+        }
+    }
+
+    /// Whether the voters that may have space are no majority.
+    pub(crate) fn refuses_growth(&self) -> bool {
+        let votes = |id: MasterId| self.members.get(id).is_some_and(|member| member.voter);
+        let full = self.storage.impaired.iter().filter(|(id, it)| it.is_full && votes(**id)).count();
+        full > 0
+            && 2 * full >= self.members.voters().len()
+            && self.state.format_version() >= FormatVersion::RESILIENCE
+    }
+
+    /// Whether a snapshot replaces only this master's store, and not its log.
+    pub(crate) fn needs_store(&self) -> bool {
+        self.storage.is_storeless || self.storage.is_damaged(self.config.id)
+    }
+
+    /// Whether this master can restart with its log and the store of this snapshot.
+    pub(crate) fn can_restart_from(&self, snapshot: &Message) -> bool {
+        snapshot.to == self.config.id.raw()
+            && snapshot.term >= self.node.term()
+            && snapshot.snapshot_index() >= self.flushing.purged.max(self.flushing.group_changed)
+            && !self.node.is_installing()
+    }
+
+    /// Whether the log must be kept, because a snapshot of an earlier entry may be on its way.
+    pub(super) fn awaits_store(&self) -> bool {
+        let has_source = || self.node.leader().is_some_and(|leader| !self.storage.is_damaged(leader));
+        self.storage.is_storeless || (self.needs_store() && has_source())
+    }
+
+    /// Whether further entries would only pile up in memory.
+    pub(super) fn is_saturated(&self) -> bool {
+        self.state.unflushed_bytes() > UNFLUSHED_MAX
+            || (self.awaits_store() && self.node.log_bytes() > REBUILD_LOG_MAX)
+    }
+}
