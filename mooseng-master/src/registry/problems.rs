@@ -15,6 +15,8 @@ use super::{KnownServer, Registry};
 /// How many servers probe each link. The best result counts, so one with a bad link of its own condemns no other.
 const WITNESSES: usize = 2;
 const LINK: Limits = Limits { floor_ms: 50, hold: Duration::from_secs(3) };
+/// The least time without progress after which a server reports a disk as stalled.
+const STALLED_MS: u32 = 5000;
 /// The interval between comparisons of all servers.
 const COMPARE_EVERY: Duration = Duration::from_millis(500);
 /// The most disks with problems that a server's status lists, so that all servers fit in one reply.
@@ -42,12 +44,10 @@ impl KnownServer {
         self.probes.peers = peers.iter().take(WITNESSES).copied().collect();
         self.probes.disks.resize(disks.len(), DiskProbe::default());
         for (known, disk) in self.probes.disks.iter_mut().zip(disks) {
-            *known = match disk.failed {
-                true => DiskProbe::default(),
-                false => {
-                    DiskProbe { ms: disk.probe_ms, skipped_containers: disk.skipped_containers, ..*known }
-                }
-            };
+            // A disk may hang on some files, and still complete its probes.
+            let ms = disk.probe_ms.max(if disk.stalled { STALLED_MS } else { 0 });
+            let probe = DiskProbe { ms, skipped_containers: disk.skipped_containers, ..*known };
+            *known = if disk.failed { DiskProbe::default() } else { probe };
         }
     }
 

@@ -146,7 +146,7 @@ pub(super) fn heartbeat(
         marks: service.marks(groups, now),
         holds_deletions: groups.iter().any(|group| service.holds_deletions(group, now)),
         follows_root: !root.leads(),
-        probe_peers: if all_echo { registry.probe_peers(id, now) } else { Vec::new() },
+        probe_peers: if all_echo { service.registry.probe_peers(id, now) } else { Vec::new() },
         slow_disks,
         packing: root.state().format_version() >= FormatVersion::PACKED,
     })

@@ -96,6 +96,7 @@ fn problems_of_a_disk_come_and_go() {
     assert_provoked("DISK_FULL", &good, &bad);
     assert_provoked("CONTAINERS_SKIPPED", &good, &bad);
     assert_eq!(with(pb::DiskStatus { state: pb::DiskState::ReadOnly.into(), ..good_disk() }), good);
+    assert_provoked("DISK_SLOW", &good, &with(pb::DiskStatus { stalled: true, ..good_disk() }));
     assert_provoked("DISK_SLOW", &good, &with(pb::DiskStatus { probe_ms: 400, ..good_disk() }));
     assert_eq!(placed_on_first(&mut leader, inode, 4..24), 20, "the goal needs the slow server");
 }
