@@ -1,12 +1,15 @@
 //! Tests several cells hosted by the same masters. Each cell has its own files and ids; all share the log.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
 
-use mooseng_master::store::StorePlace;
+use mooseng_master::store::{FjallStore, StorePlace};
+use mooseng_meta::{Batch, MetaStore as _};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId, SessionId};
 
-use crate::cluster::{Client, TestCluster};
+use crate::cluster::{CLUSTER_KEY, Client, TestCluster};
 
 const CELLS: u16 = 3;
 
@@ -133,6 +136,42 @@ fn damaged_stores_of_a_majority_are_rebuilt() {
     assert!(identity(&cluster) == before && !stores.iter().any(|store| store.exists()));
     cluster.stop(1);
     assert_eq!(users(&cluster).iter_mut().filter_map(|user| user.lookup("d")).collect::<Vec<_>>(), made);
+}
+
+#[test]
+fn sole_daemon_that_reads_an_undecodable_row_exits_with_advice() {
+    let mut cluster = TestCluster::new(1);
+    User::new(&cluster, 0).create("d");
+    cluster.stop(1);
+    let (data, address) = (cluster.data(1), cluster.address(1));
+    let (store, mut batch) =
+        (FjallStore::open(&data.join("store")).unwrap(), Batch { applied_index: 0, rows: [].into() });
+    store.scan(b"d", b"", &mut |key, value| {
+        // Intact entries come first, so that the sample at the start misses the damage.
+        let before =
+            |number: u128| ([&b"d"[..], &number.to_be_bytes(), b"x"].concat(), Some(value.to_vec().into()));
+        batch.rows.extend((0..1024).map(before).chain([(key.to_vec(), Some(vec![1].into()))]));
+        true
+    });
+    store.write(&batch);
+    drop(store);
+    let (key, config, id) = (data.join("key"), data.join("config.toml"), cluster.config(1).cluster);
+    fs::write(&key, CLUSTER_KEY.map(|byte| format!("{byte:02x}")).concat()).unwrap();
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
+    let own = "id = 1\nname = 'master-1'";
+    let paths = format!("data = {data:?}\nkey_file = {key:?}\nmetrics_listen = '127.0.0.1:0'");
+    fs::write(&config, format!("{own}\n{paths}\ncluster_id = '{id}'\nlisten = '{address}'\n[[peers]]\n{own}\naddress = '{address}'")).unwrap();
+    let mut daemon = Command::new("timeout");
+    daemon.args(["60", env!("CARGO_BIN_EXE_mooseng-master"), "--config"]).arg(config);
+    let daemon = daemon.stderr(Stdio::piped()).spawn().unwrap();
+    cluster.until("the store is marked", || {
+        let lookup = pb::LookupRequest { parent: 1, name: "d".into(), ..Default::default() };
+        assert!(cluster.client().try_call(&lookup).is_err());
+        data.join("store/damaged").exists()
+    });
+    let output = daemon.wait_with_output().unwrap();
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && log.contains("restore a backup"), "{log}");
 }
 
 #[test]

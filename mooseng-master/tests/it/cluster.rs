@@ -238,7 +238,7 @@ impl Client {
         }
     }
 
-    fn try_call<R: Rpc>(&mut self, request: &R) -> Result<R::Reply, CallError> {
+    pub(crate) fn try_call<R: Rpc>(&mut self, request: &R) -> Result<R::Reply, CallError> {
         let second = Duration::from_secs(1);
         let link = self.links.entry(R::SENDERS[0]).or_default();
         if link.stream.is_none() {
