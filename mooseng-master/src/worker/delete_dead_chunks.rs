@@ -40,7 +40,8 @@ impl Worker for DeleteDeadChunks {
         self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |dead| dead.0.raw() + 1) };
         let (mut deleted, mut deleted_replicas) = (Vec::new(), Vec::new());
         let mut server_commands: Vec<(ServerId, Vec<ReplicaId>)> = Vec::new();
-        for (chunk, replicas) in dead {
+        for (chunk, mut replicas) in dead {
+            replicas.extend(dropped_replicas(round, chunk, &replicas));
             let mut left = 0;
             for &(id, replica) in &replicas {
                 let Some(server) = round.registry.get_mut(id) else { continue };
@@ -68,4 +69,20 @@ impl Worker for DeleteDeadChunks {
             round.propose(RepairCommand::ForgetDead { chunks: deleted });
         }
     }
+}
+
+/// Returns a dead chunk's replicas that had left their chain, which would otherwise take space in a quarantine. Finding
+/// them takes a look at every server, so they follow the `listed` ones.
+fn dropped_replicas(
+    round: &Round<'_>,
+    chunk: ChunkId,
+    listed: &[(ServerId, ReplicaId)],
+) -> Vec<(ServerId, ReplicaId)> {
+    let server = |id: &ServerId| round.registry.get(*id);
+    if listed.iter().any(|(id, replica)| server(id).is_some_and(|it| !it.confirmed.contains(replica))) {
+        return Vec::new();
+    }
+    let reported = round.registry.replicas(chunk).into_iter();
+    let up = reported.filter(|(id, ..)| server(id).is_some_and(|it| it.is_up(round.now)));
+    up.filter_map(|(id, index, _)| Some((id, listed.iter().find(|(_, it)| it.index() == index)?.1))).collect()
 }

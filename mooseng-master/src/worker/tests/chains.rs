@@ -117,3 +117,17 @@ fn dropped_copy_is_read_and_counted_unless_it_is_stale() {
         assert_eq!(row.layout.copies().unwrap().contains(&ServerId::from_raw(1)), first == 1);
     }
 }
+
+#[test]
+fn dropped_copy_is_deleted_with_its_file() {
+    let mut writer = Writer::new();
+    writer.ask(pb::GrantWriteRequest { failed_servers: vec![1], ..Default::default() }).unwrap();
+    let unlink = pb::UnlinkRequest { meta: writer.meta(), parent: 1, name: "f".into(), ..Default::default() };
+    writer.leader.call(1, &unlink).unwrap();
+    for server in [2, 1] {
+        pass(&mut writer.leader, Duration::from_secs(2));
+        assert_eq!(pushed::<pb::DeleteChunks>(&mut writer.leader).len(), 1, "server {server}");
+        let report = pb::ChunkReportRequest { server, lost: vec![writer.chunk], ..Default::default() };
+        writer.leader.call(100 + u64::from(server), &report).unwrap();
+    }
+}
