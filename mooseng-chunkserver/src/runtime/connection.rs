@@ -219,26 +219,36 @@ impl Connection {
         handled
     }
 
+    /// Checks that the peer may send this kind of request.
+    fn authorize(&self, kind: u16) -> Result<(), CallError> {
+        let rejections = self.service.rpc_metrics.rejections();
+        if let Err(error) = self.principal.may_send(kind) {
+            rejections.forbidden(&self.principal.name, &error);
+            return Err(error);
+        }
+        // Every other kind counts as a change, so that a new one is refused until it is listed here.
+        let is_read =
+            matches!(kind, pb::ReadChunkRequest::KIND | pb::LendCopyRequest::KIND | pb::EchoRequest::KIND);
+        if !is_read && !self.service.credentials.may_change(&self.principal) {
+            let error = FsError::ReadOnly.into();
+            rejections.forbidden(&self.principal.to_string(), &error);
+            return Err(error);
+        }
+        Ok(())
+    }
+
     fn route(
         &mut self,
         in_flight: InFlight,
         frame: &Frame,
         reader: &mut FrameReader,
     ) -> Result<Result<(), CallError>, TransportError> {
-        if let Err(error) = self.principal.may_send(frame.header.kind) {
-            self.service.rpc_metrics.rejections().forbidden(&self.principal.name, &error);
+        if let Err(error) = self.authorize(frame.header.kind) {
             return Ok(Err(error));
         }
         if frame.header.kind == pb::EchoRequest::KIND {
             let reply = admin::decode(&frame.body).and_then(peer_probes::echo);
             return Ok(reply.map(|reply| self.outbox.reply(in_flight, Reply::Echo(reply))));
-        }
-        // Every other kind counts as a change, so that a new one is refused until it is listed here.
-        let is_read = matches!(frame.header.kind, pb::ReadChunkRequest::KIND | pb::LendCopyRequest::KIND);
-        if !is_read && !self.service.credentials.may_change(&self.principal) {
-            let error = FsError::ReadOnly.into();
-            self.service.rpc_metrics.rejections().forbidden(&self.principal.to_string(), &error);
-            return Ok(Err(error));
         }
         if frame.header.kind == pb::RestartRequest::KIND {
             return Ok(restart(&self.service, &self.principal, frame)
@@ -258,9 +268,7 @@ impl Connection {
         if let Some(short_circuit) =
             ShortCircuitRequest::admit(frame.header.kind, &frame.body, store, tokens, now)
         {
-            return Ok(
-                short_circuit.and_then(|short_circuit| self.open_short_circuit(in_flight, short_circuit))
-            );
+            return Ok(short_circuit.and_then(|it| self.open_short_circuit(in_flight, it)));
         }
         let admitted = Request::decode(frame.header.kind, &frame.body).and_then(|mut request| {
             let work = request.admit(store, tokens, now, frame.payload_length)?;

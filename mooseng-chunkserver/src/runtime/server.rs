@@ -87,12 +87,11 @@ impl ChunkServer {
         store.limit_open_copies(descriptors.open_copies);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let (hello, greeting) = introductions(&config, cluster)?;
-        let round_trip = Arc::<RoundTrip>::default();
         credentials.endpoint.node().set_cluster(cluster);
         let caller = credentials.caller(hello.clone(), Role::Chunkserver);
-        let rpc_metrics = Arc::<RpcMetrics>::default();
-        let gateway = gateway(&config, &credentials, &rpc_metrics)?;
+        let (rpc_metrics, round_trip) = (Arc::<RpcMetrics>::default(), Arc::<RoundTrip>::default());
         let service = Arc::new(Service {
+            gateway: gateway(&config, &credentials, &rpc_metrics)?,
             scrubbers: Arc::new(Scrubbers::new(&store, config.scrub_period())),
             store,
             disk_set,
@@ -106,7 +105,6 @@ impl ChunkServer {
             credentials,
             clock,
             greeting,
-            gateway,
             rpc_metrics,
             counters: Counters::default(),
             audit: Default::default(),
