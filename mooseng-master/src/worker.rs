@@ -167,6 +167,8 @@ pub(crate) struct Fetch {
 pub(crate) enum Source {
     /// The server at this address has the same copy or shard.
     Same(String),
+    /// Like `Same`, for a chunk that is being written. The new copy needs the origin of the writer's tokens.
+    Leased { address: String, origin: u32 },
     /// The server at this address has a staged chunk of this length. The limits of repair do not apply.
     Staged { address: String, length: u32 },
     /// The server at this address has a full copy at this version, of which the first `length_bytes` are valid.

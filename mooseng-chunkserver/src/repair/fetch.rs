@@ -146,7 +146,8 @@ impl Fetch {
 
     /// Creates the files.
     pub(crate) fn open(&mut self) -> Result<(), FetchError> {
-        let incoming = StagedCopy::begin(Arc::clone(&self.chunk));
+        let origin = mooseng_protocol::token::origin(&self.command.token);
+        let incoming = StagedCopy::begin(Arc::clone(&self.chunk)).and_then(|it| it.with_origin(origin));
         self.incoming = Some(incoming.map_err(|error| self.report_failure(error.into()))?);
         Ok(())
     }

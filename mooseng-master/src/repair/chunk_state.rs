@@ -106,15 +106,10 @@ impl Inspector<'_> {
             .map(|(server, _, copy)| (*server, *copy))
             .collect();
         let full = goal.while_written();
-        let wanted = full.copies().len();
-        let reserved = ledger.reserved(chunk);
+        let (wanted, reserved) = (full.copies().len(), ledger.reserved(chunk));
         let mut view =
             ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
-        // A lost history wrote these versions, perhaps not to every copy. Reconciliation overwrites copies, so it waits too.
-        let is_of_lost_history =
-            |version| row.granted < version && version < state.next_version(chunk, row.granted);
-        view.differs |= !state.timeline().holds_deletions
-            && view.listed.iter().filter_map(|(_, copy)| copy.version()).any(is_of_lost_history);
+        view.differs |= has_lost_writes(state, chunk, &view);
         view.accepted = ledger.accepted(chunk);
         view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);
@@ -130,6 +125,14 @@ impl Inspector<'_> {
         let shards = has_shards.then(|| Box::new(shards()));
         ChunkState::Known { row, view: Box::new(view), shards }
     }
+}
+
+/// Whether a history that a restore has lost wrote to the chunk, perhaps not to every copy. Reconciliation overwrites
+/// copies, so this counts only once the restore is confirmed.
+fn has_lost_writes(state: &MetaState, chunk: ChunkId, view: &ChunkView) -> bool {
+    let is_lost = |version| view.granted < version && version < state.next_version(chunk, view.granted);
+    !state.timeline().holds_deletions
+        && view.listed.iter().filter_map(|(_, copy)| copy.version()).any(is_lost)
 }
 
 /// Returns the server in the row that rebuilds a copy from damaged ones. One that reports a damaged copy is preferred,

@@ -47,7 +47,7 @@ pub(super) fn register(
     group.must_lead()?;
     let (name, address) = (it.name.clone(), it.address.clone());
     let command = ClusterCommand::RegisterServer { uuid, name, address, place }.into();
-    let (command, context) = (Box::new(command), Context::Registered(it));
+    let (command, context) = (Box::new(command), Context::Registered(Box::new(it)));
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
 }
 

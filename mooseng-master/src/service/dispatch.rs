@@ -74,7 +74,7 @@ pub(crate) enum Context {
     /// The end of a session.
     ClosedSession(SessionId),
     /// A chunkserver's number.
-    Registered(pb::RegisterServerRequest),
+    Registered(Box<pb::RegisterServerRequest>),
     /// The membership of the master group changed.
     Changed(String),
     /// A storage class was created or changed.

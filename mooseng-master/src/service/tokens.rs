@@ -45,16 +45,13 @@ impl Tokens {
         chunk: ChunkId,
         version: ChunkVersion,
     ) -> Bytes {
-        self.sign(&Token {
-            part: ReplicaId::full_copy(chunk),
-            base_version: version,
-            version,
-            read: true,
-            write: false,
-            create: false,
-            session,
-            expiry_unix_s: expiry(now),
-        })
+        self.sign(&read_token(now, session, chunk, version))
+    }
+
+    /// Returns a token for a chunkserver to read a chunk, and to give its own copy this origin.
+    pub(super) fn for_fetching(&self, now: Now, chunk: ChunkId, version: ChunkVersion, origin: u32) -> Bytes {
+        let token = read_token(now, SessionId::from_raw(0), chunk, version);
+        Bytes::copy_from_slice(&self.key.sign_with_origin(&token, origin))
     }
 
     /// Returns a token for a session to write the granted full copy or shard.
@@ -107,6 +104,19 @@ impl Tokens {
 
     fn sign(&self, token: &Token) -> Bytes {
         Bytes::copy_from_slice(&self.key.sign(token))
+    }
+}
+
+fn read_token(now: Now, session: SessionId, chunk: ChunkId, version: ChunkVersion) -> Token {
+    Token {
+        part: ReplicaId::full_copy(chunk),
+        base_version: version,
+        version,
+        read: true,
+        write: false,
+        create: false,
+        session,
+        expiry_unix_s: expiry(now),
     }
 }
 

@@ -32,6 +32,7 @@ pub(crate) struct StagedCopy {
     sketcher: Option<Sketcher>,
     /// The existing copy's change count when the fetch began.
     changes: u64,
+    origin: u32,
 }
 
 impl StagedCopy {
@@ -46,11 +47,21 @@ impl StagedCopy {
         let (changes, may_be_packed) = (state.changes, chunk.may_be_packed(&state));
         drop(state);
         let (sketcher, small, table) = (chunk.sketcher(), Vec::new(), Vec::new());
-        let mut staged = Self { chunk, number, data: None, small, length: 0, table, sketcher, changes };
+        let mut staged =
+            Self { chunk, number, data: None, small, length: 0, table, sketcher, changes, origin: 0 };
         if !may_be_packed {
             staged.file()?;
         }
         Ok(staged)
+    }
+
+    /// Lets tokens with this origin change the copy. Only a sidecar can hold one, so the copy is not packed.
+    pub(crate) fn with_origin(mut self, origin: u32) -> Result<Self, StoreError> {
+        if origin != 0 {
+            self.origin = origin;
+            self.file()?;
+        }
+        Ok(self)
     }
 
     /// Returns the staging file, creating it with the bytes received so far if necessary.
@@ -190,7 +201,10 @@ impl StagedCopy {
         let meta = disk.disk.open(&path, OpenMode::CreateNew)?;
         meta.set_len(SIDECAR_SIZE)?;
         meta.write_all_at(&table, TABLE_OFFSET)?;
-        meta.write_all_at(&chunk.fetched_header(version, &table, self.length).encode(), 0)?;
+        meta.write_all_at(
+            &chunk.fetched_header(version, &table, self.length).encode_with_origin(self.origin),
+            0,
+        )?;
         Ok(meta)
     }
 

@@ -56,3 +56,13 @@ fn writer_continues_after_a_power_cut_took_the_origin() {
         store.close(Duration::ZERO);
     }
 }
+
+#[test]
+fn writer_continues_on_a_copy_that_was_fetched_for_it() {
+    let (_, _, store, _) = memory(1 << 30);
+    store.set_packing(true);
+    let mut staged = StagedCopy::begin(store.find_or_place(id(1)).unwrap()).unwrap().with_origin(7).unwrap();
+    staged.append(b"abc", &checksum::of_range(id(1), 0, b"abc")).unwrap();
+    staged.publish(version(1), false).unwrap();
+    write(&store, id(1), (7, 2), 3).unwrap();
+}

@@ -113,6 +113,10 @@ impl Service {
         };
         match source {
             Source::Same(source) => pb::CopyChunk { source, token: token(version), ..command },
+            Source::Leased { address, origin } => {
+                let token = self.tokens.for_fetching(now, replica.chunk(), version, origin);
+                pb::CopyChunk { source: address, token, ..command }
+            }
             Source::Staged { address, length } => {
                 pb::CopyChunk { source: address, length, is_import: true, token: token(version), ..command }
             }

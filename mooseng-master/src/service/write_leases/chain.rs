@@ -201,7 +201,7 @@ impl Service {
         if target != full && copy.version >= it.row.granted {
             return Ok(Some(Remedy::Renew));
         }
-        let source = Source::Same(source.address.clone());
+        let source = Source::Leased { address: source.address.clone(), origin: it.state.origin_of(it.chunk) };
         let fetch = Fetch { replica, version: copy.version, source, replace: true, awaited: true };
         self.send_command(now, ServerCommand::Fetch(target, fetch));
         self.registry.record_assignment(target);
