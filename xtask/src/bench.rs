@@ -304,7 +304,12 @@ fn drop_caches() {
     }
 }
 
-pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
+/// `run_timed` runs the tests on a binary, from a port on, with their limits on stall times.
+pub(crate) fn run(
+    root: &Path,
+    args: &BenchArgs,
+    run_timed: fn(&Path, PathBuf, u16) -> Result<()>,
+) -> Result<()> {
     if args.runs == 0 || args.runs > 100 {
         bail!("--runs must be 1 to 100");
     }
@@ -325,7 +330,7 @@ pub(crate) fn run(root: &Path, args: &BenchArgs) -> Result<()> {
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         Some(SuiteName::Regions) => return regions::run(root, args, scratch.path()),
         Some(SuiteName::Cells) => return cells::run(root, args, scratch.path()),
-        Some(SuiteName::Stalls) => return crate::test::run_timed(root, args.binary(root)?, args.port_base),
+        Some(SuiteName::Stalls) => return run_timed(root, args.binary(root)?, args.port_base),
         None => {}
     }
     compare(root, args, scratch.path(), &[], |targets, report| {

@@ -110,7 +110,7 @@ fn run(task: Task) -> Result<ExitCode> {
         Task::Tidy => tidy::run(&root)?,
         Task::LockAgent => suite::locks::agent::serve()?,
         Task::Test(args) => test::run(&root, &args)?,
-        Task::Bench(args) => bench::run(&root, &args)?,
+        Task::Bench(args) => bench::run(&root, &args, test::run_timed)?,
         Task::Fuzz(args) => fuzz::run(&root, &args)?,
         Task::Dist(args) => dist::run(&root, &args)?,
         Task::Fixture { release } => fixture::write(&root, &release)?,
