@@ -157,7 +157,9 @@ impl LockService {
             let recalled = notice.recalled.iter().take(DELEGATIONS_MAX);
             recalled.for_each(|inode| state.locks.recall(InodeId::from_raw(*inode), now));
         });
-        notice.probe.into_iter().for_each(|probe| self.answer_probe(probe));
+        if let Some(probe) = notice.probe {
+            self.answer_probe(InodeId::from_raw(probe.inode), probe.ticket);
+        }
         // The leader asks again if it gets no answer.
         if notice.survey != 0 && !self.workers.has_backlog() {
             self.submit(move |service| service.report(notice.survey));

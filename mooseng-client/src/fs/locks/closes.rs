@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 use mooseng_types::lock::{Lock, POLL};
 
@@ -42,13 +41,12 @@ impl LockService {
 
     /// Answers a probe once the masters have only those locks of the file that programs still hold. The leader repeats a
     /// probe that gets no answer.
-    pub(super) fn answer_probe(self: &Arc<Self>, probe: pb::LockProbe) {
+    pub(super) fn answer_probe(self: &Arc<Self>, inode: InodeId, ticket: u64) {
         let (service, until) = (Arc::clone(self), self.clock.monotonic() + POLL);
         self.close_waiters.try_submit(move || {
-            let inode = InodeId::from_raw(probe.inode);
             service.wait_while(until, REPORT_CHECKS, || service.may_be_closed(inode, None));
             if service.wait_while(until, usize::MAX, || service.inspect(|locks| locks.is_releasing(inode)))
-                && let Err(error) = service.masters.answer_probe(probe)
+                && let Err(error) = service.masters.answer_probe(inode, ticket)
             {
                 tracing::debug!(%inode, %error, "failed to confirm locks; the leader will ask again");
             }

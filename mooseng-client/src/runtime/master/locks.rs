@@ -38,8 +38,9 @@ impl MasterClient {
         self.query_now("report locks", request).map(drop)
     }
 
-    pub(crate) fn answer_probe(&self, probe: pb::LockProbe) -> Result<()> {
-        let request = |session| pb::ReportLocksRequest { session, probe: Some(probe), ..Default::default() };
+    pub(crate) fn answer_probe(&self, inode: InodeId, ticket: u64) -> Result<()> {
+        let probe = Some(pb::LockProbe { inode: inode.raw(), ticket });
+        let request = |session| pb::ReportLocksRequest { session, probe, ..Default::default() };
         self.query_now("confirm locks", request).map(drop)
     }
 
