@@ -50,7 +50,7 @@ impl From<health::Finding> for Finding {
 pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<Vec<Finding>> {
     anyhow::ensure!(
         !status.is_confined() || status.leader().is_none(),
-        "a client of an export cannot see the cluster's health: ask on a master"
+        "a client of an export sees no health: ask on a master"
     );
     let has = |version: FormatVersion| status.level >= u32::from(version.raw());
     let (mut chunks, mut classes, mut regions) = (None, None, None);

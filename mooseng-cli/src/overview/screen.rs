@@ -89,7 +89,7 @@ impl Overview {
             lines.push(format!("and {more} more; `mooseng health` shows all, with their remedies"));
         } else if lines.is_empty() {
             lines.push(row("next", "nothing to do"));
-        } else {
+        } else if !self.cluster.is_confined() {
             lines.push("`mooseng health` shows the remedies".into());
         }
         lines
