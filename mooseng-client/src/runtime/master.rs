@@ -296,6 +296,7 @@ impl MasterClient {
         }
         if old.raw() != 0 {
             tracing::warn!(session = %old, "the session has ended; its leases and uncommitted data are lost");
+            self.op_queue.drop_numbers();
             self.sessions_lost.fetch_add(1, Ordering::AcqRel);
         }
         self.revocations.confirmed(sent, timeout, reply.locks, old.raw() != 0);

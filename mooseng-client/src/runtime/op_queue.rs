@@ -231,6 +231,11 @@ impl SharedOpQueue {
         if is_rejected { Err(Loss::Conflict.into()) } else { Ok(()) }
     }
 
+    /// As [`OpQueue::drop_numbers`].
+    pub(crate) fn drop_numbers(&self) {
+        lock(&self.state).changes.drop_numbers();
+    }
+
     /// Records reserved inode numbers.
     pub(crate) fn reserved(&self, first: InodeId, count: u32) {
         lock(&self.state).changes.reserved_at(first, count, self.meta_cache.now());

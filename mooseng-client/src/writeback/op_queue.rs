@@ -184,6 +184,11 @@ impl<T> OpQueue<T> {
         self.is_on() && self.is_permitted && left < needed
     }
 
+    /// Drops the unused inode numbers when the session has ended. Restored masters may not know their reservation.
+    pub(crate) fn drop_numbers(&mut self) {
+        self.numbers.clear();
+    }
+
     /// Records reserved inode numbers.
     pub fn reserved(&mut self, first: InodeId, count: u32) {
         self.reserved_at(first, count, Duration::MAX);

@@ -30,6 +30,13 @@ fn make(changes: &mut OpQueue<&'static str>, name: &str, now: Duration) -> Optio
 }
 
 #[test]
+fn dropped_inode_numbers_are_reserved_anew() {
+    let mut changes = changes();
+    changes.drop_numbers();
+    assert!(changes.next_inode(MS).is_none() && changes.wants_numbers());
+}
+
+#[test]
 fn fence_waits_for_the_batch_in_flight_and_keeps_only_new_files() {
     let (mut changes, mut cache) = (changes(), MetaCache::new(MS));
     let [directory, first, second, removed] = [7, 4096, 4097, 9].map(InodeId::from_raw);
