@@ -39,7 +39,7 @@ struct Wan {
     starved: Option<usize>,
     in_flight: VecDeque<(Duration, usize, Vec<PeerMessages>)>,
     replies: Vec<Frame>,
-    /// The last snapshot for each master whose store is damaged.
+    /// The first snapshot for each master whose store is damaged.
     rebuilds: BTreeMap<usize, Message>,
 }
 
@@ -144,7 +144,8 @@ impl Wan {
                     Effect::Group(_, group::Effect::SendSnapshot(to, message))
                         if self.cores[index(to)].groups.root().needs_store() =>
                     {
-                        self.rebuilds.insert(index(to), message);
+                        self.rebuilds.entry(index(to)).or_insert(message);
+                        self.cores[at].snapshot_sent(CellId::ROOT, to, true);
                     }
                     Effect::Group(cell, group::Effect::SendSnapshot(to, message)) => {
                         let (copy, now) = (self.copy_store(at, &message), self.time(index(to)));

@@ -1,7 +1,7 @@
 //! The members whose storage is full or damaged: the leader's place, the limit on growth, and rebuilds.
 //!
-//! A rebuild replaces only a member's store. The member goes on voting and acknowledging entries, so any number of
-//! followers can be rebuilt at once. One whose store cannot be used at all is *storeless*: it applies nothing, and knows no
+//! A rebuild replaces only a member's store. The member goes on voting and acknowledging entries, so the group outlasts
+//! damage to all its followers. One whose store cannot be used at all is *storeless*: it applies nothing, and knows no
 //! membership, so it never stands for election.
 
 use std::collections::BTreeMap;
@@ -17,6 +17,8 @@ use crate::raft::Message;
 const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
 /// The pause between two snapshots for one member. It outlasts the member's last report.
 const RESEND_AFTER: Duration = Duration::from_secs(5);
+/// The pause after any snapshot, in which its recipient restarts. Two restarts at once could cost the majority.
+const RESTART_TIME: Duration = Duration::from_secs(2);
 /// The bytes of log that a member keeps while it waits for a store. It then falls behind.
 const REBUILD_LOG_MAX: usize = 512 << 20;
 
@@ -42,6 +44,7 @@ pub(super) struct Storage {
     pub(super) is_storeless: bool,
     impaired: BTreeMap<MasterId, Impairment>,
     rebuilds: BTreeMap<MasterId, Rebuild>,
+    next_rebuild: Duration,
     hand_over_at: Option<Duration>,
 }
 
@@ -93,20 +96,21 @@ impl Group {
 
     fn send_rebuilds(&mut self, now: Duration) {
         let index = self.state.applied_index();
-        for (&to, _) in self.storage.impaired.iter().filter(|(_, it)| it.is_damaged) {
-            let rebuild = self.storage.rebuilds.entry(to).or_insert(Rebuild {
-                index,
-                is_sending: false,
-                not_before: now,
-            });
-            if rebuild.is_sending {
-                (rebuild.index, rebuild.not_before) = (index, now + RESEND_AFTER);
-            } else if now >= rebuild.not_before
-                && let Some(message) = self.node.extra_snapshot(to, rebuild.index)
-            {
-                (rebuild.is_sending, rebuild.not_before) = (true, now + RESEND_AFTER);
+        let Storage { impaired, rebuilds, next_rebuild, .. } = &mut self.storage;
+        for (&to, _) in impaired.iter().filter(|(_, it)| it.is_damaged) {
+            rebuilds.entry(to).or_insert(Rebuild { index, is_sending: false, not_before: now });
+        }
+        if now >= *next_rebuild && !rebuilds.values().any(|it| it.is_sending) {
+            let due = rebuilds.iter_mut().filter(|(_, it)| now >= it.not_before);
+            let ready = due.filter_map(|(to, it)| Some((*to, self.node.extra_snapshot(*to, it.index)?, it)));
+            if let Some((to, message, rebuild)) = ready.min_by_key(|(_, _, it)| it.not_before) {
+                rebuild.is_sending = true;
                 self.effects.push(Effect::SendSnapshot(to, message));
             }
+        }
+        if let Some(rebuild) = rebuilds.values_mut().find(|it| it.is_sending) {
+            (rebuild.index, rebuild.not_before) = (index, now + RESEND_AFTER);
+            *next_rebuild = now + RESTART_TIME;
         }
     }
 

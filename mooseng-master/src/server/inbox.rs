@@ -128,8 +128,10 @@ impl Inbox {
         self.update_snapshot_events(|events| events.sent.push((cell, to, arrived)));
     }
 
-    pub(super) fn snapshot_arrived(&self, arrived: Arrived) {
+    /// Also answers its last frame, in the same turn: the snapshot may restart this master.
+    pub(super) fn snapshot_arrived(&self, token: Token, header: Header, arrived: Arrived) {
         self.update_snapshot_events(|events| {
+            events.answers.push((token, header, Ok(())));
             events.arrived.insert(arrived.cell, arrived);
         });
     }

@@ -203,8 +203,10 @@ impl Incoming {
             match events {
                 Event::Closed(token) => drop(take(&mut transfers, token)),
                 Event::Frame(token, header, body) => {
-                    let done = self.frame(&mut transfers, token, header.kind, body, inbox);
-                    inbox.answer(token, header, done);
+                    match self.frame(&mut transfers, token, header.kind, body) {
+                        Ok(Some(arrived)) => inbox.snapshot_arrived(token, header, arrived),
+                        done => inbox.answer(token, header, done.map(drop)),
+                    }
                 }
             }
         }
@@ -217,8 +219,7 @@ impl Incoming {
         token: Token,
         kind: u16,
         body: Bytes,
-        inbox: &Inbox,
-    ) -> Result<(), CallError> {
+    ) -> Result<Option<Arrived>, CallError> {
         let failed = |error: &dyn std::fmt::Display| {
             tracing::warn!(%error, "failed to receive a snapshot; the sender will retry");
             CallError::Unavailable { message: error.to_string() }
@@ -247,10 +248,10 @@ impl Incoming {
                 let received = it.receiving.end(end).map_err(|error| failed(&error))?;
                 let store = Arc::new(self.cache.wrap(received.store));
                 let (cell, message) = (it.cell, received.message);
-                inbox.snapshot_arrived(Arrived { cell, message, store, dir: it.dir });
+                return Ok(Some(Arrived { cell, message, store, dir: it.dir }));
             }
         }
-        Ok(())
+        Ok(None)
     }
 }
 

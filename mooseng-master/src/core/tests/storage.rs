@@ -26,7 +26,7 @@ fn storeless_followers_elect_and_commit_while_they_are_rebuilt() {
     wan.pass(3 * SECOND);
     assert_eq!((wan.serving(), wan.term()), (None, term), "neither stands for election");
     wan.cut.clear();
-    wan.pass(3 * SECOND);
+    wan.pass(6 * SECOND);
     wan.stamp();
     assert!(wan.serving() == Some(0) && wan.term() > term);
     for at in [1, 2] {
@@ -49,6 +49,16 @@ fn damaged_leader_hands_over_and_keeps_the_log_after_its_snapshot() {
         wan.pass(11 * SECOND);
     }
     assert!(wan.cores[0].groups.root().can_restart_from(&wan.rebuilds[&0]));
+}
+
+#[test]
+fn followers_are_rebuilt_one_at_a_time() {
+    let mut wan = Wan::new(20, 0);
+    wan.cores[1..].iter_mut().for_each(|core| core.service.storage.own.damaged_cells = vec![0]);
+    for rebuilt in [1, 1, 2] {
+        wan.pass(SECOND);
+        assert_eq!(wan.rebuilds.len(), rebuilt);
+    }
 }
 
 #[test]
