@@ -106,12 +106,12 @@ fn dropped_copy_is_read_and_counted_unless_it_is_stale() {
         writer.ask(pb::GrantWriteRequest { failed_servers: vec![1], ..Default::default() }).unwrap();
         let release = pb::ReleaseLeaseRequest { meta: writer.meta(), inode: writer.inode, indexes: vec![0] };
         let Writer { leader, inode, chunk, .. } = &mut writer;
+        leader.call(1, &release).unwrap();
         report_copy(leader, 1, *chunk, version, true);
         pass_with(leader, &[1], Duration::from_secs(10));
         let locate = pb::LocateRequest { session: 1, inode: *inode, first_index: 0, count: 1 };
         assert_eq!(leader.call(1, &locate).unwrap().chunks[0].servers[0].server, first);
 
-        leader.call(1, &release).unwrap();
         pass_with(leader, &[1], Duration::from_secs(30));
         let row = leader.core.state().chunk(ChunkId::from_raw(*chunk)).unwrap();
         assert_eq!(row.layout.copies().unwrap().contains(&ServerId::from_raw(1)), first == 1);
