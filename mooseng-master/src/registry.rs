@@ -9,7 +9,7 @@ mod chunkserver;
 pub(crate) mod lag;
 pub(crate) mod log_probes;
 mod outlier;
-mod problems;
+pub(crate) mod problems;
 mod regions;
 pub(crate) mod security;
 pub mod sessions;

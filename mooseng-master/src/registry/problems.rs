@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
-use mooseng_protocol::pb;
 use mooseng_types::{CHUNK_SIZE, ServerId};
 
 use super::outlier::{Limits, SYNC, Verdict};
@@ -25,7 +24,8 @@ const LISTED_MAX: usize = 16;
 /// What a server has measured, and the verdicts on it.
 #[derive(Debug, Default)]
 pub(super) struct Probes {
-    peers: Vec<pb::PeerLatency>,
+    /// The time of its probes of each peer, in milliseconds.
+    peers: Vec<(ServerId, u32)>,
     link: Verdict,
     disks: Vec<DiskProbe>,
 }
@@ -38,10 +38,31 @@ struct DiskProbe {
     skipped_containers: u32,
 }
 
+/// What a heartbeat says about the health of a disk.
+pub(crate) struct DiskReading {
+    pub(crate) probe_ms: u32,
+    pub(crate) failed: bool,
+    pub(crate) stalled: bool,
+    pub(crate) skipped_containers: u32,
+}
+
+/// What is wrong with a disk that is in service.
+pub(crate) struct DiskProblem {
+    pub(crate) path: String,
+    pub(crate) full: bool,
+    /// 0 unless it is slow.
+    pub(crate) slow_ms: u32,
+    pub(crate) skipped_containers: u32,
+}
+
 impl KnownServer {
     /// Records the measurements in a heartbeat.
-    pub(crate) fn record_probes(&mut self, disks: &[pb::DiskStatus], peers: &[pb::PeerLatency]) {
-        self.probes.peers = peers.iter().take(WITNESSES).copied().collect();
+    pub(crate) fn record_probes(
+        &mut self,
+        disks: impl ExactSizeIterator<Item = DiskReading>,
+        peers: impl Iterator<Item = (ServerId, u32)>,
+    ) {
+        self.probes.peers = peers.take(WITNESSES).collect();
         self.probes.disks.resize(disks.len(), DiskProbe::default());
         for (known, disk) in self.probes.disks.iter_mut().zip(disks) {
             // A disk may hang on some files, and still complete its probes.
@@ -67,9 +88,9 @@ impl KnownServer {
     }
 
     /// Returns the problems of its disks that are in service.
-    pub(crate) fn disk_problems(&self) -> Vec<pb::DiskProblem> {
+    pub(crate) fn disk_problems(&self) -> Vec<DiskProblem> {
         let disks = self.disks.iter().zip(&self.disk_labels).zip(&self.probes.disks);
-        let all = disks.map(|((disk, label), probe)| pb::DiskProblem {
+        let all = disks.map(|((disk, label), probe)| DiskProblem {
             path: label.path.clone(),
             full: !disk.failed && !disk.closed && disk.free_bytes < (disk.total_bytes / 100).min(CHUNK_SIZE),
             slow_ms: probe.verdict.slow_ms,
@@ -81,16 +102,12 @@ impl KnownServer {
 
 impl Registry {
     /// Returns the servers that `id` should probe: the next ones of its region that are up, in a ring.
-    pub(crate) fn probe_peers(&self, id: ServerId, now: Duration) -> Vec<pb::ServerAddress> {
+    pub(crate) fn probe_peers(&self, id: ServerId, now: Duration) -> Vec<(ServerId, String)> {
         let ring = self.servers.range((Excluded(id), Unbounded)).chain(self.servers.range(..id));
         let region = self.region_of(id);
         ring.filter(|(_, peer)| peer.is_up(now) && peer.place.region == region)
             .take(WITNESSES)
-            .map(|(id, peer)| pb::ServerAddress {
-                server: id.raw(),
-                address: peer.address.clone(),
-                ..Default::default()
-            })
+            .map(|(id, peer)| (*id, peer.address.clone()))
             .collect()
     }
 
@@ -105,9 +122,9 @@ impl Registry {
             if !server.is_up(now) {
                 server.probes = Probes::default();
             }
-            for peer in &server.probes.peers {
-                let best = links.entry(ServerId::from_raw(peer.server)).or_insert(u32::MAX);
-                *best = peer.probe_ms.min(*best);
+            for &(peer, ms) in &server.probes.peers {
+                let best = links.entry(peer).or_insert(u32::MAX);
+                *best = ms.min(*best);
             }
         }
         let (mut regions, mut kinds) = (BTreeMap::<_, Vec<_>>::new(), BTreeMap::<_, Vec<_>>::new());

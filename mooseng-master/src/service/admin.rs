@@ -29,6 +29,7 @@ use super::Service;
 use super::dispatch::{Action, Context, respond};
 use crate::group::{Group, Groups, Now};
 use crate::registry::KnownServer;
+use crate::registry::problems::DiskProblem;
 use crate::worker::WorkerStatus;
 
 /// The maximum number of orphans counted. Counting more would take too long between two heartbeats.
@@ -92,7 +93,7 @@ fn server_status(
         free_bytes,
         clock_skew_ms: server.clock_skew_ms,
         slow_link_ms: if server.is_up(now) { server.slow_link_ms() } else { 0 },
-        disk_problems: if server.is_up(now) { server.disk_problems() } else { Vec::new() },
+        disk_problems: server.disk_problems().into_iter().filter(|_| server.is_up(now)).map(disk).collect(),
         chunks: server.disks.iter().map(|disk| disk.copies).fold(0, u64::saturating_add),
         disks: server.disks.len() as u64,
         disks_failed: server.disks.iter().filter(|disk| disk.failed).count() as u64,
@@ -114,6 +115,10 @@ fn server_status(
             complete: server.scrubbed.complete,
         }),
     }
+}
+
+fn disk(DiskProblem { path, full, slow_ms, skipped_containers }: DiskProblem) -> pb::DiskProblem {
+    pb::DiskProblem { path, full, slow_ms, skipped_containers }
 }
 
 fn cache(counts: TableCounts) -> pb::CacheStatus {

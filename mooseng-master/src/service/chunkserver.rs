@@ -16,9 +16,10 @@ use prost::Message as _;
 
 use super::Service;
 use super::dispatch::{Action, Context, at_most, respond};
-use super::reply::{master_addresses, region_map};
+use super::reply::{addresses, master_addresses, region_map};
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Now};
+use crate::registry::problems::DiskReading;
 use crate::registry::{Copy, Disk, DiskLabel, Registry, Report, Scrubbed};
 
 /// Registers a server, or recognizes one that is already registered.
@@ -108,7 +109,8 @@ pub(super) fn heartbeat(
     server.clock_skew_ms = it.clock_skew_ms;
     server.is_freeing = it.disks.iter().any(|disk| disk.freeing);
     server.has_stalled_disk = it.disks.iter().any(|disk| disk.stalled);
-    server.record_probes(&it.disks, &it.peers);
+    let peers = it.peers.iter().map(|peer| (ServerId::from_raw(peer.server), peer.probe_ms));
+    server.record_probes(it.disks.iter().map(disk_reading), peers);
     let slow_disks = server.slow_disks().collect();
     // RPC metrics are sent only occasionally; the last report is kept.
     if let Some(metrics) = it.door {
@@ -123,6 +125,7 @@ pub(super) fn heartbeat(
     }
     registry.compare_probes(now);
     let all_echo = root.state().format_version() >= FormatVersion::RESILIENCE;
+    let peers = if all_echo { registry.probe_peers(id, now) } else { Vec::new() };
     let masters = if leader { master_addresses(groups.root()) } else { Vec::new() };
     let epoch = groups.root().members().epoch;
     respond(&pb::HeartbeatReply {
@@ -146,7 +149,7 @@ pub(super) fn heartbeat(
         marks: service.marks(groups, now),
         holds_deletions: groups.iter().any(|group| service.holds_deletions(group, now)),
         follows_root: !root.leads(),
-        probe_peers: if all_echo { service.registry.probe_peers(id, now) } else { Vec::new() },
+        probe_peers: addresses(service, root.state(), peers),
         slow_disks,
         packing: root.state().format_version() >= FormatVersion::PACKED,
     })
@@ -241,6 +244,11 @@ fn scrubbed(disks: &[pb::DiskStatus]) -> Scrubbed {
         since_unix_s: in_use().map(since).filter(|since| *since > 0).min().unwrap_or(0),
         complete: in_use().all(|disk| disk.last_complete_unix_s > 0),
     }
+}
+
+fn disk_reading(disk: &pb::DiskStatus) -> DiskReading {
+    let &pb::DiskStatus { probe_ms, failed, stalled, skipped_containers, .. } = disk;
+    DiskReading { probe_ms, failed, stalled, skipped_containers }
 }
 
 fn disk_label(disk: &pb::DiskStatus) -> DiskLabel {

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use mooseng_meta::MetaState;
-use mooseng_protocol::pb;
-use mooseng_types::InodeId;
+use mooseng_types::{InodeId, SessionId};
 
 use super::{Sessions, display_name};
 
@@ -12,6 +11,14 @@ use super::{Sessions, display_name};
 const ORPHANS_MAX: usize = 4096;
 /// The most sessions that are listed.
 const LISTED_MAX: usize = 16;
+
+/// The deleted files of one lapsed session.
+pub(crate) struct HeldSpace {
+    pub(crate) session: SessionId,
+    pub(crate) client: String,
+    pub(crate) files: u64,
+    pub(crate) file_bytes: u64,
+}
 
 impl Sessions {
     /// Records the deleted files that the previous leader left. They are kept for every session that has not listed its
@@ -21,7 +28,7 @@ impl Sessions {
     }
 
     /// Returns the lapsed sessions that hold space. Each file counts for one of them.
-    pub(crate) fn held_space(&self, state: &MetaState) -> Vec<pb::HeldSpace> {
+    pub(crate) fn held_space(&self, state: &MetaState) -> Vec<HeldSpace> {
         if self.sessions.values().all(|session| session.lapse.is_none()) {
             return Vec::new();
         }
@@ -37,8 +44,8 @@ impl Sessions {
             let session = self.sessions.get(&row.session).filter(|session| session.lapse.is_some())?;
             let files = if session.listed { take(&mut session.files.inodes()) } else { take(&mut inherited) };
             let sizes = files.iter().filter_map(|inode| Some(state.getattr(*inode).ok()?.size));
-            Some(pb::HeldSpace {
-                session: row.session.raw(),
+            Some(HeldSpace {
+                session: row.session,
                 client: display_name(&row.name).into(),
                 files: files.len() as u64,
                 file_bytes: sizes.fold(0, u64::saturating_add),

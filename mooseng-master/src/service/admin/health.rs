@@ -34,7 +34,12 @@ pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> R
     let losses =
         |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
     reply.losses.extend(group.state().sessions().into_iter().map(losses).filter(|it| it.count > 0));
-    reply.held = cell.sessions.held_space(group.state());
+    reply.held.extend(cell.sessions.held_space(group.state()).into_iter().map(|it| pb::HeldSpace {
+        session: it.session.raw(),
+        client: it.client,
+        files: it.files,
+        file_bytes: it.file_bytes,
+    }));
     let ledger = &cell.ledger;
     let matrix: BTreeMap<(u8, u8), u64> = ledger.matrix().collect();
     let conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, ledger.count(condition))));
