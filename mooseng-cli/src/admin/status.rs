@@ -163,6 +163,11 @@ impl ClusterStatus {
         is_confined(&self.reply)
     }
 
+    /// Whether any master that has replied has metadata, and so knows the group.
+    pub(crate) fn has_metadata(&self) -> bool {
+        !self.reply.masters.is_empty()
+    }
+
     /// Returns the leader.
     pub(crate) fn leader(&self) -> Option<&Master> {
         self.masters.iter().find(|master| master.role == "leader")

@@ -21,12 +21,10 @@ impl Overview {
             Safety::Unavailable => "UNAVAILABLE",
             Safety::Unknown => "unknown",
         };
+        let level = output::or_dash(cluster.has_metadata().then_some(cluster.level));
         let mut lines = vec![
             row("data", &format!("{safety}: {}", self.summary)),
-            row(
-                "cluster",
-                &format!("{}, format version {}, TLS {}", cluster.cluster_id, cluster.level, self.tls.mode),
-            ),
+            row("cluster", &format!("{}, format version {level}, TLS {}", cluster.cluster_id, self.tls.mode)),
             row("masters", &masters(cluster)),
             row("servers", &servers(cluster)),
         ];
@@ -135,6 +133,9 @@ fn totals(cluster: &ClusterStatus) -> [String; 3] {
 }
 
 fn masters(cluster: &ClusterStatus) -> String {
+    if !cluster.has_metadata() {
+        return "unknown".into();
+    }
     let up = format!("{} of {} up", cluster.voters_reachable, cluster.voters);
     if let Some(leader) = cluster.leader() {
         return format!("{up}, {} more may fail; {} leads", cluster.failures_survived, leader.name);
@@ -147,6 +148,9 @@ fn masters(cluster: &ClusterStatus) -> String {
 }
 
 fn servers(cluster: &ClusterStatus) -> String {
+    if !cluster.has_metadata() {
+        return "unknown".into();
+    }
     let up = cluster.servers.iter().filter(|it| it.state == "up");
     let sum =
         up.clone().try_fold((0, 0), |(all, failed), it| Some((all + it.disks?, failed + it.disks_failed?)));

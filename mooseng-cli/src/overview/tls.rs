@@ -19,7 +19,7 @@ impl Tls {
     pub(crate) fn of(status: &ClusterStatus) -> Self {
         let summary = status.reply.security.clone().unwrap_or_default();
         let mode = match summary.mode() {
-            _ if status.is_confined() || status.reply.masters.is_empty() => "unknown",
+            _ if status.is_confined() || !status.has_metadata() => "unknown",
             pb::TlsMode::Off => "off",
             pb::TlsMode::Optional => "optional",
             pb::TlsMode::Required => "required",

@@ -15,7 +15,10 @@ pub(super) fn masters(masters: &[pb::MasterStatus]) -> Vec<Finding> {
     let reachable = voters - masters.iter().filter(|master| is_down(master)).count();
     let spare = reachable.saturating_sub(voters / 2 + 1);
     let mut found = Vec::new();
-    if !masters.iter().any(|master| master.role == "leader") {
+    if masters.is_empty() {
+        let message = "no master leads, and those that reply have no usable metadata: start the others";
+        found.push(Finding::new("NO_LEADER", Severity::Error, message.into()));
+    } else if !masters.iter().any(|master| master.role == "leader") {
         let message = format!("no master leads; {reachable} of {voters} voters reply");
         found.push(Finding::new("NO_LEADER", Severity::Error, message));
     }
@@ -140,6 +143,11 @@ mod tests {
         assert_eq!([100, 99, 50, 49].map(|free| judge(1000, free)), [None, warning, warning, error]);
         assert_eq!([5120, 5119, 512, 511].map(|free| judge(1 << 20, free)), [None, warning, warning, error]);
         assert_eq!(judge(0, 0), None, "it is not reported");
+    }
+
+    #[test]
+    fn unknown_voters_are_not_counted_as_none() {
+        assert!(masters(&[])[0].message.contains("no usable metadata"));
     }
 
     #[test]

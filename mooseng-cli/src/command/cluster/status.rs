@@ -53,6 +53,8 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
 
 fn print(status: &ClusterStatus, scope: &str) {
     let ClusterStatus { cluster_id, epoch, level, .. } = status;
+    let [epoch, level] =
+        [*epoch, u64::from(*level)].map(|it| output::or_dash(status.has_metadata().then_some(it)));
     output::line(&format!("cluster {cluster_id}, epoch {epoch}, format version {level}"));
     output::line("");
     print_masters(status);
@@ -112,7 +114,9 @@ fn print_masters(status: &ClusterStatus) {
         .collect();
     output::table_with_optional(&["MASTER", "REGION", "ROLE", "ADDRESS", "TERM", "APPLIED"], "REGION", rows);
     for it in &status.joining {
-        let message = if it.returns {
+        let message = if !status.has_metadata() {
+            "it has no usable metadata: start the other masters".to_owned()
+        } else if it.returns {
             "it is a returning member and is admitted automatically".to_owned()
         } else {
             format!("admit it with: mooseng cluster add-master {}", it.name)
