@@ -1,6 +1,7 @@
 //! Records reads for `relatime`, and writes their times back in the background.
 
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -66,17 +67,24 @@ impl Client {
     }
 
     /// Sends the access times for a sync. In an outage they stay queued, so that a mount which has only read can stop.
-    pub(super) fn save_access_times(&self) -> Result<()> {
-        let mut patience = LEADER_WAIT;
+    pub(super) fn save_access_times(self: &Arc<Self>) -> Result<()> {
+        if self.relatime.as_ref().is_none_or(|it| lock(&it.times).batch(InodeId::from_raw(0), 1).is_empty()) {
+            return Ok(());
+        }
+        // A thread that has sent a change waits for its reply, however long that takes.
+        let (client, (done, outcome)) = (Arc::clone(self), sync_channel(1));
+        if !self.cleaners.try_submit(move || drop(done.send(client.send_access_times()))) {
+            return self.send_access_times();
+        }
+        mooseng_env::waits::begin();
         loop {
-            match interrupt::within(patience, || self.send_access_times()) {
-                Err(ClientError::Interrupted) if self.masters.leader_silence() < LEADER_WAIT => {
+            match outcome.recv_timeout(LEADER_WAIT) {
+                Err(RecvTimeoutError::Timeout) if self.masters.leader_silence() < LEADER_WAIT => {
                     interrupt::check()?
                 }
-                Err(ClientError::Interrupted | ClientError::Denied { .. }) => return Ok(()),
-                sent => return sent,
+                Err(_) | Ok(Err(ClientError::Denied { .. })) => return Ok(()),
+                Ok(sent) => return sent,
             }
-            patience = patience.saturating_mul(2);
         }
     }
 
