@@ -78,7 +78,10 @@ fn of_masters() -> Vec<CountedEvent> {
 
 #[test]
 fn one_master_survives_crashes() {
-    check_shape(&CountedEvent::OF_SMALL_FILES, Shape::One, SEEDS);
+    // These runs are about as short as the delay of a compaction. Those with outages must have one.
+    let mut events = CountedEvent::OF_SMALL_FILES.to_vec();
+    events.retain(|event| *event != CountedEvent::Compaction);
+    check_shape(&events, Shape::One, SEEDS);
 }
 
 #[test]
@@ -137,7 +140,8 @@ fn rolling_upgrade_survives_faults() {
 
 #[test]
 fn accepted_data_survives_long_outages_and_pauses() {
-    check_shape(&CountedEvent::OF_OUTAGES, Shape::Outages, SEEDS_OF_OUTAGES);
+    let events = [&CountedEvent::OF_OUTAGES[..], &[CountedEvent::Compaction]].concat();
+    check_shape(&events, Shape::Outages, SEEDS_OF_OUTAGES);
 }
 
 #[test]

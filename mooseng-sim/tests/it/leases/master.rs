@@ -180,6 +180,8 @@ impl Master {
             self.pass(TICK);
             assert!(self.now < Duration::from_secs(60), "the master does not start serving");
         }
+        // It accepts changes once a tick has begun its timeline.
+        self.pass(Duration::ZERO);
     }
 
     fn request(&mut self, client: usize, header: Header, body: Bytes) -> Vec<(usize, Bytes)> {
