@@ -19,6 +19,8 @@ const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
 const RESEND_AFTER: Duration = Duration::from_secs(5);
 /// The pause after any snapshot, in which its recipient restarts. Two restarts at once could cost the majority.
 const RESTART_TIME: Duration = Duration::from_secs(2);
+/// How long a voter is silent before its space no longer counts. A restart takes less.
+const ABSENT_AFTER: Duration = Duration::from_secs(5);
 /// The bytes of log that a member keeps while it waits for a store. It then falls behind.
 const REBUILD_LOG_MAX: usize = 512 << 20;
 
@@ -45,6 +47,9 @@ pub(super) struct Storage {
     impaired: BTreeMap<MasterId, Impairment>,
     rebuilds: BTreeMap<MasterId, Rebuild>,
     next_rebuild: Duration,
+    /// As leader: since when each voter has not replied.
+    silent_since: BTreeMap<MasterId, Duration>,
+    is_full: bool,
     hand_over_at: Option<Duration>,
 }
 
@@ -66,6 +71,7 @@ impl Group {
             .rebuilds
             .retain(|id, it| it.is_sending || impaired.get(id).is_some_and(|it| it.is_damaged));
         self.storage.impaired = impaired;
+        self.judge_space(now);
         if self.storage.impaired.is_empty() || self.must_serve_reads(now).is_err() {
             self.storage.hand_over_at = None;
             return;
@@ -114,13 +120,21 @@ impl Group {
         }
     }
 
-    /// Whether the voters that may have space are no majority.
+    fn judge_space(&mut self, now: Duration) {
+        let (leads, Storage { impaired, silent_since, is_full, .. }) = (self.leads(), &mut self.storage);
+        let voters = || self.members.members.iter().filter(|it| it.voter).map(|it| it.id);
+        let silent = voters().filter(|id| leads && *id != self.config.id && !self.node.is_active(*id));
+        *silent_since = silent.map(|id| (id, silent_since.get(&id).copied().unwrap_or(now))).collect();
+        let lacks_space = |id: MasterId| impaired.get(&id).is_some_and(|it| it.is_full);
+        let is_absent =
+            |id: MasterId| silent_since.get(&id).is_some_and(|since| now >= *since + ABSENT_AFTER);
+        let with_space = voters().filter(|id| !lacks_space(*id) && !is_absent(*id));
+        *is_full = voters().any(lacks_space) && 2 * with_space.count() <= voters().count();
+    }
+
+    /// Whether a commit needs a voter whose disk is full.
     pub(crate) fn refuses_growth(&self) -> bool {
-        let votes = |id: MasterId| self.members.get(id).is_some_and(|member| member.voter);
-        let full = self.storage.impaired.iter().filter(|(id, it)| it.is_full && votes(**id)).count();
-        full > 0
-            && 2 * full >= self.members.voters().len()
-            && self.state.format_version() >= FormatVersion::RESILIENCE
+        self.storage.is_full && self.state.format_version() >= FormatVersion::RESILIENCE
     }
 
     /// Whether a snapshot replaces only this master's store, and not its log.

@@ -73,6 +73,20 @@ fn full_minority_only_moves_the_leader() {
 }
 
 #[test]
+fn space_of_an_absent_voter_does_not_count() {
+    let mut wan = Wan::new(20, 0);
+    wan.cores[2].service.storage.own.is_full = true;
+    wan.cut = vec![(0, 1), (1, 0), (1, 2), (2, 1)];
+    for refuses in [false, true] {
+        wan.pass(3 * SECOND);
+        assert_eq!(wan.cores[0].groups.root().refuses_growth(), refuses);
+    }
+    wan.cut.clear();
+    wan.pass(SECOND);
+    assert!(!wan.cores[0].groups.root().refuses_growth());
+}
+
+#[test]
 fn full_disk_refuses_only_growth_that_no_mount_has_accepted() {
     let mut leader = Leader::new();
     let session = leader.open(1);
