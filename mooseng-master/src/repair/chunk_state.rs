@@ -109,7 +109,7 @@ impl Inspector<'_> {
         let (wanted, reserved) = (full.copies().len(), ledger.reserved(chunk));
         let mut view =
             ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
-        view.differs |= has_lost_writes(state, chunk, &view);
+        distrust_lost_writes(state, chunk, &mut view);
         view.accepted = ledger.accepted(chunk);
         view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);
@@ -127,12 +127,27 @@ impl Inspector<'_> {
     }
 }
 
-/// Whether a history that a restore has lost wrote to the chunk, perhaps not to every copy. Reconciliation overwrites
-/// copies, so this counts only once the restore is confirmed.
-fn has_lost_writes(state: &MetaState, chunk: ChunkId, view: &ChunkView) -> bool {
-    let is_lost = |version| view.granted < version && version < state.next_version(chunk, view.granted);
-    !state.timeline().holds_deletions
-        && view.listed.iter().filter_map(|(_, copy)| copy.version()).any(is_lost)
+/// Has a chunk reconciled if a history that a restore has lost may have written to its copies. That lifts its version
+/// to the floor, which makes all other copies stale.
+fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView) {
+    let (committed, floor) = (view.committed, state.next_version(chunk, view.committed));
+    if floor.raw() - committed.raw() <= 1 {
+        return;
+    }
+    let versions = |copies: &[(ServerId, CopyState)]| -> Vec<ChunkVersion> {
+        copies.iter().filter_map(|(_, copy)| copy.version()).filter(|it| *it >= committed).collect()
+    };
+    let (listed, unlisted) = (versions(&view.listed), versions(&view.unlisted));
+    let is_lost = |version: &ChunkVersion| committed < *version && *version < floor;
+    if listed.iter().any(is_lost) {
+        // The first copy wins, and the highest version has the newest bytes.
+        view.listed.sort_by_key(|(_, copy)| std::cmp::Reverse(copy.version()));
+    }
+    // Until the rollback was detected, a rewrite may have repeated a version of the lost history.
+    let may_be_repeated = committed.raw() > 1 && unlisted.contains(&committed);
+    let is_uneven = listed.iter().any(is_lost) && listed.iter().min() != listed.iter().max();
+    let may_overwrite = !state.timeline().holds_deletions && listed.iter().chain(&unlisted).any(is_lost);
+    view.differs |= !listed.is_empty() && !view.leased && (may_be_repeated || is_uneven || may_overwrite);
 }
 
 /// Returns the server in the row that rebuilds a copy from damaged ones. One that reports a damaged copy is preferred,

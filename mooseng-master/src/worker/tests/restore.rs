@@ -1,5 +1,7 @@
 //! Tests of masters that start from a backup. The backup is a second leader that repeats the beginning of the first.
 
+use mooseng_meta::RepairCommand;
+
 use super::*;
 use crate::core::testing::assert_provoked;
 
@@ -102,4 +104,64 @@ fn restart_is_no_restore() {
         assert!(!leader.core.state().timeline().holds_deletions);
     }
     assert_eq!(leader.core.state().timeline().number, 3);
+}
+
+fn report_version(leader: &mut Leader, server: u32, chunk: u64, version: u32) {
+    let chunks = vec![pb::CopyStatus { chunk, version, verified: true, ..Default::default() }];
+    leader
+        .call(100 + u64::from(server), &pb::ChunkReportRequest { server, chunks, ..Default::default() })
+        .unwrap();
+}
+
+/// Returns the connection of the server whose copy was first made authoritative.
+fn reconciled_on(leader: &Leader) -> Option<u64> {
+    leader
+        .pushed
+        .iter()
+        .find(|(_, frame)| frame.header.kind == pb::SettleChunk::KIND)
+        .map(|(conn, _)| number(*conn))
+}
+
+#[test]
+fn newest_copy_of_a_lost_history_wins() {
+    for newest in [1, 2] {
+        let (mut lost, inode, old) = with_a_chunk();
+        grant(&mut lost, 2, inode, 0);
+        let mut leader = restart(with_a_chunk().0);
+        connect(&mut leader, &marks(&mut lost), &[(old.chunk, 1)]);
+        report_version(&mut leader, newest, old.chunk, 2);
+        pass(&mut leader, 10 * SECOND);
+        assert_eq!(reconciled_on(&leader), Some(100 + u64::from(newest)));
+    }
+}
+
+#[test]
+fn late_copy_of_a_lost_history_becomes_stale() {
+    for (late_version, is_confirmed) in [(2, false), (3, true)] {
+        let (mut lost, inode, old) = with_a_chunk();
+        grant(&mut lost, 2, inode, 1);
+        let mut leader = restart(with_a_chunk().0);
+        leader.pass(4 * SECOND);
+        // Server 1 rewrites the chunk alone, under version 2.
+        let (chunk, server) = (ChunkId::from_raw(old.chunk), ServerId::from_raw(2));
+        let granted = mooseng_types::ChunkVersion::from_raw(1);
+        for command in [
+            RepairCommand::RemoveReplica { chunk, server },
+            RepairCommand::BeginSettle { chunk, granted },
+            RepairCommand::EndSettle { chunk, version: granted.next() },
+        ] {
+            let proposal = Proposal { request: None, command: command.into(), ticket: Ticket::UNAWAITED };
+            leader.core.groups.root_mut().enqueue(proposal);
+        }
+        leader.pass(4 * SECOND);
+        connect(&mut leader, &marks(&mut lost), &[]);
+        report_version(&mut leader, 1, old.chunk, 2);
+        report_version(&mut leader, 2, old.chunk, late_version);
+        if is_confirmed {
+            leader.call(99, &pb::ConfirmRestoreRequest {}).unwrap();
+        }
+        pass(&mut leader, 10 * SECOND);
+        assert_eq!(reconciled_on(&leader), Some(101));
+        assert_eq!(leader.core.state().chunk(chunk).unwrap().layout.replicas(chunk).count(), 1);
+    }
 }
