@@ -452,6 +452,7 @@ fn orphans_reaped_together_lose_all_their_chunks_and_no_others() {
 #[test]
 fn server_joins_the_chain_only_under_the_lease_for_which_it_was_chosen() {
     let (mut world, inode) = world();
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
     let session = world.session;
     let first = world.grant(inode, 0);
     let (chunk, granted) = (first.chunk, first.version);
