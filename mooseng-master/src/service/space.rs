@@ -17,7 +17,7 @@ use crate::repair::Availability;
 use crate::write_lease::shortages::Wait;
 
 /// How long a writer that makes no progress waits for space. Other writers may keep taking what is freed.
-const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
+pub(super) const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The most unlinked files, and the most dead chunks, that one such request looks at.
 const EXAMINED_MAX: usize = 256;
 /// Free space that a chunkserver needs beyond all reservations. Other writes use it up during the seconds that a reservation still lasts.

@@ -217,6 +217,30 @@ fn full_server_is_reported_and_keeps_its_copy() {
     assert!(row.lease.is_none() && row.committed > 0 && row.granted > row.committed, "{row:?}");
 }
 
+#[test]
+fn first_write_of_a_lease_fails_on_full_servers_that_can_still_truncate() {
+    let (mut cluster, mut a) = (Cluster::new(2), file());
+    cluster.open(&mut a);
+    let mut mark = a.error_cursor();
+    cluster.write(&mut a, 0, &pattern(MIB, 1));
+    fsync(&mut cluster, 1, &mut a).unwrap();
+    release(&mut cluster, 1, &mut a).unwrap();
+    cluster.write(&mut a, MIB as u64, &pattern(MIB, 2));
+    let mut flush = Flush::new(&a, true, cluster.now);
+    for _ in 0..30 {
+        match flush.next(&mut a, cluster.now) {
+            Step::Done(_) => break,
+            Step::Wait(until) => cluster.now = until.unwrap(),
+            Step::Do(action) => {
+                let full = matches!(action, Action::Write(_));
+                cluster.servers.values_mut().for_each(|server| server.full = full);
+                cluster.step(1, &mut a, action).unwrap();
+            }
+        }
+    }
+    assert_eq!(sync_error(&mut a, &mut mark).unwrap().errno(), FsError::NoSpace.errno());
+}
+
 /// Two pieces are in flight to a new chunk. A server accepts the first and has no space for the second, so the chunk is
 /// recreated elsewhere.
 #[test]

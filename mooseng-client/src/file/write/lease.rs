@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::limits::FAILED_MAX;
-use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkId, ChunkVersion, Code, ServerId};
+use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkCause, ChunkId, ChunkVersion, Code, ServerId};
 
 pub(crate) use self::faults::Verdict;
 pub use self::space::ChainReport;
@@ -355,7 +355,10 @@ impl WriteLease {
                 self.confirmed += 1;
             }
             self.adopted = Some(grant.chunk.version);
-            self.succeeded();
+            // Each new grant repeats the truncation, which succeeds on a full disk too.
+            if self.failures.cause != Some(ChunkCause::Full) {
+                self.succeeded();
+            }
             self.phase = Phase::Preparing { running: false };
             self.become_ready();
         }
@@ -366,13 +369,15 @@ impl WriteLease {
         self.confirmed += 1;
         self.adopted = Some(version);
         self.intact_at = self.intact_at.max(begun);
+        if matches!(self.shortage, Shortage::Refused(_)) {
+            self.shortage = Shortage::None;
+        }
         self.succeeded();
     }
 
     fn succeeded(&mut self) {
         self.failures = FailureHistory::default();
         if !matches!(self.shortage, Shortage::Found | Shortage::Reported) {
-            self.shortage = Shortage::None;
             self.full.clear();
         }
         self.avoided.clear();

@@ -447,8 +447,7 @@ impl File {
         let Some(lease) = self.lease(key) else { return };
         match lease.failed(grant, fault, now) {
             Verdict::Again => {}
-            // This request carries no file data; a writer gets the error from its own write.
-            Verdict::Full => self.lose_chunk(key.index, Loss::Unwritable(fault.cause)),
+            Verdict::Full => self.give_up_chunk(key.index, fault.cause),
             Verdict::NoWritableCopy => self.lose_all(key, fault.cause),
         }
     }
@@ -459,8 +458,13 @@ impl File {
             self.losses.note(Loss::Unwritable(cause));
             self.drop_acked_length();
         }
-        self.given_up = (self.given_up.0 + 1, Some((key.index, cause)));
-        self.lose_chunk(key.index, Loss::Unwritable(cause));
+        self.give_up_chunk(key.index, cause);
+    }
+
+    /// Drops a chunk's unsent data, and fails the appends that wait for its lease.
+    fn give_up_chunk(&mut self, index: ChunkIndex, cause: ChunkCause) {
+        self.given_up = (self.given_up.0 + 1, Some((index, cause)));
+        self.lose_chunk(index, Loss::Unwritable(cause));
     }
 
     /// Drops a chunk's unsent data and records the loss.

@@ -10,6 +10,7 @@ use crate::group::Now;
 use crate::multiregion::placement::{PlacementRequest, choose};
 use crate::registry::KnownServer;
 use crate::service::Service;
+use crate::service::space::SPACE_WAIT_MAX;
 use crate::worker::{Fetch, ServerCommand, Source};
 
 /// A full server leaves a chain only if the chunk can still have this many copies, or as many as it had.
@@ -117,7 +118,12 @@ impl Service {
             () if self.awaits_space(state, at, now.mono) => Ok(Remedy::AsRequested),
             // Like a new chunk, it makes do with fewer copies.
             () if may_drop && it.row.is_uncommitted() => Ok(Remedy::DropFull),
-            () => Err(FsError::NoSpace),
+            () => {
+                // A program that keeps trying must have time left for a move once there is room.
+                self.space_wait(state, at, now.mono).since =
+                    wait.since.max(now.mono.saturating_sub(SPACE_WAIT_MAX));
+                Err(FsError::NoSpace)
+            }
         }
     }
 

@@ -62,7 +62,11 @@ impl Writer {
 #[test]
 fn full_server_leaves_only_if_its_copy_can_be_replaced() {
     let mut writer = Writer::new();
-    assert_eq!(writer.finds_full(), Err(FsError::NoSpace));
+    for _ in 0..130 {
+        assert_eq!(writer.finds_full(), Err(FsError::NoSpace));
+        pass(&mut writer.leader, Duration::from_secs(1));
+        writer.ask(pb::GrantWriteRequest::default()).unwrap();
+    }
     writer.leader.serve_chunks(3);
     assert_eq!(writer.finds_full(), Ok((3, 1)));
 }
