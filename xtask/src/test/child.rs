@@ -17,6 +17,8 @@ use crate::{shell, wait};
 
 /// Time for a terminated suite to stop its cluster.
 const GRACE: Duration = Duration::from_secs(60);
+/// A suite's limit must end only a hang, also on a machine that other work slows down.
+const SLOW_MACHINE_FACTOR: u32 = 2;
 /// The running executable, even if building the tests has replaced its file.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 /// Where a failed suite's logs are kept until its next failure.
@@ -51,11 +53,15 @@ pub(super) fn run(
     command.args(args.steps.iter().map(|step| format!("--steps={step}")));
     let mut output = shell::Output::of(&mut command)?;
     let mut child = command.process_group(0).spawn().context("start the suite")?;
-    let ended = wait::until((suite.limit)(&context), &format!("the suite {}", suite.name), || {
-        let status = child.try_wait()?;
-        output.show()?;
-        Ok(status.is_some())
-    });
+    let ended = wait::until(
+        SLOW_MACHINE_FACTOR * (suite.limit)(&context),
+        &format!("the suite {}", suite.name),
+        || {
+            let status = child.try_wait()?;
+            output.show()?;
+            Ok(status.is_some())
+        },
+    );
     if ended.is_err() {
         terminate(&mut child, &context);
     }

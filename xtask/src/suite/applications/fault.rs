@@ -55,19 +55,19 @@ impl Case {
         format!("{:?}-{:?}", self.0, self.1).to_lowercase()
     }
 
-    /// Returns the conditions of which `health` must report one. Damage does not last, because it is repaired.
-    fn conditions(self) -> &'static [&'static str] {
-        match (self.0, self.1) {
-            (Fault::Damaged, _) => &[],
-            (Fault::Frozen | Fault::Restarted, Part::Server) => &["SERVER_DOWN"],
-            (Fault::Slow, Part::Server) => &["SERVER_SLOW"],
-            (Fault::Frozen | Fault::Slow, Part::Disk) => &["DISK_SLOW"],
-            (Fault::Full, Part::Server | Part::Disk) => &["DISK_FULL"],
-            (Fault::Restarted, Part::Disk) => &["DISK_FAILED"],
-            (Fault::Frozen | Fault::Restarted, Part::Leader | Part::Follower) => &["MASTER_DOWN"],
-            (Fault::Slow, Part::Leader | Part::Follower) => &["MASTER_LAGGING"],
-            (Fault::Full, Part::Leader | Part::Follower) => &["METADATA_DISK_FULL"],
-        }
+    /// Returns the condition that `health` must report. Damage does not last, because it is repaired.
+    fn condition(self) -> Option<&'static str> {
+        Some(match (self.0, self.1) {
+            (Fault::Damaged, _) => return None,
+            (Fault::Frozen | Fault::Restarted, Part::Server) => "SERVER_DOWN",
+            (Fault::Slow, Part::Server) => "SERVER_SLOW",
+            (Fault::Frozen | Fault::Slow, Part::Disk) => "DISK_SLOW",
+            (Fault::Full, Part::Server | Part::Disk) => "DISK_FULL",
+            (Fault::Restarted, Part::Disk) => "DISK_FAILED",
+            (Fault::Frozen | Fault::Restarted, Part::Leader | Part::Follower) => "MASTER_DOWN",
+            (Fault::Slow, Part::Leader | Part::Follower) => "MASTER_LAGGING",
+            (Fault::Full, Part::Leader | Part::Follower) => "METADATA_DISK_FULL",
+        })
     }
 
     /// Keeps the fault up until `health` has named it, and `progress` has returned before and after that.
@@ -76,7 +76,7 @@ impl Case {
         site.lead_from(if part == Part::Leader { MASTER } else { "master-1" })?;
         let mut observe = |site: &Site| {
             progress()?;
-            site.wait_named(part.node(), self.conditions())?;
+            self.condition().map_or(Ok(()), |id| site.wait_named(part.node(), id))?;
             progress()
         };
         match fault {

@@ -54,12 +54,10 @@ impl Site {
         self.wait_for_findings("a healthy cluster", <[Value]>::is_empty)
     }
 
-    /// Waits until `health` reports one of these conditions for a node.
-    pub(super) fn wait_named(&self, node: &str, conditions: &[&str]) -> Result<()> {
-        let names_it = |finding: &Value| {
-            conditions.iter().any(|id| finding["id"] == *id) && finding.to_string().contains(node)
-        };
-        self.wait_for_findings(&format!("{conditions:?} of {node}"), |findings| findings.iter().any(names_it))
+    /// Waits until `health` reports this condition for a node.
+    pub(super) fn wait_named(&self, node: &str, id: &str) -> Result<()> {
+        let names_it = |finding: &Value| finding["id"] == id && finding.to_string().contains(node);
+        self.wait_for_findings(&format!("{id} of {node}"), |findings| findings.iter().any(names_it))
     }
 
     fn wait_for_findings(&self, what: &str, are_wanted: impl Fn(&[Value]) -> bool) -> Result<()> {

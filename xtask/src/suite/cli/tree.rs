@@ -62,6 +62,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("class remove", "one --dry-run", Leader, 1),
     ("class show", "one", Leader, 0),
     ("cluster add-master", "master-1 --dry-run", Leader, 1),
+    ("cluster confirm-restore", "", Leader, 0),
     ("cluster init", "--role client", Nothing, 2),
     ("cluster recover", "--config SCRATCH/none.toml", Nothing, 2),
     ("cluster refresh", "", Leader, 1),

@@ -100,6 +100,7 @@ const SCRIPTS: &[&str] = &[
      trash purge --all
      class change default --trash-retention 0",
     "1: cluster upgrade
+     cluster confirm-restore --yes
      cluster topology show
      cluster topology import $TMP/topology --dry-run
      1: cluster add-master master-1 --dry-run
