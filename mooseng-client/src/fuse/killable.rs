@@ -1,5 +1,5 @@
 //! Lock calls that wait for no holder, such as `F_SETLK`. Programs expect no `EINTR` from them, so their interrupts are
-//! held back until the caller has a fatal signal.
+//! deferred until the caller has a fatal signal.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -9,7 +9,7 @@ use super::Locks;
 use super::file::{FileLocks, Place, Stage};
 use crate::program::Program;
 
-/// The programs that are told apart for one file. Further ones count as any program.
+/// The programs that are distinguished for one file. Further ones count as any program.
 const PROGRAMS_MAX: usize = 8192;
 
 /// The programs that have asked for locks on a file.

@@ -18,7 +18,7 @@ const ORPHAN_KEPT: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wait {
     pub(crate) since: Duration,
-    /// The server that was told to fetch the chunk, and when.
+    /// The server that was asked to fetch the chunk, and when.
     pub(crate) fetch: Option<(ServerId, Duration)>,
     /// The chunk, if it is being fetched by a server that does not have it.
     pub(crate) moving: Option<ChunkId>,

@@ -22,7 +22,7 @@ fn flip(path: &Path, at: usize) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Returns a store with 2 MiB of inline data, whose files change only when it is told to.
+/// Returns a store with 2 MiB of inline data, whose files change only on request.
 fn filled(dir: &Path) -> (FjallStore, Batch) {
     let store = FjallStore::open(dir).unwrap();
     assert!(store.reopen(Compaction::Suspended));
