@@ -148,7 +148,9 @@ impl Part {
                 let has_extension = |wanted: &str| path.extension().is_some_and(|it| it == wanted);
                 if let Ok(entries) = fs::read_dir(&path) {
                     let entries = entries.flatten().map(|entry| entry.path());
-                    paths.extend(entries.filter(|entry| !entry.ends_with("quarantine")));
+                    // The server may already be moving copies aside, and keeps those.
+                    paths
+                        .extend(entries.filter(|it| !it.ends_with("quarantine") && !it.ends_with("damaged")));
                 } else if has_extension("pack") {
                     Damage::inflict(&path);
                 } else if has_extension("data") || path.parent().is_some_and(|it| it.ends_with("tables")) {
@@ -171,6 +173,8 @@ impl Damage {
     /// Returns `None` if the file is too short, or was deleted meanwhile.
     fn inflict(path: &Path) -> Option<Self> {
         let file = File::options().read(true).write(true).open(path).ok()?;
+        let mut head = head(path)?;
+        *head.last_mut()? ^= u8::MAX;
         for offset in (DAMAGE_OFFSET..file.metadata().ok()?.size()).step_by(DAMAGE_STRIDE) {
             let mut byte = [0];
             file.read_exact_at(&mut byte, offset)
@@ -178,7 +182,7 @@ impl Damage {
                 .ok()?;
         }
         file.sync_data().ok()?;
-        Some(Self { path: path.to_owned(), head: head(path)? })
+        Some(Self { path: path.to_owned(), head })
     }
 
     fn remains(&self) -> bool {
