@@ -139,7 +139,10 @@ fn newest_copy_of_a_lost_history_wins() {
 fn late_copy_of_a_lost_history_becomes_stale() {
     for (late_version, is_confirmed) in [(2, false), (3, true)] {
         let (mut lost, inode, old) = with_a_chunk();
-        grant(&mut lost, 2, inode, 1);
+        // A late mark must lie beyond the entries that the restart itself has logged.
+        for client in 2..8 {
+            grant(&mut lost, client, inode, client.into());
+        }
         let mut leader = restart(with_a_chunk().0);
         leader.pass(4 * SECOND);
         // Server 1 rewrites the chunk alone, under version 2.
@@ -155,13 +158,14 @@ fn late_copy_of_a_lost_history_becomes_stale() {
         }
         leader.pass(4 * SECOND);
         connect(&mut leader, &marks(&mut lost), &[]);
+        assert!(leader.core.state().timeline().holds_deletions);
         report_version(&mut leader, 1, old.chunk, 2);
         report_version(&mut leader, 2, old.chunk, late_version);
         if is_confirmed {
             leader.call(99, &pb::ConfirmRestoreRequest {}).unwrap();
         }
         pass(&mut leader, 10 * SECOND);
-        assert_eq!(reconciled_on(&leader), Some(101));
+        assert_eq!(reconciled_on(&leader), Some(101), "{:?}", leader.core.state().chunk(chunk));
         assert_eq!(leader.core.state().chunk(chunk).unwrap().layout.replicas(chunk).count(), 1);
     }
 }
