@@ -39,7 +39,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 
 /// Takes all but `free_bytes` of a master's disk, as another program would.
 fn fill(cluster: &Cluster, master: &str, free_bytes: u64) -> Result<()> {
-    let mut ballast = File::create(cluster.data().join(master).join("ballast"))?;
+    let path = cluster.data().join(master).join("ballast");
+    let mut ballast = File::options().create(true).append(true).open(path)?;
     let stat = rustix::fs::fstatvfs(&ballast)?;
     if free_bytes > 0 {
         let bytes = (stat.f_bavail * stat.f_frsize).saturating_sub(free_bytes);
@@ -158,6 +159,10 @@ fn fill_all(cluster: &mut Cluster) -> Result<()> {
     MASTERS.iter().try_for_each(|master| fill(cluster, master, 0))?;
     fs::remove_dir(mount.join("small"))?;
     wait::until(LIMIT, "all masters to retry a write", || {
+        // A master may reclaim space and complete its write. It then needs a full disk and a change again.
+        MASTERS.iter().try_for_each(|master| fill(cluster, master, 0))?;
+        File::open(&mount)?.set_modified(std::time::SystemTime::now())?;
+        wait::sleep(Duration::from_secs(1))?;
         Ok(retries().iter().zip(before).all(|(now, before)| *now >= before + 3))
     })?;
     free(cluster, &MASTERS)?;
