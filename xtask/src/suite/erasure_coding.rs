@@ -1,6 +1,7 @@
 //! Erasure-coded files: every byte must be readable with any two of six chunkservers killed. Reads wait for a third
 //! missing server, and writes to such a file must persist.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
@@ -22,6 +23,8 @@ const SERVERS: u32 = 6;
 /// The setting that delays the encoding of idle files.
 pub(super) const ENCODE_DELAY: &str = "encode_delay";
 const CHUNK: usize = 64 << 20;
+/// The most bytes that a mount sends at once.
+const IN_FLIGHT_MAX: usize = 8 << 20;
 /// Each is longer than one row of four blocks and ends mid-row.
 const LENGTHS: [usize; 3] = [300_000, 1_234_567, 5_000_001];
 /// Files being encoded when the cluster crashes.
@@ -151,11 +154,9 @@ fn encode_directly(cluster: &mut Cluster, dir: &Path, random: &mut Random) -> Re
     wait_until_encoded(cluster, &files[0].path)?;
 
     let victim = cluster.data().join("chunkserver-5/disk");
-    let before = stored(&victim)?;
     let mut file = File::create(&files[1].path)?;
     let (first, second) = files[1].content.split_at(CHUNK / 2);
-    file.write_all(first)?;
-    wait::until(LIMIT, "a shard write to start", || Ok(stored(&victim)? > before))?;
+    begin_shards(&mut file, first, &victim, 4)?;
     cluster.kill("chunkserver-5")?;
     file.write_all(second)?;
     file.sync_all()?;
@@ -169,14 +170,29 @@ fn encode_directly(cluster: &mut Cluster, dir: &Path, random: &mut Random) -> Re
     Ok(files)
 }
 
-/// How many files a disk has in its directories.
-pub(super) fn stored(disk: &Path) -> Result<usize> {
-    let mut count = 0;
+/// Writes the start of a file, and waits until `disk` has its share. The mount has then had an acknowledgement, before
+/// which a server's death would make it start again with full copies.
+pub(super) fn begin_shards(file: &mut File, start: &[u8], disk: &Path, data_shards: u32) -> Result<()> {
+    ensure!(start.len() > IN_FLIGHT_MAX, "all of {} bytes could be unacknowledged", start.len());
+    let (before, share) = (data_files(disk)?, start.len() as u64 / u64::from(data_shards));
+    file.write_all(start)?;
+    wait::until(LIMIT, "the start of a shard to be written", || {
+        Ok(data_files(disk)?.difference(&before).any(|new| new.metadata().is_ok_and(|it| it.len() >= share)))
+    })
+}
+
+fn data_files(disk: &Path) -> Result<BTreeSet<PathBuf>> {
+    let mut files = BTreeSet::new();
     for directory in fs::read_dir(disk)? {
         let directory = directory?;
-        count += if directory.file_type()?.is_dir() { fs::read_dir(directory.path())?.count() } else { 0 };
+        if directory.file_type()?.is_dir() {
+            for file in fs::read_dir(directory.path())? {
+                files.insert(file?.path());
+            }
+        }
     }
-    Ok(count)
+    files.retain(|path| path.extension().is_some_and(|it| it == "data"));
+    Ok(files)
 }
 
 /// Kills all processes when the first of some new files is encoded and others are still being encoded.

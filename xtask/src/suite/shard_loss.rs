@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::erasure_coding::{ENCODE_DELAY, info, read_direct, stored};
+use super::erasure_coding::{ENCODE_DELAY, begin_shards, info, read_direct};
 use super::{Context, Outcome};
 use crate::cluster::{Cluster, Options};
 use crate::random::Random;
@@ -22,8 +22,10 @@ use crate::{shell, wait};
 const LIMIT: Duration = Duration::from_secs(90);
 const CODES: [(u32, u32); 4] = [(4, 2), (8, 3), (8, 4), (16, 4)];
 /// Larger than the read-ahead, and ends mid-stripe.
-const LENGTH: usize = 9_000_001;
-/// Bytes written and read before the servers are killed.
+const LENGTH: usize = 17_000_001;
+/// Bytes written before the servers are killed.
+const WRITTEN_BEFORE: usize = 12 << 20;
+/// Bytes read before the servers are killed.
 const BEFORE: usize = 2 << 20;
 
 /// A cluster with one server per shard, and the content of all its files.
@@ -90,14 +92,15 @@ impl Coded {
     fn lose(&mut self, round: usize, dead: &[String]) -> Result<()> {
         let [old, new] = [round, round + 1].map(|number| self.cluster.mount_point().join(number.to_string()));
         let disk = self.cluster.data().join(&dead[0]).join("disk");
-        let files = stored(&disk)?;
         let mut reader = File::options().read(true).custom_flags(libc::O_DIRECT).open(old)?;
         let (mut writer, mut seen) = (File::create(&new)?, vec![0; LENGTH]);
-        writer.write_all(&self.content[..BEFORE])?;
-        wait::until(LIMIT, "a shard write to start", || Ok(stored(&disk)? > files))?;
+        begin_shards(&mut writer, &self.content[..WRITTEN_BEFORE], &disk, self.code.0)?;
         reader.read_exact(&mut seen[..BEFORE])?;
         dead.iter().try_for_each(|server| self.cluster.kill(server))?;
-        writer.write_all(&self.content[BEFORE..]).and_then(|()| writer.sync_all()).context("write")?;
+        writer
+            .write_all(&self.content[WRITTEN_BEFORE..])
+            .and_then(|()| writer.sync_all())
+            .context("write")?;
         reader.read_exact(&mut seen[BEFORE..]).context("read")?;
         drop((reader, writer));
         ensure!(
