@@ -10,10 +10,10 @@ use crate::{cargo, shell};
 
 /// The commit of the first release. It has no format versions, and its wire protocol is refused.
 pub(crate) const FIRST: &str = "113c388";
-/// The commit of the release before this one.
-pub(crate) const PREVIOUS: &str = "7debab5";
-/// Every release whose data must open.
-pub(crate) const ALL: [&str; 2] = [FIRST, PREVIOUS];
+/// The releases from which a cluster is upgraded while it runs.
+pub(crate) const ROLLING: [&str; 2] = ["7debab5", "8815705"];
+/// The releases that have a fixture.
+pub(crate) const ALL: [&str; 2] = [FIRST, ROLLING[0]];
 
 /// The `mooseng` binary of a release: the one that `MOOSENG_BINARY_<commit>` names, or a debug build kept in `target/releases`.
 pub(crate) fn binary(root: &Path, commit: &str) -> Result<PathBuf> {

@@ -114,6 +114,12 @@ impl Context {
         self.seed.unwrap_or_else(|| self.scale(DEFAULT_SEED, Random::fresh_seed()))
     }
 
+    /// Returns the test of whether a step runs. Fails if the caller has selected one that is not among `names`.
+    fn step_filter(&self, names: &[&str]) -> Result<impl Fn(&str) -> bool + use<'_>> {
+        anyhow::ensure!(self.steps.iter().all(|it| names.contains(&it.as_str())), "the steps are {names:?}");
+        Ok(|name: &str| self.steps.is_empty() || self.steps.iter().any(|it| it == name))
+    }
+
     /// Returns the options of the default cluster: three masters and three chunkservers.
     fn options(&self) -> Options {
         self.options_for(0)

@@ -41,7 +41,7 @@ const SINGLE_LANE: [&[Usage]; 1] = [&[Usage::Busy, Usage::Idle]];
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct TestArgs {
-    /// Add long soaks, more seeds and rounds, every variant, regions_packets, and rolling_upgrade, which builds the previous release.
+    /// Add long soaks, more seeds and rounds, every variant, regions_packets, and rolling_upgrade, which builds earlier releases.
     #[arg(long)]
     full: bool,
     /// Accepted for compatibility; the default run uses the small loads.
@@ -59,7 +59,7 @@ pub(crate) struct TestArgs {
     /// The first port on 127.0.0.0/8; each suite takes the next 100.
     #[arg(long, default_value_t = 23_000, value_parser = clap::value_parser!(u16).range(1024..=62_000))]
     port_base: u16,
-    /// Run only these steps of the suite `applications`, `mirrors`, `shared_dirs` or `two_mounts`.
+    /// Run only these steps of the suite `applications`, `mirrors`, `rolling_upgrade`, `shared_dirs` or `two_mounts`.
     #[arg(long, value_delimiter = ',', requires = "only")]
     steps: Vec<String>,
     /// Run the suites on this `mooseng` binary instead of building one.

@@ -42,8 +42,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         return Ok(Outcome::Skipped("squash needs root, to act as several users".into()));
     }
     let names: Vec<_> = HEALTHY.iter().map(|it| it.0).chain(DISRUPTIVE.iter().map(|it| it.0)).collect();
-    ensure!(context.steps.iter().all(|it| names.contains(&it.as_str())), "the steps are {names:?}");
-    let is_selected = |name: &str| context.steps.is_empty() || context.steps.iter().any(|it| it == name);
+    let is_selected = context.step_filter(&names)?;
     let options = &Options { chunkservers: 2, ..context.options() };
     let mut bed = Bed { cluster: Cluster::start(options)?, scratch: context.scratch.clone() };
     let title = |name: &str| format!("exports: {name}");

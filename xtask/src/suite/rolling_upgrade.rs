@@ -1,4 +1,4 @@
-//! A cluster that runs the binary of the previous release is upgraded under load, one daemon at a time.
+//! A cluster that runs the binary of an earlier release is upgraded under load, one daemon at a time.
 //!
 //! The suite may have to build that binary, so it runs only with `--full` or when it is named.
 
@@ -21,15 +21,18 @@ const OPERATIONS_PER_STEP: u64 = 150;
 const SECOND_MOUNT: &str = "mount-b";
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    let binary = release::binary(&context.root, release::PREVIOUS)?;
-    let mut cluster = Cluster::start(&Options { binary, ..context.options() })?;
-    let upgraded = upgrade_all(context, &mut cluster);
-    upgraded.with_context(|| cluster.log_tails())?;
-    cluster.stop()?;
+    let is_selected = context.step_filter(&release::ROLLING)?;
+    for (number, commit) in (0..).zip(release::ROLLING).filter(|(_, commit)| is_selected(commit)) {
+        let binary = release::binary(&context.root, commit)?;
+        let mut cluster = Cluster::start(&Options { binary, ..context.options_for(number) })?;
+        let upgraded = upgrade_all(context, &mut cluster, commit);
+        upgraded.with_context(|| format!("from {commit}\n{}", cluster.log_tails()))?;
+        cluster.stop()?;
+    }
     Ok(Outcome::Passed)
 }
 
-fn upgrade_all(context: &Context, cluster: &mut Cluster) -> Result<()> {
+fn upgrade_all(context: &Context, cluster: &mut Cluster, commit: &str) -> Result<()> {
     let mut second = ExtraMount::start(cluster, SECOND_MOUNT, "")?;
     let points = [cluster.mount_point().to_owned(), second.point().to_owned()];
     fixture::populate(&points[0].join("before"))?;
@@ -69,7 +72,7 @@ fn upgrade_all(context: &Context, cluster: &mut Cluster) -> Result<()> {
     }
     for (name, pid) in cluster.pids() {
         let program = std::fs::read_link(format!("/proc/{pid}/exe"))?;
-        ensure!(!program.to_string_lossy().contains(release::PREVIOUS), "{name} still runs the old release");
+        ensure!(!program.to_string_lossy().contains(commit), "{name} still runs the old release");
     }
     release_data::raise_level(cluster)?;
     serve(&mut load)?;

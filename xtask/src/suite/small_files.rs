@@ -49,8 +49,7 @@ const STEPS: [(&str, Step); 8] = [
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     let seed = context.seed();
     println!("small_files: seed {seed}");
-    ensure!(context.steps.iter().all(|it| it == "faults" || it == "full"), "the steps are faults and full");
-    let is_selected = |name: &str| context.steps.is_empty() || context.steps.iter().any(|it| it == name);
+    let is_selected = context.step_filter(&["faults", "full"])?;
     if is_selected("faults") {
         faults(context, seed)?;
     }

@@ -79,8 +79,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("sequential", &|| sequential(context, &cluster, points, seed)),
     ];
     let names = cases.map(|(name, _)| name);
-    ensure!(context.steps.iter().all(|it| names.contains(&it.as_str())), "the steps are {names:?}");
-    let is_selected = |name: &str| context.steps.is_empty() || context.steps.iter().any(|it| it == name);
+    let is_selected = context.step_filter(&names)?;
     // Each case covers something different, so all run even after a failure.
     for (name, case) in cases.into_iter().filter(|(name, _)| is_selected(name)) {
         wait::check_interrupt()?;
