@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
+use mooseng_types::permission::Actor;
+use mooseng_types::{Accessor, Attr, FileKind, FileName, FsError, InodeId};
 
 use super::Client;
 use crate::cache::prefetch::Wanted;
@@ -198,25 +199,40 @@ impl Client {
 
     /// Removes a name of anything but a directory.
     pub fn unlink(self: &Arc<Self>, parent: InodeId, name: &FileName) -> Result<()> {
+        self.unlink_as(parent, name, None)
+    }
+
+    /// Like `unlink`, but fails if the sticky bit protects the name from the user `remover`.
+    pub(crate) fn unlink_as(
+        self: &Arc<Self>,
+        parent: InodeId,
+        name: &FileName,
+        remover: Option<u32>,
+    ) -> Result<()> {
         let parent = self.rooted(parent);
         let _change = self.removable()?;
         let (target, is_ordered) = (self.cached_target(parent, name), self.are_closed_ordered());
         if !is_ordered {
             self.flush_closed(target)?;
         }
-        self.remove(parent, name, false, || {
+        self.remove(parent, name, false, remover, || {
             if is_ordered {
                 self.flush_closed(target)?;
             }
-            self.masters.unlink(parent, name)
+            self.masters.unlink(parent, name, remover)
         })
     }
 
     /// Removes an empty directory.
     pub fn rmdir(&self, parent: InodeId, name: &FileName) -> Result<()> {
+        self.rmdir_as(parent, name, None)
+    }
+
+    /// Like `rmdir`, with the check of `unlink_as`.
+    pub(crate) fn rmdir_as(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
         let parent = self.rooted(parent);
         let _change = self.removable()?;
-        self.remove(parent, name, true, || self.masters.rmdir(parent, name))
+        self.remove(parent, name, true, remover, || self.masters.rmdir(parent, name, remover))
     }
 
     fn remove(
@@ -224,12 +240,14 @@ impl Client {
         parent: InodeId,
         name: &FileName,
         is_directory: bool,
+        remover: Option<u32>,
         remove: impl FnOnce() -> Result<Option<PostOpAttrs>>,
     ) -> Result<()> {
         let (names, of) = (vec![(parent, bytes(name), Target::Nowhere)], self.cached_target(parent, name));
         let _removal = self.begin_removal(of)?;
         let remove_here = || {
             self.are_cached_as_visible([of; 2])
+                && self.may_remove_cached((parent, name), remover)
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
         };
         if self.may_defer_changes() && (remove_here() || self.request_delegation(parent)? && remove_here()) {
@@ -245,6 +263,19 @@ impl Client {
             self.meta_cache.removed(directory);
         }
         removed.map(drop)
+    }
+
+    /// Whether the cache shows that the sticky bit does not protect a name from `remover`.
+    fn may_remove_cached(&self, (parent, name): (InodeId, &FileName), remover: Option<u32>) -> bool {
+        let Some(uid) = remover else { return true };
+        let (mut cache, now) = (self.meta_cache.enter(), self.meta_cache.now());
+        let object = match cache.lookup(parent, name.as_bytes(), now) {
+            LookupResult::Found(cached) => cached.attr,
+            LookupResult::Absent => return true,
+            LookupResult::Unknown => return false,
+        };
+        let actor = Actor::One(Accessor { uid, groups: &[] });
+        cache.attr(parent, now).is_some_and(|it| actor.check_sticky(&it.attr, &object).is_ok())
     }
 
     /// Returns the inode that a name refers to in the cache.
@@ -298,7 +329,7 @@ impl Client {
         to: (InodeId, &FileName),
         mode: RenameMode,
     ) -> Result<()> {
-        self.rename_with(from, to, mode, None)
+        self.rename_with(from, to, mode, None, None)
     }
 
     /// Like `rename`. With `whiteout`, the old name then refers to a whiteout of that owner (`RENAME_WHITEOUT`).
@@ -308,6 +339,7 @@ impl Client {
         to: (InodeId, &FileName),
         mode: RenameMode,
         whiteout: Option<Caller>,
+        remover: Option<u32>,
     ) -> Result<()> {
         let [from, to] = [from, to].map(|(directory, name)| (self.rooted(directory), name));
         let _change = self.writable()?;
@@ -318,6 +350,7 @@ impl Client {
         let targets = || [from, to].map(|(directory, name)| self.cached_target(directory, name));
         let queue = |objects, may_replace| {
             self.are_cached_as_visible(objects)
+                && [from, to].into_iter().all(|name| self.may_remove_cached(name, remover))
                 && self.masters.op_queue().rename(from, to, may_replace).is_some()
         };
         // A program that renames a finished file into place relies on its content, and the old file is gone.
@@ -341,8 +374,8 @@ impl Client {
         }
         let renamed = self.change_names([from.0, to.0], || {
             let post_op = match whiteout {
-                Some(owner) => self.masters.whiteout(from, to, mode, owner)?,
-                None => self.masters.rename(from, to, mode)?,
+                Some(owner) => self.masters.whiteout(from, to, mode, owner, remover)?,
+                None => self.masters.rename(from, to, mode, remover)?,
             };
             let post_op = post_op.filter(|post_op| !post_op.others.is_empty());
             let target = |to: Option<InodeId>| {

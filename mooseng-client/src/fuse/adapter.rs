@@ -263,7 +263,9 @@ impl Filesystem for Adapter {
             move |fs, call, [name]| {
                 let removed = file_name(name).and_then(|name| {
                     fs.check_remove(ids, (fs.id(parent), &name))?;
-                    fs.client.unlink(fs.id(parent), &name)
+                    fs.remove_checked(ids, &[(fs.id(parent), &name)], |remover| {
+                        fs.client.unlink_as(fs.id(parent), &name, remover)
+                    })
                 });
                 fs.names_changed(parent);
                 empty(removed, call);
@@ -280,7 +282,9 @@ impl Filesystem for Adapter {
             move |fs, call, [name]| {
                 let removed = file_name(name).and_then(|name| {
                     fs.check_remove(ids, (fs.id(parent), &name))?;
-                    fs.client.rmdir(fs.id(parent), &name)
+                    fs.remove_checked(ids, &[(fs.id(parent), &name)], |remover| {
+                        fs.client.rmdir_as(fs.id(parent), &name, remover)
+                    })
                 });
                 fs.names_changed(parent);
                 empty(removed, call);
@@ -338,9 +342,12 @@ impl Filesystem for Adapter {
             move |fs, call, [name, newname]| {
                 let result = file_name(name).and_then(|name| {
                     let to = (fs.id(newparent), &file_name(newname)?);
-                    fs.check_rename(ids, [(fs.id(parent), &name), to], mode)?;
+                    let from = (fs.id(parent), &name);
+                    fs.check_rename(ids, [from, to], mode)?;
                     fs.rename_checked(ids, to, mode, |mode| {
-                        fs.client.rename_with((fs.id(parent), &name), to, mode, whiteout)
+                        fs.remove_checked(ids, &[from, to], |remover| {
+                            fs.client.rename_with(from, to, mode, whiteout, remover)
+                        })
                     })
                 });
                 fs.names_changed(parent);

@@ -1,5 +1,5 @@
-//! Makes the checks that the kernel omits when another client creates a name between its lookup and its request
-//! (docs/design/fuse.md).
+//! Makes the checks that the kernel omits when another client creates or replaces a name between its lookup and its
+//! request (docs/design/fuse.md).
 
 use fuser::{OpenAccMode, OpenFlags};
 use mooseng_types::permission::{Actor, READ, WRITE};
@@ -115,6 +115,33 @@ impl FuseFs {
             }
         }
         Err(self.look_up_again(ids))
+    }
+
+    /// Runs `change` with the user, if any, for whom the sticky bit must be checked again when `names` are removed.
+    pub(super) fn remove_checked(
+        &self,
+        ids: Ids,
+        names: &[(InodeId, &FileName)],
+        change: impl Fn(Option<u32>) -> Result<()>,
+    ) -> Result<()> {
+        let remover =
+            ids.uid.filter(|uid| *uid != 0 && names.iter().any(|it| self.kernel.may_be_sticky(it.0)));
+        match change(remover) {
+            Err(error) if error.is(FsError::NotPermitted) && remover.is_some() && !ids.is_user_mapped => {}
+            changed => return changed,
+        }
+        match ids.privilege() {
+            Privilege::None => Err(FsError::NotPermitted.into()),
+            Privilege::Full => change(None),
+            Privilege::Unknown => {
+                for name in names {
+                    if self.target(*name)?.is_some_and(|it| !self.kernel.has_seen(it.inode)) {
+                        return Err(self.look_up_again(ids));
+                    }
+                }
+                change(None)
+            }
+        }
     }
 
     /// Returns the error after which the kernel repeats the call once, with fresh lookups.

@@ -11,7 +11,7 @@ mod sparse;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_meta::{ClusterCommand, MetaState, Request};
+use mooseng_meta::{ClusterCommand, Command, MetaState, NameCommand, Request};
 use mooseng_protocol::limits::UNACKED_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
@@ -140,7 +140,7 @@ pub(super) fn propose_change(
     groups: &Groups,
     now: Duration,
     from: &Principal,
-    ChangeRequest { meta, command, context }: ChangeRequest,
+    ChangeRequest { meta, command, context, remover }: ChangeRequest,
 ) -> Result<Action, CallError> {
     let request = request(meta.as_ref())?;
     // A session's requests go to its cell, where files of other cells are not found.
@@ -150,6 +150,12 @@ pub(super) fn propose_change(
     let cell = group.cell();
     service.cell(cell).sessions.touch(request.id.session, now);
     must_acknowledge(group.state(), request)?;
+    let command = match (command, remover) {
+        (Command::Name(change), Some(uid)) if group.state().format_version() >= FormatVersion::RESILIENCE => {
+            NameCommand::RemoveAs { uid, change: Box::new(change) }.into()
+        }
+        (command, _) => command,
+    };
     let command = locks::with_delegations(group.state(), request.id.session, command, &context);
     Ok(Action::Propose { cell, request: Some(request), command: Box::new(command), context })
 }

@@ -123,6 +123,11 @@ impl View<'_> {
                 self.check_removal(*parent, name, parent != new_parent)?;
                 self.check_removal(*new_parent, new_name, false)?;
             }
+            NameCommand::RemoveAs { uid, change } => {
+                return Ok(self
+                    .admit_name(change)?
+                    .map(|it| NameCommand::RemoveAs { uid: *uid, change: it.into() }));
+            }
             NameCommand::Resolve(_) => return Err(FsError::NotPermitted),
         }
         Ok(self.squashed(command))
@@ -159,6 +164,7 @@ impl View<'_> {
             | NameCommand::Unlink { .. }
             | NameCommand::Rmdir { .. }
             | NameCommand::Rename { .. }
+            | NameCommand::RemoveAs { .. }
             | NameCommand::Resolve(_) => return None,
         };
         *uid = if actor.has_uid(*uid) { *uid } else { self.confinement.anon_uid };

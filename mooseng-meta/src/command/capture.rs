@@ -58,6 +58,7 @@ impl Command {
     fn check_shared(&self, t: &Tables) -> Result<(), FsError> {
         match self {
             Self::Own(delegated) => delegated.change().check_shared(t),
+            Self::Name(NameCommand::RemoveAs { change, .. }) => Self::Name(*change.clone()).check_shared(t),
             Self::Name(NameCommand::Create { name, .. })
             | Self::Trash(TrashCommand::Restore { name, .. }) => limits::check_name(name),
             Self::Name(NameCommand::Link { inode, new_name, .. }) => {

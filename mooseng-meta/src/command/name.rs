@@ -1,7 +1,8 @@
 //! Commands that change directory entries.
 
 use bytes::Bytes;
-use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
+use mooseng_types::permission::Actor;
+use mooseng_types::{Accessor, FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
@@ -105,6 +106,13 @@ pub enum NameCommand {
     },
     /// Resolves a conflict in a shared directory. Gives `ESTALE` if one of its versions has changed.
     Resolve(Box<Resolution>),
+    /// Gives `EPERM` if the sticky bit protects one of the change's names from a user.
+    RemoveAs {
+        /// The user.
+        uid: u32,
+        /// An `Unlink`, `Rmdir`, `Rename` or `Whiteout`.
+        change: Box<Self>,
+    },
 }
 
 impl From<NameCommand> for Command {
@@ -117,6 +125,7 @@ impl NameCommand {
     pub(super) fn check(&self) -> Result<(), FsError> {
         match self {
             Self::Create { kind, target, .. } => create::check(*kind, target),
+            Self::RemoveAs { change, .. } => change.check(),
             Self::Link { .. }
             | Self::Unlink { .. }
             | Self::Rmdir { .. }
@@ -132,6 +141,7 @@ impl NameCommand {
             Self::Create { umasked: 1.., .. } => FormatVersion::POSIX,
             Self::CreateUnnamed { .. } | Self::Whiteout { .. } => FormatVersion::POSIX,
             Self::Resolve(_) => FormatVersion::CELLS,
+            Self::RemoveAs { .. } => FormatVersion::RESILIENCE,
             _ => FormatVersion::FIRST,
         }
     }
@@ -150,6 +160,7 @@ impl NameCommand {
                 with(*one);
                 with(*other);
             }
+            Self::RemoveAs { change, .. } => change.each_object(with),
             Self::Resolve(it) => {
                 with(it.parent);
                 it.versions().for_each(|(_, inode)| with(*inode));
@@ -160,6 +171,7 @@ impl NameCommand {
     pub(super) fn each_name(&self, with: &mut impl FnMut(InodeId, &FileName)) {
         match self {
             Self::Unlink { parent, name } | Self::Rmdir { parent, name } => with(*parent, name),
+            Self::RemoveAs { change, .. } => change.each_name(with),
             Self::Rename { parent, name, new_parent, new_name, .. }
             | Self::Whiteout { parent, name, new_parent, new_name, .. } => {
                 with(*parent, name);
@@ -179,6 +191,7 @@ impl NameCommand {
             | Self::Rmdir { .. }
             | Self::Rename { .. }
             | Self::CreateUnnamed { .. }
+            | Self::RemoveAs { .. }
             | Self::Whiteout { .. } => 0,
         }
     }
@@ -238,6 +251,29 @@ impl NameCommand {
                 rename::leaving_whiteout(t, stamp, (old, new), mode, (*uid, *gid))
             }
             Self::Resolve(it) => conflict::resolve(t, stamp, it),
+            Self::RemoveAs { uid, change } => {
+                change.check_sticky(t, *uid).and_then(|()| change.run(t, stamp))
+            }
+        }
+    }
+
+    fn check_sticky(&self, t: &Tables, uid: u32) -> Result<(), FsError> {
+        let attr = |inode| t.inode(inode).map(|row| row.attr(inode));
+        let check = |parent: InodeId, name: &FileName| {
+            let parent = lost_found::resolve(t, parent);
+            let both = attr(parent).zip(t.dentry(parent, name).and_then(|it| attr(it.inode)));
+            let actor = Actor::One(Accessor { uid, groups: &[] });
+            both.map_or(Ok(()), |(directory, object)| actor.check_sticky(&directory, &object))
+        };
+        match self {
+            // An existing target gives `EEXIST`, whoever owns it.
+            Self::Rename { parent, name, mode: RenameMode::NoReplace, .. }
+            | Self::Whiteout { parent, name, no_replace: true, .. } => check(*parent, name),
+            _ => {
+                let mut verdict = Ok(());
+                self.each_name(&mut |parent, name| verdict = verdict.and(check(parent, name)));
+                verdict
+            }
         }
     }
 
@@ -302,6 +338,11 @@ impl NameCommand {
                 w.u8(tag::RESOLVE_CONFLICT);
                 it.encode(w);
             }
+            Self::RemoveAs { uid, change } => {
+                w.u8(tag::REMOVE_AS);
+                w.var((*uid).into());
+                change.encode(w);
+            }
         }
     }
 
@@ -347,9 +388,18 @@ impl NameCommand {
                 gid: r.narrow()?,
             },
             tag::RESOLVE_CONFLICT => Self::Resolve(Box::new(Resolution::decode(r)?)),
+            tag::REMOVE_AS => Self::RemoveAs { uid: r.narrow()?, change: Box::new(removal(r)?) },
             _ => return Ok(None),
         }))
     }
+}
+
+fn removal(r: &mut Reader<'_>) -> Result<NameCommand, CodecError> {
+    let change = match r.u8()? {
+        tag @ (tag::UNLINK | tag::RMDIR | tag::RENAME | tag::WHITEOUT) => NameCommand::decode(tag, r)?,
+        _ => None,
+    };
+    change.ok_or(CodecError::Value("removal"))
 }
 
 fn umasked(r: &mut Reader<'_>) -> Result<u16, CodecError> {

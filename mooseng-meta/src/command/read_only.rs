@@ -13,6 +13,9 @@ impl Command {
     pub(super) fn read_only_result(&self, t: &Tables) -> Option<Result<Response, FsError>> {
         let is_accepted = match self {
             Self::Attr(AttrCommand::SetAccessTime { .. }) => return Some(Ok(Response::Done)),
+            Self::Name(NameCommand::RemoveAs { change, .. }) => {
+                return Self::Name(*change.clone()).read_only_result(t);
+            }
             Self::Name(NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }) => {
                 is_local_entry(t, *parent, name)
             }

@@ -124,6 +124,7 @@ pub(super) const SET_MIRROR: u8 = 231;
 pub(super) const SET_PRIMARY: u8 = 232;
 pub(super) const CHANGE_ROLE: u8 = 233;
 pub(super) const REFUSE_GROWTH: u8 = 237;
+pub(super) const REMOVE_AS: u8 = 238;
 pub(super) const RESOLVE_CONFLICT: u8 = 239;
 pub(super) const CHANGE_MEMBERS: u8 = 253;
 pub(super) const CREATE_SHARED: u8 = 254;

@@ -1,7 +1,7 @@
 //! Tests POSIX semantics of names, links and timestamps.
 
 use bytes::Bytes;
-use mooseng_types::{FileKind, FileName, FsError, InodeId, SetAttr, SetTime, TimeNs};
+use mooseng_types::{FileKind, FileName, FormatVersion, FsError, InodeId, SetAttr, SetTime, TimeNs};
 
 use crate::check::check;
 use crate::command::{AttrCommand, ClusterCommand, NameCommand, RenameMode, RepairCommand, XattrMode};
@@ -108,6 +108,34 @@ fn file_has_at_most_65000_links() {
     row.nlink = 65_000;
     world.state.tables.put_inode(file, &row);
     world.refused(FsError::TooManyLinks, link(file, ROOT, "b"));
+}
+
+#[test]
+fn sticky_bit_is_checked_against_the_entry_that_is_removed() {
+    let mut world = World::new();
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
+    let set = |inode, change| AttrCommand::SetAttr { inode, change, session: None };
+    let by = |uid, change| NameCommand::RemoveAs { uid, change: Box::new(change) };
+    let tmp = world.make(ROOT, "tmp", DIR);
+    world.attr(set(tmp, SetAttr { mode: Some(0o1777), ..SetAttr::default() }));
+    for (name, kind, uid) in [("own", FILE, 5), ("f", FILE, 6), ("d", DIR, 6)] {
+        let inode = world.make(tmp, name, kind);
+        world.attr(set(inode, SetAttr { uid: Some(uid), ..SetAttr::default() }));
+    }
+    for change in [
+        World::unlink(tmp, "f"),
+        World::rmdir(tmp, "d"),
+        rename(tmp, "f", ROOT, "g", RenameMode::NoReplace),
+        rename(tmp, "own", tmp, "f", RenameMode::Replace),
+        rename(tmp, "own", tmp, "f", RenameMode::Exchange),
+    ] {
+        world.refused(FsError::NotPermitted, by(5, change));
+    }
+    world.refused(FsError::Exists, by(5, rename(tmp, "own", tmp, "f", RenameMode::NoReplace)));
+    world.done(by(5, rename(tmp, "own", ROOT, "own", RenameMode::Replace)));
+    world.done(by(6, World::unlink(ROOT, "own")));
+    // The directory's owner may remove any entry.
+    world.done(by(1, World::rmdir(tmp, "d")));
 }
 
 #[test]

@@ -206,7 +206,7 @@ impl Caller {
         let (name, delegate_names) = (&name, true);
         self.change_names(&gone, |meta| {
             let (meta, name) = (Some(meta), name.clone());
-            pb::UnlinkRequest { meta, parent, name, delegate_names }
+            pb::UnlinkRequest { meta, parent, name, delegate_names, remover: None }
         })
         .await
     }
@@ -221,7 +221,7 @@ impl Caller {
         let (name, delegate_names) = (&name, true);
         self.change_names(&gone, |meta| {
             let (meta, name) = (Some(meta), name.clone());
-            pb::RmdirRequest { meta, parent, name, delegate_names }
+            pb::RmdirRequest { meta, parent, name, delegate_names, remover: None }
         })
         .await
     }

@@ -53,11 +53,12 @@ impl MasterClient {
         to: (InodeId, &FileName),
         mode: RenameMode,
         owner: Caller,
+        remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs>> {
         let [from, to] = [from, to].map(|(directory, name)| (directory, name.clone()));
         let reply = self.mutate("rename", |meta| pb::WhiteoutRequest {
             meta: Some(meta),
-            rename: Some(rename(None, &from, &to, mode, false)),
+            rename: Some(pb::RenameRequest { remover, ..rename(None, &from, &to, mode, false) }),
             uid: owner.uid,
             gid: owner.gid,
         });

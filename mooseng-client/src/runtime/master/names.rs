@@ -105,14 +105,30 @@ impl MasterClient {
         Ok((attr_reply(&reply)?, post_op(reply.directories)?))
     }
 
-    pub(crate) fn unlink(&self, parent: InodeId, name: &FileName) -> Result<Option<PostOpAttrs>> {
+    pub(crate) fn unlink(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        remover: Option<u32>,
+    ) -> Result<Option<PostOpAttrs>> {
         let (place, delegate_names) = ((parent, name.clone()), self.op_queue.is_on());
-        self.post_op_attrs(self.mutate("unlink", |meta| unlink(Some(meta), &place, delegate_names))?)
+        self.post_op_attrs(self.mutate("unlink", |meta| pb::UnlinkRequest {
+            remover,
+            ..unlink(Some(meta), &place, delegate_names)
+        })?)
     }
 
-    pub(crate) fn rmdir(&self, parent: InodeId, name: &FileName) -> Result<Option<PostOpAttrs>> {
+    pub(crate) fn rmdir(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        remover: Option<u32>,
+    ) -> Result<Option<PostOpAttrs>> {
         let (place, delegate_names) = ((parent, name.clone()), self.op_queue.is_on());
-        self.post_op_attrs(self.mutate("rmdir", |meta| rmdir(Some(meta), &place, delegate_names))?)
+        self.post_op_attrs(self.mutate("rmdir", |meta| pb::RmdirRequest {
+            remover,
+            ..rmdir(Some(meta), &place, delegate_names)
+        })?)
     }
 
     pub(crate) fn rename(
@@ -120,12 +136,14 @@ impl MasterClient {
         from: (InodeId, &FileName),
         to: (InodeId, &FileName),
         mode: RenameMode,
+        remover: Option<u32>,
     ) -> Result<Option<PostOpAttrs>> {
         let [from, to] = [from, to].map(|(directory, name)| (directory, name.clone()));
         let delegate_names = self.op_queue.is_on();
-        self.post_op_attrs(
-            self.mutate("rename", |meta| rename(Some(meta), &from, &to, mode, delegate_names))?,
-        )
+        self.post_op_attrs(self.mutate("rename", |meta| pb::RenameRequest {
+            remover,
+            ..rename(Some(meta), &from, &to, mode, delegate_names)
+        })?)
     }
 
     pub(super) fn post_op_attrs(&self, reply: pb::NamesReply) -> Result<Option<PostOpAttrs>> {

@@ -48,7 +48,13 @@ pub(crate) fn unlink(
     (parent, name): &EntryName,
     delegate_names: bool,
 ) -> pb::UnlinkRequest {
-    pb::UnlinkRequest { meta, parent: parent.raw(), name: bytes(name.as_bytes()), delegate_names }
+    pb::UnlinkRequest {
+        meta,
+        parent: parent.raw(),
+        name: bytes(name.as_bytes()),
+        delegate_names,
+        remover: None,
+    }
 }
 
 pub(crate) fn rmdir(
@@ -56,7 +62,13 @@ pub(crate) fn rmdir(
     (parent, name): &EntryName,
     delegate_names: bool,
 ) -> pb::RmdirRequest {
-    pb::RmdirRequest { meta, parent: parent.raw(), name: bytes(name.as_bytes()), delegate_names }
+    pb::RmdirRequest {
+        meta,
+        parent: parent.raw(),
+        name: bytes(name.as_bytes()),
+        delegate_names,
+        remover: None,
+    }
 }
 
 pub(crate) fn rename(
@@ -75,6 +87,7 @@ pub(crate) fn rename(
         no_replace: mode == RenameMode::NoReplace,
         exchange: mode == RenameMode::Exchange,
         delegate_names,
+        remover: None,
     }
 }
 

@@ -252,13 +252,25 @@ impl Rig {
     }
 
     fn unlink(&mut self, who: usize, parent: u64, name: &str) -> Result<(), Failure> {
-        self.change(who, |meta| pb::UnlinkRequest { meta, parent, name: bytes(name), delegate_names: false })
-            .map(drop)
+        self.change(who, |meta| pb::UnlinkRequest {
+            meta,
+            parent,
+            name: bytes(name),
+            delegate_names: false,
+            remover: None,
+        })
+        .map(drop)
     }
 
     fn rmdir(&mut self, who: usize, parent: u64, name: &str) -> Result<(), Failure> {
-        self.change(who, |meta| pb::RmdirRequest { meta, parent, name: bytes(name), delegate_names: false })
-            .map(drop)
+        self.change(who, |meta| pb::RmdirRequest {
+            meta,
+            parent,
+            name: bytes(name),
+            delegate_names: false,
+            remover: None,
+        })
+        .map(drop)
     }
 
     fn rename(&mut self, who: usize, from: (u64, &str), to: (u64, &str)) -> Result<(), Failure> {

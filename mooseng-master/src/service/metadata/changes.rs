@@ -35,11 +35,13 @@ pub(crate) struct ChangeRequest {
     pub(crate) command: Command,
     /// The data needed to build the reply.
     pub(crate) context: Context,
+    /// The user for whom the sticky bit is checked.
+    pub(crate) remover: Option<u32>,
 }
 
 impl ChangeRequest {
     pub(crate) fn new(meta: Option<pb::RequestMeta>, command: impl Into<Command>, context: Context) -> Self {
-        Self { meta, command: command.into(), context }
+        Self { meta, command: command.into(), context, remover: None }
     }
 }
 
@@ -122,7 +124,10 @@ impl TryFrom<pb::UnlinkRequest> for ChangeRequest {
             directories: [parent; 2],
             delegate_to: delegation_requester(it.meta, it.delegate_names),
         };
-        Ok(Self::new(it.meta, NameCommand::Unlink { parent, name }, Context::EntryChange(names)))
+        Ok(Self {
+            remover: it.remover,
+            ..Self::new(it.meta, NameCommand::Unlink { parent, name }, Context::EntryChange(names))
+        })
     }
 }
 
@@ -135,7 +140,10 @@ impl TryFrom<pb::RmdirRequest> for ChangeRequest {
             directories: [parent; 2],
             delegate_to: delegation_requester(it.meta, it.delegate_names),
         };
-        Ok(Self::new(it.meta, NameCommand::Rmdir { parent, name }, Context::EntryChange(names)))
+        Ok(Self {
+            remover: it.remover,
+            ..Self::new(it.meta, NameCommand::Rmdir { parent, name }, Context::EntryChange(names))
+        })
     }
 }
 
@@ -184,7 +192,7 @@ impl TryFrom<pb::RenameRequest> for ChangeRequest {
         };
         let delegate_to = delegation_requester(it.meta, it.delegate_names);
         let names = EntryChange { directories: [parent, new_parent], delegate_to };
-        Ok(Self::new(it.meta, command, Context::EntryChange(names)))
+        Ok(Self { remover: it.remover, ..Self::new(it.meta, command, Context::EntryChange(names)) })
     }
 }
 

@@ -50,7 +50,7 @@ impl TryFrom<pb::WhiteoutRequest> for ChangeRequest {
                 let (no_replace, uid, gid) = (mode == RenameMode::NoReplace, it.uid, it.gid);
                 let command =
                     NameCommand::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid };
-                Ok(Self::new(it.meta, command, plain.context))
+                Ok(Self { command: command.into(), ..plain })
             }
             _ => Err(FsError::Invalid.into()),
         }

@@ -153,6 +153,7 @@ impl Client {
                 parent: inode(which),
                 name: name.clone(),
                 delegate_names: true,
+                remover: None,
             }),
             Op::Rename(which) => {
                 self.moved = match self.cache.lookup(DIRECTORIES[which], NAME, self.now) {
