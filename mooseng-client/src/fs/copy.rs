@@ -44,6 +44,7 @@ impl Client {
         if source.inode() == target.inode() && from.abs_diff(to) < length {
             return Err(FsError::Invalid.into());
         }
+        self.check_growth(target, Some(to), length)?;
         match (Transfer { client: self, source, target, shift: from.wrapping_sub(to) }).copy(to..end) {
             Ok(()) => Ok(length),
             Err((at, Err(error))) if at == to => Err(error),

@@ -158,6 +158,23 @@ impl Client {
 
     /// Writes into the buffer, waiting while it is full. Reports errors of earlier writes.
     pub fn write(self: &Arc<Self>, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
+        self.check_growth(file, Some(offset), data.len() as u64)?;
+        self.write_accepted(file, offset, data)
+    }
+
+    /// While the masters are full, refuses a write that extends the file or fills a hole. `None` is the file's end.
+    pub(super) fn check_growth(&self, file: &OpenFile, offset: Option<u64>, length: u64) -> Result<()> {
+        if length == 0 || !self.masters.refuses_growth.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        match offset {
+            Some(offset) if self.seek_hole(file, offset)? >= Some(offset.saturating_add(length)) => Ok(()),
+            _ => Err(FsError::NoSpace.into()),
+        }
+    }
+
+    /// Like [`Client::write`], also while the masters are full: for data that a refusal would lose.
+    pub(crate) fn write_accepted(self: &Arc<Self>, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
         let _change = self.writable()?;
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_SIZE_MAX);
         if end.is_none() {
@@ -193,6 +210,7 @@ impl Client {
     /// Appends to the file (`O_APPEND`), atomically across mounts for up to 1 MiB. Returns the offset of the data.
     pub fn append(self: &Arc<Self>, file: &OpenFile, data: &[u8]) -> Result<u64> {
         let _change = self.writable()?;
+        self.check_growth(file, None, data.len() as u64)?;
         let inode = &file.inode;
         let mut begins = None;
         for slice in data.chunks(PIECE_SIZE as usize) {

@@ -276,6 +276,13 @@ impl KeepAlive<'_> {
         }
     }
 
+    fn is_due(&self, timeout: Duration, now: Duration) -> bool {
+        // Even an idle mount must soon learn that the masters have space again.
+        let is_full = self.masters.refuses_growth.load(Ordering::Relaxed);
+        let interval = if is_full { TICK.min(timeout / 3) } else { timeout / 3 };
+        self.last_alive.is_none_or(|last| now.saturating_sub(last) >= interval)
+    }
+
     /// Sends a keep-alive if one is due. Returns whether another must follow at once, because the read leases expired
     /// and can be reacquired.
     fn keep_alive(&mut self, client: &Client, now: Duration) -> bool {
@@ -291,7 +298,7 @@ impl KeepAlive<'_> {
         // A new leader does not know the open files, and a client that gives up its read leases must list them again.
         let current = Some((term, session.id, read_epoch));
         let list = self.reported_for != current || !client.opens().list_holds();
-        let is_due = self.last_alive.is_none_or(|last| now.saturating_sub(last) >= session.timeout / 3);
+        let is_due = self.is_due(session.timeout, now);
         let flushed = self.masters.cell().gate.flushed();
         let is_due = is_due || self.masters.credentials().lockout.is_refused();
         if !list && !is_due && flushed == self.flushed && !client.meta_cache.wants_renewal() {
@@ -357,6 +364,7 @@ impl KeepAlive<'_> {
 fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, timeout: Duration) {
     client.masters.kept_alive();
     client.masters.set_supports_packed(reply.packed);
+    client.masters.refuses_growth.store(reply.refuses_growth, Ordering::Relaxed);
     client.masters.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
     client.set_timers(client.masters.timers_for(reply.regions.as_ref()));
     client.masters.watch().set_masters(&reply.masters);

@@ -39,7 +39,8 @@ impl Client {
         let node = NewNode { kind: FileKind::File, mode: 0o600, rdev: 0, target: Vec::new(), caller };
         let (_, file) =
             self.create(InodeId::LOST_AND_FOUND, &FileName::parse(name.as_bytes())?, &node, true)?;
-        let written = pieces.iter().try_for_each(|piece| self.write(&file, piece.offset, &piece.data));
+        let written =
+            pieces.iter().try_for_each(|piece| self.write_accepted(&file, piece.offset, &piece.data));
         let synced = written.and_then(|()| self.fsync(&file));
         self.release(&file);
         synced

@@ -79,8 +79,11 @@ impl FuseFs {
                     self.kernel.invalidate_own_change(attr.inode);
                 }
             }
-            // A kernel that caches writes would accept any write to an append-only file.
-            let is_checked = self.features.writes_back && !only_reads && attr.flags().has(InodeFlags::APPEND);
+            // A kernel that caches writes would accept any write to an append-only file, and inline content for full masters.
+            let is_full = self.client.masters.refuses_growth.load(Ordering::Relaxed);
+            let is_checked = self.features.writes_back
+                && !only_reads
+                && (is_full && attr.size < mooseng_types::INLINE_MAX || attr.flags().has(InodeFlags::APPEND));
             if is_checked || (noted || !trusted) && self.features.direct_maps && !self.features.writes_back {
                 open_flags |= FopenFlags::FOPEN_DIRECT_IO;
             }
@@ -233,7 +236,8 @@ impl FuseFs {
                     self.kernel.invalidate_attributes(file.inode());
                     return Ok(());
                 }
-                self.append(&file, write.offset, data)?;
+                self.append(&file, write.offset, data)
+                    .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
                 return self.sync_written(&file, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
@@ -241,7 +245,9 @@ impl FuseFs {
                 self.client.revalidate(&file.inode);
             }
             interrupt::check()?;
-            self.client.write(&file, write.offset, data)?;
+            self.client
+                .write(&file, write.offset, data)
+                .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
             self.sync_written(&file, write.flags)
         });
         if is_write_back && let Err(error) = &written {

@@ -150,14 +150,14 @@ impl FuseFs {
         // Another client may have cleared the flag.
         let current = known.filter(is_restricted).map(|_| self.client.file_attr(file)).transpose()?;
         let Some(attr) = current.filter(is_restricted) else {
-            return self.client.write(file, offset, data);
+            return self.client.write_accepted(file, offset, data);
         };
         let (existing, added) =
             data.split_at(attr.size.saturating_sub(offset).min(data.len() as u64) as usize);
         if (added.is_empty() || attr.flags().check_mutable().is_ok())
             && self.client.read(file, offset, existing.len() as u64)?[..] == *existing
         {
-            return self.client.write(file, offset + existing.len() as u64, added);
+            return self.client.write_accepted(file, offset + existing.len() as u64, added);
         }
         let pieces = vec![Piece::loose(offset, Bytes::copy_from_slice(data))];
         self.client.write_back.rescue(Rescue { attr, pieces });

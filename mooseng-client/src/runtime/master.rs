@@ -99,6 +99,8 @@ pub(crate) struct MasterClient {
     is_closing: AtomicBool,
     supports_deferred: AtomicBool,
     supports_packed: AtomicBool,
+    /// Whether the masters' disks were full at the last keep-alive.
+    pub(crate) refuses_growth: AtomicBool,
     /// Delegated operations that must reach the masters before any other request.
     op_queue: Arc<SharedOpQueue>,
     /// File contents that arrived with lookups and listings.
@@ -148,6 +150,7 @@ impl MasterClient {
             is_closing: AtomicBool::new(false),
             supports_deferred: AtomicBool::new(false),
             supports_packed: AtomicBool::new(false),
+            refuses_growth: AtomicBool::new(false),
             op_queue,
             contents: Mutex::default(),
             revocations: Revocations::default(),

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::{AttrCommand, ClusterCommand, Command, ContentCommand, MetaState, NameCommand};
+use mooseng_meta::{AttrCommand, ClusterCommand, Command, MetaState, NameCommand};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, InodeFlags, InodeId, MasterId};
+use mooseng_types::{CellId, InodeId, MasterId};
 
 use super::dispatch::{Action, rejected, respond};
 use super::{Recipient, Service, audit};
@@ -129,24 +129,12 @@ impl Service {
 
 /// Returns the command to propose for a request: its own, or its refusal if the masters have no space for it.
 pub(super) fn admit(group: &Group, command: Command) -> Command {
-    let state = group.state();
-    let is_empty = |inode| {
-        state.getattr(inode).is_ok_and(|it| it.size == 0 && !it.flags().has(InodeFlags::RESTRICTIONS))
-    };
-    match command {
-        _ if !group.refuses_growth() => command,
-        _ if is_refusable(state, &command) => ClusterCommand::RefuseGrowth.into(),
-        // The refusal of a write that does not fit inline makes the client store it in a chunk, whose rows are far smaller.
-        Command::Content(ContentCommand::WriteInline { inode, .. }) if is_empty(inode) => {
-            ContentCommand::WriteInline { inode, offset: u32::MAX, append: false, data: vec![0].into() }
-                .into()
-        }
-        _ => command,
-    }
+    let is_refused = group.refuses_growth() && is_refusable(group.state(), &command);
+    if is_refused { ClusterCommand::RefuseGrowth.into() } else { command }
 }
 
 /// Whether a command adds rows, and a program still waits for its result. Contents and delegated operations have been
-/// accepted by a mount, and so has what it saves in `lost+found`.
+/// accepted by a mount, and so has what it saves in `lost+found`. Mounts refuse further contents themselves.
 fn is_refusable(state: &MetaState, command: &Command) -> bool {
     match command {
         // An existing name gives `EEXIST`, on which `mkdir -p` and `O_CREAT` rely.

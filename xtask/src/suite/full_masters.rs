@@ -31,7 +31,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         shell::stdout(Command::new("mount").args(["-t", "tmpfs", "-o", "size=192m", "tmpfs"]).arg(&dir))?;
     }
     let mut cluster = Cluster::start(&options)?;
-    let survived = [refuse_growth, fill_one, rot, fill_all].iter().try_for_each(|case| case(&mut cluster));
+    let survived = [refuse_growth, refuse_writes, fill_one, rot, fill_all]
+        .iter()
+        .try_for_each(|case| case(&mut cluster));
     survived.with_context(|| cluster.log_tails())?;
     cluster.stop()?;
     Ok(Outcome::Passed)
@@ -100,6 +102,30 @@ fn refuse_growth(cluster: &mut Cluster) -> Result<()> {
     wait_healthy(cluster)?;
     fs::create_dir(&small)?;
     free(cluster, &MASTERS)
+}
+
+/// An existing file can be overwritten, but grows only while the masters have their reserve.
+fn refuse_writes(cluster: &mut Cluster) -> Result<()> {
+    let path = cluster.mount_point().join("existing");
+    fs::write(&path, "")?;
+    let file = File::options().write(true).open(&path)?;
+    let mut length = 0;
+    let mut grow_until = |what, errno: Option<i32>| {
+        wait::until(LIMIT, what, || {
+            let written = file.write_all_at(b"x", length);
+            length += u64::from(written.is_ok());
+            file.sync_all()?;
+            Ok(written.err().and_then(|error| error.raw_os_error()) == errno)
+        })
+    };
+    grow_until("the file to grow", None)?;
+    MASTERS.iter().try_for_each(|master| fill(cluster, master, 12 << 20))?;
+    grow_until("a write to get ENOSPC", Some(libc::ENOSPC))?;
+    file.write_all_at(b"x", 0).and_then(|()| file.sync_all()).context("an overwrite")?;
+    free(cluster, &MASTERS)?;
+    grow_until("the file to grow again", None)?;
+    ensure!(fs::read(&path)? == vec![b'x'; usize::try_from(length)?], "the file is wrong");
+    Ok(())
 }
 
 /// The leader's disk has no byte left until its log needs a new segment, also across a restart.

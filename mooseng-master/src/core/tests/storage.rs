@@ -128,22 +128,19 @@ fn full_disk_refuses_only_growth_that_no_mount_has_accepted() {
 }
 
 #[test]
-fn full_disk_sends_the_first_content_of_a_file_to_a_chunk() {
+fn full_disk_is_announced_and_takes_accepted_contents() {
     let mut leader = Leader::new();
     let session = leader.open(1);
     let meta = |seq| Some(pb::RequestMeta { session, seq, acked_below: 1 });
     let create =
         pb::CreateRequest { meta: meta(1), parent: 1, name: "f".into(), kind: 8, ..Default::default() };
     let inode = leader.call(1, &create).unwrap().attr.unwrap().inode;
-    let mut write = |seq, is_full| {
+    for (seq, is_full) in [(2, true), (3, false)] {
         leader.core.service.storage.own.is_full = is_full;
         leader.pass(MasterCore::next_tick());
-        leader.call(
-            1,
-            &pb::WriteInlineRequest { meta: meta(seq), inode, data: "x".into(), ..Default::default() },
-        )
-    };
-    assert!(matches!(write(2, true), Err(CallError::Refused(FsError::Invalid))));
-    write(3, false).unwrap();
-    write(4, true).expect("inline content stays inline");
+        let resume = pb::ResumeSessionRequest { session, ..Default::default() };
+        assert_eq!(leader.call(1, &resume).unwrap().refuses_growth, is_full);
+        let write = pb::WriteInlineRequest { meta: meta(seq), inode, data: "x".into(), ..Default::default() };
+        leader.call(1, &write).unwrap();
+    }
 }

@@ -138,6 +138,7 @@ pub(super) fn resume_session(
         locks_revoked: group.state().locks().is_revoked(id),
         packed: group.state().format_version() >= FormatVersion::PACKED,
         regions: region_map_for(groups.root(), group),
+        refuses_growth: group.refuses_growth(),
         write_back_bytes: Some(service.reserve(group.state(), id, now)),
         read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
     })

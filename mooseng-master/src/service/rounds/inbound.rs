@@ -30,6 +30,7 @@ const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(10);
 /// The pages in flight are at most this fraction of a second's bandwidth limit.
 const WINDOWS_PER_SECOND: u64 = 2;
 
+const MASTERS_FULL: &str = "the round waits for space on this cell's masters: free or enlarge their disks";
 const SKIPPED: &str =
     "the last round skipped some files, so there is no recovery point until a full round has ended";
 
@@ -272,6 +273,7 @@ impl Service {
             locate = progress.locate(importer, now.mono);
         }
         let pages_allowed = match source.bandwidth_limit {
+            _ if group.refuses_growth() => 0,
             0 => u64::MAX,
             _ if !importer.may_transfer(now.mono) => 0,
             limit => (limit / WINDOWS_PER_SECOND / PAGE_BYTES as u64).max(1),
@@ -385,6 +387,7 @@ impl Service {
         // A partly installed round does not count: readers still see older files.
         let age = inbound.subscriber.age(logged.installed.map(|it| cut(it, now)), now.mono);
         let problem = match inbound.subscriber.problem() {
+            _ if phase == pb::RoundPhase::Receiving && group.refuses_growth() => MASTERS_FULL,
             "" if logged.has_skipped => SKIPPED,
             problem => problem,
         };
