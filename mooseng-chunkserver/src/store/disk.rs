@@ -1,14 +1,17 @@
-//! One chunk disk: its directories, free space and failure handling.
+//! One chunk disk: its identity, its administrative state and its startup.
 
 pub(super) mod anchor;
 pub(super) mod change_log;
 pub(super) mod create_log;
 pub(super) mod damaged;
 mod expiry;
+mod faults;
+mod files;
 mod latency;
 mod mount_marker;
 mod packs;
 mod purge;
+mod space;
 mod unsynced;
 
 use std::io;
@@ -17,27 +20,22 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
+use mooseng_types::ClusterId;
 use mooseng_types::metrics::Counter;
-use mooseng_types::{CHUNK_SIZE, ClusterId, ReplicaId};
 
 use self::anchor::{AnchoredDisk, out_of_files};
 use self::change_log::ChangeLog;
 use self::create_log::CreateLog;
 use self::damaged::{DAMAGED, Damaged};
-use super::error::StoreError;
-use super::name::{DATA, META, Stem};
-use super::quarantine::{CopyPaths, QUARANTINE, Quarantine, QuarantineEntry};
+use super::quarantine::{QUARANTINE, Quarantine, QuarantineEntry};
 use super::sidecar::Header;
-use crate::copy_events::{CopyEvent, CopyEvents};
-use crate::placement::Space;
+use crate::copy_events::CopyEvents;
 
 /// The file in a chunk directory that identifies the disk and its owner. If it is missing or different, the disk is not
 /// the one that was claimed.
 pub(crate) const IDENTITY_FILE: &str = "identity";
 /// The directory of copies being fetched.
 const INCOMING: &str = "incoming";
-/// Probes until freed space has surely been measured. Some file systems free it in the background.
-const FREEING_PROBES: u8 = 2;
 
 /// The administrative state of a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -203,48 +201,6 @@ impl ChunkDisk {
         &self.root
     }
 
-    /// Whether the disk is out of service: failed or removed.
-    pub(crate) fn failed(&self) -> bool {
-        self.failed.load(Ordering::Acquire)
-    }
-
-    /// Whether the disk is in service, but its changes make no progress.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.stalled.load(Ordering::Relaxed) && !self.failed()
-    }
-
-    pub(crate) fn set_stalled(&self, is_stalled: bool) {
-        let disk = self.root.display();
-        match (self.stalled.swap(is_stalled, Ordering::Relaxed), is_stalled) {
-            (false, true) => {
-                tracing::error!(%disk, "disk does not respond; clients use other copies until it does")
-            }
-            (true, false) => tracing::info!(%disk, "disk responds again"),
-            _ => {}
-        }
-    }
-
-    /// Whether a full chunk does not fit.
-    pub(crate) fn is_short_of_space(&self) -> bool {
-        self.free_space() < CHUNK_SIZE
-    }
-
-    /// Records that space is being freed, for which writers may wait.
-    pub(super) fn note_freeing(&self) {
-        if self.is_short_of_space() {
-            self.freeing_probes.store(FREEING_PROBES, Ordering::Relaxed);
-        }
-    }
-
-    pub(crate) fn is_freeing(&self) -> bool {
-        self.freeing_probes.load(Ordering::Relaxed) > 0 && !self.failed()
-    }
-
-    /// Returns the reason for the failure; empty if there is none.
-    pub(crate) fn reason(&self) -> String {
-        self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
     /// Returns the administrative state.
     pub(crate) fn state(&self) -> DiskState {
         let at = usize::from(self.state.load(Ordering::Acquire));
@@ -267,43 +223,9 @@ impl ChunkDisk {
         self.failed.store(out, Ordering::Release);
     }
 
-    /// Returns the total and free bytes as last measured.
-    pub(crate) fn space(&self) -> (u64, u64) {
-        (self.total_bytes.load(Ordering::Relaxed), self.free_bytes.load(Ordering::Relaxed))
-    }
-
-    /// Returns the id of its file system, which other disks and servers may share; 0 if unknown.
-    pub(crate) fn volume(&self) -> u64 {
-        self.volume.load(Ordering::Relaxed)
-    }
-
-    /// Describes the disk, with index `disk`, for placement. Returns `None` if it accepts no new copies.
-    pub(super) fn as_space(&self, disk: usize) -> Option<Space> {
-        let (total_bytes, free) = self.space();
-        let used_bytes = total_bytes.saturating_sub(free.saturating_add(self.quarantine.totals().0));
-        let device = self.lock_fingerprint().as_ref().map_or(0, |fingerprint| fingerprint.device);
-        self.accepts_new_copies().then(|| Space {
-            disk,
-            device,
-            total_bytes,
-            used_bytes,
-            free_space: self.free_space(),
-        })
-    }
-
     /// Copies on the disk.
     pub(crate) fn copies(&self) -> u64 {
         self.copies.load(Ordering::Relaxed)
-    }
-
-    /// Bytes that may still be written before the reserve is touched.
-    pub(crate) fn free_space(&self) -> u64 {
-        self.space().1.saturating_sub(self.reserve())
-    }
-
-    /// The reserve of a small disk is a twentieth of it.
-    fn reserve(&self) -> u64 {
-        self.reserve_bytes.min(self.space().0 / 20)
     }
 
     /// Probes the disk and measures its free space; an error takes it out of service. May block if the disk hangs.
@@ -322,36 +244,6 @@ impl ChunkDisk {
         &self.quarantine
     }
 
-    /// Reads a small per-disk file. Returns `None` if it is missing or unreadable.
-    pub(crate) fn read_small_file(&self, name: impl AsRef<Path>) -> Option<Vec<u8>> {
-        let name = name.as_ref();
-        match self.disk.read_whole(&self.root.join(name)) {
-            Ok(bytes) => Some(bytes),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => {
-                tracing::warn!(disk = %self.root.display(), name = %name.display(), %error, "failed to read a per-disk file; treating it as missing");
-                None
-            }
-        }
-    }
-
-    /// Writes a small per-disk file durably and atomically. A full disk keeps the old one.
-    pub(crate) fn write_small_file(&self, name: &str, bytes: &[u8]) {
-        match self.disk.write_whole(&self.root.join(name), bytes) {
-            Ok(()) => {}
-            Err(error) if is_full(&error) || out_of_files(&error) => {
-                tracing::debug!(disk = %self.root.display(), name, %error, "failed to write a per-disk file; keeping the old one");
-            }
-            Err(error) => self.fail(&error),
-        }
-    }
-
-    /// Records a refusal for lack of space and returns the error.
-    pub(super) fn no_space(&self, replica: ReplicaId) -> StoreError {
-        self.ask_for_space();
-        StoreError::NoSpace { part: replica }
-    }
-
     /// Returns the header of a quarantined copy, or why it cannot be restored.
     pub(super) fn quarantined_header(&self, entry: &QuarantineEntry) -> io::Result<Result<Header, String>> {
         let file = self.disk.open(&self.quarantine.meta_path(entry), OpenMode::Read)?;
@@ -360,18 +252,6 @@ impl ChunkDisk {
             true => Ok(header),
             false => Err(format!("its sidecar has version {}", header.version)),
         }))
-    }
-
-    pub(super) fn measure(&self) -> io::Result<()> {
-        let (total, free) = self.disk.space(&self.root)?;
-        self.total_bytes.store(total, Ordering::Relaxed);
-        self.free_bytes.store(free, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Counts `bytes` as used until the next measurement.
-    pub(super) fn consume_space(&self, bytes: u64) {
-        self.free_bytes.store(self.space().1.saturating_sub(bytes), Ordering::Relaxed);
     }
 
     pub(super) fn count_copy(&self) {
@@ -385,127 +265,6 @@ impl ChunkDisk {
 
     pub(super) fn uncount_copy(&self) {
         self.copies.fetch_sub(1, Ordering::Relaxed);
-    }
-
-    /// Takes the disk out of service; its contents are no longer trusted.
-    pub(super) fn fail(&self, source: &io::Error) {
-        if !self.failed.swap(true, Ordering::AcqRel) {
-            *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = source.to_string();
-            if self.check_mounted().is_ok() {
-                // If this fails too, the next start detects the failure (`disk/mount_marker.rs`).
-                drop(self.remove_mount_marker());
-            }
-            tracing::error!(
-                disk = %self.root.display(), error = %source,
-                "disk failed and is out of use: replace it, then `mooseng disk enable`"
-            );
-        }
-    }
-
-    /// Classifies an I/O error on `replica`. Some errors concern the copy or the process; any other fails the disk.
-    pub(crate) fn classify_error(&self, replica: ReplicaId, source: io::Error) -> StoreError {
-        use io::ErrorKind::{AlreadyExists, NotFound, UnexpectedEof};
-        match source.kind() {
-            _ if is_full(&source) => self.no_space(replica),
-            NotFound => StoreError::Broken { part: replica, why: "one of its files is missing".into() },
-            UnexpectedEof => {
-                StoreError::Broken { part: replica, why: "one of its files is too short".into() }
-            }
-            AlreadyExists => {
-                StoreError::Broken { part: replica, why: "files of an unknown copy occupy its path".into() }
-            }
-            _ if out_of_files(&source) => {
-                StoreError::Busy { part: replica, why: "the process has too many open files" }
-            }
-            _ => StoreError::Disk { part: replica, path: self.root.clone(), source },
-        }
-    }
-
-    /// Classifies an I/O error on a staging file, whose directory is missing only if the disk is.
-    pub(super) fn classify_staging_error(&self, replica: ReplicaId, source: io::Error) -> StoreError {
-        let error = match source.kind() {
-            io::ErrorKind::NotFound => StoreError::Disk { part: replica, path: self.root.clone(), source },
-            _ => self.classify_error(replica, source),
-        };
-        if let StoreError::Disk { source, .. } = &error {
-            self.fail(source);
-        }
-        error
-    }
-
-    /// The directory of a copy's files.
-    pub(super) fn directory(&self, replica: ReplicaId) -> PathBuf {
-        self.root.join(format!("{:02x}", replica.chunk().raw() & 0xff))
-    }
-
-    pub(super) fn data_path(&self, replica: ReplicaId) -> PathBuf {
-        self.directory(replica).join(format!("{}.{DATA}", Stem(replica)))
-    }
-
-    pub(super) fn meta_path(&self, replica: ReplicaId) -> PathBuf {
-        self.directory(replica).join(format!("{}.{META}", Stem(replica)))
-    }
-
-    /// Returns the regular paths of a copy's files.
-    pub(super) fn paths(&self, replica: ReplicaId) -> CopyPaths {
-        CopyPaths {
-            directory: self.directory(replica),
-            data: self.data_path(replica),
-            meta: self.meta_path(replica),
-        }
-    }
-
-    /// Returns the staging path of a copy. `number` distinguishes two fetches of the same copy.
-    pub(super) fn incoming_path(&self, replica: ReplicaId, number: u64, extension: &str) -> PathBuf {
-        self.root.join(INCOMING).join(format!("{}.{number}.{extension}", Stem(replica)))
-    }
-
-    /// Lists the staging files, including those left by an earlier process.
-    pub(super) fn list_incoming(&self) -> io::Result<Vec<PathBuf>> {
-        self.disk.list(&self.root.join(INCOMING))
-    }
-
-    /// Makes the names of fetched copies durable.
-    pub(super) fn sync_incoming(&self) -> io::Result<()> {
-        self.disk.sync_dir(&self.root.join(INCOMING))
-    }
-
-    /// Allocates a number for a fetch.
-    pub(super) fn next_incoming(&self) -> u64 {
-        self.incoming.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// Removes a file that may not be there.
-    pub(super) fn remove_if_exists(&self, path: &Path) -> io::Result<()> {
-        match self.disk.remove(path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// Moves a copy's remaining files to `damaged/` and reports it lost. It stays broken across restarts.
-    pub(super) fn move_aside(&self, replica: ReplicaId, why: &str) {
-        self.damaged_copies.add(1);
-        self.damaged.mark(replica);
-        self.move_to_damaged(replica, false);
-        tracing::error!(
-            copy = %replica, why, disk = %self.root.display(),
-            "copy is damaged, moved aside and reported lost; readers take another copy"
-        );
-        self.events.record(replica, CopyEvent::Lost);
-    }
-
-    /// Moves aside a duplicate of a copy that is at least as good on another local disk.
-    pub(super) fn move_duplicate_aside(&self, replica: ReplicaId) {
-        self.move_to_damaged(replica, true);
-        tracing::error!(copy = %replica, disk = %self.root.display(), "found a duplicate copy on this server; moved it aside");
-    }
-
-    fn move_to_damaged(&self, replica: ReplicaId, is_old: bool) {
-        match self.damaged.move_in(replica, &self.paths(replica), is_old) {
-            Ok(()) => self.create_log.erase(replica),
-            Err(error) => self.fail(&error),
-        }
     }
 
     /// Returns the disk's damaged copies.

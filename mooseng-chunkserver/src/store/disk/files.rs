@@ -1,0 +1,93 @@
+//! The files on a disk: the paths of copies, staging files, and small per-disk files.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
+
+use mooseng_types::ReplicaId;
+
+use super::anchor::out_of_files;
+use super::{ChunkDisk, INCOMING, is_full};
+use crate::store::name::{DATA, META, Stem};
+use crate::store::quarantine::CopyPaths;
+
+impl ChunkDisk {
+    /// Reads a small per-disk file. Returns `None` if it is missing or unreadable.
+    pub(crate) fn read_small_file(&self, name: impl AsRef<Path>) -> Option<Vec<u8>> {
+        let name = name.as_ref();
+        match self.disk.read_whole(&self.root.join(name)) {
+            Ok(bytes) => Some(bytes),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            Err(error) => {
+                tracing::warn!(disk = %self.root.display(), name = %name.display(), %error, "failed to read a per-disk file; treating it as missing");
+                None
+            }
+        }
+    }
+
+    /// Writes a small per-disk file durably and atomically. A full disk keeps the old one.
+    pub(crate) fn write_small_file(&self, name: &str, bytes: &[u8]) {
+        match self.disk.write_whole(&self.root.join(name), bytes) {
+            Ok(()) => {}
+            Err(error) if is_full(&error) || out_of_files(&error) => {
+                tracing::debug!(disk = %self.root.display(), name, %error, "failed to write a per-disk file; keeping the old one");
+            }
+            Err(error) => self.fail(&error),
+        }
+    }
+
+    /// The directory of a copy's files.
+    pub(in crate::store) fn directory(&self, replica: ReplicaId) -> PathBuf {
+        self.root.join(format!("{:02x}", replica.chunk().raw() & 0xff))
+    }
+
+    pub(in crate::store) fn data_path(&self, replica: ReplicaId) -> PathBuf {
+        self.directory(replica).join(format!("{}.{DATA}", Stem(replica)))
+    }
+
+    pub(in crate::store) fn meta_path(&self, replica: ReplicaId) -> PathBuf {
+        self.directory(replica).join(format!("{}.{META}", Stem(replica)))
+    }
+
+    /// Returns the regular paths of a copy's files.
+    pub(in crate::store) fn paths(&self, replica: ReplicaId) -> CopyPaths {
+        CopyPaths {
+            directory: self.directory(replica),
+            data: self.data_path(replica),
+            meta: self.meta_path(replica),
+        }
+    }
+
+    /// Returns the staging path of a copy. `number` distinguishes two fetches of the same copy.
+    pub(in crate::store) fn incoming_path(
+        &self,
+        replica: ReplicaId,
+        number: u64,
+        extension: &str,
+    ) -> PathBuf {
+        self.root.join(INCOMING).join(format!("{}.{number}.{extension}", Stem(replica)))
+    }
+
+    /// Lists the staging files, including those left by an earlier process.
+    pub(in crate::store) fn list_incoming(&self) -> io::Result<Vec<PathBuf>> {
+        self.disk.list(&self.root.join(INCOMING))
+    }
+
+    /// Makes the names of fetched copies durable.
+    pub(in crate::store) fn sync_incoming(&self) -> io::Result<()> {
+        self.disk.sync_dir(&self.root.join(INCOMING))
+    }
+
+    /// Allocates a number for a fetch.
+    pub(in crate::store) fn next_incoming(&self) -> u64 {
+        self.incoming.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Removes a file that may not be there.
+    pub(in crate::store) fn remove_if_exists(&self, path: &Path) -> io::Result<()> {
+        match self.disk.remove(path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
