@@ -14,7 +14,7 @@ const RUNTIMES: [&str; 13] = [
     "mooseng-master/src/wire",
     "mooseng-chunkserver/",
     "mooseng-client/src/runtime",
-    "mooseng-client/src/fs/keepalive.rs",
+    "mooseng-client/src/fs/keepalive",
     // A load that speaks to the masters as any client may.
     "mooseng-client/examples/wire.rs",
     "mooseng-client/examples/lookups.rs",
