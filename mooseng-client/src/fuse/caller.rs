@@ -168,6 +168,17 @@ pub(super) fn is_faulting(thread: u32) -> bool {
     read(thread, "syscall").starts_with("-1 ")
 }
 
+/// Whether the thread belongs to `umount(8)`.
+pub(super) fn is_umount(thread: u32) -> bool {
+    read(thread, "comm") == "umount\n"
+}
+
+/// Whether the thread is known to be blocked in a system call other than `umount(2)`.
+pub(super) fn is_outside_unmount(thread: u32) -> bool {
+    let number = read(thread, "syscall").split(' ').next().and_then(|it| it.parse::<libc::c_long>().ok());
+    number.is_some_and(|number| number != libc::SYS_umount2)
+}
+
 fn status(thread: u32) -> String {
     read(thread, "status")
 }

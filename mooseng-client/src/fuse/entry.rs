@@ -6,14 +6,14 @@ use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, Statx
 use mooseng_types::permission::SEARCH;
 use mooseng_types::{Attr, FileKind, FsError, InodeFlags, InodeId};
 
-use super::caller::Ids;
+use super::caller::{self, Ids};
 use super::calls::Call;
 use super::convert::{file_attr, file_name, generation, system_time};
 use super::pinned::reply_cell_root;
 use super::stale::RetryPath;
 use super::{FuseFs, dir};
-use crate::Result;
 use crate::cache::KernelLease;
+use crate::{Result, interrupt};
 
 /// The minimum timeout of attributes that come with a name, whatever is configured: one kernel clock tick. A program
 /// that has looked up a file gets these, instead of an error because another file has replaced it since.
@@ -22,6 +22,8 @@ const ENTRY_ATTR_TTL_MIN: Duration = Duration::from_nanos(1);
 pub(super) const KERNEL_LEASE_TTL: Duration = Duration::from_secs(3600);
 /// The kernel lease timeout for attributes that local programs are changing.
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(1);
+/// How long `umount(8)` waits for the attributes of the mount's root.
+const UMOUNT_PATIENCE: Duration = Duration::from_millis(500);
 
 /// Adds the birth time to attributes.
 pub(super) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
@@ -109,7 +111,21 @@ impl FuseFs {
     }
 
     /// Returns an object's attributes and their timeout in the kernel.
+    ///
+    /// `umount(8)` examines the mount point first, and uses the mount table if that fails. In an outage it therefore
+    /// gets an error. Old attributes would not do: the kernel would check other programs' permissions against them.
     fn stat(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
+        if inode == self.root.0 && self.client.cached_attr(inode).is_none() && caller::is_umount(thread) {
+            let result = interrupt::within(UMOUNT_PATIENCE, || self.await_stat(inode, thread));
+            // The system call itself asks only on its way to a mount further down, and must not fail.
+            if result.is_ok() || caller::is_outside_unmount(thread) {
+                return result;
+            }
+        }
+        self.await_stat(inode, thread)
+    }
+
+    fn await_stat(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
         let (attr, ttl) = self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
             let (attr, ttl) = self.attributes(inode, thread)?;
             Ok((attr, self.timeouts(&attr, None, ttl).0))
