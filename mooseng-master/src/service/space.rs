@@ -18,6 +18,8 @@ use crate::write_lease::shortages::Wait;
 
 /// How long a writer that makes no progress waits for space. Other writers may keep taking what is freed.
 pub(super) const SPACE_WAIT_MAX: Duration = Duration::from_secs(30);
+/// How long after its last heartbeat writers wait for a server with space, if the others are full. It covers a reboot.
+const OUTAGE_MAX: Duration = Duration::from_secs(600);
 /// The most unlinked files, and the most dead chunks, that one such request looks at.
 const EXAMINED_MAX: usize = 256;
 /// Free space that a chunkserver needs beyond all reservations. Other writes use it up during the seconds that a reservation still lasts.
@@ -132,7 +134,7 @@ impl Service {
         RESERVATION_BYTES
     }
 
-    /// Whether a new chunk of the file finds no server because of an outage, and not because the class is full.
+    /// Whether new data of the file finds no server because of an outage, and not because the class is full.
     pub(super) fn awaits_servers(&self, state: &MetaState, inode: InodeId, now: Duration) -> bool {
         let class = state.class_for(inode);
         let is_serving = |server: &KnownServer| server.is_up(now) && server.mode == ServerMode::Normal;
@@ -140,7 +142,9 @@ impl Service {
         self.placeable(state, class.as_ref(), |id, server| {
             let may_have_space = server.heard.is_none() || server.free_bytes() > 0;
             let is_away = !is_serving(server) && server.mode != ServerMode::Draining;
-            is_away && (none_serves || (may_have_space && !self.is_gone(state, id)))
+            let may_return =
+                now < server.heard.unwrap_or(self.started) + OUTAGE_MAX || !self.is_gone(state, id);
+            is_away && (none_serves || (may_have_space && may_return))
         }) > 0
     }
 
@@ -155,7 +159,7 @@ impl Service {
         self.cell(state.cell()).parked.shortages.wait(at, content_version, now)
     }
 
-    /// Whether a writer that has found no space for this chunk of a file should wait, because some is about to appear.
+    /// Whether a writer that has found no space for this chunk of a file should wait, because some is being freed.
     pub(super) fn awaits_space(
         &mut self,
         state: &MetaState,
@@ -164,9 +168,8 @@ impl Service {
     ) -> bool {
         let deletes = !self.cell(state.cell()).ledger.holds_deletions;
         now < self.space_wait(state, at, now).since + SPACE_WAIT_MAX
-            && ((deletes
-                && (self.awaits_orphans(state, at.0, now) || self.awaits_deletions(state, at.0, now)))
-                || self.awaits_servers(state, at.0, now))
+            && deletes
+            && (self.awaits_orphans(state, at.0, now) || self.awaits_deletions(state, at.0, now))
     }
 
     /// Whether unlinked files with chunks are about to be reaped. Recalls their idle leases, which delay that.

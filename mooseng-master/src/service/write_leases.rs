@@ -98,6 +98,7 @@ impl Service {
             chunk_to_decode(state, *chunk, row)
                 .is_some_and(|whole| !self.fits_full_copies(state, whole, row, now))
         }) && !self.awaits_space(state, (lease.inode, lease.index), now)
+            && !self.awaits_servers(state, lease.inode, now)
     }
 
     /// Recalls the lease that blocks a request, or has the erasure-coded chunk decoded into full copies.

@@ -68,7 +68,10 @@ pub(super) fn check_space(
         let message = "some chunkservers have not reported their free space to this master yet".into();
         return Err(CallError::Unavailable { message });
     }
-    if service.awaits_servers(state, attr.inode, now) {
+    // An absent server that has never reported may have any size.
+    let free = service.registry.of_cell(state).map(|(_, it)| it.heard.map_or(u64::MAX, |_| it.free_bytes()));
+    let may_fit = needed <= free.fold(0, u64::saturating_add);
+    if may_fit && service.awaits_servers(state, attr.inode, now) {
         return Err(CallError::Unavailable { message: "chunkservers of the storage class are down".into() });
     }
     let index = ChunkIndex::of_offset(it.offset).ok_or(FsError::FileTooLarge)?;

@@ -122,7 +122,8 @@ impl Service {
                 // A program that keeps trying must have time left for a move once there is room.
                 self.space_wait(state, at, now.mono).since =
                     wait.since.max(now.mono.saturating_sub(SPACE_WAIT_MAX));
-                Err(FsError::NoSpace)
+                let must_wait = self.awaits_servers(state, at.0, now.mono);
+                if must_wait { Ok(Remedy::AsRequested) } else { Err(FsError::NoSpace) }
             }
         }
     }

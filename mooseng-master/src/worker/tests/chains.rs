@@ -86,6 +86,24 @@ fn writer_waits_for_freed_space_but_not_forever() {
 }
 
 #[test]
+fn writer_waits_ten_minutes_for_a_dead_server_with_space() {
+    let mut writer = Writer::new();
+    writer.leader.serve_chunks(3);
+    for second in 1..610 {
+        writer.stay_full(false);
+        writer.ask(pb::GrantWriteRequest::default()).unwrap();
+        if (20..590).contains(&second) {
+            assert_eq!(writer.finds_full(), Ok((2, 2)), "after {second} s");
+            let (meta, inode) = (writer.meta(), writer.inode);
+            let new =
+                writer.leader.call(1, &pb::GrantWriteRequest { meta, inode, index: 1, ..Default::default() });
+            assert!(matches!(new, Err(CallError::Unavailable { .. })), "after {second} s: {new:?}");
+        }
+    }
+    assert_eq!((writer.finds_full(), writer.new_chunk()), (Err(FsError::NoSpace), Err(FsError::NoSpace)));
+}
+
+#[test]
 fn writer_waits_until_an_unlinked_file_is_deleted() {
     let mut writer = Writer::new();
     let create =
