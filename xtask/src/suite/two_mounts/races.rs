@@ -1,4 +1,4 @@
-//! Two users on two mounts take the same new name at once. The outcome must be that of one order of their calls.
+//! Two users on two mounts take the same name at once. The outcome must be that of one order of their calls.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -6,10 +6,11 @@ use std::path::Path;
 use std::sync::Barrier;
 
 use anyhow::{Context as _, Result, ensure};
-use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid, linkat, openat, renameat, symlinkat};
+use rustix::fs::{AtFlags, Gid, Mode, OFlags, Uid, linkat, openat, renameat, symlinkat, unlinkat};
 use rustix::io::Errno;
 
 const ROUNDS: u32 = 20;
+const FIRST_USER: u32 = 61_001;
 
 type Outcome = rustix::io::Result<()>;
 
@@ -23,6 +24,7 @@ pub(super) fn races(points: [&Path; 2]) -> Result<()> {
         fs::create_dir(points[0].join(name))?;
         set_mode(&points[0].join(name), mode)?;
     }
+    std::os::unix::fs::chown(points[0].join("races-sticky"), Some(FIRST_USER), None)?;
     let open = |name| anyhow::Ok([File::open(points[0].join(name))?, File::open(points[1].join(name))?]);
     let (plain, sticky, full) = (open("races")?, open("races-sticky")?, points[0].join("races/full"));
     let create = |at: &File, name: &str| {
@@ -54,9 +56,25 @@ pub(super) fn races(points: [&Path; 2]) -> Result<()> {
             matches!(both, [Ok(()), Err(Errno::PERM)] | [Err(Errno::ACCESS), Ok(())]),
             "create and rename in a sticky directory: {both:?}"
         );
+        replaced_entry(&sticky, round)?;
     }
     println!("two_mounts: races: racing creates and renames respect permissions, O_TRUNC and links");
     Ok(())
+}
+
+/// The directory's owner replaces a user's file while that user removes or renames it.
+fn replaced_entry(sticky: &[File; 2], round: u32) -> Result<()> {
+    let name = format!("replaced-{round}");
+    let create = |at: &File, name: &str| openat(at, name, OFlags::CREATE, Mode::from(0o600)).map(drop);
+    race(sticky, &name, [&|at, _| create(at, "new"), &create])?.into_iter().collect::<Outcome>()?;
+    let remove = |at: &File, name: &str| match round % 2 {
+        0 => unlinkat(at, name, AtFlags::empty()),
+        _ => renameat(at, name, at, "moved"),
+    };
+    let both = race(sticky, &name, [&|at, name| renameat(at, "new", at, name), &remove])?;
+    ensure!(matches!(both, [Ok(()), Ok(()) | Err(Errno::PERM)]), "replace and remove: {both:?}");
+    unlinkat(&sticky[0], &name, AtFlags::empty())
+        .context("a user removed another's file from a sticky directory")
 }
 
 type Call<'a> = &'a (dyn Fn(&File, &str) -> Outcome + Sync);
@@ -64,7 +82,7 @@ type Call<'a> = &'a (dyn Fn(&File, &str) -> Outcome + Sync);
 fn race(directories: &[File; 2], name: &str, calls: [Call<'_>; 2]) -> Result<[Outcome; 2]> {
     let start = Barrier::new(2);
     let run = |side: usize| {
-        let id = 61_001 + side as u32;
+        let id = FIRST_USER + side as u32;
         let switched = rustix::thread::set_thread_gid(Gid::from_raw(id))
             .and_then(|()| rustix::thread::set_thread_uid(Uid::from_raw(id)));
         start.wait();
