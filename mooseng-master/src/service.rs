@@ -276,6 +276,7 @@ impl Service {
         (cell.leases.rtt, cell.recalls.rtt) = (group.rtt_max(), group.rtt_max());
         if cell.leads {
             cell.ledger.holds_deletions = holds_deletions;
+            cell.ledger.awaits_timeline = awaits_timeline;
             let context = WorkerContext {
                 root: root.map(|group| LocalRoot { group, unchanged_since: self.root_unchanged_since }),
                 reports,

@@ -48,6 +48,8 @@ impl Mark {
 pub(crate) struct Ledger {
     /// Whether the state may be behind the chunkservers, so that nothing may be deleted.
     pub(crate) holds_deletions: bool,
+    /// A chunkserver may already store the next chunk ids.
+    pub(crate) awaits_timeline: bool,
     /// The standing of each server at the last check.
     pub(crate) availabilities: Availabilities,
     /// The latest position of the root cell whose rows this cell is known to have inherited.

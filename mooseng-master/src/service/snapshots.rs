@@ -74,7 +74,10 @@ impl Service {
         if self.cell(group.cell()).leads && group.state().format_version() >= FormatVersion::CELLS {
             self.poll_cut(group, now.mono);
             self.review_snapshots(group, now.mono);
-            self.poll_clones(group, now);
+            // A clone's id must exceed every id that its server stores.
+            if group.must_serve_reads(now.mono).is_ok() && !self.awaits_timeline(group, now.mono) {
+                self.poll_clones(group, now);
+            }
         }
     }
 

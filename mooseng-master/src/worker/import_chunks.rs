@@ -58,7 +58,7 @@ impl Worker for ImportChunks {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
-        if round.group.cell() == CellId::ROOT {
+        if round.group.cell() == CellId::ROOT || round.ledger.awaits_timeline {
             return;
         }
         let mut imports = std::mem::take(round.imports);

@@ -9,17 +9,29 @@ use mooseng_protocol::token::TokenKey;
 
 /// Writes three bytes to an uncommitted chunk, under the lease of version `at`.
 fn write(store: &Store, replica: ReplicaId, (origin, at): (u32, u32), offset: u32) -> Result<(), CallError> {
+    write_bytes(store, replica, (origin, at), offset, b"abc")
+}
+
+fn write_bytes(
+    store: &Store,
+    replica: ReplicaId,
+    (origin, at): (u32, u32),
+    offset: u32,
+    bytes: &[u8],
+) -> Result<(), CallError> {
     let key = TokenKey::new(&[1; 32]);
     let request = Request::Write(pb::WriteChunkRequest {
         token: key.sign_with_origin(&token(replica, 0, at, true), origin).to_vec().into(),
         chunk: replica.chunk().raw(),
         part: replica.index().into(),
         offset,
-        checksums: checksum::of_range(replica, offset.into(), b"abc"),
+        checksums: checksum::of_range(replica, offset.into(), bytes),
         ..Default::default()
     });
-    let Work::Change(change) = request.admit(store, &mut Tokens::new(key), 0, 3)? else { panic!("a read") };
-    change.execute(store, Duration::ZERO, b"abc")
+    let Work::Change(change) = request.admit(store, &mut Tokens::new(key), 0, bytes.len())? else {
+        panic!("a read")
+    };
+    change.execute(store, Duration::ZERO, bytes)
 }
 
 #[test]
@@ -36,6 +48,7 @@ fn copy_of_another_origin_refuses_a_new_chunk() {
     for at in [1, 2] {
         for replica in [id(1), id(2), shard, id(4)] {
             assert!(write(&store, replica, (8, at), 3).is_err(), "{replica}");
+            assert!(write_bytes(&store, replica, (8, at), 0, b"").is_err(), "{replica} adopted a version");
             assert_eq!(get(&store.find(replica).unwrap(), 0, 9).unwrap(), b"abc");
         }
         store.close(Duration::ZERO);

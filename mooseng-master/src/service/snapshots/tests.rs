@@ -176,6 +176,21 @@ fn writer_waits_for_a_local_clone() {
 }
 
 #[test]
+fn copy_of_a_lost_history_does_not_stand_for_a_clone() {
+    let lost = Fixture::pinned().start_clone();
+    let mut it = Fixture::pinned();
+    it.report(&lost, true);
+    assert_eq!(it.leader.send(2, 7, &grant(2, 1, it.inode)), []);
+    let core = &mut it.leader.core;
+    let mark = pb::TimelineMark { highest_chunk: lost.1.chunk, ..Default::default() };
+    core.service.witness(ConnId::Framed(101), &[mark]).unwrap();
+    // An applied command polls before the next tick can propose the timeline.
+    core.service.poll_snapshots(core.groups.root_mut(), it.leader.now);
+    assert!(it.pass(TICKS * 3).is_empty());
+    assert!(it.pushed::<pb::CopyChunk>().pop().unwrap().1.chunk > lost.1.chunk);
+}
+
+#[test]
 fn new_leader_continues_a_clone() {
     let mut it = Fixture::pinned();
     let copy = it.start_clone();
