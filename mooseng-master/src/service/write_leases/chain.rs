@@ -19,6 +19,8 @@ const COPIES_KEPT: usize = 2;
 const MOVE_MAX: Duration = Duration::from_secs(120);
 /// How long a fetch may take before it is requested again, possibly of another server.
 const FETCH_MAX: Duration = Duration::from_secs(10);
+/// How long a server may place new copies on a disk that another program has filled, and take to report them.
+const MEASURING_LAG: Duration = Duration::from_secs(3);
 
 /// The change that a grant makes to a chain.
 #[derive(Debug)]
@@ -59,7 +61,7 @@ impl Leased<'_> {
     /// Returns the lowest version that has all committed and acknowledged data, if a server may join at all.
     fn complete_from(&self) -> Option<ChunkVersion> {
         let acknowledged = ChunkVersion::from_raw(self.request.acknowledged_version?);
-        let may_join = self.state.format_version() >= FormatVersion::RESILIENCE && !self.is_empty();
+        let may_join = self.state.format_version() >= FormatVersion::RESILIENCE;
         may_join.then_some(acknowledged.max(self.row.committed))
     }
 }
@@ -78,7 +80,7 @@ impl Service {
         let (listed, from) = (it.row.layout.copies().ok()?, it.complete_from()?);
         let has_failed = |server: &ServerId| it.request.failed_servers.contains(&server.raw());
         let up = self.registry.up_with(it.chunk, !it.row.is_uncommitted(), listed, now);
-        if !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
+        if it.is_empty() || !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
             return None;
         }
         let server = self.registry.unlisted_copy((it.chunk, it.row), from, now)?;
@@ -114,7 +116,11 @@ impl Service {
         if let Some(remedy) = self.move_replica(it, full, (running, target), now)? {
             return Ok(remedy);
         }
+        let has_other_disk = self.registry.get(full.0).is_some_and(KnownServer::can_relocate);
         match () {
+            () if it.is_empty() && has_other_disk && now.mono < wait.since + MEASURING_LAG => {
+                Ok(Remedy::AsRequested)
+            }
             () if self.awaits_space(state, at, now.mono) => Ok(Remedy::AsRequested),
             // Like a new chunk, it makes do with fewer copies.
             () if may_drop && it.row.is_uncommitted() => Ok(Remedy::DropFull),
@@ -175,6 +181,10 @@ impl Service {
         let (Some(from), Some(source)) = (it.complete_from(), self.registry.get(full)) else {
             return Ok(None);
         };
+        // The full disk may have refused to create the copy.
+        if it.is_empty() && !source.copies.contains_key(&replica) {
+            return Ok(None);
+        }
         let is_ready = |server: &ServerId| {
             let known = self.registry.get(*server).filter(|known| known.is_up(now.mono));
             let copy = known.and_then(|known| known.copies.get(&replica));

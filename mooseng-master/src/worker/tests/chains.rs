@@ -104,6 +104,26 @@ fn writer_waits_ten_minutes_for_a_dead_server_with_space() {
 }
 
 #[test]
+fn empty_chunk_tries_another_disk_of_its_only_server() {
+    let mut writer = Writer::new();
+    writer.stay_full(false);
+    let disk = pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() };
+    let beat = pb::HeartbeatRequest { server: 1, disks: vec![disk; 2], ..Default::default() };
+    writer.leader.call(101, &beat).unwrap();
+    assert_eq!(writer.new_chunk(), Ok((1, 1)));
+    let request = pb::GrantWriteRequest {
+        index: 1,
+        full_servers: vec![1],
+        nothing_written: true,
+        acknowledged_version: Some(0),
+        ..Default::default()
+    };
+    assert_eq!(writer.ask(request.clone()), Ok((1, 1)), "the server may place the copy anew");
+    report_copy(&mut writer.leader, 1, writer.chunk + 1, 1, true);
+    assert_eq!(writer.ask(request), Err(FsError::LeaseHeld), "a copy that exists must move");
+}
+
+#[test]
 fn writer_waits_until_an_unlinked_file_is_deleted() {
     let mut writer = Writer::new();
     let create =
