@@ -1,6 +1,7 @@
 //! Checks that data covered by `mooseng sync` and `mooseng umount` survives the death of the mount daemon.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
@@ -9,7 +10,7 @@ use rustix::process::Signal;
 use super::{HANG, Outage, Unsynced};
 use crate::cluster::Cluster;
 use crate::extra_mount::{EXCLUSIVE, ExtraMount};
-use crate::{mounts, shell, wait};
+use crate::{mounts, shell, skip, wait};
 
 /// After this much of an outage, a mount answers nothing from its cache.
 const READ_LEASES_END: Duration = Duration::from_secs(4);
@@ -42,9 +43,16 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
 
     let idle = ExtraMount::start(cluster, "umount-idle", "relatime = true")?;
     std::fs::read(idle.point().join("umount/small"))?;
+    let plain = ExtraMount::start(cluster, "umount-plain", "")?;
     let outage = Outage::begin(cluster, "master");
     wait::sleep(READ_LEASES_END)?;
     succeeds(cluster, "umount", idle.point())?;
+    if rustix::process::geteuid().is_root() {
+        let done = shell::finish(Command::new("umount").arg("-i").arg(plain.point()), HANG)?;
+        ensure!(done.status.success(), "umount(8) in an outage: {}", done.stderr);
+    } else {
+        skip::note("signals: umount(8) in an outage needs root");
+    }
     drop(outage);
 
     for command in ["sync", "umount"] {
