@@ -186,8 +186,8 @@ fn copy_of_a_lost_history_does_not_stand_for_a_clone() {
     core.service.witness(ConnId::Framed(101), &[mark]).unwrap();
     // An applied command polls before the next tick can propose the timeline.
     core.service.poll_snapshots(core.groups.root_mut(), it.leader.now);
-    assert!(it.pass(TICKS * 3).is_empty());
-    assert!(it.pushed::<pb::CopyChunk>().pop().unwrap().1.chunk > lost.1.chunk);
+    assert_eq!(it.pass(TICKS * 3), [2]);
+    assert_eq!(it.open(), None, "the rollback ends the round");
 }
 
 #[test]
