@@ -11,8 +11,8 @@ serve() {
 }
 
 step() {
+    until grep -qs 'ready to accept' "$LOCAL/server.log"; do sleep 0.1; done
     if ((STEP == 0)); then
-        until grep -qs 'ready to accept' "$LOCAL/server.log"; do sleep 0.1; done
         pgbench --initialize --quiet --init-steps dtGp
     fi
     pgbench --no-vacuum --client 3 --transactions 5

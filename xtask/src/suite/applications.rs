@@ -4,6 +4,7 @@
 //! must make progress while the fault lasts, `health` must name it, the cluster must heal, and the data must be right.
 
 mod fault;
+mod promotion;
 mod site;
 mod workload;
 
@@ -37,7 +38,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !shell::has_program("initdb") && !Path::new("/usr/lib/postgresql").exists() {
         return Ok(Outcome::Skipped("needs the package postgresql".into()));
     }
-    let names: Vec<String> = Case::all().map(Case::name).collect();
+    let names: Vec<String> = Case::all().map(Case::name).chain([promotion::NAME.into()]).collect();
     ensure!(context.steps.iter().all(|step| names.contains(step)), "the steps are {names:?}");
     let cases = std::sync::Mutex::new(Case::all().filter(|case| match context.steps.is_empty() {
         true => context.full || DEFAULT_CASES.contains(case),
@@ -47,29 +48,35 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let lane = |number: u16| {
         let options = Options { chunkservers: 4, ..context.options_for(number) };
         let cases = std::iter::from_fn(|| wait::lock(&cases).next());
-        let results: Vec<Result<()>> = cases.map(|case| run_and_report(&options, case)).collect();
+        let run = |case: Case| {
+            run_and_report(&options, &case.name(), |options, local| run_case(options, local, case))
+        };
+        let results: Vec<Result<()>> = cases.map(run).collect();
         results.into_iter().collect()
     };
     in_parallel(0..context.scale(1, 2), lane).into_iter().collect::<Result<()>>()?;
+    if (context.full && context.steps.is_empty()) || context.steps.iter().any(|it| it == promotion::NAME) {
+        run_and_report(&context.options(), promotion::NAME, promotion::run)?;
+    }
     Ok(Outcome::Passed)
 }
 
 /// Runs a case, and frees the cluster's directory for the next. It keeps the files of a case that has failed.
-fn run_and_report(options: &Options, case: Case) -> Result<()> {
+fn run_and_report(options: &Options, name: &str, run: impl Fn(&Options, &Path) -> Result<()>) -> Result<()> {
     wait::check_interrupt()?;
     let (directory, started) = (options.data.parent().context("no directory")?, Instant::now());
-    let result = run_case(options, &directory.join("local"), case);
+    let result = run(options, &directory.join("local"));
     match &result {
         Ok(()) => {
-            println!("applications: {}: {} s", case.name(), started.elapsed().as_secs());
+            println!("applications: {name}: {} s", started.elapsed().as_secs());
             fs::remove_dir_all(directory)?;
         }
         Err(error) => {
-            println!("applications: {}: FAILED: {error:#}", case.name());
-            fs::rename(directory, directory.with_file_name(case.name()))?;
+            println!("applications: {name}: FAILED: {error:#}");
+            fs::rename(directory, directory.with_file_name(name))?;
         }
     }
-    result.with_context(|| case.name())
+    result.with_context(|| name.to_owned())
 }
 
 fn run_case(options: &Options, local: &Path, case: Case) -> Result<()> {

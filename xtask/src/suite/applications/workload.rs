@@ -1,13 +1,14 @@
 //! The table of applications, and the threads that run them as ordinary users on two mounts.
 //!
 //! An application is a script in `xtask/applications` with the functions `prepare`, `step` and `check`, and `serve` if it
-//! has a server. `HERE` and `THERE` are its directory on the worker's mount and on the other, and `LOCAL` is on a local
-//! disk. `step` gets `WORKER` and `STEP`, both from 0. The arguments of `check` are the steps that each worker completed.
+//! has a server, which logs to `$LOCAL/server.log`. `HERE` and `THERE` are its directory on the worker's mount and on the
+//! other, and `LOCAL` is on a local disk. `step` gets `WORKER` and `STEP`, both from 0.
+//! The arguments of `check` are the steps that each worker completed.
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, ExitStatus};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -87,8 +88,12 @@ struct Worker {
 }
 
 impl Worker {
-    fn start(name: &'static str, mut step: Command, stopping: Arc<AtomicBool>) -> Self {
-        let steps = Arc::<AtomicU64>::default();
+    fn start(
+        name: &'static str,
+        mut step: Command,
+        steps: Arc<AtomicU64>,
+        stopping: Arc<AtomicBool>,
+    ) -> Self {
         let count = Arc::clone(&steps);
         let thread = std::thread::spawn(move || {
             while !stopping.load(SeqCst) {
@@ -122,23 +127,46 @@ impl Workload {
         let mut workload = Self::default();
         local.clone_into(&mut workload.local);
         for application in &APPLICATIONS {
-            let Application { name, script, user, workers } = *application;
+            let Application { name, script, user, .. } = *application;
             for directory in [mounts[0].join(name), local.join(name)] {
                 fs::create_dir_all(&directory)?;
                 std::os::unix::fs::chown(&directory, Some(user), Some(user))?;
             }
             fs::write(local.join(name).join("script.sh"), script)?;
             shell::stdout_within(&mut application.call("prepare", mounts, local), LIMIT).context(name)?;
-            if script.contains("\nserve()") {
-                workload.servers.push(application.call("serve", mounts, local).process_group(0).spawn()?);
+        }
+        workload.resume(mounts)?;
+        Ok(workload)
+    }
+
+    /// Starts the servers and workers on these mounts. Each worker continues after its last step.
+    pub(super) fn resume(&mut self, mounts: [&Path; 2]) -> Result<()> {
+        self.stopping.store(false, SeqCst);
+        let mut counts = std::mem::take(&mut self.workers).into_iter().map(|worker| worker.steps);
+        for application in &APPLICATIONS {
+            if application.script.contains("\nserve()") {
+                fs::remove_file(self.local.join(application.name).join("server.log")).ok();
+                self.servers.push(application.call("serve", mounts, &self.local).process_group(0).spawn()?);
             }
-            for number in 0..workers {
-                let mut step = application.call("step", [mounts[number], mounts[1 - number]], local);
+            for number in 0..application.workers {
+                let mut step = application.call("step", [mounts[number], mounts[1 - number]], &self.local);
                 step.env("WORKER", number.to_string());
-                workload.workers.push(Worker::start(name, step, Arc::clone(&workload.stopping)));
+                let steps = counts.next().unwrap_or_default();
+                self.workers.push(Worker::start(application.name, step, steps, Arc::clone(&self.stopping)));
             }
         }
-        Ok(workload)
+        Ok(())
+    }
+
+    /// Completes the current steps. The servers keep running.
+    pub(super) fn pause(&mut self) -> Result<()> {
+        self.stopping.store(true, SeqCst);
+        self.workers.iter_mut().try_for_each(Worker::join)
+    }
+
+    /// Ends the servers without a shutdown, so that their next start is a recovery.
+    pub(super) fn abort_servers(&mut self) -> Result<()> {
+        self.servers.drain(..).try_for_each(|mut server| end(&mut server, Signal::QUIT).map(drop))
     }
 
     /// Waits until every worker has begun and completed another step. Fails if one has met an error.
@@ -156,12 +184,9 @@ impl Workload {
 
     /// Completes the current steps, and shuts the servers down.
     pub(super) fn stop(&mut self) -> Result<()> {
-        self.stopping.store(true, SeqCst);
-        self.workers.iter_mut().try_for_each(Worker::join)?;
+        self.pause()?;
         for server in &mut self.servers {
-            shell::signal(server.id(), Signal::TERM);
-            wait::until(LIMIT, "an application's server to stop", || Ok(server.try_wait()?.is_some()))?;
-            ensure!(server.wait()?.success(), "an application's server has failed");
+            ensure!(end(server, Signal::TERM)?.success(), "an application's server has failed");
         }
         Ok(())
     }
@@ -177,6 +202,12 @@ impl Workload {
         }
         Ok(())
     }
+}
+
+fn end(server: &mut Child, signal: Signal) -> Result<ExitStatus> {
+    shell::signal(server.id(), signal);
+    wait::until(LIMIT, "an application's server to stop", || Ok(server.try_wait()?.is_some()))?;
+    Ok(server.wait()?)
 }
 
 impl Drop for Workload {
