@@ -59,7 +59,7 @@ pub(crate) struct TestArgs {
     /// The first port on 127.0.0.0/8; each suite takes the next 100.
     #[arg(long, default_value_t = 23_000, value_parser = clap::value_parser!(u16).range(1024..=62_000))]
     port_base: u16,
-    /// Run only these steps of the suite `applications`, `mirrors`, `rolling_upgrade`, `shared_dirs` or `two_mounts`.
+    /// Run only these steps of a suite that has named ones, such as `applications` or `mirrors`.
     #[arg(long, value_delimiter = ',', requires = "only")]
     steps: Vec<String>,
     /// Run the suites on this `mooseng` binary instead of building one.

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use mooseng_types::InodeId;
 use serde::Deserialize;
 
-use super::{COMMAND_LIMIT, Proxied, STATE_LIMIT, Stretched as _};
+use super::{COMMAND_LIMIT, STATE_LIMIT, Stretched};
 use crate::{shell, wait};
 
 /// The region in which a [`Mirrored`] cell is created, and the region of its mirror.
@@ -39,8 +39,9 @@ pub(crate) struct Mirrored {
 
 impl Mirrored {
     /// Creates a cell in [`HOME`], as yet without a mirror.
-    pub(crate) fn create(regions: &Proxied, name: &str) -> Result<Self> {
-        let cell = Self { path: format!("/{name}"), mounts: regions.cluster.mount_point().to_owned() };
+    pub(crate) fn create(regions: &dyn Stretched, name: &str) -> Result<Self> {
+        let mounts = regions.mount_point(HOME).parent().context("a mount has a parent")?.to_owned();
+        let cell = Self { path: format!("/{name}"), mounts };
         regions.run(HOME, &["cell", "create", &cell.path, "--region", HOME])?;
         Ok(cell)
     }
@@ -51,18 +52,24 @@ impl Mirrored {
     }
 
     /// Runs `mooseng mirror VERB PATH --region REGION`.
-    pub(crate) fn command(&self, regions: &Proxied, verb: &str, region: &str, flags: &[&str]) -> Result<()> {
+    pub(crate) fn command(
+        &self,
+        regions: &dyn Stretched,
+        verb: &str,
+        region: &str,
+        flags: &[&str],
+    ) -> Result<()> {
         regions.run(region, &[&["mirror", verb, &self.path, "--region", region], flags].concat()).map(drop)
     }
 
     /// Adds the mirror in [`AWAY`], and waits until the mount there uses it.
-    pub(crate) fn add_mirror(&self, regions: &Proxied, flags: &[&str]) -> Result<()> {
+    pub(crate) fn add_mirror(&self, regions: &dyn Stretched, flags: &[&str]) -> Result<()> {
         self.command(regions, "add", AWAY, flags)?;
         self.wait_until_used(regions, AWAY)
     }
 
     /// Waits until the cell in a region is complete, and the mount there uses it.
-    pub(crate) fn wait_until_used(&self, regions: &Proxied, region: &str) -> Result<()> {
+    pub(crate) fn wait_until_used(&self, regions: &dyn Stretched, region: &str) -> Result<()> {
         let cell = self.wait_for(regions, region, "a complete round", |it| it.complete)?.cell;
         wait::until(STATE_LIMIT, &format!("the mount in {region} to use cell {cell}"), || {
             let root = self.directory(region).metadata();
@@ -71,13 +78,13 @@ impl Mirrored {
     }
 
     /// Runs `mooseng sync --remote` on the mount of the primary's region.
-    pub(crate) fn sync_remote(&self, regions: &Proxied, primary: &str) -> Result<()> {
+    pub(crate) fn sync_remote(&self, regions: &dyn Stretched, primary: &str) -> Result<()> {
         let done = regions.run(primary, &["sync", "--remote", &self.directory(primary).to_string_lossy()]);
         done.map(drop)
             .with_context(|| regions.run(primary, &["mirror", "status", &self.path]).unwrap_or_default())
     }
 
-    pub(crate) fn status(&self, regions: &Proxied, region: &str) -> Result<MirrorStatus> {
+    pub(crate) fn status(&self, regions: &dyn Stretched, region: &str) -> Result<MirrorStatus> {
         #[derive(Deserialize)]
         struct Rows {
             mirrors: Vec<MirrorStatus>,
@@ -94,7 +101,7 @@ impl Mirrored {
     /// Waits until the status of the cell in a region satisfies `done`, and returns it.
     pub(crate) fn wait_for(
         &self,
-        regions: &Proxied,
+        regions: &dyn Stretched,
         region: &str,
         what: &str,
         done: impl Fn(&MirrorStatus) -> bool,

@@ -1,12 +1,13 @@
 //! Three regions, 100 ms apart, lose regions and links under audited syncs.
 //!
 //! The default run covers each feature once; `--full` kills every region and cuts every link in every direction. The
-//! suite `regions_packets` repeats the faults with delayed packets in place of the proxy.
+//! suite `regions_packets` repeats the faults with delayed packets in place of the proxy, and runs mirrors over slow links.
 
 mod consistency;
 mod deployment;
 mod namespaces;
 mod round;
+mod slow_mirrors;
 mod stretch;
 
 use std::time::Duration;
@@ -117,11 +118,21 @@ pub(super) fn run_with_packets(context: &Context) -> Result<Outcome> {
     };
     let seed = context.seed();
     println!("regions_packets: seed {seed}");
-    let mut cluster = Deployment::new(context.options(), Network::Packets(namespaces.connect(RTT)?), seed)?;
-    let [east, west, north] = REGIONS;
-    let faults =
-        [Fault::Kill(east), Fault::Isolate(west), Fault::Cut(east, north), Fault::CutOneWay(west, east)];
-    let checked = cluster.start_stretched().and_then(|()| round::run_all(&mut cluster, &faults, seed));
-    checked.with_context(|| cluster.log_tails())?;
+    let is_selected = context.step_filter(&["faults", "mirrors"])?;
+    if is_selected("faults") {
+        let mut cluster =
+            Deployment::new(context.options(), Network::Packets(namespaces.connect(RTT)?), seed)?;
+        let [east, west, north] = REGIONS;
+        let faults =
+            [Fault::Kill(east), Fault::Isolate(west), Fault::Cut(east, north), Fault::CutOneWay(west, east)];
+        let checked =
+            cluster.start_stretched(&REGIONS).and_then(|()| round::run_all(&mut cluster, &faults, seed));
+        checked.with_context(|| cluster.log_tails())?;
+    }
+    if is_selected("mirrors") {
+        let links = Namespaces::create()?.connect(RTT)?.limit(slow_mirrors::RATE)?;
+        let mut cluster = Deployment::new(context.options_for(1), Network::Packets(links), seed)?;
+        slow_mirrors::run(&mut cluster, seed).with_context(|| cluster.log_tails())?;
+    }
     Ok(Outcome::Passed)
 }

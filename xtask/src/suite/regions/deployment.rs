@@ -59,9 +59,9 @@ impl Deployment {
         })
     }
 
-    /// Starts a new cluster with a master, two chunkservers and a mount in each region.
-    pub(super) fn start_stretched(&mut self) -> Result<()> {
-        self.add_masters(&[(1, REGIONS[0]), (2, REGIONS[1]), (3, REGIONS[2])], true)?;
+    /// Starts a new cluster with masters in these regions, and two chunkservers and a mount in each region.
+    pub(super) fn start_stretched(&mut self, masters: &[&'static str]) -> Result<()> {
+        self.add_masters(&(1..).zip(masters.iter().copied()).collect::<Vec<_>>(), true)?;
         for (number, region) in (1..=6).zip(REGIONS.into_iter().cycle()) {
             self.add_chunkserver(number, region, true)?;
         }
@@ -142,6 +142,21 @@ impl Deployment {
         fs::write(&config, format!("region = {region:?}\n{}", fs::read_to_string(&config)?))?;
         self.stop(name, Signal::TERM)?;
         self.launch(name)
+    }
+
+    /// Kills a daemon, and starts it again.
+    pub(super) fn crash(&mut self, name: &str) -> Result<()> {
+        self.stop(name, Signal::KILL)?;
+        self.launch(name)
+    }
+
+    /// Returns the bytes that one region has sent to another.
+    pub(super) fn sent_bytes(&self, from: &str, to: &str) -> Result<u64> {
+        let Network::Packets(namespaces) = &self.network else { bail!("the proxy counts no bytes") };
+        let shown =
+            shell::stdout(namespaces.command(from, "ip").args(["-json", "-stats", "link", "show", to]))?;
+        let links: serde_json::Value = serde_json::from_str(&shown)?;
+        links[0]["stats64"]["tx"]["bytes"].as_u64().context(shown)
     }
 
     fn address(&self, region: &str, port: u16) -> String {

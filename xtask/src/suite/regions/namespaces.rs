@@ -59,6 +59,15 @@ impl Namespaces {
         Ok(self)
     }
 
+    /// Limits each direction of each wire to a rate, in the notation of `tc`.
+    pub(super) fn limit(self, rate: &str) -> Result<Self> {
+        for (from, to) in REGIONS.into_iter().flat_map(|from| others(from).map(|to| (from, to))) {
+            let args = format!("qdisc add dev {to} root tbf rate {rate} burst 32k latency 100ms");
+            shell::stdout_within(self.command(from, "tc").args(args.split(' ')), LIMIT)?;
+        }
+        Ok(self)
+    }
+
     pub(super) fn address(region: &str) -> String {
         format!("10.78.{}.1", number(region))
     }
