@@ -137,6 +137,9 @@ pub(super) fn apply_side_effects(
     response: &Response,
 ) {
     match (context, response) {
+        // A cut has overtaken the grant, which is no reason to take anybody's lease.
+        (Context::Grant(_, inode, index), Response::Refused(FsError::LeaseHeld))
+            if group.state().extent_to_clone((*inode, *index)).is_some() => {}
         (
             Context::Grant(_, inode, index) | Context::Recalling(inode, index),
             Response::Refused(FsError::LeaseHeld),

@@ -126,7 +126,9 @@ impl Service {
             for LeaseConflict { inode, index, holder } in
                 cutter.turn(now, group.rtt_max(), &state.cut_blockers(RECALLS_MAX))
             {
-                cell.recalls.want(Recalled::Chunk { inode, index }, holder, now);
+                if !cell.sessions.is_lapsed(holder) {
+                    cell.recalls.ask(Recalled::Chunk { inode, index }, holder, now);
+                }
             }
         }
         let releases = (was_holding && !cutter.is_holding()) || cutter.has_exemptions();

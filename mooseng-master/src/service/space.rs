@@ -178,6 +178,7 @@ impl Service {
         let shortages = &mut self.cell(state.cell()).parked.shortages;
         orphans.retain(|orphan| {
             *orphan != writing
+                && !state.awaits_commit(*orphan)
                 && state.getattr(*orphan).is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
                 && shortages.may_be_closed(*orphan, now)
         });

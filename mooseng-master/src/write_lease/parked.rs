@@ -79,11 +79,30 @@ pub(crate) fn blocking_lease(
     state
         .lease_conflict(&proposal.command)
         .or_else(|| blocking_chunk(state, (quiescer, cutter), &proposal.command))
+        .or_else(|| blocking_pin(state, &proposal.command))
+}
+
+/// Blocks the writers of a pinned chunk until it is cloned. They include a holder whose lease a cut has suspended.
+fn blocking_pin(state: &MetaState, command: &Command) -> Option<LeaseConflict> {
+    let pinned = |inode, index| {
+        state.extent_to_clone((inode, index)).map(|_| LeaseConflict { inode, index, holder: NO_SESSION })
+    };
+    let Command::Content(command) = command else { return None };
+    match command {
+        ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. } => {
+            pinned(*inode, *index)
+        }
+        ContentCommand::JoinChain { inode, chunk, .. } => pinned(*inode, state.chunk(*chunk)?.index),
+        ContentCommand::CommitWrite { inode, chunks, .. } => {
+            chunks.iter().find_map(|it| pinned(*inode, it.index))
+        }
+        _ => None,
+    }
 }
 
 /// Blocks new writers of a chunk that is being quiesced; the current writer may continue until its lease is recalled. A
 /// chunk whose patch is full is first decoded into full copies, as is any erasure-coded chunk in a cluster without
-/// patch support. A cut blocks all new leases, and a pinned chunk is cloned first.
+/// patch support. A cut blocks all new leases.
 fn blocking_chunk(
     state: &MetaState,
     (quiescer, cutter): (&Quiescer, &Cutter),
@@ -104,10 +123,7 @@ fn blocking_chunk(
         None => cutter.holds(session),
         Some((_, _, row)) if row.lease.is_some() => false,
         Some((_, chunk, row)) => {
-            cutter.holds(session)
-                || chunk_to_decode(state, *chunk, row).is_some()
-                || quiescer.is_held(*chunk)
-                || state.extent_to_clone((inode, index)).is_some()
+            cutter.holds(session) || chunk_to_decode(state, *chunk, row).is_some() || quiescer.is_held(*chunk)
         }
     };
     is_held.then_some(LeaseConflict { inode, index, holder: NO_SESSION })
@@ -116,7 +132,7 @@ fn blocking_chunk(
 /// Returns the erasure-coded chunk that must be decoded into full copies before a file's chunk can be written again.
 pub(crate) fn chunk_to_decode(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<ChunkId> {
     match &row.below {
-        Some(below) => row.is_full().then_some(below.chunk),
+        Some(below) => (row.is_full() && row.lease.is_none()).then_some(below.chunk),
         None => {
             (row.layout.code().is_some() && state.format_version() < FormatVersion::PATCHES).then_some(chunk)
         }

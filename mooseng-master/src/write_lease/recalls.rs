@@ -39,6 +39,8 @@ struct Outstanding {
     /// The connection and time of the last transmission.
     sent: Option<(ConnId, Duration)>,
     acknowledged: bool,
+    /// Until then, the lease is revoked if its holder lapses, at the cost of its uncommitted data.
+    revokes_until: Duration,
 }
 
 impl Outstanding {
@@ -71,8 +73,18 @@ impl Recalls {
 
     /// Records that a request waits for a lease of `holder`. Returns whether the recall is new.
     pub(crate) fn want(&mut self, what: Recalled, holder: SessionId, now: Duration) -> bool {
+        self.add(what, holder, now, now + RESEND_ACKNOWLEDGED_EVERY)
+    }
+
+    /// Like [`Self::want`], but a holder that lapses keeps the lease.
+    pub(crate) fn ask(&mut self, what: Recalled, holder: SessionId, now: Duration) {
+        self.add(what, holder, now, Duration::ZERO);
+    }
+
+    fn add(&mut self, what: Recalled, holder: SessionId, now: Duration, revokes_until: Duration) -> bool {
         if let Some(out) = self.out.get_mut(&what).filter(|out| out.holder == holder) {
             out.wanted = now;
+            out.revokes_until = out.revokes_until.max(revokes_until);
             return false;
         }
         if self.out.len() >= RECALLS_MAX {
@@ -80,7 +92,14 @@ impl Recalls {
         }
         self.last += 1;
         self.begun += 1;
-        let out = Outstanding { number: self.last, holder, wanted: now, sent: None, acknowledged: false };
+        let out = Outstanding {
+            number: self.last,
+            holder,
+            wanted: now,
+            sent: None,
+            acknowledged: false,
+            revokes_until,
+        };
         self.out.insert(what, out);
         true
     }
@@ -119,9 +138,14 @@ impl Recalls {
         self.out.retain(|what, out| !touches(what.inode()) || is_held(*what, out.holder));
     }
 
-    /// Drops the recalls that `keep` rejects, given the lease and its holder.
-    pub(crate) fn retain(&mut self, mut keep: impl FnMut(Recalled, SessionId) -> bool) {
-        self.out.retain(|what, out| keep(*what, out.holder));
+    /// Drops the recalls of lapsed holders, and returns the leases to revoke.
+    pub(crate) fn drop_lapsed(
+        &mut self,
+        now: Duration,
+        is_lapsed: impl Fn(SessionId) -> bool,
+    ) -> Vec<Recalled> {
+        let lapsed = self.out.extract_if(.., |_, out| is_lapsed(out.holder));
+        lapsed.filter(|(_, out)| now < out.revokes_until).map(|(what, _)| what).collect()
     }
 
     /// Returns the number of outstanding recalls.

@@ -133,6 +133,7 @@ fn shorten(t: &mut Tables, inode: InodeId, size: u64, cut: Vec<(ChunkId, ChunkRo
             match below {
                 Some(encoded) if row.is_uncommitted() => t.kill_patch(chunk, row, encoded),
                 _ => {
+                    super::lapse::end_suspension(t, chunk);
                     t.set_lease(chunk, &mut row, None);
                     row.invalidate_beyond(size);
                     t.put_chunk(chunk, &row);

@@ -6,6 +6,7 @@ use mooseng_types::{
 };
 
 use super::allocation::{self, Recount};
+use super::lapse;
 use crate::chunk::{ChunkRow, PatchBase};
 use crate::key;
 use crate::response::Response;
@@ -75,7 +76,11 @@ pub(crate) fn commit(
             return Err(FsError::LeaseLost);
         }
     }
+    if chunks.iter().any(|committed| t.longest_pin((inode, committed.index)).is_some()) {
+        return Err(FsError::LeaseHeld);
+    }
 
+    chunks.iter().for_each(|committed| lapse::end_suspension(t, committed.chunk));
     let size = file.size.max(update.size_at_least);
     let recount = Recount::begin(t, (inode, &file), size, chunks.iter().map(|committed| committed.index));
     for committed in chunks {

@@ -8,6 +8,7 @@ use mooseng_types::{
     InodeId, ServerId, SessionId,
 };
 
+use super::lapse;
 use crate::chunk::{ChunkRow, FULL_LENGTH, PatchBase};
 use crate::layout::Layout;
 use crate::lease_conflict::LeaseConflict;
@@ -87,6 +88,7 @@ pub(crate) fn grant(
     let current = row.layout.copies()?.to_vec();
     let named = current.iter().any(|server| servers.failed.contains(server));
     if row.lease == Some(session) && !named && !servers.renew {
+        lapse::end_suspension(t, chunk);
         return Ok(grant_reply(t, chunk, &row, false, attr));
     }
     let kept = match if named { keep(t, &row, &current, servers) } else { Placement::Keep(current) } {
@@ -99,6 +101,7 @@ pub(crate) fn grant(
         Placement::Keep(kept) => kept,
     };
 
+    lapse::end_suspension(t, chunk);
     let before = std::mem::replace(&mut row.layout, Layout::Copies(kept));
     t.note_layout(Some(&before), &row.layout);
     // A holder would take a gap for the loss of its lease.
@@ -160,6 +163,7 @@ pub(crate) fn join_chain(
         Layout::Striped(stripe) => Layout::Striped(stripe.with(shard, server).ok_or(FsError::Invalid)?),
     };
 
+    lapse::end_suspension(t, chunk);
     t.note_layout(Some(&row.layout), &layout);
     (row.layout, row.granted) = (layout, granted.next());
     t.put_chunk(chunk, &row);

@@ -2,7 +2,7 @@
 
 use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, FsError, InodeId, SessionId};
 
-use super::allocation;
+use super::{allocation, lapse};
 use crate::chunk::ChunkRow;
 use crate::response::Response;
 use crate::tables::Tables;
@@ -17,6 +17,7 @@ pub(crate) fn end(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, file_size: 
             None => t.kill_chunk(chunk, row),
         };
     }
+    lapse::end_suspension(t, chunk);
     t.set_lease(chunk, &mut row, None);
     row.invalidate_beyond(file_size);
     t.put_chunk(chunk, &row);

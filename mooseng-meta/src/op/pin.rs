@@ -3,6 +3,7 @@
 //! | change | while the extent is pinned |
 //! |---|---|
 //! | grant, and so any write, punch or new patch | refused until a clone holds the bytes |
+//! | commit under a [suspended](super::lapse) lease | the same |
 //! | removal from the file | the chunk is detached |
 //! | truncation, reconciliation | the pin records the extent as it was |
 //! | encoding, decoding, merge of a patch | refused after a truncation or reconciliation |
@@ -26,12 +27,23 @@ impl Tables {
             Some(Pin::Shared(extent) | Pin::Preserved(extent)) => Some(extent),
             Some(Pin::Released) | None => {
                 let (chunk, row) = self.chunk_at(at.0, at.1)?;
+                let (chunk, row) = self.committed(chunk, &row)?;
                 self.unchanged_extent(snapshot, chunk, &row)
             }
         }
     }
 
+    /// Returns what readers see of a file's chunk: until its first commit, the chunk underneath it or nothing.
+    fn committed(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
+        if !row.is_uncommitted() {
+            return Some((chunk, row.clone()));
+        }
+        let below = row.below.as_ref()?.chunk;
+        Some((below, self.chunk(below)?))
+    }
+
     fn implicit_pin(&self, snapshot: SnapshotId, chunk: ChunkId, row: &ChunkRow) -> Option<PinnedExtent> {
+        let (chunk, row) = self.committed(chunk, row)?;
         let mut rounds = self.rows.snapshots().subscribers.iter().filter(|(_, it)| it.open == Some(snapshot));
         let birth = self.birth(chunk);
         let is_shipped = if self.is_shared() {
@@ -40,15 +52,11 @@ impl Tables {
             // A full round has no base, which compares as older than any birth.
             rounds.any(|(_, it)| it.base <= birth) && self.inode_as_of(snapshot, row.inode).is_some()
         };
-        is_shipped.then(|| self.unchanged_extent(snapshot, chunk, row)).flatten()
+        is_shipped.then(|| self.unchanged_extent(snapshot, chunk, &row)).flatten()
     }
 
-    /// Returns a file's chunk if it still is what it was at the snapshot.
+    /// Returns a file's committed chunk if it still is what it was at the snapshot. Any later grant has changed its tag.
     fn unchanged_extent(&self, snapshot: SnapshotId, chunk: ChunkId, row: &ChunkRow) -> Option<PinnedExtent> {
-        // Such a lease was granted after the cut, or its chunk was a hole at the cut.
-        if row.lease.is_some() || row.is_uncommitted() {
-            return None;
-        }
         let (old, old_row) = self.extent_as_of(snapshot, row.inode, row.index)?;
         if old_row.valid_length != row.valid_length
             || self.content_tag_as_of(snapshot, old, &old_row) != self.content_tag(chunk, row)
@@ -92,9 +100,15 @@ impl Tables {
     }
 
     /// Hands a chunk that leaves its file to the snapshots that pin it. Returns `false` if there are none.
-    pub(crate) fn detach_if_pinned(&mut self, chunk: ChunkId, row: &ChunkRow) -> bool {
-        let pins = self.pins_on(chunk, row);
+    pub(crate) fn detach_if_pinned(&mut self, placed: ChunkId, placed_row: &ChunkRow) -> bool {
+        let pins = self.pins_on(placed, placed_row);
         let Some((_, longest)) = pins.iter().max_by_key(|(_, it)| it.valid_length) else { return false };
+        let Some((chunk, mut row)) = self.committed(placed, placed_row) else { return false };
+        if chunk != placed {
+            self.kill_row(placed, placed_row.clone());
+        }
+        row.differs |= row.lease.is_some();
+        self.set_lease(chunk, &mut row, None);
         let goal =
             self.inode(row.inode).map_or(DetachedGoal::OneCopy, |file| DetachedGoal::Class(file.class));
         let detached = |row: ChunkRow| ChunkRow { inode: NO_FILE, index: goal.as_index(), ..row };

@@ -2,6 +2,7 @@
 
 use mooseng_types::{CellId, ChunkId, FsError, TimeNs};
 
+use super::lapse;
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::key::{self, Versioned};
@@ -35,6 +36,7 @@ pub(crate) fn cut(
         return Err(FsError::LeaseHeld);
     }
 
+    lapse::suspend_leases(t, next_id(t));
     let id = begin(t, stamp, SnapshotPhase::Open);
     let all = t.rows.snapshots_mut();
     all.key_limit = key_limit;
@@ -78,11 +80,15 @@ fn admit(t: &Tables, cells: &[CellId]) -> Result<(), FsError> {
     if is_full { Err(FsError::NoSpace) } else { Ok(()) }
 }
 
-fn begin(t: &mut Tables, cut_at: TimeNs, phase: SnapshotPhase) -> SnapshotId {
+fn next_id(t: &Tables) -> SnapshotId {
     let epoch = t.row::<Membership>(&key::MEMBERSHIP).map_or(0, |membership| membership.epoch);
+    SnapshotId::from_raw(t.rows.snapshots().last.max(epoch.saturating_sub(1) << EPOCH_SHIFT) + 1)
+}
+
+fn begin(t: &mut Tables, cut_at: TimeNs, phase: SnapshotPhase) -> SnapshotId {
+    let id = next_id(t);
     let all = t.rows.snapshots_mut();
-    all.last = all.last.max(epoch.saturating_sub(1) << EPOCH_SHIFT) + 1;
-    let id = SnapshotId::from_raw(all.last);
+    all.last = id.raw();
     all.snapshots.insert(id, Snapshot { cut_at, phase, changes: 0, merge_from: Vec::new() });
     id
 }
@@ -214,11 +220,9 @@ pub(crate) fn end_entry(t: &mut Tables) {
 }
 
 impl Tables {
-    /// Returns up to `limit` committed chunks that have a write lease. Their bytes may change at any moment.
+    /// Returns up to `limit` committed chunks that have an active write lease. Their bytes may change at any moment.
     pub(crate) fn leases_blocking_cut(&self, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
-        let leased =
-            self.rows.collect(b"l", &[], usize::MAX, |key, _| Number(key::number_at(key, 9)).chunk());
-        let rows = leased.into_iter().filter_map(|chunk| Some((chunk, self.chunk(chunk)?)));
+        let rows = self.active_leases();
         rows.filter(|(_, row)| !row.is_uncommitted() || row.below.is_some()).take(limit).collect()
     }
 

@@ -18,6 +18,7 @@ use crate::testing::World;
 const FIRST: ChunkIndex = ChunkIndex::from_raw(0);
 const SERVER: ServerId = ServerId::from_raw(1);
 const MIRRORS: [CellId; 2] = [CellId::from_raw(1), CellId::from_raw(2)];
+const WRITER: u8 = 9;
 /// The most bytes that a file has.
 const LENGTH: usize = 8;
 
@@ -35,7 +36,8 @@ struct Model {
 impl Model {
     fn new() -> Self {
         let mut world = World::new();
-        world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CELLS });
+        world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
+        world.session = world.open(WRITER);
         let file = world.make(InodeId::ROOT, "f", FileKind::File);
         let mut model = Self { world, file, disks: BTreeMap::new(), mirrors: Default::default() };
         assert!(model.write(0..8, 1));
@@ -63,7 +65,11 @@ impl Model {
     /// Returns the tag and the bytes of the file's chunk.
     fn live(&self) -> Option<(ContentTag, Vec<u8>)> {
         let state = &self.world.state;
-        let (chunk, row) = state.tables.chunk_at(self.file, FIRST)?;
+        let (mut chunk, mut row) = state.tables.chunk_at(self.file, FIRST)?;
+        if row.is_uncommitted() {
+            chunk = row.below?.chunk;
+            row = state.chunk(chunk)?;
+        }
         let below = row.below.clone().map(|it| (it.clone(), state.chunk(it.chunk).unwrap().valid_length));
         let extent = PinnedExtent { chunk, valid_length: row.valid_length, below };
         Some((state.content_tag(chunk, &row), self.read(&extent)))
@@ -85,11 +91,58 @@ impl Model {
         true
     }
 
+    /// The writer lapses with uncommitted data, and a cut follows. `sequel` selects what then becomes of the lease.
+    fn cut_while_lapsed(&mut self, mirror: usize, sequel: u8, value: u8) {
+        let (session, inode) = (self.world.session, self.file);
+        let Response::Grant(grant) = self.world.run(World::grant_by(session, inode, 0, &[])) else { return };
+        let written = std::iter::once(0..LENGTH as u32).collect();
+        let commit = |world: &World, release| {
+            world.commit_written(inode, LENGTH as u64, 0, &grant, (release, &written))
+        };
+        for (value, is_last) in [(value, sequel.is_multiple_of(2)), (!value, true)] {
+            self.disks.insert(grant.chunk, vec![value; LENGTH]);
+            self.world.done(ClusterCommand::LapseSession { session });
+            self.cut(&[mirror]);
+            if is_last && sequel / 2 == 0 {
+                self.world.done(ClusterCommand::RevokeLease { inode, index: FIRST });
+            }
+            assert_eq!(self.world.open(WRITER), session);
+            match sequel / 2 {
+                0 if is_last => {}
+                1 if is_last => self.replace_file(),
+                2 if is_last => {
+                    self.world.attr(World::truncate(inode, u64::from(value % 2), Some(session)));
+                    // A file that had this size keeps its lease.
+                    self.world.run(crate::ContentCommand::ReleaseLease {
+                        session,
+                        inode,
+                        indexes: vec![FIRST],
+                    });
+                }
+                _ => {
+                    if self.world.state.extent_to_clone(self.at()).is_some() {
+                        self.world.refused(FsError::LeaseHeld, commit(&self.world, is_last));
+                        self.begin_clone();
+                        self.end_clones();
+                    }
+                    self.world.attr(commit(&self.world, is_last));
+                    self.acknowledge(mirror);
+                }
+            }
+            if is_last {
+                return;
+            }
+        }
+    }
+
     /// Encodes the chunk, or merges it with its patch into copies. Returns whether that was accepted.
     fn reshape(&mut self) -> bool {
         let Some((tag, bytes)) = self.live() else { return false };
         let chunk = *self.world.state.chunks_of(self.file, FIRST, 1).unwrap().last().unwrap();
         let row = self.world.state.chunk(chunk).unwrap();
+        if self.world.state.tables.patch_over(chunk, &row).is_some_and(|(_, patch)| !patch.is_quiet()) {
+            return false;
+        }
         let layout = match row.layout.code() {
             Some(_) => Layout::Copies(vec![SERVER]),
             None => Layout::Striped(Stripe::new(1, 1, vec![SERVER, ServerId::from_raw(2)]).unwrap()),
@@ -212,6 +265,7 @@ impl Model {
             19 => self.fetch(mirror),
             20 | 21 => self.acknowledge(mirror),
             22 => self.abandon(mirror),
+            23..=25 => self.cut_while_lapsed(mirror, b, kind + a * 8 + b),
             _ => self.world.done(PinCommand::Sweep),
         }
     }
@@ -219,7 +273,7 @@ impl Model {
 
 proptest! {
     #[test]
-    fn rounds_get_the_bytes_of_their_cut_and_nothing_leaks(steps in vec((0..24u8, 0..8u8, 0..8u8), 0..80)) {
+    fn rounds_get_the_bytes_of_their_cut_and_nothing_leaks(steps in vec((0..27u8, 0..8u8, 0..8u8), 0..80)) {
         let mut model = Model::new();
         for step in steps {
             model.step(step);
@@ -280,6 +334,23 @@ fn new_patch_prevents_a_cut() {
     model.world.grant(model.file, 0);
     let cut = SnapshotCommand::Cut { subscribers: vec![(MIRRORS[0], None)], key_limit: KEY_LIMIT_DEFAULT };
     model.world.refused(FsError::LeaseHeld, cut);
+}
+
+#[test]
+fn chunk_of_a_dead_writer_is_shipped_once_and_again_when_its_lease_ends() {
+    let mut model = Model::new();
+    let session = model.world.session;
+    model.world.grant(model.file, 0);
+    model.world.done(ClusterCommand::LapseSession { session });
+    model.cut(&[0]);
+    let (base, tag) = (model.open(0).unwrap(), model.live().unwrap().0);
+    model.acknowledge(0);
+    model.cut(&[1]);
+    assert!(!model.world.state.has_changes_since(base));
+    model.world.done(ClusterCommand::CloseSession { session });
+    assert!(model.world.state.has_changes_since(base) && model.live().unwrap().0 != tag);
+    model.acknowledge(1);
+    model.assert_nothing_leaks();
 }
 
 #[test]

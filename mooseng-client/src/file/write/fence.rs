@@ -6,7 +6,7 @@
 
 use mooseng_types::{ChunkIndex, FsError};
 
-use super::lease::{Phase, WriteLease};
+use super::lease::WriteLease;
 use crate::Loss;
 use crate::file::{File, Piece};
 
@@ -54,15 +54,13 @@ impl File {
     }
 
     /// Records that the session has lapsed `lapses` times. After a new lapse each lease is requested again, which shows
-    /// whether it was revoked.
+    /// whether it was revoked, and lets a snapshot preserve the chunk first.
     pub fn session_lapsed(&mut self, lapses: u64) {
         if std::mem::replace(&mut self.fence.lapses, lapses) == lapses {
             return;
         }
         self.fence();
-        for lease in self.leases.values_mut().filter(|lease| lease.phase == Phase::Held) {
-            lease.phase = Phase::Wanted;
-        }
+        self.leases.values_mut().for_each(WriteLease::session_lapsed);
     }
 
     /// Handles the permanent end of the session and its leases. Uncommitted data is lost and reported.

@@ -145,6 +145,8 @@ pub(crate) struct WriteLease {
     /// A grant has named failed servers. Even if it was refused, the version must rise before the next write, or
     /// one that is stuck behind a broken link could later overwrite it.
     must_fence: bool,
+    /// The grant that is awaited or being prepared may be from before a lapse of the session.
+    may_be_outdated: bool,
     pub(crate) timers: Timers,
 }
 
@@ -184,6 +186,7 @@ impl WriteLease {
             given_up: BTreeSet::new(),
             avoided: BTreeMap::new(),
             must_fence: false,
+            may_be_outdated: false,
             timers: Timers::default(),
         }
     }
@@ -250,7 +253,7 @@ impl WriteLease {
     /// Starts a grant request and returns its parameters.
     pub(crate) fn begin_grant(&mut self) -> GrantParams {
         self.report_full();
-        self.phase = Phase::Granting;
+        (self.phase, self.may_be_outdated) = (Phase::Granting, false);
         let nothing_written = self.confirmed == 0 && self.adopted.is_none();
         let params = std::mem::take(&mut self.params);
         GrantParams { nothing_written, renew: params.renew || self.copies == Copies::Ending, ..params }
@@ -337,7 +340,15 @@ impl WriteLease {
     fn become_ready(&mut self) {
         if self.prepare.is_empty() {
             self.prepared = true;
-            self.phase = Phase::Held;
+            self.phase = if self.may_be_outdated { Phase::Wanted } else { Phase::Held };
+        }
+    }
+
+    /// Requires a new grant before the next write. A request in flight does not count: it may get a stored reply.
+    pub(crate) fn session_lapsed(&mut self) {
+        self.may_be_outdated = true;
+        if self.phase == Phase::Held {
+            self.phase = Phase::Wanted;
         }
     }
 

@@ -162,6 +162,23 @@ fn frozen_writer_is_named_and_others_continue() {
 }
 
 #[test]
+fn lapsed_writer_keeps_its_lease_through_a_cut() {
+    let mut it = Fixture::new();
+    it.request_cut();
+    it.pass(HOLD * 7);
+    assert_eq!(it.located(), Some(it.lease.chunk));
+
+    assert_eq!(it.leader.open(1), 1);
+    assert_eq!(it.leader.send(1, 7, &grant(1, 4, it.inode)), []);
+    assert!(it.pass(TICKS).is_empty());
+    let [copy] = it.pushed().try_into().unwrap();
+    it.report(&copy, true);
+    assert_eq!(it.pass(TICKS), [1]);
+    it.commit(5, true);
+    assert_eq!(it.located(), Some(copy.1.chunk));
+}
+
+#[test]
 fn writer_waits_for_a_local_clone() {
     let mut it = Fixture::pinned();
     let copy = it.start_clone();

@@ -45,16 +45,15 @@ impl Service {
         }
     }
 
-    /// Sends the recalls of a cell that are due. A lapsed holder cannot answer, so its lease is revoked instead.
+    /// Sends the recalls of a cell that are due. A lapsed holder cannot answer, so its lease is revoked instead,
+    /// unless only a cut has asked for it.
     pub(crate) fn send_recalls(&mut self, cell: CellId, now: Duration) {
         let Some(cell) = self.cells.get_mut(&cell) else { return };
-        cell.recalls.retain(|Recalled::Chunk { inode, index }, holder| {
-            let is_lapsed = cell.sessions.is_lapsed(holder);
-            if is_lapsed {
-                cell.sessions.revoke(inode, index);
-            }
-            !is_lapsed
-        });
+        for Recalled::Chunk { inode, index } in
+            cell.recalls.drop_lapsed(now, |it| cell.sessions.is_lapsed(it))
+        {
+            cell.sessions.revoke(inode, index);
+        }
         for (conn, recall) in cell.recalls.due(now, |session| cell.sessions.conn(session)) {
             self.out.push(conn, &pb::Recall::from(recall));
         }

@@ -76,3 +76,20 @@ fn silent_server_is_kept_while_it_may_have_the_only_intact_copy() {
     assert_eq!(excluded(2), []);
     assert_eq!(excluded(3), [id(3)], "the silent server and another one remain");
 }
+
+#[test]
+fn grant_that_was_requested_before_a_lapse_is_requested_again() {
+    let granted = || {
+        let chunk =
+            ChunkRef { chunk: ChunkId::from_raw(1), version: ChunkVersion::from_raw(2), token: Bytes::new() };
+        let grant = Grant { chunk, servers: Vec::new(), parts: None };
+        Granted { grant, valid_length: CHUNK_SIZE, inline: None, fresh: false, attr: None, below: None }
+    };
+    let mut lease = WriteLease::new(1);
+    lease.begin_grant();
+    lease.session_lapsed();
+    lease.granted(granted());
+    assert_eq!(lease.phase, Phase::Wanted);
+    lease.begin_grant();
+    assert_eq!((lease.granted(granted()), lease.phase), (GrantEffect::Continues, Phase::Held));
+}

@@ -10,7 +10,6 @@ use mooseng_types::{FileKind, InodeId};
 use super::content::Content;
 use super::remote::Remote;
 use super::tree;
-use crate::codec::v1::row::Number;
 use crate::crdt::{Dot, Entry, PathKey, Version};
 use crate::key::{self, install as keys};
 use crate::op::links;
@@ -39,10 +38,10 @@ struct Planned {
     added: Vec<(Dot, Holder)>,
 }
 
-/// Returns the files that have a write lease.
+/// Returns the files that have an active write lease. A lapsed writer's file is displaced instead, and its next write
+/// links it back. Otherwise a dead client would undo every remote removal until its session ends.
 pub(super) fn leased_files(t: &Tables) -> BTreeSet<InodeId> {
-    let chunks = t.rows.collect(b"l", &[], usize::MAX, |key, _| Number(key::number_at(key, 9)).chunk());
-    chunks.into_iter().filter_map(|chunk| Some(t.chunk(chunk)?.inode)).collect()
+    t.active_leases().map(|(_, row)| row.inode).collect()
 }
 
 pub(super) fn merge(

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mooseng_types::{ChunkIndex, FileKind, FsError, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{ChunkIndex, FileKind, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
 
 use super::super::pair::{assert_clean, find, reap, restart, write};
 use super::trio::{Trio, id};
 use super::{paths, rename, with_files};
 use crate::command::{
-    AttrCommand, Command, ContentCommand, DeferredChange, DelegatedOp, NameCommand, RenameMode, XattrMode,
+    AttrCommand, ClusterCommand, Command, ContentCommand, DeferredChange, DelegatedOp, NameCommand,
+    RenameMode, XattrMode,
 };
 use crate::membership::Membership;
 use crate::mirror::InboundPhase;
@@ -70,6 +71,34 @@ fn a_remote_removal_overrides_a_concurrent_immutable_flag() {
     assert_eq!(paths(&mut trio), [""]);
     reap(&mut trio.members[1]);
     assert_clean(&trio.members[1]);
+}
+
+#[test]
+fn a_lapsed_writer_undoes_a_remote_removal_only_if_it_returns() {
+    for returns in [false, true] {
+        let (mut trio, files) = with_files();
+        for member in &mut trio.members {
+            member.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
+        }
+        let second = &mut trio.members[1];
+        let session = second.open(9);
+        second.session = session;
+        let grant = second.grant(files[1], 0);
+        second.done(ClusterCommand::LapseSession { session });
+        trio.settle();
+        remove_all(&mut trio.members[0]);
+        assert_eq!(paths(&mut trio), [""]);
+
+        let second = &mut trio.members[1];
+        reap(second);
+        if returns {
+            second.open(9);
+            second.attr(second.commit(files[1], 500, 0, &grant, true));
+        } else {
+            second.done(ClusterCommand::CloseSession { session });
+        }
+        assert_eq!(paths(&mut trio).iter().any(|path| path == "/d/f"), returns);
+    }
 }
 
 #[test]
