@@ -477,6 +477,11 @@ impl Service {
                 cell.ledger.mark(chunk, now);
             }
         }
+        for &(chunk, bytes) in &scope.imported {
+            if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
+                cell.imports.received(server, chunk, bytes);
+            }
+        }
         for &(chunk, is_full) in &scope.failed {
             if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
                 cell.snapshots.cloner.failed(chunk);

@@ -196,6 +196,10 @@ pub(crate) struct CloneChunk {
     pub(crate) awaited: bool,
     /// For an import, the limit in bytes per second, or 0 for none. The limits of repair do not apply.
     pub(crate) import_rate: Option<u64>,
+    /// Whether the source is in another cell.
+    pub(crate) is_remote: bool,
+    /// A chunk of this cell that supplies the bytes which it shares with a remote source.
+    pub(crate) base: Option<Box<ExtentSource>>,
 }
 
 impl Round<'_> {

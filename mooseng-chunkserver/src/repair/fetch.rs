@@ -226,6 +226,7 @@ impl Fetch {
             data_parts: if source_encodes { self.command.data_parts } else { 0 },
             parity_parts: if source_encodes { self.command.parity_parts } else { 0 },
             made_length: if source_encodes { self.command.length } else { 0 },
+            digests_of: Vec::new(),
         }
     }
 

@@ -47,6 +47,14 @@ impl ExtentSource {
         }
     }
 
+    /// Returns the servers that have a full copy.
+    pub(crate) fn copies(&self) -> &[String] {
+        match &self.replicas {
+            SourceReplicas::Copies(addresses) => addresses,
+            SourceReplicas::Shards { .. } => &[],
+        }
+    }
+
     /// Moves the first `steps` servers of each list to its end, to spread the load and to vary retries.
     pub(crate) fn rotated(mut self, steps: usize) -> Self {
         fn rotate<T>(list: &mut [T], steps: usize) {

@@ -92,6 +92,8 @@ pub(crate) trait ImportView {
     fn holding(&self, server: ServerId, chunk: ChunkId) -> Holding;
     /// Returns a chunk of this cell that has the wanted bytes.
     fn local_source(&self, wanted: &WantedExtent) -> Option<ExtentSource>;
+    /// Returns a chunk of this cell that probably has most of them.
+    fn base(&self, wanted: &WantedExtent) -> Option<ExtentSource>;
     /// Chooses at least one server for a new chunk.
     fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem>;
 }
@@ -99,8 +101,15 @@ pub(crate) trait ImportView {
 /// A command to a chunkserver. The copy gets the first version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Transfer {
-    /// Clone a chunk. `rate` is set if it is in the source cell; 0 means unlimited.
-    Clone { server: ServerId, chunk: ChunkId, source: ExtentSource, rate: Option<u64> },
+    /// Clone a chunk. `rate` is set if it is in the source cell; 0 means unlimited. The bytes that it shares with
+    /// `base` do not cross the link.
+    Clone {
+        server: ServerId,
+        chunk: ChunkId,
+        source: ExtentSource,
+        rate: Option<u64>,
+        base: Option<Box<ExtentSource>>,
+    },
     /// Copy the staged chunk from another server of this cell.
     Copy { server: ServerId, chunk: ChunkId, from: ServerId, length: u32 },
 }
@@ -252,6 +261,14 @@ impl Imports {
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (CellId, &mut Importer)> {
         self.0.iter_mut().map(|(source, importer)| (*source, importer))
+    }
+
+    /// Handles a server's report of the bytes that it has received from the source for a chunk.
+    pub(crate) fn received(&mut self, server: ServerId, chunk: ChunkId, bytes: u64) {
+        let mut jobs = self.0.values_mut().flat_map(|importer| importer.jobs.values_mut());
+        if let Some(job) = jobs.find(|job| job.chunk == Some(chunk)) {
+            job.received(server, bytes);
+        }
     }
 
     /// Handles a server's report that it failed to create a chunk.

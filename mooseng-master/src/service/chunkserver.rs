@@ -164,6 +164,8 @@ pub(crate) struct ReportScope {
     pub(super) chunks: Vec<(CellId, ChunkId)>,
     /// The chunks whose copies could not be fetched, each with whether the server lacked space.
     pub(super) failed: Vec<(ChunkId, bool)>,
+    /// The bytes that imports have received from other cells.
+    pub(super) imported: Vec<(ChunkId, u64)>,
 }
 
 /// Handles a server's report of its copies.
@@ -209,6 +211,7 @@ pub(super) fn report(
     let scope = ReportScope {
         everything: report.full && report.last,
         chunks: if report.full { Vec::new() } else { named.map(owned).collect() },
+        imported: it.imported.iter().map(|it| (ChunkId::from_raw(it.chunk), it.bytes)).collect(),
         failed: it
             .failed
             .iter()

@@ -81,7 +81,7 @@ impl Worker for ImportChunks {
 /// Local transfers are sent as awaited, so that they do not queue behind those from the source.
 fn send(round: &mut Round<'_>, transfer: Transfer) {
     let command = match transfer {
-        Transfer::Clone { server, chunk, source, rate } => ServerCommand::Clone(
+        Transfer::Clone { server, chunk, source, rate, base } => ServerCommand::Clone(
             server,
             CloneChunk {
                 chunk,
@@ -89,6 +89,11 @@ fn send(round: &mut Round<'_>, transfer: Transfer) {
                 source,
                 awaited: rate.is_none(),
                 import_rate: rate.or(Some(0)),
+                is_remote: rate.is_some(),
+                base: base.map(|base| {
+                    let own = position_in(&base, round.registry, server);
+                    Box::new(base.rotated(own.unwrap_or(0)))
+                }),
             },
         ),
         Transfer::Copy { server, chunk, from, length } => {
@@ -102,6 +107,12 @@ fn send(round: &mut Round<'_>, transfer: Transfer) {
         }
     };
     round.send_command(command);
+}
+
+/// Returns a server's place among those that have a full copy of an extent.
+fn position_in(extent: &ExtentSource, registry: &Registry, server: ServerId) -> Option<usize> {
+    let address = &registry.get(server)?.address;
+    extent.copies().iter().position(|it| it == address)
 }
 
 /// The extents of a source's round, according to the rows and the chunkservers' reports.
@@ -179,6 +190,12 @@ impl ImportView for View<'_, '_> {
         chunks.iter().find_map(|(chunk, row)| round.registry.extent_source(state, (*chunk, row), round.now))
     }
 
+    fn base(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
+        let (state, round) = (self.round.state(), &*self.round);
+        let chunks = state.bases_for(self.source, wanted);
+        chunks.iter().find_map(|(chunk, row)| round.registry.extent_source(state, (*chunk, row), round.now))
+    }
+
     fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {
         let (state, round) = (self.round.state(), &*self.round);
         let class = state.class_or_default(wanted.class).ok_or(ImportProblem::NoServer)?;
@@ -186,12 +203,15 @@ impl ImportView for View<'_, '_> {
         candidates.retain(|it| round.ledger.availabilities.of(it.server) == Availability::Serving);
         let seed = wanted.tag.chunk.raw() ^ wanted.inode.raw().rotate_left(32) ^ round.now.as_millis() as u64;
         let (goal, strictness) = (&class.keep.while_written(), class.strictness);
+        let beside_base = self.base(wanted).and_then(|base| {
+            candidates.iter().find(|it| position_in(&base, round.registry, it.server).is_some())
+        });
         let choice = choose(&PlacementRequest {
             goal,
             strictness,
             candidates: &candidates,
             taken: &[],
-            writer: None,
+            writer: beside_base.map(|it| it.place()),
             seed,
         });
         let servers: Vec<_> = choice.placed.iter().map(|placed| placed.server).collect();

@@ -16,6 +16,7 @@
 //! It source q class path        order of merging           It source h hash          path of a staged directory
 //! It source x count             object of a new version    It source d fingerprint   inode that the round releases
 //! It source u count             inode that has its content It source r inode         that inode must not be reaped
+//! It source b inode             local file at the path of the new version whose extents are wanted for this inode
 //! ```
 
 use mooseng_types::{CellId, ChunkIndex, FileName, InodeId};
@@ -122,6 +123,10 @@ pub(crate) fn directory(source: CellId, hash: PathHash) -> Vec<u8> {
 
 pub(crate) fn needed(source: CellId, count: u64) -> Vec<u8> {
     staged_row(source, b'x', &count.to_be_bytes())
+}
+
+pub(crate) fn base(source: CellId, wanted: InodeId) -> Vec<u8> {
+    staged_row(source, b'b', &wanted.raw().to_be_bytes())
 }
 
 pub(crate) fn released(source: CellId, fingerprint: u64) -> Vec<u8> {

@@ -181,6 +181,24 @@ impl Tables {
         candidates.filter_map(|chunk| Some((chunk, self.chunk(chunk)?))).filter(holds).collect()
     }
 
+    /// Returns the chunks that were imported from other versions of the wanted chunk, the newest first, and then the
+    /// chunk that it will replace.
+    pub(crate) fn bases_for(&self, source: CellId, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
+        let prefix = [BY_TAG, &wanted.tag.chunk.raw().to_be_bytes()].concat();
+        let id = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, key.len() - size_of::<u64>()));
+        let imported = self.rows.collect(&prefix, &[], CANDIDATES_MAX, id).into_iter().rev();
+        let imported = imported.filter_map(|chunk| Some((chunk, self.chunk(chunk)?)));
+        // The members of a shared directory number their files independently.
+        let file = if self.rows.contains(&key::install::known(source)) {
+            let base = self.row(&key::install::base(source, wanted.inode));
+            base.map(|Number(raw)| InodeId::from_raw(raw))
+        } else {
+            Some(wanted.inode)
+        };
+        let replaced = file.and_then(|file| self.chunk_at(file, wanted.index));
+        imported.filter(|(_, row)| !row.is_uncommitted()).chain(replaced).collect()
+    }
+
     /// Removes a dying chunk from the index of imported chunks.
     pub(crate) fn forget_import(&mut self, chunk: ChunkId) {
         if self.cell != CellId::ROOT

@@ -19,6 +19,12 @@ impl MetaState {
         self.tables.staged_chunks(from, limit)
     }
 
+    /// Returns chunks of this cell that probably have most of the wanted bytes, the likeliest first.
+    #[must_use]
+    pub fn bases_for(&self, source: CellId, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
+        self.tables.bases_for(source, wanted)
+    }
+
     /// Returns chunks of this cell from which the wanted bytes can be cloned.
     #[must_use]
     pub fn chunks_with(&self, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {

@@ -22,7 +22,9 @@ impl Budget {
     }
 
     fn balance(&self, now: Duration) -> i128 {
-        (self.balance + self.bytes_in(now.saturating_sub(self.at))).min(self.bytes_in(BURST))
+        // Rounding each interval instead would lose a fraction of a byte with every charge.
+        let earned = (self.bytes_in(now) - self.bytes_in(self.at)).max(0);
+        (self.balance + earned).min(self.bytes_in(BURST))
     }
 
     pub(super) fn is_open(&self, now: Duration) -> bool {

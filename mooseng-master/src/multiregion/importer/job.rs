@@ -30,6 +30,8 @@ struct Running {
     /// Set if the source is in the other cell.
     rate: Option<u64>,
     since: Duration,
+    /// The bytes that crossed the link, if the server has reported them.
+    received: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -125,7 +127,7 @@ impl Job {
             (with(Holding::Present), with(Holding::Absent), with(Holding::Unknown));
         absent.retain(|server| !self.avoid.contains(server));
         if !present.is_empty() {
-            link.fetched_bytes += self.bytes_in_flight();
+            self.account(now, link, true);
             self.spread(now, chunk, (present, &absent), plan);
         } else if unknown.is_empty() {
             self.copying_since = None;
@@ -180,9 +182,10 @@ impl Job {
             let Some((source, rate)) = self.choose_source(now, view, link) else { return };
             let source = ExtentSource { length: self.wanted.valid_length, ..source };
             let source = source.rotated(self.failures as usize);
-            (self.running, self.resend_at) = (Some(Running { server, source, rate, since: now }), now);
+            (self.running, self.resend_at) =
+                (Some(Running { server, source, rate, since: now, received: None }), now);
         }
-        let Some(Running { server, source, rate, since }) = &self.running else { return };
+        let Some(Running { server, source, rate, since, .. }) = &self.running else { return };
         let limited_s = self.length().checked_div(rate.unwrap_or(0)).unwrap_or(0);
         if now.saturating_sub(*since) > CLONE_TIMEOUT + Duration::from_secs(limited_s) {
             let server = *server;
@@ -196,6 +199,7 @@ impl Job {
                 chunk,
                 source: source.clone(),
                 rate: *rate,
+                base: rate.and_then(|_| view.base(&self.wanted)).map(Box::new),
             });
         }
     }
@@ -237,7 +241,7 @@ impl Job {
         (present, absent): (Vec<ServerId>, &[ServerId]),
         plan: &mut Plan,
     ) {
-        (self.running, self.problem, self.locate_at) = (None, None, None);
+        (self.problem, self.locate_at) = (None, None);
         if self.copying_since.is_none() {
             self.resend_at = now;
         }
@@ -256,12 +260,25 @@ impl Job {
         }
     }
 
-    /// Forgets the running clone, and returns to the budget what it cannot have transferred.
-    fn stop(&mut self, now: Duration, link: &mut Link) {
-        if let Some(Running { since, rate: Some(_), .. }) = self.running.take() {
-            let unused = i128::from(self.length()) - link.budget.bytes_in(now.saturating_sub(since));
-            link.budget.charge(now, -unused.max(0));
+    pub(super) fn received(&mut self, server: ServerId, bytes: u64) {
+        if let Some(running) = self.running.as_mut().filter(|it| it.server == server) {
+            running.received = Some(bytes);
         }
+    }
+
+    /// Ends the running clone, which was charged in full, and corrects that to what crossed the link. Without a report,
+    /// that is as much as it can have transferred.
+    fn account(&mut self, now: Duration, link: &mut Link, is_complete: bool) {
+        let Some(Running { since, rate: Some(_), received, .. }) = self.running.take() else { return };
+        let (known, charged) = (received.or(is_complete.then_some(self.length())), i128::from(self.length()));
+        let possible = link.budget.bytes_in(now.saturating_sub(since)).min(charged);
+        link.budget.charge(now, known.map_or(possible, i128::from) - charged);
+        link.fetched_bytes = link.fetched_bytes.saturating_add(known.unwrap_or(0));
+    }
+
+    /// Gives up the running clone.
+    fn stop(&mut self, now: Duration, link: &mut Link) {
+        self.account(now, link, false);
         link.fetching.retain(|_, at| *at != self.wanted.position());
     }
 

@@ -44,6 +44,10 @@ impl ImportView for Cell {
         self.rows.values().find(|row| row.3 && row.0.tag == wanted.tag).map(|row| source(row.1))
     }
 
+    fn base(&self, _: &WantedExtent) -> Option<ExtentSource> {
+        None
+    }
+
     fn place(&mut self, _: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {
         let up = (1..=3).filter(|server| !self.down.contains(server)).map(ServerId::from_raw);
         let servers: Vec<_> = up.filter(|server| !avoid.contains(server)).take(2).collect();
@@ -61,6 +65,8 @@ struct World {
     full: BTreeSet<u32>,
     is_source_lost: bool,
     is_cut_off: bool,
+    /// The traffic that servers report for each transfer.
+    reported_bytes: Option<u64>,
 }
 
 fn extent(inode: u64, tag: u64, valid_length: u32) -> WantedExtent {
@@ -108,6 +114,9 @@ impl World {
             let is_remote = matches!(transfer, Transfer::Clone { rate: Some(_), .. });
             let (Transfer::Clone { server, chunk, .. } | Transfer::Copy { server, chunk, .. }) = transfer;
             self.remote.extend(is_remote.then_some(now));
+            if let Some(bytes) = self.reported_bytes {
+                self.imports.received(server, chunk, bytes);
+            }
             let is_full = self.full.contains(&server.raw());
             if is_full || (is_remote && self.is_cut_off) {
                 self.imports.failed(now, server, chunk, is_full);
@@ -187,6 +196,16 @@ fn limit_spaces_transfers_and_covers_records() {
     (0..3).for_each(|inode| world.importer().want(extent(inode, inode, 4 * MIB)));
     assert_eq!(world.run(220).done, 3);
     assert_eq!(world.remote, [2, 6, 10].map(Duration::from_secs));
+}
+
+#[test]
+fn limit_and_counter_charge_what_crossed_the_link() {
+    let mut world = World { reported_bytes: Some(MIB.into()), ..World::default() };
+    world.importer().set_rate(MIB.into());
+    (0..3).for_each(|inode| world.importer().want(extent(inode, inode, 64 * MIB)));
+    assert_eq!(world.run(30).done, 2);
+    let status = world.run(30);
+    assert_eq!((status.done, status.fetched_bytes), (3, (3 * MIB).into()));
 }
 
 #[test]

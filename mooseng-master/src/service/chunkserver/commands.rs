@@ -54,17 +54,26 @@ impl Service {
     }
 
     fn clone_command(&self, now: Now, clone: CloneChunk) -> pb::CopyChunk {
-        let ExtentSource { chunk, version, length, replicas } = clone.source;
-        let mut command = pb::CopyChunk {
+        pb::CopyChunk {
             chunk: clone.chunk.raw(),
             version: clone.version.raw(),
             awaited: clone.awaited,
+            is_import: clone.import_rate.is_some(),
+            bytes_per_s: clone.import_rate.unwrap_or(0),
+            is_remote: clone.is_remote,
+            base: clone.base.map(|base| Box::new(self.clone_source(now, *base))),
+            ..self.clone_source(now, clone.source)
+        }
+    }
+
+    /// Returns the fields of a clone's command that say where to read.
+    fn clone_source(&self, now: Now, source: ExtentSource) -> pb::CopyChunk {
+        let ExtentSource { chunk, version, length, replicas } = source;
+        let mut command = pb::CopyChunk {
             source_chunk: chunk.raw(),
             made_of: version.raw(),
             length,
             token: self.tokens.for_reading(now, SessionId::from_raw(0), chunk, version),
-            is_import: clone.import_rate.is_some(),
-            bytes_per_s: clone.import_rate.unwrap_or(0),
             ..Default::default()
         };
         match replicas {

@@ -149,6 +149,14 @@ impl Service {
         {
             addresses.sort_by_key(|address| *address != server.address);
         }
-        Some(CloneChunk { chunk, version: DETACHED_VERSION, source, awaited: true, import_rate: None })
+        Some(CloneChunk {
+            chunk,
+            version: DETACHED_VERSION,
+            source,
+            awaited: true,
+            import_rate: None,
+            is_remote: false,
+            base: None,
+        })
     }
 }

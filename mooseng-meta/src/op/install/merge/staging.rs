@@ -4,7 +4,7 @@
 //! that equals such an inode has been renamed, and needs no chunk.
 
 use bytes::Bytes;
-use mooseng_types::{CellId, FileKind, FsError, InodeId};
+use mooseng_types::{CellId, FileKind, FormatVersion, FsError, InodeId};
 
 use super::content::{Content, HAS_EXTENTS, fingerprint_of};
 use super::remote::Remote;
@@ -124,8 +124,14 @@ fn note_entry(t: &mut Tables, remote: &Remote, EntryRecord { key, entry, objects
     if entry.directory_attributes().is_some() && !shared::is_root(key) {
         t.rows.put(&keys::directory(source, key.path_hash()), key.encode_row().into());
     }
+    // A new version most resembles the one that it supersedes.
+    let base = row.files.iter().min_by_key(|file| merged.version(file.dot).is_some());
+    let base = base.filter(|_| t.format_version >= FormatVersion::RESILIENCE);
     for (_, object) in objects.iter().filter(|(dot, _)| is_new(*dot)) {
         t.rows.put(&keys::needed(source, object.count()), PRESENT);
+        if let Some(base) = base {
+            t.rows.put(&keys::base(source, object.in_cell(t.cell)), Number(base.inode.raw()).encode().into());
+        }
     }
     for file in row.files.iter().filter(|file| merged.version(file.dot).is_none()) {
         if let Some(fingerprint) = fingerprint_of(t, file.inode) {
