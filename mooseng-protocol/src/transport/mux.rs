@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io::IoSlice;
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::sync_channel;
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -22,6 +22,9 @@ use crate::status::{CallError, TransportError};
 
 /// Maximum requests in flight per connection; further ones fail as unavailable.
 pub const CALLS_MAX: usize = 4096;
+
+/// How often the timeout of a reply with a payload is renewed, so that a stuck request on a busy connection ends too.
+const RENEWALS_MAX: u32 = 30;
 
 /// Receives a reply and its payload.
 type Done = Box<dyn FnOnce(Result<(Frame, Vec<u8>), CallError>) + Send>;
@@ -41,6 +44,8 @@ pub struct Mux {
 #[derive(Default)]
 struct Waiting {
     calls: HashMap<u64, Done>,
+    /// The number of replies so far.
+    replies: u64,
     closed: bool,
 }
 
@@ -115,16 +120,17 @@ impl Mux {
         payload: &[IoSlice<'_>],
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
-        decode_reply::<R>(&self.call_raw(request, payload, timeout)?.0, &self.peer)
+        decode_reply::<R>(&self.call_raw(request, payload, timeout, 0)?.0, &self.peer)
     }
 
-    /// Like [`Self::call`], for a request whose reply has a payload.
+    /// Like [`Self::call`], for a request whose reply has a payload. Payloads queue on a slow link, so the timeout is
+    /// renewed while other replies arrive.
     pub fn call_for_payload<R: Rpc>(
         &self,
         request: &R,
         timeout: Duration,
     ) -> Result<(R::Reply, Vec<u8>), CallError> {
-        let (frame, payload) = self.call_raw(request, &[], timeout)?;
+        let (frame, payload) = self.call_raw(request, &[], timeout, RENEWALS_MAX)?;
         Ok((decode_reply::<R>(&frame, &self.peer)?, payload))
     }
 
@@ -133,6 +139,7 @@ impl Mux {
         request: &R,
         payload: &[IoSlice<'_>],
         timeout: Duration,
+        renewals: u32,
     ) -> Result<(Frame, Vec<u8>), CallError> {
         let (sender, receiver) = sync_channel(1);
         let done: Done = Box::new(move |frame| {
@@ -140,7 +147,15 @@ impl Mux {
             drop(sender.try_send(frame));
         });
         let id = self.start_raw(request, payload, done);
-        match receiver.recv_timeout(timeout) {
+        let mut received = Err(RecvTimeoutError::Timeout);
+        for _ in 0..=renewals {
+            let replies = lock(&self.waiting).replies;
+            received = receiver.recv_timeout(timeout);
+            if received.is_ok() || lock(&self.waiting).replies == replies {
+                break;
+            }
+        }
+        match received {
             Ok(reply) => reply,
             Err(_) => {
                 lock(&self.waiting).calls.remove(&id);
@@ -230,6 +245,7 @@ fn read_until_closed(mut reader: FrameReader, waiting: &Mutex<Waiting>, mut on_p
         if let Err(error) = reader.read_payload(&mut payload) {
             break error;
         }
+        lock(waiting).replies += 1;
         if let Some(done) = { lock(waiting).calls.remove(&frame.header.request) } {
             done(Ok((frame, payload)));
         }
