@@ -8,10 +8,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mooseng_types::{ChunkVersion, ReplicaId};
+use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
 
 /// Maximum number of queued events; beyond it a full report is sent instead, which is not much longer.
 const EVENTS_MAX: usize = 100_000;
+/// Maximum number of imports whose traffic is unreported. The leader charges any others in full.
+const IMPORTS_MAX: usize = 4096;
 
 /// A change in the state of a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -86,6 +88,7 @@ pub(crate) struct Subscription {
 struct Inbox {
     by_replica: BTreeMap<ReplicaId, CopyEvent>,
     failed: BTreeMap<ReplicaId, FailedFetch>,
+    imported: BTreeMap<ChunkId, u64>,
     overflowed: bool,
     /// Whether an event must be reported before the next heartbeat.
     urgent: bool,
@@ -137,6 +140,13 @@ impl CopyEvents {
     /// Drops the record of an earlier failed fetch, because the copy has arrived.
     pub(crate) fn fetched(&self, replica: ReplicaId) {
         self.for_all(|inbox| drop(inbox.failed.remove(&replica)));
+    }
+
+    /// Records the bytes that an import has received from another cell. Call this before recording its outcome.
+    pub(crate) fn imported(&self, chunk: ChunkId, bytes: u64) {
+        for inbox in self.lock().inboxes.values_mut().filter(|inbox| inbox.imported.len() < IMPORTS_MAX) {
+            inbox.imported.insert(chunk, bytes);
+        }
     }
 
     /// Subscribes a master to future events.
@@ -197,6 +207,11 @@ impl Subscription {
     /// Takes up to `max` failed fetches. The caller requeues them if the report fails.
     pub(crate) fn take_failed(&self, max: usize) -> Vec<(ReplicaId, FailedFetch)> {
         self.inbox(|inbox| inbox.take_failed(max))
+    }
+
+    /// Takes the traffic of the imports that have ended.
+    pub(crate) fn take_imported(&self) -> BTreeMap<ChunkId, u64> {
+        self.inbox(|inbox| std::mem::take(&mut inbox.imported))
     }
 
     /// Requeues unreported failures. Newer records win.
@@ -292,8 +307,6 @@ impl Inbox {
 
 #[cfg(test)]
 mod tests {
-    use mooseng_types::ChunkId;
-
     use super::*;
 
     /// The subscription used by store tests.

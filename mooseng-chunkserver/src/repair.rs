@@ -3,6 +3,7 @@
 
 pub(crate) mod client_latency;
 pub(crate) mod delivery;
+mod delta;
 pub(crate) mod fetch;
 pub(crate) mod patch;
 pub(crate) mod queue;

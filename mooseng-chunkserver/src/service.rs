@@ -4,6 +4,7 @@ pub(crate) mod admin;
 pub(crate) mod change;
 pub(crate) mod completion;
 pub(crate) mod copy;
+mod digests;
 pub(crate) mod disk_admin;
 mod gathered;
 pub(crate) mod request;

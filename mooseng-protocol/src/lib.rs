@@ -27,6 +27,7 @@ pub mod audit;
 pub mod checksum;
 mod compat;
 pub mod convert;
+pub mod digest;
 pub mod frame;
 pub mod group_entry;
 pub mod grpc;

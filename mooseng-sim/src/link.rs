@@ -250,12 +250,13 @@ impl Link {
                     None => read.checksums,
                 },
             };
+            let before = fetch.received_bytes();
             let Ok(is_whole) = fetch.take(&reply, &read.bytes) else { return };
             self.deliver(fetch.deliveries()).await;
             if is_whole {
                 return;
             }
-            let pause = fetch.time_for(read.bytes.len() as u64);
+            let pause = fetch.time_for(fetch.received_bytes() - before);
             if !pause.is_zero() {
                 self.port.sleep(pause).await;
             }

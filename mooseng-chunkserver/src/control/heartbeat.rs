@@ -162,6 +162,9 @@ impl HeartbeatState {
                     let mut report = pb::ChunkReportRequest { server, ..Default::default() };
                     report.failed = failed.iter().map(fetch_failure).collect();
                     self.failed_in_flight = failed;
+                    for (chunk, bytes) in subscription.take_imported() {
+                        report.imported.push(pb::ImportTraffic { chunk: chunk.raw(), bytes });
+                    }
                     for &(replica, event) in &events {
                         match event {
                             CopyEvent::Present { version, in_doubt, verified } => {

@@ -22,6 +22,7 @@ pub use self::error::FetchError;
 use crate::copy_events::{CopyEvents, FailedFetch};
 use crate::erasure::{ShardPieces, rows_per_request, trim_to_chunk};
 use crate::repair::delivery::Deliveries;
+use crate::repair::delta::Delta;
 use crate::repair::patch::Patch;
 use crate::store::{Chunk, Relocation, StagedCopy, Store, StoreError};
 
@@ -44,6 +45,10 @@ pub struct Fetch {
     gathered: Option<ShardPieces>,
     /// The patch to apply over the shards.
     patch: Option<Patch>,
+    /// Decides all requests while it lasts. If it fails, the rest of the chunk is read whole.
+    delta: Option<Delta>,
+    /// Bytes received from the source, as opposed to a delta's base.
+    received_bytes: u64,
     deliveries: Deliveries,
     /// The length of the longest shard read.
     shard_length: u64,
@@ -129,6 +134,8 @@ impl Fetch {
             events,
             chunk,
             relocation,
+            delta: Delta::new(&command),
+            received_bytes: 0,
             command,
             incoming: None,
             gathered,
@@ -170,6 +177,9 @@ impl Fetch {
     /// Returns the address to read from next.
     #[must_use]
     pub fn source(&self) -> &str {
+        if let Some(address) = self.delta.as_ref().and_then(Delta::address) {
+            return address;
+        }
         let patch = self.patch.as_ref().and_then(Patch::source);
         patch.unwrap_or_else(|| self.shard_source().map_or(&self.command.source, |shard| &shard.address))
     }
@@ -207,6 +217,9 @@ impl Fetch {
     /// Builds the next read request.
     #[must_use]
     pub fn request(&self) -> pb::ReadChunkRequest {
+        if let Some(request) = self.delta.as_ref().and_then(Delta::request) {
+            return request;
+        }
         if let Some(patch_request) = self.patch.as_ref().and_then(Patch::request) {
             return pb::ReadChunkRequest { verify: self.verify_at_source, ..patch_request };
         }
@@ -259,6 +272,12 @@ impl Fetch {
     }
 
     fn take_piece(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> Result<bool, FetchError> {
+        if !self.delta.as_ref().is_some_and(Delta::reads_base) {
+            self.received_bytes += piece.len() as u64;
+        }
+        if self.delta.is_some() {
+            return self.take_delta(reply, piece);
+        }
         if self.patch.as_ref().is_some_and(|patch| patch.source().is_some()) {
             return self.take_patch_piece(reply, piece);
         }
@@ -297,6 +316,7 @@ impl Fetch {
 
     fn publish(&mut self, version: u32) -> Result<(), FetchError> {
         if let Some(incoming) = self.incoming.take() {
+            self.report_traffic();
             match self.relocation.take() {
                 Some(old) => {
                     self.store.relocate(old, &self.chunk, incoming, ChunkVersion::from_raw(version))?
@@ -401,7 +421,14 @@ impl Fetch {
     /// call [`Self::source_failed`]. Only damage starts a fallback: for any other failure the leader picks a new
     /// source. A clone falls back after any failure.
     pub fn fall_back(&mut self, error: &CallError) -> bool {
-        self.found_damage |= matches!(error, CallError::Chunk { cause: ChunkCause::Damaged, .. });
+        let is_damage = matches!(error, CallError::Chunk { cause: ChunkCause::Damaged, .. });
+        if let Some(delta) = &mut self.delta {
+            self.found_damage |= is_damage && !delta.reads_base();
+            // Only a whole read can use parity, or combine the intact blocks of damaged copies.
+            let has_spares = self.found_damage || self.gathered.is_some();
+            return delta.failed() || self.delta.take_if(|_| has_spares).is_some();
+        }
+        self.found_damage |= is_damage;
         let is_clone = self.is_clone();
         if let Some(patch) = self.patch.as_mut().filter(|patch| patch.source().is_some()) {
             return is_clone && patch.drop_source();
@@ -441,6 +468,7 @@ impl Fetch {
     }
 
     fn report_failure(&self, error: FetchError) -> FetchError {
+        self.report_traffic();
         report_failure(&self.events, self.replica(), self.source(), error)
     }
 }

@@ -117,6 +117,7 @@ struct Transfer {
     published: bool,
     /// The time before which an import's limit allows no further request.
     due: Duration,
+    began_at: Duration,
 }
 
 impl State {
@@ -265,6 +266,7 @@ impl Fetcher {
                         streams: BTreeMap::new(),
                         published: false,
                         due: Duration::ZERO,
+                        began_at: self.service.clock.monotonic(),
                     };
                     if kind == Kind::SmallImport { self.start_small(transfer) } else { self.open(transfer) }
                 }
@@ -300,12 +302,16 @@ impl Fetcher {
         match self.receive(&mut transfer, &pool.write_buffers) {
             Ok(piece) => {
                 let is_import = transfer.fetch.is_import();
-                let due = begun + transfer.fetch.time_for(piece.bytes.len() as u64);
+                let before = transfer.fetch.received_bytes();
                 let (bytes, awaited) = (piece.bytes.len() as u64, transfer.fetch.is_awaited());
                 self.service.counters.fetched_bytes.add(bytes);
                 self.on_disk(transfer, move |this, mut transfer| {
                     match transfer.fetch.take(&piece.reply, &piece.bytes) {
-                        Ok(false) => this.requeue(Transfer { due, ..transfer }),
+                        Ok(false) => {
+                            let due =
+                                begun + transfer.fetch.time_for(transfer.fetch.received_bytes() - before);
+                            this.requeue(Transfer { due, ..transfer });
+                        }
                         Ok(true) if !transfer.fetch.deliveries().is_empty() => {
                             this.requeue(Transfer { published: true, ..transfer })
                         }
@@ -442,11 +448,16 @@ impl Fetcher {
     fn receive(&self, transfer: &mut Transfer, buffers: &Arc<BufferPool>) -> Result<Piece, CallError> {
         let request = transfer.fetch.request();
         let key = (transfer.fetch.source().to_owned(), Use::Read(request.chunk, request.part));
-        let ahead_bytes = transfer
-            .fetch
-            .sequential_sources(&request)
-            .map_or(0, |sources| AHEAD_BYTES.min(transfer.fetch.ahead_max()) / sources);
-        let piece = self.pipeline(&mut transfer.streams, key.clone())?.read(&request, ahead_bytes, buffers);
+        let elapsed = self.service.clock.monotonic().saturating_sub(transfer.began_at);
+        let ahead_bytes = AHEAD_BYTES.min(transfer.fetch.ahead_max(elapsed));
+        let pipeline = self.pipeline(&mut transfer.streams, key.clone())?;
+        let piece = match transfer.fetch.following(ahead_bytes) {
+            Some(following) => pipeline.read_before(&request, following, buffers),
+            None => {
+                let sources = transfer.fetch.sequential_sources(&request);
+                pipeline.read(&request, sources.map_or(0, |sources| ahead_bytes / sources), buffers)
+            }
+        };
         if matches!(piece, Err(CallError::Transport(_))) {
             transfer.streams.remove(&key);
         }

@@ -29,7 +29,7 @@ pub(super) struct Piece {
 #[derive(Debug)]
 struct Slot {
     id: u64,
-    offset: u32,
+    request: pb::ReadChunkRequest,
     /// The reply and its payload, if they arrived before those of an earlier piece.
     early: Option<(Frame, Vec<u8>)>,
 }
@@ -40,10 +40,8 @@ pub(super) struct Pipeline {
     stream: FrameStream,
     /// Whether the server is far enough for pipelining.
     pub(super) is_distant: bool,
-    /// The request of the pieces in `slots`, apart from its offset.
-    series: pb::ReadChunkRequest,
     slots: VecDeque<Slot>,
-    /// The length of the copy that `series` reads, once known.
+    /// The length of the copy that is read, once known.
     copy_length: Option<u32>,
     /// The ids of the deliveries without a reply.
     delivering: Vec<u64>,
@@ -51,8 +49,7 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     pub(super) fn new(stream: FrameStream, is_distant: bool) -> Self {
-        let (series, slots) = (pb::ReadChunkRequest::default(), VecDeque::new());
-        Self { stream, is_distant, series, slots, copy_length: None, delivering: Vec::new() }
+        Self { stream, is_distant, slots: VecDeque::new(), copy_length: None, delivering: Vec::new() }
     }
 
     /// Reads a piece, and keeps requests for up to `ahead_bytes` after it in flight if the server is distant.
@@ -62,38 +59,36 @@ impl Pipeline {
         ahead_bytes: usize,
         buffers: &Arc<BufferPool>,
     ) -> Result<Piece, CallError> {
-        let series = pb::ReadChunkRequest { offset: 0, ..request.clone() };
-        if series != self.series || self.slots.front().is_none_or(|slot| slot.offset != request.offset) {
-            // Replies to the abandoned requests are skipped when they arrive.
-            self.slots.clear();
-            (self.series, self.copy_length) = (series, None);
-            self.request(request.offset)?;
-        }
-        if self.is_distant && request.length > 0 {
-            self.request_ahead(ahead_bytes / request.length as usize)?;
+        let pieces = ahead_bytes.checked_div(request.length as usize).unwrap_or(0);
+        let pieces = if self.copy_length.is_some() { pieces } else { pieces.min(FIRST_AHEAD) };
+        let end = self.copy_length.unwrap_or(mooseng_types::CHUNK_SIZE as u32);
+        let offsets = (request.offset..end).step_by(request.length.max(1) as usize).skip(1).take(pieces);
+        self.read_before(
+            request,
+            offsets.map(|offset| pb::ReadChunkRequest { offset, ..request.clone() }),
+            buffers,
+        )
+    }
+
+    /// Reads a piece, and keeps the `following` requests in flight if the server is distant.
+    pub(super) fn read_before(
+        &mut self,
+        request: &pb::ReadChunkRequest,
+        following: impl IntoIterator<Item = pb::ReadChunkRequest>,
+        buffers: &Arc<BufferPool>,
+    ) -> Result<Piece, CallError> {
+        let following = self.is_distant.then_some(following).into_iter().flatten();
+        for (at, request) in std::iter::once(request.clone()).chain(following).enumerate() {
+            if self.slots.get(at).is_none_or(|slot| slot.request != request) {
+                // Replies to the abandoned requests are skipped when they arrive.
+                self.slots.truncate(at);
+                let id = self.stream.send(&request, &[], CALL_TIMEOUT)?;
+                self.slots.push_back(Slot { id, request, early: None });
+            }
         }
         let piece = self.next_piece(buffers)?;
         self.copy_length = Some(piece.reply.copy_length);
         Ok(piece)
-    }
-
-    fn request(&mut self, offset: u32) -> Result<(), TransportError> {
-        let id =
-            self.stream.send(&pb::ReadChunkRequest { offset, ..self.series.clone() }, &[], CALL_TIMEOUT)?;
-        self.slots.push_back(Slot { id, offset, early: None });
-        Ok(())
-    }
-
-    fn request_ahead(&mut self, pieces: usize) -> Result<(), TransportError> {
-        let pieces = if self.copy_length.is_some() { pieces } else { pieces.min(FIRST_AHEAD) };
-        let end = self.copy_length.unwrap_or(mooseng_types::CHUNK_SIZE as u32);
-        while self.slots.len() <= pieces
-            && let Some(last) = self.slots.back()
-            && let Some(next) = last.offset.checked_add(self.series.length).filter(|next| *next < end)
-        {
-            self.request(next)?;
-        }
-        Ok(())
     }
 
     /// Waits for the first requested piece. The source's disk threads may reply out of order.
@@ -144,6 +139,7 @@ impl Pipeline {
     /// Forgets the pieces requested ahead, so that another fetch can use the connection.
     pub(super) fn reset(&mut self) {
         self.slots.clear();
+        self.copy_length = None;
         self.delivering.clear();
     }
 

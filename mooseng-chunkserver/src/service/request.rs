@@ -1,6 +1,7 @@
 //! Executes data requests: decodes them, checks the token, finds or places the chunk, and calls the store. Uses no
 //! sockets, threads or clocks, so connections and the simulator share it.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkCause, ChunkVersion, ReplicaId}
 use crate::erasure_storage::EncodedShard;
 use crate::service::change::{Change, ChangeKind, CopyChange};
 use crate::service::completion::fault;
+use crate::service::digests;
 use crate::service::gathered::{PackedWrite, check_extents};
 pub use crate::service::tokens::Tokens;
 use crate::store::{
@@ -222,7 +224,7 @@ fn admit_read(store: &Store, token: &Token, read: &pb::ReadChunkRequest) -> Resu
         intact: read.intact,
         not_in_doubt: read.whole,
     };
-    Ok(Read { chunk, range, encoded })
+    Ok(Read { chunk, range, encoded, digested: digests::sections(&read.digests_of)? })
 }
 
 /// Returns the shard to encode from a full copy, or `None` for a read of stored data.
@@ -259,6 +261,8 @@ pub(crate) struct Read {
     pub(crate) chunk: Arc<Chunk>,
     range: ReadRequest,
     encoded: Option<EncodedShard>,
+    /// The sections whose digests are wanted instead of data.
+    digested: Vec<Range<u64>>,
 }
 
 impl Read {
@@ -272,11 +276,18 @@ impl Read {
         if let Some(replica) = self.encoded {
             return Ok(replica.read(&self.chunk, now, &self.range, buffers)?);
         }
-        Ok(match self.chunk.read(now, &self.range, buffers) {
+        let read = |range: &ReadRequest| match self.chunk.read(now, range, buffers) {
             broken @ Err(StoreError::Broken { .. }) => {
-                store.read_salvaged(&self.chunk, &self.range, buffers).unwrap_or(broken)?
+                store.read_salvaged(&self.chunk, range, buffers).unwrap_or(broken)
             }
-            answer => answer?,
+            answer => answer,
+        };
+        if self.digested.is_empty() {
+            return Ok(read(&self.range)?);
+        }
+        digests::read(self.chunk.id(), &self.digested, buffers, |section| {
+            let (offset, length) = (section.start, section.end - section.start);
+            Ok(read(&ReadRequest { offset, length, verify: true, ..self.range })?)
         })
     }
 }

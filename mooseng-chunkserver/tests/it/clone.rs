@@ -61,9 +61,16 @@ fn with_master() -> (Master, Server) {
 
 /// Sends a command, and returns the clone's content, or `None` if it failed.
 fn run(master: &mut Master, server: &Server, command: &pb::CopyChunk) -> Option<Vec<u8>> {
+    run_counted(master, server, command).map(|(bytes, _)| bytes)
+}
+
+/// Like [`run`], and also returns the reported traffic from another cell.
+fn run_counted(master: &mut Master, server: &Server, command: &pb::CopyChunk) -> Option<(Vec<u8>, u64)> {
     master.push(command);
+    let mut traffic = 0;
     loop {
         let report = master.next_report(3);
+        traffic += report.imported.iter().map(|it| it.bytes).sum::<u64>();
         if report.failed.iter().any(|it| it.chunk == command.chunk) {
             return None;
         }
@@ -71,7 +78,7 @@ fn run(master: &mut Master, server: &Server, command: &pb::CopyChunk) -> Option<
             let (reply, bytes) = read(&mut server.connect(), command.chunk, 5, 0, 1 << 20).unwrap();
             let id = ReplicaId::full_copy(ChunkId::from_raw(command.chunk));
             assert!(checksum::matches(id, 0, &bytes, &reply.checksums));
-            return Some(bytes);
+            return Some((bytes, traffic));
         }
     }
 }
@@ -107,6 +114,35 @@ fn import_falls_back_and_keeps_its_limit_within_a_chunk() {
     let begun = Instant::now();
     assert!(run(&mut master, &server, &command).unwrap() == bytes);
     assert!(begun.elapsed() >= Duration::from_millis(750), "three pieces precede the last");
+    drop(master);
+    server.server.stop();
+}
+
+#[test]
+fn import_receives_neither_holes_nor_what_its_base_has() {
+    const BLOCK: u64 = 64 << 10;
+    let ((mut master, server), source, mut bytes) = (with_master(), start(vec![]), content());
+    put(&server, 8, &bytes[..899_900]);
+    bytes[500_000] ^= 1;
+    bytes[64 << 10..192 << 10].fill(0);
+    put(&source, 1, &bytes);
+    let import = |chunk, base| {
+        let token = token(base, 1, 1, false);
+        let base = Some(Box::new(pb::CopyChunk {
+            source_chunk: base,
+            token,
+            ..clone(0, 899_900, &server.address())
+        }));
+        pb::CopyChunk { is_import: true, is_remote: true, base, ..clone(chunk, 900_000, &source.address()) }
+    };
+    // Chunk 9 does not exist.
+    for (command, data) in [(import(2, 8), BLOCK + 100), (import(3, 9), 900_000 - 2 * BLOCK)] {
+        let (got, traffic) = run_counted(&mut master, &server, &command).unwrap();
+        assert!(got == bytes);
+        assert_eq!(traffic, data + 15 * 32);
+    }
+    write(&mut source.connect(), &write_request(&token(1, 1, 2, false), 1, 0, b"new", &[]), b"new").unwrap();
+    assert_eq!(run(&mut master, &server, &import(4, 8)), None, "a writer has changed the source");
     drop(master);
     server.server.stop();
 }
@@ -169,6 +205,20 @@ fn clone_merges_shards_and_their_patch() {
     };
     bytes[1000..5000].fill(7);
     assert!(run(&mut master, &server, &command).unwrap() == bytes[..100_000]);
+
+    // The clone is the base for the rest of the chunk, which ends in a hole.
+    let base = pb::CopyChunk {
+        source_chunk: 2,
+        made_of: 5,
+        token: token(2, 5, 5, false),
+        ..clone(0, 100_000, &server.address())
+    };
+    let command =
+        pb::CopyChunk { chunk: 3, length: 300_000, is_remote: true, base: Some(Box::new(base)), ..command };
+    let (got, traffic) = run_counted(&mut master, &server, &command).unwrap();
+    bytes.resize(300_000, 0);
+    assert!(got == bytes);
+    assert_eq!(traffic, (128 << 10) - 100_000 + 5 * 32);
     drop(master);
     server.server.stop();
 }

@@ -60,6 +60,20 @@ fn staged_chunk_is_ready_after_its_commit_and_found_by_tag() {
 }
 
 #[test]
+fn base_is_an_earlier_import_or_the_chunk_at_the_position() {
+    let (mut world, file) = with_file();
+    let old = allocate(&mut world, extent(file, 1));
+    step(&mut world, StageStep::Commit(extent(file, 1).position(), old, SERVERS.into()));
+    world.state.tables.attach_staged(SOURCE, &extent(file, 1), ByteRanges::new());
+    let moved = extent(InodeId::from_raw(file.raw() + 1), 2);
+    allocate(&mut world, moved);
+    let tag = ContentTag { chunk: ChunkId::of_cell(SOURCE, 6).unwrap(), change: 1 };
+    let wanted = [moved, WantedExtent { tag, ..extent(file, 1) }, WantedExtent { tag, ..moved }];
+    let bases = wanted.map(|it| world.state.bases_for(SOURCE, &it).first().map(|(chunk, _)| *chunk));
+    assert_eq!(bases, [Some(old), Some(old), None]);
+}
+
+#[test]
 fn position_keeps_one_staged_chunk_until_it_is_discarded() {
     let (mut world, file) = with_file();
     let (old, new) = (allocate(&mut world, extent(file, 1)), allocate(&mut world, extent(file, 2)));

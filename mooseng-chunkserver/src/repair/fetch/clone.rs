@@ -6,10 +6,17 @@ use mooseng_protocol::{checksum, pb};
 use mooseng_types::{ChunkId, ReplicaId};
 
 use super::{Fetch, FetchError, READ_LENGTH};
+use crate::repair::delta::Delta;
 use crate::store::StoreError;
 
 /// A limited import requests the data of this many milliseconds ahead.
 const AHEAD_MS: u64 = 250;
+
+/// A clone from another cell requests ahead what it receives in this many milliseconds, so that it builds no long queue
+/// on a slow link.
+const WINDOW_MS: u64 = 2000;
+/// It may always request this many bytes ahead.
+const WINDOW_MIN: u64 = 1 << 20;
 
 /// Whether a command is no clone, or a valid one.
 pub(super) fn is_valid(command: &pb::CopyChunk) -> bool {
@@ -53,11 +60,50 @@ impl Fetch {
         Duration::from_nanos(nanos.unwrap_or(0))
     }
 
-    /// Returns how many bytes may be requested beyond the next piece.
-    pub(crate) fn ahead_max(&self) -> usize {
+    /// Returns the bytes received from the source so far, which count against an import's limit.
+    #[must_use]
+    pub fn received_bytes(&self) -> u64 {
+        self.received_bytes
+    }
+
+    /// Tells the leader what crossed the link, if that may differ from the chunk's length.
+    pub(super) fn report_traffic(&self) {
+        if Delta::suits(&self.command) {
+            self.events.imported(self.replica().chunk(), self.received_bytes);
+        }
+    }
+
+    /// Returns the requests for up to `bytes_max` that a delta makes after the next, on the same connection.
+    pub(crate) fn following(&self, bytes_max: usize) -> Option<Vec<pb::ReadChunkRequest>> {
+        self.delta.as_ref().map(|delta| delta.following(bytes_max))
+    }
+
+    /// Passes a reply to the delta, and appends its output.
+    pub(super) fn take_delta(
+        &mut self,
+        reply: &pb::ReadChunkReply,
+        piece: &[u8],
+    ) -> Result<bool, FetchError> {
+        let wanted = self.request().version;
+        if reply.version != wanted && !self.delta.as_ref().is_some_and(Delta::reads_base) {
+            // A writer has continued. The leader locates the snapshot's clone; a whole read would only waste the link.
+            return Err(FetchError::Version { found: reply.version, wanted });
+        }
+        self.delta.take_if(|delta| !delta.take(reply, piece));
+        while let Some((bytes, is_last)) = self.delta.as_mut().and_then(Delta::next_output) {
+            self.is_last = is_last;
+            self.append_decoded(&bytes)?;
+        }
+        Ok(self.is_last)
+    }
+
+    /// Returns how many bytes may be requested beyond the next piece, when the fetch has run for `elapsed`.
+    pub(crate) fn ahead_max(&self, elapsed: Duration) -> usize {
+        let window = self.received_bytes * WINDOW_MS / (elapsed.as_millis() as u64).max(1);
+        let by_link = self.command.is_remote.then_some(window.max(WINDOW_MIN));
         let by_rate = Some(self.command.bytes_per_s.saturating_mul(AHEAD_MS) / 1000)
             .filter(|_| self.command.bytes_per_s > 0);
-        let limit = self.clone_remainder().into_iter().chain(by_rate).min();
+        let limit = self.clone_remainder().into_iter().chain(by_rate).chain(by_link).min();
         limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
     }
 

@@ -1,6 +1,7 @@
 //! What crosses the link between regions, and how fast.
 
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -11,10 +12,13 @@ use crate::regions::{AWAY, HOME, Mirrored, Proxied};
 use crate::suite::testbed::write_synced;
 
 const FILE_BYTES: usize = 1 << 20;
+const BLOCK_BYTES: usize = 64 << 10;
+/// The digests of a file.
+const DIGEST_BYTES: usize = FILE_BYTES / BLOCK_BYTES * 32;
 /// Far less than a file.
 const MARKER_BYTES: usize = 100_000;
 
-/// Data is fetched once for all its copies, and changes of names fetch none.
+/// Data is fetched once for all its copies, changes of names fetch none, and an edit fetches its block.
 pub(super) fn renames(regions: &Proxied, load: Load) -> Result<()> {
     let cell = Mirrored::create(regions, "renames")?;
     let (top, mut random) = (cell.directory(HOME), Random::seeded(load.seed));
@@ -23,7 +27,8 @@ pub(super) fn renames(regions: &Proxied, load: Load) -> Result<()> {
         write_synced(&top.join(name), &random.bytes(FILE_BYTES))?;
     }
     cell.add_mirror(regions, &EVERY_SECOND)?;
-    expect_fetched(regions, &cell, 2 * FILE_BYTES)?;
+    let files = 2 * (FILE_BYTES + DIGEST_BYTES);
+    expect_fetched(regions, &cell, files)?;
 
     fs::rename(top.join("directory"), top.join("moved"))?;
     fs::rename(top.join("file"), top.join("moved/renamed"))?;
@@ -31,7 +36,17 @@ pub(super) fn renames(regions: &Proxied, load: Load) -> Result<()> {
     expect_mirrored(regions, &cell, HOME, AWAY)?;
     // The status lags. It includes the renames once it includes this file.
     write_synced(&top.join("marker"), &random.bytes(MARKER_BYTES))?;
-    expect_fetched(regions, &cell, 2 * FILE_BYTES + MARKER_BYTES)
+    expect_fetched(regions, &cell, files + MARKER_BYTES)?;
+
+    let file = fs::File::options().write(true).open(top.join("link"))?;
+    file.write_all_at(b"an edit", 500_000)?;
+    file.sync_all()?;
+    drop(file);
+    expect_mirrored(regions, &cell, HOME, AWAY)?;
+    let edited = (files + MARKER_BYTES + BLOCK_BYTES) as u64;
+    let status = cell.wait_for(regions, AWAY, "the counters", |it| it.fetched_bytes >= edited)?;
+    ensure!(status.fetched_bytes < edited + BLOCK_BYTES as u64, "one block was edited, but: {status:?}");
+    Ok(())
 }
 
 /// Requires that the mirror is current, and has fetched exactly this much in its lifetime.

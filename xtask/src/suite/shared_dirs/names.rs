@@ -76,9 +76,15 @@ pub(super) fn renames(regions: &Proxied, load: Load) -> Result<()> {
     ensure!(before[2] >= 2 * FILE_BYTES as u64, "the counters miss data: {before:?}");
     fs::rename(east.join("directory"), east.join("moved"))?;
     fs::rename(west.join("file"), west.join("renamed"))?;
+    // East has imported no version of this file, so it finds the base by its path.
+    converge(regions, &shared)?;
+    let edited = fs::File::options().write(true).open(west.join("moved/file"))?;
+    std::os::unix::fs::FileExt::write_all_at(&edited, b"an edit", 0)?;
+    edited.sync_all()?;
+    drop(edited);
     let after = fetched("second")?;
     let is_small = before.iter().zip(&after).all(|(before, after)| after - before < FILE_BYTES as u64);
-    ensure!(is_small, "renames have fetched data: {before:?} bytes before, {after:?} after");
+    ensure!(is_small, "renames and an edit have fetched a file: {before:?} bytes before, {after:?} after");
     super::expect_versions(&east, "renamed", &[bytes])?;
     ensure!(west.join("moved/file").exists(), "the renamed directory has lost its file");
     ["file", "directory"].iter().try_for_each(|name| expect_absent(&west.join(name)))

@@ -1,0 +1,329 @@
+//! A delta: the clone of a chunk in another cell, which reads from there only what a nearby *base* lacks
+//! (`docs/design/mirrors.md`). Does no I/O.
+//!
+//! The chunk is divided into sections of at most a block, each of which lies in one replica of the source and in one of
+//! the base. The servers of both return the sections' digests. Each section is then zeros, or read from the base if the
+//! digests are equal, or else from the source. The base is never trusted: its data must have the source's digest.
+
+mod layout;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
+
+use mooseng_protocol::digest::{self, Digest, SECTIONS_MAX};
+use mooseng_protocol::{checksum, pb};
+use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE};
+
+use self::layout::{Layout, Place, Replica};
+
+const BLOCK: u32 = BLOCK_SIZE as u32;
+/// A chunk of up to this length is read whole, which saves a round trip and costs at most twice its changed blocks.
+const WHOLE_MAX: u32 = 2 * BLOCK;
+/// Maximum bytes per read request.
+const READ_LENGTH: u32 = 256 << 10;
+/// Maximum requests ahead. They must fit in a socket's buffer while its server is busy.
+const AHEAD_MAX: usize = 128;
+
+#[derive(Debug)]
+struct Section {
+    length: u32,
+    /// `None` once it is known to be zeros.
+    source: Option<Place>,
+    /// `None` once the base is known to lack it.
+    base: Option<Place>,
+    /// The digest at the source.
+    digest: Digest,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    SourceDigests,
+    BaseDigests,
+    Data,
+}
+
+/// One request, for the digests or the data of some sections.
+#[derive(Debug)]
+struct Step {
+    replica: usize,
+    sections: Vec<usize>,
+    /// Where they are in the replica. Data has a single range.
+    ranges: Vec<pb::ByteRange>,
+}
+
+/// A delta in progress. It has a next request until it is complete or has failed.
+#[derive(Debug)]
+pub(crate) struct Delta {
+    /// Those of the source, and from `first_of_base` those of the base.
+    replicas: Vec<Replica>,
+    first_of_base: usize,
+    sections: Vec<Section>,
+    phase: Phase,
+    /// The remaining steps of the phase.
+    steps: VecDeque<Step>,
+    /// The number of sections that have reached `output`.
+    assembled: usize,
+    output: Vec<u8>,
+    /// Output is released in whole rows of the source, so that an ordinary clone can continue after it.
+    row_bytes: usize,
+}
+
+impl Delta {
+    /// Whether a command is worth the round trip for digests.
+    pub(crate) fn suits(command: &pb::CopyChunk) -> bool {
+        command.is_remote
+            && command.source_chunk != 0
+            && (WHOLE_MAX + 1..=CHUNK_SIZE as u32).contains(&command.length)
+    }
+
+    /// Returns `None` if the chunk must be read whole, for example to decode a missing data shard.
+    pub(crate) fn new(command: &pb::CopyChunk) -> Option<Self> {
+        if !Self::suits(command) {
+            return None;
+        }
+        let mut replicas = Vec::new();
+        let source = Layout::of(command, &mut replicas)?;
+        if replicas.iter().any(|replica| replica.attempts == 0) {
+            return None;
+        }
+        let first_of_base = replicas.len();
+        let base = command.base.as_ref().and_then(|base| Layout::of(base, &mut replicas));
+        let (mut sections, mut offset) = (Vec::new(), 0);
+        while offset < command.length {
+            let (source, end) = source.locate(offset);
+            let (base, base_end) = base.as_ref().map_or((None, end), |base| base.locate(offset));
+            let length = end.min(base_end).min(command.length) - offset;
+            sections.push(Section { length, source, base, digest: digest::ZEROS });
+            offset += length;
+        }
+        let mut delta = Self {
+            replicas,
+            first_of_base,
+            sections,
+            phase: Phase::SourceDigests,
+            steps: VecDeque::new(),
+            assembled: 0,
+            output: Vec::new(),
+            row_bytes: (command.data_parts.max(1) * BLOCK) as usize,
+        };
+        delta.plan();
+        (!delta.steps.is_empty()).then_some(delta)
+    }
+
+    /// Returns where this phase reads a section, if it does.
+    fn place_of(&self, section: &Section) -> Option<Place> {
+        let source = section.source?;
+        let base = section.base.filter(|place| self.replicas[place.replica].attempts > 0);
+        match self.phase {
+            Phase::SourceDigests => Some(source),
+            Phase::BaseDigests => base,
+            Phase::Data => base.or(Some(source)),
+        }
+    }
+
+    /// Lists the steps of this phase.
+    fn plan(&mut self) {
+        let is_data = self.phase == Phase::Data;
+        let remaining = self.sections.iter().enumerate().skip(self.assembled);
+        let mut places: Vec<_> = remaining.filter_map(|(at, it)| Some((at, self.place_of(it)?))).collect();
+        if !is_data {
+            places.sort_by_key(|(_, place)| place.replica);
+        }
+        self.steps.clear();
+        for (at, Place { replica, offset: from }) in places {
+            let to = from + self.sections[at].length;
+            let fits = |step: &Step| {
+                let is_next =
+                    step.sections.last().is_some_and(|last| last + 1 == at) && step.ranges[0].to == from;
+                if is_data {
+                    is_next && to - step.ranges[0].from <= READ_LENGTH
+                } else {
+                    step.sections.len() < SECTIONS_MAX
+                }
+            };
+            let Some(step) = self.steps.back_mut().filter(|step| step.replica == replica && fits(step))
+            else {
+                self.steps.push_back(Step {
+                    replica,
+                    sections: vec![at],
+                    ranges: vec![pb::ByteRange { from, to }],
+                });
+                continue;
+            };
+            step.sections.push(at);
+            match step.ranges.last_mut() {
+                Some(last) if last.to == from && (is_data || from.is_multiple_of(BLOCK)) => last.to = to,
+                _ => step.ranges.push(pb::ByteRange { from, to }),
+            }
+        }
+    }
+
+    /// Moves on from a phase that has no step left.
+    fn advance(&mut self) {
+        while self.steps.is_empty() && self.phase != Phase::Data {
+            self.phase = if self.phase == Phase::SourceDigests { Phase::BaseDigests } else { Phase::Data };
+            self.plan();
+        }
+    }
+
+    /// Whether the next request is for the base.
+    pub(crate) fn reads_base(&self) -> bool {
+        self.steps.front().is_some_and(|step| step.replica >= self.first_of_base)
+    }
+
+    /// Returns the address for the next request.
+    pub(crate) fn address(&self) -> Option<&str> {
+        self.replicas[self.steps.front()?.replica].addresses.first().map(String::as_str)
+    }
+
+    /// Builds the next request.
+    pub(crate) fn request(&self) -> Option<pb::ReadChunkRequest> {
+        self.steps.front().map(|step| self.request_for(step))
+    }
+
+    /// Returns the later requests for the same replica, among those for the next `bytes_max` bytes from the source.
+    pub(crate) fn following(&self, bytes_max: usize) -> Vec<pb::ReadChunkRequest> {
+        let Some(next) = self.steps.front().filter(|_| !self.reads_base()) else { return Vec::new() };
+        let mut bytes = 0;
+        let remote = self.steps.iter().skip(1).filter(|step| step.replica < self.first_of_base);
+        let near = remote.take_while(|step| {
+            bytes += self.reply_bytes(step);
+            bytes <= bytes_max
+        });
+        near.filter(|step| step.replica == next.replica)
+            .take(AHEAD_MAX)
+            .map(|step| self.request_for(step))
+            .collect()
+    }
+
+    fn reply_bytes(&self, step: &Step) -> usize {
+        match self.phase {
+            Phase::Data => (step.ranges[0].to - step.ranges[0].from) as usize,
+            Phase::SourceDigests | Phase::BaseDigests => step.sections.len() * size_of::<Digest>(),
+        }
+    }
+
+    fn request_for(&self, step: &Step) -> pb::ReadChunkRequest {
+        let replica = &self.replicas[step.replica];
+        let request = pb::ReadChunkRequest {
+            token: replica.token.clone(),
+            chunk: replica.id.chunk().raw(),
+            part: replica.id.index().into(),
+            version: replica.version,
+            // The server then finds its own damage, and its writers do not wait for a slow link.
+            verify: true,
+            whole: true,
+            ..Default::default()
+        };
+        if self.phase == Phase::Data {
+            pb::ReadChunkRequest {
+                offset: step.ranges[0].from,
+                length: self.reply_bytes(step) as u32,
+                ..request
+            }
+        } else {
+            pb::ReadChunkRequest { digests_of: step.ranges.clone(), ..request }
+        }
+    }
+
+    /// Processes the reply to the next request, and returns whether the delta continues. The caller checks the source's
+    /// version before, and afterwards takes all [output](Self::next_output).
+    pub(crate) fn take(&mut self, reply: &pb::ReadChunkReply, piece: &[u8]) -> bool {
+        let is_base = self.reads_base();
+        let Some(step) = self.steps.pop_front() else { return false };
+        let replica = &self.replicas[step.replica];
+        let is_sound = is_base
+            || (reply.copy_length >= replica.length_min
+                && checksum::matches(replica.id, reply.offset.into(), piece, &reply.checksums));
+        let is_taken = is_sound
+            && match self.phase {
+                Phase::Data => self.take_data(&step, reply, piece),
+                Phase::SourceDigests | Phase::BaseDigests => self.take_digests(&step, piece),
+            };
+        if !is_taken {
+            self.steps.push_front(step);
+            return self.failed();
+        }
+        // After progress even the same server gets another attempt, because a slow link may break a connection.
+        let replica = &mut self.replicas[step.replica];
+        replica.attempts = replica.addresses.len() + 1;
+        self.advance();
+        true
+    }
+
+    fn take_digests(&mut self, step: &Step, piece: &[u8]) -> bool {
+        if piece.len() != self.reply_bytes(step) {
+            return false;
+        }
+        let digests: &[Digest] = piece.as_chunks().0;
+        for (at, found) in step.sections.iter().zip(digests) {
+            let section = &mut self.sections[*at];
+            if self.phase == Phase::SourceDigests {
+                section.digest = *found;
+                section.source.take_if(|_| *found == digest::ZEROS);
+            } else if *found != section.digest {
+                section.base = None;
+            }
+        }
+        true
+    }
+
+    fn take_data(&mut self, step: &Step, reply: &pb::ReadChunkReply, piece: &[u8]) -> bool {
+        let pb::ByteRange { from, to } = step.ranges[0];
+        let stored = to.min(reply.copy_length).saturating_sub(from) as usize;
+        let skipped = from.checked_sub(reply.offset);
+        let Some(bytes) = skipped.and_then(|skipped| piece.get(skipped as usize..)?.get(..stored)) else {
+            return false;
+        };
+        let start = self.output.len();
+        self.output.extend_from_slice(bytes);
+        self.output.resize(start + (to - from) as usize, 0);
+        let mut rest = &self.output[start..];
+        let has_digest = |at: &usize| {
+            let section = &self.sections[*at];
+            rest.split_off(..section.length as usize).map(digest::of_section) == Some(section.digest)
+        };
+        if step.replica >= self.first_of_base && !step.sections.iter().all(has_digest) {
+            self.output.truncate(start);
+            return false;
+        }
+        self.assembled += step.sections.len();
+        true
+    }
+
+    /// Handles a failure of the next request. Returns whether the delta continues, with another server or without a
+    /// replica of the base.
+    pub(crate) fn failed(&mut self) -> bool {
+        let Some(step) = self.steps.front() else { return false };
+        let replica = &mut self.replicas[step.replica];
+        replica.attempts = replica.attempts.saturating_sub(1);
+        if replica.attempts > 0 {
+            replica.addresses.rotate_left(1);
+            return true;
+        }
+        if !self.reads_base() {
+            return false;
+        }
+        self.plan();
+        self.advance();
+        true
+    }
+
+    /// Returns the next bytes of the chunk if they are ready, and whether they are its last.
+    pub(crate) fn next_output(&mut self) -> Option<(Vec<u8>, bool)> {
+        static HOLE: [u8; BLOCK as usize] = [0; BLOCK as usize];
+        while self.output.len() < self.row_bytes.max(READ_LENGTH as usize)
+            && let Some(zeros) = self.sections.get(self.assembled).filter(|it| it.source.is_none())
+        {
+            self.output.extend_from_slice(&HOLE[..zeros.length as usize]);
+            self.assembled += 1;
+        }
+        let is_last = self.assembled == self.sections.len();
+        let ready = self.output.len() - if is_last { 0 } else { self.output.len() % self.row_bytes };
+        (ready > 0).then(|| {
+            let rest = self.output.split_off(ready);
+            (std::mem::replace(&mut self.output, rest), is_last)
+        })
+    }
+}

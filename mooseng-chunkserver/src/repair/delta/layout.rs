@@ -1,0 +1,97 @@
+//! The layout of a chunk that is cloned: which copy, data shard or patch stores each byte, and where.
+
+use bytes::Bytes;
+use mooseng_protocol::{convert, pb};
+use mooseng_types::{ByteRanges, ReplicaId};
+
+use super::BLOCK;
+
+/// A copy, data shard or patch.
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) id: ReplicaId,
+    pub(super) version: u32,
+    pub(super) token: Bytes,
+    /// The servers that have it. The first is read.
+    pub(super) addresses: Vec<String>,
+    /// It is given up after this many more failures.
+    pub(super) attempts: usize,
+    /// It must have this length. Beyond its end it reads as zeros.
+    pub(super) length_min: u32,
+}
+
+impl Replica {
+    fn new(id: ReplicaId, version: u32, token: &Bytes, addresses: Vec<String>) -> Self {
+        Self { id, version, token: token.clone(), attempts: addresses.len(), addresses, length_min: 0 }
+    }
+}
+
+/// An offset in one of a list of replicas.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Place {
+    pub(super) replica: usize,
+    pub(super) offset: u32,
+}
+
+/// Maps the offsets of a chunk to places.
+#[derive(Debug)]
+pub(super) struct Layout {
+    /// The blocks are striped over `width` replicas from this one. The patch follows them.
+    first: usize,
+    width: u32,
+    /// The valid bytes of the stripes.
+    length: u32,
+    patched: ByteRanges,
+}
+
+impl Layout {
+    /// Reads a clone's command, and appends its replicas to the list. Returns `None` if it is invalid.
+    pub(super) fn of(command: &pb::CopyChunk, replicas: &mut Vec<Replica>) -> Option<Self> {
+        let (first, width) = (replicas.len(), command.data_parts.max(1));
+        let mut layout = Self { first, width, length: command.length, patched: ByteRanges::new() };
+        let replica = |index, addresses| {
+            let id = convert::replica(command.source_chunk, index).ok()?;
+            Some(Replica::new(id, command.made_of, &command.token, addresses))
+        };
+        if command.data_parts == 0 {
+            let addresses = std::iter::once(&command.source).chain(&command.fallbacks);
+            replicas.push(replica(0, addresses.cloned().collect())?);
+        }
+        for index in 1..=command.data_parts {
+            let holders = command.parts.iter().filter(|shard| shard.index == index);
+            replicas.push(replica(index, holders.map(|shard| shard.address.clone()).collect())?);
+        }
+        if let Some(patch) = &command.patch {
+            layout.length = layout.length.min(patch.below_length);
+            layout.patched = convert::ranges(&patch.patched).ok()?;
+            let id = convert::replica(patch.chunk, 0).ok()?;
+            replicas.push(Replica {
+                length_min: layout.patched.last().map_or(0, |range| range.end.min(command.length)),
+                ..Replica::new(id, patch.version, &patch.token, patch.addresses.clone())
+            });
+        }
+        Some(layout)
+    }
+
+    /// Returns the place of a byte, or `None` for a zero that is not stored, and the offset in the same block up to
+    /// which the following bytes are adjacent to it.
+    pub(super) fn locate(&self, offset: u32) -> (Option<Place>, u32) {
+        let block = offset / BLOCK;
+        let end = (block + 1) * BLOCK;
+        let end = match self.patched.overlapping(offset..end).next() {
+            Some(range) if range.start <= offset => {
+                return (
+                    Some(Place { replica: self.first + self.width as usize, offset }),
+                    end.min(range.end),
+                );
+            }
+            Some(range) => range.start,
+            None => end,
+        };
+        if offset >= self.length {
+            return (None, end);
+        }
+        let replica = self.first + (block % self.width) as usize;
+        (Some(Place { replica, offset: block / self.width * BLOCK + offset % BLOCK }), end.min(self.length))
+    }
+}
