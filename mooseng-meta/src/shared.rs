@@ -1,14 +1,18 @@
 //! The rows that tie a shared directory's [map](crate::crdt) to this cell's inodes.
 //!
 //! After every log entry, each version of a file has one inode with one name, and each name belongs to one path. The
-//! names may lag behind [`Entry::visible`]: changing them needs a recall, so a later entry does it.
+//! names may lag behind [`Entry::visible`]: changing them needs a recall, so a later entry does it. The paths
+//! may lag behind the rename of a large directory ([`is_moving_paths`](crate::MetaState::is_moving_paths)).
 
+use bytes::Bytes;
 use mooseng_types::{FileName, InodeId};
 
 use crate::crdt::{Attributes, Dot, Entry, PathHash, PathKey};
 
-/// Maximum entries below a directory that is renamed. Each of them changes its path.
+/// Maximum entries below a directory that is renamed before format version 20, when one log entry moves them all.
 pub const RENAMED_ENTRIES_MAX: usize = 1024;
+/// Maximum entries of renamed directories that get their new paths in one log entry.
+pub(crate) const MOVED_PATHS_MAX: usize = 256;
 /// Maximum size of an object's extended attributes. Each counts with its name and [`XATTR_OVERHEAD`].
 pub const XATTR_BYTES_MAX: usize = 4096;
 /// The bytes that encode the lengths of an extended attribute.
@@ -114,6 +118,15 @@ pub struct SharedCounts {
     pub conflicts: u64,
     /// Paths without a version.
     pub tombstones: u64,
+}
+
+/// A directory on the stack of those whose entries await their new paths.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Move {
+    /// The next directory on the stack.
+    pub(crate) below: Option<InodeId>,
+    /// The key of the first entry that waits; empty for all.
+    pub(crate) resume: Bytes,
 }
 
 /// The path of an orphan whose version a merge has superseded. It holds the whole path, because the directories and

@@ -77,6 +77,8 @@ pub(crate) struct Tables {
     pub(crate) journal: Journal,
     /// Describes the entry that is being applied.
     pub(crate) context: EntryContext,
+    /// [`MOVED_PATHS_MAX`](crate::shared::MOVED_PATHS_MAX), except in tests.
+    pub(crate) moved_paths_max: usize,
 }
 
 /// The items that entries changed or removed, in order. Duplicates are possible.

@@ -121,7 +121,10 @@ impl Service {
             return;
         }
         let was_holding = cutter.is_holding();
-        cutter.retain(now, |it| state.snapshots().subscriber(it).is_none_or(|it| it.open.is_none()));
+        // Writers must not be held for a cut that would be refused.
+        let may_cut = !state.is_moving_paths();
+        cutter
+            .retain(now, |it| may_cut && state.snapshots().subscriber(it).is_none_or(|it| it.open.is_none()));
         if cutter.is_active() {
             for LeaseConflict { inode, index, holder } in
                 cutter.turn(now, group.rtt_max(), &state.cut_blockers(RECALLS_MAX))

@@ -1,6 +1,6 @@
 //! Checks that the map of a shared directory, its indexes and the tree agree.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_types::{FileKind, FileName, InodeId};
 
@@ -9,7 +9,7 @@ use crate::codec::v1::row::decode;
 use crate::crdt::{PathKey, is_conflict_name};
 use crate::inode::Dentry;
 use crate::key::{self, shared as keys};
-use crate::shared::{self, PathRow, SharedCounts};
+use crate::shared::{self, Move, PathRow, SharedCounts};
 use crate::state::MetaState;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
@@ -49,6 +49,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         });
     }
     check_names(findings, bound);
+    check_moves(findings);
     each(state, keys::DISPLACED, |key, _| {
         let inode = keys::inode_at(key);
         let is_orphan = findings.is_file(inode) && state.tables.rows.contains(&key::orphan(inode));
@@ -105,16 +106,42 @@ fn check_inodes(findings: &mut Findings<'_>, path: &PathKey, row: &PathRow) {
 
 fn is_named(state: &MetaState, path: &PathKey, name: &FileName, wanted: Dentry) -> bool {
     let t = &state.tables;
-    t.directory_at(path.parent).and_then(|parent| t.dentry(parent, name)) == Some(wanted)
+    // While paths move, `check_names` compares those that must be current.
+    (t.is_moving_paths()
+        || t.directory_at(path.parent).and_then(|parent| t.dentry(parent, name)) == Some(wanted))
         && t.path_of(wanted.inode).as_ref() == Some(path)
 }
 
-/// Checks that each directory entry is the only name of an inode of the map.
+/// Checks that each directory entry is the only name of an inode of the map, unless it awaits its path.
 fn check_names(findings: &mut Findings<'_>, mut bound: BTreeSet<InodeId>) {
-    each(findings.state, b"d", |key, value| {
-        findings.require(bound.remove(&decode::<Dentry>(key, value).inode), || {
-            let parent = InodeId::from_raw(key::number_at(key, 1));
-            format!("entry {} of {parent} is not in the map", key::dentry_name(key).escape_ascii())
+    let state = findings.state;
+    let (t, is_moving) = (&state.tables, state.is_moving_paths());
+    each(state, b"d", |key, value| {
+        let (parent, name) = (InodeId::from_raw(key::number_at(key, 1)), key::dentry_name(key));
+        let inode = decode::<Dentry>(key, value).inode;
+        let is_current = |path: PathKey| {
+            t.directory_at(path.parent) == Some(parent)
+                && t.path_row(&path).held_by(inode).map_or(&path.name, |it| it.name(&path)).as_bytes() == name
+        };
+        let is_mapped = bound.remove(&inode) && (!is_moving || t.path_of(inode).is_some_and(is_current));
+        let waits = is_moving && FileName::parse(name).is_ok_and(|name| t.awaits_move(parent, &name));
+        findings.require(is_mapped || waits, || {
+            format!("entry {} of {parent} is not in the map", name.escape_ascii())
         });
+    });
+    findings.require(bound.is_empty(), || format!("{} inodes of the map have no name", bound.len()));
+}
+
+/// Checks that the stack links all renamed directories, and ends.
+fn check_moves(findings: &mut Findings<'_>) {
+    let (mut moves, mut next) = (BTreeMap::new(), findings.state.tables.next_move());
+    each(findings.state, keys::MOVES, |key, value| {
+        moves.insert(keys::inode_at(key), decode::<Move>(key, value).below);
+    });
+    while let Some(below) = next.and_then(|directory| moves.remove(&directory)) {
+        next = below;
+    }
+    findings.require(next.is_none() && moves.is_empty(), || {
+        "the stack of renamed directories is broken".to_owned()
     });
 }

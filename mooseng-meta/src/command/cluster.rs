@@ -178,7 +178,8 @@ impl ClusterCommand {
             Self::JoinToken(_) => FormatVersion::OPERATIONS,
             Self::Export(_) | Self::Confine(_) => FormatVersion::SECURITY,
             Self::Cell(_) | Self::Role(_) | Self::Snapshot(_) => FormatVersion::CELLS,
-            Self::Inherit(_) | Self::Install(_) | Self::Merge(_) => FormatVersion::CELLS,
+            Self::Inherit(_) | Self::Install(_) => FormatVersion::CELLS,
+            Self::Merge(command) => command.format_version(),
             Self::Stage(_) => FormatVersion::CELLS,
             Self::Security(_) => FormatVersion::SECURITY,
             Self::Timeline(_) => FormatVersion::RESILIENCE,
@@ -419,9 +420,7 @@ impl ClusterCommand {
                 Self::Inherit(Box::new(InheritCommand::decode(tag, r)?))
             }
             tag::BEGIN_ROUND..=tag::SET_INSTALLED => Self::Install(Box::new(InstallCommand::decode(tag, r)?)),
-            tag::MATERIALIZE_PATHS | tag::COLLECT_TOMBSTONES => {
-                Self::Merge(Box::new(MergeCommand::decode(tag, r)?))
-            }
+            tag::MATERIALIZE_PATHS..=tag::MOVE_PATHS => Self::Merge(Box::new(MergeCommand::decode(tag, r)?)),
             tag::BEGIN_TIMELINE | tag::CONFIRM_RESTORE => {
                 Self::Timeline(Box::new(TimelineCommand::decode(tag, r)?))
             }

@@ -1,11 +1,12 @@
 //! Commands that maintain the map of a shared directory.
 
-use mooseng_types::FsError;
+use mooseng_types::{FormatVersion, FsError};
 
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::crdt::{PathKey, VersionVector};
 use crate::op::install::merge::tree;
+use crate::op::shared::moves;
 use crate::response::Response;
 use crate::tables::Tables;
 
@@ -29,6 +30,8 @@ pub enum MergeCommand {
         /// The tombstones.
         paths: Vec<PathKey>,
     },
+    /// Gives the next entries of renamed directories their new paths. It changes no inode.
+    MovePaths,
 }
 
 impl From<MergeCommand> for Command {
@@ -39,8 +42,14 @@ impl From<MergeCommand> for Command {
 
 impl MergeCommand {
     fn paths(&self) -> &[PathKey] {
-        let (Self::Materialize { paths } | Self::Collect { paths, .. }) = self;
-        paths
+        match self {
+            Self::Materialize { paths } | Self::Collect { paths, .. } => paths,
+            Self::MovePaths => &[],
+        }
+    }
+
+    pub(super) fn format_version(&self) -> FormatVersion {
+        if matches!(self, Self::MovePaths) { FormatVersion::RESILIENCE } else { FormatVersion::CELLS }
     }
 
     pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
@@ -50,11 +59,11 @@ impl MergeCommand {
         if self.paths().len() > MERGE_PATHS_MAX {
             return Err(FsError::Invalid);
         }
-        for key in self.paths() {
-            match self {
-                Self::Materialize { .. } => tree::materialize(t, key),
-                Self::Collect { stable, .. } => tree::collect(t, stable, key),
-            }
+        match self {
+            Self::Materialize { .. } if t.is_moving_paths() => {}
+            Self::Materialize { paths } => paths.iter().for_each(|key| tree::materialize(t, key)),
+            Self::Collect { stable, paths } => paths.iter().for_each(|key| tree::collect(t, stable, key)),
+            Self::MovePaths => moves::advance(t),
         }
         Ok(Response::Done)
     }
@@ -66,6 +75,7 @@ impl MergeCommand {
 
     pub(super) fn encode(&self, w: &mut Writer) {
         match self {
+            Self::MovePaths => return w.u8(tag::MOVE_PATHS),
             Self::Materialize { .. } => w.u8(tag::MATERIALIZE_PATHS),
             Self::Collect { stable, .. } => {
                 w.u8(tag::COLLECT_TOMBSTONES);
@@ -79,6 +89,7 @@ impl MergeCommand {
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
         Ok(match tag {
             tag::MATERIALIZE_PATHS => Self::Materialize { paths: r.list(Reader::path_key)? },
+            tag::MOVE_PATHS => Self::MovePaths,
             _ => Self::Collect { stable: r.vector()?, paths: r.list(Reader::path_key)? },
         })
     }

@@ -107,6 +107,7 @@ pub(super) const FORGET_SOURCE: u8 = 225;
 pub(super) const SET_INSTALLED: u8 = 226;
 pub(super) const MATERIALIZE_PATHS: u8 = 245;
 pub(super) const COLLECT_TOMBSTONES: u8 = 246;
+pub(super) const MOVE_PATHS: u8 = 247;
 pub(super) const BEGIN_CLONE: u8 = 200;
 pub(super) const END_CLONE: u8 = 201;
 pub(super) const UNPIN: u8 = 202;

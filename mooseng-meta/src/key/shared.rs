@@ -4,6 +4,7 @@
 //! Me path     entry and local inodes       Mi inode   path of an inode       Mh hash   path of a directory
 //! Mc path     has conflict files           Mt path    is a tombstone         Mp path   has outdated names
 //! Mk          known vector                 Mn         sizes of Mc and Mt     Mo inode  path of a displaced orphan
+//! Mr inode    renamed directory            Ms         top of the stack of Mr
 //! ```
 
 use mooseng_types::{FileName, InodeId};
@@ -19,6 +20,8 @@ pub(crate) const PENDING: &[u8] = b"Mp";
 pub(crate) const KNOWN: &[u8] = b"Mk";
 pub(crate) const COUNTS: &[u8] = b"Mn";
 pub(crate) const DISPLACED: &[u8] = b"Mo";
+pub(crate) const MOVES: &[u8] = b"Mr";
+pub(crate) const NEXT_MOVE: &[u8] = b"Ms";
 
 /// Returns a path's key in a table.
 pub(crate) fn path(table: &[u8], key: &PathKey) -> Vec<u8> {
@@ -44,7 +47,11 @@ pub(crate) fn displaced(inode: InodeId) -> Vec<u8> {
     [DISPLACED, &inode.raw().to_be_bytes()].concat()
 }
 
-/// Returns the inode in a key of [`binding`] or [`displaced`].
+pub(crate) fn moved(directory: InodeId) -> Vec<u8> {
+    [MOVES, &directory.raw().to_be_bytes()].concat()
+}
+
+/// Returns the inode in a key of [`binding`], [`moved`] or [`displaced`].
 pub(crate) fn inode_at(key: &[u8]) -> InodeId {
     InodeId::from_raw(super::number_at(key, 2))
 }

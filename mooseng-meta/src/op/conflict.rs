@@ -12,7 +12,8 @@ use crate::tables::Tables;
 
 /// Returns the path and its row if the whole resolution can be applied.
 pub(crate) fn check(t: &Tables, it: &Resolution) -> Result<(PathKey, PathRow), FsError> {
-    let directory = t.path_of(it.parent).filter(|_| t.is_shared()).ok_or(FsError::Stale)?;
+    let directory =
+        t.path_of(it.parent).filter(|_| t.is_shared() && !t.is_moving_paths()).ok_or(FsError::Stale)?;
     let key = PathKey { parent: hash_of(&directory), name: it.name.clone() };
     let row = t.path_row(&key);
     let mut inodes: Vec<InodeId> = Vec::new();

@@ -4,6 +4,7 @@ mod attributes;
 mod capture;
 mod displaced;
 pub(crate) mod limits;
+pub(crate) mod moves;
 mod rows;
 #[cfg(test)]
 mod tests;

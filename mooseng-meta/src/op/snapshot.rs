@@ -29,6 +29,9 @@ pub(crate) fn cut(
 ) -> Result<(), FsError> {
     let cells: Vec<_> = subscribers.iter().map(|&(cell, _)| cell).collect();
     admit(t, &cells)?;
+    if t.is_moving_paths() {
+        return Err(FsError::WouldBlock);
+    }
     if cells.iter().any(|&cell| t.rows.snapshots().subscriber(cell).is_some_and(|it| it.open.is_some())) {
         return Err(FsError::Exists);
     }

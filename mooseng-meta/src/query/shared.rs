@@ -14,6 +14,19 @@ impl MetaState {
         self.tables.is_shared()
     }
 
+    /// Whether the map lags behind the rename of a large directory. Cuts, merges and resolutions then wait for
+    /// [`MovePaths`](crate::MergeCommand::MovePaths).
+    #[must_use]
+    pub fn is_moving_paths(&self) -> bool {
+        self.tables.is_moving_paths()
+    }
+
+    /// Makes the renames of small trees take several log entries too. Only for tests, because replicas must agree on it.
+    #[doc(hidden)]
+    pub fn limit_moved_paths(&mut self, per_entry: usize) {
+        self.tables.moved_paths_max = per_entry;
+    }
+
     /// Returns a path's row, or the default if it has none.
     #[must_use]
     pub fn path_row(&self, key: &PathKey) -> PathRow {

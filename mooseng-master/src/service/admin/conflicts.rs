@@ -32,6 +32,11 @@ fn member_state(group: &Group, now: Duration) -> Result<&MetaState, CallError> {
             "this member is still receiving its first round: choose another with --region".into(),
         );
     }
+    if state.is_moving_paths() {
+        return rejected(
+            "this member is recording a large rename: retry shortly, or choose another with --region".into(),
+        );
+    }
     Ok(state)
 }
 

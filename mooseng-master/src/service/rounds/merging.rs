@@ -1,5 +1,5 @@
 //! What only a member of a shared directory does: it recalls delegations before a merge, updates outdated names,
-//! collects tombstones, and reports.
+//! completes renames, collects tombstones, and reports.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ impl Service {
         (purpose, command): (Purpose, Command),
         touches: impl FnOnce(&MetaState) -> Vec<InodeId>,
     ) -> bool {
-        if !gate.is_due(subject, now.mono) {
+        if !gate.is_due(subject, now.mono) || group.state().is_moving_paths() {
             return false;
         }
         let (cell, inodes) = (group.cell(), touches(group.state()));
@@ -65,7 +65,7 @@ impl Service {
         true
     }
 
-    /// Updates outdated names and collects tombstones.
+    /// Completes renames, updates outdated names and collects tombstones.
     pub(super) fn tick_member(
         &mut self,
         rounds: &mut Rounds,
@@ -73,6 +73,16 @@ impl Service {
         reports: &CellReports,
         now: Now,
     ) {
+        if group.state().is_moving_paths() {
+            let (gate, has_room) = (&mut rounds.merging.gate, may_log(group) && !group.refuses_growth());
+            if has_room
+                && gate.is_due(Subject::Names, now.mono)
+                && gate.admits(Subject::Names, false, now.mono)
+            {
+                self.propose_for_round(group, Purpose::Materialize, MergeCommand::MovePaths);
+            }
+            return;
+        }
         // A member that leaves must stop changing.
         if group.state().is_shared() && rounds.role.stage != RoleStage::Frozen && may_log(group) {
             self.materialize(&mut rounds.merging, group, now);

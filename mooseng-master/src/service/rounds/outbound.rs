@@ -25,6 +25,10 @@ const MEMBER_SILENCE_MAX: Duration = Duration::from_secs(45);
 /// A cut waits for no peer that has been silent for this time.
 const GATHER_SILENCE_MAX: Duration = Duration::from_secs(10);
 
+const MOVING: &str = "the source is recording the rename of a large directory; rounds continue afterwards";
+const MOVE_LACKS_SPACE: &str =
+    "the source's masters lack the space to record a rename: free or enlarge their disks";
+
 /// The soft state for one subscriber.
 #[derive(Debug)]
 pub(super) struct Outbound {
@@ -162,6 +166,8 @@ impl Service {
         let (base, open) = snapshots_of(state, subscriber);
         let problem =
             match (self.cut_status(group.cell(), subscriber), self.abandonment(group.cell(), subscriber)) {
+                _ if state.is_moving_paths() && group.refuses_growth() => MOVE_LACKS_SPACE.into(),
+                _ if state.is_moving_paths() => MOVING.into(),
                 (CutStatus::Waiting { attempts: 1.., blocker: Some(lease) }, _) => format!(
                     "no snapshot can be cut while session {} keeps its write lease on inode {}",
                     lease.holder, lease.inode

@@ -61,8 +61,11 @@ pub(super) fn publish(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<
     Ok(())
 }
 
-/// Merges the next batch of paths.
+/// Merges the next batch of paths, unless the map lags behind a rename.
 pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Result<(), FsError> {
+    if run.t.is_moving_paths() {
+        return Ok(());
+    }
     let remote = Remote::of(run.t, run.source, &run.round).ok_or(FsError::Stale)?;
     let batch = batch::next(run.t, &remote, &run.round, run.budget);
     let leased = paths::leased_files(run.t);

@@ -1,9 +1,9 @@
 //! Turns the [journal](Journal) of a client's command into changes of the map.
 
-use mooseng_types::{FileKind, FileName, InodeId};
+use mooseng_types::{FileKind, FileName, FormatVersion, InodeId};
 
 use super::attributes::attributes_of;
-use super::displaced;
+use super::{displaced, moves};
 use crate::crdt::{Attributes, PathKey, is_conflict_name};
 use crate::inode::InodeRow;
 use crate::journal::{ChangedName, Journal};
@@ -82,7 +82,7 @@ fn record_directory(t: &mut Tables, (inode, row): (InodeId, &InodeRow), is_time_
     t.put_path_row(&key, &path);
 }
 
-/// An object in a directory that is renamed.
+/// An object in a directory that is renamed before format version 20.
 struct Descendant {
     /// Its directory.
     parent: InodeId,
@@ -94,30 +94,51 @@ struct Descendant {
 
 /// Removes all former targets before it adds the new ones, which covers every mode of a rename.
 fn record_names(t: &mut Tables, names: &[ChangedName]) {
-    let mut moved = Vec::new();
+    let is_vacated = |it: &&ChangedName| t.dentry(it.directory, &it.name).is_none();
+    let vacated: Vec<_> = names.iter().filter(is_vacated).filter_map(|it| t.path_of(it.before?)).collect();
+    let (mut moved, mut has_scheduled) = (Vec::new(), false);
     for inode in
         names.iter().filter(|it| !is_saved_over(t, it)).filter_map(|it| it.before).collect::<Vec<_>>()
     {
-        let descendants = descendants(t, inode);
-        descendants.iter().for_each(|it| remove(t, it.inode));
+        if !t.moves_in_steps() {
+            let descendants = descendants(t, inode);
+            descendants.iter().for_each(|it| remove(t, it.inode));
+            moved.extend(descendants);
+        }
         remove(t, inode);
-        moved.extend(descendants);
     }
     for changed @ ChangedName { directory, name, before } in names {
-        let Some(key) = t.path_of(*directory) else { continue };
-        if !shared::is_root(&key) {
-            keep_directory(t, *directory, &key);
+        // A directory that awaits its path passes it on to its entries later.
+        let above = t.path_of(*directory);
+        if let Some(key) = above.as_ref().filter(|key| !shared::is_root(key)) {
+            keep_directory(t, *directory, key);
         }
         let Some(target) = t.dentry(*directory, name) else { continue };
         if let Some(old) = before.filter(|_| is_saved_over(t, changed)) {
             replace_version(t, old, target.inode);
-        } else {
+        } else if let Some(key) = above {
             add(t, &PathKey { parent: shared::hash_of(&key), name: name.clone() }, target.inode, None);
+            has_scheduled |= t.moves_in_steps() && moves::schedule(t, target.inode);
         }
     }
     for Descendant { parent, inode, name, conflict_name } in moved {
         let Some(directory) = t.path_of(parent) else { continue };
         add(t, &PathKey { parent: directory.path_hash(), name }, inode, conflict_name);
+    }
+    if t.format_version >= FormatVersion::RESILIENCE {
+        vacated.iter().for_each(|key| renew_survivor(t, key));
+    }
+    if has_scheduled {
+        moves::advance(t);
+    }
+}
+
+/// Gives a new dot to the best file that is left at a path. A user who removes one version of a conflict relies on it,
+/// and another region may be removing it for the same reason.
+fn renew_survivor(t: &mut Tables, key: &PathKey) {
+    let path = t.path_row(key);
+    if let Some(file) = path.entry.versions().iter().find_map(|version| path.placed(version.dot)) {
+        record_edit(t, file.inode);
     }
 }
 
@@ -159,7 +180,7 @@ fn descendants(t: &Tables, top: InodeId) -> Vec<Descendant> {
 }
 
 /// Removes the version that an inode holds.
-fn remove(t: &mut Tables, inode: InodeId) {
+pub(super) fn remove(t: &mut Tables, inode: InodeId) {
     let Some(key) = t.path_of(inode) else { return };
     let (mut path, dot) = (t.path_row(&key), t.next_change().dot);
     if let Some(at) = path.files.iter().position(|file| file.inode == inode) {
@@ -174,7 +195,17 @@ fn remove(t: &mut Tables, inode: InodeId) {
 /// Adds a version for an inode that has a name.
 pub(super) fn add(t: &mut Tables, key: &PathKey, inode: InodeId, conflict_name: Option<FileName>) {
     let Some(row) = t.inode(inode) else { return };
-    let (mut path, change) = (t.path_row(key), t.next_change());
+    let mut path = t.path_row(key);
+    let named = path.files.iter().find(|file| file.conflict_name.is_none()).map(|file| file.inode);
+    if let Some(former) = path.directory.or(named).filter(|it| *it != inode)
+        && conflict_name.is_none()
+        && t.moves_in_steps()
+    {
+        // It has left with a renamed directory, and awaits its new path.
+        remove(t, former);
+        path = t.path_row(key);
+    }
+    let change = t.next_change();
     path.entry.add(change, row.kind, ObjectId::of(inode), attributes_of(t, inode, &row));
     if row.is_dir() {
         path.directory = Some(inode);

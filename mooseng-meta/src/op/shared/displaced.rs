@@ -3,7 +3,7 @@
 use mooseng_types::{ChunkIndex, FileKind, FileName, FsError, InodeId, NewObject};
 
 use super::attributes::{apply_attributes, attributes_of};
-use super::capture;
+use super::{capture, moves};
 use crate::crdt::{Attributes, PathHash, PathKey, conflict_name};
 use crate::key::shared as keys;
 use crate::op::{class, create, links};
@@ -97,12 +97,17 @@ fn find_or_make(
     key: &PathKey,
     attributes: &Attributes,
 ) -> Result<InodeId, FsError> {
+    // While the map lags behind a rename, only the tree tells what has the name.
+    let named = t.dentry(parent, &key.name).map(|it| it.inode);
+    if t.is_moving_paths() && named.is_some_and(|it| t.path_of(it).as_ref() != Some(key)) {
+        moves::move_entry(t, parent, &key.name);
+    }
     let mut path = t.path_row(key);
-    if let Some(directory) = path.directory {
+    if let Some(directory) = path.directory.filter(|it| Some(*it) == named) {
         return Ok(directory);
     }
     t.own_inode(t.counters.next_inode)?;
-    if let Some(file) = path.files.iter_mut().find(|file| file.conflict_name.is_none()) {
+    if let Some(file) = path.files.iter_mut().find(|file| Some(file.inode) == named) {
         let visible = path.entry.visible(&key.name, true).files;
         let wanted = visible.into_iter().find(|it| it.version.dot == file.dot).map(|it| it.name);
         // Another version may have that name until the path is materialized.

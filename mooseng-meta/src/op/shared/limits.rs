@@ -25,7 +25,7 @@ pub(crate) fn replaces_file(t: &Tables, from: (InodeId, &FileName), to: (InodeId
         .all(|(parent, name)| t.dentry(*parent, name).is_some_and(|it| it.kind == FileKind::File))
 }
 
-/// Refuses to move an entry to a reserved name, or to move a large tree.
+/// Refuses to move an entry to a reserved name, or to move a large tree in one log entry.
 pub(crate) fn check_move(
     t: &Tables,
     (parent, name): (InodeId, &FileName),
@@ -34,6 +34,9 @@ pub(crate) fn check_move(
     let moved = t.dentry(lost_found::resolve(t, parent), name);
     let Some(moved) = moved.filter(|_| (parent, name) != to) else { return Ok(()) };
     check_name(to.1)?;
+    if t.moves_in_steps() {
+        return Ok(());
+    }
     let mut directories = Vec::from_iter((moved.kind == FileKind::Directory).then_some(moved.inode));
     let mut room = RENAMED_ENTRIES_MAX;
     while let Some(directory) = directories.pop() {

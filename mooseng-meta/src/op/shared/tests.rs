@@ -23,8 +23,12 @@ const CELL: CellId = CellId::from_raw(3);
 const ROOT: InodeId = CELL.root();
 
 fn member() -> World {
+    member_of_format(FormatVersion::RESILIENCE)
+}
+
+fn member_of_format(level: FormatVersion) -> World {
     let mut world = World::of(CELL);
-    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CELLS });
+    world.done(ClusterCommand::RaiseLevel { level });
     world.state.tables.put_members(Members::default());
     world
 }
@@ -56,8 +60,15 @@ fn rename(from: (InodeId, &str), to: (InodeId, &str), mode: RenameMode) -> NameC
     NameCommand::Rename { parent: from.0, name, new_parent: to.0, new_name, mode }
 }
 
+fn finish_moves(world: &mut World) {
+    while world.state.is_moving_paths() {
+        world.done(crate::MergeCommand::MovePaths);
+    }
+}
+
 /// Does what a merge does for a removal by another member. A directory must be empty.
 fn supersede(world: &mut World, inode: InodeId) {
+    finish_moves(world);
     let t = &mut world.state.tables;
     let key = t.path_of(inode).unwrap();
     let (mut path, actor) = (t.path_row(&key), Actor { cell: CellId::from_raw(9), epoch: 1 });
@@ -84,6 +95,7 @@ fn supersede(world: &mut World, inode: InodeId) {
 
 /// Gives the versions of the marked paths their visible names.
 fn materialize(world: &mut World) {
+    finish_moves(world);
     let t = &mut world.state.tables;
     for key in t.paths_in(keys::PENDING, None, usize::MAX) {
         let (mut path, parent) = (t.path_row(&key), t.directory_at(key.parent).unwrap());
@@ -181,8 +193,8 @@ fn restrictions_change_nothing() {
 }
 
 #[test]
-fn rename_moves_a_tree_up_to_the_limit() {
-    let mut world = member();
+fn rename_in_an_older_format_moves_a_tree_up_to_the_limit() {
+    let mut world = member_of_format(FormatVersion::CELLS);
     let top = world.make(ROOT, "a", FileKind::Directory);
     let inner = world.make(top, "d", FileKind::Directory);
     for number in 1..RENAMED_ENTRIES_MAX {

@@ -2,6 +2,7 @@
 
 mod cost;
 mod encoding;
+mod moves;
 mod seams;
 mod trio;
 
@@ -138,6 +139,7 @@ proptest! {
         events in vec((0u8..32, 0usize..6, 0u8..21, any::<[u8; 4]>()), 0..160),
     ) {
         let mut trio = Trio::new();
+        trio.members[0].state.limit_moved_paths(1);
         for (event, which, kind, arguments @ [a, b, c, _]) in events {
             let (member, link, budget) = (which % 3, LINKS[which], usize::from(a % 40) + 1);
             match event {

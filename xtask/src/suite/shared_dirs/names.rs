@@ -2,7 +2,6 @@
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
-use std::process::Command;
 
 use anyhow::{Result, ensure};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
@@ -10,10 +9,10 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 use super::{CHUNKED_BYTES, EAST, Load, NORTH, WEST, converge, create, expect_absent, expect_equal_trees};
 use crate::random::Random;
 use crate::regions::{Proxied, REGIONS, SharedDir, others};
-use crate::suite::testbed::{LIMIT, expect_errno, expect_tree, write_synced};
-use crate::{shell, tree};
+use crate::suite::testbed::{expect_errno, expect_tree, write_synced};
+use crate::tree;
 
-/// One more than a rename may move.
+/// The rename of such a tree takes several log entries.
 const LARGE_TREE_ENTRIES: usize = 1025;
 
 /// When `sync --remote` returns, the other mounts show the changes, although they have cached the old state.
@@ -103,8 +102,7 @@ pub(super) fn refusals(regions: &Proxied, _: Load) -> Result<()> {
     fs::create_dir(&large)?;
     (0..LARGE_TREE_ENTRIES).try_for_each(|number| fs::write(large.join(number.to_string()), [1]))?;
     let expected = tree::digest(&large)?;
-    expect_errno("the rename of a large tree", fs::rename(&large, &moved), libc::EXDEV)?;
-    shell::stdout_within(Command::new("mv").arg(&large).arg(&moved), 2 * LIMIT)?;
+    fs::rename(&large, &moved)?;
     shared.sync_remote(regions, EAST)?;
     expect_tree(&shared.directory(WEST).join("moved"), &expected)?;
     expect_absent(&shared.directory(WEST).join("large"))

@@ -4,7 +4,7 @@ use super::RowValue;
 use crate::codec::v1::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::crdt::{Attributes, PathKey, VersionVector};
-use crate::shared::{Displaced, PathRow, PlacedVersion, SharedCounts};
+use crate::shared::{Displaced, Move, PathRow, PlacedVersion, SharedCounts};
 
 impl PathRow {
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -70,6 +70,23 @@ impl RowValue for SharedCounts {
         let mut r = open(bytes)?;
         let counts = Self { conflicts: r.var()?, tombstones: r.var()? };
         r.finish(counts)
+    }
+}
+
+impl Move {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut w = Writer::new(FORMAT, 12 + self.resume.len());
+        w.option(self.below, Writer::inode);
+        w.bytes(&self.resume);
+        w.finish()
+    }
+}
+
+impl RowValue for Move {
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut r = open(bytes)?;
+        let row = Self { below: r.option(Reader::inode)?, resume: r.bytes()? };
+        r.finish(row)
     }
 }
 

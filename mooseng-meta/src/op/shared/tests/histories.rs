@@ -25,8 +25,9 @@ struct History {
 }
 
 impl History {
-    fn new() -> Self {
-        let mut world = member();
+    fn new(format: FormatVersion) -> Self {
+        let mut world = member_of_format(format);
+        world.state.limit_moved_paths(1);
         let default = world.state.tables.classes().remove(0).1;
         let class = StorageClass { name: ClassName::parse("kept").unwrap(), trash_retention_s: 9, ..default };
         assert!(!matches!(world.run(ClassCommand::Create { class: Box::new(class) }), Response::Refused(_)));
@@ -201,8 +202,9 @@ proptest! {
     #[test]
     fn tree_is_the_function_of_the_map(
         steps in prop::collection::vec((0..KINDS, [0usize..512, 0usize..512, 0usize..512]), 40..120),
+        is_old in prop::bool::weighted(0.2),
     ) {
-        let mut history = History::new();
+        let mut history = History::new(if is_old { FormatVersion::CELLS } else { FormatVersion::RESILIENCE });
         for step in steps {
             history.step(step);
         }

@@ -132,8 +132,9 @@ fn commands_match_golden_bytes() {
         settings: MirrorSettings { bandwidth_limit: 7, interval: std::time::Duration::from_millis(100) },
         after: CELL,
     };
-    let commands: [(Command, &[&[u8]]); 9] = [
+    let commands: [(Command, &[&[u8]]); 10] = [
         (MergeCommand::Materialize { paths: paths.clone() }.into(), &[&[245, 1], KEY]),
+        (MergeCommand::MovePaths.into(), &[&[247]]),
         (MergeCommand::Collect { stable: vector(), paths }.into(), &[&[246, 1, 3, 2, 9, 1], KEY]),
         (MemberCommand::Admit(CELL).into(), &[&[253, 0, 3]]),
         (MemberCommand::Evict(CELL).into(), &[&[253, 1, 3]]),

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use mooseng_types::{CellId, ChunkIndex, FsError, InodeId, ServerId, TimeNs};
+use mooseng_types::{CellId, ChunkIndex, FormatVersion, FsError, InodeId, ServerId, TimeNs};
 
 use super::super::pair::{assert_clean, cell};
-use crate::command::{InstallCommand, InstallStep, MergeCommand, SnapshotCommand};
+use crate::command::{ClusterCommand, InstallCommand, InstallStep, MergeCommand, SnapshotCommand};
 use crate::members::NewMember;
 use crate::mirror::{InboundPhase, SourceCut, StagePosition};
 use crate::op::shared::attributes_of;
@@ -52,6 +52,7 @@ impl Trio {
     pub(super) fn new() -> Self {
         let members = [0u8, 1, 2].map(|slot| {
             let mut world = cell(id(slot.into()), slot);
+            world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
             let peers = (0..3).filter(|peer| *peer != usize::from(slot)).map(id).collect();
             members::join(&mut world.state.tables, &NewMember { peers, is_founder: true });
             world
@@ -66,6 +67,10 @@ impl Trio {
     /// Does the next step of a link. Returns `false` if it has nothing to do.
     pub(super) fn step(&mut self, link @ (to, from): Link, budget: usize, is_full: bool) -> bool {
         let [member, source] = self.members.get_disjoint_mut([to, from]).unwrap();
+        if let Some(world) = [&mut *member, &mut *source].into_iter().find(|it| it.state.is_moving_paths()) {
+            within(world, &[], |world| world.done(MergeCommand::MovePaths));
+            return true;
+        }
         let command = |step| InstallCommand { source: id(from), step };
         let logged = member.state.source(id(from)).unwrap_or_default();
         let Some(round) = logged.round else { return self.ask(link, logged.installed, is_full) };
