@@ -75,6 +75,11 @@ impl<'a> User<'a> {
             Change::Open => self.open(path, node),
             Change::RenameFile | Change::RenameTree => self.rename(path, node, &self.new_path()),
             Change::Resolve if self.choice[1].is_multiple_of(2) => self.rename(path, node, original(path)),
+            Change::Resolve if self.choice[2].is_multiple_of(2) => {
+                let rival = self.rivals(path).into_iter().find(|(it, node)| self.is_distinct(it, node));
+                let (path, node) = rival.unwrap_or((path, node));
+                self.remove(path, node)
+            }
             _ => self.remove(path, node),
         }
     }
@@ -211,7 +216,41 @@ impl<'a> User<'a> {
         Ok(())
     }
 
+    /// Returns the other files that are versions of the same path.
+    fn rivals(&self, path: &str) -> Vec<(&'a str, &'a Node)> {
+        let all = self.tree.iter().map(|(it, node)| (it.as_str(), node));
+        all.filter(|(it, node)| *it != path && original(it) == original(path) && !node.is_directory())
+            .collect()
+    }
+
+    fn has_distinct_rivals(&self, path: &str) -> bool {
+        self.rivals(path).iter().all(|(it, node)| self.is_distinct(it, node))
+    }
+
+    /// Records that a user who takes one version from a path keeps the best of the others, whatever other regions do to it.
+    /// Only the member knows their ranks. If it has no path for them, a pending rename has kept them all.
+    fn keep_rival(&mut self, path: &str, node: &Node) -> Checked {
+        let (state, rivals) = (&self.member.state, self.rivals(path));
+        let row = state.path_of(node.inode).map(|key| state.path_row(&key)).unwrap_or_default();
+        let mut ranked = row.entry.versions().iter().filter_map(|it| row.placed(it.dot));
+        let Some(&(path, best)) = ranked.find_map(|it| rivals.iter().find(|rival| rival.1.inode == it.inode))
+        else {
+            return Ok(());
+        };
+        let version = self.version(path, best)?;
+        self.count(
+            "choice of a version that another region ended",
+            self.model.versions[version].ended_by != 0,
+        );
+        self.model.replace(self.event, version, path, best.content.clone());
+        Ok(())
+    }
+
     fn remove(&mut self, path: &str, node: &Node) -> Done {
+        if !self.has_distinct_rivals(path) {
+            return Ok(None);
+        }
+        self.keep_rival(path, node)?;
         let (parent, name) = self.locate(path)?;
         self.forget(path, node)?;
         let command = if node.is_directory() {
@@ -225,6 +264,7 @@ impl<'a> User<'a> {
     }
 
     fn keep_one(&mut self, path: &str) -> Done {
+        self.member.finish_moves()?;
         let files: Vec<_> =
             self.tree.iter().filter(|(it, node)| original(it) == path && !node.is_directory()).collect();
         let conflict =
@@ -265,6 +305,7 @@ impl<'a> User<'a> {
         let is_traceable =
             self.tree.iter().all(|(it, node)| !is_below(it, path) || self.is_distinct(it, node));
         if (self.model.is_interleaved && !is_traceable)
+            || !self.has_distinct_rivals(path)
             || path == to
             || is_below(to, path)
             || !target.is_none_or(is_replaceable)
@@ -272,6 +313,9 @@ impl<'a> User<'a> {
             return Ok(None);
         }
         let ((parent, name), (new_parent, new_name)) = (self.locate(path)?, self.locate(to)?);
+        if original(path) != to {
+            self.keep_rival(path, node)?;
+        }
         if let Some(target) = target {
             self.forget(to, target)?;
         }

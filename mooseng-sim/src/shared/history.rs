@@ -23,7 +23,7 @@ pub(super) enum Change {
     RenameFile,
     RenameTree,
     EditConflict,
-    /// Removes a conflict file, or renames it over the file that has the name.
+    /// Removes a conflict file or the file that has the name, or renames the first over the second.
     Resolve,
     /// Runs `conflict resolve`, which keeps one version of a path.
     KeepOne,

@@ -10,7 +10,7 @@ use mooseng_master::multiregion::crdt::Collector;
 use mooseng_meta::members::NewMember;
 use mooseng_meta::{
     ClusterCommand, Command, CommittedChunk, ContentCommand, DetachedGoal, Entry, InheritCommand,
-    MemoryStore, MetaState, MetaStore, PinCommand, RepairCommand, Response, RootPosition,
+    MemoryStore, MergeCommand, MetaState, MetaStore, PinCommand, RepairCommand, Response, RootPosition,
 };
 use mooseng_types::{
     ByteRanges, CHUNK_SIZE, CellId, ChunkId, ChunkIndex, ClusterId, FileKind, FormatVersion, InodeId,
@@ -24,6 +24,8 @@ use super::{Checked, Violation, require};
 pub(super) const SERVER: ServerId = ServerId::from_raw(1);
 /// The number of chunks that a file may have.
 pub(super) const CHUNKS_MAX: u32 = 2;
+/// The most commands that the pending renames may take.
+const MOVE_STEPS_MAX: usize = 1000;
 /// The true time at the start, in seconds since 1970.
 const START_S: i64 = 1_800_000_000;
 
@@ -89,7 +91,7 @@ impl Member {
         if cell == CellId::ROOT {
             member.must(ClusterCommand::Bootstrap { cluster: ClusterId::from_bytes([7; 16]), copies: 1 })?;
         }
-        member.must(ClusterCommand::RaiseLevel { level: FormatVersion::CELLS })?;
+        member.must(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE })?;
         Ok(member)
     }
 
@@ -126,6 +128,11 @@ impl Member {
     pub(super) fn apply(&mut self, command: impl Into<Command>) -> Checked<Response> {
         let logged = Entry { stamp: self.wall(), request: None, command: command.into() }.encode();
         let entry = Entry::decode(&logged).map_err(unexpected)?;
+        if self.cell().raw() != 1 {
+            // The trees are small, so only small steps let other events interrupt a rename.
+            self.state
+                .limit_moved_paths(usize::from(entry.command == Command::from(MergeCommand::MovePaths)));
+        }
         let response = self.state.apply(self.state.applied_index() + 1, &entry);
         self.state.take_touched();
         Ok(response)
@@ -156,6 +163,17 @@ impl Member {
             .map_err(unexpected)?;
         (self.term, self.collector) = (self.term + 1, Collector::default());
         Ok(())
+    }
+
+    /// Lets the map catch up with all renames.
+    pub(super) fn finish_moves(&mut self) -> Checked {
+        for _ in 0..MOVE_STEPS_MAX {
+            if !self.state.is_moving_paths() {
+                return Ok(());
+            }
+            self.must(MergeCommand::MovePaths)?;
+        }
+        Err(unexpected("a rename does not end"))
     }
 
     /// Deletes the orphans that are not open.

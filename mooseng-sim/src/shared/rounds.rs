@@ -8,8 +8,8 @@ use mooseng_master::multiregion::replication::{
 };
 use mooseng_meta::snapshot::KEY_LIMIT_DEFAULT;
 use mooseng_meta::{
-    ExportCursor, InboundPhase, InboundRound, InstallCommand, InstallStep, ObjectId, Record, Response,
-    SnapshotCommand, SnapshotId, SourceCut, StageCommand, StagePosition, StageStep,
+    ExportCursor, InboundPhase, InboundRound, InstallCommand, InstallStep, MergeCommand, ObjectId, Record,
+    Response, SnapshotCommand, SnapshotId, SourceCut, StageCommand, StagePosition, StageStep,
 };
 use mooseng_types::{CellId, FsError};
 
@@ -122,7 +122,9 @@ impl Round<'_> {
             let is_unchanged = !self.source.state.has_changes_since(SnapshotId::from_raw(base));
             let duties = publisher.poll(&Held { base, open, is_unchanged, ..Held::default() }, now);
             duties.release.map_or(Ok(()), |it| release(self.source, cell, it))?;
-            if duties.cut {
+            if duties.cut && self.source.state.is_moving_paths() {
+                self.source.must(MergeCommand::MovePaths)?;
+            } else if duties.cut {
                 let mut subscribers = vec![(cell, (base != 0).then_some(SnapshotId::from_raw(base)))];
                 // Every third cut is shared with the other idle subscribers.
                 let others = self
@@ -233,6 +235,8 @@ impl Round<'_> {
         let source = self.source.cell();
         for _ in 0..INSTALL_STEPS_MAX {
             self.member.must(InstallCommand { source, step: InstallStep::Install })?;
+            // A rename may overtake a proposed step, which must then change nothing.
+            self.member.finish_moves()?;
             let logged = self.member.state.source(source).unwrap_or_default();
             if !logged.is_installing() || self.is_interleaved {
                 let is_complete = logged.installed == Some(round.cut);

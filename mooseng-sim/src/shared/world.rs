@@ -80,7 +80,16 @@ impl World {
         }
         for &(member, event) in &history.steps {
             self.advance();
-            self.step(usize::from(member) % self.members.len(), event)?;
+            // Renames of trees are rare and short, so most events go to a member that is in the middle of one.
+            let moving = self.members.iter().position(|it| it.state.is_moving_paths());
+            let at = moving
+                .filter(|_| !member.is_multiple_of(4))
+                .unwrap_or(usize::from(member) % self.members.len());
+            if moving == Some(at) && member.is_multiple_of(3) {
+                self.members[at].must(MergeCommand::MovePaths)?;
+                self.step(at, Event::Restart)?;
+            }
+            self.step(at, event)?;
         }
         self.heal()?;
         self.audit()
@@ -98,6 +107,13 @@ impl World {
             .iter_mut()
             .zip([detail])
             .for_each(|(log, detail)| log.push(format!("cell {}: {what} {}", at + 1, detail())));
+    }
+
+    /// Counts an event if it interrupts a rename.
+    fn note_move(&mut self, at: usize, what: &'static str) {
+        if self.members[at].state.is_moving_paths() {
+            self.note(at, what, String::new);
+        }
     }
 
     fn create(&mut self, peers: Vec<CellId>, is_founder: bool) -> Checked {
@@ -146,6 +162,7 @@ impl World {
             Event::Restart => {
                 self.note(at, "restart", String::new);
                 self.reports.retain(|(receiver, _), _| *receiver != at);
+                self.note_move(at, "restart during a rename");
                 self.members[at].restart()?;
                 self.check(at)?;
                 self.members[at].fsck()?;
@@ -172,6 +189,7 @@ impl World {
     }
 
     fn change(&mut self, at: usize, change: Change, choice: [u8; 4]) -> Checked {
+        self.note_move(at, "change during a rename");
         let member = &mut self.members[at];
         if !member.state.role().is_complete || self.is_inexact {
             return Ok(());
@@ -205,7 +223,12 @@ impl World {
         if self.is_inexact {
             return Ok(());
         }
-        self.model.check(member.seen, &member.tree, member.state.paths_to_materialize(None, 1).is_empty())?;
+        let is_moving = member.state.is_moving_paths();
+        if is_moving {
+            member.fsck()?;
+        }
+        let is_settled = !is_moving && member.state.paths_to_materialize(None, 1).is_empty();
+        self.model.check(member.seen, &member.tree, is_settled)?;
         for handle in &member.handles {
             let content = member.read(handle.inode)?.content;
             require(content == handle.content, "bytes_never_mix", || {
@@ -239,6 +262,7 @@ impl World {
 
     /// Advances a link until it is idle, by at most so many ticks. It also runs after an eviction, as a stale leader would.
     fn pull(&mut self, at: usize, source: usize, ticks: usize) -> Checked {
+        self.note_move(at, "round during a rename");
         if !self.partitions.contains(&(source, at)) {
             self.reports.insert((at, source), self.peers(source).into_iter().map(cell).collect());
         }
@@ -366,6 +390,7 @@ impl World {
     }
 
     fn maintain(&mut self, at: usize) -> Checked {
+        self.members[at].finish_moves()?;
         for source in self.evicted.clone() {
             if self.learned.contains(&(at, source)) && !self.peers(at).contains(&source) {
                 self.retire(at, source)?;

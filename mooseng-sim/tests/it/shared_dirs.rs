@@ -10,9 +10,11 @@ const FULL_SEEDS: u64 = 2000;
 const BUG_SEEDS: u64 = 2000;
 
 /// The events without which a pass would show little.
-const REQUIRED: [&str; 17] = [
+const REQUIRED: [&str; 21] = [
     "abandoned round",
     "admission",
+    "change during a rename",
+    "choice of a version that another region ended",
     "clock step",
     "collection",
     "dropped base",
@@ -26,6 +28,8 @@ const REQUIRED: [&str; 17] = [
     "rename of a tree with files",
     "resolution of a conflict",
     "restart",
+    "restart during a rename",
+    "round during a rename",
     "write to a displaced file",
     "write to a pinned chunk",
 ];
