@@ -5,6 +5,7 @@
 
 mod cells;
 mod certificates;
+mod completeness;
 mod conditions;
 mod data;
 mod members;
@@ -13,6 +14,7 @@ mod nodes;
 mod probes;
 
 pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missing_voters, reported_chunks};
+pub use self::completeness::Completeness;
 pub use self::conditions::{CONDITIONS, Condition, condition};
 pub use self::members::Member;
 pub use self::mirrors::Mirror;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_protocol::health::{Member, Mirror, leading_report};
+use mooseng_protocol::health::{Completeness, Member, Mirror, leading_report};
 use mooseng_protocol::pb;
 use serde::Serialize;
 
@@ -12,9 +12,10 @@ use crate::output;
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Replication {
     pub(crate) primary: bool,
-    /// That of [`Mirror::state`]; for a primary `ok` or `unknown`. During a promotion `switching` or `failback`.
+    /// That of [`Mirror::state`]; for a primary that of its data, or `unknown`.
+    /// During a promotion `switching` or `failback`.
     pub(crate) state: &'static str,
-    /// `None` for a primary, and before the first round. For a member, the oldest of all its peers.
+    /// `None` for a primary, before the first round, and while data is lacking. For a member, the oldest of all its peers.
     pub(crate) recovery_point_age_ms: Option<u64>,
     /// Only for a member.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -30,10 +31,12 @@ struct SharedCounts {
 impl Replication {
     /// Returns `None` for a cell that is not replicated.
     pub(crate) fn of(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Self> {
+        let data = Completeness::of(cell);
         if let Some(member) = Member::of(map, cell) {
             let counts =
                 member.status().map(|it| SharedCounts { conflicts: it.conflicts, tombstones: it.tombstones });
-            let (state, recovery_point_age_ms) = (member.state(), member.recovery_point_age_ms());
+            let (state, recovery_point_age_ms) =
+                (member.state(), member.recovery_point_age_ms().filter(|_| !data.is_lacking()));
             return Some(Self {
                 primary: false,
                 state,
@@ -52,9 +55,10 @@ impl Replication {
             (pb::RoleStage::Yielding | pb::RoleStage::Preserving, _) => "failback",
             (pb::RoleStage::Flushing | pb::RoleStage::Frozen | pb::RoleStage::TakingOver, _) => "switching",
             (pb::RoleStage::Steady, Some(mirror)) => mirror.state(),
-            (pb::RoleStage::Steady, None) => report.map_or("unknown", |_| "ok"),
+            (pb::RoleStage::Steady, None) => report.map_or("unknown", |_| data.state()),
         };
-        let recovery_point_age_ms = mirror.and_then(|it| it.recovery_point_age_ms());
+        let recovery_point_age_ms =
+            mirror.and_then(|it| it.recovery_point_age_ms()).filter(|_| !data.is_lacking());
         Some(Self { primary: mirror.is_none(), state, recovery_point_age_ms, shared: None })
     }
 
@@ -96,7 +100,9 @@ mod tests {
     #[test]
     fn silent_mirror_is_not_shown_as_current() {
         let status = pb::SourceStatus { source: 4, recovery_point_age_ms: Some(1500), ..Default::default() };
-        let report = Some(pb::CellReport { sources: vec![status], ..Default::default() });
+        let totals = pb::ChunkHealthReply { complete: true, ..Default::default() };
+        let chunk_health = Some(prost::Message::encode_to_vec(&totals).into());
+        let report = Some(pb::CellReport { sources: vec![status], chunk_health, ..Default::default() });
         let cell = |cell, age| pb::CellInfo {
             cell,
             junction: 4,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_protocol::health::Completeness;
 use mooseng_types::{CellId, MasterId};
 
 /// The interval between the reports of a leader.
@@ -80,6 +81,12 @@ impl CellReport {
         self.masters.iter().any(|master| master.number == number)
     }
 
+    /// Returns whether the cell had all its data.
+    #[must_use]
+    pub fn completeness(&self) -> Completeness {
+        self.chunk_health.as_deref().map_or(Completeness::Unknown, Completeness::of_encoded)
+    }
+
     fn order(&self) -> (u64, u64, u64) {
         (self.epoch, self.term, self.applied_index)
     }
@@ -103,6 +110,12 @@ impl CellReports {
     #[must_use]
     pub fn fresh(&self, cell: CellId, now: Duration) -> Option<&CellReport> {
         self.latest(cell).filter(|_| self.age(cell, now).is_some_and(|age| age < REPORT_STALE_AFTER))
+    }
+
+    /// Returns whether a cell has all its data, according to a recent report.
+    #[must_use]
+    pub fn completeness(&self, cell: CellId, now: Duration) -> Completeness {
+        self.fresh(cell, now).map_or(Completeness::Unknown, CellReport::completeness)
     }
 
     /// Returns the time since a cell's latest report arrived.

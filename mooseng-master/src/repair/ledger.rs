@@ -338,6 +338,11 @@ impl Ledger {
         self.complete && self.sweeps.iter().all(|sweep| matches!(sweep, Sweep::Ageing(_)))
     }
 
+    /// Whether the missing chunks are known. Sweeps for changed goals find no others.
+    pub(crate) fn is_counted(&self) -> bool {
+        self.complete && !self.is_sweeping_a_server()
+    }
+
     /// Whether the chunks of a server that came or went are still being assessed.
     pub(crate) fn is_sweeping_a_server(&self) -> bool {
         self.sweeps.iter().any(|sweep| matches!(sweep, Sweep::Server(..)))

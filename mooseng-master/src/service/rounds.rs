@@ -128,6 +128,7 @@ impl Service {
                     body,
                 );
             }
+            Body::Find(_) | Body::Found(_) => {}
             Body::Answer(_) | Body::Page(_) | Body::Located(_) | Body::Prompt(_) => {
                 if let Some(inbound) = rounds.inbound.get_mut(&from) {
                     inbound.receive(self.cell(cell).imports.of(from), group, message.epoch, body, now.mono);

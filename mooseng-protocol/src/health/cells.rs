@@ -53,6 +53,8 @@ pub fn add_chunks(sum: &mut pb::ChunkHealthReply, cell: pb::ChunkHealthReply) {
     sum.lost_and_found += cell.lost_and_found;
     sum.losses.extend(cell.losses);
     sum.held.extend(cell.held);
+    sum.omitted_files += cell.omitted_files;
+    sum.is_counted &= cell.is_counted;
     sum.complete &= cell.complete;
     sum.provisional |= cell.provisional;
 }

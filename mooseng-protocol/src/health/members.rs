@@ -42,9 +42,13 @@ impl<'a> Member<'a> {
     /// Returns the worst [state](Mirror::state) of its replication from any peer.
     #[must_use]
     pub fn state(&self) -> &'static str {
-        let alone = leading_report(self.cell).map_or("unknown", |_| "ok");
+        let alone =
+            leading_report(self.cell).map_or("unknown", |_| super::Completeness::of(self.cell).state());
         let rank = |state: &&str| {
-            ["ok", "initializing", "lagging"].iter().position(|it| it == state).unwrap_or(usize::MAX)
+            ["ok", "checking", "initializing", "lagging"]
+                .iter()
+                .position(|it| it == state)
+                .unwrap_or(usize::MAX)
         };
         self.peers().map(|it| it.state()).max_by_key(rank).unwrap_or(alone)
     }

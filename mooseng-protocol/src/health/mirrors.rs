@@ -1,6 +1,6 @@
 //! The state of mirrors, from their leaders' reports.
 
-use super::{Finding, leading_report};
+use super::{Completeness, Finding, leading_report};
 use crate::pb;
 
 /// A mirror lags if its recovery point is older than this many intervals, and than [`LAG_MIN_MS`].
@@ -51,17 +51,20 @@ impl<'a> Mirror<'a> {
         self.recovery_point_age_ms().is_some_and(|age| age > limit)
     }
 
-    /// Returns `creating`, `removing`, `unknown` (no recent report), `failing`, `initializing`, `lagging` or `ok`.
+    /// Returns `creating`, `removing`, `unknown` (no recent report), `incomplete`, `failing`, `initializing`, `lagging`,
+    /// `checking` or `ok`.
     #[must_use]
     pub fn state(&self) -> &'static str {
+        let data = Completeness::of(self.cell);
         match self.cell.phase() {
             pb::CellPhase::Creating => "creating",
             pb::CellPhase::Removing => "removing",
             pb::CellPhase::Active if leading_report(self.cell).is_none() => "unknown",
+            pb::CellPhase::Active if data.is_lacking() => data.state(),
             pb::CellPhase::Active if self.last_error().is_some() => "failing",
             pb::CellPhase::Active if self.recovery_point_age_ms().is_none() => "initializing",
             pb::CellPhase::Active if self.is_lagging() => "lagging",
-            pb::CellPhase::Active => "ok",
+            pb::CellPhase::Active => data.state(),
         }
     }
 
@@ -73,6 +76,9 @@ impl<'a> Mirror<'a> {
     pub(super) fn lag(&self, subject: &str, source: &str) -> Option<String> {
         let why = self.last_error().map_or_else(String::new, |error| format!(": {error}"));
         match self.recovery_point_age_ms() {
+            _ if self.status.is_some_and(|it| it.omitted_files > 0) => {
+                Some(format!("{subject} lacks files of {source}{why}"))
+            }
             Some(age) if self.is_lagging() => {
                 Some(format!("{subject} is {}s behind {source}{why}", age / 1000))
             }
@@ -102,7 +108,9 @@ mod tests {
             last_error: error.into(),
             ..Default::default()
         };
-        let report = Some(pb::CellReport { sources: vec![status], ..Default::default() });
+        let totals = pb::ChunkHealthReply { complete: true, ..Default::default() };
+        let chunk_health = Some(prost::Message::encode_to_vec(&totals).into());
+        let report = Some(pb::CellReport { sources: vec![status], chunk_health, ..Default::default() });
         let cell = pb::CellInfo {
             cell: 5,
             junction: 4,

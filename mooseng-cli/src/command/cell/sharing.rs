@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_protocol::health::leading_report;
+use mooseng_protocol::health::{Completeness, leading_report};
 use mooseng_protocol::pb;
 use serde::Serialize;
 
@@ -56,13 +56,14 @@ impl Sharing {
             })
         };
         let sources: Vec<_> = cell.report.iter().flat_map(|it| &it.sources).filter_map(source).collect();
-        let report = leading_report(cell);
+        let (report, data) = (leading_report(cell), Completeness::of(cell));
         let state = match report.and_then(|it| it.role.as_ref()) {
             None => "unknown",
             Some(role) if role.stage() != pb::RoleStage::Steady => "leaving",
             Some(role) if !role.has_data => "joining",
+            Some(_) if data.is_lacking() => data.state(),
             Some(_) if sources.iter().any(|it| it.last_error.is_some()) => "failing",
-            Some(_) => "ok",
+            Some(_) => data.state(),
         };
         let status = report.and_then(|it| it.shared.as_ref());
         Some(Self {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use mooseng_protocol::health::{self, Mirror};
+use mooseng_protocol::health::{self, Completeness, Mirror};
 use mooseng_protocol::pb;
 use serde::Serialize;
 
@@ -33,6 +33,8 @@ struct Row {
     replication: Replication,
     /// It has a whole tree, so that mounts can use it.
     complete: bool,
+    missing_chunks: u64,
+    omitted_files: u64,
     report_age_ms: Option<u64>,
     /// `None` for a primary, and without a recent report.
     phase: Option<String>,
@@ -64,7 +66,13 @@ impl Row {
         };
         let last = status.cloned().unwrap_or_default();
         let role = cell.report.as_ref().and_then(|it| it.role.as_ref());
+        let (missing_chunks, omitted_files) = match Completeness::of(cell) {
+            Completeness::Lacking { chunks, files } => (chunks, files),
+            _ => (0, 0),
+        };
         Some(Self {
+            missing_chunks,
+            omitted_files,
             replication: Replication::of(map, cell)?,
             path: output::raw_name(&junction.path),
             region: cell.region.clone(),
@@ -123,9 +131,17 @@ impl Row {
             }
             None => "it has not reported to the master that answered".to_owned(),
         });
+        let missing = (self.missing_chunks > 0).then(|| {
+            format!(
+                "{}; what another region has is fetched again: see `mooseng chunk list --missing --cell {}`",
+                Completeness::Lacking { chunks: self.missing_chunks, files: 0 },
+                self.cell
+            )
+        });
         let error = self.last_error.as_ref().map(|error| format!("last error: {error}"));
         silence
             .into_iter()
+            .chain(missing)
             .chain(error)
             .map(|note| output::printable(&format!("{} in {}: {note}", self.path, self.region)))
     }

@@ -52,8 +52,9 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
     // All cells start their rounds at once.
     let mut waits: Vec<_> =
         sources(&cells, path)?.into_iter().map(|cell| (cell, pb::AwaitRoundRequest::default())).collect();
+    let mut has_warned = false;
     loop {
-        let (mut left, mut regions) = (Vec::new(), Vec::new());
+        let (mut left, mut regions, mut problems) = (Vec::new(), Vec::new(), Vec::new());
         for (cell, request) in waits {
             let source = cells.masters(cell);
             let reply = admin::call_leader(&source, &request)?;
@@ -65,6 +66,7 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
             if !reply.done {
                 let pending = cells.map.cells.iter().filter(|it| reply.pending.contains(&it.cell));
                 regions.extend(pending.map(|it| output::name(&it.region)));
+                problems.extend(reply.problems.iter().map(|it| format!(" ({})", output::printable(it))));
                 left.push((cell, pb::AwaitRoundRequest { token: reply.token, ..request }));
             }
         }
@@ -73,7 +75,12 @@ fn sync_and_wait(masters: &Masters, path: &Path, announce: impl Fn(&str)) -> any
         }
         regions.sort();
         regions.dedup();
-        announce(&format!("waiting for {}", regions.join(", ")));
+        let step = format!("waiting for {}{}", regions.join(", "), problems.concat());
+        // The wait may last until an operator acts, and a script shows no progress.
+        if !problems.is_empty() && !std::mem::replace(&mut has_warned, true) {
+            output::note(&format!("{step}: see `mooseng health`"));
+        }
+        announce(&step);
         waits = left;
         SystemClock::default().sleep(POLL_INTERVAL);
     }

@@ -111,7 +111,9 @@ impl Service {
             let is_reached = if request.inbound {
                 self.has_caught_up(group, cell, Duration::from_micros(token.time_us), now)
             } else {
-                self.has_shipped(group, cell, token.snapshot)
+                let data = groups.reports().completeness(cell, now.mono);
+                reply.problems.extend(data.is_lacking().then(|| format!("{cell}: {data}")));
+                self.has_shipped(group, cell, token.snapshot) && data.is_complete()
             };
             if is_reached { &mut reply.reached } else { &mut reply.pending }.push(cell.raw().into());
         }
