@@ -21,6 +21,7 @@ mod limits;
 mod moves;
 mod plan;
 mod quiesce;
+mod readability;
 mod regions;
 mod shards;
 #[cfg(test)]
@@ -39,6 +40,7 @@ pub(crate) use self::moves::Moves;
 pub(crate) use self::moves::{is_no_worse, is_shard_no_worse};
 pub(crate) use self::plan::{ClusterView, Job, Jobs};
 pub(crate) use self::quiesce::Quiescer;
+pub(crate) use self::readability::Readability;
 pub(crate) use self::regions::is_dependent;
 pub(crate) use self::shards::{
     Build, Origin, ShardView, assess_shards, group_by_requirement, next_encoding_step,

@@ -92,7 +92,7 @@ pub use key::BASE;
 pub use layout::{Layout, Stripe};
 pub use locks::{FileLocks, LockUsage, Locks};
 pub use membership::{Member, Membership};
-pub use mirror::{InboundPhase, InboundRound, Source, SourceCut, StagePosition};
+pub use mirror::{InboundPhase, InboundRound, OmitCause, Omitted, Source, SourceCut, StagePosition};
 pub use names::{Names, names_in_view};
 pub use op::detached::DETACHED_VERSION;
 pub use op::fallocate::Fallocate;

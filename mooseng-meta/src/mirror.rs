@@ -23,6 +23,42 @@ pub struct Source {
     pub round: Option<InboundRound>,
     /// Whether the last round that was installed skipped a record. Then `installed` is `None`.
     pub has_skipped: bool,
+    /// The files that the last round left out. If there are any, the other files are newer than `installed`.
+    pub omitted: Omitted,
+}
+
+/// Why a round leaves a file as it is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum OmitCause {
+    /// The source has lost some of its data.
+    Lost,
+    /// This cell has no space for it.
+    NoSpace,
+}
+
+/// The number of files that a round leaves out, by [cause](OmitCause).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Omitted {
+    /// Files of which the source has lost data.
+    pub lost: u64,
+    /// Files for which this cell has no space.
+    pub no_space: u64,
+}
+
+impl Omitted {
+    /// Returns the number of files.
+    #[must_use]
+    pub fn total(self) -> u64 {
+        self.lost.saturating_add(self.no_space)
+    }
+
+    /// Whether there are any.
+    #[must_use]
+    pub fn any(self) -> bool {
+        self.total() > 0
+    }
 }
 
 impl Source {
@@ -36,7 +72,8 @@ impl Source {
     #[must_use]
     pub fn is_between_cuts(&self) -> bool {
         let installing = self.round.as_ref().filter(|round| round.phase == InboundPhase::Installing);
-        installing.map_or(self.has_skipped, |round| round.has_conflict)
+        installing
+            .map_or(self.has_skipped || self.omitted.any(), |round| round.has_conflict || round.omitted.any())
     }
 
     /// Returns the recovery point: the cut of the last published round, which may still be being installed. A
@@ -45,7 +82,7 @@ impl Source {
     pub fn published(&self) -> Option<SourceCut> {
         let installing = self.round.as_ref().filter(|round| round.phase == InboundPhase::Installing);
         let installing = installing.filter(|round| !matches!(round.pass, Pass::Merge | Pass::MergeOmitted));
-        installing.map(|round| round.cut).or(self.installed)
+        installing.filter(|round| !round.omitted.any()).map(|round| round.cut).or(self.installed)
     }
 }
 
@@ -66,6 +103,8 @@ pub struct InboundRound {
     pub(crate) resume: Bytes,
     /// Whether a record contradicted the namespace and was skipped, so that the result is no base for a difference.
     pub(crate) has_conflict: bool,
+    /// The files that it leaves out. If there are any, it is not acknowledged, so the next round repeats its changes.
+    pub omitted: Omitted,
 }
 
 impl InboundRound {
@@ -125,11 +164,13 @@ pub(crate) enum Pass {
     Merge,
     /// Merges the local entries that a full round omits.
     MergeOmitted,
+    /// Precedes `Clear` in a round that left files out: deletes the staged chunks that it did not want.
+    Prune,
 }
 
 impl Pass {
     /// All passes; the position is the encoding.
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::CheckExtents,
         Self::CheckNames,
         Self::Objects,
@@ -141,5 +182,6 @@ impl Pass {
         Self::Clear,
         Self::Merge,
         Self::MergeOmitted,
+        Self::Prune,
     ];
 }

@@ -1,4 +1,5 @@
-//! Decides how the data of an inbound round reaches this cell's chunkservers (`docs/design/mirrors.md`). Pure.
+//! Decides how the data of an inbound round, or of a lost chunk, reaches this cell's chunkservers
+//! (`docs/design/mirrors.md`). Pure.
 //!
 //! Each wanted extent gets a staged chunk. Its first server clones it, from a local chunk with the same tag if there is
 //! one, and otherwise from the source cell. The other servers copy it from the first, and then it is committed. Every
@@ -7,6 +8,7 @@
 mod budget;
 mod feed;
 mod job;
+mod search;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +22,7 @@ use mooseng_types::{CellId, ChunkId, ServerId};
 use self::budget::Budget;
 pub(crate) use self::feed::{Feed, RoundExtents};
 use self::job::Job;
+pub(crate) use self::search::Search;
 use super::extent_source::ExtentSource;
 
 /// The maximum number of extents that are pending, and of finished ones that are remembered.
@@ -73,6 +76,8 @@ pub(crate) enum Staged {
     /// It is allocated on these servers.
     Allocated(ChunkId, Vec<ServerId>),
     Committed,
+    /// None is needed: the round omits the file, or the lost chunk is back or gone.
+    Needless,
 }
 
 /// What is known of one server's copy of a staged chunk.
@@ -128,6 +133,8 @@ struct Link {
     /// For each tag, the job that has begun to fetch it from the source. Other jobs wait, and then clone its chunk.
     fetching: BTreeMap<ContentTag, Position>,
     in_flight_bytes: u64,
+    /// How long a job waits for lost data or for space before its file is omitted; `None` for ever.
+    patience: Option<Duration>,
     fetched_bytes: u64,
 }
 
@@ -174,6 +181,33 @@ impl Importer {
         if let Some(job) = self.jobs.get_mut(&position) {
             job.located(source);
         }
+    }
+
+    /// Takes the source's answer that it expects no copy of an extent to return.
+    pub(crate) fn lost(&mut self, now: Duration, position: Position) {
+        if let Some(job) = self.jobs.get_mut(&position) {
+            job.lost(now);
+        }
+    }
+
+    /// Adds an extent whose location is known, if there is room and it is not pending.
+    pub(crate) fn want_from(&mut self, wanted: WantedExtent, source: ExtentSource) {
+        if self.room() > 0 && !self.is_wanted(wanted.position()) {
+            let mut job = Job::new(wanted);
+            job.locate_at = Some(Duration::ZERO);
+            job.located(Some(source));
+            self.jobs.insert(wanted.position(), job);
+        }
+    }
+
+    /// Forgets the extents that need a new location.
+    pub(crate) fn drop_unlocated(&mut self) {
+        self.jobs.retain(|_, job| job.locate_at.is_none());
+    }
+
+    /// Sets how long lost data or a lack of space must last before a file is omitted; `None` for ever.
+    pub(crate) fn set_patience(&mut self, patience: Option<Duration>) {
+        self.link.patience = patience;
     }
 
     /// Returns the extents that were staged since the last call, or as many of them as are remembered.

@@ -323,6 +323,11 @@ impl Ledger {
             .flat_map(move |list| list.range((from, Unbounded)).copied())
     }
 
+    /// Whether a chunk had no readable copy when it was last assessed.
+    pub(crate) fn is_missing(&self, chunk: ChunkId) -> bool {
+        self.by_condition.get(&Condition::Missing).is_some_and(|list| list.contains(&chunk))
+    }
+
     /// How many chunks are in a condition.
     pub(crate) fn count(&self, condition: Condition) -> u64 {
         self.by_condition.get(&condition).map_or(0, BTreeSet::len) as u64

@@ -2,11 +2,13 @@
 //!
 //! - `outbound`: the source's side; `inbound`: the subscriber's side.
 //! - `waiting`: callers that wait for a round; `messages`: the wire forms; `merging`: shared directories.
+//! - `refetch`: lost chunks.
 
 mod inbound;
 mod merging;
 mod messages;
 mod outbound;
+mod refetch;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -24,6 +26,7 @@ use self::outbound::Outbound;
 use super::pending::Proposer;
 use super::{Recipient, Service};
 use crate::group::{CellReports, Group, Groups, Now, Proposal, Unready};
+use crate::multiregion::importer::Search;
 use crate::multiregion::replication::{Gathering, Peers, peers};
 
 /// Rounds pause while a cell has more dirty rows than this, so that they never cause clients' changes to be refused.
@@ -39,6 +42,8 @@ pub(super) struct Rounds {
     outbound: BTreeMap<CellId, Outbound>,
     gathering: Gathering,
     merging: Merging,
+    /// Present while chunks are missing that other cells may have.
+    search: Option<Search>,
     /// The pending proposals that release or merge snapshots.
     releases: u64,
     /// Whether a step for a former source is pending.
@@ -98,7 +103,8 @@ impl Service {
         rounds.is_retired &= rounds.peers == peers && rounds.role == role;
         (rounds.peers, rounds.role) = (peers, role);
         self.tick_outbound(&mut rounds, group, map, now);
-        self.tick_inbound(&mut rounds, group, root.state(), now);
+        self.tick_inbound(&mut rounds, group, (root.state(), reports), now);
+        self.tick_refetch(&mut rounds, group, (map, reports), now.mono);
         self.tick_member(&mut rounds, group, reports, now);
         self.cell(cell).rounds = rounds;
     }
@@ -113,6 +119,8 @@ impl Service {
     ) {
         let (Ok(from), Some(body)) = (crate::wire::read_cell(message.cell), message.body) else { return };
         let is_replaced = groups.reports().latest(from).is_some_and(|report| report.epoch > message.epoch);
+        let map = groups.root().state().cell_map();
+        let (is_sibling, siblings) = (map.siblings(cell).any(|it| it.id == from), map.siblings(cell).count());
         let Some(group) = groups.get_mut(cell).filter(|_| !is_replaced) else { return };
         if self.cell(cell).rounds.term != group.node().term() {
             return;
@@ -128,7 +136,9 @@ impl Service {
                     body,
                 );
             }
-            Body::Find(_) | Body::Found(_) => {}
+            Body::Find(_) | Body::Found(_) if !is_sibling => {}
+            Body::Find(lost) => self.find_for(group, from, lost, now.mono),
+            Body::Found(found) => self.refetch(&mut rounds, group.state(), siblings, found),
             Body::Answer(_) | Body::Page(_) | Body::Located(_) | Body::Prompt(_) => {
                 if let Some(inbound) = rounds.inbound.get_mut(&from) {
                     inbound.receive(self.cell(cell).imports.of(from), group, message.epoch, body, now.mono);

@@ -21,6 +21,7 @@ impl CellState {
     /// Returns what keeps a proposal from being made now.
     pub(super) fn blocking_lease(&self, state: &MetaState, proposal: &Proposal) -> Option<LeaseConflict> {
         blocking_lease(state, (&self.ledger.quiescer, &self.snapshots.cutter), proposal)
+            .or_else(|| self.blocking_loss(state, &proposal.command))
     }
 }
 

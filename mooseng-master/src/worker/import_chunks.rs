@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_meta::staged_chunks::{Position, StagedChunk, WantedExtent};
-use mooseng_meta::{MetaState, STAGE_STEPS_MAX, ServerMode, StageCommand, StageStep};
+use mooseng_meta::{ChunkRow, MetaState, STAGE_STEPS_MAX, ServerMode, StageCommand, StageStep};
 use mooseng_types::{CHUNK_SIZE, CellId, ChunkId, ChunkVersion, ReplicaId, ServerId};
 
 use super::{CloneChunk, Fetch, Round, ServerCommand, Source, Worker};
@@ -12,7 +12,7 @@ use crate::multiregion::extent_source::ExtentSource;
 use crate::multiregion::importer::{Holding, ImportProblem, ImportView, RoundExtents, Staged, Transfer};
 use crate::multiregion::placement::{PlacementRequest, choose};
 use crate::registry::Registry;
-use crate::repair::Availability;
+use crate::repair::{Availability, Readability};
 
 /// The version of a staged chunk.
 const VERSION: ChunkVersion = ChunkVersion::from_raw(1);
@@ -26,13 +26,17 @@ pub(super) struct ImportChunks {
 }
 
 impl ImportChunks {
-    /// Drops the uncommitted chunks that a drain would wait for.
+    /// Drops the uncommitted chunks that a drain would wait for, and the replacements that no job wants.
     fn sweep(&mut self, round: &mut Round<'_>) {
         self.sweep_at = round.now + SWEEP_EVERY;
         let mut staged = round.state().staged_chunks(self.sweep_from.as_ref(), STAGE_STEPS_MAX + 1);
         self.sweep_from = if staged.len() > STAGE_STEPS_MAX { staged.pop() } else { None };
         let mut dropped: BTreeMap<CellId, Vec<StageStep>> = BTreeMap::new();
         for StagedChunk { source, position, chunk } in staged {
+            if source == round.group.cell() && !round.imports.of(source).is_wanted(position) {
+                dropped.entry(source).or_default().push(StageStep::Drop(position, chunk));
+                continue;
+            }
             let Some(row) = round.state().chunk(chunk).filter(|row| row.is_uncommitted()) else { continue };
             let is_leaving = |(server, replica): (ServerId, ReplicaId)| {
                 round.registry.get(server).is_none_or(|it| {
@@ -70,11 +74,36 @@ impl Worker for ImportChunks {
             if !plan.steps.is_empty() {
                 round.propose(StageCommand { source, steps: plan.steps });
             }
+            if source == round.group.cell() {
+                replace_lost(round, importer.take_finished());
+            }
         }
         *round.imports = imports;
         if self.sweep_at <= round.now {
             self.sweep(round);
         }
+    }
+}
+
+fn readability(round: &Round<'_>, chunk: ChunkId) -> Readability {
+    Readability::of(chunk, round.state(), (&*round.registry, &*round.ledger), round.now)
+}
+
+/// Whether a file still lacks this content.
+fn is_lost(round: &Round<'_>, wanted: &WantedExtent) -> bool {
+    let (state, at) = (round.state(), wanted.position());
+    state.extent_to_refetch(at) == Some(*wanted)
+        && state.placed_chunk(at).is_some_and(|(chunk, _)| readability(round, chunk) == Readability::Lost)
+}
+
+/// Gives their files the replacements that were finished in this turn.
+fn replace_lost(round: &mut Round<'_>, mut finished: Vec<WantedExtent>) {
+    finished.retain(|wanted| is_lost(round, wanted));
+    let source = round.group.cell();
+    for batch in finished.chunks(STAGE_STEPS_MAX) {
+        tracing::info!(cell = source.raw(), chunks = batch.len(), "fetched lost chunks from another cell");
+        let steps = batch.iter().map(|it| StageStep::Replace(it.position())).collect();
+        round.propose(StageCommand { source, steps });
     }
 }
 
@@ -126,6 +155,9 @@ pub(crate) struct StagedExtents<'a> {
 
 impl StagedExtents<'_> {
     fn staged(&self, wanted: &WantedExtent) -> Staged {
+        if self.state.is_omitted(self.source, wanted) {
+            return Staged::Needless;
+        }
         let Some((chunk, row)) = self.state.staged_for(self.source, wanted) else {
             return Staged::None;
         };
@@ -159,7 +191,7 @@ impl RoundExtents for StagedExtents<'_> {
     }
 
     fn is_staged(&self, wanted: &WantedExtent) -> bool {
-        self.staged(wanted) == Staged::Committed
+        matches!(self.staged(wanted), Staged::Committed | Staged::Needless)
     }
 }
 
@@ -169,6 +201,14 @@ struct View<'a, 'b> {
 }
 
 impl View<'_, '_> {
+    fn first_readable(&self, chunks: &[(ChunkId, ChunkRow)]) -> Option<ExtentSource> {
+        let round = &*self.round;
+        let mut readable =
+            chunks.iter().filter(|(chunk, _)| readability(round, *chunk) == Readability::Readable);
+        readable
+            .find_map(|(chunk, row)| round.registry.extent_source(round.state(), (*chunk, row), round.now))
+    }
+
     fn extents(&self) -> StagedExtents<'_> {
         let Self { round, source } = self;
         StagedExtents { state: round.state(), registry: round.registry, source: *source, now: round.now }
@@ -177,6 +217,9 @@ impl View<'_, '_> {
 
 impl ImportView for View<'_, '_> {
     fn staged(&self, wanted: &WantedExtent) -> Staged {
+        if self.source == self.round.group.cell() && !is_lost(self.round, wanted) {
+            return Staged::Needless;
+        }
         self.extents().staged(wanted)
     }
 
@@ -185,15 +228,11 @@ impl ImportView for View<'_, '_> {
     }
 
     fn local_source(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
-        let (state, round) = (self.round.state(), &*self.round);
-        let chunks = state.chunks_with(wanted);
-        chunks.iter().find_map(|(chunk, row)| round.registry.extent_source(state, (*chunk, row), round.now))
+        self.first_readable(&self.round.state().chunks_with(wanted))
     }
 
     fn base(&self, wanted: &WantedExtent) -> Option<ExtentSource> {
-        let (state, round) = (self.round.state(), &*self.round);
-        let chunks = state.bases_for(self.source, wanted);
-        chunks.iter().find_map(|(chunk, row)| round.registry.extent_source(state, (*chunk, row), round.now))
+        self.first_readable(&self.round.state().bases_for(self.source, wanted))
     }
 
     fn place(&mut self, wanted: &WantedExtent, avoid: &[ServerId]) -> Result<Vec<ServerId>, ImportProblem> {

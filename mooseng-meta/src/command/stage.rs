@@ -1,10 +1,11 @@
-//! Commands that allocate, commit and drop staged chunks.
+//! Commands that allocate, commit, use and drop staged chunks.
 
-use mooseng_types::{CellId, ChunkId, ClassId, FsError, ServerId};
+use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion, FsError, ServerId};
 
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::stage;
+use crate::mirror::OmitCause;
+use crate::op::{install, stage};
 use crate::response::Response;
 use crate::staged_chunks::{Position, WantedExtent};
 use crate::tables::Tables;
@@ -15,7 +16,7 @@ pub const STAGE_STEPS_MAX: usize = 256;
 /// Changes the chunks that are staged for one source.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StageCommand {
-    /// The cell that supplies the data.
+    /// The cell that supplies the data. Replacements for lost chunks are staged under the cell's own id.
     pub source: CellId,
     /// The steps. One that no longer applies is skipped.
     pub steps: Vec<StageStep>,
@@ -30,6 +31,10 @@ pub enum StageStep {
     Commit(Position, ChunkId, Vec<ServerId>),
     /// Deletes the chunk.
     Drop(Position, ChunkId),
+    /// Puts the committed chunk in the place of the file's lost one, if that still has the same content.
+    Replace(Position),
+    /// Lets the round go on without this extent's file.
+    Omit(Position, OmitCause),
 }
 
 /// Step tags. A tag is never reused.
@@ -37,6 +42,9 @@ mod step {
     pub(super) const ALLOCATE: u8 = 0;
     pub(super) const COMMIT: u8 = 1;
     pub(super) const DROP: u8 = 2;
+    pub(super) const REPLACE: u8 = 3;
+    pub(super) const OMIT_LOST: u8 = 4;
+    pub(super) const OMIT_NO_SPACE: u8 = 5;
 }
 
 impl From<StageCommand> for Command {
@@ -57,6 +65,9 @@ impl StageCommand {
                     stage::commit(t, (self.source, *at), *chunk, servers)
                 }
                 StageStep::Drop(at, chunk) => stage::drop_chunk(t, (self.source, *at), *chunk),
+                _ if t.format_version < FormatVersion::RESILIENCE => {}
+                StageStep::Replace(at) => stage::replace(t, self.source, *at),
+                StageStep::Omit(at, cause) => install::omit(t, self.source, *at, *cause),
             }
         }
         Ok(Response::Done)
@@ -70,6 +81,9 @@ impl StageCommand {
                 StageStep::Allocate(wanted, _) => (step::ALLOCATE, wanted.position()),
                 StageStep::Commit(at, ..) => (step::COMMIT, *at),
                 StageStep::Drop(at, _) => (step::DROP, *at),
+                StageStep::Replace(at) => (step::REPLACE, *at),
+                StageStep::Omit(at, OmitCause::Lost) => (step::OMIT_LOST, *at),
+                StageStep::Omit(at, OmitCause::NoSpace) => (step::OMIT_NO_SPACE, *at),
             };
             w.u8(kind);
             w.inode(inode);
@@ -86,6 +100,7 @@ impl StageCommand {
                     w.list(servers, Writer::server);
                 }
                 StageStep::Drop(_, chunk) => w.chunk(*chunk),
+                StageStep::Replace(_) | StageStep::Omit(..) => {}
             }
         });
     }
@@ -105,6 +120,9 @@ impl StageCommand {
                 }
                 step::COMMIT => StageStep::Commit((inode, index), r.chunk()?, r.list(Reader::server)?),
                 step::DROP => StageStep::Drop((inode, index), r.chunk()?),
+                step::REPLACE => StageStep::Replace((inode, index)),
+                step::OMIT_LOST => StageStep::Omit((inode, index), OmitCause::Lost),
+                step::OMIT_NO_SPACE => StageStep::Omit((inode, index), OmitCause::NoSpace),
                 _ => return Err(CodecError::Value("stage step")),
             })
         })?;

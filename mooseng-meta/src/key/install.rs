@@ -4,6 +4,7 @@
 //! Is source                     installed cut and round in progress
 //! It source o count number      staged record of an object, numbered in order of arrival
 //! It source n parent name       staged name                It source w count index   extent that must be fetched
+//! It source O count             omitted file               It source T time          its creation time
 //! Iu inode                      object that has no name while a round is installed
 //! Il inode                      local-only directory       Ia          entry at which their adoption continues
 //! ```
@@ -19,7 +20,7 @@
 //! It source b inode             local file at the path of the new version whose extents are wanted for this inode
 //! ```
 
-use mooseng_types::{CellId, ChunkIndex, FileName, InodeId};
+use mooseng_types::{CellId, ChunkIndex, FileName, InodeId, TimeNs};
 
 use super::{of_cell, shared};
 use crate::crdt::{PathHash, PathKey};
@@ -92,6 +93,14 @@ pub(crate) fn acknowledged(source: CellId) -> Vec<u8> {
 
 fn staged_row(source: CellId, table: u8, rest: &[u8]) -> Vec<u8> {
     [&staged(source)[..], &[table], rest].concat()
+}
+
+pub(crate) fn omitted(source: CellId, count: u64) -> Vec<u8> {
+    staged_row(source, b'O', &count.to_be_bytes())
+}
+
+pub(crate) fn omitted_birth(source: CellId, btime: TimeNs) -> Vec<u8> {
+    staged_row(source, b'T', &btime.raw().to_be_bytes())
 }
 
 pub(crate) fn known(source: CellId) -> Vec<u8> {

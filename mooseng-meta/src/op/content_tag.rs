@@ -26,6 +26,15 @@ impl Tables {
         tag(chunk, self.content_version(row), self.row(&key::content_tag(chunk)))
     }
 
+    /// Returns the tag under which other cells have a chunk's committed bytes. A recovery of this cell voids a stored
+    /// tag only because the local copies may have changed.
+    pub(crate) fn original_tag(&self, chunk: ChunkId, row: &ChunkRow) -> ContentTag {
+        let change = self.content_version(row);
+        let is_same_version = |it: &TagRow| (it.valid_at ^ change).trailing_zeros() >= RECOVERIES_SHIFT;
+        let stored = self.row::<TagRow>(&key::content_tag(chunk)).filter(is_same_version);
+        stored.map_or(ContentTag { chunk, change }, |it| it.tag)
+    }
+
     /// Returns the tag that a chunk had at an open snapshot, given its row at that time.
     pub(crate) fn content_tag_as_of(
         &self,

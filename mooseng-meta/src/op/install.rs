@@ -6,17 +6,19 @@
 pub(crate) mod merge;
 mod names;
 mod object;
+mod omission;
 mod pass;
 mod staging;
 
 use bytes::Bytes;
 use mooseng_types::{CellId, FsError, TimeNs};
 
+pub(crate) use self::omission::omit;
 use self::pass::Run;
 pub(crate) use self::staging::{is_expected, wanted_extents};
 use crate::codec::v1::row::decode;
 use crate::key;
-use crate::mirror::{InboundPhase, InboundRound, Pass, Source, SourceCut, StagePosition};
+use crate::mirror::{InboundPhase, InboundRound, Omitted, Pass, Source, SourceCut, StagePosition};
 use crate::role::RoleStage;
 use crate::snapshot::Record;
 use crate::tables::Tables;
@@ -32,8 +34,9 @@ impl Tables {
     }
 
     fn put_source(&mut self, source: CellId, installed: Option<SourceCut>, round: Option<InboundRound>) {
-        let has_skipped = installed.is_none() && self.source(source).is_some_and(|old| old.has_skipped);
-        self.put_source_row(source, &Source { installed, round, has_skipped });
+        // Only a new cut ends what earlier rounds have skipped or omitted.
+        let old = self.source(source).filter(|old| installed.is_none() || installed == old.installed);
+        self.put_source_row(source, &Source { installed, round, ..old.unwrap_or_default() });
     }
 
     fn put_source_row(&mut self, source: CellId, row: &Source) {
@@ -83,6 +86,7 @@ pub(crate) fn begin(
         pass: Pass::CheckExtents,
         resume: Bytes::new(),
         has_conflict: false,
+        omitted: Omitted::default(),
     };
     t.put_source(source, installed, Some(round));
     Ok(())
@@ -167,10 +171,14 @@ pub(crate) fn install(t: &mut Tables, stamp: TimeNs, source: CellId, budget: usi
     })?;
     if run.round.pass == Pass::Clear {
         run.round.phase = InboundPhase::Discarding;
-        installed = (!run.round.has_conflict).then_some(run.round.cut);
-        if installed.is_some() {
+        if run.round.omitted.any() {
+            installed = installed.filter(|_| !run.round.is_full() && !run.round.has_conflict);
+            omission::finish(&mut run, installed);
+        } else if !run.round.has_conflict {
+            installed = Some(run.round.cut);
             run.t.round_installed();
         } else {
+            installed = None;
             run.t.put_source_row(source, &Source { has_skipped: true, ..Source::default() });
         }
         return clear(run, installed);
@@ -192,10 +200,14 @@ pub(crate) fn discard(t: &mut Tables, source: CellId, budget: usize) -> Result<(
 
 /// Deletes staged rows, and after an installation the chunks that it did not need. Ends the round when none is left.
 fn clear(mut run: Run<'_>, installed: Option<SourceCut>) -> Result<(), FsError> {
-    let is_empty = run.each(&key::install::staged(run.source), |run, key, _| {
-        run.t.rows.delete(key);
-        Ok(())
-    })?;
+    if run.round.pass == Pass::Prune && omission::prune(&mut run)? {
+        run.round = enter(run.round, InboundPhase::Discarding, Pass::Clear);
+    }
+    let is_empty = run.round.pass != Pass::Prune
+        && run.each(&key::install::staged(run.source), |run, key, _| {
+            run.t.rows.delete(key);
+            Ok(())
+        })?;
     let Run { t, source, round, budget } = run;
     let is_over = is_empty && (installed != Some(round.cut) || t.discard_staged(source, budget.max(1)));
     t.put_source(source, installed, (!is_over).then_some(round));

@@ -22,8 +22,13 @@ pub(crate) const BY_TAG: &[u8] = b"Ft";
 /// How many chunks that were imported with one tag a lookup examines.
 const CANDIDATES_MAX: usize = 16;
 
+/// Returns the prefix of a source's staged chunks.
+pub(super) fn positions(source: CellId) -> Vec<u8> {
+    key::of_cell(POSITIONS, source)
+}
+
 fn position_key(source: CellId, (inode, index): Position) -> Vec<u8> {
-    [&key::of_cell(POSITIONS, source)[..], &inode.raw().to_be_bytes(), &index.raw().to_be_bytes()].concat()
+    [&positions(source)[..], &inode.raw().to_be_bytes(), &index.raw().to_be_bytes()].concat()
 }
 
 fn imported_key(chunk: ChunkId) -> Vec<u8> {
@@ -39,7 +44,7 @@ pub(crate) fn index_key(tag: &[u8], chunk: ChunkId) -> Vec<u8> {
     [BY_TAG, tag, &chunk.raw().to_be_bytes()].concat()
 }
 
-fn parse(key: &[u8], value: &[u8]) -> StagedChunk {
+pub(super) fn parse(key: &[u8], value: &[u8]) -> StagedChunk {
     StagedChunk {
         source: CellId::from_raw(key::short_number_at(key, 0) as u16),
         position: (
@@ -99,7 +104,22 @@ pub(crate) fn drop_chunk(t: &mut Tables, (source, at): (CellId, Position), chunk
     }
 }
 
+/// Replaces a file's lost chunk by the one that is staged for it, unless the content has changed meanwhile.
+pub(crate) fn replace(t: &mut Tables, source: CellId, at: Position) {
+    if let Some((wanted, (_, lost))) = t.extent_to_refetch(at).zip(t.chunk_at(at.0, at.1)) {
+        t.attach_staged(source, &wanted, lost.holes);
+    }
+}
+
 impl Tables {
+    /// Describes the content of a file's chunk, unless a writer may have changed it in a way that no tag shows.
+    pub(crate) fn extent_to_refetch(&self, (inode, index): Position) -> Option<WantedExtent> {
+        let (chunk, row) = self.chunk_at(inode, index)?;
+        let (tag, class) = (self.original_tag(chunk, &row), self.inode(inode)?.class);
+        let is_known = !row.is_uncommitted() && row.lease.is_none() && !row.differs;
+        is_known.then_some(WantedExtent { inode, index, tag, valid_length: row.valid_length, class })
+    }
+
     fn staged_at(&self, source: CellId, at: Position) -> Option<(ChunkId, ChunkRow)> {
         let chunk = self.row::<Number>(&position_key(source, at))?.chunk();
         Some((chunk, self.chunk(chunk)?))
@@ -152,7 +172,7 @@ impl Tables {
 
     /// Deletes up to `limit` of a source's staged chunks. Returns whether none is left.
     pub(crate) fn discard_staged(&mut self, source: CellId, limit: usize) -> bool {
-        let staged = self.rows.collect(&key::of_cell(POSITIONS, source), &[], limit.saturating_add(1), parse);
+        let staged = self.rows.collect(&positions(source), &[], limit.saturating_add(1), parse);
         for it in staged.iter().take(limit) {
             drop_chunk(self, (source, it.position), it.chunk);
         }

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use mooseng_types::FormatVersion;
 
 use super::Overlay;
-use crate::codec::v1::row::decode;
+use crate::codec::v1::row::{Number, decode};
 use crate::key::{self, Versioned};
 use crate::snapshot::{Image, SnapshotId, SnapshotPhase, Snapshots};
 
@@ -95,7 +96,7 @@ impl Overlay {
         // Later tables are released, and will be merged into this one.
         match self.first_image(table, key) {
             // A temporary file leaves nothing behind.
-            Some((found, Image::Absent)) if deletes && self.snapshots.tables_from(table).eq([found]) => {
+            Some((found, Image::Absent)) if deletes && found == table && self.is_last_cut(table) => {
                 self.delete_image(table, key);
             }
             Some(_) => {}
@@ -106,6 +107,17 @@ impl Overlay {
                 Some(_) => self.put_image(table, key, &Image::KeyOnly),
             },
         }
+    }
+
+    /// Whether no subscriber can have a row that was created after this snapshot. From format version 20 it may have
+    /// installed most of a round that was then abandoned.
+    fn is_last_cut(&self, table: SnapshotId) -> bool {
+        let may_omit = || {
+            let stored =
+                self.get(&key::FORMAT_VERSION).map(|value| decode::<Number>(&key::FORMAT_VERSION, &value));
+            stored.is_some_and(|Number(version)| version >= u64::from(FormatVersion::RESILIENCE.raw()))
+        };
+        self.snapshots.tables_from(table).eq([table]) && (table.raw() == self.snapshots.last || !may_omit())
     }
 
     /// Adds an image that the table does not have.

@@ -31,6 +31,12 @@ impl MetaState {
         install::wanted_extents(&self.tables, source, after, limit)
     }
 
+    /// Whether a source's current round leaves out the file of a wanted extent.
+    #[must_use]
+    pub fn is_omitted(&self, source: CellId, wanted: &WantedExtent) -> bool {
+        self.tables.is_omitted(source, wanted.inode)
+    }
+
     /// Returns the existing files and directories that the next `Install` may change in a shared directory. The result
     /// holds until another entry is applied.
     #[must_use]

@@ -2,6 +2,7 @@
 
 mod exports;
 mod histories;
+mod losses;
 mod merge;
 mod pair;
 mod promotion;

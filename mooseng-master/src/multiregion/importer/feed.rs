@@ -18,7 +18,7 @@ const BACKLOG_MAX: usize = 1 << 16;
 pub(crate) trait RoundExtents {
     /// Returns up to `limit` of them in order of position, following `after`.
     fn wanted(&self, after: Option<Position>, limit: usize) -> Vec<WantedExtent>;
-    /// Whether an extent has a committed chunk that is not known to be lost.
+    /// Whether an extent has a committed chunk that is not known to be lost, or needs none.
     fn is_staged(&self, wanted: &WantedExtent) -> bool;
 }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use mooseng_meta::StageStep;
 use mooseng_meta::staged_chunks::WantedExtent;
+use mooseng_meta::{OmitCause, StageStep};
 use mooseng_types::{ChunkId, ServerId};
 
 use super::{Holding, IN_FLIGHT_BYTES_MAX, ImportProblem, ImportView, Link, Plan, Staged, Transfer};
@@ -43,6 +43,8 @@ pub(super) struct Job {
     pub(super) locate_at: Option<Duration>,
     pub(super) retry_at: Duration,
     pub(super) problem: Option<ImportProblem>,
+    /// Why the file may have to be omitted, and when that was first and last seen.
+    obstacle: Option<(OmitCause, Duration, Duration)>,
     location: Option<ExtentSource>,
     running: Option<Running>,
     /// When the first copy was seen.
@@ -63,6 +65,7 @@ impl Job {
             locate_at: None,
             retry_at: Duration::ZERO,
             problem: None,
+            obstacle: None,
             location: None,
             running: None,
             copying_since: None,
@@ -90,6 +93,7 @@ impl Job {
         if self.locate_at.is_none() {
             return;
         }
+        self.obstacle.take_if(|(cause, ..)| *cause == OmitCause::Lost);
         self.location = source.filter(|it| it.is_readable() && it.length >= self.wanted.valid_length);
         if self.location.is_some() {
             self.locate_at = None;
@@ -99,7 +103,27 @@ impl Job {
         }
     }
 
-    /// Takes the next step. Returns whether the extent is staged.
+    pub(super) fn lost(&mut self, now: Duration) {
+        if self.locate_at.is_some() {
+            self.problem = Some(ImportProblem::SourceLost);
+            self.note_obstacle(now, OmitCause::Lost);
+        }
+    }
+
+    fn note_obstacle(&mut self, now: Duration, cause: OmitCause) {
+        let since = self.obstacle.filter(|it| it.0 == cause).map_or(now, |it| it.1);
+        self.obstacle = Some((cause, since, now));
+    }
+
+    /// Has the file omitted if its obstacle has lasted long enough. Returns whether it did.
+    fn omit(&mut self, link: &Link, plan: &mut Plan) -> bool {
+        let lasting =
+            self.obstacle.take_if(|(_, since, last)| link.patience.is_some_and(|it| *since + it <= *last));
+        plan.steps.extend(lasting.map(|(cause, ..)| StageStep::Omit(self.wanted.position(), cause)));
+        lasting.is_some()
+    }
+
+    /// Takes the next step. Returns whether the extent is staged or needless.
     pub(super) fn advance(
         &mut self,
         now: Duration,
@@ -113,6 +137,11 @@ impl Job {
         self.targets.clear();
         let (chunk, servers) = match view.staged(&self.wanted) {
             Staged::Committed => return true,
+            Staged::Needless => {
+                self.stop(now, link);
+                return true;
+            }
+            _ if self.problem == Some(ImportProblem::SourceLost) && self.omit(link, plan) => return false,
             Staged::Allocated(chunk, servers) => (chunk, servers),
             Staged::None => {
                 self.allocate(now, view, link, plan);
@@ -164,7 +193,15 @@ impl Job {
                 if std::mem::take(&mut self.avoid).is_empty() {
                     self.problem = Some(problem);
                 }
-                self.retry_at = now + BACKOFF.1 / 5;
+                // Space that is only set aside for running transfers may turn out to be free.
+                if self.problem == Some(ImportProblem::NoSpace) && link.in_flight_bytes == 0 {
+                    self.note_obstacle(now, OmitCause::NoSpace);
+                } else if problem == ImportProblem::NoSpace {
+                    self.obstacle = None;
+                }
+                if !self.omit(link, plan) {
+                    self.retry_at = now + BACKOFF.1 / 5;
+                }
             }
         }
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use mooseng_meta::OmitCause;
 use mooseng_types::{ChunkIndex, ChunkVersion, ClassId, InodeId};
 
 use super::*;
@@ -16,6 +17,7 @@ struct Cell {
     copies: BTreeSet<(ServerId, ChunkId)>,
     down: BTreeSet<u32>,
     issued: u64,
+    omitted: BTreeMap<InodeId, OmitCause>,
 }
 
 fn source(chunk: ChunkId) -> ExtentSource {
@@ -26,6 +28,7 @@ fn source(chunk: ChunkId) -> ExtentSource {
 impl ImportView for Cell {
     fn staged(&self, wanted: &WantedExtent) -> Staged {
         match self.rows.get(&wanted.position()).filter(|row| row.0 == *wanted) {
+            _ if self.omitted.contains_key(&wanted.inode) => Staged::Needless,
             None => Staged::None,
             Some((.., true)) => Staged::Committed,
             Some((_, chunk, servers, false)) => Staged::Allocated(*chunk, servers.clone()),
@@ -92,7 +95,11 @@ impl World {
         let (now, importer) = (self.now, self.imports.of(CellId::from_raw(1)));
         let plan = importer.turn(now, &mut self.cell);
         for wanted in importer.take_to_locate(now, usize::MAX) {
-            importer.located(wanted.position(), (!self.is_source_lost).then(|| source(wanted.tag.chunk)));
+            if self.is_source_lost {
+                importer.lost(now, wanted.position());
+            } else {
+                importer.located(wanted.position(), Some(source(wanted.tag.chunk)));
+            }
         }
         assert!(plan.steps.len() <= STAGE_STEPS_MAX);
         for step in plan.steps {
@@ -107,7 +114,8 @@ impl World {
                     let row = self.cell.rows.get_mut(&at).unwrap();
                     (row.2, row.3) = (servers, true);
                 }
-                StageStep::Drop(..) => panic!("the importer drops nothing"),
+                StageStep::Omit((inode, _), cause) => self.cell.omitted.extend([(inode, cause)]),
+                StageStep::Drop(..) | StageStep::Replace(_) => panic!("the importer drops nothing"),
             }
         }
         for transfer in plan.transfers {
@@ -241,4 +249,30 @@ fn chunk_is_allocated_again_when_its_servers_go_down() {
     assert_eq!(world.run(9).problem, Some(ImportProblem::NoServer));
     world.cell.down.remove(&3);
     assert_eq!((world.run(40).done, world.servers(1)), (1, vec![3]));
+}
+
+#[test]
+fn only_lasting_loss_or_lack_of_space_omits_a_file() {
+    for (mut world, cause) in [
+        (World { is_source_lost: true, ..World::default() }, Some(OmitCause::Lost)),
+        (World { full: [1, 2, 3].into(), ..World::default() }, Some(OmitCause::NoSpace)),
+        (World { is_cut_off: true, ..World::default() }, None),
+    ] {
+        world.importer().set_patience(Some(TURN * 100));
+        world.importer().want(extent(1, 1, MIB));
+        assert_eq!(world.run(100).pending, 1);
+        assert_eq!(world.run(1000).pending, u64::from(cause.is_none()));
+        assert_eq!(world.cell.omitted.into_values().next(), cause);
+    }
+}
+
+#[test]
+fn found_extent_is_fetched_without_asking_and_forgotten_if_that_fails() {
+    for is_cut_off in [false, true] {
+        let mut world = World { is_source_lost: true, is_cut_off, ..World::default() };
+        world.importer().want_from(extent(1, 1, MIB), source(ChunkId::from_raw(1)));
+        assert_eq!(world.run(20).done, u64::from(!is_cut_off));
+        world.importer().drop_unlocated();
+        assert!(world.imports.is_idle());
+    }
 }

@@ -48,6 +48,7 @@ pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> R
     reply.todo = ledger.todo_len() as u64;
     reply.complete = ledger.is_complete();
     reply.is_counted = ledger.is_counted();
+    reply.omitted_files = group.state().sources().iter().map(|(_, it)| it.omitted.total()).sum();
     reply.provisional |= all_up && (ledger.is_sweeping_a_server() || ledger.availabilities.away() > 0);
     reply.marked = ledger.marked_len() as u64;
     let count = |((wanted, live), chunks): ((u8, u8), u64)| pb::ChunkCount {

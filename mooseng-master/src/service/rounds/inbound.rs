@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_meta::{
-    InboundPhase, InboundRound, InstallCommand, InstallStep, MetaState, Record, RoleStage, RoleState,
-    SourceCut, StagePosition,
+    InboundPhase, InboundRound, InstallCommand, InstallStep, MetaState, Omitted, Record, RoleStage,
+    RoleState, SourceCut, StagePosition,
 };
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::round_message::Body;
-use mooseng_types::{CellId, ClassId, FsError, TimeNs};
+use mooseng_types::{CellId, ClassId, FormatVersion, FsError, TimeNs};
 use prost::Message as _;
 
 use super::messages::{self, EXTENTS_MAX};
 use super::{Failure, Purpose, Rounds, age_of, may_log};
-use crate::group::{Group, Now};
-use crate::multiregion::importer::{Feed, Importer};
+use crate::group::{CellReports, Group, Now};
+use crate::multiregion::importer::{Feed, ImportProblem, Importer};
 use crate::multiregion::replication::{
     Cut, Inputs, MergeGate, PAGE_BYTES, Position, Source, Stage, Step, Subject, Subscriber,
 };
@@ -29,6 +29,8 @@ const UNPIN_BYTES_MIN: u32 = 1 << 20;
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(10);
 /// The pages in flight are at most this fraction of a second's bandwidth limit.
 const WINDOWS_PER_SECOND: u64 = 2;
+/// A round waits this long for lost data or for space before it omits its first file, and so ceases to be a cut.
+const OMIT_AFTER: Duration = Duration::from_secs(5);
 
 const MASTERS_FULL: &str = "the round waits for space on this cell's masters: free or enlarge their disks";
 const SKIPPED: &str =
@@ -95,7 +97,11 @@ impl Inbound {
                         self.subscriber
                             .give_up(snapshot, "the source no longer has data of the round".into());
                     }
-                    importer.located(position, extent.source.and_then(messages::read_extent_source));
+                    if extent.lost {
+                        importer.lost(now, position);
+                    } else {
+                        importer.located(position, extent.source.and_then(messages::read_extent_source));
+                    }
                 }
             }
             _ => {}
@@ -183,7 +189,7 @@ impl Service {
         &mut self,
         rounds: &mut Rounds,
         group: &mut Group,
-        root: &MetaState,
+        (root, reports): (&MetaState, &CellReports),
         now: Now,
     ) {
         let imports = &mut self.cell(group.cell()).imports;
@@ -206,6 +212,8 @@ impl Service {
         for source in &rounds.peers.sources {
             let inbound =
                 rounds.inbound.entry(source.cell).or_insert_with(|| Inbound::new(rounds.term, now.mono));
+            let patience = patience(group.state(), source.cell, reports);
+            self.cell(group.cell()).imports.of(source.cell).set_patience(patience);
             self.pull((inbound, &mut rounds.merging.gate), group, root, source, now);
         }
     }
@@ -331,6 +339,8 @@ impl Service {
                     rounds: inbound.totals.rounds + 1,
                     ..Default::default()
                 };
+            } else if ended.is_published && logged.omitted.any() {
+                inbound.subscriber.give_up(ended.cut.snapshot, String::new());
             } else if ended.is_published {
                 // The same snapshot would fail in the same way.
                 inbound.subscriber.give_up(
@@ -387,10 +397,12 @@ impl Service {
         // A partly installed round does not count: readers still see older files.
         let age = inbound.subscriber.age(logged.installed.map(|it| cut(it, now)), now.mono);
         let problem = match inbound.subscriber.problem() {
-            _ if phase == pb::RoundPhase::Receiving && group.refuses_growth() => MASTERS_FULL,
-            "" if logged.has_skipped => SKIPPED,
-            problem => problem,
+            _ if phase == pb::RoundPhase::Receiving && group.refuses_growth() => MASTERS_FULL.into(),
+            "" if logged.has_skipped => SKIPPED.into(),
+            "" => describe_omitted(logged.omitted, source.cell),
+            problem => problem.into(),
         };
+        let is_news = |it: &ImportProblem| *it != ImportProblem::SourceLost || logged.omitted.lost == 0;
         pb::SourceStatus {
             source: source.cell.raw().into(),
             phase: phase.into(),
@@ -400,7 +412,8 @@ impl Service {
             bytes_done,
             bytes_to_do: read.saturating_sub(bytes_done),
             fetched_bytes: import.fetched_bytes,
-            last_error: import.problem.map_or_else(|| problem.into(), |it| it.to_string()),
+            last_error: import.problem.filter(is_news).map_or(problem, |it| it.to_string()),
+            omitted_files: logged.omitted.total(),
             bandwidth_limit: source.bandwidth_limit,
             interval_ms: millis(source.interval),
             snapshot: logged.installed.map_or(0, |it| it.snapshot),
@@ -423,6 +436,28 @@ impl Progress {
         self.kept_alive_at = now;
         Some(Body::Locate(pb::RoundLocate { snapshot: self.cut.snapshot, extents, fetched }))
     }
+}
+
+/// Returns how long the round from a source waits before it omits a file; `None` if either cell's format is too old.
+fn patience(state: &MetaState, source: CellId, reports: &CellReports) -> Option<Duration> {
+    let oldest = reports.latest(source)?.level.min(state.format_version().raw().into());
+    let patience = if state.source(source)?.round?.omitted.any() { Duration::ZERO } else { OMIT_AFTER };
+    (oldest >= u32::from(FormatVersion::RESILIENCE.raw())).then_some(patience)
+}
+
+/// Says why the last round has omitted files; empty if it has not.
+fn describe_omitted(omitted: Omitted, source: CellId) -> String {
+    let lost = format!(
+        "the source cell has lost data: restore or delete the files in `mooseng chunk list --missing --cell {}`",
+        source.raw()
+    );
+    let causes = [(omitted.lost, lost), (omitted.no_space, ImportProblem::NoSpace.to_string())];
+    let describe = |(count, why): (u64, String)| match count {
+        0 => None,
+        1 => Some(format!("1 file is left out because {why}")),
+        _ => Some(format!("{count} files are left out because {why}")),
+    };
+    causes.into_iter().filter_map(describe).collect::<Vec<_>>().join("; ")
 }
 
 fn too_many_versions(path: &[u8]) -> String {

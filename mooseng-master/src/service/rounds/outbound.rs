@@ -14,6 +14,7 @@ use crate::group::{Group, Now};
 use crate::multiregion::replication::{
     Answer, Exported, Gather, Gathering, Held, PAGE_BYTES, Publisher, Release,
 };
+use crate::repair::Readability;
 use crate::service::Service;
 use crate::write_lease::cut::CutStatus;
 
@@ -211,11 +212,21 @@ impl Service {
             return;
         }
         extents.truncate(EXTENTS_MAX);
+        let (state, id) = (group.state(), SnapshotId::from_raw(snapshot));
+        // Without any server no other file would get through either, and the subscriber had better stay at its cut.
+        let has_servers =
+            self.registry.iter().any(|(_, it)| it.is_up(now) && state.stores_in(&it.place.region));
         for extent in &mut extents {
             // The subscriber gives up the round if it needs a released extent. A late request may name a fetched one.
-            let found = messages::read_position(extent, group.cell())
-                .and_then(|at| self.locate_pinned(group.state(), now, SnapshotId::from_raw(snapshot), at));
+            let at = messages::read_position(extent, group.cell());
+            let found = at.and_then(|at| self.locate_pinned(state, now, id, at));
+            let is_lost = |at| {
+                state
+                    .pinned_extent(id, at)
+                    .is_some_and(|it| self.readability(state, it.chunk, now) == Readability::Lost)
+            };
             extent.released = found.is_none();
+            extent.lost = has_servers && found == Some(None) && at.is_some_and(is_lost);
             extent.source = found.flatten().map(messages::extent_source);
         }
         self.send_round_message(group, to, Body::Located(pb::RoundLocated { snapshot, extents }));

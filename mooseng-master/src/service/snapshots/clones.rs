@@ -11,6 +11,7 @@ use super::propose;
 use crate::group::{Group, Now};
 use crate::multiregion::extent_source::{ExtentSource, SourceReplicas};
 use crate::registry::Registry;
+use crate::repair::Readability;
 use crate::service::Service;
 use crate::worker::{CloneChunk, ServerCommand};
 use crate::write_lease::NO_SESSION;
@@ -47,7 +48,7 @@ fn view(registry: &Registry, state: &MetaState, extent: ExtentId, now: Duration)
 }
 
 impl Service {
-    /// Locates an extent as of an open snapshot; `Some(None)` while too few of its servers are up. Returns `None` if
+    /// Locates an extent as of an open snapshot; `Some(None)` while it cannot be read. Returns `None` if
     /// the round cannot be completed. That includes an unavailable clone, since a later round does not need it.
     pub(crate) fn locate_pinned(
         &self,
@@ -57,7 +58,8 @@ impl Service {
         extent: ExtentId,
     ) -> Option<Option<ExtentSource>> {
         let pinned = state.pinned_extent(snapshot, extent)?;
-        let source = source(&self.registry, state, &pinned, now);
+        let is_readable = self.readability(state, pinned.chunk, now) == Readability::Readable;
+        let source = source(&self.registry, state, &pinned, now).filter(|_| is_readable);
         let is_lost = source.is_none() && !self.is_young(now) && state.chunk(pinned.chunk)?.is_detached();
         (!is_lost).then_some(source)
     }

@@ -10,7 +10,6 @@ mod remote;
 mod staging;
 pub(crate) mod tree;
 
-use bytes::Bytes;
 use mooseng_types::{CellId, FsError};
 
 pub(crate) use self::batch::touched_by_next;
@@ -76,7 +75,12 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
             is_over = true;
             break;
         }
-        if let Err(skip) = paths::merge(run.t, &remote, &leased, key) {
+        if run.round.omitted.any() && !is_addition && paths::awaits_rename(run.t, &remote, key) {
+            continue;
+        }
+        if let Err(skip) = paths::merge(run.t, &remote, &leased, key)
+            && skip != Skip::Omitted
+        {
             run.round.has_conflict = true;
             installed = installed.filter(|_| skip != Skip::NoRecord);
         }
@@ -86,12 +90,13 @@ pub(super) fn install(mut run: Run<'_>, mut installed: Option<SourceCut>) -> Res
         run.t.put_source(run.source, installed, Some(run.round));
         return Ok(());
     }
-    if !run.round.has_conflict {
+    run.round = super::enter(run.round, InboundPhase::Discarding, Pass::Clear);
+    if run.round.omitted.any() {
+        super::omission::finish(&mut run, installed);
+    } else if !run.round.has_conflict {
         installed = Some(run.round.cut);
         complete(run.t, &remote);
     }
-    (run.round.phase, run.round.pass, run.round.resume) =
-        (InboundPhase::Discarding, Pass::Clear, Bytes::new());
     super::clear(run, installed)
 }
 

@@ -37,7 +37,7 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
     if !run.round.is_full() {
         return each_name(run, |run, parent, name, target| {
             if let Some(dentry) = run.t.dentry(parent, name).filter(is_due) {
-                remove_unless(run.t, (parent, name), dentry, target);
+                remove_unless(run, (parent, name), dentry, target);
             }
         });
     }
@@ -45,20 +45,28 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
         if let Some((parent, name, dentry)) = links::parse_entry(key, value).filter(|it| is_due(&it.2)) {
             let staged = run.t.row(&key::install::name(run.source, parent.count(), &name));
             let target = staged.and_then(|record| parse(run.t, record)?.2);
-            remove_unless(run.t, (parent, &name), dentry, target);
+            remove_unless(run, (parent, &name), dentry, target);
         }
         Ok(())
     })
 }
 
 /// Removes an entry, unless it is local-only or agrees with the source's `target`. The name of a file is only ever
-/// replaced, so that readers always find it.
+/// replaced, so that readers always find it. An omitted file keeps its last name.
 fn remove_unless(
-    t: &mut Tables,
+    run: &mut Run<'_>,
     (parent, name): (InodeId, &FileName),
     dentry: Dentry,
     target: Option<InodeId>,
 ) {
+    if run.round.omitted.any()
+        && run.omits(dentry.inode)
+        && run.ships_named(dentry.inode)
+        && run.t.inode(dentry.inode).is_some_and(|row| row.nlink == 1)
+    {
+        return;
+    }
+    let t = &mut *run.t;
     let is_outdated =
         target.is_none_or(|target| dentry.kind == FileKind::Directory && target != dentry.inode);
     if is_outdated && !local::is_local(t, parent) && !local::is_local(t, dentry.inode) {
@@ -70,8 +78,11 @@ pub(super) fn link_all(run: &mut Run<'_>) -> Progress {
     each_name(run, |run, parent, name, target| {
         let old = run.t.dentry(parent, name).map(|dentry| dentry.inode);
         let Some(target) = target.filter(|target| Some(*target) != old) else { return };
-        if !may_link(run.t, parent, target) {
-            run.round.has_conflict = true;
+        // A file that an omitted one has replaced is the last good version under this name.
+        let is_gone = |old: InodeId| !run.ships_named(old);
+        let is_omitted = run.omits(target);
+        if !may_link(run.t, parent, target) || (is_omitted && old.is_some_and(is_gone)) {
+            run.round.has_conflict |= !is_omitted;
             return;
         }
         if let Some(old) = old {

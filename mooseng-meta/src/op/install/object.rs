@@ -27,7 +27,9 @@ struct Parts {
 pub(super) fn install_all(run: &mut Run<'_>, stamp: TimeNs) -> Progress {
     run.each(&key::install::objects(run.source), |run, key, value| {
         run.spend(value.len() / BYTES_PER_ROW);
-        if let Record::Object(record) = decode(key, value) {
+        if let Record::Object(record) = decode(key, value)
+            && !run.omits(record.object.in_cell(run.t.cell))
+        {
             install(run, stamp, &record);
         }
         Ok(())

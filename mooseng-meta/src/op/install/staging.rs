@@ -145,7 +145,8 @@ pub(crate) fn wanted_extents(
 
 pub(super) fn check_extents(run: &mut Run<'_>) -> Progress {
     run.each(&key::install::wants(run.source), |run, key, value| {
-        let is_ready = run.t.is_staged(run.source, &decode::<Want>(key, value).0);
+        let Want(wanted) = decode(key, value);
+        let is_ready = run.t.is_staged(run.source, &wanted) || run.omits(wanted.inode);
         if is_ready { Ok(()) } else { Err(FsError::WouldBlock) }
     })
 }

@@ -2,6 +2,7 @@
 
 mod cost;
 mod encoding;
+mod losses;
 mod moves;
 mod seams;
 mod trio;

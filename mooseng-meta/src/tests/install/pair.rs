@@ -140,6 +140,9 @@ impl Pair {
             assert_clean(&self.mirror);
             between(&mut self.mirror);
         }
+        if self.mirror.state.source(PRIMARY).unwrap().omitted.any() {
+            return self.abandon(snapshot);
+        }
         self.primary.done(SnapshotCommand::Acknowledge { subscriber: MIRROR, snapshot });
         self.merge();
     }

@@ -3,11 +3,14 @@
 use super::RowValue;
 use crate::codec::v1::{FORMAT, open};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::mirror::{InboundPhase, InboundRound, Pass, Source, SourceCut, StagePosition};
+use crate::mirror::{InboundPhase, InboundRound, Omitted, Pass, Source, SourceCut, StagePosition};
 
 /// All phases; the position is the encoding.
 const PHASES: [InboundPhase; 4] =
     [InboundPhase::Staging, InboundPhase::Staged, InboundPhase::Installing, InboundPhase::Discarding];
+
+/// Set in the byte of a flag if the counts of omitted files follow it.
+const HAS_OMITTED: u8 = 2;
 
 impl Writer {
     pub(crate) fn source_cut(&mut self, cut: SourceCut) {
@@ -29,7 +32,15 @@ impl Writer {
         self.stage_position(&round.position);
         self.u8(round.pass as u8);
         self.bytes(&round.resume);
-        self.u8(round.has_conflict.into());
+        self.gaps(round.has_conflict, round.omitted);
+    }
+
+    fn gaps(&mut self, has_skipped: bool, omitted: Omitted) {
+        self.u8(u8::from(has_skipped) | if omitted.any() { HAS_OMITTED } else { 0 });
+        if omitted.any() {
+            self.var(omitted.lost);
+            self.var(omitted.no_space);
+        }
     }
 }
 
@@ -43,15 +54,22 @@ impl Reader<'_> {
     }
 
     fn inbound_round(&mut self) -> Result<InboundRound, CodecError> {
-        Ok(InboundRound {
-            cut: self.source_cut()?,
-            base: self.option(Self::var)?,
-            phase: *PHASES.get(usize::from(self.u8()?)).ok_or(CodecError::Value("phase"))?,
-            position: self.stage_position()?,
-            pass: *Pass::ALL.get(usize::from(self.u8()?)).ok_or(CodecError::Value("pass"))?,
-            resume: self.bytes()?,
-            has_conflict: self.bool()?,
-        })
+        let (cut, base) = (self.source_cut()?, self.option(Self::var)?);
+        let phase = *PHASES.get(usize::from(self.u8()?)).ok_or(CodecError::Value("phase"))?;
+        let position = self.stage_position()?;
+        let pass = *Pass::ALL.get(usize::from(self.u8()?)).ok_or(CodecError::Value("pass"))?;
+        let (resume, (has_conflict, omitted)) = (self.bytes()?, self.gaps()?);
+        Ok(InboundRound { cut, base, phase, position, pass, resume, has_conflict, omitted })
+    }
+
+    fn gaps(&mut self) -> Result<(bool, Omitted), CodecError> {
+        let flags = self.u8()?;
+        let omitted = match flags & !1 {
+            0 => Some(Omitted::default()),
+            HAS_OMITTED => Some(Omitted { lost: self.var()?, no_space: self.var()? }).filter(|it| it.any()),
+            _ => None,
+        };
+        Ok((flags & 1 == 1, omitted.ok_or(CodecError::Value("omitted files"))?))
     }
 }
 
@@ -60,7 +78,7 @@ impl Source {
         let mut w = Writer::new(FORMAT, 128);
         w.option(self.installed, Writer::source_cut);
         w.option(self.round.as_ref(), Writer::inbound_round);
-        w.u8(self.has_skipped.into());
+        w.gaps(self.has_skipped, self.omitted);
         w.finish()
     }
 }
@@ -68,11 +86,8 @@ impl Source {
 impl RowValue for Source {
     fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let mut r = open(bytes)?;
-        let row = Self {
-            installed: r.option(Reader::source_cut)?,
-            round: r.option(Reader::inbound_round)?,
-            has_skipped: r.bool()?,
-        };
-        r.finish(row)
+        let (installed, round) = (r.option(Reader::source_cut)?, r.option(Reader::inbound_round)?);
+        let (has_skipped, omitted) = r.gaps()?;
+        r.finish(Self { installed, round, has_skipped, omitted })
     }
 }

@@ -24,6 +24,8 @@ pub(super) enum Skip {
     NoData,
     /// The source left out an object or a directory that this cell lacks. Only a full round has it.
     NoRecord,
+    /// The round omits a file of the group.
+    Omitted,
 }
 
 /// Where a new version gets its inode.
@@ -42,6 +44,19 @@ struct Planned {
 /// links it back. Otherwise a dead client would undo every remote removal until its session ends.
 pub(super) fn leased_files(t: &Tables) -> BTreeSet<InodeId> {
     t.active_leases().map(|(_, row)| row.inode).collect()
+}
+
+/// Whether a path still has a file that the round should have moved to another path.
+pub(super) fn awaits_rename(t: &Tables, remote: &Remote, key: &PathKey) -> bool {
+    t.path_row(key).files.iter().any(|file| t.rows.contains(&keys::reserved(remote.source, file.inode)))
+}
+
+/// Whether a merge would remove an older version of an omitted file, which the source may have renamed.
+fn drops_omitted(t: &Tables, remote: &Remote, row: &PathRow, merged: &Entry) -> bool {
+    let dropped = row.files.iter().filter(|file| merged.version(file.dot).is_none());
+    dropped
+        .filter_map(|file| t.inode(file.inode))
+        .any(|it| t.rows.contains(&keys::omitted_birth(remote.source, it.btime)))
 }
 
 pub(super) fn merge(
@@ -84,6 +99,9 @@ fn plan(
             && !t.has_rows_below(key.path_hash());
         if !is_ancestor && (merged == row.entry || is_collected) {
             continue;
+        }
+        if drops_omitted(t, remote, &row, &merged) {
+            return Err(Skip::Omitted);
         }
         let mut at = key.clone();
         while !shared::is_root(&at) && t.directory_at(at.parent).is_none() {
@@ -155,6 +173,9 @@ fn find_holder(t: &Tables, remote: &Remote, key: &PathKey, version: &Version) ->
         |inode: &InodeId| content.is_held_by(t, *inode) && is_released(t, remote, *inode, version.kind);
     if let Some(inode) = remote.reusable(t, object).filter(is_usable) {
         return Ok(Holder::Reused(inode));
+    }
+    if t.is_omitted(remote.source, object.in_cell(t.cell)) {
+        return Err(Skip::Omitted);
     }
     let is_fetched = content.wanted(t.cell).all(|wanted| t.is_staged(remote.source, &wanted));
     if is_fetched { Ok(Holder::New(content)) } else { Err(Skip::NoData) }

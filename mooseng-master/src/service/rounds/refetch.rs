@@ -1,0 +1,192 @@
+//! Fetches lost chunks again from the other cells of the junction, whatever their roles.
+//!
+//! The cell asks for the content of its missing chunks, and passes the answers to the importer that has its own id.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use mooseng_meta::staged_chunks::{Position, WantedExtent};
+use mooseng_meta::{CellMap, Command, ContentCommand, ContentTag, LeaseConflict, MetaState};
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::round_message::Body;
+use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion};
+
+use super::Rounds;
+use super::messages::{self, EXTENTS_MAX};
+use crate::group::{CellReports, Group};
+use crate::repair::{Condition, Ledger, Readability};
+use crate::service::{CellState, Service};
+use crate::write_lease::NO_SESSION;
+
+/// A pass pauses unless the importer has room for the answers that may be on their way.
+const ROOM_MIN: usize = 4 * EXTENTS_MAX;
+
+/// Returns the missing chunk at a position that has no writer.
+fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
+    let (chunk, row) = state.placed_chunk(at).filter(|(_, row)| row.lease.is_none())?;
+    std::iter::once(chunk).chain(row.below.map(|below| below.chunk)).find(|it| ledger.is_missing(*it))
+}
+
+impl CellState {
+    /// Blocks a new lease on a chunk that may be fetched again. It would change the tag by which the chunk is found.
+    pub(in crate::service) fn blocking_loss(
+        &self,
+        state: &MetaState,
+        command: &Command,
+    ) -> Option<LeaseConflict> {
+        let search = self.rounds.search.as_ref()?;
+        let Command::Content(
+            ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
+        ) = *command
+        else {
+            return None;
+        };
+        missing_at(state, &self.ledger, (inode, index))?;
+        state.extent_to_refetch((inode, index))?;
+        search.has_hope((inode, index)).then_some(LeaseConflict { inode, index, holder: NO_SESSION })
+    }
+}
+
+impl Service {
+    pub(in crate::service) fn readability(
+        &self,
+        state: &MetaState,
+        chunk: ChunkId,
+        now: Duration,
+    ) -> Readability {
+        let cell = self.cells.get(&state.cell());
+        cell.map_or(Readability::Away, |it| Readability::of(chunk, state, (&self.registry, &it.ledger), now))
+    }
+
+    /// Asks all cells for the chunks that writers wait for, and one cell for the next batch of the others.
+    pub(super) fn tick_refetch(
+        &mut self,
+        rounds: &mut Rounds,
+        group: &Group,
+        (map, reports): (&CellMap, &CellReports),
+        now: Duration,
+    ) {
+        let (id, state) = (group.cell(), group.state());
+        let CellState { ledger, imports, parked, .. } = self.cell(id);
+        // After a restore, an absent server may have newer bytes than any other cell.
+        if ledger.count(Condition::Missing) == 0
+            || ledger.holds_deletions
+            || state.format_version() < FormatVersion::RESILIENCE
+            || map.siblings(id).next().is_none()
+        {
+            if rounds.search.take().is_some() {
+                imports.cancel(id);
+            }
+            return;
+        }
+        let search = rounds.search.get_or_insert_default();
+        if !search.take_turn(now) {
+            return;
+        }
+        let (siblings, importer) = (map.siblings(id).collect::<Vec<_>>(), imports.of(id));
+        importer.drop_unlocated();
+        let has_room = importer.room() >= ROOM_MIN;
+        let batch =
+            has_room.then(|| search.next_batch(now, |after| ledger.by_condition(Condition::Missing, after)));
+        let rows = batch.into_iter().flatten().filter_map(|chunk| state.chunk(chunk));
+        let batch = rows.map(|row| (row.inode, row.index)).filter(|at| !importer.is_wanted(*at)).collect();
+        let asked = siblings[search.choice(siblings.len()).0];
+        // A primary may have no limit of its own.
+        let mut limits = map.cell(id).into_iter().chain([asked]).map(|it| it.settings.bandwidth_limit);
+        importer.set_rate(limits.find(|limit| *limit != 0).unwrap_or(0));
+
+        let mut awaited = BTreeSet::new();
+        for at in parked.requests.iter().map(|it| (it.lease.inode, it.lease.index)) {
+            if let Some(chunk) = missing_at(state, ledger, at).filter(|_| !importer.is_wanted(at)) {
+                // Its server may be back, and the writer must not wait for the sweep.
+                ledger.mark(chunk, now);
+                awaited.insert(at);
+            }
+        }
+        let (batch, awaited) = (self.lost_among(state, batch, now), self.lost_among(state, awaited, now));
+        if siblings.iter().all(|it| reports.fresh(it.id, now).is_some()) {
+            awaited.iter().for_each(|it| search.asked_all(it.position()));
+        }
+        let requests = siblings.iter().map(|it| (it.id, &awaited)).chain([(asked.id, &batch)]);
+        for (to, lost) in requests.filter(|(_, lost)| !lost.is_empty()) {
+            let extents = lost.iter().map(|it| lost_extent(state, it)).collect();
+            self.send_round_message(group, (to, 0), Body::Find(pb::LostExtents { extents }));
+        }
+    }
+
+    fn lost_among(
+        &self,
+        state: &MetaState,
+        positions: BTreeSet<Position>,
+        now: Duration,
+    ) -> Vec<WantedExtent> {
+        let is_lost = |at: &Position| {
+            state
+                .placed_chunk(*at)
+                .is_some_and(|(chunk, _)| self.readability(state, chunk, now) == Readability::Lost)
+        };
+        positions
+            .into_iter()
+            .filter(is_lost)
+            .filter_map(|at| state.extent_to_refetch(at))
+            .take(EXTENTS_MAX)
+            .collect()
+    }
+
+    /// Tells another cell where this one has the extents that it has lost. They need no pin: if one changes, the
+    /// transfer fails, because it requires the exact version.
+    pub(super) fn find_for(&mut self, group: &Group, to: CellId, lost: pb::LostExtents, now: Duration) {
+        let state = group.state();
+        let find = |mut lost: pb::LostExtent| {
+            let chunks = state.replacements(&read_lost_extent(&lost, group.cell())?, &lost.file_version);
+            let mut readable =
+                chunks.iter().filter(|it| self.readability(state, it.0, now) == Readability::Readable);
+            let source =
+                readable.find_map(|(chunk, row)| self.registry.extent_source(state, (*chunk, row), now))?;
+            lost.extent.as_mut()?.source = Some(messages::extent_source(source));
+            Some(lost)
+        };
+        let extents: Vec<_> = lost.extents.into_iter().take(EXTENTS_MAX).filter_map(find).collect();
+        if !extents.is_empty() && group.node().may_serve_reads(now) {
+            self.send_round_message(group, (to, 0), Body::Found(pb::LostExtents { extents }));
+        }
+    }
+
+    /// Starts to fetch the extents that one of the cell's `siblings` has found, unless they have changed since.
+    pub(super) fn refetch(
+        &mut self,
+        rounds: &mut Rounds,
+        state: &MetaState,
+        siblings: usize,
+        found: pb::LostExtents,
+    ) {
+        let Some(search) = &mut rounds.search else { return };
+        let current = |found: pb::LostExtent| {
+            let asked = read_lost_extent(&found, state.cell())?;
+            let wanted = state.extent_to_refetch(asked.position()).filter(|it| it.tag == asked.tag)?;
+            Some((wanted, messages::read_extent_source(found.extent?.source?)?))
+        };
+        let importer = self.cell(state.cell()).imports.of(state.cell());
+        for (wanted, source) in found.extents.into_iter().take(EXTENTS_MAX).filter_map(current) {
+            search.found(wanted.position());
+            importer.want_from(wanted, source.rotated(search.choice(siblings).1));
+        }
+    }
+}
+
+fn lost_extent(state: &MetaState, wanted: &WantedExtent) -> pb::LostExtent {
+    pb::LostExtent {
+        extent: Some(messages::extent(wanted)),
+        tag_chunk: wanted.tag.chunk.raw(),
+        tag_change: wanted.tag.change,
+        length: wanted.valid_length,
+        file_version: state.file_version(wanted.inode).unwrap_or_default().into(),
+    }
+}
+
+/// Returns the extent at its position in `cell`, without its class.
+fn read_lost_extent(lost: &pb::LostExtent, cell: CellId) -> Option<WantedExtent> {
+    let (inode, index) = messages::read_position(lost.extent.as_ref()?, cell)?;
+    let tag = ContentTag { chunk: ChunkId::from_raw(lost.tag_chunk), change: lost.tag_change };
+    Some(WantedExtent { inode, index, tag, valid_length: lost.length, class: ClassId::from_raw(0) })
+}

@@ -1,0 +1,54 @@
+//! Queries by which a cell finds the content of a lost chunk in another cell of its junction.
+
+use mooseng_types::{ChunkId, InodeId};
+
+use crate::chunk::ChunkRow;
+use crate::codec::Writer;
+use crate::codec::v1::{FORMAT, open};
+use crate::staged_chunks::{Position, WantedExtent};
+use crate::state::MetaState;
+
+impl MetaState {
+    /// Returns the chunk at a position of a file. If there is a patch, that is the patch.
+    #[must_use]
+    pub fn placed_chunk(&self, (inode, index): Position) -> Option<(ChunkId, ChunkRow)> {
+        self.tables.chunk_at(inode, index)
+    }
+
+    /// Describes the content at a position; `None` if another cell's chunk could not stand in for it.
+    #[must_use]
+    pub fn extent_to_refetch(&self, at: Position) -> Option<WantedExtent> {
+        self.tables.extent_to_refetch(at)
+    }
+
+    /// Returns what identifies a file's version in every member of a shared directory.
+    #[must_use]
+    pub fn file_version(&self, inode: InodeId) -> Option<Vec<u8>> {
+        let (path, mut w) = (self.tables.path_of(inode)?, Writer::new(FORMAT, 64));
+        w.path_key(&path);
+        w.dot(self.tables.path_row(&path).held_by(inode)?.dot);
+        Some(w.finish())
+    }
+
+    fn file_with_version(&self, version: &[u8]) -> Option<InodeId> {
+        let mut r = open(version).ok()?;
+        let (path, dot) = (r.path_key().ok()?, r.dot().ok()?);
+        Some(self.tables.path_row(&path).placed(dot)?.inode)
+    }
+
+    /// Returns the chunks that have the content which another cell has lost: those with its tag, and then that of the
+    /// same [version of the file](Self::file_version). Members do not learn of tags that repair or a restore changes.
+    #[must_use]
+    pub fn replacements(&self, lost: &WantedExtent, file_version: &[u8]) -> Vec<(ChunkId, ChunkRow)> {
+        let of_file = |inode| {
+            self.tables.chunk_at(inode, lost.index).filter(|(_, row)| {
+                !row.is_uncommitted() && row.lease.is_none() && row.valid_length >= lost.valid_length
+            })
+        };
+        let mut chunks = self.chunks_with(lost);
+        // The index lacks a tag that a merged patch has passed on.
+        chunks.extend(of_file(lost.inode).filter(|(chunk, row)| self.content_tag(*chunk, row) == lost.tag));
+        chunks.extend(self.file_with_version(file_version).and_then(of_file));
+        chunks
+    }
+}
