@@ -71,6 +71,8 @@ pub struct CellMap {
     pub(crate) junctions: BTreeMap<u32, Junction>,
     pub(crate) cells: BTreeMap<CellId, Cell>,
     pub(crate) directories: BTreeMap<InodeId, PinnedDirectory>,
+    /// The root directory in each cell's latest report, without parent and name.
+    pub(crate) roots: BTreeMap<CellId, PinnedDirectory>,
     /// By shared junction, the member that this client uses.
     pub(crate) members: BTreeMap<u32, CellId>,
 }

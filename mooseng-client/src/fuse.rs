@@ -21,6 +21,7 @@ mod junctions;
 mod killable;
 mod listings;
 mod locks;
+mod lost_root;
 mod permissions;
 mod pinned;
 mod privileges;

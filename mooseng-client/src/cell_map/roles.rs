@@ -61,9 +61,13 @@ impl CellMap {
     /// Takes over the later reports and roles of another copy, whatever its version: a promotion needs no root cell.
     pub(crate) fn absorb(&mut self, other: &Self) {
         for (id, cell) in &mut self.cells {
-            let theirs = other.cells.get(id).and_then(|cell| cell.reported);
+            let (own, theirs) = (cell.reported, other.cells.get(id).and_then(|cell| cell.reported));
             // Of two equal ones the last is chosen.
             cell.reported = theirs.into_iter().chain(cell.reported).max_by_key(|it| (it.position, it.at_ms));
+            if cell.reported != own {
+                self.roots.remove(id);
+                self.roots.extend(other.roots.get(id).map(|root| (*id, root.clone())));
+            }
         }
         for (id, junction) in &mut self.junctions {
             let Some(primary) = junction.primary else { continue };
@@ -115,11 +119,12 @@ impl CellMap {
 
     /// Whether a primary with mirrors is silent, so that another master may know of a promotion.
     pub(crate) fn has_silent_primary(&self, now: Duration) -> bool {
-        let oldest = millis(now) - REPORT_AGE_MAX_MS;
-        self.cells
-            .keys()
-            .filter_map(|cell| self.source_of(*cell))
-            .any(|it| self.reported_at(it) < Some(oldest))
+        self.cells.keys().filter_map(|cell| self.source_of(*cell)).any(|it| self.is_silent(it, now))
+    }
+
+    /// Whether a cell has no recent report.
+    pub(crate) fn is_silent(&self, cell: CellId, now: Duration) -> bool {
+        self.reported_at(cell) < Some(millis(now) - REPORT_AGE_MAX_MS)
     }
 
     pub(super) fn role(&self, cell: CellId) -> Option<Role> {

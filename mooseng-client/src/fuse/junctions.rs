@@ -30,13 +30,22 @@ pub(super) struct Junctions {
     followed: Mutex<Arc<CellMap>>,
     /// The attributes of each cell's root that the kernel last got from that cell.
     roots: Mutex<BTreeMap<CellId, Attr>>,
+    /// The reported roots that the kernel has got since, while their cells did not answer.
+    assumed: Mutex<BTreeMap<CellId, PinnedDirectory>>,
 }
 
 impl Junctions {
     pub(super) fn new(namespace: Arc<Namespace>, root: Root) -> Self {
         let map = namespace.map();
         let has_cells = AtomicBool::new(map.has_cells());
-        Self { namespace, root, has_cells, followed: Mutex::new(map), roots: Mutex::default() }
+        Self {
+            namespace,
+            root,
+            has_cells,
+            followed: Mutex::new(map),
+            roots: Mutex::default(),
+            assumed: Mutex::default(),
+        }
     }
 
     /// Whether the cluster had cells at the last tick.
@@ -78,16 +87,35 @@ impl Junctions {
     }
 
     /// Returns attributes for a cell's root without asking the cell. They must get no time in the kernel's cache. A
-    /// concurrent permission check can still see them, so they are the last ones sent, or else permit nothing.
+    /// concurrent permission check can still see them, so they are the latest known, or else permit nothing.
     pub(super) fn root_attr(&self, cell: CellId, junction: &Attr) -> Attr {
         let sent = lock(&self.roots).get(&cell).copied();
-        sent.unwrap_or(Attr { inode: cell.root(), generation: 0, mode: 0, rdev: 0, ..*junction })
+        let map = self.namespace.map();
+        let reported = map.roots.get(&cell).map(|root| root.attr);
+        reported.into_iter().chain(sent).max_by_key(|attr| attr.ctime).unwrap_or_else(|| {
+            // The kernel lets the owner change the mode without asking again, and the owner may have changed.
+            let uid = if map.is_silent(cell, self.namespace.clock().monotonic()) { 0 } else { junction.uid };
+            Attr { inode: cell.root(), generation: 0, mode: 0, rdev: 0, uid, ..*junction }
+        })
+    }
+
+    /// Records that the kernel gets the reported permissions of a cell's root.
+    pub(super) fn assume(&self, map: &CellMap, cell: CellId) {
+        if let Some(root) = map.roots.get(&cell) {
+            lock(&self.assumed).entry(cell).or_insert_with(|| root.clone());
+        }
+    }
+
+    /// Returns the reported permissions of a cell's root, if the kernel has got none from the cell since.
+    pub(super) fn assumed(&self, root: InodeId) -> Option<PinnedDirectory> {
+        is_cell_root(root).then(|| lock(&self.assumed).get(&root.cell()).cloned()).flatten()
     }
 
     /// Records attributes from a cell that are sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attr) {
         if is_cell_root(attr.inode) {
             lock(&self.roots).insert(attr.inode.cell(), *attr);
+            lock(&self.assumed).remove(&attr.inode.cell());
         }
     }
 
@@ -98,12 +126,16 @@ impl Junctions {
         if is_covered { Err(FsError::Stale.into()) } else { Ok(()) }
     }
 
+    /// Returns the junction at which this mount shows a cell.
+    pub(super) fn shown_junction<'a>(&self, map: &'a CellMap, cell: CellId) -> Option<&'a PinnedDirectory> {
+        let junction = map.directory(map.junction_of(cell)?.inode)?;
+        (self.cell_at(map, junction) == Some(cell) && self.shows(map, junction.parent)).then_some(junction)
+    }
+
     /// Returns the directory above a cell's root, if this mount shows that cell at a junction.
     pub(super) fn parent_of(&self, cell: CellId) -> Option<Attr> {
         let map = self.namespace.map();
-        let junction = map.directory(map.junction_of(cell)?.inode)?;
-        let is_shown = self.cell_at(&map, junction) == Some(cell) && self.shows(&map, junction.parent);
-        let parent = map.directory(junction.parent).filter(|_| is_shown)?.attr;
+        let parent = map.directory(self.shown_junction(&map, cell)?.parent)?.attr;
         let cached = self.namespace.open_client(CellId::ROOT).and_then(|root| root.cached_attr(parent.inode));
         Some(cached.map_or(parent, |(attr, _)| attr))
     }
@@ -126,6 +158,7 @@ impl Junctions {
         }
         self.has_cells.store(map.has_cells(), Ordering::Relaxed);
         lock(&self.roots).retain(|cell, _| map.junction_of(*cell).is_some());
+        lock(&self.assumed).retain(|cell, _| map.junction_of(*cell).is_some());
         let changed = changed_directories(&self.links(&previous), &self.links(&map));
         // Without a client of the root cell, the kernel has no lease on any of them.
         if let Some(client) = self.namespace.open_client(CellId::ROOT).filter(|_| !changed.is_empty()) {

@@ -1,6 +1,7 @@
 //! Answers queries about pinned directories from the cell map while the root cell has no leader, so that paths still
-//! lead to the other cells.
+//! lead to the other cells. It does the same for the root of any other cell, so that its parent can be listed.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::calls::{Call, Request};
 use super::convert::{file_attr, generation, unlabelled};
 use super::entry::statx_attr;
 use super::export::reply_handle;
-use super::junctions::JUNCTION_TTL;
+use super::junctions::{JUNCTION_TTL, is_cell_root};
 use super::reply::Reply;
 use super::{FuseFs, Router};
 use crate::cell_map::{CellMap, PinnedDirectory};
@@ -20,23 +21,23 @@ use crate::{Result, interrupt, lock};
 
 /// How long the kernel caches an answer from the map.
 const MAP_TTL: Duration = Duration::from_secs(1);
-/// How long a query waits for the root cell's leader before the map answers, apart from round trips.
+/// How long a query waits for a cell's leader before the map answers, apart from round trips.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The round trips of a new connection and a request.
 const ROUND_TRIPS: u32 = 4;
 
-/// When a query last waited in vain for the root cell's leader.
+/// When a query last waited in vain for each cell's leader.
 #[derive(Debug, Default)]
-pub(super) struct Outage(Mutex<Option<Duration>>);
+pub(super) struct Outage(Mutex<BTreeMap<CellId, Duration>>);
 
 impl Outage {
-    fn begin(&self, now: Duration) {
-        *lock(&self.0) = Some(now);
+    fn begin(&self, cell: CellId, now: Duration) {
+        lock(&self.0).insert(cell, now);
     }
 
     /// Whether no leader has confirmed the session since. The last confirmation was `silence` ago.
-    fn continues(&self, now: Duration, silence: Duration) -> bool {
-        lock(&self.0).is_some_and(|begun| now.saturating_sub(silence) < begun)
+    fn continues(&self, cell: CellId, now: Duration, silence: Duration) -> bool {
+        lock(&self.0).get(&cell).is_some_and(|begun| now.saturating_sub(silence) < *begun)
     }
 }
 
@@ -61,37 +62,61 @@ impl Router {
     ) {
         self.dispatch(request, reply, arguments, move |router, request, call, arguments| {
             let ask = || router.in_cell(request, call, |fs| handler(fs, call, arguments));
-            if request.cell() != CellId::ROOT || !router.junctions.has_cells() {
+            let (cell, object) = (request.cell(), request.objects[0]);
+            if cell != CellId::ROOT && !is_cell_root(object) || !router.junctions.has_cells() {
                 return ask();
             }
             let map = router.namespace.map();
-            match map.directory(request.objects[0]).and_then(|it| from_map(router, &map, it, arguments)) {
+            let root = router.cell_root(&map, request);
+            match map.directory(object).or(root.as_ref()).map(|it| from_map(router, &map, it, arguments)) {
                 None => ask(),
-                Some(_) if router.ask_leader(call, ask) => {}
-                Some(answer) => send(router, answer, call),
+                Some(None) => router.in_cell_confirmed(request, call, |fs| handler(fs, call, arguments)),
+                Some(Some(_)) if router.ask_leader(cell, call, ask) => {}
+                Some(Some(answer)) => {
+                    router.junctions.assume(&map, cell);
+                    send(router, answer, call);
+                }
             }
         });
     }
 
-    /// Runs `ask` for as long as the root cell may have a leader. Returns whether the request is finished.
-    fn ask_leader<R: Reply>(&self, call: &Call<'_, R>, ask: impl Fn()) -> bool {
-        let Some(client) = self.namespace.open_client(CellId::ROOT) else { return false };
-        let masters = &client.masters;
-        let mut patience = PATIENCE + masters.timers().rtt_max() * ROUND_TRIPS;
-        while !self.outage.continues(masters.now(), masters.leader_silence()) {
-            let begun = masters.now();
-            if call.attempt(|| interrupt::within(patience, &ask)) || interrupt::check().is_err() {
+    /// Returns the time since a cell's leader last confirmed the session.
+    fn leader_silence(&self, cell: CellId) -> Duration {
+        self.namespace.open_client(cell).map_or(Duration::MAX, |client| client.masters.leader_silence())
+    }
+
+    /// Whether a cell counts as lost. A cell behind a junction must also have stopped reporting.
+    pub(super) fn is_lost(&self, cell: CellId) -> bool {
+        let now = self.namespace.clock().monotonic();
+        self.outage.continues(cell, now, self.leader_silence(cell))
+            && (cell == CellId::ROOT || self.namespace.map().is_silent(cell, now))
+    }
+
+    /// Runs `ask` for as long as the cell may have a leader. Returns whether the request is finished.
+    fn ask_leader<R: Reply>(&self, cell: CellId, call: &Call<'_, R>, ask: impl Fn()) -> bool {
+        let mut patience = match self.namespace.open_client(CellId::ROOT) {
+            Some(root) => PATIENCE + root.masters.timers().rtt_max() * ROUND_TRIPS,
+            None if cell == CellId::ROOT => return false,
+            None => PATIENCE,
+        };
+        let now = || self.namespace.clock().monotonic();
+        let attempt = || self.namespace.open_aside(cell).map_or_else(|error| call.fail(error), |()| ask());
+        while !self.is_lost(cell) {
+            let begun = now();
+            if call.attempt(|| interrupt::within(patience, attempt)) || interrupt::check().is_err() {
                 return true;
             }
-            let waited = masters.now().saturating_sub(begun);
-            if waited < patience || masters.leader_silence() >= waited {
-                tracing::debug!(
-                    "the root cell does not answer; serving pinned directories from the cell map"
-                );
-                self.outage.begin(masters.now());
-                break;
+            let waited = now().saturating_sub(begun);
+            if waited < patience || self.leader_silence(cell) >= waited {
+                tracing::debug!(%cell, "the cell does not answer; the cell map may answer instead");
+                self.outage.begin(cell, now());
             }
-            // The leader is alive, and may be waiting for another client.
+            if waited < patience && !self.is_lost(cell) {
+                // The failure is no outage, so the caller gets it.
+                ask();
+                return true;
+            }
+            // The leader may be waiting for another client.
             patience = patience.saturating_mul(2);
         }
         false
@@ -140,18 +165,28 @@ impl Router {
 
     pub(super) fn send_pinned_attr(&self, attr: Attr, call: &Call<'_, ReplyAttr>) {
         let checked = self.junctions.check_uncovered(&attr);
-        call.finish(checked, |reply, ()| reply.attr(&MAP_TTL, &self.record_attr(&attr)));
+        call.finish(checked, |reply, ()| reply.attr(&attr_ttl(&attr), &self.record_attr(&attr)));
     }
 
     pub(super) fn send_pinned_statx(&self, attr: Attr, call: &Call<'_, ReplyStatx>) {
         let checked = self.junctions.check_uncovered(&attr);
-        call.finish(checked, |reply, ()| reply.statx(&MAP_TTL, &statx_attr(self.record_attr(&attr))));
+        call.finish(checked, |reply, ()| reply.statx(&attr_ttl(&attr), &statx_attr(self.record_attr(&attr))));
     }
 
     fn record_attr(&self, attr: &Attr) -> fuser::FileAttr {
         self.kernel.record_attr(attr, self.namespace.clock().monotonic());
         file_attr(attr)
     }
+}
+
+/// The reported attributes of a cell's root serve only the caller that has asked.
+fn attr_ttl(attr: &Attr) -> Duration {
+    if is_cell_root(attr.inode) { Duration::ZERO } else { MAP_TTL }
+}
+
+/// Returns the answer to a question of `ls -l` that the map cannot answer. At a junction it must not wait.
+pub(super) fn unknown<T>(directory: &PinnedDirectory) -> Option<Result<T>> {
+    is_cell_root(directory.attr.inode).then(|| Err(FsError::Io.into()))
 }
 
 /// Replies to the lookup of a junction.
@@ -166,7 +201,8 @@ pub(super) fn xattr(directory: &PinnedDirectory, name: &[u8], has_acls: bool) ->
         Some(_) if !has_acls => Some(Err(FsError::NotSupported.into())),
         Some(kind) if !attr.flags().has(kind.flag()) => Some(Err(FsError::NoAttribute.into())),
         Some(AclKind::Access) => Some(Ok(directory.access_acl.clone())),
-        Some(AclKind::Default) => None,
+        Some(AclKind::Default) => unknown(directory),
+        None if !attr.bare && name.starts_with(b"security.") => unknown(directory),
         None => attr.bare.then(|| Err(unlabelled(name, FsError::NoAttribute.into()))),
     }
 }
@@ -195,10 +231,10 @@ mod tests {
     #[test]
     fn outage_lasts_until_a_leader_confirms_the_session() {
         let outage = Outage::default();
-        assert!(!outage.continues(100 * SECOND, 100 * SECOND), "no query has failed");
-        outage.begin(100 * SECOND);
-        assert!(outage.continues(500 * SECOND, 401 * SECOND));
-        assert!(!outage.continues(500 * SECOND, 399 * SECOND));
+        assert!(!outage.continues(CellId::ROOT, 100 * SECOND, 100 * SECOND), "no query has failed");
+        outage.begin(CellId::ROOT, 100 * SECOND);
+        assert!(outage.continues(CellId::ROOT, 500 * SECOND, 401 * SECOND));
+        assert!(!outage.continues(CellId::ROOT, 500 * SECOND, 399 * SECOND));
     }
 
     #[test]

@@ -199,7 +199,7 @@ impl Router {
         handler: impl FnOnce(&FuseFs, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
     ) {
         self.dispatch(request, reply, arguments, |router, request, call, arguments| {
-            router.in_cell(request, call, |fs| handler(fs, call, arguments));
+            router.in_cell_confirmed(request, call, |fs| handler(fs, call, arguments));
         });
     }
 
@@ -221,6 +221,19 @@ impl Router {
         self.calls.offload(ticket, request.cell(), move |ticket: &Ticket| {
             let arguments = copies.each_ref().map(Vec::as_slice);
             router.calls.run(ticket, |call| handler(&router, &request, call, arguments));
+        });
+    }
+
+    /// Like [`Router::in_cell`], for a request that a permission check may have preceded.
+    pub(super) fn in_cell_confirmed<R: Reply>(
+        &self,
+        request: &Request,
+        call: &Call<'_, R>,
+        handler: impl FnOnce(&FuseFs),
+    ) {
+        self.in_cell(request, call, |fs| match fs.confirm_permissions(request) {
+            Ok(()) => handler(fs),
+            Err(error) => call.fail(error),
         });
     }
 

@@ -9,7 +9,7 @@ use mooseng_types::{CellId, FsError};
 
 use super::Namespace;
 use crate::cell_map::CellMap;
-use crate::{Client, interrupt, lock};
+use crate::{Client, Result, interrupt, lock};
 
 /// How often the map is read in a cluster with cells.
 const MAP_INTERVAL: Duration = Duration::from_secs(1);
@@ -72,12 +72,29 @@ impl Namespace {
         self.threads.spawn("cells", move || follow_map(&weak, &watcher))?;
         // Even if no program uses that cell, its session lists the mount in the cluster, and replaces the session
         // of a daemon that has crashed.
-        self.open_soon(home);
+        self.open_soon(home, keep_opening);
+        Ok(())
+    }
+
+    /// Waits for another thread's attempt to open a cell, which may fail. A caller that gave up its own attempt
+    /// halfway could leave a session behind.
+    pub(crate) fn open_aside(self: &Arc<Self>, cell: CellId) -> Result<()> {
+        if self.open_client(cell).is_some() {
+            return Ok(());
+        }
+        self.open_soon(cell, |namespace, _, cell| drop(namespace.upgrade().map(|it| it.client(cell))));
+        mooseng_env::waits::begin();
+        let mut state = lock(&self.watcher.state);
+        while state.opening.contains(&cell) {
+            interrupt::check()?;
+            let waited = self.watcher.changed.wait_timeout(state, interrupt::POLL_INTERVAL);
+            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        }
         Ok(())
     }
 
     /// Opens a cell in the background, unless it is open.
-    fn open_soon(self: &Arc<Self>, cell: CellId) {
+    fn open_soon(self: &Arc<Self>, cell: CellId, attempt: fn(&Weak<Self>, &Watcher, CellId)) {
         if self.open_client(cell).is_some()
             || self.clients.is_closing()
             || !lock(&self.watcher.state).opening.insert(cell)
@@ -86,8 +103,9 @@ impl Namespace {
         }
         let (weak, watcher) = (Arc::downgrade(self), Arc::clone(&self.watcher));
         let open = move || {
-            keep_opening(&weak, &watcher, cell);
+            attempt(&weak, &watcher, cell);
             lock(&watcher.state).opening.remove(&cell);
+            watcher.changed.notify_all();
         };
         if let Err(error) = self.threads.spawn("open-cell", open) {
             tracing::warn!(%cell, %error, "failed to start a thread; the cell will be opened on first use");

@@ -129,8 +129,8 @@ impl CellReports {
         self.latest.values().map(|(report, _)| report)
     }
 
-    /// Keeps a report unless a later one is known.
-    pub(crate) fn record(&mut self, report: CellReport, now: Duration) {
+    /// Keeps a report unless a later one is known. Returns whether it was kept.
+    pub(crate) fn record(&mut self, report: CellReport, now: Duration) -> bool {
         let is_wanted = match self.latest(report.cell) {
             Some(known) => known.order() <= report.order(),
             None => self.latest.len() < REPORTS_MAX,
@@ -138,6 +138,7 @@ impl CellReports {
         if is_wanted {
             Arc::make_mut(&mut self.latest).insert(report.cell, (report, now));
         }
+        is_wanted
     }
 
     /// Drops the reports of the cells for which `keep` is false.

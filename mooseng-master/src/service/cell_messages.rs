@@ -31,6 +31,8 @@ pub(super) struct CellMessages {
     queued: Vec<(Recipient, Body)>,
     /// For each cell that this master has led: its last report.
     pub(super) reported: BTreeMap<CellId, cell_reports::Sent>,
+    /// The root directory in each cell's latest report. Masters only pass it on to mounts.
+    pub(super) roots: BTreeMap<CellId, pb::PinnedDirectory>,
 }
 
 impl CellMessages {
@@ -102,11 +104,7 @@ impl Service {
                 self.record_actions(groups.root_mut(), now.mono, audit::master_subject(from), &batch);
             }
             Body::Storage(report) => self.storage.record(from, report, now.mono),
-            Body::Report(report) => {
-                if let Some(report) = cell_reports::from_wire(report) {
-                    groups.reports_mut().record(report, now.mono);
-                }
-            }
+            Body::Report(report) => self.record_cell_report(groups, now.mono, report),
         }
     }
 }

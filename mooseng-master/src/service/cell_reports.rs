@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use mooseng_meta::Member;
 use mooseng_protocol::pb;
-use mooseng_types::MasterId;
+use mooseng_types::{AclKind, CellId, MasterId};
 use prost::Message as _;
 
 use super::Service;
 use super::cell_messages::Recipient;
 use crate::group::{CellMaster, CellReport, Group, Groups, Now, REPORT_EVERY};
+
+/// A root directory with a longer ACL is not reported, since every mount reads all reports once a second.
+const ACL_BYTES_MAX: usize = 4096;
 
 /// The last report that this master sent for a cell.
 #[derive(Debug)]
@@ -31,7 +34,24 @@ impl Service {
             }
             self.cell_messages.reported.insert(group.cell(), Sent { at: now.mono, summary });
             let report = self.build_cell_report(groups, group, now);
-            self.send_cell_message(Recipient::All, pb::cell_message::Body::Report(to_wire(&report)));
+            let report = pb::CellReport { root: root_directory(group), ..to_wire(&report) };
+            self.send_cell_message(Recipient::All, pb::cell_message::Body::Report(report));
+        }
+    }
+
+    /// Keeps a report unless a later one is known.
+    pub(super) fn record_cell_report(
+        &mut self,
+        groups: &mut Groups,
+        now: Duration,
+        mut wire: pb::CellReport,
+    ) {
+        let root = wire.root.take();
+        let Some(report) = from_wire(wire) else { return };
+        let (cell, roots) = (report.cell, &mut self.cell_messages.roots);
+        if groups.reports_mut().record(report, now) {
+            roots.retain(|other, _| *other != cell && groups.reports().latest(*other).is_some());
+            roots.extend(root.map(|root| (cell, root)));
         }
     }
 
@@ -72,6 +92,18 @@ impl Service {
     }
 }
 
+/// Describes a cell's root directory, which mounts show at its junction while the cell is lost.
+fn root_directory(group: &Group) -> Option<pb::PinnedDirectory> {
+    let (state, root) = (group.state(), (group.cell() != CellId::ROOT).then(|| group.cell().root())?);
+    let attr = Some(state.getattr(root).ok()?.into());
+    let access_acl = state.getxattr(root, AclKind::Access.attribute()).unwrap_or_default();
+    (access_acl.len() <= ACL_BYTES_MAX).then(|| pb::PinnedDirectory {
+        attr,
+        access_acl,
+        ..Default::default()
+    })
+}
+
 /// Whether a cell has its root directory.
 fn is_ready(group: &Group) -> bool {
     group.state().settings().is_some()
@@ -104,6 +136,7 @@ pub(super) fn to_wire(report: &CellReport) -> pb::CellReport {
         sources: report.sources.iter().filter_map(|it| pb::SourceStatus::decode(it.clone()).ok()).collect(),
         shared: report.shared.clone().and_then(|it| pb::SharedStatus::decode(it).ok()),
         unreachable: report.unreachable.clone(),
+        root: None,
         role: super::role_reports::to_wire(report.cell, &report.role),
         is_sealed: report.is_sealed,
         answered_attempt: report.answered_attempt,

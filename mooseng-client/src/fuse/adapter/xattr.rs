@@ -96,8 +96,11 @@ impl Adapter {
             move |fs, call, []| {
                 xattr_names(fs.stale_if_gone(ids.thread, fs.list_xattrs(fs.id(ino), ids)), size, call)
             },
-            |router, _, directory, []| pinned::xattr_names(directory, router.features().checks_acls),
-            move |_, names, call| xattr_names(Ok(names), size, call),
+            |router, _, directory, []| {
+                let names = pinned::xattr_names(directory, router.features().checks_acls);
+                names.map(Ok).or_else(|| pinned::unknown(directory))
+            },
+            move |_, names, call| xattr_names(names, size, call),
         );
     }
 

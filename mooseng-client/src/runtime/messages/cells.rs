@@ -38,6 +38,11 @@ fn reported(cell: &pb::CellInfo, asked_at: Duration) -> Result<Option<Reported>,
     }))
 }
 
+fn directory(wire: pb::PinnedDirectory) -> Result<PinnedDirectory, BadMessage> {
+    let pb::PinnedDirectory { attr, parent, name, access_acl } = wire;
+    Ok(PinnedDirectory { attr: convert::attr(attr)?, parent: InodeId::from_raw(parent), name, access_acl })
+}
+
 impl CellMap {
     /// Decodes the reply to a request that was sent at `asked_at`.
     pub(crate) fn from_wire(wire: pb::CellMap, asked_at: Duration) -> Result<Self, BadMessage> {
@@ -49,7 +54,10 @@ impl CellMap {
         }
         for cell in wire.cells {
             let reported = reported(&cell, asked_at)?;
-            let leader = cell.report.map(|report| report.leader_address).unwrap_or_default();
+            let (leader, root) = cell.report.map(|it| (it.leader_address, it.root)).unwrap_or_default();
+            if let Some(root) = root {
+                map.roots.insert(cell_id(cell.cell)?, directory(root)?);
+            }
             let listed = cell.masters.into_iter().filter(|master| !master.address.is_empty());
             let mut masters: Vec<CellMaster> = listed
                 .map(|master| CellMaster {
@@ -64,9 +72,9 @@ impl CellMap {
                 Cell { junction: cell.junction, region: cell.region, masters, reported },
             );
         }
-        for pb::PinnedDirectory { attr, parent, name, access_acl } in wire.directories {
-            let (attr, parent) = (convert::attr(attr)?, InodeId::from_raw(parent));
-            map.directories.insert(attr.inode, PinnedDirectory { attr, parent, name, access_acl });
+        for pinned in wire.directories {
+            let pinned = directory(pinned)?;
+            map.directories.insert(pinned.attr.inode, pinned);
         }
         map.absorb(&Self::default());
         Ok(map)

@@ -50,6 +50,8 @@ pub(super) fn list_cells(call: &mut Call<'_>, body: Bytes) -> Result<Action, Cal
     for report in map.cells.iter_mut().filter_map(|cell| cell.report.as_mut()) {
         // These name other clients, whose names are their mount points.
         (report.chunk_health, report.dependencies) = (None, None);
+        // An export inside a cell shows no junction, and may not include the cell's root.
+        report.root.take_if(|_| export.cell != CellId::ROOT);
     }
     let view = state.view(Confinement::of(export, CellId::ROOT, state), None);
     map.directories.retain(|it| it.attr.as_ref().is_some_and(|attr| view.sees(inode(attr.inode))));

@@ -36,7 +36,18 @@ impl Drop for Stopped {
     }
 }
 
+/// The junction of the stalled cell can be listed, and shows the cell's permissions.
+fn list_parent(top: &Path, expected: &fs::Permissions) -> Result<()> {
+    let listing = Command::new("ls").arg("-l").arg(top).output()?;
+    ensure!(listing.status.success(), "the parent cannot be listed: {listing:?}");
+    let shown = fs::metadata(top.join("solo"))?.permissions();
+    ensure!(shown == *expected, "the junction has {shown:?} instead of {expected:?}");
+    Ok(())
+}
+
 pub(super) fn run(cluster: &Cluster, callers: usize, seed: u64) -> Result<()> {
+    let permissions = fs::metadata(cluster.mount_point().join("solo"))?.permissions();
+    let unused = ExtraMount::start(cluster, "mount-unused", "")?;
     let mount = ExtraMount::start(cluster, "mount-stall", SETTINGS)?;
     let (top, stalled) = (mount.point(), mount.point().join("solo/stall"));
     // Each caller has its own directory, since the kernel serialises the calls in one. Another mount makes them, so
@@ -67,7 +78,7 @@ pub(super) fn run(cluster: &Cluster, callers: usize, seed: u64) -> Result<()> {
             write_tree(&top.join(name), 30, seed)?;
             crate::suite::testbed::write_synced(&top.join(name).join("stream"), &vec![9; WRITE_BYTES])?;
         }
-        anyhow::Ok(())
+        [top, unused.point()].into_iter().try_for_each(|top| list_parent(top, &permissions))
     };
     std::thread::scope(|scope| {
         let worker = scope.spawn(work);
@@ -85,5 +96,6 @@ pub(super) fn run(cluster: &Cluster, callers: usize, seed: u64) -> Result<()> {
         ensure!(content == vec![0; WRITE_BYTES], "a file that was written during the stall differs");
     }
     drop(blocked);
+    unused.stop()?;
     mount.stop()
 }

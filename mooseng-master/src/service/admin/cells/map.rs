@@ -39,7 +39,13 @@ pub(super) fn list(
         first.report = Some(cell_reports::to_wire(&service.build_cell_report(groups, root, now)));
         first.report_age_ms = Some(0);
     }
-    let others = state.cell_map().cells.values().map(|cell| info(groups, now.mono, cell));
+    let others = state.cell_map().cells.values().map(|cell| {
+        let mut info = info(groups, now.mono, cell);
+        if let Some(report) = &mut info.report {
+            report.root = service.cell_messages.roots.get(&cell.id).cloned();
+        }
+        info
+    });
     respond(&pb::CellMap {
         epoch: root.members().epoch,
         index: state.applied_index(),
