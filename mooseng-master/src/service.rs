@@ -34,6 +34,7 @@ mod events;
 mod eviction;
 mod follower_reads;
 mod join;
+mod last_copy;
 mod leases;
 mod locks;
 mod metadata;

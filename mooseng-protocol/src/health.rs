@@ -17,7 +17,7 @@ pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missin
 pub use self::completeness::Completeness;
 pub use self::conditions::{CONDITIONS, Condition, condition};
 pub use self::members::Member;
-pub use self::mirrors::Mirror;
+pub use self::mirrors::{Mirror, installed_snapshot};
 pub use self::nodes::is_scrub_overdue;
 pub use self::probes::ProbeSeries;
 

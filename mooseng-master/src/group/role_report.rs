@@ -1,6 +1,9 @@
 //! The part of a cell's report that concerns its role.
 
-use mooseng_meta::{CellMap, Junction, Role, RoleState};
+use std::time::Duration;
+
+use mooseng_meta::{CellMap, Junction, MetaState, Role, RoleState};
+use mooseng_protocol::health::installed_snapshot;
 use mooseng_types::CellId;
 
 use super::CellReports;
@@ -19,6 +22,21 @@ pub struct RoleReport {
 }
 
 impl CellReports {
+    /// Whether `cell` has the present state of `source` with all its data. An acknowledgement alone does not show that.
+    pub(crate) fn can_replace(&self, cell: CellId, source: &MetaState, now: Duration) -> bool {
+        let base = source.snapshots().subscriber(cell).and_then(|it| it.base);
+        source.is_caught_up(cell)
+            && base.is_some_and(|base| self.can_read(cell, (source.cell(), base.raw()), now))
+    }
+
+    /// Whether one fresh report shows both that `cell` has installed a snapshot, and that it lacks no data.
+    pub(crate) fn can_read(&self, cell: CellId, (source, snapshot): (CellId, u64), now: Duration) -> bool {
+        self.fresh(cell, now).is_some_and(|report| {
+            report.sources.iter().any(|it| installed_snapshot(it, source) >= Some(snapshot))
+                && report.completeness().is_complete()
+        })
+    }
+
     /// Returns the greatest role of a junction in the map or in any report, however old; `None` if it is shared. A role
     /// whose primary is not in the map does not count.
     #[must_use]

@@ -85,7 +85,10 @@ fn check_planned(groups: &Groups, group: &Group, now: Duration, target: CellId) 
         Some(it) if !it.is_complete || it.role != own.role => {
             "the mirror has no complete round from this primary yet: see `mooseng mirror status`".into()
         }
-        Some(_) => return Ok(()),
+        Some(_) => {
+            let words = ("the mirror may lack data that the primary has", "promote it as it is");
+            return super::last_copy::require_complete(groups.reports(), now, [target], words);
+        }
     })
 }
 

@@ -2,7 +2,7 @@
 
 use mooseng_meta::event::{Event, EventRecord};
 use mooseng_meta::members::Members;
-use mooseng_meta::{CellMap, CellPhase, ClusterCommand, MemberCommand, RoleStage};
+use mooseng_meta::{CellMap, CellPhase, ClusterCommand, Command, MemberCommand, RoleStage};
 use mooseng_types::CellId;
 
 use super::{Round, Worker};
@@ -50,9 +50,17 @@ impl Worker for FollowMembers {
         let sessions = if own.flush_attempt().is_some() { state.sessions() } else { Vec::new() };
         let has_nothing_unique = own.stage == RoleStage::Frozen
             && state.has_nothing_unique()
+            && (state.totals().inodes <= 1
+                || members.peers.iter().any(|peer| round.reports.can_replace(*peer, state, round.now)))
             && state.sources().iter().all(|(_, source)| !source.is_installing());
         let view = Departure { own, attempt, sessions: &sessions, has_nothing_unique };
         if let Some(step) = round.ledger.promotion.next_departure(round.now, &view) {
+            // The log knows only acknowledgements, and would seal a frozen member whose peers lack data.
+            if !has_nothing_unique
+                && attempt.is_some_and(|it| step == Command::from(MemberCommand::Answer(it)))
+            {
+                round.propose(MemberCommand::Stay);
+            }
             round.propose(step);
         }
     }

@@ -38,7 +38,7 @@ impl Worker for FollowRoles {
             others: &others,
             sessions: &sessions,
             successor: own.successor.and_then(reported),
-            is_caught_up: own.successor.is_some_and(|it| state.is_caught_up(it)),
+            is_caught_up: own.successor.is_some_and(|it| round.reports.can_replace(it, state, round.now)),
             has_old_round: own.stage != RoleStage::Steady
                 && state.sources().iter().any(|(_, it)| it.round.is_some()),
             is_preserved: state.failback().is_some_and(|it| it.is_done()),

@@ -1,11 +1,21 @@
 //! The state of mirrors, from their leaders' reports.
 
+use mooseng_types::CellId;
+use prost::Message as _;
+
 use super::{Completeness, Finding, leading_report};
 use crate::pb;
 
 /// A mirror lags if its recovery point is older than this many intervals, and than [`LAG_MIN_MS`].
 const LAG_INTERVALS: u64 = 3;
 const LAG_MIN_MS: u64 = 60_000;
+
+/// Returns the last snapshot that a cell has installed, if its encoded status is about this source.
+#[must_use]
+pub fn installed_snapshot(status: &[u8], source: CellId) -> Option<u64> {
+    let status = pb::SourceStatus::decode(status).ok()?;
+    (status.source == u32::from(source.raw())).then_some(status.snapshot)
+}
 
 /// A read-only cell of a junction.
 #[derive(Clone, Copy, Debug)]

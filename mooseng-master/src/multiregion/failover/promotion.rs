@@ -44,7 +44,7 @@ pub struct View<'a> {
     pub sessions: &'a [SessionRow],
     /// The role in the successor's report, with the report's age, unless that is stale.
     pub successor: Option<(RoleState, Duration)>,
-    /// Whether the successor has acknowledged the cell's present state.
+    /// Whether the successor has acknowledged the cell's present state, and has all its data.
     pub is_caught_up: bool,
     /// Whether a round from a former primary has yet to be finished or discarded.
     pub has_old_round: bool,
@@ -151,7 +151,7 @@ impl Promotion {
             return Some(Ok(RoleCommand::HandOver(own.attempt)));
         }
         let why = if is_ready {
-            "the mirror did not complete the last round in time"
+            "the mirror did not complete the last round in time, or lacks data: see `mooseng mirror status`"
         } else {
             "the mirror does not answer"
         };

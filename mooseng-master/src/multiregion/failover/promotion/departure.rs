@@ -44,7 +44,7 @@ impl Promotion {
             },
             _ if view.has_nothing_unique => String::new(),
             _ if waited < LAST_ROUND_TIMEOUT => return None,
-            _ => "it has changes that no other member has merged".into(),
+            _ => "it has changes or data that the other members lack".into(),
         };
         Some(MemberCommand::Answer(attempt).into())
     }

@@ -13,8 +13,8 @@ use mooseng_types::CellId;
 
 use super::{Path, candidates, check_region, map, mirrors, propose, shown, voters};
 use crate::group::{Group, Groups};
-use crate::service::Service;
 use crate::service::dispatch::{Action, rejected, respond};
+use crate::service::{Service, last_copy};
 
 /// Creates a shared directory at a free path.
 pub(super) fn create(
@@ -148,6 +148,11 @@ pub(super) fn remove(
     };
     if !refusal.is_empty() {
         return rejected(refusal);
+    }
+    if !it.force && reports.latest(cell.id).is_none_or(|own| own.inodes > 1) {
+        let keepers = others().filter(|other| answers(other) && may_be_complete(other)).map(|other| other.id);
+        let risk = format!("the member in {region} may have the last copy of some data");
+        last_copy::require_complete(reports, now, keepers, (&risk, "destroy the member"))?;
     }
     let cells = vec![map::info(groups, now, cell)];
     if it.dry_run {

@@ -10,8 +10,8 @@ use mooseng_types::{CellId, FormatVersion, size, time};
 
 use super::{candidates, check_region, map, members, propose, shown, voters};
 use crate::group::{Group, Groups, Now};
-use crate::service::Service;
 use crate::service::dispatch::{Action, rejected, require_version, respond};
+use crate::service::{Service, last_copy};
 
 pub(super) fn add(
     service: &Service,
@@ -166,7 +166,13 @@ pub(super) fn check_removal(
             "the mirror in {region} may have files that the primary lacks: copy and delete those in its lost+found, or destroy them with --force"
         )
     } else {
-        return Some(Ok(()));
+        let risk = format!("the mirror in {region} may have the last copy of some data");
+        return Some(last_copy::require_complete(
+            groups.reports(),
+            now,
+            [role.primary],
+            (&risk, "destroy the mirror"),
+        ));
     };
     Some(rejected(refusal))
 }
