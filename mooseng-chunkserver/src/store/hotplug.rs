@@ -23,6 +23,11 @@ pub(crate) enum RemoveDiskError {
         /// The number of copies.
         copies: u64,
     },
+    /// It has containers whose copies are not counted, so a drain does not move them.
+    #[error(
+        "it has containers that are not loaded, and their copies may be nowhere else: move them off the disk (the server's log names them), or drain it and use --force if `mooseng chunk list --missing` lists nothing"
+    )]
+    HasSkippedContainers,
     /// It has no copies, but may get one at any moment.
     #[error("it may get new copies at any moment: drain it first, or use --force")]
     InUse,
@@ -47,6 +52,7 @@ impl Store {
         let has_failed = disk.failed();
         if !force && !has_failed {
             match disk.copies() {
+                _ if disk.skipped_containers() > 0 => return Err(RemoveDiskError::HasSkippedContainers),
                 0 if disk.state() == DiskState::Draining => {}
                 0 => return Err(RemoveDiskError::InUse),
                 copies => return Err(RemoveDiskError::HasCopies { copies }),

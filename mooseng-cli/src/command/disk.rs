@@ -82,7 +82,8 @@ impl Disk {
             server: server.id,
             name: server.name.clone(),
             state,
-            safe_to_pull: state == "removed" || state == "draining" && status.chunks == 0,
+            safe_to_pull: state == "removed"
+                || state == "draining" && status.chunks == 0 && status.skipped_containers == 0,
             disk: status.path,
             reason: status.reason,
             copies: status.chunks,
@@ -99,6 +100,7 @@ impl Disk {
     fn describe_state(&self) -> String {
         match self.state {
             "draining" if self.safe_to_pull => "draining: safe to pull now".into(),
+            "draining" if self.copies == 0 => "draining: containers that are not loaded remain".into(),
             "draining" => format!("draining: {} copies left", self.copies),
             "failed" => format!("failed: {}", self.reason),
             state => state.into(),
@@ -161,6 +163,7 @@ mod tests {
             describe_state(pb::DiskStatus { chunks: 3, ..draining.clone() }),
             ("draining: 3 copies left".into(), false)
         );
+        assert!(!describe_state(pb::DiskStatus { skipped_containers: 1, ..draining.clone() }).1);
         let failed = pb::DiskStatus { failed: true, reason: "input/output error".into(), ..draining };
         assert_eq!(describe_state(failed), ("failed: input/output error".into(), false));
         let removed = pb::DiskStatus { state: pb::DiskState::Removed.into(), ..Default::default() };

@@ -244,6 +244,22 @@ fn fetch_packs_only_small_dense_full_copies_when_allowed() {
 }
 
 #[test]
+fn disk_with_a_skipped_container_is_not_empty() {
+    let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new(GIB));
+    let (store, _) = open(&disk, Path::new(ROOT));
+    write(&store, [1], 9000).unwrap();
+    drop(store);
+    let twin =
+        format!("packs/{}.{:016x}.pack", names(&*disk, "packs")[0].split('.').next().unwrap(), u64::MAX);
+    disk.write_whole(&Path::new(ROOT).join(twin), b"from another disk").unwrap();
+    let (store, _) = open(&disk, Path::new(ROOT));
+    let only = Arc::clone(&store.disks()[0]);
+    store.set_disk_state(&only, DiskState::Draining);
+    assert!(store.remove_disk(&only, false).unwrap_err().to_string().contains("not loaded"));
+    store.remove_disk(&only, true).unwrap();
+}
+
+#[test]
 fn removed_disk_returns_with_its_packed_copies() {
     let disks = [MemoryDisk::new(GIB), MemoryDisk::new(GIB)];
     let store = open_two(&disks);

@@ -95,6 +95,9 @@ fn wait(masters: &Masters, server: &Server, selector: &DiskSelector) -> anyhow::
         if disk.safe_to_pull {
             return Ok(disk);
         }
+        if disk.copies == 0 {
+            bail!("{} still has containers that are not loaded: see `mooseng health`", disk.disk);
+        }
         let first = *first.get_or_insert(disk.copies);
         progress.update(first.saturating_sub(disk.copies), Some(first));
         clock.sleep(INTERVAL);
