@@ -179,6 +179,11 @@ pub(super) fn is_outside_unmount(thread: u32) -> bool {
     number.is_some_and(|number| number != libc::SYS_umount2)
 }
 
+/// Returns the arguments of the thread's program, each followed by a NUL byte.
+pub(super) fn command_line(thread: u32) -> String {
+    read(thread, "cmdline")
+}
+
 fn status(thread: u32) -> String {
     read(thread, "status")
 }

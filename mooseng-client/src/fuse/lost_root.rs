@@ -8,7 +8,7 @@ use mooseng_types::{Acl, AclKind, Attr, FsError, InodeFlags};
 
 use super::calls::{Kind, Request};
 use super::junctions::is_cell_root;
-use super::{FuseFs, Router};
+use super::{FuseFs, Router, caller};
 use crate::Result;
 use crate::cell_map::{CellMap, PinnedDirectory};
 
@@ -20,6 +20,15 @@ impl Router {
         let attr = self.junctions.root_attr(cell, &junction.attr);
         let access_acl = known_acl(&attr, map.roots.get(&cell), request.uid)?;
         Some(PinnedDirectory { attr, parent: junction.parent, name: Bytes::new(), access_acl })
+    }
+
+    /// Whether a walk that is to stay on one file system enters a lost cell. It would pass a dead NFS mount, but FUSE
+    /// cannot give a cell its own device number. Other programs wait, since many take an error for an empty directory.
+    pub(super) fn turns_walk_away(&self, request: &Request) -> bool {
+        is_cell_root(request.objects[0])
+            && request.kind == Kind::Query
+            && self.is_lost(request.cell())
+            && stays_on_one_file_system(&caller::command_line(request.thread))
     }
 }
 
@@ -36,6 +45,16 @@ impl FuseFs {
         let acl = self.client.acl(&attr, AclKind::Access)?.as_ref().map(Acl::encode).unwrap_or_default();
         let is_same = permissions(&attr) == permissions(&assumed.attr) && assumed.access_acl == acl;
         if is_same { Ok(()) } else { Err(FsError::Stale.into()) }
+    }
+}
+
+fn stays_on_one_file_system(command_line: &str) -> bool {
+    let mut words = command_line.split('\0');
+    let has_x = |word: &str| word.starts_with('-') && !word.starts_with("--") && word.contains('x');
+    match words.next().and_then(|program| program.rsplit('/').next()) {
+        Some("find") => words.any(|word| matches!(word, "-xdev" | "-mount")),
+        Some("du") => words.any(|word| word == "--one-file-system" || has_x(word)),
+        _ => false,
     }
 }
 
@@ -56,6 +75,13 @@ mod tests {
 
     use super::*;
     use crate::fuse::dir::bare_directory;
+
+    #[test]
+    fn only_walks_of_one_file_system_are_turned_away() {
+        let stays = |line: &str| stays_on_one_file_system(&line.replace(' ', "\0"));
+        assert!(["du -sx .", "/bin/du --one-file-system", "find / -xdev"].into_iter().all(stays));
+        assert!(!["du --exclude x", "find . -xtype l", "ls -x", ""].into_iter().any(stays));
+    }
 
     #[test]
     fn users_are_judged_only_by_reported_permissions() {

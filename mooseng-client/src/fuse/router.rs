@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use fuser::KernelConfig;
 use mooseng_env::Threads;
-use mooseng_types::{CellId, Consistency, Squash};
+use mooseng_types::{CellId, Consistency, FsError, Squash};
 
 use super::calls::{Call, Calls, Kind, Request, Ticket};
 use super::dir::OpenDir;
@@ -243,6 +243,9 @@ impl Router {
         call: &Call<'_, R>,
         handler: impl FnOnce(&FuseFs),
     ) {
+        if self.turns_walk_away(request) {
+            return call.fail(FsError::Io.into());
+        }
         let opened;
         let fs = match self.root_cell.get().filter(|_| request.cell() == CellId::ROOT) {
             Some(fs) => fs,
