@@ -314,6 +314,11 @@ impl Client {
 
     /// Handles a write reported as lost: the file's content is unknown until it is truncated to zero.
     async fn reset_file(&mut self, mut model: Model, node: NodeId) -> Result<(), Expired> {
+        if self.oracle.borrow().scripted && self.oracle.borrow().losses_are_faults {
+            self.report_violation(
+                "accepted_is_stored: a write was lost without a conflict or a crash".into(),
+            );
+        }
         model.lose(node);
         {
             let private = &mut self.oracle.borrow_mut().private[self.incarnation];
@@ -348,7 +353,7 @@ impl Client {
             1..=3 if !crowded => Op::Create { dir, name: name() },
             4 => Op::Unlink { dir, name: name() },
             5 => Op::Rmdir { dir: 0, name: ["s", "t", "a"][below(3)].to_owned() },
-            6 => Op::Link { node: file?, dir, name: name() },
+            6 if !self.oracle.borrow().is_shared => Op::Link { node: file?, dir, name: name() },
             7..=8 => {
                 let new_dir = port.rng(|rng| rng.pick(&dirs).copied())?;
                 Op::Rename { dir, name: name(), new_dir, new_name: name() }

@@ -50,6 +50,8 @@ pub struct Oracle {
     pub(crate) scripted: bool,
     /// Whether a planned promotion is under way, so that a client that restarts may find its cell read-only.
     pub(crate) may_be_read_only: bool,
+    /// Whether the clients work in a shared directory, which refuses hard links.
+    pub(crate) is_shared: bool,
     pub(crate) private: Vec<PrivateDir>,
     /// Whether clients often write a file sequentially and then overwrite its middle, which produces shards, patches
     /// and merges.

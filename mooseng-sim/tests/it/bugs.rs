@@ -155,6 +155,34 @@ fn a_mirror_survives_random_faults() {
     assert_passes("mirror-under-random-faults");
 }
 
+/// Only a full run has both kinds of replica.
+fn assert_replicas_pass(incident: &str, default_kind: &str) {
+    for kind in ["mirror", "shared"].into_iter().filter(|kind| crate::is_full_run() || *kind == default_kind)
+    {
+        assert_passes(&format!("{kind}-{incident}"));
+    }
+}
+
+#[test]
+fn replicas_report_and_refetch_lost_disks() {
+    assert_replicas_pass("lost-disks", "mirror");
+}
+
+#[test]
+fn replicas_report_and_outlast_full_disks() {
+    assert_replicas_pass("full-disks", "shared");
+}
+
+#[test]
+fn rounds_pass_a_lapsed_writer_and_cost_it_nothing() {
+    assert_replicas_pass("lapsed-writers", "mirror");
+}
+
+#[test]
+fn locks_exclude_through_rounds_and_promotions() {
+    assert_replicas_pass("locks", "shared");
+}
+
 #[test]
 fn packed_copy_survives_a_power_cut_after_unpacking() {
     assert_passes("power-cut-after-unpacking");

@@ -1,10 +1,13 @@
-//! Scenarios for a cell with a mirror: rounds, planned and forced promotions, and failback.
+//! Scenarios for a cell with a mirror: rounds, planned and forced promotions, and failback. Those of `incidents`
+//! also run on a shared directory.
 //!
 //! A sweep repeats one of these, and crashes a machine after its first step, then after its second, and so on. The
 //! victim changes from step to step, so that any four consecutive seeds crash every kind of machine at every step.
 
 mod history;
+mod incidents;
 mod pair;
+mod status;
 
 use std::time::Duration;
 
@@ -12,6 +15,7 @@ use mooseng_meta::{CellPhase, MetaState, RoleStage};
 use mooseng_protocol::pb;
 use mooseng_types::CellId;
 
+use self::incidents::{contended_lock, full_disks, lapsed_writers, lock_through_promotion, lost_disks};
 use self::pair::{Faults, Pair, Victim};
 use super::Scenario;
 use super::cells::cell_at;
@@ -26,6 +30,20 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario::new("planned-promotion-sweep", Shape::Regions, |driver| sweep(driver, planned)),
     Scenario::new("forced-promotion-sweep", Shape::Regions, |driver| sweep(driver, forced)),
     Scenario::new("mirror-under-random-faults", Shape::Tiebreaker, random_faults),
+    Scenario::new("mirror-lost-disks", Shape::Regions, |driver| suffer(driver, set_up, &[lost_disks])),
+    Scenario::new("mirror-full-disks", Shape::Regions, |driver| suffer(driver, set_up, &[full_disks])),
+    Scenario::new("mirror-lapsed-writers", Shape::Regions, |driver| {
+        suffer(driver, set_up, &[lapsed_writers])
+    }),
+    Scenario::new("mirror-locks", Shape::Regions, |driver| {
+        suffer(driver, set_up, &[contended_lock, lock_through_promotion])
+    }),
+    Scenario::new("shared-lost-disks", Shape::Regions, |driver| suffer(driver, set_up_shared, &[lost_disks])),
+    Scenario::new("shared-full-disks", Shape::Regions, |driver| suffer(driver, set_up_shared, &[full_disks])),
+    Scenario::new("shared-lapsed-writers", Shape::Regions, |driver| {
+        suffer(driver, set_up_shared, &[lapsed_writers])
+    }),
+    Scenario::new("shared-locks", Shape::Regions, |driver| suffer(driver, set_up_shared, &[contended_lock])),
 ];
 
 const PATH: &str = "/mirrored";
@@ -48,16 +66,53 @@ fn set_up<'a, 'b>(driver: &'a mut Driver<'b>) -> Option<Pair<'a, 'b>> {
     pair.work(1500);
     let (junction, region) = (primary.raw().into(), region_name(1).to_owned());
     let add = pb::AddMirrorRequest { junction, region, interval_ms: Some(INTERVAL_MS), ..Default::default() };
-    let mirror = |world: &World| {
-        let map = world.state_of(CellId::ROOT)?.cell_map();
-        let mut cells = map.cells.values().filter(|it| it.phase == CellPhase::Active);
-        cells.find(|it| it.junction == primary && it.id != primary).map(|it| it.id)
-    };
-    pair.run_until("the mirror", |world| world.admin(&add), |world| mirror(world).is_some());
-    let mirror = mirror(pair.world())?;
+    pair.run_until("the mirror", |world| world.admin(&add), |world| sibling(world, primary).is_some());
+    let mirror = sibling(pair.world(), primary)?;
     pair.set_mirror(mirror);
     pair.settle();
     Some(pair)
+}
+
+/// Creates a shared directory in regions 0 and 1, and writes to both members.
+fn set_up_shared<'a, 'b>(driver: &'a mut Driver<'b>) -> Option<Pair<'a, 'b>> {
+    driver.boot_regions(pb::LossPolicy::Auto);
+    let (regions, interval_ms) = ([0, 1].map(|it| region_name(it).to_owned()).into(), Some(INTERVAL_MS));
+    driver.world.admin(&pb::CreateCellRequest {
+        path: PATH.into(),
+        regions,
+        shared: true,
+        interval_ms,
+        ..Default::default()
+    });
+    driver.wait_for("the members", |world| {
+        cell_at(world, PATH).is_some_and(|it| it.phase == CellPhase::Active)
+    });
+    let first = cell_at(driver.world, PATH)?.id;
+    driver.wait_for("the second member", |world| sibling(world, first).is_some());
+    let second = sibling(driver.world, first)?;
+    let mut pair = Pair::new(driver, first);
+    pair.oracle.borrow_mut().is_shared = true;
+    pair.set_mirror(second);
+    pair.start_writers();
+    pair.work(1500);
+    pair.settle();
+    Some(pair)
+}
+
+/// Returns the other cell of a junction, once it is active.
+fn sibling(world: &World, first: CellId) -> Option<CellId> {
+    let map = world.state_of(CellId::ROOT)?.cell_map();
+    let mut cells = map.cells.values().filter(|it| it.phase == CellPhase::Active);
+    cells.find(|it| it.junction == first && it.id != first).map(|it| it.id)
+}
+
+type SetUp = for<'a, 'b> fn(&'a mut Driver<'b>) -> Option<Pair<'a, 'b>>;
+
+fn suffer(driver: &mut Driver<'_>, set_up: SetUp, procedures: &[fn(&mut Pair<'_, '_>)]) {
+    driver.world.masters.values_mut().for_each(|master| master.session_reclaim = incidents::RECLAIM);
+    let Some(mut pair) = set_up(driver) else { return };
+    procedures.iter().for_each(|procedure| procedure(&mut pair));
+    pair.finish();
 }
 
 fn sweep(driver: &mut Driver<'_>, procedure: Procedure) {
@@ -100,14 +155,19 @@ fn planned(pair: &mut Pair<'_, '_>, faults: Faults) {
     pair.start_writers();
     pair.work(1500);
     pair.inject(faults);
+    hand_over(pair);
+    pair.settle();
+    pair.allow_read_only(false);
+}
+
+/// Runs a planned promotion, and leaves the writers at the former primary.
+fn hand_over(pair: &mut Pair<'_, '_>) {
     let [old, new] = pair.cells();
     let request = pb::PromoteRequest { cell: new.raw().into(), ..Default::default() };
     let is_done = |world: &World| is_steady(world, new, true) && is_steady(world, old, false);
     pair.allow_read_only(true);
     pair.run_until("the planned promotion", |world| world.admin_in(old, &request), is_done);
     pair.exchange_roles();
-    pair.settle();
-    pair.allow_read_only(false);
 }
 
 /// The primary is cut off and keeps working. The mirror takes over with the state of some cut, and then the former

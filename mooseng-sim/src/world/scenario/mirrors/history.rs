@@ -54,7 +54,16 @@ fn count_of(inode: InodeId) -> u64 {
 
 /// Returns a cell's tree, if a master of it runs.
 pub(super) fn tree_of(world: &World, cell: CellId) -> Option<Tree> {
-    Some(walk(world.state_of(cell)?, |name| name != LOST_AND_FOUND))
+    let state = world.state_of(cell)?;
+    let mut tree = walk(state, |name| name != LOST_AND_FOUND);
+    // Each member of a shared directory has its own inode numbers, and its own times of directories.
+    for object in tree.values_mut().filter(|_| state.members().is_some()) {
+        object.count = 0;
+        if object.kind == FileKind::Directory {
+            object.mtime = TimeNs::from_raw(0);
+        }
+    }
+    Some(tree)
 }
 
 /// Returns the paths at which two trees differ, with both objects.

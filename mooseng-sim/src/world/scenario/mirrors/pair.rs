@@ -1,4 +1,5 @@
-//! Drives a primary with writers and its mirror, injects faults, and compares the two cells.
+//! Drives a primary with writers and its mirror, injects faults, and compares the two cells. Two members of a shared
+//! directory take the same places; both then have writers.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -8,7 +9,9 @@ use mooseng_meta::{MetaState, RoleState, Snapshots, Source};
 use mooseng_types::{CellId, ChunkId};
 
 use super::history::{self, History, Tree};
+use super::status::{Answer, Status};
 use crate::client::Step;
+use crate::invariants::all_copies_exist;
 use crate::net::{NodeAddr, REGIONS};
 use crate::oracle::Oracle;
 use crate::world::World;
@@ -54,11 +57,12 @@ pub(super) enum Faults {
 type Progress = (RoleState, Snapshots, Vec<(CellId, Source)>, (usize, usize));
 
 pub(super) struct Pair<'a, 'b> {
-    driver: &'a mut Driver<'b>,
+    pub(super) driver: &'a mut Driver<'b>,
     /// The primary and the mirror, each with its region.
     sides: [(CellId, usize); 2],
     /// Both cells must match it.
-    oracle: Rc<RefCell<Oracle>>,
+    pub(super) oracle: Rc<RefCell<Oracle>>,
+    statuses: Vec<Status>,
     history: History,
     writers: Vec<usize>,
     /// The request to flush that the writers have answered, after which they write no more.
@@ -80,6 +84,7 @@ impl<'a, 'b> Pair<'a, 'b> {
             driver,
             sides: [(primary, 0), (primary, 1)],
             oracle,
+            statuses: Vec::new(),
             history: History::default(),
             writers: Vec::new(),
             flushed: None,
@@ -93,6 +98,7 @@ impl<'a, 'b> Pair<'a, 'b> {
     pub(super) fn set_mirror(&mut self, mirror: CellId) {
         self.sides[1].0 = mirror;
         self.driver.world.oracles.insert(mirror, Rc::clone(&self.oracle));
+        self.statuses = self.sides.map(|side| Status::watch(self.driver.world, side)).into();
     }
 
     pub(super) fn world(&mut self) -> &mut World {
@@ -109,13 +115,41 @@ impl<'a, 'b> Pair<'a, 'b> {
         self.sides[0].1
     }
 
-    /// Starts two writers in the primary's region.
+    /// Returns the chunkservers of a side.
+    pub(super) fn servers(&self, side: usize) -> Vec<u32> {
+        servers_in(self.driver.world, self.sides[side].1)
+    }
+
+    /// Returns the numbers of the writers in the primary's region.
+    pub(super) fn home_writers(&self) -> [usize; 2] {
+        [self.home(), self.home() + REGIONS]
+    }
+
+    /// Starts two writers in the primary's region, and one at the other member of a shared directory.
     pub(super) fn start_writers(&mut self) {
-        (self.writers, self.flushed) = (vec![self.home(), self.home() + REGIONS], None);
-        for writer in &self.writers {
-            self.driver.world.scripts.insert(*writer, Rc::default());
-            self.driver.world.start_client_in(*writer, self.sides[0].0);
+        (self.writers, self.flushed) = (self.home_writers().into(), None);
+        self.home_writers().into_iter().for_each(|writer| self.start_at(writer, 0));
+        if self.oracle.borrow().is_shared {
+            self.writers.push(self.sides[1].1);
+            self.start_at(self.sides[1].1, 1);
         }
+    }
+
+    /// Starts a client of the primary that does only what it is told, instead of the writers.
+    pub(super) fn start_client(&mut self) -> usize {
+        self.start_at(self.home(), 0);
+        self.home()
+    }
+
+    fn start_at(&mut self, client: usize, side: usize) {
+        self.driver.world.scripts.insert(client, Rc::default());
+        self.driver.world.start_client_in(client, self.sides[side].0);
+    }
+
+    /// Runs until a client has completed its steps and these.
+    pub(super) fn perform(&mut self, client: usize, steps: impl IntoIterator<Item = Step>) {
+        self.driver.start(client, steps);
+        self.run_until("a client's steps", |_| {}, |world| world.scripts[&client].borrow().is_empty());
     }
 
     /// Lets the writers complete their steps, and kills them.
@@ -160,6 +194,9 @@ impl<'a, 'b> Pair<'a, 'b> {
         while !self.driver.world.has_violation() && !done(self.driver.world) {
             if self.driver.world.time >= deadline {
                 return self.report(format!("scenario: timed out waiting for {what}"));
+            }
+            if let Some(problem) = self.statuses.iter_mut().find_map(|it| it.check(self.driver.world)) {
+                return self.report(problem);
             }
             act(self.driver.world);
             self.direct_writers();
@@ -221,9 +258,7 @@ impl<'a, 'b> Pair<'a, 'b> {
         if is_master {
             world.leader_of(cell).into_iter().for_each(|leader| world.crash_master(leader, power));
         } else {
-            let servers =
-                (0..world.shape.servers()).filter(|it| world.region_of(NodeAddr::Server(*it)) == region);
-            let servers: Vec<_> = servers.collect();
+            let servers = servers_in(world, region);
             world.rng.pick(&servers).into_iter().for_each(|index| world.crash_server(*index, power));
         }
     }
@@ -248,13 +283,57 @@ impl<'a, 'b> Pair<'a, 'b> {
         self.sides.reverse();
     }
 
+    /// Returns each source with its subscriber, and what is reported about that.
+    fn links(&self) -> Vec<(CellId, CellId, Answer)> {
+        let [primary, mirror] = self.cells();
+        let subscribers =
+            self.statuses.iter().filter(|it| it.cell == mirror || self.oracle.borrow().is_shared);
+        subscribers
+            .map(|it| (if it.cell == mirror { primary } else { mirror }, it.cell, Rc::clone(&it.answer)))
+            .collect()
+    }
+
+    /// Requires equal trees if the reported recovery points are later than the last change.
+    pub(super) fn check_recovery_points(&mut self, last_change: Duration) {
+        let are_later =
+            self.links().iter().all(|(.., answer)| answer.get().is_some_and(|it| it.time > last_change));
+        let [one, other] =
+            self.cells().map(|cell| history::tree_of(self.driver.world, cell).unwrap_or_default());
+        if are_later && one != other {
+            self.report(format!(
+                "recovery_point_is_readable: it lacks {:#?}",
+                history::differences(&one, &other)
+            ));
+        }
+    }
+
+    /// Has the next [`Self::settle`] read the files of all earlier writers too.
+    pub(super) fn audit_everything_next(&mut self) {
+        self.history.first_writer = 0;
+    }
+
     /// Stops the writers and the faults, waits until the mirror equals the primary, and audits what was written last.
     pub(super) fn settle(&mut self) {
         (self.crash, self.random_until) = (None, Duration::ZERO);
         self.driver.world.stop_faults();
         self.stop_writers();
         let [primary, mirror] = self.cells();
-        self.run_until("the mirror to catch up", |_| {}, |world| is_current(world, primary, mirror));
+        let links = self.links();
+        self.run_until(
+            "the mirror to catch up",
+            |_| {},
+            |world| links.iter().all(|it| is_current(world, it)),
+        );
+        if self.oracle.borrow().copies_may_be_missing {
+            let has_copies = |world: &World, cell| {
+                world.state_of(cell).is_some_and(|it| all_copies_exist(it, &world.copies_on_disk()))
+            };
+            self.run_until(
+                "the lost copies",
+                |_| {},
+                |world| has_copies(world, primary) && has_copies(world, mirror),
+            );
+        }
         let world = &mut *self.driver.world;
         let trees = history::tree_of(world, primary).zip(history::tree_of(world, mirror));
         let Some((tree, mirrored)) = trees.filter(|_| !world.has_violation()) else { return };
@@ -281,10 +360,16 @@ impl<'a, 'b> Pair<'a, 'b> {
         let is_clean =
             |world: &World| cells.iter().all(|it| world.state_of(*it).is_some_and(|it| detached(it).0 == 0));
         self.run_until("the detached chunks to be deleted", |_| {}, is_clean);
+        self.statuses.drain(..).for_each(|it| self.driver.world.end_task(it.task));
     }
 
-    fn report(&mut self, violation: String) {
+    /// Reports a violation, unless it follows another.
+    pub(super) fn report(&mut self, violation: String) {
         let world = &mut *self.driver.world;
+        if world.has_violation() {
+            return;
+        }
+        self.statuses.iter().for_each(|it| world.note(format!("{} reports {:?}", it.cell, it.answer.get())));
         for (cell, _) in self.sides {
             let state = world.state_of(cell).map(progress);
             world.note(format!("{cell}: {state:?}"));
@@ -302,8 +387,19 @@ fn serves_reads(world: &World, cell: CellId) -> bool {
     })
 }
 
+fn servers_in(world: &World, region: usize) -> Vec<u32> {
+    (0..world.shape.servers()).filter(|it| world.region_of(NodeAddr::Server(*it)) == region).collect()
+}
+
+/// Whether a subscriber has the present state of its source, and reports that as its recovery point.
+fn is_current(world: &World, (source, subscriber, answer): &(CellId, CellId, Answer)) -> bool {
+    let base = || Some(world.state_of(*source)?.snapshots().subscriber(*subscriber)?.base?.raw());
+    answer.get().is_some_and(|it| Some(it.snapshot) == base())
+        && has_acknowledged(world, *source, *subscriber)
+}
+
 /// Whether the mirror has acknowledged a round after which the primary has not changed.
-fn is_current(world: &World, primary: CellId, mirror: CellId) -> bool {
+pub(super) fn has_acknowledged(world: &World, primary: CellId, mirror: CellId) -> bool {
     let Some(state) = world.leader_of(primary).and(world.leader_of(mirror)).and(world.state_of(primary))
     else {
         return false;
