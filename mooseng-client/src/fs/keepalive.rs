@@ -340,6 +340,9 @@ impl KeepAlive<'_> {
 fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, timeout: Duration) {
     client.masters.kept_alive();
     client.masters.set_supports_packed(reply.packed);
+    if !reply.cell_read_only {
+        client.masters.cell().gate.set_refused(false);
+    }
     client.masters.refuses_growth.store(reply.refuses_growth, Ordering::Relaxed);
     client.masters.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
     client.set_timers(client.masters.timers_for(reply.regions.as_ref()));

@@ -10,6 +10,7 @@ use mooseng_types::{Accessor, Attr, FileKind, FileName, FsError, InodeId};
 use super::Client;
 use crate::cache::prefetch::Wanted;
 use crate::cache::{AttrReply, Dentry, LookupResult, PostOpAttrs, Target};
+use crate::runtime::write_gate::Admitted;
 use crate::types::{Caller, NewNode, RenameMode};
 use crate::{ClientError, Result};
 
@@ -210,12 +211,12 @@ impl Client {
         remover: Option<u32>,
     ) -> Result<()> {
         let parent = self.rooted(parent);
-        let _change = self.removable()?;
+        let change = self.removable()?;
         let (target, is_ordered) = (self.cached_target(parent, name), self.are_closed_ordered());
         if !is_ordered {
             self.flush_closed(target)?;
         }
-        self.remove(parent, name, false, remover, || {
+        self.remove((parent, name), false, remover, change, || {
             if is_ordered {
                 self.flush_closed(target)?;
             }
@@ -231,16 +232,16 @@ impl Client {
     /// Like `rmdir`, with the check of `unlink_as`.
     pub(crate) fn rmdir_as(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
         let parent = self.rooted(parent);
-        let _change = self.removable()?;
-        self.remove(parent, name, true, remover, || self.masters.rmdir(parent, name, remover))
+        let change = self.removable()?;
+        self.remove((parent, name), true, remover, change, || self.masters.rmdir(parent, name, remover))
     }
 
     fn remove(
         &self,
-        parent: InodeId,
-        name: &FileName,
+        (parent, name): (InodeId, &FileName),
         is_directory: bool,
         remover: Option<u32>,
+        change: Option<Admitted<'_>>,
         remove: impl FnOnce() -> Result<Option<PostOpAttrs>>,
     ) -> Result<()> {
         let (names, of) = (vec![(parent, bytes(name), Target::Nowhere)], self.cached_target(parent, name));
@@ -250,7 +251,8 @@ impl Client {
                 && self.may_remove_cached((parent, name), remover)
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
         };
-        if self.may_defer_changes() && (remove_here() || self.request_delegation(parent)? && remove_here()) {
+        let may_queue = change.is_some() && self.may_defer_changes();
+        if may_queue && (remove_here() || self.request_delegation(parent)? && remove_here()) {
             return Ok(());
         }
         let directory = of.filter(|_| is_directory).and_then(|of| self.cached_attr(of));

@@ -42,10 +42,11 @@ impl Client {
     }
 
     /// Like [`Client::writable`], but leaves the decision to a mirror's leader, which permits removals in `lost+found`.
-    pub(super) fn removable(&self) -> Result<Admitted<'_>> {
+    /// It then returns `None`, and the removal must not be queued: a former primary's delegations outlast its role.
+    pub(super) fn removable(&self) -> Result<Option<Admitted<'_>>> {
         match self.writable() {
-            Err(error) if error.is(FsError::ReadOnly) && !self.is_read_only() => Ok(Admitted::default()),
-            admitted => admitted,
+            Err(error) if error.is(FsError::ReadOnly) && !self.is_read_only() => Ok(None),
+            admitted => admitted.map(Some),
         }
     }
 

@@ -292,6 +292,7 @@ impl MasterClient {
         let reply = self.attempts(self.retry.into(), "open a session", || request.clone()).0?;
         let (old, timeout) = (self.session().id, Duration::from_millis(reply.timeout_ms.max(300).into()));
         self.set_supports_packed(reply.packed);
+        self.cell().gate.set_refused(reply.cell_read_only);
         if old.raw() == reply.session {
             self.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
             tracing::info!(session = %old, "reclaimed the session");

@@ -39,6 +39,17 @@ struct State {
     /// Changes are held for a flush. Until then, the kernel can still write back its pages.
     is_holding: bool,
     flushed: Option<Flushed>,
+    /// See [`WriteGate::set_refused`].
+    is_refused: bool,
+}
+
+impl State {
+    fn is_held(&self) -> bool {
+        match self.access {
+            Access::Writable | Access::Flushing(_) => self.is_holding || self.is_refused,
+            access => access == Access::Switching,
+        }
+    }
 }
 
 /// A change in progress. It must stay on its thread.
@@ -68,8 +79,21 @@ impl WriteGate {
         if std::mem::replace(&mut state.access, access) != access {
             // One attempt that follows another must also let the kernel write back.
             (state.is_holding, state.flushed) = (false, None);
+            state.is_refused &= matches!(access, Access::Flushing(_));
             self.changed.notify_all();
         }
+    }
+
+    /// Records whether the leader refuses changes. A session that opens late in a switch is not asked to flush, so its
+    /// changes are held until the map has caught up.
+    pub(crate) fn set_refused(&self, is_refused: bool) {
+        lock(&self.state).is_refused = is_refused;
+        self.changed.notify_all();
+    }
+
+    /// Whether changes wait for the outcome of a switch.
+    pub(crate) fn is_held(&self) -> bool {
+        lock(&self.state).is_held()
     }
 
     /// Admits a change. Returns `None` if it is held, after waiting for at most [`POLL_INTERVAL`].
@@ -77,7 +101,7 @@ impl WriteGate {
         if IS_ADMITTED.get() {
             return Ok(Some(Admitted(None)));
         }
-        let is_held = |state: &mut State| state.is_holding || state.access == Access::Switching;
+        let is_held = |state: &mut State| state.is_held();
         let waited = self.changed.wait_timeout_while(lock(&self.state), POLL_INTERVAL, is_held);
         let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
         if is_held(&mut state) {
@@ -169,6 +193,20 @@ mod tests {
         assert!(gate.drain(3).unwrap().is_none());
         gate.end_flush(Some(Flushed { attempt: 3, error: None }));
         assert_eq!((gate.flushed(), gate.begin_flush()), (None, Some(4)));
+    }
+
+    #[test]
+    fn session_that_opens_after_the_freeze_accepts_no_change() {
+        let gate = WriteGate::default();
+        gate.set_refused(true);
+        for outdated in [Access::Writable, Access::Flushing(3)] {
+            gate.set_access(outdated);
+            assert!(gate.admit().unwrap().is_none());
+        }
+        gate.set_access(Access::Mirror);
+        assert!(gate.admit().is_err());
+        gate.set_access(Access::Writable);
+        assert!(gate.admit().unwrap().is_some());
     }
 
     #[test]

@@ -78,6 +78,7 @@ pub(crate) fn session_reply(
         write_back_bytes: None,
         locks: locks::are_supported(state),
         locks_revoked: state.locks().is_revoked(session),
+        cell_read_only: state.is_read_only(),
         packed: state.format_version() >= FormatVersion::PACKED,
         regions: None,
     }
@@ -136,6 +137,7 @@ pub(super) fn resume_session(
         masters: master_addresses(group),
         locks: locks::are_supported(group.state()),
         locks_revoked: group.state().locks().is_revoked(id),
+        cell_read_only: group.state().is_read_only(),
         packed: group.state().format_version() >= FormatVersion::PACKED,
         regions: region_map_for(groups.root(), group),
         refuses_growth: group.refuses_growth(),
