@@ -328,6 +328,8 @@ pub(crate) enum Versioned {
     PartOf(InodeId),
     /// A row that a round reads but does not list, such as a chunk, which repair changes without changing the file.
     Placement,
+    /// A row that a round reads only in some cells. Its writers ask for the before-image.
+    OnRequest,
 }
 
 /// Returns `None` for a row that snapshots do not cover.
@@ -339,6 +341,7 @@ pub(crate) fn versioned(key: &[u8]) -> Option<Versioned> {
         b'M' if key.starts_with(shared::PATHS) || key == shared::KNOWN => Some(Versioned::Listed),
         b'M' if key.starts_with(shared::BINDINGS) => Some(Versioned::Placement),
         b'f' | b'c' => Some(Versioned::Placement),
+        b'w' => Some(Versioned::OnRequest),
         _ => None,
     }
 }

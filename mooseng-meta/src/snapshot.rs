@@ -12,7 +12,7 @@ use mooseng_types::{CellId, TimeNs};
 
 pub use self::record::{
     ContentTag, EXPORT_BYTES_MAX, EntryRecord, ExportCursor, ExportPage, Extent, ObjectId, ObjectRecord,
-    RECORD_BYTES_MAX, Record,
+    RECORD_BYTES_MAX, Record, TrashRecord,
 };
 
 /// Maximum subscribers of a cell.

@@ -13,6 +13,7 @@ use crate::crdt::PathKey;
 use crate::inode::InodeRow;
 use crate::snapshot::{
     ContentTag, EntryRecord, Extent, ObjectId, ObjectRecord, RECORD_BYTES_MAX, Record, SnapshotId,
+    TrashRecord,
 };
 
 const OBJECT: u8 = 1;
@@ -22,6 +23,7 @@ const NAME: u8 = 4;
 const GONE: u8 = 5;
 const KNOWN: u8 = 6;
 const ENTRY: u8 = 7;
+const TRASHED: u8 = 8;
 
 impl Record {
     /// Encodes the record.
@@ -106,6 +108,7 @@ impl Writer {
             Record::Gone { .. } => GONE,
             Record::Known(_) => KNOWN,
             Record::Entry(_) => ENTRY,
+            Record::Trashed(_) => TRASHED,
         });
         self.object(record.object());
         match record {
@@ -129,6 +132,13 @@ impl Writer {
                 });
             }
             Record::Gone { .. } => {}
+            Record::Trashed(it) => {
+                self.object(it.parent);
+                self.name(&it.name);
+                self.time(it.deleted);
+                self.time(it.end);
+                self.var(it.left_s.into());
+            }
             Record::Known(known) => self.vector(known),
             Record::Entry(it) => {
                 self.path_key(&it.key);
@@ -178,6 +188,14 @@ impl Reader<'_> {
                 target: self.option(|r| Ok((r.object()?, r.kind()?)))?,
             },
             GONE => Record::Gone { object },
+            TRASHED => Record::Trashed(Box::new(TrashRecord {
+                object,
+                parent: self.object()?,
+                name: self.name()?,
+                deleted: self.time()?,
+                end: self.time()?,
+                left_s: self.narrow()?,
+            })),
             KNOWN if object == ObjectId::ROOT => Record::Known(self.vector()?),
             ENTRY if object == ObjectId::ROOT => Record::Entry(Box::new(EntryRecord {
                 key: self.path_key()?,
@@ -198,7 +216,7 @@ impl Reader<'_> {
 
     fn object_record(&mut self, object: ObjectId) -> Result<ObjectRecord, CodecError> {
         let row = InodeRow::decode(self.slice()?)?;
-        require(row.nlink > 0 && row.size <= FILE_SIZE_MAX && row.parent.cell() == CellId::ROOT, "object")?;
+        require(row.size <= FILE_SIZE_MAX && row.parent.cell() == CellId::ROOT, "object")?;
         let it = ObjectRecord {
             inline: self.option(Self::bytes)?,
             target: self.option(Self::bytes)?,

@@ -5,6 +5,7 @@
 //! It source o count number      staged record of an object, numbered in order of arrival
 //! It source n parent name       staged name                It source w count index   extent that must be fetched
 //! It source O count             omitted file               It source T time          its creation time
+//! It source t count             staged entry into the trash, or exit from it
 //! Iu inode                      object that has no name while a round is installed
 //! Il inode                      local-only directory       Ia          entry at which their adoption continues
 //! ```
@@ -101,6 +102,14 @@ pub(crate) fn omitted(source: CellId, count: u64) -> Vec<u8> {
 
 pub(crate) fn omitted_birth(source: CellId, btime: TimeNs) -> Vec<u8> {
     staged_row(source, b'T', &btime.raw().to_be_bytes())
+}
+
+pub(crate) fn trash(source: CellId) -> Vec<u8> {
+    staged_row(source, b't', &[])
+}
+
+pub(crate) fn trashed(source: CellId, count: u64) -> Vec<u8> {
+    staged_row(source, b't', &count.to_be_bytes())
 }
 
 pub(crate) fn known(source: CellId) -> Vec<u8> {

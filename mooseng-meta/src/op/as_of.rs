@@ -7,8 +7,9 @@ use crate::codec::v1::row::{Number, RowValue, decode};
 use crate::inode::InodeRow;
 use crate::key;
 use crate::shared::PathRow;
-use crate::snapshot::{SnapshotId, Subscriber};
+use crate::snapshot::{ObjectId, SnapshotId, Subscriber, TrashRecord};
 use crate::tables::Tables;
+use crate::trash_row::TrashRow;
 
 impl Tables {
     /// Returns a row as of a snapshot, or `None` if the snapshot is not open.
@@ -19,9 +20,23 @@ impl Tables {
         self.rows.get_as_of(snapshot, key).map(|value| decode(key, &value))
     }
 
-    /// Returns an object that had a name at the snapshot.
+    /// Returns an object that rounds ship: it had a name at the snapshot, or was in a mirrored trash.
     pub(crate) fn inode_as_of(&self, snapshot: SnapshotId, inode: InodeId) -> Option<InodeRow> {
-        self.row_as_of::<InodeRow>(snapshot, &key::inode(inode)).filter(|row| row.nlink > 0)
+        self.row_as_of::<InodeRow>(snapshot, &key::inode(inode))
+            .filter(|row| row.nlink > 0 || self.trashed_as_of(snapshot, inode).is_some())
+    }
+
+    /// Returns an object's place in a mirrored trash at the snapshot.
+    pub(crate) fn trashed_as_of(&self, snapshot: SnapshotId, inode: InodeId) -> Option<TrashRecord> {
+        if !self.is_trash_mirrored() {
+            return None;
+        }
+        let row: TrashRow = self.row_as_of(snapshot, &key::trashed(inode))?;
+        // The clock may have been set back since the cut.
+        let cut = self.clock.steady(self.rows.snapshots().cut_at(snapshot)?.min(self.clock.last));
+        let left_s = u32::try_from(row.due().seconds_since(cut).min(row.retention_s())).unwrap_or(u32::MAX);
+        let (object, parent) = (ObjectId::of(inode), ObjectId::of(row.parent));
+        Some(TrashRecord { object, parent, name: row.name, deleted: row.deleted, end: row.end, left_s })
     }
 
     /// Returns a chunk's row at the snapshot. Its layout and versions may be outdated.

@@ -9,6 +9,7 @@ mod object;
 mod omission;
 mod pass;
 mod staging;
+mod trash;
 
 use bytes::Bytes;
 use mooseng_types::{CellId, FsError, TimeNs};
@@ -162,7 +163,7 @@ pub(crate) fn install(t: &mut Tables, stamp: TimeNs, source: CellId, budget: usi
     let mut run = Run { t, source, round, budget };
     // None of these passes fails.
     run.advance(Pass::Clear, |run| match run.round.pass {
-        Pass::Objects => object::install_all(run, stamp),
+        Pass::Objects => trash::purge_after(run, |run| object::install_all(run, stamp)),
         Pass::Detach => names::remove_outdated(run, true),
         Pass::Link => names::link_all(run),
         Pass::Unlink => names::remove_outdated(run, false),

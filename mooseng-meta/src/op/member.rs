@@ -160,9 +160,13 @@ pub(crate) fn adjust_clock(t: &mut Tables, stamp: TimeNs, steady: TimeNs) -> Res
 pub(crate) fn raise_format_version(t: &mut Tables, format_version: FormatVersion) -> Response {
     if format_version > t.format_version {
         let had_codes = t.format_version >= FormatVersion::CODES;
+        let was_trash_mirrored = t.is_trash_mirrored();
         t.format_version = format_version;
         t.rows.put(&key::FORMAT_VERSION, Number(format_version.raw().into()).encode().into());
         class::create_predefined(t);
+        if t.is_trash_mirrored() && !was_trash_mirrored {
+            super::trash::begin_mirroring(t);
+        }
         if !had_codes {
             class::create_predefined_coded(t);
         }

@@ -4,7 +4,7 @@ use mooseng_types::{FileKind, FormatVersion, FsError, InodeId, TimeNs};
 
 use super::places;
 use super::rename::Place;
-use super::{DirChange, change_dir};
+use super::{DirChange, change_dir, snapshot};
 use crate::codec::v1::row::class::TrashRetention;
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
@@ -22,7 +22,7 @@ pub(super) fn take(t: &mut Tables, stamp: TimeNs, inode: InodeId, row: &InodeRow
     }
     let end = stamp.plus_ms(u64::from(retention) * 1000);
     let (offset_ns, parent) = (t.clock.offset_ns, name.dir);
-    t.add_trashed(inode, &TrashRow { deleted: stamp, end, offset_ns, parent, name: name.name.clone() });
+    enter(t, inode, &TrashRow { deleted: stamp, end, offset_ns, parent, name: name.name.clone() });
     true
 }
 
@@ -68,7 +68,38 @@ pub(crate) fn purge(t: &mut Tables, inodes: &[InodeId]) -> Response {
     Response::Changed(purged)
 }
 
+pub(super) fn enter(t: &mut Tables, inode: InodeId, trashed: &TrashRow) {
+    before_change(t, inode);
+    t.add_trashed(inode, trashed);
+}
+
 pub(super) fn leave(t: &mut Tables, inode: InodeId, trashed: &TrashRow) {
+    before_change(t, inode);
     t.rows.delete(&key::trashed(inode));
     t.rows.delete(&key::trash_end(trashed.due(), inode));
+}
+
+fn before_change(t: &mut Tables, inode: InodeId) {
+    if t.is_trash_mirrored() {
+        t.rows.mark_changed(&key::inode(inode));
+        t.rows.keep_image(&key::trashed(inode));
+    }
+}
+
+/// Makes the next rounds full ones if the trash has objects, which no round of an earlier format version has shipped.
+pub(super) fn begin_mirroring(t: &mut Tables) {
+    if t.rows.collect(b"w", &[], 1, |_, _| ()).is_empty() {
+        return;
+    }
+    for (cell, subscriber) in t.rows.snapshots().subscribers.clone() {
+        subscriber.open.into_iter().for_each(|open| snapshot::abandon(t, Some(cell), open));
+        subscriber.base.into_iter().for_each(|base| snapshot::drop_base(t, cell, base));
+    }
+}
+
+impl Tables {
+    /// Whether rounds carry the trash. Each member of a shared directory has its own.
+    pub(crate) fn is_trash_mirrored(&self) -> bool {
+        self.format_version >= FormatVersion::RESILIENCE && !self.is_shared()
+    }
 }

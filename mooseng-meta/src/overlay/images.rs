@@ -77,7 +77,7 @@ impl Overlay {
         if self.snapshots.snapshots.is_empty() {
             return;
         }
-        let Some(kind) = key::versioned(key) else { return };
+        let Some(kind) = key::versioned(key).filter(|kind| *kind != Versioned::OnRequest) else { return };
         if let Versioned::PartOf(inode) = kind {
             self.mark_changed(&key::inode(inode));
         }
@@ -87,6 +87,11 @@ impl Overlay {
     /// Makes the next difference include an inode or a directory entry, even if its row stays the same.
     pub(crate) fn mark_changed(&mut self, key: &[u8]) {
         self.capture(key, true, false);
+    }
+
+    /// Keeps a row that is [versioned on request](Versioned::OnRequest) for the open snapshots.
+    pub(crate) fn keep_image(&mut self, key: &[u8]) {
+        self.capture(key, false, false);
     }
 
     fn capture(&mut self, key: &[u8], is_listed: bool, deletes: bool) {

@@ -151,7 +151,9 @@ impl Export<'_> {
     fn all(&mut self, first: InodeId, resume: (u8, &[u8])) -> Flow {
         self.each_listed(b"i", &key::inode(first), |export, key, value| {
             let inode = InodeId::from_raw(key::number_at(key, 1));
-            let row = value.map(|value| decode::<InodeRow>(key, &value)).filter(|row| row.nlink > 0);
+            let row = value.map(|value| decode::<InodeRow>(key, &value));
+            let row =
+                row.filter(|row| row.nlink > 0 || export.t.trashed_as_of(export.snapshot, inode).is_some());
             let is_shipped = |member| export.t.ships_to_member(member, inode);
             let row = row.filter(|_| export.member.is_none_or(is_shipped));
             export.object(inode, row, if inode == first { resume } else { (HEAD, &[]) })
@@ -162,6 +164,11 @@ impl Export<'_> {
     fn object(&mut self, inode: InodeId, row: Option<InodeRow>, (part, from): (u8, &[u8])) -> Flow {
         if part == HEAD {
             self.stop_if_full(|| within(inode, HEAD, &[]))?;
+            if row.is_some_and(|row| row.nlink == 0)
+                && let Some(trashed) = self.t.trashed_as_of(self.snapshot, inode)
+            {
+                self.push(Record::Trashed(Box::new(trashed)));
+            }
             match &row {
                 Some(row) => self.push(Record::Object(Box::new(self.head(inode, row)))),
                 None if self.base.is_some() && self.member.is_none() => {

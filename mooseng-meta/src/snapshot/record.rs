@@ -59,7 +59,7 @@ pub struct ObjectRecord {
     pub uid: u32,
     /// Group.
     pub gid: u32,
-    /// The link count; never 0.
+    /// The link count; 0 in the trash.
     pub nlink: u32,
     /// Device number.
     pub rdev: u32,
@@ -159,6 +159,24 @@ pub struct EntryRecord {
     pub objects: Vec<(Dot, ObjectId)>,
 }
 
+/// An object's place in the trash.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct TrashRecord {
+    /// The object.
+    pub object: ObjectId,
+    /// The directory of its last name.
+    pub parent: ObjectId,
+    /// That name.
+    pub name: FileName,
+    /// When it was deleted.
+    pub deleted: TimeNs,
+    /// When it expires, by the same clock.
+    pub end: TimeNs,
+    /// The retention that was left at the cut, so that no clocks of different regions are compared.
+    pub left_s: u32,
+}
+
 /// One piece of a round.
 ///
 /// A round lists objects by ascending id, then names in the key order of directory entries. An object is one `Gone`, or
@@ -168,7 +186,7 @@ pub struct EntryRecord {
 /// their `Extents`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
-    /// An object that has a name.
+    /// An object that has a name, or is in the trash.
     Object(Box<ObjectRecord>),
     /// Some extended attributes of the preceding object.
     Xattrs {
@@ -202,6 +220,8 @@ pub enum Record {
     Known(VersionVector),
     /// A path of a shared directory.
     Entry(Box<EntryRecord>),
+    /// Precedes an `Object` that is in the trash. From format version 20, and only for mirrors.
+    Trashed(Box<TrashRecord>),
 }
 
 impl Record {
@@ -210,6 +230,7 @@ impl Record {
     pub fn object(&self) -> ObjectId {
         match self {
             Self::Object(record) => record.object,
+            Self::Trashed(record) => record.object,
             Self::Xattrs { object, .. } | Self::Extents { object, .. } | Self::Gone { object } => *object,
             Self::Name { parent, .. } => *parent,
             Self::Known(_) | Self::Entry(_) => ObjectId::ROOT,

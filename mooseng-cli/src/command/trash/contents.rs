@@ -82,10 +82,16 @@ pub(super) fn at(cells: &Cells, typed: &[PathBuf]) -> anyhow::Result<Contents> {
             readings.extend(from_root(cells, Path::new(std::ffi::OsStr::from_bytes(&unescaped))));
         }
     }
-    let mut contents =
-        of(cells, &if typed.is_empty() { cells.covered() } else { cells.covering(&readings) })?;
+    let mut wanted = if typed.is_empty() { cells.covered() } else { cells.covering(&readings) };
+    wanted.retain(|cell| cells.selected.is_some() || !is_mirror(cells, *cell));
+    let mut contents = of(cells, &wanted)?;
     contents.paths = typed.iter().map(|path| select(cells, &contents.all, path)).collect::<Result<_, _>>()?;
     Ok(contents)
+}
+
+/// Whether a cell's trash is a copy of another's.
+pub(super) fn is_mirror(cells: &Cells, cell: CellId) -> bool {
+    cells.junction(cell).is_some_and(|it| ![0, u32::from(cell.raw())].contains(&it.primary))
 }
 
 /// Lists the whole trash of these cells.

@@ -181,6 +181,10 @@ impl Restorer<'_> {
     /// Restores an object into `parent`. Returns the inode that now has its name.
     fn restore(&self, it: &Deleted, parent: u64) -> anyhow::Result<u64> {
         ensure!(
+            !contents::is_mirror(self.cells, cell_of(it.inode)),
+            "this entry is in a mirror: restore it by its path, without --cell and --inode, or promote the mirror"
+        );
+        ensure!(
             cell_of(parent) == cell_of(it.inode),
             "it can only be restored within {}: choose a directory there with --to",
             self.cells.owner(it.inode).cell_name()

@@ -117,7 +117,7 @@ pub(super) fn record_directories(run: &mut Run<'_>) -> Progress {
     })
 }
 
-/// Makes orphans of the unnamed objects, which are reaped once no client has them open. Returns whether none is left.
+/// Moves the unnamed objects to the trash, or makes orphans of them. Returns whether none is left.
 pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
     loop {
         let first = |from: &[u8]| {
@@ -144,7 +144,9 @@ pub(super) fn release(run: &mut Run<'_>, stamp: TimeNs) -> bool {
         run.t.rows.delete(&key::install::unnamed(inode));
         if let Some(row) = row {
             run.t.put_inode(inode, &InodeRow { nlink: 0, ..row });
-            run.t.add_orphan(inode);
+            if !super::trash::take(run, stamp, inode) {
+                run.t.add_orphan(inode);
+            }
         }
     }
 }

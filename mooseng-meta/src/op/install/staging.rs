@@ -98,7 +98,9 @@ fn validate(
             }
             Record::Xattrs { .. } => known(),
             Record::Extents { .. } => known().filter(|(kind, _)| *kind == FileKind::File),
-            Record::Name { .. } | Record::Gone { .. } => continue,
+            // The page comes again once this cell has inherited the format version.
+            Record::Trashed(_) if !t.is_trash_mirrored() => return Err(FsError::NotSupported),
+            Record::Name { .. } | Record::Gone { .. } | Record::Trashed(_) => continue,
             Record::Known(_) | Record::Entry(_) => None,
         };
         objects.insert(object, found.ok_or(FsError::Invalid)?);
@@ -113,7 +115,10 @@ pub(super) fn store(t: &mut Tables, source: CellId, first: u64, records: &[Recor
         let (object, count) = (record.object(), record.object().count());
         let key = match record {
             // An object goes with its last name, which has a record of its own.
-            Record::Gone { .. } => continue,
+            Record::Gone { .. } if !t.is_trash_mirrored() || t.trashed(object.in_cell(t.cell)).is_none() => {
+                continue;
+            }
+            Record::Gone { .. } | Record::Trashed(_) => key::install::trashed(source, count),
             Record::Name { name, .. } => key::install::name(source, count, name),
             _ => record_key(source, record, number),
         };

@@ -36,7 +36,7 @@ struct Round {
 }
 
 fn rounds() -> impl Strategy<Value = Round> {
-    let changes = |max| vec((0u8..22, any::<[u8; 4]>()), 0..max);
+    let changes = |max| vec((0u8..23, any::<[u8; 4]>()), 0..max);
     let diverged = prop_oneof![6 => Just(Vec::new()), 1 => changes(20)];
     let flags = (prop::bool::weighted(0.2), prop::bool::weighted(0.15));
     (changes(40), changes(6), diverged, flags, 1usize..2000, 1usize..24, any::<u64>()).prop_map(
@@ -113,6 +113,7 @@ pub(super) fn apply(world: &mut World, (kind, [a, b, c, d]): Change) {
             })
             .into()
         }
+        22 => TrashCommand::Purge { inodes: vec![pick(b, &|it| t.trashed(it).is_some())] }.into(),
         _ => return reap(world),
     };
     world.run(command);
@@ -158,8 +159,12 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_time: 5000, ..ProptestConfig::with_cases(64) })]
 
     #[test]
-    fn mirror_equals_each_cut(rounds in vec(rounds(), 1..7)) {
+    fn mirror_equals_each_cut(rounds in vec(rounds(), 1..7), ships_trash in any::<bool>()) {
         let (mut pair, mut must_be_full) = (Pair::new(), false);
+        if ships_trash {
+            super::trash::enable(&mut pair.primary);
+            [&mut pair.primary, &mut pair.mirror].into_iter().for_each(super::trash::upgrade);
+        }
         for round in &rounds {
             run(&mut pair, round, &mut must_be_full);
         }

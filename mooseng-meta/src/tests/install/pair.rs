@@ -181,10 +181,17 @@ pub(super) fn find(world: &World, path: &str) -> Result<InodeId, FsError> {
     path.split('/').try_fold(world.state.cell().root(), |dir, name| Ok(world.lookup(dir, name)?.inode))
 }
 
-/// Describes everything that clients can see, by path. Leaves out the cell and the content versions.
+/// Describes everything that clients can see or restore, by path. Leaves out the cell and the content versions.
 pub(super) fn tree(world: &World) -> BTreeMap<String, String> {
     let (state, t) = (&world.state, &world.state.tables);
     let (mut seen, mut pending) = (BTreeMap::new(), vec![(String::new(), state.cell().root())]);
+    if t.is_trash_mirrored() {
+        for inode in state.trash_ending_by(TimeNs::from_raw(i64::MAX), usize::MAX) {
+            let row = t.trashed(inode).unwrap();
+            let place = (inode.count(), row.parent.count(), row.name, row.deleted, row.end);
+            pending.push((format!("trash {place:?}"), inode));
+        }
+    }
     while let Some((path, inode)) = pending.pop() {
         let attr = state.getattr(inode).unwrap();
         let attr = Attr { inode: InodeId::from_raw(inode.count()), content_version: 0, ..attr };
@@ -196,7 +203,7 @@ pub(super) fn tree(world: &World) -> BTreeMap<String, String> {
             .filter(|(_, row)| !row.is_uncommitted());
         let extents: Vec<_> = rows.map(|(chunk, row)| Extent::of(t.content_tag(chunk, &row), &row)).collect();
         let data = (state.inline(inode), state.readlink(inode).ok(), t.inode(inode).unwrap().class);
-        if attr.kind == FileKind::Directory {
+        if attr.kind == FileKind::Directory && attr.nlink > 0 {
             let entries = state.readdir(inode, 0, usize::MAX).unwrap().entries.into_iter();
             pending.extend(
                 entries.map(|it| (format!("{path}/{}", it.name.as_bytes().escape_ascii()), it.inode)),

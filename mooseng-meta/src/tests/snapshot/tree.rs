@@ -79,6 +79,7 @@ impl Tree {
                 Record::Gone { object } => {
                     self.objects.remove(&object);
                 }
+                Record::Trashed(_) => panic!("this format version ships no trash"),
                 Record::Known(_) | Record::Entry(_) => panic!("the cell is not shared"),
             }
         }

@@ -1,0 +1,55 @@
+//! Makes a mirror's trash follow its source's.
+
+use mooseng_types::{InodeId, TimeNs};
+
+use super::pass::{Progress, Run};
+use crate::codec::v1::row::decode;
+use crate::key;
+use crate::op::trash;
+use crate::snapshot::{Record, TrashRecord};
+use crate::trash_row::TrashRow;
+
+/// Continues the pass over the objects: runs `install`, and then purges what the source has purged. A difference lists
+/// those objects, and a full round omits them.
+pub(super) fn purge_after(run: &mut Run<'_>, install: impl FnOnce(&mut Run<'_>) -> Progress) -> Progress {
+    // Both follow the staged objects in key order, so one position serves the whole pass.
+    let prefix = if run.round.is_full() { b"w".to_vec() } else { key::install::trash(run.source) };
+    if !run.round.resume.starts_with(&prefix) && !install(run)? {
+        return Ok(false);
+    }
+    if !run.t.is_trash_mirrored() {
+        return Ok(true);
+    }
+    run.each(&prefix, |run, key, value| {
+        if run.round.is_full() {
+            let inode = InodeId::from_raw(key::number_at(key, 1));
+            // After a failback, the source may never have had the file. An outdated directory could form a cycle.
+            let is_kept = !run.t.role.is_complete && run.t.need_dir(inode).is_err();
+            if !is_kept && !run.omits(inode) && staged(run, inode).is_none() {
+                trash::purge(run.t, &[inode]);
+            }
+        } else if let Record::Gone { object } = decode(key, value) {
+            let inode = object.in_cell(run.t.cell);
+            trash::purge(run.t, &[inode]);
+        }
+        Ok(())
+    })
+}
+
+/// Moves an object without a name to the trash, if the source has it there. Returns whether it has.
+pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
+    let Some(TrashRecord { parent, name, deleted, end, left_s, .. }) = staged(run, inode) else {
+        return false;
+    };
+    let due = run.t.clock.steady(stamp).plus_ms((u64::from(left_s) + 1) * 1000);
+    let (offset_ns, parent) = (end.raw().saturating_sub(due.raw()), parent.in_cell(run.t.cell));
+    trash::enter(run.t, inode, &TrashRow { deleted, end, offset_ns, parent, name });
+    true
+}
+
+fn staged(run: &Run<'_>, inode: InodeId) -> Option<TrashRecord> {
+    match run.t.row(&key::install::trashed(run.source, inode.count()))? {
+        Record::Trashed(record) => Some(*record),
+        _ => None,
+    }
+}
