@@ -8,6 +8,7 @@ mod job;
 mod programs;
 mod remote;
 mod surplus;
+mod tenure;
 #[cfg(test)]
 mod tests;
 
@@ -18,6 +19,7 @@ use mooseng_types::lock::{DELEGATIONS_MAX, Lock, LockKind, LockOwner, LockRange,
 
 use self::file::{FileLocks, Place, Totals};
 pub use self::job::{Action, CallKind, Conditions, Effect, Job, Outcome, Query};
+pub use self::tenure::Tenure;
 use crate::Result;
 use crate::program::Program;
 
@@ -43,14 +45,21 @@ pub struct Locks {
     active: BTreeSet<InodeId>,
     /// The owners that have lost locks and still have the file open, with their last processes and their programs.
     fenced: BTreeMap<(InodeId, LockOwner), (u32, Vec<Program>)>,
+    /// Those of them whose `flock` has ended with a tenure.
+    forfeited: BTreeSet<(InodeId, LockOwner)>,
+    tenure: Option<Tenure>,
     totals: Totals,
 }
 
 impl Locks {
     /// Starts a call. `id` identifies it in its [`Effect::Reply`].
     pub fn call(&mut self, id: u64, inode: InodeId, kind: CallKind, lock: Lock, now: Conditions) {
+        if let Some(error) = self.refusal(kind, lock.mode) {
+            return self.totals.effects.push(Effect::Reply(id, Err(error.into())));
+        }
         if kind == CallKind::Close {
             self.fenced.remove(&(inode, lock.owner));
+            self.forfeited.remove(&(inode, lock.owner));
         }
         let file = self.files.entry(inode).or_insert_with(|| FileLocks::new(inode, now));
         file.call(id, kind, lock, now, &mut self.totals);

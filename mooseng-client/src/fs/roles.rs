@@ -50,6 +50,18 @@ impl Client {
         }
     }
 
+    /// Waits for the outcome of a switch of this cell, as long as the caller depends on it.
+    pub(crate) fn await_switch(&self, depends: impl Fn() -> bool) -> Result<()> {
+        let mut held_since = None;
+        while self.masters.cell().gate.is_held() && depends() {
+            let since = *held_since.get_or_insert_with(|| self.clock.monotonic());
+            self.keep_waiting(since, "change", "the program holds a lock in a cell that is being switched")?;
+            mooseng_env::waits::begin();
+            self.clock.sleep(POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
     fn keep_waiting(&self, since: Duration, what: &'static str, why: &str) -> Result<()> {
         interrupt::check()?;
         self.masters.cell().check()?;

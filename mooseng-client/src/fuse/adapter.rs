@@ -515,8 +515,9 @@ impl Filesystem for Adapter {
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
-        let unlocking = fs.lock_users.flush(self.0.current_root().inode(ino), fh, locks::owner(owner, false));
+        let Some(users) = self.0.lock_users(self.cell(ino)) else { return self.reject(reply, Errno::ESTALE) };
+        let unlocking = users.flush(self.0.current_root().inode(ino), fh, locks::owner(owner, false));
+        let Some(_) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
         self.0.serve(self.on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
             // The client itself repeats the error of a close at the handle's next close or sync.
             let flushed = fs
@@ -545,12 +546,14 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        let Some(fs) = self.cell_of_open(ino) else {
+        if let Some(users) = self.0.lock_users(self.cell(ino)) {
+            users.release(self.0.current_root().inode(ino), fh);
+        }
+        if self.cell_of_open(ino).is_none() {
             let _guard = self.0.dispatcher.begin_request();
             self.0.unreported.release(fh.0);
             return reply.ok();
-        };
-        fs.lock_users.release(self.0.current_root().inode(ino), fh);
+        }
         // No program waits for it, and an unanswered release takes a place in the kernel's background queue.
         reply.ok();
         self.0.serve(self.on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
@@ -585,8 +588,8 @@ impl Filesystem for Adapter {
         sleep: bool,
         reply: ReplyEmpty,
     ) {
-        let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
-        fs.set_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), sleep, reply);
+        let request = LockRequest::record(req, fh, owner, (start, end), typ, pid);
+        self.0.set_lock(self.cell(ino), request, sleep, reply);
     }
 
     fn flock(
@@ -601,8 +604,8 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let whole = LockRequest::record(req, fh, owner, (0, u64::MAX), typ, pid);
-        let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
-        fs.set_lock(LockRequest { owner: locks::owner(owner, true), ..whole }, sleep, reply);
+        let request = LockRequest { owner: locks::owner(owner, true), ..whole };
+        self.0.set_lock(self.cell(ino), request, sleep, reply);
     }
 
     fn fallocate(

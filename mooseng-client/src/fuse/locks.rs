@@ -4,6 +4,7 @@
 //! file description end with the `RELEASE` of its handle. A read-only handle gets no `FLUSH` unless its file was in use
 //! for locks when it was opened; `/proc` shows when a process with POSIX locks closes such a handle.
 
+mod cells;
 mod descriptor;
 mod processes;
 
@@ -277,8 +278,7 @@ fn forget(files: &mut Files, inode: InodeId, is_over: impl Fn(&Use) -> bool) {
 
 impl FuseFs {
     /// Sets or removes a lock. The reply may follow later, from another thread.
-    pub(super) fn set_lock(&self, request: LockRequest, waits: bool, reply: ReplyEmpty) {
-        let _guard = self.dispatcher.begin_request();
+    fn set_lock(&self, request: LockRequest, waits: bool, reply: ReplyEmpty) {
         let (file, wanted) = match self.begin_lock_call(&request) {
             Ok(begun) => begun,
             Err(error) => return reply.error(errno(&error)),
@@ -365,7 +365,7 @@ impl FuseFs {
 
     /// Fails for a program that has lost a lock. It would go on changing what the lock protected, such as a journal that
     /// it finds by name.
-    pub(super) fn check_fence(&self, request: &Request) -> Result<()> {
+    fn check_fence(&self, request: &Request) -> Result<()> {
         match self.client.locks.is_fenced(|| self.program(request)) {
             true => Err(FsError::LocksRevoked.into()),
             false => Ok(()),

@@ -51,6 +51,8 @@ pub(crate) struct Router {
     root_cell: OnceLock<Arc<FuseFs>>,
     /// The other cells that have had a request.
     cells: RwLock<BTreeMap<CellId, Arc<FuseFs>>>,
+    /// Removed cells, while programs that held locks there are fenced.
+    pub(super) retired: Mutex<BTreeMap<CellId, Arc<FuseFs>>>,
 }
 
 impl Router {
@@ -77,6 +79,7 @@ impl Router {
             features: OnceLock::new(),
             root_cell: OnceLock::new(),
             cells: RwLock::default(),
+            retired: Mutex::default(),
             namespace: Arc::clone(&namespace),
         })
     }
@@ -115,10 +118,12 @@ impl Router {
             self.junctions.follow_map();
             self.follow_root();
             self.drop_removed_cells();
+            self.tick_retired();
             for fs in self.open_cells() {
                 for id in fs.killable.killed(caller::is_killed) {
                     fs.client.locks.interrupt(id);
                 }
+                self.follow_tenure(&fs);
                 fs.lock_users.tick();
                 self.expire_mirror(&fs);
             }
@@ -179,6 +184,7 @@ impl Router {
             if cell == CellId::ROOT || self.namespace.open_client(cell).is_some() {
                 continue;
             }
+            crate::lock(&self.retired).insert(cell, Arc::clone(&fs));
             self.cells.write().unwrap_or_else(PoisonError::into_inner).remove(&cell);
             let mut cache = fs.client.meta_cache.enter();
             cache.new_epoch();
@@ -267,20 +273,10 @@ impl Router {
         if request.kind != Kind::Change {
             return handler(fs);
         }
-        match self.check_other_cells(request) {
+        match self.check_locks(request) {
             Ok(()) => fs.change(request, call, handler),
             Err(error) => call.fail(error),
         }
-    }
-
-    /// Fails for a process that has lost a lock in another cell, since that lock may protect this cell's files too.
-    fn check_other_cells(&self, request: &Request) -> Result<()> {
-        if !self.junctions.has_cells() {
-            return Ok(());
-        }
-        let cells = self.open_cells();
-        let mut others = cells.iter().filter(|fs| fs.client.cell() != request.cell());
-        others.try_for_each(|fs| fs.check_fence(request))
     }
 }
 

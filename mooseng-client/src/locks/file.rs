@@ -242,6 +242,17 @@ impl FileLocks {
         Revoked { was_locked, changes: self.changes }
     }
 
+    /// Takes the locks from their programs, and fails the calls that want one. The masters still have them.
+    pub(super) fn forfeit(&mut self, totals: &mut Totals) {
+        while let Some(call) = self.calls.iter().find(|it| matches!(it.kind, CallKind::Try | CallKind::Wait))
+        {
+            self.fail(call.id, FsError::Stale.into(), totals);
+        }
+        totals.locks -= self.held.len();
+        self.surplus.extend(self.held.owners());
+        self.held = LockTable::default();
+    }
+
     /// Ends a call, if it is still there.
     pub(super) fn reply(&mut self, id: u64, result: Result<Option<Lock>>, totals: &mut Totals) {
         let Some(at) = self.calls.iter().position(|call| call.id == id) else { return };

@@ -10,6 +10,7 @@ use super::Namespace;
 use crate::cell_map::CellMap;
 use crate::cell_map::roles::millis;
 use crate::interrupt;
+use crate::locks::Tenure;
 use crate::runtime::cell_link::CellLink;
 
 /// The shortest time between two readings of the map for refused or waiting calls, in milliseconds.
@@ -43,6 +44,18 @@ impl Namespace {
     /// Returns the cell that this client enters at a junction.
     pub(crate) fn cell_at(&self, map: &CellMap, junction: u32) -> Option<CellId> {
         map.choose(junction, &self.options().region, self.options().mirrors)
+    }
+
+    /// Returns what the locks of a cell are worth, by the map that also routes requests.
+    pub(crate) fn tenure(&self, cell: CellId) -> Tenure {
+        let map = self.map();
+        match map.junction_of(cell).and_then(|it| Some((it, it.primary?))) {
+            None if cell != CellId::ROOT && map.cell(cell).is_none() => Tenure::Superseded,
+            None => Tenure::Serving(1),
+            Some((junction, primary)) if primary == cell => Tenure::Serving(junction.generation),
+            Some((junction, _)) if self.cell_at(&map, junction.id) == Some(cell) => Tenure::Mirror,
+            Some(_) => Tenure::Superseded,
+        }
     }
 
     /// Sets the first step of a flush before a switch. Only the first call has an effect.

@@ -1,11 +1,12 @@
 //! The commands that a read-only cell accepts.
 
 use mooseng_types::lock::LockMode;
-use mooseng_types::{FileName, FsError, InodeId};
+use mooseng_types::{FileName, FormatVersion, FsError, InodeId};
 
 use super::{AttrCommand, ClassCommand, Command, ContentCommand, LockCommand, NameCommand, TrashCommand};
 use crate::op::{local, lost_found};
 use crate::response::Response;
+use crate::role::RoleStage;
 use crate::tables::Tables;
 
 impl Command {
@@ -18,6 +19,12 @@ impl Command {
             }
             Self::Name(NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }) => {
                 is_local_entry(t, *parent, name)
+            }
+            // The switch may be aborted. Otherwise the mount fences the holder.
+            Self::Lock(_)
+                if t.role.stage == RoleStage::Frozen && t.format_version >= FormatVersion::RESILIENCE =>
+            {
+                true
             }
             // An exclusive lock would not exclude the clients of the primary.
             Self::Lock(LockCommand::Set { lock, unlock, .. }) => *unlock || lock.mode == LockMode::Shared,

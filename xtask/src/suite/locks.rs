@@ -5,6 +5,7 @@ pub(crate) mod agent;
 mod calls;
 mod counter;
 mod fencing;
+pub(crate) mod holders;
 mod model;
 pub(super) mod process;
 mod sqlite;

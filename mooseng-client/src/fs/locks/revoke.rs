@@ -8,7 +8,7 @@ use mooseng_types::InodeId;
 use super::IsDeferred;
 use crate::Result;
 use crate::fs::Client;
-use crate::locks::Locks;
+use crate::locks::{Locks, Tenure};
 
 /// The pause before a failed acknowledgement is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -32,6 +32,23 @@ impl Client {
                         client.clock.sleep(RETRY_PAUSE);
                     }
                 }
+            }
+        }
+    }
+
+    /// Fences the holders of locks if the cell's tenure has ended. `tenure` runs under a mutex, so that an older answer
+    /// never follows a newer one.
+    pub(crate) fn follow_tenure(&self, tenure: impl Fn() -> Tenure) {
+        if self.locks.inspect(|locks| locks.tenure() == Some(tenure())) {
+            return;
+        }
+        for id in self.locks.update(|state, now| state.locks.follow(tenure(), now)) {
+            tracing::warn!(inode = %id, "another cell has taken over; programs that had locked this file must close it");
+            let Some(inode) = self.loaded_inode(id) else { continue };
+            let core = inode.enter(self);
+            // A deposed primary still accepts dirty data, and keeps it in `lost+found`.
+            if core.file.is_clean() {
+                inode.fence_handles();
             }
         }
     }

@@ -1,8 +1,10 @@
-//! Finds the process of a calling thread in `/proc` (`proc(5)`). Only lock requests name it.
+//! Finds the process and the open files of a calling thread in `/proc` (`proc(5)`).
 
-use std::collections::HashMap;
-use std::sync::Mutex;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
+
+use mooseng_types::InodeId;
 
 use crate::lock;
 
@@ -13,6 +15,8 @@ const KEPT_FOR: Duration = Duration::from_millis(500);
 struct Known {
     since: Duration,
     processes: HashMap<u32, Option<u32>>,
+    /// By thread, files that it did not have open.
+    unopened: HashMap<u32, BTreeSet<InodeId>>,
 }
 
 /// The processes of recent callers.
@@ -20,17 +24,43 @@ struct Known {
 pub(super) struct Processes(Mutex<Known>);
 
 impl Processes {
+    fn known(&self, now: Duration) -> MutexGuard<'_, Known> {
+        let mut known = lock(&self.0);
+        if now >= known.since + KEPT_FOR {
+            *known = Known { since: now, ..Known::default() };
+        }
+        known
+    }
+
+    /// Whether `/proc` shows that a thread has one of these files open. They are not in the root cell, so their numbers
+    /// are beyond those of local file systems.
+    pub(super) fn has_open(&self, thread: u32, files: BTreeSet<InodeId>, now: Duration) -> bool {
+        if self.known(now).unopened.get(&thread) == Some(&files) {
+            return false;
+        }
+        let inode = |entry: std::fs::DirEntry| {
+            let info = std::fs::read_to_string(entry.path()).ok()?;
+            info.lines()
+                .find_map(|line| line.strip_prefix("ino:"))?
+                .trim()
+                .parse()
+                .ok()
+                .map(InodeId::from_raw)
+        };
+        let descriptors = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).into_iter().flatten().flatten();
+        let is_open = descriptors.filter_map(inode).any(|it| files.contains(&it));
+        if !is_open {
+            self.known(now).unopened.insert(thread, files);
+        }
+        is_open
+    }
+
     /// Returns a thread's process, if `/proc` tells. Both are 0 outside the mount's pid namespace.
     pub(super) fn of(&self, thread: u32, now: Duration) -> Option<u32> {
         if thread == 0 {
             return Some(0);
         }
-        let mut known = lock(&self.0);
-        if now >= known.since + KEPT_FOR {
-            known.since = now;
-            known.processes.clear();
-        }
-        *known.processes.entry(thread).or_insert_with(|| {
+        *self.known(now).processes.entry(thread).or_insert_with(|| {
             let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
             String::from_utf8_lossy(&status)
                 .lines()

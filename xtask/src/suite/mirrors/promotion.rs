@@ -12,10 +12,12 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use super::{EVERY_SECOND, LOST_AND_FOUND, Load, expect_mirrored};
 use crate::random::Random;
 use crate::regions::{AWAY, Fault, HOME, Mirrored, Proxied, Stretched as _, Synced, Writer};
+use crate::suite::locks::holders::Holders;
 use crate::suite::locks::process::Process;
 use crate::suite::testbed::{LIMIT, eventually, expect_errno, expect_tree, write_synced, write_tree};
 use crate::{shell, wait};
 
+const JOBS: usize = 60;
 const DATABASE: &str = "rows.db";
 /// `total` changes with every row, so a transaction that is half applied shows.
 const SCHEMA: &str = "create table t(id integer primary key, v); create index by_v on t(v); \
@@ -31,6 +33,7 @@ pub(super) fn planned(regions: &Proxied, load: Load) -> Result<()> {
         eventually("north to follow the primary", || {
             write_synced(&cell.directory("north").join("probe"), b"")
         })?;
+        let holders = Holders::start(&cell.directory("north"))?;
         let mut writers = [from, "north"]
             .map(|region| Writer::start(&cell.directory(region), &format!("{region}-{turn}"), random.next()));
         writers.iter_mut().try_for_each(|writer| writer.wait_for(2, LIMIT))?;
@@ -40,7 +43,8 @@ pub(super) fn planned(regions: &Proxied, load: Load) -> Result<()> {
         let mut open = File::create_new(old.join(&names[1]))?;
         open.write_all(&bytes)?;
 
-        cell.command(regions, "promote", to, &["--yes"])?;
+        let (queue, promote) = (format!("queue-{turn}"), || cell.command(regions, "promote", to, &["--yes"]));
+        let removed = consume_during(&old.join(&queue), promote)?;
         // The mount in north follows the primary, so its open files are stale.
         for (writer, expected) in writers.iter_mut().zip([libc::EROFS, libc::ESTALE]) {
             let Err(error) = writer.stop() else { continue };
@@ -55,6 +59,10 @@ pub(super) fn planned(regions: &Proxied, load: Load) -> Result<()> {
         for name in &names {
             ensure!(fs::read(new.join(name))? == bytes, "{name} differs after the promotion of {to}");
         }
+        let left = fs::read_dir(new.join(&queue))?.count();
+        ensure!(removed + left == JOBS, "{removed} of {JOBS} files were removed, but {left} are left");
+        holders.expect_fenced()?;
+        regions.run("north", &["sync", &cell.directory("north").to_string_lossy()])?;
         let late = open.write_all(b"late").and_then(|()| open.sync_all());
         expect_errno("a write to the former primary", late, libc::EROFS)?;
         write_synced(&new.join(format!("promoted-{turn}")), &bytes)?;
@@ -62,6 +70,20 @@ pub(super) fn planned(regions: &Proxied, load: Load) -> Result<()> {
         ensure!(!old.join(LOST_AND_FOUND).exists(), "a planned promotion has created {LOST_AND_FOUND}");
     }
     Ok(())
+}
+
+/// Removes the files of a new, delegated directory until that is refused. Returns how many removals succeeded.
+fn consume_during(queue: &Path, promote: impl FnOnce() -> Result<()>) -> Result<usize> {
+    let jobs = || (0..JOBS).map(|job| queue.join(job.to_string()));
+    fs::create_dir(queue)?;
+    jobs().try_for_each(|job| fs::write(job, ""))?;
+    let pause = || wait::sleep(std::time::Duration::from_millis(100)).is_ok();
+    std::thread::scope(|scope| {
+        let consumer =
+            scope.spawn(|| jobs().take_while(|job| pause() && fs::remove_file(job).is_ok()).count());
+        promote()?;
+        consumer.join().map_err(|_| anyhow!("the consumer panicked"))
+    })
 }
 
 pub(super) fn forced(regions: &mut Proxied, load: Load) -> Result<()> {

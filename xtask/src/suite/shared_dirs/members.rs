@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 
 use super::{EAST, Load, NORTH, WEST, converge, create, during, expect_absent, expect_versions};
 use crate::regions::{Fault, Proxied, REGIONS, SharedDir};
+use crate::suite::locks::holders::Holders;
 use crate::suite::testbed::{eventually, expect_tree, write_synced, write_tree};
 
 fn wait_for_collection(regions: &Proxied, shared: &SharedDir, members: &[&str]) -> Result<()> {
@@ -60,8 +61,10 @@ pub(super) fn eviction(regions: &mut Proxied, load: Load) -> Result<()> {
     ["deleted", "unshipped"].iter().try_for_each(|name| expect_absent(&east.join(name)))?;
 
     // Without --force, a removal loses nothing, not even unsynced data.
+    let holders = Holders::start(&west)?;
     fs::write(west.join("last"), b"last")?;
     shared.command(regions, "remove", WEST, &[])?;
+    holders.expect_fenced()?;
     [east, north]
         .iter()
         .try_for_each(|top| eventually("the last file", || expect_versions(top, "last", &["last"])))

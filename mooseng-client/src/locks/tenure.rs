@@ -1,0 +1,75 @@
+//! Ends the locks in a cell that another has replaced, because the successor grants them anew.
+
+use std::collections::BTreeSet;
+
+use mooseng_types::lock::{Lock, LockKind, LockMode};
+use mooseng_types::{FsError, InodeId};
+
+use super::{CallKind, Conditions, Locks};
+use crate::program::Program;
+
+/// Whether a cell's locks exclude the writers of its directory, according to a client's cell map.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum Tenure {
+    /// They do, in this generation of its junction.
+    Serving(u64),
+    /// Another cell is the primary, and the client reads from this one.
+    Mirror,
+    /// The junction leads to another cell, or this one is removed.
+    Superseded,
+}
+
+impl Locks {
+    /// Records the cell's tenure. When one ends, waiting calls fail, and all locks are released and their holders fenced.
+    /// Returns the files that were locked.
+    pub fn follow(&mut self, tenure: Tenure, now: Conditions) -> Vec<InodeId> {
+        let mut locked = Vec::new();
+        if !matches!(self.tenure.replace(tenure), Some(old @ Tenure::Serving(_)) if old != tenure) {
+            return locked;
+        }
+        for (&inode, file) in &mut self.files {
+            for Lock { owner, pid, .. } in file.held.iter() {
+                self.fenced.insert((inode, owner), (pid, file.programs.of(owner).collect()));
+                self.forfeited.extend((owner.kind == LockKind::Flock).then_some((inode, owner)));
+            }
+            locked.extend((!file.held.is_empty()).then_some(inode));
+            file.forfeit(&mut self.totals);
+        }
+        self.active.extend(&locked);
+        self.tick(now);
+        locked
+    }
+
+    pub(crate) fn tenure(&self) -> Option<Tenure> {
+        self.tenure
+    }
+
+    /// Returns the error for a lock that would exclude nobody. The masters cannot refuse one under a delegation.
+    pub(super) fn refusal(&self, kind: CallKind, mode: LockMode) -> Option<FsError> {
+        match (self.tenure?, kind, mode) {
+            (Tenure::Mirror, CallKind::Try | CallKind::Wait, LockMode::Exclusive) => Some(FsError::ReadOnly),
+            (Tenure::Superseded, CallKind::Try | CallKind::Wait, _) => Some(FsError::Stale),
+            _ => None,
+        }
+    }
+
+    /// Whether the program may have taken a lock that is still held.
+    pub(crate) fn is_holder(&self, program: Program) -> bool {
+        self.files
+            .values()
+            .any(|file| file.held.owners().any(|owner| file.programs.of(owner).any(|it| it.may_be(program))))
+    }
+
+    /// Returns the files on which a `flock` is held.
+    pub(crate) fn held_flocks(&self) -> BTreeSet<InodeId> {
+        let files =
+            self.files.values().filter(|file| file.held.owners().any(|it| it.kind == LockKind::Flock));
+        files.map(|file| file.inode).collect()
+    }
+
+    /// Returns the files whose `flock` has ended with a tenure, while its description is open.
+    pub(crate) fn forfeited_flocks(&self) -> BTreeSet<InodeId> {
+        self.forfeited.iter().map(|(inode, _)| *inode).collect()
+    }
+}
