@@ -108,7 +108,7 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "CHUNKS_MISSING",
         meaning: "A chunk has no readable copy.",
-        remedy: "Bring back the servers or disks that hold it. If they are lost, repair the file or restore it from a backup.",
+        remedy: "Bring back the servers or disks that hold it. If they are lost and no mirror or member supplies the chunk, repair the file or restore it from a backup.",
         command: "mooseng chunk list --missing",
     },
     Condition {
@@ -215,13 +215,13 @@ pub const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "MIRROR_BEHIND",
-        meaning: "A mirror's recovery point is older than 60 s and than three of its intervals, or its first round fails. A forced promotion would lose all later changes.",
+        meaning: "A mirror's recovery point is older than 60 s and than three of its intervals, its first round fails, or its rounds omit files. A forced promotion would lose all later changes.",
         remedy: "Remove the cause that its last error names. Otherwise check the link between the regions, and raise the mirror's bandwidth limit.",
         command: "mooseng mirror status",
     },
     Condition {
         id: "MEMBER_BEHIND",
-        meaning: "A member of a shared directory has completed no round from another for 60 s and for three intervals, or its first round fails. Both regions accept changes, so conflicts become likelier, and tombstones accumulate.",
+        meaning: "A member of a shared directory has completed no round from another for 60 s and for three intervals, its first round fails, or its rounds omit files. Both regions accept changes, so conflicts become likelier, and tombstones accumulate.",
         remedy: "Remove the cause that the message names, or repair the link. If the other region is lost for good, remove its member.",
         command: "mooseng cell list",
     },
