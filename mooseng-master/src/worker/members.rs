@@ -3,7 +3,7 @@
 use mooseng_meta::event::{Event, EventRecord};
 use mooseng_meta::members::Members;
 use mooseng_meta::{CellMap, CellPhase, ClusterCommand, Command, MemberCommand, RoleStage};
-use mooseng_types::CellId;
+use mooseng_types::{CellId, TimeNs};
 
 use super::{Round, Worker};
 use crate::multiregion::failover::promotion::Departure;
@@ -47,6 +47,12 @@ impl Worker for FollowMembers {
             CellPhase::Removing { attempt } if attempt > seal.answered_attempt => Some(attempt),
             _ => None,
         };
+        if let Some(attempt) = attempt
+            && !state.trash_ending_by(TimeNs::from_raw(i64::MAX), 1).is_empty()
+        {
+            let steps = round.ledger.promotion.keep_for_trash(cell, attempt);
+            return steps.into_iter().for_each(|step| round.propose(step));
+        }
         let sessions = if own.flush_attempt().is_some() { state.sessions() } else { Vec::new() };
         let has_nothing_unique = own.stage == RoleStage::Frozen
             && state.has_nothing_unique()

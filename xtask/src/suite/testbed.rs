@@ -174,3 +174,12 @@ pub(super) fn step<T>(options: &Options, what: &str, act: impl FnOnce() -> Resul
     }
     result.with_context(|| what.to_owned())
 }
+
+/// Writes a file, and moves it to the trash with a new class of the file's name.
+pub(crate) fn write_to_trash(cluster: &Cluster, path: &Path, bytes: &[u8]) -> Result<()> {
+    let class = path.file_name().unwrap_or_default().to_string_lossy();
+    write_synced(path, bytes)?;
+    cluster.admin(&["class", "create", &class, "--keep", "1", "--trash-retention", "24h"])?;
+    cluster.admin_eventually(&["file", "class", "--set", &class, &path.to_string_lossy()])?;
+    Ok(std::fs::remove_file(path)?)
+}

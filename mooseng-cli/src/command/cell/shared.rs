@@ -210,7 +210,7 @@ pub(super) fn remove(
         ask(&if is_whole {
             format!("{} in all its regions, with {}", shown(path), Summary::new(path, fullest).contents())
         } else {
-            format!("{} with the changes that no other member has", title(path, first))
+            format!("{} with its trash and the changes that no other member has", title(path, first))
         })?;
     }
     for info in order.into_iter().filter(|_| !args.dry_run) {
@@ -219,10 +219,8 @@ pub(super) fn remove(
             bail!(why_kept(cells, path, &left)?);
         }
     }
-    let notes = Vec::from_iter(
-        (!is_whole)
-            .then(|| "its trash goes with it; the region can return only as a new, empty member".to_owned()),
-    );
+    let notes =
+        Vec::from_iter((!is_whole).then(|| "the region can return only as a new, empty member".to_owned()));
     let done = if args.dry_run { "would be removed" } else { "was removed" };
     Outcome { path, cells: members, notes: &notes, dry_run: args.dry_run }
         .print(args.json, |_| done.to_owned())

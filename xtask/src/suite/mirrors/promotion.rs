@@ -14,7 +14,9 @@ use crate::random::Random;
 use crate::regions::{AWAY, Fault, HOME, Mirrored, Proxied, Stretched as _, Synced, Writer};
 use crate::suite::locks::holders::Holders;
 use crate::suite::locks::process::Process;
-use crate::suite::testbed::{LIMIT, eventually, expect_errno, expect_tree, write_synced, write_tree};
+use crate::suite::testbed::{
+    LIMIT, eventually, expect_errno, expect_tree, write_synced, write_to_trash, write_tree,
+};
 use crate::{shell, wait};
 
 const JOBS: usize = 60;
@@ -33,6 +35,8 @@ pub(super) fn planned(regions: &Proxied, load: Load) -> Result<()> {
         eventually("north to follow the primary", || {
             write_synced(&cell.directory("north").join("probe"), b"")
         })?;
+        let trashed = format!("trashed-{turn}");
+        write_to_trash(&regions.cluster, &old.join(&trashed), &[7; 100_000])?;
         let holders = Holders::start(&cell.directory("north"))?;
         let mut writers = [from, "north"]
             .map(|region| Writer::start(&cell.directory(region), &format!("{region}-{turn}"), random.next()));
@@ -63,6 +67,8 @@ pub(super) fn planned(regions: &Proxied, load: Load) -> Result<()> {
         ensure!(removed + left == JOBS, "{removed} of {JOBS} files were removed, but {left} are left");
         holders.expect_fenced()?;
         regions.run("north", &["sync", &cell.directory("north").to_string_lossy()])?;
+        regions.run(to, &["trash", "restore", &format!("{}/{trashed}", cell.path)])?;
+        ensure!(fs::read(new.join(&trashed))? == [7; 100_000], "{trashed} differs after the promotion");
         let late = open.write_all(b"late").and_then(|()| open.sync_all());
         expect_errno("a write to the former primary", late, libc::EROFS)?;
         write_synced(&new.join(format!("promoted-{turn}")), &bytes)?;

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use super::{EAST, Load, NORTH, WEST, converge, create, during, expect_absent, expect_versions};
 use crate::regions::{Fault, Proxied, REGIONS, SharedDir};
 use crate::suite::locks::holders::Holders;
-use crate::suite::testbed::{eventually, expect_tree, write_synced, write_tree};
+use crate::suite::testbed::{eventually, expect_tree, write_synced, write_to_trash, write_tree};
 
 fn wait_for_collection(regions: &Proxied, shared: &SharedDir, members: &[&str]) -> Result<()> {
     members.iter().try_for_each(|region| {
@@ -61,6 +61,10 @@ pub(super) fn eviction(regions: &mut Proxied, load: Load) -> Result<()> {
     ["deleted", "unshipped"].iter().try_for_each(|name| expect_absent(&east.join(name)))?;
 
     // Without --force, a removal loses nothing, not even unsynced data.
+    write_to_trash(&regions.cluster, &west.join("trashed"), b"only here")?;
+    let refused = shared.command(regions, "remove", WEST, &[]).map_err(|error| format!("{error:#}"));
+    ensure!(refused.as_ref().is_err_and(|it| it.contains("trash purge")), "with a trash: {refused:?}");
+    regions.cluster.admin(&["trash", "purge", &west.to_string_lossy()])?;
     let holders = Holders::start(&west)?;
     fs::write(west.join("last"), b"last")?;
     shared.command(regions, "remove", WEST, &[])?;

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use mooseng_meta::{Command, MemberCommand, RoleCommand, RoleStage, RoleState, SessionRow};
+use mooseng_types::CellId;
 
 use super::{FLUSH_TIMEOUT, LAST_ROUND_TIMEOUT, Promotion};
 
@@ -26,6 +27,15 @@ pub struct Departure<'a> {
 }
 
 impl Promotion {
+    /// Returns the steps that refuse an attempt because no other member has this one's trash.
+    pub(crate) fn keep_for_trash(&mut self, cell: CellId, attempt: u64) -> [MemberCommand; 2] {
+        self.failure = format!(
+            "no other member has its trash: restore what you need, and run `mooseng --cell {} trash purge --all`",
+            cell.raw()
+        );
+        [MemberCommand::Stay, MemberCommand::Answer(attempt)]
+    }
+
     /// Returns the step of a departure that is due. [`Self::failure`] explains a refusal.
     pub fn next_departure(&mut self, now: Duration, view: &Departure<'_>) -> Option<Command> {
         let (own, waited) = (view.own, self.time_in_stage(view.own, now));
