@@ -7,6 +7,7 @@ pub(crate) mod cut;
 pub(crate) mod parked;
 pub(crate) mod recalls;
 pub(crate) mod shortages;
+pub(crate) mod stalls;
 
 pub(crate) use self::parked::{NO_SESSION, Parked, Waiting, blocking_lease, chunk_to_decode};
 pub(crate) use self::recalls::{Recalls, is_held};

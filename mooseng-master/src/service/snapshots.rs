@@ -4,7 +4,7 @@ mod clones;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use mooseng_meta::snapshot::KEY_LIMIT_DEFAULT;
@@ -19,6 +19,7 @@ use crate::group::{Group, Now, Proposal, Ticket};
 use crate::write_lease::clones::{CLONES_MAX, Cloner, budget};
 use crate::write_lease::cut::{CutStatus, Cutter};
 use crate::write_lease::recalls::RECALLS_MAX;
+use crate::write_lease::stalls::Stalls;
 
 /// The interval at which budgets are checked, and leftovers of ended snapshots are looked for.
 const REVIEW_EVERY: Duration = Duration::from_millis(250);
@@ -38,6 +39,7 @@ pub(crate) struct Abandonment {
 pub(crate) struct SnapshotWork {
     pub(super) cutter: Cutter,
     pub(super) cloner: Cloner,
+    stalls: Stalls,
     abandonments: BTreeMap<CellId, Abandonment>,
     review_at: Duration,
     /// Whether the last review found no open snapshot, pin or clone.
@@ -97,7 +99,7 @@ impl Service {
         work.is_clean = false;
         match (command, response) {
             (
-                ClusterCommand::Snapshot(SnapshotCommand::Cut { .. }),
+                ClusterCommand::Snapshot(SnapshotCommand::Cut { .. } | SnapshotCommand::CutDespite { .. }),
                 Response::Refused(FsError::LeaseHeld),
             ) => {
                 work.cutter.overtaken();
@@ -115,6 +117,7 @@ impl Service {
     }
 
     fn poll_cut(&mut self, group: &mut Group, now: Duration) {
+        let session_timeout = self.config.session_timeout;
         let (state, cell) = (group.state(), self.cell(group.cell()));
         let cutter = &mut cell.snapshots.cutter;
         if !cutter.is_active() || !cutter.is_due(now) {
@@ -125,9 +128,19 @@ impl Service {
         let may_cut = !state.is_moving_paths();
         cutter
             .retain(now, |it| may_cut && state.snapshots().subscriber(it).is_none_or(|it| it.open.is_none()));
+        let mut stalled = BTreeSet::new();
         if cutter.is_active() {
+            let blockers = state.cut_blockers(RECALLS_MAX);
+            if state.format_version() >= FormatVersion::RESILIENCE {
+                let held =
+                    blockers.iter().filter_map(|it| Some((it.chunk, state.chunk(it.chunk)?.committed)));
+                stalled = cell.snapshots.stalls.turn(now, session_timeout, held);
+            }
+            let (passed, awaited): (Vec<_>, Vec<_>) =
+                blockers.into_iter().partition(|it| stalled.contains(&it.chunk));
+            let recalled = cutter.turn(now, group.rtt_max(), &awaited);
             for LeaseConflict { inode, index, holder } in
-                cutter.turn(now, group.rtt_max(), &state.cut_blockers(RECALLS_MAX))
+                recalled.into_iter().chain(passed.iter().map(|it| it.lease))
             {
                 if !cell.sessions.is_lapsed(holder) {
                     cell.recalls.ask(Recalled::Chunk { inode, index }, holder, now);
@@ -138,7 +151,12 @@ impl Service {
         if let Some(subscribers) = cutter.take_proposal(now) {
             let with_base = |cell| (cell, state.snapshots().subscriber(cell).and_then(|it| it.base));
             let subscribers = subscribers.into_iter().map(with_base).collect();
-            propose(group, SnapshotCommand::Cut { subscribers, key_limit: KEY_LIMIT_DEFAULT });
+            let (key_limit, stalled) = (KEY_LIMIT_DEFAULT, Vec::from_iter(stalled));
+            let cut = match stalled.is_empty() {
+                true => SnapshotCommand::Cut { subscribers, key_limit },
+                false => SnapshotCommand::CutDespite { subscribers, key_limit, stalled },
+            };
+            propose(group, cut);
         }
         self.send_recalls(group.cell(), now);
         if releases {

@@ -177,6 +177,7 @@ impl ClusterCommand {
             Self::Pin(_) | Self::Member(_) => FormatVersion::CELLS,
             Self::JoinToken(_) => FormatVersion::OPERATIONS,
             Self::Export(_) | Self::Confine(_) => FormatVersion::SECURITY,
+            Self::Snapshot(SnapshotCommand::CutDespite { .. }) => FormatVersion::RESILIENCE,
             Self::Cell(_) | Self::Role(_) | Self::Snapshot(_) => FormatVersion::CELLS,
             Self::Inherit(_) | Self::Install(_) => FormatVersion::CELLS,
             Self::Merge(command) => command.format_version(),
@@ -415,7 +416,7 @@ impl ClusterCommand {
             }
             tag::CHANGE_MEMBERS => Self::Member(MemberCommand::decode(r)?),
             tag::CHANGE_ROLE => Self::Role(RoleCommand::decode(r)?),
-            tag::CUT_SNAPSHOT..=tag::DROP_BASE_SNAPSHOT => Self::Snapshot(SnapshotCommand::decode(tag, r)?),
+            tag::CUT_SNAPSHOT..=tag::CUT_SNAPSHOT_DESPITE => Self::Snapshot(SnapshotCommand::decode(tag, r)?),
             tag::INHERIT_ROWS | tag::BOOTSTRAP_CELL => {
                 Self::Inherit(Box::new(InheritCommand::decode(tag, r)?))
             }

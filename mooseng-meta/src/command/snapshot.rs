@@ -1,6 +1,6 @@
 //! Commands on a cell's snapshots and subscribers.
 
-use mooseng_types::{CellId, FormatVersion, FsError, TimeNs};
+use mooseng_types::{CellId, ChunkId, FormatVersion, FsError, TimeNs};
 
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
@@ -13,7 +13,7 @@ use crate::tables::Tables;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotCommand {
     /// Takes one snapshot and opens a round on it for each subscriber, adding unknown ones. It is refused with
-    /// `LeaseHeld` while a committed chunk has a write lease, `Exists` if one of them has an open round, and `NoSpace`
+    /// `LeaseHeld` while a committed chunk has an active write lease, `Exists` if one of them has an open round, and `NoSpace`
     /// if there are too many subscribers or unmerged snapshots.
     Cut {
         /// Each subscriber with the snapshot that it has. Unless that is its recorded base, it gets a full round.
@@ -54,6 +54,15 @@ pub enum SnapshotCommand {
     },
     /// Merges or deletes a bounded number of the before-images of released snapshots.
     Merge,
+    /// Like `Cut`, but suspends some leases as if their holders had lapsed.
+    CutDespite {
+        /// As in `Cut`.
+        subscribers: Vec<(CellId, Option<SnapshotId>)>,
+        /// As in `Cut`.
+        key_limit: u64,
+        /// The chunks of those leases.
+        stalled: Vec<ChunkId>,
+    },
 }
 
 impl From<SnapshotCommand> for Command {
@@ -62,13 +71,25 @@ impl From<SnapshotCommand> for Command {
     }
 }
 
+fn write_subscriber(w: &mut Writer, (cell, base): (CellId, Option<SnapshotId>)) {
+    w.cell(cell);
+    w.option(base, Writer::snapshot);
+}
+
+fn read_subscriber(r: &mut Reader<'_>) -> Result<(CellId, Option<SnapshotId>), CodecError> {
+    Ok((r.cell()?, r.option(Reader::snapshot)?))
+}
+
 impl SnapshotCommand {
     pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
         if t.format_version < FormatVersion::CELLS {
             return Err(FsError::NotSupported);
         }
         match *self {
-            Self::Cut { ref subscribers, key_limit } => snapshot::cut(t, stamp, subscribers, key_limit)?,
+            Self::Cut { ref subscribers, key_limit } => snapshot::cut(t, stamp, subscribers, key_limit, &[])?,
+            Self::CutDespite { ref subscribers, key_limit, ref stalled } => {
+                snapshot::cut(t, stamp, subscribers, key_limit, stalled)?;
+            }
             Self::Acknowledge { subscriber, snapshot } => snapshot::acknowledge(t, subscriber, snapshot)?,
             Self::Abandon { subscriber, snapshot } => snapshot::abandon(t, subscriber, snapshot),
             Self::Unsubscribe { subscriber } => snapshot::unsubscribe(t, subscriber),
@@ -86,11 +107,14 @@ impl SnapshotCommand {
         match *self {
             Self::Cut { ref subscribers, key_limit } => {
                 w.u8(tag::CUT_SNAPSHOT);
-                w.list(subscribers, |w, (cell, base)| {
-                    w.cell(cell);
-                    w.option(base, Writer::snapshot);
-                });
+                w.list(subscribers, write_subscriber);
                 w.var(key_limit);
+            }
+            Self::CutDespite { ref subscribers, key_limit, ref stalled } => {
+                w.u8(tag::CUT_SNAPSHOT_DESPITE);
+                w.list(subscribers, write_subscriber);
+                w.var(key_limit);
+                w.list(stalled, Writer::chunk);
             }
             Self::Acknowledge { subscriber, snapshot } => {
                 w.u8(tag::ACKNOWLEDGE_SNAPSHOT);
@@ -121,10 +145,7 @@ impl SnapshotCommand {
 
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
         Ok(match tag {
-            tag::CUT_SNAPSHOT => Self::Cut {
-                subscribers: r.list(|r| Ok((r.cell()?, r.option(Reader::snapshot)?)))?,
-                key_limit: r.var()?,
-            },
+            tag::CUT_SNAPSHOT => Self::Cut { subscribers: r.list(read_subscriber)?, key_limit: r.var()? },
             tag::ACKNOWLEDGE_SNAPSHOT => Self::Acknowledge { subscriber: r.cell()?, snapshot: r.snapshot()? },
             tag::ABANDON_SNAPSHOT => {
                 Self::Abandon { subscriber: r.option(Reader::cell)?, snapshot: r.snapshot()? }
@@ -132,6 +153,11 @@ impl SnapshotCommand {
             tag::UNSUBSCRIBE => Self::Unsubscribe { subscriber: r.cell()? },
             tag::SET_BASE_SNAPSHOT => Self::SetBase { subscriber: r.cell()? },
             tag::DROP_BASE_SNAPSHOT => Self::DropBase { subscriber: r.cell()?, snapshot: r.snapshot()? },
+            tag::CUT_SNAPSHOT_DESPITE => Self::CutDespite {
+                subscribers: r.list(read_subscriber)?,
+                key_limit: r.var()?,
+                stalled: r.list(Reader::chunk)?,
+            },
             tag::MERGE_SNAPSHOTS => Self::Merge,
             _ => return Err(CodecError::Value("command")),
         })

@@ -119,6 +119,7 @@ pub(super) const UNSUBSCRIBE: u8 = 193;
 pub(super) const SET_BASE_SNAPSHOT: u8 = 194;
 pub(super) const MERGE_SNAPSHOTS: u8 = 195;
 pub(super) const DROP_BASE_SNAPSHOT: u8 = 196;
+pub(super) const CUT_SNAPSHOT_DESPITE: u8 = 197;
 pub(super) const STAGE_CHUNKS: u8 = 210;
 pub(super) const ADD_MIRROR: u8 = 230;
 pub(super) const SET_MIRROR: u8 = 231;

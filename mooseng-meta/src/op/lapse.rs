@@ -49,10 +49,16 @@ pub(crate) fn revoke(t: &mut Tables, inode: InodeId, index: ChunkIndex) -> Respo
     Response::Done
 }
 
-/// Suspends the leases of lapsed sessions, just before this snapshot begins. A holder continues under the same version,
-/// so the version cannot identify the bytes.
-pub(super) fn suspend_leases(t: &mut Tables, snapshot: SnapshotId) {
-    let leased: Vec<_> = t.leased_chunks(|holder| t.lapsed.contains_key(&holder)).collect();
+/// Suspends the leases of lapsed sessions and the `stalled` ones, just before this snapshot begins. A holder continues
+/// under the same version, so the version cannot identify the bytes.
+pub(super) fn suspend_leases(t: &mut Tables, snapshot: SnapshotId, stalled: Vec<(ChunkId, ChunkRow)>) {
+    // An active holder may have synced an overwrite since the last cut, without a grant or a commit.
+    for (chunk, row) in &stalled {
+        if t.pins_on(*chunk, row).is_empty() {
+            end_suspension(t, *chunk);
+        }
+    }
+    let leased: Vec<_> = t.leased_chunks(|holder| t.lapsed.contains_key(&holder)).chain(stalled).collect();
     for (chunk, mut row) in leased {
         if !row.is_uncommitted() && !is_suspended(t, chunk, &row) {
             allocation::forget_holes(t, &mut row);

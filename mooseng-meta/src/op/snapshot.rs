@@ -26,6 +26,7 @@ pub(crate) fn cut(
     stamp: TimeNs,
     subscribers: &[(CellId, Option<SnapshotId>)],
     key_limit: u64,
+    stalled: &[ChunkId],
 ) -> Result<(), FsError> {
     let cells: Vec<_> = subscribers.iter().map(|&(cell, _)| cell).collect();
     admit(t, &cells)?;
@@ -35,11 +36,12 @@ pub(crate) fn cut(
     if cells.iter().any(|&cell| t.rows.snapshots().subscriber(cell).is_some_and(|it| it.open.is_some())) {
         return Err(FsError::Exists);
     }
-    if !t.leases_blocking_cut(1).is_empty() {
+    let active = t.leases_blocking_cut(stalled.len() + 1);
+    if active.iter().any(|(chunk, _)| !stalled.contains(chunk)) {
         return Err(FsError::LeaseHeld);
     }
 
-    lapse::suspend_leases(t, next_id(t));
+    lapse::suspend_leases(t, next_id(t), active);
     let id = begin(t, stamp, SnapshotPhase::Open);
     let all = t.rows.snapshots_mut();
     all.key_limit = key_limit;

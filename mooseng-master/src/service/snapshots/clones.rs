@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use mooseng_meta::{
-    DETACHED_VERSION, DetachedGoal, ExtentId, MetaState, PinCommand, PinnedExtent, SnapshotId,
+    Command, ContentCommand, DETACHED_VERSION, DetachedGoal, ExtentId, MetaState, PinCommand, PinnedExtent,
+    SnapshotId,
 };
 use mooseng_types::{ChunkId, ReplicaId, ServerId};
 
@@ -69,7 +70,22 @@ impl Service {
         let Some(cell) = self.cells.get_mut(&group.cell()) else { return };
         let (state, work) = (group.state(), &mut cell.snapshots);
         if state.snapshots().open().next().is_some() {
-            let parked = cell.parked.requests.iter().filter(|it| it.lease.holder == NO_SESSION);
+            // A holder that retries an unreadable chunk gains nothing from the end of the round.
+            let is_futile = |command: &Command| {
+                let Command::Content(ContentCommand::GrantWrite { inode, index, .. }) = *command else {
+                    return false;
+                };
+                state.placed_chunk((inode, index)).is_some_and(|(chunk, row)| {
+                    row.lease.is_some()
+                        && Readability::of(chunk, state, (&self.registry, &cell.ledger), now.mono)
+                            != Readability::Readable
+                })
+            };
+            let parked = cell
+                .parked
+                .requests
+                .iter()
+                .filter(|it| it.lease.holder == NO_SESSION && !is_futile(&it.proposal.command));
             let extents = parked.map(|it| (it.lease.inode, it.lease.index));
             extents
                 .filter(|it| state.extent_to_clone(*it).is_some())

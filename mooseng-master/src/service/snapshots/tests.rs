@@ -179,6 +179,21 @@ fn lapsed_writer_keeps_its_lease_through_a_cut() {
 }
 
 #[test]
+fn writer_without_its_server_stops_neither_cut_nor_round() {
+    let mut it = Fixture::new();
+    it.request_cut();
+    for _ in 0..11 {
+        it.leader.call(1, &pb::ResumeSessionRequest { session: 1, ..Default::default() }).unwrap();
+        it.pass(HOLD);
+    }
+    let snapshot = it.open().unwrap();
+    it.leader.core.closed(it.leader.now, ConnId::Framed(101));
+    assert_eq!(it.leader.send(1, 7, &grant(1, 4, it.inode)), []);
+    it.leader.pass(HOLD / 2);
+    assert_eq!((it.open(), it.leader.core.state().cut_blockers(9).len()), (Some(snapshot), 1));
+}
+
+#[test]
 fn writer_waits_for_a_local_clone() {
     let mut it = Fixture::pinned();
     let copy = it.start_clone();

@@ -98,7 +98,7 @@ impl Source {
             (0..3).filter(|&who| set >> who & 1 == 1 && self.mirrors[who].round.is_none()).collect();
         let asking: Vec<_> = idle.iter().map(|&who| (SUBSCRIBERS[who], self.mirrors[who].base)).collect();
         let state = &mut self.world.state;
-        if snapshot::cut(&mut state.tables, TimeNs::from_raw(0), &asking, self.key_limit).is_err() {
+        if snapshot::cut(&mut state.tables, TimeNs::from_raw(0), &asking, self.key_limit, &[]).is_err() {
             return assert!(idle.is_empty() || state.snapshots().needs_merge());
         }
         for who in idle {

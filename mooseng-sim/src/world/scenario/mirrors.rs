@@ -15,7 +15,9 @@ use mooseng_meta::{CellPhase, MetaState, RoleStage};
 use mooseng_protocol::pb;
 use mooseng_types::CellId;
 
-use self::incidents::{contended_lock, full_disks, lapsed_writers, lock_through_promotion, lost_disks};
+use self::incidents::{
+    contended_lock, full_disks, lapsed_writers, lock_through_promotion, lost_disks, stalled_writer,
+};
 use self::pair::{Faults, Pair, Victim};
 use super::Scenario;
 use super::cells::cell_at;
@@ -33,7 +35,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario::new("mirror-lost-disks", Shape::Regions, |driver| suffer(driver, set_up, &[lost_disks])),
     Scenario::new("mirror-full-disks", Shape::Regions, |driver| suffer(driver, set_up, &[full_disks])),
     Scenario::new("mirror-lapsed-writers", Shape::Regions, |driver| {
-        suffer(driver, set_up, &[lapsed_writers])
+        suffer(driver, set_up, &[stalled_writer, lapsed_writers])
     }),
     Scenario::new("mirror-locks", Shape::Regions, |driver| {
         suffer(driver, set_up, &[contended_lock, lock_through_promotion])
@@ -41,7 +43,7 @@ pub(super) const ALL: &[Scenario] = &[
     Scenario::new("shared-lost-disks", Shape::Regions, |driver| suffer(driver, set_up_shared, &[lost_disks])),
     Scenario::new("shared-full-disks", Shape::Regions, |driver| suffer(driver, set_up_shared, &[full_disks])),
     Scenario::new("shared-lapsed-writers", Shape::Regions, |driver| {
-        suffer(driver, set_up_shared, &[lapsed_writers])
+        suffer(driver, set_up_shared, &[stalled_writer, lapsed_writers])
     }),
     Scenario::new("shared-locks", Shape::Regions, |driver| suffer(driver, set_up_shared, &[contended_lock])),
 ];

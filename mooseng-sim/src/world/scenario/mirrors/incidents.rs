@@ -113,6 +113,30 @@ pub(super) fn lapsed_writers(pair: &mut Pair<'_, '_>) {
     }
 }
 
+/// A writer loses the chunkservers, and keeps its session and its lease. Rounds continue, and cost it no data.
+pub(super) fn stalled_writer(pair: &mut Pair<'_, '_>) {
+    let (client, [source, subscriber]) = (pair.start_client(), pair.cells());
+    pair.oracle.borrow_mut().losses_are_faults = true;
+    let steps = write_file(pair);
+    pair.perform(client, steps);
+    pair.run_until("a round", |_| {}, |world| has_acknowledged(world, source, subscriber));
+    for server in pair.servers(0).into_iter().map(NodeAddr::Server) {
+        pair.world().touch(server);
+        pair.driver.partition(NodeAddr::Client(client as u64), server);
+    }
+    let write = pair.driver.write(60_000, 20_000);
+    pair.driver.start(client, [write]);
+    let base = |world: &World| world.state_of(source)?.snapshots().subscriber(subscriber)?.base;
+    for _ in 0..2 {
+        let before = base(pair.world());
+        pair.run_until("a round despite the writer", |_| {}, |world| base(world) > before);
+    }
+    pair.world().net.heal();
+    pair.perform(client, []);
+    pair.world().end_client(client);
+    pair.settle();
+}
+
 /// The writers of one cell contend for a lock, under random faults.
 pub(super) fn contended_lock(pair: &mut Pair<'_, '_>) {
     pair.start_writers();
