@@ -98,6 +98,9 @@ impl CellMap {
 
     /// Returns what a client with these settings may do in a cell.
     pub(crate) fn access(&self, cell: CellId, region: &str, mirrors: bool) -> Access {
+        if cell != CellId::ROOT && self.cell(cell).is_none() {
+            return Access::Superseded;
+        }
         let Some(junction) = self.junction_of(cell) else { return Access::Writable };
         let Some(primary) = junction.primary else { return self.member_access(cell) };
         let role = self.role(cell);
@@ -227,6 +230,12 @@ mod tests {
             (later.access(EAST, "east", true), later.choose(4, "east", true)),
             (Access::Lost, Some(WEST))
         );
+    }
+
+    #[test]
+    fn removal_of_a_cell_admits_no_held_change() {
+        let access = [EAST, CellId::ROOT].map(|cell| CellMap::default().access(cell, "east", true));
+        assert_eq!(access, [Access::Superseded, Access::Writable]);
     }
 
     #[test]
