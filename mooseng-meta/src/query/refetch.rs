@@ -41,8 +41,10 @@ impl MetaState {
     #[must_use]
     pub fn replacements(&self, lost: &WantedExtent, file_version: &[u8]) -> Vec<(ChunkId, ChunkRow)> {
         let of_file = |inode| {
-            self.tables.chunk_at(inode, lost.index).filter(|(_, row)| {
-                !row.is_uncommitted() && row.lease.is_none() && row.valid_length >= lost.valid_length
+            self.tables.chunk_at(inode, lost.index).filter(|(chunk, row)| {
+                // Another cell knows a leased chunk's tag only while a cut has suspended the lease.
+                let is_idle = row.lease.is_none() || self.content_tag(*chunk, row) == lost.tag;
+                !row.is_uncommitted() && is_idle && row.valid_length >= lost.valid_length
             })
         };
         let mut chunks = self.chunks_with(lost);

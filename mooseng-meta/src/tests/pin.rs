@@ -347,6 +347,10 @@ fn chunk_of_a_dead_writer_is_shipped_once_and_again_when_its_lease_ends() {
     model.acknowledge(0);
     model.cut(&[1]);
     assert!(!model.world.state.has_changes_since(base));
+    let class = mooseng_types::ClassId::from_raw(0);
+    let lost =
+        crate::staged_chunks::WantedExtent { inode: model.file, index: FIRST, tag, valid_length: 8, class };
+    assert_eq!(model.world.state.replacements(&lost, &[]).len(), 1, "a mirror can fetch it again");
     model.world.done(ClusterCommand::CloseSession { session });
     assert!(model.world.state.has_changes_since(base) && model.live().unwrap().0 != tag);
     model.acknowledge(1);
