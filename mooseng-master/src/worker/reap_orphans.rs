@@ -22,6 +22,9 @@ pub(super) struct ReapOrphans {
     inherited: Option<BTreeSet<InodeId>>,
     /// The inode number at which the next round begins, so that many open files do not hide the others.
     next: u64,
+    /// The inode horizon when this leader began. An unlisted session may have dirty data for an older file that a merge
+    /// displaces later, although no user has deleted it.
+    horizon: Option<u64>,
 }
 
 impl Worker for ReapOrphans {
@@ -38,6 +41,7 @@ impl Worker for ReapOrphans {
     }
 
     fn work(&mut self, round: &mut Round<'_>) {
+        let horizon = *self.horizon.get_or_insert(round.state().inode_horizon());
         if round.sessions.all_listed() {
             self.inherited = Some(BTreeSet::new());
         }
@@ -52,11 +56,14 @@ impl Worker for ReapOrphans {
             return;
         }
         let orphans = round.state().orphans_from(InodeId::from_raw(self.next), ORPHANS_MAX);
+        let is_inherited = |inode: &InodeId| {
+            is_incomplete || inherited.contains(inode) || round.state().is_displaced_below(*inode, horizon)
+        };
         let may_be_open = |inode: &InodeId| {
             round.sessions.is_open(*inode)
                 || round.awaited.contains(inode)
                 || unconfirmed.may_hold(round.state(), *inode)
-                || ((is_incomplete || inherited.contains(inode)) && unlisted.may_hold(round.state(), *inode))
+                || (is_inherited(inode) && unlisted.may_hold(round.state(), *inode))
         };
         let is_unused = |inode: &InodeId| {
             !may_be_open(inode)

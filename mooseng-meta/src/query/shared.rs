@@ -63,6 +63,18 @@ impl MetaState {
         self.tables.is_displaced(inode)
     }
 
+    /// Returns a count above those of all inodes that exist or are reserved.
+    #[must_use]
+    pub fn inode_horizon(&self) -> u64 {
+        self.tables.counters.next_inode
+    }
+
+    /// Whether an orphan is displaced, and already existed at this [`inode_horizon`](Self::inode_horizon).
+    #[must_use]
+    pub fn is_displaced_below(&self, inode: InodeId, horizon: u64) -> bool {
+        self.is_shared() && inode.count() < horizon && self.is_displaced(inode)
+    }
+
     /// Whether an orphan must stay, because a commit will link it back.
     #[must_use]
     pub fn awaits_commit(&self, inode: InodeId) -> bool {

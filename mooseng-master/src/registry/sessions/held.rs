@@ -33,13 +33,15 @@ impl Sessions {
             return Vec::new();
         }
         let mut orphans = BTreeSet::from_iter(state.orphans(ORPHANS_MAX));
+        let displaced: Vec<_> =
+            orphans.iter().copied().filter(|it| state.is_shared() && state.is_displaced(*it)).collect();
         let mut take = |open: &mut dyn Iterator<Item = InodeId>| -> Vec<InodeId> {
             if orphans.is_empty() { Vec::new() } else { open.filter(|inode| orphans.remove(inode)).collect() }
         };
         for active in self.sessions.values().filter(|session| session.lapse.is_none()) {
             take(&mut active.files.inodes());
         }
-        let mut inherited = self.inherited.iter().copied();
+        let mut inherited = self.inherited.iter().copied().chain(displaced);
         let held = state.sessions().into_iter().filter_map(|row| {
             let session = self.sessions.get(&row.session).filter(|session| session.lapse.is_some())?;
             let files = if session.listed { take(&mut session.files.inodes()) } else { take(&mut inherited) };

@@ -283,6 +283,21 @@ fn displaced_file_with_a_lease_outlasts_reaping_until_its_commit() {
 }
 
 #[test]
+fn only_displaced_files_from_before_an_election_may_have_unknown_writers() {
+    let mut world = member();
+    let [old, deleted] = ["f", "g"].map(|name| world.make(ROOT, name, FileKind::File));
+    let horizon = world.state.inode_horizon();
+    let new = world.make(ROOT, "h", FileKind::File);
+    supersede(&mut world, old);
+    supersede(&mut world, new);
+    world.done(World::unlink(ROOT, "g"));
+    assert_eq!(
+        [old, deleted, new].map(|it| world.state.is_displaced_below(it, horizon)),
+        [true, false, false]
+    );
+}
+
+#[test]
 fn directory_without_a_version_outlasts_a_local_removal_of_its_last_child() {
     let mut world = member();
     let directory = world.make(ROOT, "a", FileKind::Directory);
