@@ -20,8 +20,9 @@ const RECHECK_EVERY: Duration = Duration::from_millis(250);
 impl CellState {
     /// Returns what keeps a proposal from being made now.
     pub(super) fn blocking_lease(&self, state: &MetaState, proposal: &Proposal) -> Option<LeaseConflict> {
-        blocking_lease(state, (&self.ledger.quiescer, &self.snapshots.cutter), proposal)
-            .or_else(|| self.blocking_loss(state, &proposal.command))
+        // A loss comes first, because revoking a lapsed writer's lease would also change the chunk's tag.
+        self.blocking_loss(state, &proposal.command)
+            .or_else(|| blocking_lease(state, (&self.ledger.quiescer, &self.snapshots.cutter), proposal))
     }
 }
 

@@ -82,7 +82,7 @@ pub(super) fn end_suspension(t: &mut Tables, chunk: ChunkId) {
     }
 }
 
-fn is_suspended(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> bool {
+pub(super) fn is_suspended(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> bool {
     let has_been_cut = t.rows.snapshots().last != 0;
     has_been_cut && row.lease.is_some() && t.content_tag(chunk, row).change & SUSPENDED != 0
 }

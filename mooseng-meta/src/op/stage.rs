@@ -116,7 +116,13 @@ impl Tables {
     pub(crate) fn extent_to_refetch(&self, (inode, index): Position) -> Option<WantedExtent> {
         let (chunk, row) = self.chunk_at(inode, index)?;
         let (tag, class) = (self.original_tag(chunk, &row), self.inode(inode)?.class);
-        let is_known = !row.is_uncommitted() && row.lease.is_none() && !row.differs;
+        let is_known = match row.lease {
+            None => !row.is_uncommitted() && !row.differs,
+            // Its holder may be dead. A replacement ends the lease, so one that returns learns of the loss.
+            Some(holder) => {
+                self.lapsed.contains_key(&holder) && super::lapse::is_suspended(self, chunk, &row)
+            }
+        };
         is_known.then_some(WantedExtent { inode, index, tag, valid_length: row.valid_length, class })
     }
 

@@ -21,9 +21,9 @@ use crate::write_lease::NO_SESSION;
 /// A pass pauses unless the importer has room for the answers that may be on their way.
 const ROOM_MIN: usize = 4 * EXTENTS_MAX;
 
-/// Returns the missing chunk at a position that has no writer.
+/// Returns the missing chunk at a position.
 fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkId> {
-    let (chunk, row) = state.placed_chunk(at).filter(|(_, row)| row.lease.is_none())?;
+    let (chunk, row) = state.placed_chunk(at)?;
     std::iter::once(chunk).chain(row.below.map(|below| below.chunk)).find(|it| ledger.is_missing(*it))
 }
 

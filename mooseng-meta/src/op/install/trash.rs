@@ -38,7 +38,9 @@ pub(super) fn purge_after(run: &mut Run<'_>, install: impl FnOnce(&mut Run<'_>) 
 
 /// Moves an object without a name to the trash, if the source has it there. Returns whether it has.
 pub(super) fn take(run: &mut Run<'_>, stamp: TimeNs, inode: InodeId) -> bool {
-    let Some(TrashRecord { parent, name, deleted, end, left_s, .. }) = staged(run, inode) else {
+    // An omitted file's older version must not pass for the one that was deleted.
+    let record = staged(run, inode).filter(|_| !run.omits(inode));
+    let Some(TrashRecord { parent, name, deleted, end, left_s, .. }) = record else {
         return false;
     };
     let due = run.t.clock.steady(stamp).plus_ms((u64::from(left_s) + 1) * 1000);

@@ -121,3 +121,30 @@ fn lost_chunk_is_replaced_in_either_direction_unless_it_has_changed() {
     assert!(pair.primary.state.replacements(&wanted, &[]).is_empty());
     assert!(!replace(&mut pair.primary, wanted));
 }
+
+#[test]
+fn lost_chunk_of_a_lapsed_writer_is_replaced_once_it_has_been_cut() {
+    let (mut pair, file, _) = with_file();
+    let session = pair.primary.session;
+    pair.primary.grant(file, 0);
+    pair.primary.done(ClusterCommand::LapseSession { session });
+    assert_eq!(pair.primary.state.extent_to_refetch((file, FIRST)), None);
+    pair.round(false);
+    let wanted = pair.primary.state.extent_to_refetch((file, FIRST)).unwrap();
+    assert!(!pair.mirror.state.replacements(&wanted, &[]).is_empty());
+    assert!(replace(&mut pair.primary, wanted));
+}
+
+#[test]
+fn older_version_of_an_omitted_file_stays_out_of_the_trash() {
+    let (mut pair, ..) = with_file();
+    super::trash::enable(&mut pair.primary);
+    let file = add(&mut pair, "edited");
+    pair.round(false);
+    let copy = find(&pair.mirror, "edited").unwrap();
+    write(&mut pair.primary, file, 0, 200);
+    pair.primary.done(World::unlink(ROOT, "edited"));
+    assert_eq!(round_without(&mut pair, false, &[file]), "/f");
+    assert!(pair.mirror.state.tables.trashed(copy).is_none());
+    assert!(!pair.mirror.state.source(PRIMARY).unwrap().is_between_cuts());
+}

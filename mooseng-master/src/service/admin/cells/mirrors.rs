@@ -140,6 +140,7 @@ pub(super) fn check_removal(
     let (role, path) = (groups.reports().greatest_role(cells, junction)?, shown(&junction.path()));
     let reported = |cell| groups.reports().fresh(cell, now).map(|report| report.role.state);
     let own = reported(cell.id);
+    let objects = |cell| groups.reports().latest(cell).map(|report| report.inodes);
     let (number, region) = (cell.id.raw(), &cell.region);
     let refusal = if role.primary == cell.id {
         format!(
@@ -164,6 +165,11 @@ pub(super) fn check_removal(
     {
         format!(
             "the mirror in {region} may have files that the primary lacks: copy and delete those in its lost+found, or destroy them with --force"
+        )
+    } else if own.is_some_and(|it| it.was_primary()) && objects(cell.id) > objects(role.primary) {
+        // Its successor may have had no space for the trash.
+        format!(
+            "the former primary in {region} has more objects than its successor: try again after the next round, check `mooseng --cell {number} trash list`, or destroy them with --force"
         )
     } else {
         let risk = format!("the mirror in {region} may have the last copy of some data");
