@@ -70,15 +70,17 @@ impl Service {
         let Some(cell) = self.cells.get_mut(&group.cell()) else { return };
         let (state, work) = (group.state(), &mut cell.snapshots);
         if state.snapshots().open().next().is_some() {
-            // A holder that retries an unreadable chunk gains nothing from the end of the round.
+            // A holder that retries an unreadable chunk gains nothing from the end of the round. Each retry postpones
+            // the verdict on the copies, so it waits for that too.
             let is_futile = |command: &Command| {
                 let Command::Content(ContentCommand::GrantWrite { inode, index, .. }) = *command else {
                     return false;
                 };
                 state.placed_chunk((inode, index)).is_some_and(|(chunk, row)| {
                     row.lease.is_some()
-                        && Readability::of(chunk, state, (&self.registry, &cell.ledger), now.mono)
-                            != Readability::Readable
+                        && (cell.ledger.awaits_report(chunk, now.mono)
+                            || Readability::of(chunk, state, (&self.registry, &cell.ledger), now.mono)
+                                != Readability::Readable)
                 })
             };
             let parked = cell

@@ -165,7 +165,7 @@ fn frozen_writer_is_named_and_others_continue() {
 fn lapsed_writer_keeps_its_lease_through_a_cut() {
     let mut it = Fixture::new();
     it.request_cut();
-    it.pass(HOLD * 7);
+    it.pass(HOLD * 10);
     assert_eq!(it.located(), Some(it.lease.chunk));
 
     assert_eq!(it.leader.open(1), 1);
@@ -187,6 +187,9 @@ fn writer_without_its_server_stops_neither_cut_nor_round() {
         it.pass(HOLD);
     }
     let snapshot = it.open().unwrap();
+    assert_eq!(it.leader.send(1, 7, &grant(1, 4, it.inode)), []);
+    it.pass(HOLD * 5 / 2);
+    assert_eq!(it.pushed::<pb::CopyChunk>(), [], "the copy may be lost");
     it.leader.core.closed(it.leader.now, ConnId::Framed(101));
     assert_eq!(it.leader.send(1, 7, &grant(1, 4, it.inode)), []);
     it.leader.pass(HOLD / 2);
