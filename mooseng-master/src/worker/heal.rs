@@ -216,7 +216,11 @@ impl Heal {
                 // The tally is shown to users and allows for pending reports; repair assumes that unreported copies may
                 // be lost.
                 let awaits_report = round.ledger.awaits_report(chunk, round.now);
-                if view.accepted.is_none() && awaits_report {
+                // A writer's retries change the row of a missing chunk, but create no copy.
+                if view.accepted.is_none()
+                    && awaits_report
+                    && !(view.leased && round.ledger.is_missing(chunk))
+                {
                     tally = next_step(round, chunk, &view.as_if_reported(), shards.as_deref()).0;
                 }
                 let wanted = if view.leased {

@@ -133,7 +133,7 @@ impl Row {
         });
         let missing = (self.missing_chunks > 0).then(|| {
             format!(
-                "{}; what another region has is fetched again: see `mooseng chunk list --missing --cell {}`",
+                "{}; a chunk is fetched again if another region has the same version: see `mooseng chunk list --missing --cell {}`",
                 Completeness::Lacking { chunks: self.missing_chunks, files: 0 },
                 self.cell
             )

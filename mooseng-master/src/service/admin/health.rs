@@ -133,7 +133,7 @@ fn status(
         ChunkState::Unknown(_) | ChunkState::Nothing => return None,
     };
     let mut listed = copies(&view.listed, true);
-    if cell.ledger.awaits_report(chunk, now.mono) {
+    if cell.ledger.awaits_report(chunk, now.mono) && !(view.leased && cell.ledger.is_missing(chunk)) {
         let reported = view.as_if_reported();
         let both = view.listed.iter().zip(&reported.listed).zip(&mut listed);
         both.filter(|((seems, is), _)| seems != is).for_each(|(_, copy)| copy.state = "unreported".into());

@@ -448,7 +448,7 @@ fn patience(state: &MetaState, source: CellId, reports: &CellReports) -> Option<
 /// Says why the last round has omitted files; empty if it has not.
 fn describe_omitted(omitted: Omitted, source: CellId) -> String {
     let lost = format!(
-        "the source cell has lost data: restore or delete the files in `mooseng chunk list --missing --cell {}`",
+        "the source cell has lost data: save any older version from this region, then restore or delete the files in `mooseng chunk list --missing --cell {}`",
         source.raw()
     );
     let causes = [(omitted.lost, lost), (omitted.no_space, ImportProblem::NoSpace.to_string())];
