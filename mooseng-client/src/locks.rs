@@ -45,7 +45,7 @@ pub struct Locks {
     active: BTreeSet<InodeId>,
     /// The owners that have lost locks and still have the file open, with their last processes and their programs.
     fenced: BTreeMap<(InodeId, LockOwner), (u32, Vec<Program>)>,
-    /// Those of them whose `flock` has ended with a tenure.
+    /// Those of them whose lock has ended with a tenure.
     forfeited: BTreeSet<(InodeId, LockOwner)>,
     tenure: Option<Tenure>,
     totals: Totals,

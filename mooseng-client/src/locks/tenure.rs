@@ -31,7 +31,7 @@ impl Locks {
         for (&inode, file) in &mut self.files {
             for Lock { owner, pid, .. } in file.held.iter() {
                 self.fenced.insert((inode, owner), (pid, file.programs.of(owner).collect()));
-                self.forfeited.extend((owner.kind == LockKind::Flock).then_some((inode, owner)));
+                self.forfeited.insert((inode, owner));
             }
             locked.extend((!file.held.is_empty()).then_some(inode));
             file.forfeit(&mut self.totals);
@@ -70,6 +70,12 @@ impl Locks {
 
     /// Returns the files whose `flock` has ended with a tenure, while its description is open.
     pub(crate) fn forfeited_flocks(&self) -> BTreeSet<InodeId> {
-        self.forfeited.iter().map(|(inode, _)| *inode).collect()
+        let flocks = self.forfeited.iter().filter(|(_, owner)| owner.kind == LockKind::Flock);
+        flocks.map(|(inode, _)| *inode).collect()
+    }
+
+    /// Returns the processes whose locks have ended with a tenure, while they have the file open.
+    pub(crate) fn forfeited_processes(&self) -> BTreeSet<u32> {
+        self.forfeited.iter().filter_map(|key| Some(self.fenced.get(key)?.0)).collect()
     }
 }

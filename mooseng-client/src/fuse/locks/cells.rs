@@ -51,7 +51,7 @@ impl Router {
             fs.client.await_switch(|| fs.holds_lock(request))?;
             self.follow_tenure(&fs);
             fs.check_fence(request)?;
-            if fs.shares_flock(request, Locks::forfeited_flocks) {
+            if fs.shares_flock(request, Locks::forfeited_flocks) || fs.serves_former_holder(request) {
                 return Err(FsError::LocksRevoked.into());
             }
         }
@@ -82,6 +82,14 @@ impl FuseFs {
         let program = self.program(request);
         self.client.locks.inspect(|locks| locks.is_holder(program))
             || self.shares_flock(request, Locks::held_flocks)
+    }
+
+    /// Whether the caller descends from a process that has lost a lock. A job that only starts programs would otherwise
+    /// never meet its fence.
+    fn serves_former_holder(&self, request: &Request) -> bool {
+        let holders = self.client.locks.inspect(Locks::forfeited_processes);
+        let (processes, now) = (&self.lock_users.processes, self.client.clock.monotonic());
+        !holders.is_empty() && processes.ancestors(request.thread, now).any(|it| holders.contains(&it))
     }
 
     /// Whether the caller has one of these files open. A job under `flock(1)` holds its lock without having asked for it.

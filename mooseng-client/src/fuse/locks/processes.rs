@@ -1,4 +1,4 @@
-//! Finds the process and the open files of a calling thread in `/proc` (`proc(5)`).
+//! Finds the process, the ancestors and the open files of a calling thread in `/proc` (`proc(5)`).
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Mutex, MutexGuard};
@@ -10,11 +10,13 @@ use crate::lock;
 
 /// How long results are kept, which also bounds their number. The kernel reuses a thread's id only after all others.
 const KEPT_FOR: Duration = Duration::from_millis(500);
+const ANCESTORS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 struct Known {
     since: Duration,
     processes: HashMap<u32, Option<u32>>,
+    parents: HashMap<u32, Option<u32>>,
     /// By thread, files that it did not have open.
     unopened: HashMap<u32, BTreeSet<InodeId>>,
 }
@@ -60,21 +62,35 @@ impl Processes {
         if thread == 0 {
             return Some(0);
         }
-        *self.known(now).processes.entry(thread).or_insert_with(|| {
-            let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
-            String::from_utf8_lossy(&status)
-                .lines()
-                .find_map(|line| line.strip_prefix("Tgid:"))?
-                .trim()
-                .parse()
-                .ok()
-        })
+        *self.known(now).processes.entry(thread).or_insert_with(|| status_number(thread, "Tgid:"))
     }
+
+    /// Returns the processes above a thread's, without the first process, which adopts orphans.
+    pub(super) fn ancestors(&self, thread: u32, now: Duration) -> impl Iterator<Item = u32> {
+        let parent = move |id: &u32| {
+            *self.known(now).parents.entry(*id).or_insert_with(|| status_number(*id, "PPid:"))
+        };
+        std::iter::successors(parent(&thread), parent).take_while(|id| *id > 1).take(ANCESTORS_MAX)
+    }
+}
+
+fn status_number(thread: u32, key: &str) -> Option<u32> {
+    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
+    String::from_utf8_lossy(&status).lines().find_map(|line| line.strip_prefix(key))?.trim().parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn child_descends_from_this_process() {
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let found =
+            [child.id(), 0].map(|thread| Processes::default().ancestors(thread, Duration::ZERO).next());
+        child.wait().unwrap();
+        assert_eq!(found, [Some(std::process::id()), None]);
+    }
 
     #[test]
     fn thread_belongs_to_its_process() {
