@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::{Cell, MetaState, Source};
+use mooseng_protocol::health::Completeness;
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, size, time};
 use prost::Message as _;
@@ -38,10 +39,14 @@ pub(super) fn describe(groups: &Groups, state: &MetaState, now: Now, reply: &mut
             reply.notes.push("this former primary has no round from its successor: it has its own old files, and the changed ones are in lost+found".into());
         }
     }
+    let data = |cell: CellId| reports.completeness(cell, now.mono);
+    describe_data(data(state.cell()), reply);
+    let point = point.filter(|_| reply.recovery_point_ns.is_some());
     let primary = own.role.primary;
     let cells = map.junction_of(state.cell()).into_iter().flat_map(|junction| map.cells_of(junction.id));
-    let others =
-        cells.filter(|cell| cell.id != state.cell() && cell.id != primary).flat_map(|cell: &Cell| {
+    let others = cells
+        .filter(|cell| cell.id != state.cell() && cell.id != primary && !data(cell.id).is_lacking())
+        .flat_map(|cell: &Cell| {
             let waited = reports.age(cell.id, now.mono).unwrap_or_default();
             let encoded = reports.fresh(cell.id, now.mono).into_iter().flat_map(|report| &report.sources);
             let statuses = encoded.filter_map(|it| pb::SourceStatus::decode(it.clone()).ok());
@@ -86,6 +91,16 @@ fn describe_point(sources: &[(CellId, Source)], now: Now, reply: &mut pb::Promot
     Some(Point { source: source.raw().into(), snapshot: cut.snapshot, age_ms })
 }
 
+/// Warns unless the cell has all its data. Without that, a cut is no recovery point.
+fn describe_data(data: Completeness, reply: &mut pb::PromoteReply) {
+    if data.is_lacking() {
+        (reply.recovery_point_ns, reply.recovery_point_age_ms) = (None, None);
+        reply.notes.push(format!("the mirror lacks data: {data}; see `mooseng mirror status`"));
+    } else if !data.is_complete() {
+        reply.notes.push(format!("the mirror may lack data: {data}"));
+    }
+}
+
 /// Names the mirror with the latest recovery point, if that is later than `own`. Each of `others` is a region, its
 /// mirror's status, and the age of that status.
 fn later_mirror<'a>(
@@ -110,6 +125,18 @@ mod tests {
     use mooseng_types::TimeNs;
 
     use super::*;
+
+    #[test]
+    fn lost_chunks_void_the_recovery_point() {
+        let describe = |data| {
+            let mut reply = pb::PromoteReply { recovery_point_ns: Some(1), ..Default::default() };
+            describe_data(data, &mut reply);
+            (reply.recovery_point_ns, reply.notes.len())
+        };
+        let all =
+            [Completeness::Complete, Completeness::Unknown, Completeness::Lacking { chunks: 4, files: 0 }];
+        assert_eq!(all.map(describe), [(Some(1), 0), (Some(1), 1), (None, 1)]);
+    }
 
     #[test]
     fn latest_other_mirror_is_named_only_if_it_is_ahead() {
