@@ -60,7 +60,11 @@ pub(crate) fn accept(
         ChunkState::Encoded { view, code, .. } => return rejected(diagnose_shards(&view, code, name)),
         _ => return rejected(format!("no file has {chunk}")),
     };
-    let (server, state) = choose(&view, it.force, name).map_err(|message| CallError::Rejected { message })?;
+    let mut choice = choose(&view, it.force, name);
+    if !it.force && !group.state().snapshots().subscribers.is_empty() {
+        choice = defer_to_replicas(choice);
+    }
+    let (server, state) = choice.map_err(|message| CallError::Rejected { message })?;
     if !it.dry_run {
         cell.ledger.accept(chunk, server);
         cell.ledger.mark(chunk, now.mono);
@@ -112,6 +116,17 @@ fn choose(
     })
 }
 
+/// Refuses a stale copy, which a round would ship over the good one of another cell, and points to that cell.
+fn defer_to_replicas(choice: Result<(ServerId, CopyState), String>) -> Result<(ServerId, CopyState), String> {
+    const ADVICE: &str =
+        "another region may have the chunk, which is then fetched again: see `mooseng cell list`";
+    match choice {
+        Ok((_, CopyState::Stale { .. })) => Err(format!("{ADVICE}, or accept a stale copy with --force")),
+        Err(why) if why.ends_with("backup") => Err(format!("{why}; but {ADVICE}")),
+        choice => choice,
+    }
+}
+
 /// The state of an erasure-coded chunk. An administrator has nothing to accept: shards of different versions do not combine.
 fn diagnose_shards(view: &ShardView, code: Code, name: impl Fn(ServerId) -> String) -> String {
     let good = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Good { .. })).count();
@@ -134,6 +149,15 @@ fn diagnose_shards(view: &ShardView, code: Code, name: impl Fn(ServerId) -> Stri
 mod tests {
     use super::*;
     use crate::repair::{Availability, Moves};
+
+    #[test]
+    fn stale_copy_does_not_replace_that_of_a_replica() {
+        let (server, version) = (ServerId::from_raw(1), ChunkVersion::from_raw(2));
+        assert!(
+            defer_to_replicas(Ok((server, CopyState::Stale { version }))).unwrap_err().contains("--force")
+        );
+        assert!(defer_to_replicas(Ok((server, CopyState::InDoubt { version, verified: false }))).is_ok());
+    }
 
     #[test]
     fn rescue_picks_most_complete_copy() {
