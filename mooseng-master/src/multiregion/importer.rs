@@ -41,7 +41,9 @@ const LOCATE_AGAIN: Duration = Duration::from_secs(3);
 /// Why an import makes no progress. It keeps retrying.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, thiserror::Error)]
 pub(crate) enum ImportProblem {
-    #[error("the chunkservers of this cell's region are full: free some space or add a chunkserver")]
+    #[error(
+        "the chunkservers of this cell's region are full, or none suits the storage class: free some space or add a chunkserver"
+    )]
     NoSpace,
     #[error(
         "no chunkserver of this cell's region can take a copy: check `mooseng server list` and the storage class"

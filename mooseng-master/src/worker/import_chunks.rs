@@ -256,7 +256,14 @@ impl ImportView for View<'_, '_> {
         let servers: Vec<_> = choice.placed.iter().map(|placed| placed.server).collect();
         if servers.is_empty() {
             let is_full = candidates.iter().any(|it| it.free_bytes < CHUNK_SIZE * (1 + it.recently_given));
-            return Err(if is_full { ImportProblem::NoSpace } else { ImportProblem::NoServer });
+            // A class that suits no server has no space either, and must not hold up the files of other classes.
+            let has_all = avoid.is_empty() && round.ledger.availabilities.away() == 0;
+            let is_unsuited = has_all && !candidates.is_empty() && !choice.must_wait;
+            return Err(if is_full || is_unsuited {
+                ImportProblem::NoSpace
+            } else {
+                ImportProblem::NoServer
+            });
         }
         // An assignment counts as a whole chunk, so many small ones would make a server look full.
         if u64::from(wanted.valid_length) >= CHUNK_SIZE / 4 {
