@@ -260,6 +260,7 @@ pub(crate) fn current_name(name: &str) -> &str {
 /// Runs one suite in this process.
 pub(crate) fn run(context: &Context, name: &str) -> Result<Outcome> {
     let suite = SUITES.iter().find(|suite| suite.name == current_name(name));
+    testbed::IS_FULL.store(context.full, std::sync::atomic::Ordering::SeqCst);
     let outcome = (suite.with_context(|| format!("unknown suite {name}"))?.run)(context)?;
     Ok(match (outcome, crate::skip::noted()) {
         (Outcome::Passed, Some(reasons)) => Outcome::Skipped(format!("{reasons}; the rest passed")),

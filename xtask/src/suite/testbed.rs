@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,10 @@ use crate::{shell, wait};
 pub(super) const LIMIT: Duration = Duration::from_secs(60);
 /// The limit of a whole step.
 const STEP_LIMIT: Duration = Duration::from_secs(240);
+/// The same with `--full`, in which a step reads thousands of files one by one across regions.
+const FULL_STEP_LIMIT: Duration = Duration::from_secs(900);
+/// Whether this process runs its suite with `--full`.
+pub(super) static IS_FULL: AtomicBool = AtomicBool::new(false);
 
 /// A row of `mooseng cell list --json`.
 #[derive(Debug, Deserialize, PartialEq, Eq)]
@@ -153,15 +158,16 @@ pub(super) fn expect_errno<T>(what: &str, result: std::io::Result<T>, errno: i32
     }
 }
 
-/// Runs a step of a suite and prints its duration. If it exceeds [`STEP_LIMIT`], the cluster is killed, which fails
+/// Runs a step of a suite and prints its duration. If it exceeds its limit, the cluster is killed, which fails
 /// the calls that are blocked in its mounts.
 pub(super) fn step<T>(options: &Options, what: &str, act: impl FnOnce() -> Result<T>) -> Result<T> {
     let started = Instant::now();
+    let limit = if IS_FULL.load(Ordering::SeqCst) { FULL_STEP_LIMIT } else { STEP_LIMIT };
     let (running, ended) = sync_channel::<()>(0);
     let result = std::thread::scope(|scope| {
         scope.spawn(move || {
-            if ended.recv_timeout(STEP_LIMIT) == Err(RecvTimeoutError::Timeout) {
-                println!("{what}: still running after {} s; killing the cluster", STEP_LIMIT.as_secs());
+            if ended.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) {
+                println!("{what}: still running after {} s; killing the cluster", limit.as_secs());
                 cluster::sweep(&options.data, &options.mount);
             }
         });
