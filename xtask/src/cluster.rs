@@ -257,11 +257,15 @@ impl Cluster {
         if let Some(up) = &self.up {
             shell::signal(up.id(), Signal::TERM);
         }
-        for server in self.restarted.values() {
-            shell::signal(server.id(), Signal::TERM);
-        }
+        let mut unsignalled: Vec<String> = self.restarted.keys().cloned().collect();
         let stopped = wait::quietly(STOP_LIMIT, || {
             self.reap_ended();
+            // A mount needs the servers to save its data.
+            let has_mount = pids.iter().any(|(name, pid)| kind_of(name) == "mount" && shell::is_alive(*pid));
+            let due = unsignalled.extract_if(.., |name| !has_mount || kind_of(name) == "mount");
+            for daemon in due.filter_map(|name| self.restarted.get(&name)) {
+                shell::signal(daemon.id(), Signal::TERM);
+            }
             self.up.is_none() && self.mount.is_none() && pids.values().all(|pid| !shell::is_alive(*pid))
         });
         if !stopped {
