@@ -13,7 +13,7 @@ use crate::interrupt;
 use crate::locks::Tenure;
 use crate::runtime::cell_link::CellLink;
 
-/// The shortest time between two readings of the map for refused or waiting calls, in milliseconds.
+/// How long a reading of the map serves refused or waiting calls, in milliseconds.
 const REFRESH_INTERVAL_MS: i64 = 100;
 /// The longest time that such a reading delays a call.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
@@ -81,10 +81,11 @@ impl Namespace {
 
     fn refresh_roles(&self) {
         let now = millis(self.clock().monotonic());
-        let if_due = |last: i64| (now.saturating_sub(last) >= REFRESH_INTERVAL_MS).then_some(now);
-        if self.roles.refreshed_ms.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_due).is_ok() {
+        if now.saturating_sub(self.roles.refreshed_ms.load(Ordering::Acquire)) >= REFRESH_INTERVAL_MS {
             // After a timeout, the known map applies.
             drop(interrupt::within(REFRESH_TIMEOUT, || self.reader.refresh(|_| true)));
+            // A reading counts only once it has ended. A concurrent call would otherwise be refused by the old map.
+            self.roles.refreshed_ms.fetch_max(now, Ordering::Release);
         }
         self.update_links();
     }
