@@ -45,7 +45,7 @@ impl Locks {
         self.tenure
     }
 
-    /// Returns the error for a lock that would exclude nobody. The masters cannot refuse one under a delegation.
+    /// Returns the error for a lock that would exclude no writer. The masters cannot refuse one under a delegation.
     pub(super) fn refusal(&self, kind: CallKind, mode: LockMode) -> Option<FsError> {
         match (self.tenure?, kind, mode) {
             (Tenure::Mirror, CallKind::Try | CallKind::Wait, LockMode::Exclusive) => Some(FsError::ReadOnly),

@@ -266,7 +266,7 @@ impl NameCommand {
             both.map_or(Ok(()), |(directory, object)| actor.check_sticky(&directory, &object))
         };
         match self {
-            // An existing target gives `EEXIST`, whoever owns it.
+            // An existing target gives `EEXIST`, regardless of its owner.
             Self::Rename { parent, name, mode: RenameMode::NoReplace, .. }
             | Self::Whiteout { parent, name, no_replace: true, .. } => check(*parent, name),
             _ => {

@@ -131,7 +131,7 @@ fn base_may_change_or_vanish_at_any_step() {
 }
 
 #[test]
-fn blocks_with_equal_checksums_are_told_apart() {
+fn blocks_with_equal_checksums_are_distinguished() {
     let [old, new] = [1, 2].map(|byte| {
         let record = vec![byte; B - 4];
         [&record[..], &crc32c::crc32c(&record).to_le_bytes()].concat().repeat(3)

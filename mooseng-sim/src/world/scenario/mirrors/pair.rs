@@ -135,7 +135,7 @@ impl<'a, 'b> Pair<'a, 'b> {
         }
     }
 
-    /// Starts a client of the primary that does only what it is told, instead of the writers.
+    /// Starts a scripted client of the primary, instead of the writers.
     pub(super) fn start_client(&mut self) -> usize {
         self.start_at(self.home(), 0);
         self.home()
