@@ -18,7 +18,7 @@ use crate::multiregion::placement::Place;
 use crate::raft::log::{DirectWriter, Log, Segments};
 use crate::raft::{LogEntry, Message, Node, Recovered};
 use crate::registry::sessions::Sessions;
-use crate::registry::{Copy, Disk, KnownServer, Registry};
+use crate::registry::{Copy, Disk, KnownServer, Registry, Report};
 use crate::service::RepairProgress;
 
 #[doc(hidden)]
@@ -126,6 +126,36 @@ impl RowCache {
 }
 
 impl Registry {
+    /// Applies a report, also to [`KnownServer::copies`]. Returns `false` if the server is unknown.
+    pub fn report(&mut self, id: ServerId, report: Report) -> bool {
+        let is_known = self.receive(id, &report, None);
+        let named = report.copies.iter().map(|(replica, _)| *replica).chain(report.lost);
+        let changed = match (report.full, report.last) {
+            (true, true) => self.replicas_of(id, None, usize::MAX),
+            (true, false) => Vec::new(),
+            (false, _) => named.collect(),
+        };
+        let changed: Vec<_> = changed.into_iter().map(|replica| (replica, self.copy(id, replica))).collect();
+        if let Some(server) = self.get_mut(id) {
+            if report.full && report.last {
+                server.copies.clear();
+            }
+            for (replica, copy) in changed {
+                server.copies.remove(&replica);
+                server.copies.extend(copy.map(|copy| (replica, copy)));
+            }
+        }
+        is_known
+    }
+
+    /// Discards all reports, also from [`KnownServer::copies`].
+    pub fn clear_reports(&mut self) {
+        self.discard_reports();
+        for id in self.iter().map(|(id, _)| id).collect::<Vec<_>>() {
+            self.get_mut(id).into_iter().for_each(|server| server.copies.clear());
+        }
+    }
+
     renamed! {
         know => upsert(self: &mut Self, row: &ServerRow);
         know_all => sync_servers(self: &mut Self, rows: &[ServerRow]);
@@ -165,8 +195,28 @@ impl Sessions {
 
 #[cfg(test)]
 mod tests {
+    use super::{ChunkId, Copy, Part, Registry, Report, ServerId, ServerRow};
     use crate::desk::Limits;
     use crate::group::testing::NOW;
+
+    #[test]
+    fn released_map_of_copies_follows_reports() {
+        let (server, place) = (ServerId::from_raw(1), mooseng_meta::ServerPlace::default());
+        let (name, address, mode) = (String::new(), String::new(), mooseng_meta::ServerMode::Normal);
+        let mut registry = Registry::of(&[ServerRow { server, uuid: [1; 16], name, address, place, mode }]);
+        let version = mooseng_types::ChunkVersion::from_raw(1);
+        let copy = Copy { version, in_doubt: false, verified: false, leaving: false, sketch: None };
+        let part = |raw| Part::full_copy(ChunkId::from_raw(raw));
+        let mut report = |full, last, has, lost| {
+            registry.report(server, Report { full, last, copies: vec![(part(has), copy)], lost });
+            registry.get(server).unwrap().copies.keys().map(|it| it.chunk().raw()).collect::<Vec<_>>()
+        };
+        assert_eq!([report(true, false, 1, vec![]), report(true, true, 2, vec![])], [vec![], vec![1, 2]]);
+        assert_eq!(
+            [report(false, false, 3, vec![part(1)]), report(true, true, 4, vec![])],
+            [vec![2, 3], vec![4]]
+        );
+    }
 
     #[test]
     fn released_names_still_compile() {

@@ -139,6 +139,24 @@ impl MasterCore {
         });
     }
 
+    /// Whether background work is left that should not wait for the next tick, such as the count of all chunks after an
+    /// election.
+    #[must_use]
+    pub fn has_backlog(&self, now: Duration) -> bool {
+        self.groups.iter().any(|group| self.service.has_backlog(group, now))
+    }
+
+    /// Takes one short step of that work. The caller decides how much of its time the backlog gets.
+    pub fn catch_up(&mut self, now: Now) {
+        let (agreed, reports) = (self.groups.root().agreed(now), self.groups.reports().clone());
+        self.groups.each_with_root(|group, root| {
+            if self.service.has_backlog(group, now.mono) {
+                self.service.catch_up(group, root, &reports, agreed);
+                self.touched.insert(group.cell());
+            }
+        });
+    }
+
     /// Processes the results of this turn's events. All proposals of the turn become one batch.
     pub fn end_turn(&mut self, now: Now) {
         let now = self.groups.root().agreed(now);

@@ -8,6 +8,7 @@
 //!   nothing of connections or requests.
 //! - [`wire`]: converts peer messages to and from the schema.
 //! - [`multiregion`]: the placement of copies.
+//! - `chunk_table` and `debris`: compact tables by chunk, and their gradual freeing.
 //! - [`registry`]: the leader's current view of chunkservers, client sessions and their format versions.
 //! - `lease`: the rights of sessions to cache inodes and to buffer their changes.
 //! - `lock`: the requests that wait for file locks.
@@ -23,12 +24,14 @@
 
 pub mod cache_config;
 pub mod cache_enhanced;
+mod chunk_table;
 mod compat;
 pub mod config;
 mod conn;
 pub mod core;
 pub mod daemon;
 mod data_dir;
+mod debris;
 pub mod group;
 mod lease;
 mod lock;

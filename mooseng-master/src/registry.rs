@@ -6,27 +6,30 @@
 mod capacity;
 mod cells;
 mod chunkserver;
+mod copies;
 pub(crate) mod lag;
 pub(crate) mod log_probes;
 mod outlier;
 pub(crate) mod problems;
 mod regions;
+mod reports;
 pub(crate) mod security;
 pub mod sessions;
 mod sources;
 pub(crate) mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use mooseng_erasure::Sketch;
 use mooseng_meta::{MetaState, ServerMode, ServerRow};
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId, Site, Topology};
 
+pub(crate) use self::cells::chunk_ids;
 pub use self::chunkserver::KnownServer;
 use crate::conn::ConnId;
+use crate::debris::Debris;
 use crate::multiregion::placement::{Candidate, Distance, Links, Place};
 
 /// The free space that counts as ample, however small a fraction of the total it is.
@@ -115,6 +118,9 @@ pub struct Registry {
     /// The credentials of this master and its peers.
     pub(crate) credentials: security::Credentials,
     kept: cells::Kept,
+    copies: copies::Copies,
+    /// The tables of ended terms.
+    pub(crate) debris: Debris,
     /// When the servers' probes are compared next.
     next_comparison: Duration,
 }
@@ -178,7 +184,10 @@ impl Registry {
     /// Updates all servers from the replicated state, removing those that it no longer has.
     pub fn sync_servers(&mut self, rows: &[ServerRow]) {
         rows.iter().for_each(|row| self.upsert(row));
-        self.servers.retain(|id, _| rows.iter().any(|row| row.server == *id));
+        let known: BTreeSet<ServerId> = rows.iter().map(|row| row.server).collect();
+        for (removed, _) in self.servers.extract_if(.., |id, _| !known.contains(id)) {
+            self.copies.remove_server(removed);
+        }
     }
 
     /// Returns a counter that changes when the correct placement of copies may have changed: a server is new, or its
@@ -206,8 +215,7 @@ impl Registry {
             server.conn = Some(conn);
             server.has_placed = false;
             server.coverage = cells::Coverage::default();
-            server.reported = false;
-            server.partial_report.clear();
+            (server.reported, server.reporting_at) = (false, None);
             server.deleting.clear();
             server.confirmed.clear();
         }
@@ -224,17 +232,6 @@ impl Registry {
         }
     }
 
-    /// Discards all reports, because another leader may decide deletions without this master.
-    pub fn clear_reports(&mut self) {
-        for server in self.servers.values_mut() {
-            server.reported = false;
-            server.partial_report.clear();
-            server.copies.clear();
-            server.deleting.clear();
-            server.confirmed.clear();
-        }
-    }
-
     /// Clears the unconfirmed deletions, so that they are sent again.
     pub fn clear_deletions(&mut self) {
         self.servers.values_mut().for_each(|server| server.deleting.clear());
@@ -242,33 +239,11 @@ impl Registry {
 
     /// Drops the confirmations of replicas whose deletion everywhere has been committed.
     pub fn clear_confirmed(&mut self, replicas: &[ReplicaId]) {
-        for server in self.servers.values_mut() {
+        for server in self.servers.values_mut().filter(|server| !server.confirmed.is_empty()) {
             for replica in replicas {
                 server.confirmed.remove(replica);
             }
         }
-    }
-
-    /// Applies a report. Returns `false` if the server is unknown.
-    pub fn report(&mut self, id: ServerId, report: Report) -> bool {
-        let Some(server) = self.servers.get_mut(&id) else { return false };
-        if report.full {
-            server.coverage.page(report.last);
-            server.partial_report.extend(report.copies);
-            if report.last {
-                server.copies = std::mem::take(&mut server.partial_report);
-                server.reported = true;
-            }
-        } else {
-            for (replica, copy) in report.copies {
-                server.copies.insert(replica, copy);
-                server.confirmed.remove(&replica);
-            }
-        }
-        for replica in report.lost {
-            server.lost(replica);
-        }
-        true
     }
 
     /// Returns the servers that could take new copies.
@@ -330,11 +305,11 @@ impl Registry {
     #[must_use]
     pub fn up_with(&self, chunk: ChunkId, sure: bool, servers: &[ServerId], now: Duration) -> Vec<ServerId> {
         let replica = ReplicaId::full_copy(chunk);
-        let has = |server: &KnownServer| {
-            !sure || (server.has_reported(chunk.cell()) && server.copies.contains_key(&replica))
+        let has = |id: ServerId, server: &KnownServer| {
+            !sure || (server.has_reported(chunk.cell()) && self.copy(id, replica).is_some())
         };
         let is_up =
-            |id: &ServerId| self.servers.get(id).is_some_and(|server| server.is_up(now) && has(server));
+            |id: &ServerId| self.servers.get(id).is_some_and(|server| server.is_up(now) && has(*id, server));
         servers.iter().copied().filter(is_up).collect()
     }
 
@@ -350,7 +325,7 @@ impl Registry {
     #[must_use]
     pub fn addresses(&self, chunk: ChunkId, servers: &[ServerId], now: Duration) -> Vec<(ServerId, String)> {
         let mut known: Vec<_> = servers.iter().filter_map(|id| Some((*id, self.servers.get(id)?))).collect();
-        known.sort_by_key(|(_, server)| (!server.is_up(now), server.has_in_doubt(chunk)));
+        known.sort_by_key(|(id, server)| (!server.is_up(now), self.has_in_doubt(*id, chunk)));
         known.into_iter().map(|(id, server)| (id, server.address.clone())).collect()
     }
 
@@ -369,7 +344,7 @@ impl Registry {
             let server = self.servers.get(id)?;
             Some((
                 !server.is_up(now),
-                server.has_in_doubt(chunk),
+                self.has_in_doubt(*id, chunk),
                 server.is_slow(),
                 Distance::between(reader, &server.location()),
                 self.links.distance(reader.region, &server.place.region),
@@ -387,32 +362,11 @@ impl Registry {
         (ranked.into_iter().filter_map(address).collect(), nearest)
     }
 
-    /// Returns the reported replicas of a chunk, in server order: full copies with index 0, and shards.
-    #[must_use]
-    pub fn replicas(&self, chunk: ChunkId) -> Vec<(ServerId, u8, Copy)> {
-        let Some(last) = ReplicaId::new(chunk, ReplicaId::INDEX_MAX) else { return Vec::new() };
-        let replicas = |(id, server): (&ServerId, &KnownServer)| {
-            let id = *id;
-            let replicas = server.copies.range(ReplicaId::full_copy(chunk)..=last);
-            replicas.map(move |(replica, copy)| (id, replica.index(), *copy)).collect::<Vec<_>>()
-        };
-        self.servers.iter().flat_map(replicas).collect()
-    }
-
     /// Returns the addresses of these servers in order, with an empty one for an unknown server.
     #[must_use]
     pub fn in_order(&self, servers: &[ServerId]) -> Vec<(ServerId, String)> {
         let address = |id: &ServerId| self.servers.get(id).map(|server| server.address.clone());
         servers.iter().map(|id| (*id, address(id).unwrap_or_default())).collect()
-    }
-
-    /// Returns up to `limit` of a server's replicas after `after`, in order.
-    #[must_use]
-    pub fn replicas_of(&self, id: ServerId, after: Option<ReplicaId>, limit: usize) -> Vec<ReplicaId> {
-        let from = after.map_or(Unbounded, Excluded);
-        let copies =
-            self.servers.get(&id).into_iter().flat_map(|server| server.copies.range((from, Unbounded)));
-        copies.take(limit).map(|(replica, _)| *replica).collect()
     }
 }
 

@@ -5,9 +5,10 @@
 //! - `shards`: the same for chunks that are or should be erasure-coded.
 //! - `regions`: which chunks depend on one region, and the moves that end that.
 //! - `ledger`: the state of all chunks of a cell, updated incrementally so that queries need no scan.
+//! - `sweeps`: the reassessments of many chunks, and their order.
 //! - `balance`: which copies move from fuller servers to emptier ones.
 //! - `quiesce`: which actively written chunks must be quiesced so that they can be repaired.
-//! - `plan`: which steps run now: the most urgent first, within limits, without starvation.
+//! - `plan`: which steps run now: the most urgent first, within limits, without starvation; `load`: those limits.
 //!
 //! Each step is derived from the row and the reports alone, so a new leader continues where the old one stopped and no
 //! work is lost.
@@ -18,12 +19,14 @@ mod balance;
 mod chunk_state;
 mod ledger;
 mod limits;
+mod load;
 mod moves;
 mod plan;
 mod quiesce;
 mod readability;
 mod regions;
 mod shards;
+mod sweeps;
 #[cfg(test)]
 mod tests;
 mod uncommitted;
@@ -33,17 +36,18 @@ pub(crate) use self::assess::{Condition, Step, Tally, Urgency, assess};
 pub(crate) use self::availability::{Availabilities, Availability, Seen};
 pub(crate) use self::balance::{Fill, Fills, Transfer};
 pub(crate) use self::chunk_state::{ChunkState, Inspector};
-pub(crate) use self::ledger::{Ledger, Mark, ReservedVersion, Sweep};
+pub(crate) use self::ledger::{Ledger, Mark, ReservedVersion};
 pub use self::limits::Limits;
+pub(crate) use self::limits::is_small;
 #[cfg(test)]
 pub(crate) use self::moves::Moves;
 pub(crate) use self::moves::{is_no_worse, is_shard_no_worse};
-pub(crate) use self::plan::{ClusterView, Job, Jobs};
+pub(crate) use self::plan::{ClusterView, Job, Jobs, Plan};
 pub(crate) use self::quiesce::Quiescer;
 pub(crate) use self::readability::Readability;
 pub(crate) use self::regions::is_dependent;
 pub(crate) use self::shards::{
     Build, Origin, ShardView, assess_shards, group_by_requirement, next_encoding_step,
 };
-
+pub(crate) use self::sweeps::{Pace, Scope, Sweep, Sweeps};
 pub(crate) use self::view::{ChunkView, CopyState};

@@ -4,6 +4,7 @@
 //! - `dispatch`: routes requests; `pending`: the proposals in flight; `events`: their outcome; `reply`: builds the replies.
 //! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
 //! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
+//! - `background`: runs the workers, and tells them what the chunkservers report.
 //! - `binding`: the Hello, which binds a connection to a cell, and redirects to that cell's masters.
 //! - `locks`: file locks; `confine`: screens the requests of an export's clients.
 //! - `cell_messages`: messages between masters about cells; `cell_reports`: the reports of their leaders.
@@ -22,6 +23,7 @@
 
 mod admin;
 mod audit;
+mod background;
 mod binding;
 mod cell_messages;
 mod cell_reports;
@@ -70,9 +72,8 @@ use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::{CellId, ChunkId, ClusterId, FsError, ServerId, SessionId};
+use mooseng_types::{CellId, ChunkId, ClusterId, FsError, SessionId};
 
-use self::chunkserver::ReportScope;
 use self::dispatch::Action;
 use self::eviction::Eviction;
 use self::follower_reads::FollowerReads;
@@ -91,8 +92,8 @@ use crate::registry::lag::CommitHistory;
 use crate::registry::log_probes::LogProbes;
 use crate::registry::sessions::Sessions;
 use crate::registry::versions::{NodeVersions, Survey};
-use crate::repair::{Ledger, Urgency};
-use crate::worker::{LocalRoot, Supervisor, WorkerContext};
+use crate::repair::Ledger;
+use crate::worker::Supervisor;
 use crate::write_lease::{Parked, Recalls};
 
 pub use self::cell_messages::Recipient;
@@ -276,31 +277,19 @@ impl Service {
         let cell = self.cells.entry(group.cell()).or_insert_with(|| CellState::new(&self.config));
         (cell.leases.rtt, cell.recalls.rtt) = (group.rtt_max(), group.rtt_max());
         if cell.leads {
+            cell.leases.tick(now.mono);
             cell.ledger.holds_deletions = holds_deletions;
             cell.ledger.awaits_timeline = awaits_timeline;
-            let context = WorkerContext {
-                root: root.map(|group| LocalRoot { group, unchanged_since: self.root_unchanged_since }),
-                reports,
-                versions: &self.versions,
-                registry: &mut self.registry,
-                sessions: &mut cell.sessions,
-                awaited: &cell.leases.awaited(),
-                ledger: &mut cell.ledger,
-                imports: &mut cell.imports,
-            };
-            let work = cell.workers.turn(now, group, context);
-            for (worker, command) in work.commands {
-                self.propose_for_worker(group, worker, command, now);
-            }
-            for command in work.server_commands {
-                self.send_command(now, command);
-            }
+            self.run_workers(group, (root, reports), now, |workers, group, context| {
+                workers.turn(now, group, context)
+            });
         }
         if let Some(root) = root {
             if !awaits_timeline {
                 self.tick_rounds(group, root, reports, now);
             }
         } else {
+            self.registry.debris.tick();
             self.tick_security(group, now);
             self.tick_audit(group, now);
             self.probe_logs(group, now.mono);
@@ -467,32 +456,6 @@ impl Service {
         }
     }
 
-    /// Handles a chunkserver's report of its copies.
-    fn chunks_reported(&mut self, now: Duration, server: ServerId, scope: &ReportScope) {
-        self.registry.still_reporting(server, now);
-        for cell in self.cells.values_mut().filter(|cell| cell.leads && scope.everything) {
-            cell.ledger.sweep_server(server);
-        }
-        for &(owner, chunk) in &scope.chunks {
-            if let Some(cell) = self.cells.get_mut(&owner).filter(|cell| cell.leads) {
-                cell.ledger.mark(chunk, now);
-            }
-        }
-        for &(chunk, bytes) in &scope.imported {
-            if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
-                cell.imports.received(server, chunk, bytes);
-            }
-        }
-        for &(chunk, is_full) in &scope.failed {
-            if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
-                cell.snapshots.cloner.failed(chunk);
-                cell.workers.failed(now, chunk);
-                cell.parked.shortages.fetch_failed(chunk);
-                cell.imports.failed(now, server, chunk, is_full);
-            }
-        }
-    }
-
     /// Adds a chunkserver from the state to the registry.
     #[cfg(test)]
     pub(crate) fn upsert(&mut self, row: &mooseng_meta::ServerRow) {
@@ -503,14 +466,6 @@ impl Service {
     #[cfg(test)]
     pub(crate) fn turns_of_workers(&mut self) -> usize {
         self.cell(CellId::ROOT).workers.turns
-    }
-
-    /// Returns the repair progress of a cell, if this master leads it.
-    pub(crate) fn repair_progress(&self, cell: CellId) -> Option<RepairProgress> {
-        let ledger = &self.cells.get(&cell).filter(|cell| cell.leads)?.ledger;
-        let busy = !ledger.is_complete() || ledger.is_due(Duration::MAX);
-        let first = Urgency::ALL.into_iter().find_map(|urgency| ledger.todo(urgency, None).next());
-        Some(RepairProgress { busy, todo: ledger.todo_len(), first, away: ledger.availabilities.away() })
     }
 
     /// Surveys the format versions that all nodes support.

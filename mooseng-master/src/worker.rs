@@ -34,7 +34,7 @@ use mooseng_types::{ChunkId, ChunkVersion, Code, InodeId, ReplicaId, ServerId, T
 pub(crate) use self::expire_sessions::REVOKED_SILENCE;
 pub(crate) use self::import_chunks::StagedExtents;
 pub(crate) use self::inherit::LocalRoot;
-pub(crate) use self::supervisor::{Supervisor, WorkerId, WorkerStatus};
+pub(crate) use self::supervisor::{Supervisor, Work, WorkerId, WorkerStatus};
 
 use crate::group::{CellReports, Group};
 use crate::multiregion::extent_source::{ExtentSource, Patch};
@@ -64,6 +64,17 @@ pub(crate) trait Worker: std::fmt::Debug {
 
     /// Performs a bounded amount of the work that is due.
     fn work(&mut self, round: &mut Round<'_>);
+
+    /// Whether work is left that should not wait for the next round.
+    fn has_backlog(&self, ledger: &Ledger) -> bool {
+        let _ = ledger;
+        false
+    }
+
+    /// Takes one short step of that work. Unlike [`Worker::work`], it runs while the worker's proposals are pending.
+    fn catch_up(&mut self, round: &mut Round<'_>) {
+        let _ = round;
+    }
 
     /// Resets state from earlier terms when this master becomes leader.
     fn begin(&mut self) {}
@@ -167,6 +178,8 @@ pub(crate) struct Fetch {
 pub(crate) enum Source {
     /// The server at this address has the same copy or shard.
     Same(String),
+    /// Like `Same`, for a copy of about this length, which is fetched in a batch with others.
+    Small { address: String, length: u32 },
     /// Like `Same`, for a chunk that is being written. The new copy needs the origin of the writer's tokens.
     Leased { address: String, origin: u32 },
     /// The server at this address has a staged chunk of this length. The limits of repair do not apply.

@@ -123,6 +123,7 @@ impl Leader {
             let passed = i64::try_from((self.now.mono - NOW.mono).as_nanos()).unwrap();
             self.now.wall = TimeNs::from_raw(NOW.wall.raw() + passed + self.ahead_s * 1_000_000_000);
             self.core.tick(self.now);
+            self.core.catch_up(self.now);
             replies.extend(self.perform());
         }
         replies

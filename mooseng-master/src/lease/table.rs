@@ -1,6 +1,7 @@
 //! The lease table of a cell, and the lease epochs of its sessions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use mooseng_types::{FormatVersion, InodeId, SessionId};
@@ -16,6 +17,12 @@ pub(crate) const TERM: Duration = Duration::from_secs(2);
 pub(crate) const FENCE: Duration = Duration::from_millis(2500);
 /// The maximum number of read leases per session. A session that exceeds it must start a new epoch.
 pub(super) const LEASES_MAX: usize = 1 << 18;
+/// The read leases of all sessions beyond which those with the most must start a new epoch.
+pub(super) const TOTAL_MAX: usize = 1 << 21;
+/// The interval for checking that total.
+const TOTAL_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The objects that one step of a sweep visits.
+const SWEPT_MAX: usize = 4096;
 /// The initial time for which a directory is not leased after a read lease on it was recalled.
 const RECALL_BACKOFF_MS: u64 = 200;
 /// How long a directory is not delegated after another client accessed it, since that client may return soon.
@@ -37,6 +44,11 @@ pub(crate) struct LeaseTable {
     pub(super) holders: BTreeMap<InodeId, Vec<(SessionId, u64)>>,
     /// An upper bound on the stale entries in `holders`.
     stale: usize,
+    /// The object at which the sweep for stale entries goes on.
+    sweep_from: Option<InodeId>,
+    /// While the total is too high: the number of read leases that a session may keep.
+    share: Option<usize>,
+    total_checked: Duration,
     /// The unacknowledged invalidations by object and session, with the latest invalidation number.
     pub(super) unacknowledged: BTreeMap<(InodeId, SessionId), u64>,
     pub(super) pushes: Pushes,
@@ -88,7 +100,7 @@ impl LeaseTable {
             // This is a delayed resume of an old epoch.
             return false;
         }
-        if client.leases > LEASES_MAX {
+        if client.leases > self.share.unwrap_or(LEASES_MAX) {
             // The client may use its leases until it starts the next epoch and gives them up.
             return false;
         }
@@ -153,17 +165,46 @@ impl LeaseTable {
         now < self.inherited_until && self.inherited.iter().any(|session| *session != but)
     }
 
-    /// Drops stale entries once they make up half of the table.
-    fn sweep(&mut self) {
-        if self.stale < 1024 || self.stale < self.holders.len() / 2 {
-            return;
+    /// Continues a sweep, and keeps the total of read leases within its limit.
+    pub(crate) fn tick(&mut self, now: Duration) {
+        self.sweep();
+        if now.saturating_sub(self.total_checked) >= TOTAL_CHECK_EVERY {
+            self.total_checked = now;
+            self.limit_total(TOTAL_MAX);
         }
-        let clients = &self.clients;
-        self.holders.retain(|_, holders| {
+    }
+
+    /// Sets the share so that the sessions that stay within it have at most `total_max` read leases.
+    pub(super) fn limit_total(&mut self, total_max: usize) {
+        let mut counts: Vec<usize> = self.clients.values().map(|client| client.leases).collect();
+        counts.sort_unstable();
+        let mut total = 0;
+        let first_beyond = counts.into_iter().find(|count| {
+            total += count;
+            total > total_max
+        });
+        self.share = first_beyond.map(|count| (count - 1).min(LEASES_MAX));
+    }
+
+    /// Forgets the read leases at the end of a term. Returns an iterator that frees their entries one by one.
+    pub(crate) fn discard_holders(&mut self) -> impl Iterator<Item = ()> + use<> {
+        std::mem::take(&mut self.holders).into_values().map(drop)
+    }
+
+    /// Drops some stale entries. A sweep begins once they make up half of the table.
+    fn sweep(&mut self) {
+        let is_due = self.stale >= 1024 && self.stale >= self.holders.len() / 2;
+        if is_due && self.sweep_from.is_none() {
+            (self.stale, self.sweep_from) = (0, Some(InodeId::from_raw(0)));
+        }
+        let Some(from) = self.sweep_from else { return };
+        self.sweep_from = self.holders.range(from..).nth(SWEPT_MAX).map(|(inode, _)| *inode);
+        let (clients, range) = (&self.clients, (Included(from), self.sweep_from.map_or(Unbounded, Excluded)));
+        let is_unheld = |_: &InodeId, holders: &mut Vec<(SessionId, u64)>| {
             holders
                 .retain(|(session, epoch)| clients.get(session).is_some_and(|client| client.epoch == *epoch));
-            !holders.is_empty()
-        });
-        self.stale = 0;
+            holders.is_empty()
+        };
+        self.holders.extract_if(range, is_unheld).for_each(drop);
     }
 }

@@ -142,6 +142,23 @@ fn directory_delegation_needs_sole_holder() {
 }
 
 #[test]
+fn session_with_the_most_leases_yields_when_the_total_is_too_high() {
+    let mut leases = leases();
+    for (session, count) in [(A, 10_000), (B, 50)] {
+        (0..count).for_each(|raw| assert!(leases.grant(session, InodeId::from_raw(raw), MS)));
+    }
+    let epoch = |leases: &LeaseTable, session| leases.clients[&session].epoch;
+    leases.limit_total(10_050);
+    assert!(leases.resumed(A, epoch(&leases, A), MS));
+    leases.limit_total(10_000);
+    assert!(!leases.resumed(A, epoch(&leases, A), MS) && leases.resumed(B, epoch(&leases, B), MS));
+    leases.resumed(A, epoch(&leases, A) + 1, MS);
+    assert!(leases.holders.len() > 5000, "one step does not sweep the whole table");
+    (0..2).for_each(|_| leases.tick(MS));
+    assert_eq!(leases.holders.len(), 50);
+}
+
+#[test]
 fn stale_entries_are_swept() {
     let mut leases = leases();
     for epoch in 3..20 {

@@ -3,12 +3,12 @@
 //! A server sends the same report to every master that leads a cell. Each keeps the part for its own cells, so a master
 //! that wins another cell needs a new full report, while what it knows about its other cells stays valid.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use mooseng_meta::{CellMap, MetaState, ServerMode};
-use mooseng_types::{CellId, ChunkId, ReplicaId, ServerId};
+use mooseng_types::{CellId, ChunkId, ServerId};
 
 use super::{KnownServer, Registry};
 use crate::multiregion::placement::Candidate;
@@ -38,6 +38,11 @@ impl Coverage {
         }
     }
 
+    /// Whether some pages of a full report have arrived, but not the last.
+    pub(super) fn is_arriving(&self) -> bool {
+        self.late.is_some()
+    }
+
     fn await_cell(&mut self, cell: CellId) {
         self.awaited.insert(cell);
         if let Some(late) = &mut self.late {
@@ -46,15 +51,11 @@ impl Coverage {
     }
 }
 
-/// Returns the lowest replica id of a cell.
-fn first_of(cell: CellId) -> ReplicaId {
-    ReplicaId::full_copy(ChunkId::from_raw(cell.root().raw() - 1))
-}
-
-fn drop_cell<T>(replicas: &mut BTreeMap<ReplicaId, T>, cell: CellId) {
-    if replicas.range(first_of(cell)..).next().is_some_and(|(replica, _)| replica.chunk().cell() == cell) {
-        replicas.retain(|replica, _| replica.chunk().cell() != cell);
-    }
+/// Returns the chunk ids of a cell.
+pub(crate) fn chunk_ids(cell: CellId) -> Range<ChunkId> {
+    let first = |cell: CellId| cell.root().raw() - 1;
+    let next = cell.raw().checked_add(1).map_or(u64::MAX, |next| first(CellId::from_raw(next)));
+    ChunkId::from_raw(first(cell))..ChunkId::from_raw(next)
 }
 
 impl KnownServer {
@@ -69,14 +70,17 @@ impl KnownServer {
         !self.reported || !self.coverage.awaited.is_empty()
     }
 
+    /// Whether it is in the middle of a full report, behind which the reports of its changes wait.
+    pub(crate) fn is_in_full_report(&self) -> bool {
+        self.coverage.is_arriving()
+    }
+
     /// Returns its mode for a cell with this home region. A server outside that region is drained of the cell's chunks.
     pub(crate) fn mode_for(&self, home: &str) -> ServerMode {
         if home.is_empty() || self.place.region == home { self.mode } else { ServerMode::Draining }
     }
 
     fn drop_cell(&mut self, cell: CellId) {
-        drop_cell(&mut self.copies, cell);
-        drop_cell(&mut self.partial_report, cell);
         self.deleting.retain(|replica| replica.chunk().cell() != cell);
         self.confirmed.retain(|replica| replica.chunk().cell() != cell);
     }
@@ -94,8 +98,9 @@ impl Registry {
     pub(crate) fn end_leading(&mut self, cell: CellId) {
         self.kept.led.remove(&cell);
         if self.kept.led.is_empty() {
-            self.clear_reports();
+            self.discard_reports();
         } else {
+            self.copies.remove_cell(cell, &mut self.debris);
             self.servers.values_mut().for_each(|server| server.drop_cell(cell));
         }
     }
@@ -125,20 +130,6 @@ impl Registry {
         }
     }
 
-    /// Like [`Registry::replicas_of`], for the replicas of one cell.
-    pub(crate) fn replicas_in(
-        &self,
-        cell: CellId,
-        id: ServerId,
-        after: Option<ReplicaId>,
-        limit: usize,
-    ) -> Vec<ReplicaId> {
-        let from = after.map_or(Included(first_of(cell)), Excluded);
-        let range = (from, std::ops::Bound::Unbounded);
-        let copies = self.servers.get(&id).into_iter().flat_map(|server| server.copies.range(range));
-        copies.map(|(replica, _)| *replica).take_while(|it| it.chunk().cell() == cell).take(limit).collect()
-    }
-
     /// Iterates over the servers in the region that holds a cell's chunks.
     pub(crate) fn of_cell<'a>(
         &'a self,
@@ -163,7 +154,7 @@ impl Registry {
 #[cfg(test)]
 mod tests {
     use mooseng_meta::{ServerPlace, ServerRow};
-    use mooseng_types::ChunkVersion;
+    use mooseng_types::{ChunkVersion, ReplicaId};
 
     use super::*;
     use crate::registry::{Copy, Report};
@@ -199,7 +190,8 @@ mod tests {
     }
 
     fn known(registry: &Registry) -> [usize; 3] {
-        CELLS.map(|cell| registry.replicas_in(cell, SERVER, None, 9).len())
+        let replicas = registry.replicas_of(SERVER, None, 9);
+        CELLS.map(|cell| replicas.iter().filter(|it| it.chunk().cell() == cell).count())
     }
 
     #[test]

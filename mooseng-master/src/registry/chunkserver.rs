@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mooseng_meta::{ServerMode, ServerPlace};
 use mooseng_protocol::rpc_metrics::{RequestStats, Snapshot};
-use mooseng_types::{CHUNK_SIZE, ChunkId, ReplicaId, ServerId};
+use mooseng_types::{CHUNK_SIZE, ReplicaId, ServerId};
 
 use super::{Copy, Disk, DiskLabel, Scrubbed};
 use crate::conn::ConnId;
@@ -53,7 +53,9 @@ pub struct KnownServer {
     pub(super) latency: Option<Duration>,
     /// Whether its full report has arrived.
     pub reported: bool,
-    /// Its copies and shards of the cells that this master leads, once it has reported.
+    /// The copies and shards passed to [`Registry::report`](super::Registry::report). A master leaves it empty.
+    #[deprecated(note = "use `Registry::copy` or `Registry::replicas_of`")]
+    #[doc(hidden)]
     pub copies: BTreeMap<ReplicaId, Copy>,
     /// The damaged replicas of which it can still read the intact blocks.
     pub(super) damaged: damaged::DamagedReplicas,
@@ -68,7 +70,8 @@ pub struct KnownServer {
     pub(super) coverage: super::cells::Coverage,
     pub(super) probes: super::problems::Probes,
     pub(super) recently_given: u64,
-    pub(super) partial_report: BTreeMap<ReplicaId, Copy>,
+    /// When it was admitted to report over this connection, or last sent a page of a full report.
+    pub(super) reporting_at: Option<Duration>,
 }
 
 impl KnownServer {
@@ -81,19 +84,6 @@ impl KnownServer {
     /// Sums a value over the working disks. It saturates, because reported values may be arbitrary.
     fn sum(&self, of: impl Fn(&Disk) -> u64) -> u64 {
         self.disks.iter().filter(|disk| !disk.failed).map(of).fold(0, u64::saturating_add)
-    }
-
-    pub(super) fn has_in_doubt(&self, chunk: ChunkId) -> bool {
-        self.copies.get(&ReplicaId::full_copy(chunk)).is_some_and(|copy| copy.in_doubt)
-    }
-
-    /// Records that the server no longer has this replica.
-    pub(super) fn lost(&mut self, replica: ReplicaId) {
-        self.copies.remove(&replica);
-        self.partial_report.remove(&replica);
-        if self.deleting.remove(&replica) {
-            self.confirmed.insert(replica);
-        }
     }
 
     /// Returns the total size of its working disks.

@@ -48,13 +48,6 @@ impl Registry {
         rule.survives(present.map(|(server, _)| self.region_of(server)), needed)
     }
 
-    /// Counts a report as contact. Over a long link, the pages of a full report keep heartbeats back for seconds.
-    pub(crate) fn still_reporting(&mut self, server: ServerId, now: Duration) {
-        if let Some(known) = self.servers.get_mut(&server).filter(|_| !self.links.is_empty()) {
-            known.heard = Some(now);
-        }
-    }
-
     /// Returns the data regions that have chunkservers.
     pub(crate) fn regions<'a>(&self, rule: Protection<'a>, now: Duration) -> Vec<RegionView<'a>> {
         let is_up = |name| self.in_region(name).any(|known| known.is_up(now));
@@ -94,7 +87,7 @@ impl Registry {
         let mut chain = self.addresses(chunk, servers, now);
         if !self.links.is_empty() {
             let is_usable = |(id, _): &&(ServerId, String)| {
-                self.servers.get(id).is_some_and(|known| known.is_up(now) && !known.has_in_doubt(chunk))
+                self.servers.get(id).is_some_and(|known| known.is_up(now)) && !self.has_in_doubt(*id, chunk)
             };
             let usable = chain.iter().take_while(is_usable).count();
             self.links.order_chain(writer, &mut chain[..usable], |(id, _)| self.region_of(*id));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, MetaState};
-use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
 use super::Registry;
 use crate::multiregion::extent_source::{ExtentSource, Patch, SourceReplicas};
@@ -51,11 +51,9 @@ impl Registry {
         now: Duration,
     ) -> Option<ServerId> {
         let listed = row.layout.copies().ok()?;
-        let others = self.iter().filter(|(id, server)| {
-            !listed.contains(id) && server.is_up(now) && server.has_reported(chunk.cell())
-        });
-        let copies =
-            others.filter_map(|(id, server)| Some((id, server.copies.get(&ReplicaId::full_copy(chunk))?)));
+        let serves = |id| self.get(id).is_some_and(|it| it.is_up(now) && it.has_reported(chunk.cell()));
+        let others = self.copies.of(chunk).filter(|(id, index, _)| *index == 0 && !listed.contains(id));
+        let copies = others.filter(|(id, ..)| serves(*id)).map(|(id, _, copy)| (id, copy));
         let complete = copies.filter(|(_, copy)| (from..row.granted).contains(&copy.version));
         complete.max_by_key(|(_, copy)| (!copy.in_doubt, copy.version)).map(|(id, _)| id)
     }
@@ -64,7 +62,8 @@ impl Registry {
     /// the copy which readers get.
     fn stored_version(&self, chunk: ChunkId, row: &ChunkRow, now: Duration) -> ChunkVersion {
         let mut reported = row.layout.replicas(chunk).filter_map(|(server, replica)| {
-            let copy = self.get(server).filter(|server| server.is_up(now))?.copies.get(&replica)?;
+            let copy =
+                self.copy(server, replica).filter(|_| self.get(server).is_some_and(|it| it.is_up(now)))?;
             Some(copy.version).filter(|version| (row.committed..=row.granted).contains(version))
         });
         reported.next().unwrap_or(row.committed)
@@ -74,8 +73,8 @@ impl Registry {
     fn holders(&self, chunk: ChunkId, row: &ChunkRow, now: Duration) -> Vec<(String, u8)> {
         let version = self.stored_version(chunk, row, now);
         let holders = row.layout.replicas(chunk).filter_map(|(server, replica)| {
+            let copy = self.copy(server, replica);
             let server = self.get(server).filter(|server| server.is_up(now))?;
-            let copy = server.copies.get(&replica);
             let is_good = copy.is_some_and(|copy| copy.version == version && !copy.in_doubt);
             Some((!is_good, server.address.clone(), replica.index()))
         });

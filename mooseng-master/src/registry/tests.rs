@@ -148,9 +148,9 @@ fn full_report_applies_on_last_page() {
     assert!(!registry.get(server).unwrap().reported);
     assert!(registry.report(server, part(11, true)));
     assert!(registry.get(server).unwrap().reported);
-    assert_eq!(registry.get(server).unwrap().copies.len(), 2);
+    assert_eq!(registry.count_replicas(server), 2);
     registry.report(server, Report { lost: vec![whole(10)], ..Report::default() });
-    assert_eq!(registry.get(server).unwrap().copies.keys().copied().collect::<Vec<_>>(), [whole(11)]);
+    assert_eq!(registry.replicas_of(server, None, 9), [whole(11)]);
     assert!(!registry.report(ServerId::from_raw(9), Report::default()));
 }
 
@@ -172,12 +172,12 @@ fn shards_are_distinct_from_full_copies() {
     registry.report(server, lost(part));
     let after = registry.get(server).unwrap();
     assert!(after.deleting.contains(&whole(7)) && after.confirmed.is_empty(), "the command was for the copy");
-    assert_eq!(after.copies.keys().copied().collect::<Vec<_>>(), [whole(7)]);
+    assert_eq!(registry.replicas_of(server, None, 9), [whole(7)]);
     registry.report(server, lost(whole(7)));
     registry.report(server, has(part, false));
     let after = registry.get(server).unwrap();
     assert!(after.confirmed.contains(&whole(7)));
-    assert_eq!(after.copies.keys().copied().collect::<Vec<_>>(), [part]);
+    assert_eq!(registry.replicas_of(server, None, 9), [part]);
 }
 
 #[test]

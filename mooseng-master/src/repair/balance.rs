@@ -131,8 +131,9 @@ impl Fills {
             source.share() > target.share() + percent * 100 && left >= grown
         };
         let worthy = self.0.iter().filter(|(server, fill)| **server != from && is_worth_while(**fill));
-        let suiting = worthy.filter(|(server, _)| suits(**server));
-        suiting.min_by_key(|(server, fill)| (fill.share(), **server)).map(|(server, _)| *server)
+        let mut worthy: Vec<_> = worthy.map(|(server, fill)| (fill.share(), *server)).collect();
+        worthy.sort_unstable();
+        worthy.into_iter().map(|(_, server)| server).find(|server| suits(*server))
     }
 }
 

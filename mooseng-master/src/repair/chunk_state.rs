@@ -1,5 +1,7 @@
 //! Combines a chunk's row with the servers' reports.
 
+use std::borrow::Cow;
+
 use mooseng_meta::{ChunkRow, MetaState, ServerMode};
 use mooseng_types::{ChunkId, ChunkVersion, Code, Goal, ReplicaId, ServerId, TimeNs};
 
@@ -48,10 +50,20 @@ pub(crate) struct Inspector<'a> {
 impl Inspector<'_> {
     /// Returns the current state of a chunk.
     pub(crate) fn chunk_state(self, chunk: ChunkId) -> ChunkState {
+        self.chunk_state_of(chunk, self.state.chunk(chunk), None)
+    }
+
+    /// Like [`Self::chunk_state`], given the chunk's row and the result of [`MetaState::common_goal`].
+    pub(crate) fn chunk_state_of(
+        self,
+        chunk: ChunkId,
+        row: Option<ChunkRow>,
+        common: Option<&Goal>,
+    ) -> ChunkState {
         let Self { state, registry, ledger, now } = self;
         let availabilities = &ledger.availabilities;
         let replicas = registry.replicas(chunk);
-        let Some(row) = state.chunk(chunk) else {
+        let Some(row) = row else {
             // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
             // the masters may have been rolled back, and its file may still exist somewhere.
             // A chunk of another cell is never touched, unless the cell map records that cell's removal.
@@ -66,7 +78,10 @@ impl Inspector<'_> {
             let copies: Vec<_> = serving.map(|(server, index, copy)| (server, index, copy.version)).collect();
             return if copies.is_empty() { ChunkState::Nothing } else { ChunkState::Unknown(copies) };
         };
-        let goal = state.goal_for(&row, now).map_or_else(|| Goal::any(1), |(goal, _)| goal);
+        let goal = match common.filter(|_| !row.is_detached()) {
+            Some(goal) => Cow::Borrowed(goal),
+            None => Cow::Owned(state.goal_for(&row, now).map_or_else(|| Goal::any(1), |(goal, _)| goal)),
+        };
         let code = row.layout.code();
         let has_shards =
             code.is_some() || goal.code().is_some() || replicas.iter().any(|(_, index, _)| *index > 0);
@@ -89,7 +104,12 @@ impl Inspector<'_> {
             view
         };
         let is_serving = |server| availabilities.of(server) == Availability::Serving;
-        let damaged: Vec<_> = registry.damaged(chunk).filter(|(server, ..)| is_serving(*server)).collect();
+        // The search asks every server, so it is made only if some replica is not good.
+        let damaged = |listed: &[(ServerId, CopyState)]| -> Vec<_> {
+            let is_intact = listed.iter().all(|(_, state)| matches!(state, CopyState::Good { .. }));
+            let found = (listed.is_empty() || !is_intact).then(|| registry.damaged(chunk));
+            found.into_iter().flatten().filter(|(server, ..)| is_serving(*server)).collect()
+        };
         let Ok(servers) = row.layout.copies() else {
             // Only the writer knows the state of an uncommitted chunk.
             let Some(code) = code.filter(|_| !row.is_uncommitted()) else { return ChunkState::Nothing };
@@ -97,7 +117,7 @@ impl Inspector<'_> {
             let listed = (1..).zip(&view.listed);
             let good = listed.filter(|(_, (_, state))| matches!(state, CopyState::Good { .. }));
             let good: Vec<u8> = good.map(|(index, _)| index).collect();
-            view.salvage = Salvage::of_shards(&damaged, row.committed, &good, code.data());
+            view.salvage = Salvage::of_shards(&damaged(&view.listed), row.committed, &good, code.data());
             return ChunkState::Encoded { row, code, view };
         };
         let reported: Vec<(ServerId, Copy)> = replicas
@@ -111,7 +131,7 @@ impl Inspector<'_> {
             ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
         distrust_lost_writes(state, chunk, &mut view);
         view.accepted = ledger.accepted(chunk);
-        view.salvage = Salvage::of_copies(&damaged, row.committed);
+        view.salvage = Salvage::of_copies(&damaged(&view.listed), row.committed);
         view.salvage.target = salvage_target(registry, &view);
         let leaving: Vec<_> =
             reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
@@ -196,10 +216,7 @@ fn shard_view(
         (server, index, CopyState::from_report(Some(copy), row.committed))
     };
     let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode_for(home));
-    let takes = |(server, _): &(ServerId, _)| {
-        mode(server) == Some(ServerMode::Normal) && availability(*server) == Availability::Serving
-    };
-    let places = registry.iter().filter(takes).count();
+    let places = ledger.places;
     // A shard on a draining disk moves to another disk of its server, or else to another server.
     let is_on_drained_disk = |(server, replica): &(ServerId, ReplicaId)| {
         replicas

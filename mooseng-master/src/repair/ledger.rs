@@ -3,12 +3,13 @@
 //! It is local to the leader and starts empty. A row change or a server report *marks* chunks. An event that affects
 //! many chunks starts a *sweep*, which runs incrementally.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, ChunkVersion, Code, ReplicaId, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, Code, ServerId};
 
-use super::{Availabilities, Condition, Quiescer, Tally, Transfer, Urgency};
+use super::{Availabilities, Condition, Pace, Quiescer, Scope, Sweeps, Tally, Transfer, Urgency};
+use crate::chunk_table::{ChunkSet, ChunkTable};
 use crate::multiregion::failover::Failover;
 
 /// The longest delay before a constantly changing chunk is assessed, regardless of later marks.
@@ -16,17 +17,6 @@ const POSTPONE_MAX: Duration = Duration::from_secs(5);
 
 /// How long a chunk is not erasure-coded after a write request.
 const STAY_DECODED_FOR: Duration = Duration::from_secs(30);
-
-/// A range of chunks to assess, in order.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Sweep {
-    /// All rows from this one on.
-    Rows(ChunkId),
-    /// All replicas that a server has or should have, after this one.
-    Server(ServerId, Option<ReplicaId>),
-    /// All rows from this one on, because time has passed: nothing is known to be wrong with any of them.
-    Ageing(ChunkId),
-}
 
 /// A pending assessment of a chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,25 +51,24 @@ pub(crate) struct Ledger {
     /// Copies that go to emptier servers.
     pub(crate) transfers: BTreeMap<ChunkId, Transfer>,
     /// The chunks that would not survive the loss of some region.
-    pub(crate) dependent: BTreeSet<ChunkId>,
+    pub(crate) dependent: ChunkSet,
     /// The failures of regions and of write chains that this leader has seen.
     pub(crate) failover: Failover,
     /// The timer and the mounts' answers in a promotion.
     pub(crate) promotion: crate::multiregion::failover::promotion::Promotion,
-    tallies: BTreeMap<ChunkId, Tally>,
+    /// How many servers take new copies of this cell, at the last check.
+    pub(crate) places: usize,
+    pub(crate) sweeps: Sweeps,
+    tallies: ChunkTable<Tally>,
     /// Chunks by copies wanted and live.
     matrix: BTreeMap<(u8, u8), u64>,
-    by_condition: BTreeMap<Condition, BTreeSet<ChunkId>>,
+    by_condition: BTreeMap<Condition, ChunkSet>,
     /// Chunks on some server that have no row and are not about to be deleted.
-    unknown: BTreeSet<ChunkId>,
-    todo: BTreeMap<Urgency, BTreeSet<ChunkId>>,
-    urgent: BTreeMap<ChunkId, Urgency>,
+    unknown: ChunkSet,
+    todo: BTreeMap<Urgency, ChunkSet>,
     /// Marked chunks.
     due: BTreeMap<ChunkId, Mark>,
     by_time: BTreeSet<(Duration, ChunkId)>,
-    sweeps: VecDeque<Sweep>,
-    /// Whether all rows have been assessed under this leader.
-    complete: bool,
     /// The versions that this leader has reserved for repair.
     reserved: BTreeMap<ChunkId, ReservedVersion>,
     /// Erasure-coded chunks that a client wants to write, with the expiry of that request.
@@ -102,10 +91,12 @@ pub(crate) struct ReservedVersion {
 }
 
 impl Ledger {
-    /// Resets the ledger when this master becomes leader.
-    pub(crate) fn begin(&mut self) {
-        *self = Self::default();
-        self.sweep_rows();
+    /// Empties the ledger when a term begins or ends. Returns an iterator that frees the old tables piece by piece.
+    pub(crate) fn reset(&mut self) -> impl Iterator<Item = ()> + use<> {
+        let Self { tallies, dependent, by_condition, unknown, todo, due, by_time, .. } = std::mem::take(self);
+        let sets = by_condition.into_values().chain(todo.into_values()).chain([dependent, unknown]);
+        let marks = due.into_iter().map(drop).chain(by_time.into_iter().map(drop));
+        tallies.into_debris().chain(sets.flat_map(ChunkSet::into_debris)).chain(marks)
     }
 
     /// Whether some chunk needs, or may need, repair before copies move for any other reason.
@@ -122,23 +113,9 @@ impl Ledger {
         self.by_time.insert((mark.due(), chunk));
     }
 
-    /// Schedules a sweep of all rows, because goals may have changed.
+    /// Schedules a sweep of all chunks, because goals may have changed.
     pub(crate) fn sweep_rows(&mut self) {
-        self.sweeps.retain(|sweep| !matches!(sweep, Sweep::Rows(_)));
-        self.sweeps.push_back(Sweep::Rows(ChunkId::from_raw(0)));
-    }
-
-    /// Schedules a periodic sweep of all rows, unless one is pending.
-    pub(crate) fn sweep_aged(&mut self) {
-        if !self.sweeps.iter().any(|sweep| matches!(sweep, Sweep::Ageing(_))) {
-            self.sweeps.push_back(Sweep::Ageing(ChunkId::from_raw(0)));
-        }
-    }
-
-    /// Schedules a sweep of all replicas that a server has or should have.
-    pub(crate) fn sweep_server(&mut self, server: ServerId) {
-        self.sweeps.retain(|sweep| !matches!(sweep, Sweep::Server(other, _) if *other == server));
-        self.sweeps.push_back(Sweep::Server(server, None));
+        self.sweeps.request(Scope::All);
     }
 
     /// Whether a chunk is marked for assessment.
@@ -149,19 +126,6 @@ impl Ledger {
     /// Whether a chunk's row changed so recently that servers have yet to report its copies.
     pub(crate) fn awaits_report(&self, chunk: ChunkId, now: Duration) -> bool {
         self.due.get(&chunk).is_some_and(|mark| mark.ready_at > now)
-    }
-
-    /// Removes and returns the current sweep. The caller puts back the remainder.
-    pub(crate) fn take_sweep(&mut self) -> Option<Sweep> {
-        self.sweeps.pop_front()
-    }
-
-    /// Queues the remainder of a sweep behind the others. `left` is `None` if the sweep is finished.
-    pub(crate) fn swept(&mut self, sweep: Sweep, left: Option<Sweep>) {
-        match left {
-            Some(left) => self.sweeps.push_back(left),
-            None => self.complete |= matches!(sweep, Sweep::Rows(_)),
-        }
     }
 
     /// Removes and returns up to `limit` marked chunks that are due.
@@ -242,10 +206,11 @@ impl Ledger {
         if tally.is_none_or(|tally| tally.live > 0) {
             self.accepted.remove(&chunk);
         }
-        let before = match tally {
-            Some(tally) => self.tallies.insert(chunk, tally),
-            None => self.tallies.remove(&chunk),
-        };
+        let before = self.tallies.update(chunk, |tallies| {
+            let before = tallies.pop();
+            tallies.extend(tally);
+            before
+        });
         if before != tally {
             self.uncount(chunk, before);
             if let Some(tally) = tally {
@@ -255,19 +220,13 @@ impl Ledger {
                 }
             }
         }
-        let before = match urgency {
-            Some(urgency) => self.urgent.insert(chunk, urgency),
-            None => self.urgent.remove(&chunk),
-        };
-        if before != urgency {
-            if let Some(list) = before.and_then(|before| self.todo.get_mut(&before)) {
-                list.remove(&chunk);
-            }
-            if let Some(urgency) = urgency {
-                self.todo.entry(urgency).or_default().insert(chunk);
-            }
+        for (_, list) in self.todo.iter_mut().filter(|(other, _)| Some(**other) != urgency) {
+            list.remove(chunk);
         }
-        self.unknown.remove(&chunk);
+        if let Some(urgency) = urgency {
+            self.todo.entry(urgency).or_default().insert(chunk);
+        }
+        self.unknown.remove(chunk);
     }
 
     /// Records a chunk that servers have but that has no row.
@@ -287,21 +246,24 @@ impl Ledger {
         }
         for condition in tally.conditions() {
             if let Some(list) = self.by_condition.get_mut(&condition) {
-                list.remove(&chunk);
+                list.remove(chunk);
             }
         }
     }
 
     /// Returns the chunks after `after` that need work of this urgency.
     pub(crate) fn todo(&self, urgency: Urgency, after: Option<ChunkId>) -> impl Iterator<Item = ChunkId> {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let from = after.map_or(Unbounded, Excluded);
-        self.todo.get(&urgency).into_iter().flat_map(move |list| list.range((from, Unbounded)).copied())
+        self.todo.get(&urgency).into_iter().flat_map(move |list| list.iter_after(after))
+    }
+
+    /// Whether a chunk needs work of this urgency.
+    pub(crate) fn needs(&self, chunk: ChunkId, urgency: Urgency) -> bool {
+        self.todo.get(&urgency).is_some_and(|list| list.contains(chunk))
     }
 
     /// Returns the number of chunks that need work.
     pub(crate) fn todo_len(&self) -> usize {
-        self.urgent.len()
+        self.todo.values().map(ChunkSet::len).sum()
     }
 
     /// Chunks by copies wanted and live.
@@ -315,22 +277,17 @@ impl Ledger {
         condition: Condition,
         after: Option<ChunkId>,
     ) -> impl Iterator<Item = ChunkId> {
-        use std::ops::Bound::{Excluded, Unbounded};
-        let from = after.map_or(Unbounded, Excluded);
-        self.by_condition
-            .get(&condition)
-            .into_iter()
-            .flat_map(move |list| list.range((from, Unbounded)).copied())
+        self.by_condition.get(&condition).into_iter().flat_map(move |list| list.iter_after(after))
     }
 
     /// Whether a chunk had no readable copy when it was last assessed.
     pub(crate) fn is_missing(&self, chunk: ChunkId) -> bool {
-        self.by_condition.get(&Condition::Missing).is_some_and(|list| list.contains(&chunk))
+        self.by_condition.get(&Condition::Missing).is_some_and(|list| list.contains(chunk))
     }
 
     /// How many chunks are in a condition.
     pub(crate) fn count(&self, condition: Condition) -> u64 {
-        self.by_condition.get(&condition).map_or(0, BTreeSet::len) as u64
+        self.by_condition.get(&condition).map_or(0, ChunkSet::len) as u64
     }
 
     /// Returns the number of chunks that servers have but that have no row.
@@ -340,17 +297,12 @@ impl Ledger {
 
     /// Whether every row has been assessed under this leader, and only periodic sweeps are pending.
     pub(crate) fn is_complete(&self) -> bool {
-        self.complete && self.sweeps.iter().all(|sweep| matches!(sweep, Sweep::Ageing(_)))
+        self.sweeps.has_counted() && !self.sweeps.is_due(Pace::SpareTime { awaits_reports: false })
     }
 
     /// Whether the missing chunks are known. Sweeps for changed goals find no others.
     pub(crate) fn is_counted(&self) -> bool {
-        self.complete && !self.is_sweeping_a_server()
-    }
-
-    /// Whether the chunks of a server that came or went are still being assessed.
-    pub(crate) fn is_sweeping_a_server(&self) -> bool {
-        self.sweeps.iter().any(|sweep| matches!(sweep, Sweep::Server(..)))
+        self.sweeps.has_counted() && !self.sweeps.follows_a_server()
     }
 
     /// Returns the number of marked chunks.
@@ -360,8 +312,12 @@ impl Ledger {
 
     /// Whether an assessment is due.
     pub(crate) fn is_due(&self, now: Duration) -> bool {
-        let is_marked = self.by_time.first().is_some_and(|(at, _)| *at <= now);
-        is_marked || !self.sweeps.is_empty() || self.quiescer.is_holding()
+        self.is_mark_due(now) || self.sweeps.is_due(Pace::Round) || self.quiescer.is_holding()
+    }
+
+    /// Whether a marked chunk is due.
+    pub(crate) fn is_mark_due(&self, now: Duration) -> bool {
+        self.by_time.first().is_some_and(|(at, _)| *at <= now)
     }
 }
 
@@ -407,25 +363,25 @@ mod tests {
     #[test]
     fn ledger_completes_after_all_sweeps() {
         let mut ledger = Ledger::default();
-        ledger.begin();
-        let server = ServerId::from_raw(1);
-        ledger.sweep_server(server);
-        let rows = ledger.take_sweep().unwrap();
-        assert_eq!(rows, Sweep::Rows(chunk(0)));
-        ledger.swept(rows, Some(Sweep::Rows(chunk(7))));
-        ledger.sweep_server(server);
-        assert_eq!(ledger.take_sweep(), Some(Sweep::Rows(chunk(7))), "a server sweep restarts at the back");
-        ledger.swept(rows, None);
-        assert!(!ledger.is_complete());
-        let of_server = ledger.take_sweep().unwrap();
-        assert_eq!(of_server, Sweep::Server(server, None));
-        ledger.swept(of_server, None);
+        let finish = |ledger: &mut Ledger| {
+            let sweep = ledger.sweeps.take(Pace::Round).unwrap();
+            let end = sweep.chunks.end;
+            ledger.sweeps.advance(sweep, end);
+        };
+        ledger.sweep_rows();
+        assert!(!ledger.is_counted());
+        finish(&mut ledger);
+        ledger.sweeps.follow_server(ServerId::from_raw(1), crate::repair::Availability::Away);
+        assert!(!ledger.is_complete() && !ledger.is_counted());
+        finish(&mut ledger);
         assert!(ledger.is_complete() && !ledger.is_due(Duration::MAX));
-        ledger.sweep_aged();
-        ledger.sweep_aged();
+        ledger.sweep_rows();
+        assert!(!ledger.is_complete() && ledger.is_counted());
+        finish(&mut ledger);
+        ledger.sweeps.request(Scope::Ageing);
+        ledger.sweeps.request(Scope::Ageing);
         assert!(ledger.is_complete() && ledger.is_due(Duration::ZERO), "time passes all the while");
-        let aged = ledger.take_sweep().unwrap();
-        ledger.swept(aged, None);
-        assert_eq!(ledger.take_sweep(), None);
+        finish(&mut ledger);
+        assert!(!ledger.is_due(Duration::MAX));
     }
 }

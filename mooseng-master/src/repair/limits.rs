@@ -4,7 +4,15 @@ use std::time::Duration;
 
 use mooseng_types::Tuning;
 
-/// The cluster's limits.
+/// The size up to which chunkservers handle copies in batches.
+const SMALL_BYTES: u64 = 256 << 10;
+
+/// Whether a copy of this size is handled in batches. A size of 0 is not known.
+pub(crate) fn is_small(bytes: u64) -> bool {
+    (1..=SMALL_BYTES).contains(&bytes)
+}
+
+/// The cluster's limits. Those on numbers of copies do not apply to small copies, which have one of their own.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// The defaults of the settings that an administrator can change.

@@ -7,11 +7,18 @@ use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
 use mooseng_meta::Layout;
 
+use super::load::{Load, Task, Work};
 use super::{Build, Ledger, Limits, Origin, Step, Urgency};
 
-/// The maximum number of chunks of one urgency examined per round.
+/// The maximum number of chunks of one urgency examined per pass.
 const EXAMINED_MAX: usize = 256;
-/// The maximum number of row changes requested per round.
+/// The maximum number of chunks of one urgency that a pass looks at to find those without a job.
+const SKIPPED_MAX: usize = 4096;
+/// The maximum number of placements computed for one urgency per pass. Each considers all servers.
+const PLACEMENTS_MAX: usize = 32;
+/// The maximum number of passes per round.
+const PASSES_MAX: usize = 16;
+/// The maximum number of row changes requested per pass.
 const CHANGES_MAX: usize = 256;
 /// The retry delay after a chunk's job has failed.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -32,7 +39,14 @@ pub(crate) enum Job {
     /// Remove this server's copy from the row.
     Remove { server: ServerId },
     /// Have a server fetch a copy of this version. With `replace`, it replaces a copy in doubt of the same version.
-    Fetch { server: ServerId, source: ServerId, version: ChunkVersion, replace: bool },
+    /// `small_bytes` is the size of a copy that the server should fetch in a batch with others.
+    Fetch {
+        server: ServerId,
+        source: ServerId,
+        version: ChunkVersion,
+        replace: bool,
+        small_bytes: Option<u32>,
+    },
     /// Have a server build a shard, or a full copy from shards, and in the same pass the shards of `others`.
     Build { server: ServerId, index: u8, build: Build, others: Vec<(u8, ServerId)> },
     /// Replace the row's layout with this one.
@@ -65,6 +79,16 @@ pub(crate) trait ClusterView {
     /// Whether a server has a copy of `chunk` that is in doubt.
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool;
 
+    /// Whether all servers handle small copies in batches.
+    fn has_batches(&self) -> bool {
+        false
+    }
+
+    /// Returns the number of placements computed so far.
+    fn placements(&self) -> usize {
+        0
+    }
+
     /// Returns the rank of the way between two servers, the nearest lowest.
     fn distance(&self, from: ServerId, to: ServerId) -> Duration {
         let _ = (from, to);
@@ -72,25 +96,8 @@ pub(crate) trait ClusterView {
     }
 }
 
-/// The work assigned to a server.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-struct Load {
-    fetches: usize,
-    fetch_bytes: u64,
-    verifications: usize,
-    removals: usize,
-}
-
 /// The jobs for a step, and the load they put on servers.
 type Assigned = (Vec<Job>, Vec<(ServerId, Task)>);
-
-/// A server's role in a job.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Task {
-    Fetch(u64),
-    Verification,
-    Removal,
-}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct RunningJob {
@@ -122,36 +129,23 @@ pub(crate) struct Jobs {
     /// How often a transfer of each chunk has timed out. The next one gets twice the time, so that it can finish on a
     /// slow link.
     timeouts: BTreeMap<ChunkId, u32>,
+    /// Chunks whose job has ended and that have a next step. They do not wait for the cursor to come round.
+    continued: BTreeSet<ChunkId>,
+    /// Chunks with a row change of this round, which may not be applied yet. A second step planned from the same row
+    /// could remove a second copy.
+    proposed: BTreeSet<ChunkId>,
+    /// The urgencies for which another pass in this round is worthwhile.
+    open: Vec<Urgency>,
+    passes_left: usize,
 }
 
 fn is_transfer(tasks: &[(ServerId, Task)]) -> bool {
-    tasks.iter().any(|(_, task)| matches!(task, Task::Fetch(_)))
+    tasks.iter().any(|(_, task)| task.work == Work::Fetch)
 }
 
-impl Load {
-    fn change(&mut self, task: Task, more: bool) {
-        let count = |count: &mut usize| *count = if more { *count + 1 } else { count.saturating_sub(1) };
-        match task {
-            Task::Fetch(bytes) => {
-                count(&mut self.fetches);
-                let sum = &mut self.fetch_bytes;
-                *sum = if more { sum.saturating_add(bytes) } else { sum.saturating_sub(bytes) };
-            }
-            Task::Verification => count(&mut self.verifications),
-            Task::Removal => count(&mut self.removals),
-        }
-    }
-
-    fn has_space(&self, task: Task, limits: &Limits) -> bool {
-        match task {
-            Task::Fetch(bytes) => {
-                let fits = self.fetch_bytes.saturating_add(bytes) <= limits.fetch_bytes;
-                self.fetches == 0 || (self.fetches < limits.fetches && fits)
-            }
-            Task::Verification => self.verifications < limits.verifications,
-            Task::Removal => self.removals < limits.removals,
-        }
-    }
+/// Whether a step waits for the confirmation of a restore.
+fn is_held(ledger: &Ledger, step: &Step) -> bool {
+    ledger.holds_deletions && matches!(step, Step::Quarantine { .. })
 }
 
 impl Jobs {
@@ -164,6 +158,7 @@ impl Jobs {
         let serves = |job: &RunningJob| step.is_some_and(|step| job.step.covers(step));
         if self.running.get(&chunk).is_some_and(|job| !serves(job)) {
             self.end(chunk);
+            self.continued.extend(step.map(|_| chunk));
         }
     }
 
@@ -200,7 +195,7 @@ impl Jobs {
 
     fn begin(&mut self, chunk: ChunkId, step: Step, tasks: Vec<(ServerId, Task)>, until: Duration) {
         for &(server, task) in &tasks {
-            self.loads.entry(server).or_default().change(task, true);
+            self.loads.entry(server).or_default().add(task);
         }
         self.by_time.insert((until, chunk));
         self.running.insert(chunk, RunningJob { step, tasks, until });
@@ -211,7 +206,7 @@ impl Jobs {
         self.by_time.remove(&(job.until, chunk));
         for &(server, task) in &job.tasks {
             if let Some(load) = self.loads.get_mut(&server) {
-                load.change(task, false);
+                load.remove(task);
             }
         }
         Some(job)
@@ -221,6 +216,8 @@ impl Jobs {
         self.loads.get(&server).copied().unwrap_or_default().has_space(task, limits)
     }
 
+    /// Begins a round, once the row changes of the last one are applied or refused.
+    ///
     /// Returns the jobs that can start now, and the chunks that the ledger wrongly lists as needing work. Quiesced
     /// chunks block their writers, so they come first and ignore the servers' limits; there are few of them.
     pub(crate) fn plan(
@@ -231,26 +228,58 @@ impl Jobs {
         cluster: &mut dyn ClusterView,
     ) -> Plan {
         self.expire(now);
-        let (mut plan, mut changes) = (Plan::default(), 0);
-        let is_held = |step: &Step| ledger.holds_deletions && matches!(step, Step::Quarantine { .. });
+        self.proposed.clear();
+        (self.open, self.passes_left) = (Urgency::ALL.to_vec(), PASSES_MAX);
+        let mut plan = Plan::default();
         let most = usize::MAX;
         let unlimited =
             Limits { fetches: most, fetch_bytes: u64::MAX, verifications: most, removals: most, ..*limits };
         for chunk in
             ledger.quiescer.held().filter(|chunk| !self.running.contains_key(chunk)).collect::<Vec<_>>()
         {
-            if let Some((step, bytes)) = cluster.step(chunk).filter(|(step, _)| !is_held(step)) {
+            if let Some((step, bytes)) = cluster.step(chunk).filter(|(step, _)| !is_held(ledger, step)) {
                 self.take(now, &unlimited, chunk, (step, bytes), cluster, &mut plan);
             }
         }
+        let more = self.plan_more(now, limits, ledger, cluster);
+        plan.jobs.extend(more.jobs);
+        Plan { stale: more.stale, ..plan }
+    }
+
+    /// Whether [`Self::plan_more`] is likely to find further jobs in this round.
+    pub(crate) fn has_more(&self) -> bool {
+        self.passes_left > 0 && !self.open.is_empty()
+    }
+
+    /// Continues the round that [`Self::plan`] began with another pass over the next chunks of each urgency.
+    pub(crate) fn plan_more(
+        &mut self,
+        now: Duration,
+        limits: &Limits,
+        ledger: &Ledger,
+        cluster: &mut dyn ClusterView,
+    ) -> Plan {
+        self.passes_left = self.passes_left.saturating_sub(1);
+        let (mut plan, mut changes) = (Plan::default(), 0);
+        let continued: Vec<ChunkId> =
+            std::iter::from_fn(|| self.continued.pop_first()).take(EXAMINED_MAX).collect();
+        let open = std::mem::take(&mut self.open);
         for urgency in Urgency::ALL {
-            let after = self.cursors.remove(&urgency);
-            let list: Vec<ChunkId> = ledger.todo(urgency, after).take(EXAMINED_MAX).collect();
-            if list.len() == EXAMINED_MAX {
-                self.cursors.extend(list.last().map(|last| (urgency, *last)));
-            }
+            let mut list: BTreeSet<ChunkId> =
+                continued.iter().copied().filter(|chunk| ledger.needs(*chunk, urgency)).collect();
+            let waiting =
+                if open.contains(&urgency) { self.next_waiting(ledger, urgency) } else { Vec::new() };
+            list.extend(&waiting);
+            let (jobs_before, placements_before) = (plan.jobs.len(), cluster.placements());
             for chunk in list {
-                if self.running.contains_key(&chunk) {
+                if self.running.contains_key(&chunk) || self.proposed.contains(&chunk) {
+                    continue;
+                }
+                if cluster.placements() - placements_before >= PLACEMENTS_MAX {
+                    if waiting.binary_search(&chunk).is_ok() {
+                        self.cursors.insert(urgency, ChunkId::from_raw(chunk.raw().saturating_sub(1)));
+                        break;
+                    }
                     continue;
                 }
                 let Some((step, bytes)) = cluster.step(chunk) else {
@@ -258,14 +287,34 @@ impl Jobs {
                     continue;
                 };
                 let is_change = step.is_change();
-                if is_held(&step) || (is_change && changes == CHANGES_MAX) {
+                if is_held(ledger, &step) || (is_change && changes == CHANGES_MAX) {
                     continue;
                 }
                 let taken = self.take(now, limits, chunk, (step, bytes), cluster, &mut plan);
                 changes += usize::from(taken && is_change);
             }
+            let is_fruitful =
+                plan.jobs.len() > jobs_before || (waiting.is_empty() && open.contains(&urgency));
+            if (is_fruitful && self.cursors.contains_key(&urgency)) || !self.continued.is_empty() {
+                self.open.push(urgency);
+            }
         }
         plan
+    }
+
+    /// Returns the next chunks of an urgency that have no job, and moves its cursor past them.
+    fn next_waiting(&mut self, ledger: &Ledger, urgency: Urgency) -> Vec<ChunkId> {
+        let mut waiting = Vec::new();
+        for (seen, chunk) in (1..).zip(ledger.todo(urgency, self.cursors.remove(&urgency))) {
+            if !self.running.contains_key(&chunk) {
+                waiting.push(chunk);
+            }
+            if waiting.len() == EXAMINED_MAX || seen == SKIPPED_MAX {
+                self.cursors.insert(urgency, chunk);
+                break;
+            }
+        }
+        waiting
     }
 
     /// Starts a step if its servers have capacity. Returns whether it did.
@@ -280,6 +329,7 @@ impl Jobs {
     ) -> bool {
         let Some((jobs, tasks)) = self.assign(chunk, &step, bytes, limits, cluster) else { return false };
         let doublings = self.timeouts.get(&chunk).copied().filter(|_| is_transfer(&tasks)).unwrap_or(0);
+        self.proposed.extend(step.is_change().then_some(chunk));
         self.begin(chunk, step.given(&jobs), tasks, now + limits.job_timeout * 2u32.pow(doublings));
         plan.jobs.extend(jobs.into_iter().map(|job| (chunk, job)));
         true
@@ -295,11 +345,12 @@ impl Jobs {
         limits: &Limits,
         cluster: &mut dyn ClusterView,
     ) -> Option<Assigned> {
-        let (task, is_repair) = match build.origin {
+        let (bytes, is_repair) = match build.origin {
             // Each server fetches only its share of the chunk.
-            Origin::Copies(_) => (Task::Fetch(bytes / u64::from(build.code.data())), false),
-            Origin::Shards(_) => (Task::Fetch(bytes), !build.indexes.contains(&0)),
+            Origin::Copies(_) => (bytes / u64::from(build.code.data()), false),
+            Origin::Shards(_) => (bytes, !build.indexes.contains(&0)),
         };
+        let task = Task::new(Work::Fetch, bytes, false);
         let has_space = |server| self.has_space(server, task, limits);
         let mut places = match build.to {
             Some(server) => build.indexes.iter().map(|index| (*index, server)).collect(),
@@ -326,7 +377,9 @@ impl Jobs {
         cluster: &mut dyn ClusterView,
     ) -> Option<Assigned> {
         let has_space = |server: ServerId, task: Task| self.has_space(server, task, limits);
-        let all = |servers: Vec<(ServerId, Job)>, task: Task| {
+        let may_batch = cluster.has_batches();
+        let all = |servers: Vec<(ServerId, Job)>, work: Work| {
+            let task = Task::new(work, bytes, may_batch);
             let (servers, jobs): (Vec<ServerId>, Vec<Job>) =
                 servers.into_iter().filter(|(server, _)| has_space(*server, task)).unzip();
             let tasks = servers.into_iter().map(|server| (server, task)).collect();
@@ -338,7 +391,9 @@ impl Jobs {
             &Step::BeginReconcile { granted } => Some((vec![Job::BeginReconcile { granted }], Vec::new())),
             &Step::EndReconcile { version } => Some((vec![Job::EndReconcile { version }], Vec::new())),
             &Step::Reconcile { server, version } => {
-                all(vec![(server, Job::Reconcile { server, version })], Task::Removal)
+                let task = Task::new(Work::Removal, bytes, false);
+                has_space(server, task)
+                    .then(|| (vec![Job::Reconcile { server, version }], vec![(server, task)]))
             }
             Step::Reshape { version, layout } => {
                 Some((vec![Job::Reshape { version: *version, layout: layout.clone() }], Vec::new()))
@@ -349,16 +404,16 @@ impl Jobs {
             Step::Build(build) => self.assign_build(chunk, build, bytes, limits, cluster),
             Step::Verify { copies } => {
                 let verify = |&(server, index): &(ServerId, u8)| (server, Job::Verify { server, index });
-                all(copies.iter().map(verify).collect(), Task::Verification)
+                all(copies.iter().map(verify).collect(), Work::Verification)
             }
             Step::Quarantine { copies } => {
                 let condemn = |&(server, index, version): &(ServerId, u8, ChunkVersion)| {
                     (server, Job::Quarantine { server, index, version })
                 };
-                all(copies.iter().map(condemn).collect(), Task::Removal)
+                all(copies.iter().map(condemn).collect(), Work::Removal)
             }
             Step::Fetch { sources } | Step::Refetch { sources, .. } => {
-                let task = Task::Fetch(bytes);
+                let task = Task::new(Work::Fetch, bytes, may_batch);
                 let busy = |server: ServerId| self.loads.get(&server).map_or(0, |load| load.fetch_bytes);
                 let with_time = || sources.iter().filter(|(server, _)| has_space(*server, task));
                 with_time().next()?;
@@ -374,7 +429,8 @@ impl Jobs {
                 let near = with_time().filter(|(source, _)| cluster.distance(server, *source) == nearest);
                 let &(source, version) = near.min_by_key(|(source, _)| busy(*source))?;
                 let tasks = vec![(server, task), (source, task)];
-                Some((vec![Job::Fetch { server, source, version, replace }], tasks))
+                let small_bytes = u32::try_from(bytes).ok().filter(|_| task.is_batched);
+                Some((vec![Job::Fetch { server, source, version, replace, small_bytes }], tasks))
             }
         }
     }

@@ -54,6 +54,11 @@ impl Quiescer {
         self.0.remove(&chunk);
     }
 
+    /// Whether a chunk is held, or is to be.
+    pub(crate) fn knows(&self, chunk: ChunkId) -> bool {
+        self.0.contains_key(&chunk)
+    }
+
     /// Whether a chunk is held, so that no new writer may start.
     pub(crate) fn is_held(&self, chunk: ChunkId) -> bool {
         self.0.get(&chunk).is_some_and(|need| need.held.is_some())

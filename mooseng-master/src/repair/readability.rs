@@ -31,8 +31,7 @@ impl Readability {
         let is_reported = !row.is_uncommitted() && !ledger.awaits_report(chunk, now);
         let judge = |(id, replica): (ServerId, ReplicaId)| match registry.get(id).filter(|it| it.is_up(now)) {
             Some(server) if is_reported && server.has_reported(chunk.cell()) => {
-                let is_current =
-                    server.copies.get(&replica).is_some_and(|copy| copy.version >= row.committed);
+                let is_current = registry.copy(id, replica).is_some_and(|copy| copy.version >= row.committed);
                 if is_current { Self::Readable } else { Self::Lost }
             }
             Some(_) => Self::Readable,

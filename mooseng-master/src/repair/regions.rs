@@ -23,8 +23,7 @@ pub(crate) fn is_dependent(
     let is_present = |server: ServerId, replica: ReplicaId| match availability(server) {
         Availability::Missed | Availability::Gone => false,
         Availability::Serving if !row.is_uncommitted() => {
-            let reported = registry.get(server).and_then(|known| known.copies.get(&replica));
-            has_copy(server, reported.map(|copy| copy.version))
+            has_copy(server, registry.copy(server, replica).map(|copy| copy.version))
         }
         Availability::Serving | Availability::Away => true,
     };

@@ -137,7 +137,7 @@ impl Cluster {
                     self.row.retain(|other| *other != server);
                 }
             }
-            Job::Fetch { server, source, version, replace } => {
+            Job::Fetch { server, source, version, replace, .. } => {
                 let from = self.servers[&source].1.expect("a source has a copy");
                 let to = &mut self.servers.get_mut(&server).unwrap().1;
                 if from.rotten {

@@ -19,8 +19,13 @@ pub(crate) struct Uncommitted {
 impl Inspector<'_> {
     /// Returns the state of a chunk under its first write lease, or `None` if the chunk has a commit or no writer.
     pub(crate) fn uncommitted(self, chunk: ChunkId) -> Option<Uncommitted> {
+        self.uncommitted_of(chunk, &self.state.chunk(chunk)?)
+    }
+
+    /// Like [`Self::uncommitted`], given the chunk's row.
+    pub(crate) fn uncommitted_of(self, chunk: ChunkId, row: &ChunkRow) -> Option<Uncommitted> {
         let Self { state, registry, ledger, now } = self;
-        let row = state.chunk(chunk).filter(|row| row.is_uncommitted() && row.lease.is_some())?;
+        let row = (row.is_uncommitted() && row.lease.is_some()).then(|| row.clone())?;
         let good = CopyState::Good { version: row.granted, verified: false };
         let state_on = |server| good.or_away(ledger.availabilities.of(server));
         let replicas: Vec<_> = row
@@ -34,10 +39,8 @@ impl Inspector<'_> {
         });
         let blocks_drain = is_exposed
             || row.layout.replicas(chunk).any(|(server, replica)| {
-                registry.get(server).is_some_and(|server| {
-                    server.mode == ServerMode::Draining
-                        || server.copies.get(&replica).is_some_and(|copy| copy.leaving)
-                })
+                registry.get(server).is_some_and(|server| server.mode == ServerMode::Draining)
+                    || registry.copy(server, replica).is_some_and(|copy| copy.leaving)
             });
         let (needed, wanted) = match row.layout.code() {
             Some(code) => (code.data().into(), code.shards().into()),

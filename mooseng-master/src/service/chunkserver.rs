@@ -116,13 +116,14 @@ pub(super) fn heartbeat(
     if let Some(metrics) = it.door {
         server.record_metrics(metrics.into(), pb::ReadChunkRequest::KIND);
     }
-    let want_full_report = leader && server.owes_report();
+    let owes_report = server.owes_report();
     let can_keep_more =
         !server.has_placed && groups.root().state().format_version() >= FormatVersion::CLASSES;
     let register_again = can_keep_more && groups.root().must_lead().is_ok();
     if let Some(policy) = it.policy {
         registry.credentials.confirmed.insert(id, (policy.epoch, policy.number));
     }
+    let takes_reports = leader && registry.admit_reports(id, now);
     registry.compare_probes(now);
     let all_echo = root.state().format_version() >= FormatVersion::RESILIENCE;
     let peers = if all_echo { registry.probe_peers(id, now) } else { Vec::new() };
@@ -131,8 +132,8 @@ pub(super) fn heartbeat(
     respond(&pb::HeartbeatReply {
         policy: super::policy_version(root.state()),
         recorded_actions: recorded.map_or(0, |batch| batch.id),
-        leader,
-        want_full_report,
+        leader: takes_reports,
+        want_full_report: takes_reports && owes_report,
         masters,
         epoch,
         register_again,
@@ -172,6 +173,7 @@ pub(crate) struct ReportScope {
 pub(super) fn report(
     registry: &mut Registry,
     groups: &Groups,
+    now: Duration,
     it: &pb::ChunkReportRequest,
 ) -> Result<ReportScope, CallError> {
     if !groups.lead_any() {
@@ -218,17 +220,19 @@ pub(super) fn report(
             .map(|it| (ChunkId::from_raw(it.chunk), it.reason() == pb::FetchFailureReason::NoSpace))
             .collect(),
     };
-    for failure in it.failed.iter().filter(|it| registry.keeps(ChunkId::from_raw(it.chunk).cell(), map)) {
-        let (reason, source) = (failure.reason().as_str_name(), &failure.source);
+    let mut failed = it.failed.iter().filter(|it| registry.keeps(ChunkId::from_raw(it.chunk).cell(), map));
+    if let Some(first) = failed.next() {
+        let (reason, source, more) = (first.reason().as_str_name(), &first.source, failed.count());
         tracing::warn!(
             server = it.server,
-            chunk = failure.chunk,
+            chunk = first.chunk,
             source,
             reason,
+            more,
             "a chunkserver failed to fetch a copy; repair will retry"
         );
     }
-    if !registry.report(ServerId::from_raw(it.server), report) {
+    if !registry.receive(ServerId::from_raw(it.server), &report, Some(now)) {
         let message = format!("server {} is not known here yet: register first", it.server);
         return Err(CallError::Unavailable { message });
     }

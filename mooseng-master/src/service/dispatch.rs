@@ -194,7 +194,7 @@ pub(super) fn dispatch(
         pb::HeartbeatRequest::KIND => chunkserver::heartbeat(service, groups, now, conn, decode(body)?),
         pb::ChunkReportRequest::KIND => {
             let report: pb::ChunkReportRequest = decode(body)?;
-            let scope = chunkserver::report(&mut service.registry, groups, &report)?;
+            let scope = chunkserver::report(&mut service.registry, groups, now.mono, &report)?;
             service.chunks_reported(now.mono, ServerId::from_raw(report.server), &scope);
             respond(&pb::ChunkReportReply {})
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{ClusterCommand, Command, RepairCommand, Response};
+use mooseng_meta::{ClassCommand, ClusterCommand, Command, RepairCommand, Response};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkId, FormatVersion, InodeId, SessionId};
@@ -14,7 +14,7 @@ use super::{Service, audit, reply};
 use crate::group::{Event, Group, Now, Proposal, Ticket, Unready};
 use crate::lease::{Reservations, Waits};
 use crate::registry::lag::CommitHistory;
-use crate::repair::{Ledger, ReservedVersion};
+use crate::repair::ReservedVersion;
 
 impl Service {
     /// Handles an event of the group.
@@ -57,9 +57,9 @@ impl Service {
                 self.registry.end_leading(group.cell());
                 let error = Unready::LeaderChanged.into();
                 self.scans.refuse_waiting(group.cell(), &error, &mut self.out);
+                self.discard_tables(group.cell());
                 let cell = self.cell(group.cell());
                 cell.leads = false;
-                cell.ledger = Ledger::default();
                 cell.snapshots = super::snapshots::SnapshotWork::default();
                 cell.rounds = Default::default();
                 cell.recalls.end();
@@ -126,6 +126,12 @@ impl Service {
                 }
             }
             Command::Lock(command) => self.lock_applied(group, now.mono, command, response),
+            Command::Class(ClassCommand::Create { .. }) => {}
+            Command::Class(ClassCommand::Set { inodes, .. }) => {
+                if let Some(cell) = self.cells.get_mut(&group.cell()).filter(|cell| cell.leads) {
+                    cell.ledger.sweeps.request_files(inodes);
+                }
+            }
             // The goals of chunks may have changed.
             Command::Class(_) | Command::Cluster(ClusterCommand::Inherit(_)) => {
                 self.cell(group.cell()).ledger.sweep_rows()
@@ -244,9 +250,17 @@ impl Service {
         self.versions.take_below(level).into_iter().for_each(|conn| self.out.cut(conn));
     }
 
+    /// Empties the tables that belong to one term and grow with the cell.
+    fn discard_tables(&mut self, cell: CellId) {
+        let cell = self.cell(cell);
+        let pieces = cell.ledger.reset().chain(cell.leases.discard_holders());
+        self.registry.debris.add(pieces);
+    }
+
     fn become_leader(&mut self, group: &Group, Now { mono: now, wall }: Now) {
         let steady = group.steady_time(Now { mono: now, wall });
         self.registry.begin_leading(group.cell());
+        self.discard_tables(group.cell());
         let cell = self.cell(group.cell());
         cell.leads = true;
         let sessions = group.state().sessions();
@@ -260,7 +274,7 @@ impl Service {
         cell.reservations = Reservations::default();
         cell.snapshots = super::snapshots::SnapshotWork::default();
         cell.workers.begin();
-        cell.ledger.begin();
+        cell.ledger.sweep_rows();
         cell.imports = Default::default();
         cell.recalls.begin(group.node().term());
         cell.commits = CommitHistory::default();

@@ -158,7 +158,7 @@ impl Service {
             let is_alone = is_lost && self.registry.in_region(region).any(|other| other.is_up(now));
             return if is_alone { Fault::Server } else { Fault::Absent };
         }
-        let has_failed = match known.copies.get(&ReplicaId::full_copy(chunk)) {
+        let has_failed = match self.registry.copy(server, ReplicaId::full_copy(chunk)) {
             Some(copy) => copy.in_doubt,
             // A new copy is reported late, or was never created because the link is down.
             None => {

@@ -192,8 +192,9 @@ impl Service {
         let is_freeing = |id: ServerId, server: &KnownServer| {
             // A new copy may be unreported, but one on a failed disk is never deleted.
             let is_sound = server.disks.iter().all(|disk| !disk.failed);
-            let is_due = |replica| {
-                server.copies.contains_key(replica) || (is_sound && !server.confirmed.contains(replica))
+            let is_due = |replica: &ReplicaId| {
+                self.registry.copy(id, *replica).is_some()
+                    || (is_sound && !server.confirmed.contains(replica))
             };
             let listed = dead.iter().flat_map(|(_, replicas)| replicas).filter(|(holder, _)| *holder == id);
             let sent = server.deleting.iter().take(EXAMINED_MAX);
@@ -239,7 +240,7 @@ impl Service {
         let counts =
             |id, server: &KnownServer| server.mode != ServerMode::Draining && !self.is_gone(state, id);
         let fitting = self.placeable(state, class.as_ref(), |id, server| {
-            let has_copy = server.copies.contains_key(&ReplicaId::full_copy(chunk));
+            let has_copy = self.registry.copy(id, ReplicaId::full_copy(chunk)).is_some();
             counts(id, server) && (has_copy || !server.is_up(now) || server.space_for_copies() >= length)
         });
         fitting >= self.placeable(state, class.as_ref(), counts)

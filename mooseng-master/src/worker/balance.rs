@@ -1,19 +1,24 @@
-//! Rebalances copies from fuller to emptier servers, a few at a time, while no chunk needs repair. [heal](super::heal)
+//! Rebalances copies from fuller to emptier servers, while no chunk needs repair. [heal](super::heal)
 //! moves the selected copies by the same rules as any misplaced copy.
 
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, ReplicaId, ServerId, Tuning};
+use mooseng_types::{ChunkId, FormatVersion, ServerId, Tuning};
 
 use super::{Round, Worker};
-use crate::repair::{ChunkState, Fills, Transfer, assess, assess_shards, is_no_worse, is_shard_no_worse};
+use crate::registry::chunk_ids;
+use crate::repair::{
+    ChunkState, Fills, Transfer, assess, assess_shards, is_no_worse, is_shard_no_worse, is_small,
+};
 
-/// Interval between rounds.
+/// Interval between rounds, except while a scan is going.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after an idle round; disk usage changes slowly.
 const IDLE_PAUSE: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent transfers.
 const TRANSFERS_MAX: usize = 16;
+/// Maximum number of concurrent transfers of small copies. Each takes a few seconds, however small it is.
+const SMALL_TRANSFERS_MAX: usize = 8192;
 /// Copies examined per round.
 const EXAMINED_MAX: usize = 256;
 /// A transfer that takes longer is abandoned and the copy stays in place.
@@ -25,38 +30,83 @@ pub(super) struct Balance {
     next: Duration,
     /// The settings of the last round, kept so that a change takes effect immediately.
     tuning: Tuning,
-    /// The server being scanned and the last copy examined.
-    at: Option<(ServerId, Option<ReplicaId>)>,
+    /// The server being scanned and the next chunk.
+    at: Option<(ServerId, ChunkId)>,
+    /// When the finished transfers are ended next.
+    next_ending: Duration,
+}
+
+/// How far a step of the scan has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Scan {
+    Going,
+    /// No further transfer may start now.
+    Waiting,
+    Ended,
+}
+
+/// The transfers in progress, measured against their limits.
+struct Window {
+    count: usize,
+    small: usize,
+    small_bytes: u64,
+    /// The source's space returns only some time after a transfer. Moving a fraction of the permitted imbalance at a
+    /// time keeps that from moving too much.
+    small_bytes_max: u64,
+}
+
+impl Window {
+    fn of(round: &Round<'_>, from: ServerId, percent: u64) -> Self {
+        let size = round.registry.get(from).map_or(0, |server| server.fill().1);
+        let has_batches = round.state().format_version() >= FormatVersion::RESILIENCE;
+        let small_bytes_max = if has_batches { size / 1000 * percent } else { 0 };
+        let mut window = Self { count: 0, small: 0, small_bytes: 0, small_bytes_max };
+        round.ledger.transfers.values().for_each(|transfer| window.add(transfer.bytes));
+        window
+    }
+
+    fn add(&mut self, bytes: u64) {
+        if is_small(bytes) && self.small < SMALL_TRANSFERS_MAX && self.small_bytes < self.small_bytes_max {
+            (self.small, self.small_bytes) = (self.small + 1, self.small_bytes + bytes);
+        } else {
+            self.count += 1;
+        }
+    }
+
+    fn has_space(&self) -> bool {
+        self.count < TRANSFERS_MAX
+    }
 }
 
 impl Balance {
-    /// Resumes the scan of overfull servers, fullest first, after the last copy examined. Returns whether more remain.
-    fn choose(&mut self, round: &mut Round<'_>, fills: &mut Fills) -> bool {
+    /// Resumes the scan of overfull servers, fullest first, at the next chunk.
+    fn choose(&mut self, round: &mut Round<'_>, fills: &mut Fills) -> Scan {
         let percent = self.tuning.balance_percent;
         let overfull = fills.overfull(percent);
-        let from_here = self.at.and_then(|(server, after)| {
-            overfull.iter().position(|other| *other == server).map(|place| (place, after))
+        let from_here = self.at.and_then(|(server, next)| {
+            overfull.iter().position(|other| *other == server).map(|place| (place, next))
         });
-        let (place, after) = from_here.unwrap_or_default();
-        let Some(&from) = overfull.get(place) else { return false };
-        let replicas = round.registry.replicas_in(round.group.cell(), from, after, EXAMINED_MAX);
+        let ids = chunk_ids(round.group.cell());
+        let (place, start) = from_here.unwrap_or((0, ids.start));
+        let Some(&from) = overfull.get(place) else { return Scan::Ended };
+        let (replicas, next) = round.registry.search_replicas(Some(from), start..ids.end, EXAMINED_MAX);
+        let mut window = Window::of(round, from, percent);
         for replica in &replicas {
-            if round.ledger.transfers.len() >= TRANSFERS_MAX {
-                return true;
+            self.at = Some((from, replica.chunk()));
+            if !window.has_space() {
+                return Scan::Waiting;
             }
-            self.at = Some((from, Some(*replica)));
             if let Some((to, bytes)) = target(round, fills, from, replica.chunk(), percent) {
                 fills.transfer(from, to, bytes);
+                window.add(bytes);
                 let transfer = Transfer { from, to, bytes, until: round.now + TRANSFER_TIMEOUT };
                 round.ledger.transfers.insert(replica.chunk(), transfer);
                 round.ledger.mark(replica.chunk(), round.now);
             }
         }
-        if replicas.len() == EXAMINED_MAX {
-            return true;
-        }
-        self.at = overfull.get(place + 1).map(|next| (*next, None));
-        self.at.is_some()
+        let other = overfull.get(place + 1).map(|other| (*other, ids.start));
+        self.at = if next < ids.end { Some((from, next)) } else { other };
+        if self.at.is_some() { Scan::Going } else { Scan::Ended }
     }
 }
 
@@ -81,7 +131,10 @@ impl Worker for Balance {
         self.tuning = tuning;
         self.next = round.now + INTERVAL;
         // Transfers in progress complete even if balancing is disabled.
-        end_transfers(round);
+        if round.now >= self.next_ending {
+            self.next_ending = self.next;
+            end_transfers(round);
+        }
         let is_recovering = round.state().regions().protection().is_some_and(|rule| !rule.is_protected());
         if !tuning.balance || round.ledger.needs_repair() || is_recovering {
             return;
@@ -90,8 +143,10 @@ impl Worker for Balance {
         for transfer in round.ledger.transfers.values() {
             fills.transfer(transfer.from, transfer.to, transfer.bytes);
         }
-        if !self.choose(round, &mut fills) && round.ledger.transfers.is_empty() {
-            self.next = round.now + IDLE_PAUSE;
+        match self.choose(round, &mut fills) {
+            Scan::Going => self.next = round.now,
+            Scan::Ended if round.ledger.transfers.is_empty() => self.next = round.now + IDLE_PAUSE,
+            Scan::Waiting | Scan::Ended => {}
         }
     }
 }

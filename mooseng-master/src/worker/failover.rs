@@ -10,7 +10,7 @@ use super::{Round, Worker};
 use crate::multiregion::failover::{Chunks, Observation};
 use crate::multiregion::placement::Links;
 use crate::multiregion::region_manager::{LinkHealth, RegionManager};
-use crate::repair::Availability;
+use crate::repair::{Availability, Scope};
 
 /// The failover worker. Its memory of failures is in the ledger, where grants add to it.
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ impl Worker for FollowRegions {
         let Some(rule) = regions.protection() else {
             if self.assessed_for.take().is_some() {
                 round.registry.links = Links::default();
-                round.ledger.dependent.clear();
+                round.ledger.dependent = Default::default();
                 round.ledger.sweep_rows();
             }
             return;
@@ -48,8 +48,7 @@ impl Worker for FollowRegions {
         }
         // The rule forbade removing the lost copies of these chunks, which is their first repair step.
         if std::mem::replace(&mut self.was_protected, rule.is_protected()) && !rule.is_protected() {
-            let dependent: Vec<_> = round.ledger.dependent.iter().copied().collect();
-            dependent.into_iter().for_each(|chunk| round.ledger.mark(chunk, round.now));
+            round.ledger.sweeps.request(Scope::Dependent);
         }
         let seen = Observation {
             state: rule.state,

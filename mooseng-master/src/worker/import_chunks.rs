@@ -41,7 +41,7 @@ impl ImportChunks {
             let is_leaving = |(server, replica): (ServerId, ReplicaId)| {
                 round.registry.get(server).is_none_or(|it| {
                     it.mode == ServerMode::Draining
-                        || it.copies.get(&replica).is_some_and(|copy| copy.leaving)
+                        || round.registry.copy(server, replica).is_some_and(|copy| copy.leaving)
                 })
             };
             if row.layout.replicas(chunk).any(is_leaving) {
@@ -175,7 +175,7 @@ impl StagedExtents<'_> {
 
     fn holding(&self, id: ServerId, chunk: ChunkId) -> Holding {
         let Some(server) = self.registry.get(id) else { return Holding::Unavailable };
-        let copy = server.copies.get(&ReplicaId::full_copy(chunk));
+        let copy = self.registry.copy(id, ReplicaId::full_copy(chunk));
         match () {
             () if !server.is_up(self.now) => Holding::Unavailable,
             () if !server.has_reported(chunk.cell()) => Holding::Unknown,

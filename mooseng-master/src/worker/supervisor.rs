@@ -24,7 +24,7 @@ use super::record_events::RecordEvents;
 use super::roles::FollowRoles;
 use super::{Jobs, Round, ServerCommand, Worker, WorkerContext, refusal};
 use crate::group::{Group, Now, Unready};
-use crate::repair::Limits;
+use crate::repair::{Ledger, Limits};
 
 /// Interval between worker rounds.
 const INTERVAL: Duration = Duration::from_millis(50);
@@ -66,6 +66,8 @@ pub(crate) struct Supervisor {
     last: Duration,
     /// The applied index at the last idle round.
     idle_at: Option<u64>,
+    /// Whether the workers were allowed to run in the last round.
+    is_running: bool,
     #[cfg(test)]
     pub(crate) turns: usize,
 }
@@ -108,6 +110,7 @@ impl Supervisor {
             limits,
             last: Duration::ZERO,
             idle_at: None,
+            is_running: false,
             #[cfg(test)]
             turns: 0,
         }
@@ -115,66 +118,93 @@ impl Supervisor {
 
     /// Resets the workers when this master becomes leader.
     pub(crate) fn begin(&mut self) {
-        (self.last, self.idle_at) = (Duration::ZERO, None);
+        (self.last, self.idle_at, self.is_running) = (Duration::ZERO, None, false);
         self.workers.iter_mut().for_each(|slot| slot.worker.begin());
     }
 
-    /// Runs the workers that have no pending proposals. This leader must be allowed to read the state.
-    pub(crate) fn turn(
-        &mut self,
-        Now { mono: now, wall }: Now,
-        group: &mut Group,
-        WorkerContext { imports, root, reports, versions, registry, sessions, awaited, ledger }: WorkerContext<'_>,
-    ) -> Work {
-        let mut work = Work::default();
+    /// Runs a round of the workers that have no pending proposals, if one is due.
+    pub(crate) fn turn(&mut self, now: Now, group: &mut Group, context: WorkerContext<'_>) -> Work {
         let applied = group.state().applied_index();
-        let idle_at = self.idle_at == Some(applied) && !ledger.is_due(now) && imports.is_idle();
-        let interval = if idle_at { IDLE_INTERVAL } else { INTERVAL };
-        if now.saturating_sub(self.last) < interval {
-            return work;
+        let is_idle = !context.ledger.is_due(now.mono) && context.imports.is_idle();
+        let interval = if is_idle && self.idle_at == Some(applied) { IDLE_INTERVAL } else { INTERVAL };
+        if now.mono.saturating_sub(self.last) < interval {
+            return Work::default();
         }
-        (self.last, self.idle_at) = (now, None);
+        (self.last, self.idle_at, self.is_running) = (now.mono, None, false);
         #[cfg(test)]
         {
             self.turns += 1;
         }
         // Restoring a missing master takes priority over all other work.
-        if !group.node().may_serve_reads(now) || !group.reconcile_membership(now) {
-            return work;
+        if !group.node().may_serve_reads(now.mono) || !group.reconcile_membership(now.mono) {
+            return Work::default();
         }
         let bootstrapped = group.state().settings().is_some();
+        self.is_running = bootstrapped;
+        let work = self.run(now, group, context, |slot, round| {
+            if slot.status.pending == 0 && (bootstrapped || !slot.worker.needs_state()) {
+                slot.worker.work(round);
+            }
+        });
+        let pending = self.workers.iter().any(|slot| slot.status.pending > 0);
+        let idle = bootstrapped && !pending && work.server_commands.is_empty();
+        self.idle_at = idle.then_some(applied);
+        work
+    }
+
+    /// Whether a worker has work that should not wait for the next round.
+    pub(crate) fn has_backlog(&self, now: Duration, group: &Group, ledger: &Ledger) -> bool {
+        self.is_running
+            && self.workers.iter().any(|slot| slot.worker.has_backlog(ledger))
+            && group.node().may_serve_reads(now)
+    }
+
+    /// Has each worker with a backlog take one short step.
+    pub(crate) fn catch_up(&mut self, now: Now, group: &Group, context: WorkerContext<'_>) -> Work {
+        self.idle_at = None;
+        self.run(now, group, context, |slot, round| {
+            if slot.worker.has_backlog(round.ledger) {
+                slot.worker.catch_up(round);
+            }
+        })
+    }
+
+    /// Calls `call` for each worker that may work, and collects their output.
+    fn run(
+        &mut self,
+        Now { mono: now, wall }: Now,
+        group: &Group,
+        WorkerContext { imports, root, reports, versions, registry, sessions, awaited, ledger }: WorkerContext<'_>,
+        call: impl Fn(&mut WorkerSlot, &mut Round<'_>),
+    ) -> Work {
         let limits = Limits { tuning: group.state().tuning(self.limits.tuning), ..self.limits };
+        let (jobs, mut work) = (Jobs::default(), Work::default());
+        let mut round = Round {
+            root,
+            reports,
+            now,
+            wall,
+            group,
+            versions,
+            registry,
+            sessions,
+            awaited,
+            ledger,
+            imports,
+            limits,
+            jobs,
+        };
         for (index, slot) in self.workers.iter_mut().enumerate() {
-            let is_held = ledger.holds_deletions && slot.worker.deletes();
-            if slot.status.pending > 0 || is_held || (slot.worker.needs_state() && !bootstrapped) {
+            if round.ledger.holds_deletions && slot.worker.deletes() {
                 continue;
             }
-            let jobs = Jobs::default();
-            let mut round = Round {
-                root,
-                reports,
-                now,
-                wall,
-                group,
-                versions,
-                registry,
-                sessions,
-                awaited,
-                ledger,
-                imports,
-                limits,
-                jobs,
-            };
-            slot.worker.work(&mut round);
-            let Jobs { commands, server_commands } = round.jobs;
-            slot.status.pending = commands.len() as u64;
+            call(slot, &mut round);
+            let Jobs { commands, server_commands } = std::mem::take(&mut round.jobs);
+            slot.status.pending += commands.len() as u64;
             slot.status.commands_sent += server_commands.len() as u64;
             work.commands.extend(commands.into_iter().map(|command| (WorkerId(index), command)));
             work.server_commands.extend(server_commands);
         }
-        let pending = self.workers.iter().any(|slot| slot.status.pending > 0);
-        let idle = bootstrapped && !pending && work.server_commands.is_empty();
-        self.idle_at = idle.then_some(applied);
         work
     }
 

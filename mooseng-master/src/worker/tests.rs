@@ -28,6 +28,7 @@ mod quiesce;
 mod reconcile;
 mod regions;
 mod restore;
+mod scale;
 mod trash;
 
 const SERVERS: [u8; 2] = [1, 2];

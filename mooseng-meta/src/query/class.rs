@@ -110,6 +110,15 @@ impl MetaState {
         self.goal_of_class(row, now).map(|(goal, strictness)| (self.across_regions(goal), strictness))
     }
 
+    /// Returns the goal of all chunks that are not detached, if it is the same for all and at any time. It spares a
+    /// sweep the reading of every file's inode.
+    #[must_use]
+    pub fn common_goal(&self) -> Option<Goal> {
+        let class = self.class_or_default(ClassId::from_raw(0))?;
+        let is_constant = class.archive.is_none() && class.trash.is_none() && !class.is_coded();
+        (is_constant && self.class_objects().is_empty()).then(|| self.across_regions(class.keep))
+    }
+
     /// Returns the goal that applies in place of a class's. With regions, it has at least two copies, and full copies
     /// replace a code that could not survive the loss of a region.
     #[must_use]

@@ -29,7 +29,7 @@ pub(super) fn chunks(health: &pb::ChunkHealthReply) -> Vec<Finding> {
 
 fn copies(health: &pb::ChunkHealthReply) -> Vec<Finding> {
     if health.provisional {
-        let message = "the leader is still counting the copies on the chunkservers, which are all up";
+        let message = "the leader is still counting the copies on the chunkservers";
         return vec![Finding::warning("CHUNKS_NOT_COUNTED", message.into())];
     }
     let counted = CHUNKS.into_iter().filter_map(|(condition, id, severity, text)| {

@@ -158,7 +158,10 @@ impl World {
         if self.masters.get(&id).is_none_or(|m| m.incarnation != incarnation || m.running.is_none()) {
             return;
         }
-        self.with_core(id, |core, now| core.tick(now));
+        self.with_core(id, |core, now| {
+            core.tick(now);
+            core.catch_up(now);
+        });
         self.after(TICK, Event::Tick { master: id, incarnation });
     }
 

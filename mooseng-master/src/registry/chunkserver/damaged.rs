@@ -53,7 +53,7 @@ impl Registry {
     pub fn damaged(&self, chunk: ChunkId) -> impl Iterator<Item = (ServerId, u8, ChunkVersion, &[u32])> {
         self.iter().flat_map(move |(id, server)| {
             let unrepaired =
-                server.damaged_of(chunk).filter(|(replica, _)| !server.copies.contains_key(replica));
+                server.damaged_of(chunk).filter(move |(replica, _)| self.copy(id, **replica).is_none());
             unrepaired.map(move |(replica, (version, bad))| (id, replica.index(), *version, bad.as_slice()))
         })
     }

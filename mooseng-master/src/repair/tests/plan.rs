@@ -81,3 +81,30 @@ fn transfer_timeout_doubles_until_the_chunk_is_repaired() {
     jobs.failed(chunk, Duration::from_secs(60 * 50));
     assert_eq!(starts(&mut jobs, 51..55), [51, 52, 54]);
 }
+
+#[test]
+fn chunk_gets_one_row_change_per_round() {
+    let (mut jobs, mut ledger, chunk) = (Jobs::default(), Ledger::default(), ChunkId::from_raw(1));
+    ledger.note(chunk, None, Some(Urgency::TooMany));
+    let remove = |number| Steps([(1, (Step::Remove { server: server(number) }, 1))].into());
+    let (now, limits) = (Duration::ZERO, Limits::default());
+    assert_eq!(jobs.plan(now, &limits, &ledger, &mut remove(1)).jobs.len(), 1);
+    // A report changes which copy is surplus before the first removal is applied.
+    jobs.follow(chunk, Some(&Step::Remove { server: server(2) }));
+    assert_eq!(jobs.plan_more(now, &limits, &ledger, &mut remove(2)).jobs, []);
+    assert_eq!(jobs.plan(now, &limits, &ledger, &mut remove(2)).jobs.len(), 1);
+}
+
+#[test]
+fn next_step_of_a_chunk_does_not_wait_for_the_cursor() {
+    let (mut jobs, mut ledger, first) = (Jobs::default(), Ledger::default(), ChunkId::from_raw(1));
+    (1..2000).for_each(|raw| ledger.note(ChunkId::from_raw(raw), None, Some(Urgency::LastCopy)));
+    let fetch = (Step::Fetch { sources: vec![(server(1), version(1))] }, 1 << 20);
+    let mut steps = Steps((1..2000).map(|raw| (raw, fetch.clone())).collect());
+    jobs.plan(Duration::ZERO, &Limits::default(), &ledger, &mut steps);
+    let (server, version) = (server(2), version(1));
+    steps.0.insert(1, (Step::Add { server, version }, 1 << 20));
+    jobs.follow(first, Some(&Step::Add { server, version }));
+    let plan = jobs.plan(Duration::ZERO, &Limits::default(), &ledger, &mut steps);
+    assert!(plan.jobs.contains(&(first, Job::Add { server, version })));
+}

@@ -49,7 +49,10 @@ pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> R
     reply.complete = ledger.is_complete();
     reply.is_counted = ledger.is_counted();
     reply.omitted_files = group.state().sources().iter().map(|(_, it)| it.omitted.total()).sum();
-    reply.provisional |= all_up && (ledger.is_sweeping_a_server() || ledger.availabilities.away() > 0);
+    reply.provisional |= all_up && (ledger.sweeps.follows_a_server() || ledger.availabilities.away() > 0);
+    // A server that is down must not make the copies of those that are still reporting look lost.
+    reply.provisional |= !ledger.sweeps.has_counted()
+        && (service.registry.is_receiving_reports(now) || ledger.sweeps.follows_a_return());
     reply.marked = ledger.marked_len() as u64;
     let count = |((wanted, live), chunks): ((u8, u8), u64)| pb::ChunkCount {
         wanted: wanted.into(),

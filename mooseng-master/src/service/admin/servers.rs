@@ -67,17 +67,18 @@ fn set_mode(
         ));
     }
     if it.dry_run {
-        return respond(&pb::SetServerModeReply { copies: copies_on(groups, known), warnings });
+        return respond(&pb::SetServerModeReply { copies: copies_on(service, groups, server), warnings });
     }
     propose(groups, ClusterCommand::SetServerMode { server, mode })
 }
 
 /// Returns the number of a server's copies. The registry lists only those of the cells that this master leads.
-fn copies_on(groups: &Groups, known: &KnownServer) -> u64 {
+fn copies_on(service: &Service, groups: &Groups, server: ServerId) -> u64 {
     if groups.root().state().cell_map().is_empty() {
-        return known.copies.len() as u64;
+        return service.registry.count_replicas(server);
     }
-    known.disks.iter().map(|disk| disk.copies).fold(0, u64::saturating_add)
+    let disks = service.registry.get(server).into_iter().flat_map(|known| &known.disks);
+    disks.map(|disk| disk.copies).fold(0, u64::saturating_add)
 }
 
 /// Returns the reasons why other cells could not meet their goals without a server.
@@ -130,7 +131,7 @@ fn blocking_lease(service: &Service, groups: &Groups, now: Now, server: ServerId
     let Some(known) = service.registry.get(server) else { return found };
     found.extend(cells_that_need(service, groups, now.mono, (server, known)));
     // Other data on its disks is not moved.
-    let most = copies_on(groups, known).saturating_mul(CHUNK_SIZE);
+    let most = copies_on(service, groups, server).saturating_mul(CHUNK_SIZE);
     let used = known.total_bytes().saturating_sub(known.free_bytes()).min(most);
     let free_space = others.iter().map(|other| other.free_bytes).fold(0, u64::saturating_add);
     if used > free_space {

@@ -122,6 +122,9 @@ impl Service {
         };
         match source {
             Source::Same(source) => pb::CopyChunk { source, token: token(version), ..command },
+            Source::Small { address, length } => {
+                pb::CopyChunk { source: address, length, token: token(version), ..command }
+            }
             Source::Leased { address, origin } => {
                 let token = self.tokens.for_fetching(now, replica.chunk(), version, origin);
                 pb::CopyChunk { source: address, token, ..command }

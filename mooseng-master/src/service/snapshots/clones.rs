@@ -37,13 +37,12 @@ fn source(
 fn view(registry: &Registry, state: &MetaState, extent: ExtentId, now: Duration) -> CloneView {
     let server_of = |chunk| Some((chunk, state.chunk(chunk)?.layout.replicas(chunk).next()?.0));
     let pending = state.pending_clone(extent).and_then(|clone| server_of(clone.chunk));
-    let server =
-        pending.and_then(|(chunk, server)| Some((ReplicaId::full_copy(chunk), registry.get(server)?)));
-    let copy = server.and_then(|(replica, server)| server.copies.get(&replica));
+    let server = pending.and_then(|(_, server)| registry.get(server));
+    let copy = pending.and_then(|(chunk, server)| registry.copy(server, ReplicaId::full_copy(chunk)));
     CloneView {
         is_pinned: state.extent_to_clone(extent).is_some(),
         pending,
-        is_up: server.is_some_and(|(_, server)| server.is_up(now)),
+        is_up: server.is_some_and(|server| server.is_up(now)),
         is_reported: copy.is_some_and(|copy| copy.version == DETACHED_VERSION && !copy.in_doubt),
     }
 }

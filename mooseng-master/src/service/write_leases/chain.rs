@@ -182,12 +182,12 @@ impl Service {
             return Ok(None);
         };
         // The full disk may have refused to create the copy.
-        if it.is_empty() && !source.copies.contains_key(&replica) {
+        if it.is_empty() && self.registry.copy(full, replica).is_none() {
             return Ok(None);
         }
         let is_ready = |server: &ServerId| {
             let known = self.registry.get(*server).filter(|known| known.is_up(now.mono));
-            let copy = known.and_then(|known| known.copies.get(&replica));
+            let copy = known.and_then(|_| self.registry.copy(*server, replica));
             copy.is_some_and(|copy| !copy.in_doubt && (from..it.row.granted).contains(&copy.version))
         };
         if let Some(server) = running.filter(is_ready) {
@@ -209,8 +209,11 @@ impl Service {
         }
         let Some(target) = target.or(source.can_relocate().then_some(full)) else { return Ok(None) };
         // The server reports a new version with its next heartbeat.
-        let copy =
-            *source.copies.get(&replica).filter(|copy| copy.version >= from).ok_or(FsError::LeaseHeld)?;
+        let copy = self
+            .registry
+            .copy(full, replica)
+            .filter(|copy| copy.version >= from)
+            .ok_or(FsError::LeaseHeld)?;
         if copy.in_doubt {
             return Ok(None);
         }

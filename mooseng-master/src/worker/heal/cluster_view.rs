@@ -4,29 +4,66 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, Code, Goal, ReplicaId, ServerId, Strictness};
+use mooseng_types::{ChunkId, Code, FormatVersion, Goal, ServerId, Strictness};
 
 use super::super::Round;
-use super::{chunk_state, next_step, regions};
+use super::examine::next_step;
+use super::regions;
+use super::runs::{Needs, Runs};
 use crate::multiregion::placement::protection::{ShardRoom, choose_across, takes_data};
 use crate::multiregion::placement::{Candidate, Choice, Placed, PlacementRequest, choose};
 use crate::repair::{
-    Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, group_by_requirement,
+    Availability, ChunkState, ClusterView, CopyState, Step, assess_shards, group_by_requirement, is_small,
 };
 
 /// The planner's view of the rows and the registry.
-pub(super) struct RoundView<'a, 'b>(pub(super) &'a Round<'b>);
+pub(super) struct RoundView<'a, 'b> {
+    pub(super) round: &'a Round<'b>,
+    runs: Option<&'a mut Runs>,
+    placements: usize,
+}
 
-impl<'a> RoundView<'a, '_> {
+impl<'a, 'b> RoundView<'a, 'b> {
+    pub(super) fn new(round: &'a Round<'b>) -> Self {
+        Self { round, runs: None, placements: 0 }
+    }
+
+    /// Creates a view in which small chunks share their placements.
+    pub(super) fn with_runs(round: &'a Round<'b>, runs: &'a mut Runs) -> Self {
+        Self { runs: Some(runs), ..Self::new(round) }
+    }
+
+    /// Chooses the server for a new full copy.
+    fn place_copy(
+        &self,
+        chunk: ChunkId,
+        needs: &Needs,
+        usable: &dyn Fn(ServerId) -> bool,
+    ) -> Option<ServerId> {
+        let mut candidates = self.candidates(&needs.has_one, usable);
+        let taken = self.known(needs.staying.iter().copied());
+        self.keep_widening(&mut candidates, &taken, needs.must_widen);
+        if let Some(to) = needs.to {
+            return candidates.iter().any(|candidate| candidate.server == to).then_some(to);
+        }
+        let choice = self.choose(chunk, &needs.goal, needs.strictness, &candidates, &taken);
+        choice
+            .placed
+            .iter()
+            .find(|placed| placed.is_right || !needs.only_matching)
+            .map(|placed| placed.server)
+    }
+
     /// Returns the eligible target servers, excluding those in `has_one`.
     fn candidates(&self, has_one: &[ServerId], usable: &dyn Fn(ServerId) -> bool) -> Vec<Candidate<'a>> {
-        let mut candidates = self.0.registry.candidates_for(self.0.group.state(), self.0.now, has_one);
-        let rule = self.0.state().regions().protection();
+        let mut candidates =
+            self.round.registry.candidates_for(self.round.group.state(), self.round.now, has_one);
+        let rule = self.round.state().regions().protection();
         candidates.retain(|candidate| {
-            self.0.ledger.availabilities.of(candidate.server) == Availability::Serving
+            self.round.ledger.availabilities.of(candidate.server) == Availability::Serving
                 && usable(candidate.server)
                 // The fetch could go to the hung disk, which may have an old copy, while writers wait for it.
-                && self.0.registry.get(candidate.server).is_some_and(|server| !server.has_stalled_disk)
+                && self.round.registry.get(candidate.server).is_some_and(|server| !server.has_stalled_disk)
                 && rule.is_none_or(|rule| takes_data(rule, candidate.region))
         });
         candidates
@@ -40,7 +77,7 @@ impl<'a> RoundView<'a, '_> {
         staying: &[Candidate<'_>],
         must_widen: bool,
     ) {
-        let Some(rule) = self.0.state().regions().protection() else { return };
+        let Some(rule) = self.round.state().regions().protection() else { return };
         if rule.survives(staying.iter().map(|it| it.region), 1) {
             return;
         }
@@ -61,7 +98,7 @@ impl<'a> RoundView<'a, '_> {
         indexes: &[u8],
         (mut free, staying): (Vec<Candidate<'a>>, &[ServerId]),
     ) -> Vec<(u8, ServerId)> {
-        let Some(rule) = self.0.state().regions().protection() else { return Vec::new() };
+        let Some(rule) = self.round.state().regions().protection() else { return Vec::new() };
         let (mut room, mut taken) = (ShardRoom::new(rule, code), self.known(staying.iter().copied()));
         for shard in &taken {
             room.take(shard.region);
@@ -117,7 +154,7 @@ impl<'a> RoundView<'a, '_> {
     }
 
     fn known(&self, servers: impl Iterator<Item = ServerId>) -> Vec<Candidate<'a>> {
-        servers.filter_map(|server| Some(self.0.registry.get(server)?.candidate(server))).collect()
+        servers.filter_map(|server| Some(self.round.registry.get(server)?.candidate(server))).collect()
     }
 
     fn choose(
@@ -128,9 +165,9 @@ impl<'a> RoundView<'a, '_> {
         candidates: &[Candidate<'_>],
         taken: &[Candidate<'_>],
     ) -> Choice {
-        let seed = chunk.raw() ^ self.0.now.as_millis() as u64;
+        let seed = chunk.raw() ^ self.round.now.as_millis() as u64;
         let request = PlacementRequest { goal, strictness, candidates, taken, writer: None, seed };
-        match self.0.state().regions().protection().filter(|_| goal.code().is_none()) {
+        match self.round.state().regions().protection().filter(|_| goal.code().is_none()) {
             Some(rule) => choose_across(&request, rule, &|_| false),
             None => choose(&request),
         }
@@ -139,14 +176,14 @@ impl<'a> RoundView<'a, '_> {
 
 impl ClusterView for RoundView<'_, '_> {
     fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)> {
-        match chunk_state(self.0, chunk) {
+        match self.round.inspector().chunk_state(chunk) {
             ChunkState::Known { row, view, shards } => {
-                let (_, step) = next_step(self.0, chunk, &view, shards.as_deref()).1?;
-                Some((step, self.0.state().copy_length(&row)))
+                let (_, step) = next_step(self.round, chunk, &view, shards.as_deref()).1?;
+                Some((step, self.round.state().copy_length(&row)))
             }
             ChunkState::Encoded { row, view, code } => {
                 let (_, step) = assess_shards(&view, code).1?;
-                Some((regions::permitted(self.0, chunk, step)?, self.0.state().copy_length(&row)))
+                Some((regions::permitted(self.round, chunk, step)?, self.round.state().copy_length(&row)))
             }
             ChunkState::Unknown(copies) => Some((Step::Quarantine { copies }, 0)),
             ChunkState::Nothing => None,
@@ -154,23 +191,33 @@ impl ClusterView for RoundView<'_, '_> {
     }
 
     fn target(&mut self, chunk: ChunkId, usable: &dyn Fn(ServerId) -> bool) -> Option<ServerId> {
-        let ChunkState::Known { row, view, .. } = chunk_state(self.0, chunk) else { return None };
-        let (goal, strictness) = self.0.state().goal_for(&row, self.0.wall)?;
+        let ChunkState::Known { row, view, .. } = self.round.inspector().chunk_state(chunk) else {
+            return None;
+        };
+        let (goal, strictness) = self.round.state().goal_for(&row, self.round.wall)?;
         let good = |(_, state): &&(ServerId, CopyState)| matches!(state, CopyState::Good { .. });
         let has_one = view.listed.iter().chain(view.unlisted.iter().filter(good));
-        let has_one: Vec<ServerId> = has_one.map(|(server, _)| *server).collect();
-        let mut candidates = self.candidates(&has_one, usable);
         let stays = |(server, _): &&(ServerId, CopyState)| !view.moves.leaving.contains(server);
-        let live = view.listed.iter().filter(good).filter(stays).map(|(server, _)| *server);
-        let taken = self.known(live);
-        self.keep_widening(&mut candidates, &taken, view.moves.must_widen);
-        let choice = self.choose(chunk, &goal.while_written(), strictness, &candidates, &taken);
-        if let Some(to) = view.moves.to {
-            return candidates.iter().any(|candidate| candidate.server == to).then_some(to);
+        let needs = Needs {
+            goal: goal.while_written(),
+            strictness,
+            has_one: has_one.map(|(server, _)| *server).collect(),
+            staying: view.listed.iter().filter(good).filter(stays).map(|(server, _)| *server).collect(),
+            must_widen: view.moves.must_widen,
+            only_matching: !view.moves.leaving.is_empty() && view.moves.only_matching,
+            to: view.moves.to,
+        };
+        let is_batched = self.has_batches() && is_small(self.round.state().copy_length(&row));
+        let runs = self.runs.as_mut().filter(|_| is_batched);
+        if let Some(target) = runs.and_then(|runs| runs.reuse(&needs, usable)) {
+            return target;
         }
-        // A copy moved to satisfy labels moves only to a server with matching labels.
-        let only_matching = !view.moves.leaving.is_empty() && view.moves.only_matching;
-        choice.placed.iter().find(|placed| placed.is_right || !only_matching).map(|placed| placed.server)
+        self.placements += 1;
+        let target = self.place_copy(chunk, &needs, usable);
+        if let Some(runs) = self.runs.as_mut().filter(|_| is_batched) {
+            runs.begin(needs, target);
+        }
+        target
     }
 
     fn places(
@@ -179,13 +226,16 @@ impl ClusterView for RoundView<'_, '_> {
         indexes: &[u8],
         usable: &dyn Fn(ServerId) -> bool,
     ) -> Vec<(u8, ServerId)> {
-        let (row, view) = match chunk_state(self.0, chunk) {
+        self.placements += 1;
+        let (row, view) = match self.round.inspector().chunk_state(chunk) {
             ChunkState::Known { row, shards: Some(view), .. } | ChunkState::Encoded { row, view, .. } => {
                 (row, view)
             }
             _ => return Vec::new(),
         };
-        let Some((goal, strictness)) = self.0.state().goal_for(&row, self.0.wall) else { return Vec::new() };
+        let Some((goal, strictness)) = self.round.state().goal_for(&row, self.round.wall) else {
+            return Vec::new();
+        };
         let is_shard = |index: u8| index > 0;
         let builds_shards = indexes.iter().copied().any(is_shard);
         // A server holds at most one shard, and may also hold a full copy.
@@ -225,7 +275,7 @@ impl ClusterView for RoundView<'_, '_> {
             return indexes.iter().copied().zip(choice.placed.iter().map(|placed| placed.server)).collect();
         }
         if let Some(code) =
-            view.code.or(view.wanted).filter(|_| self.0.state().regions().protection().is_some())
+            view.code.or(view.wanted).filter(|_| self.round.state().regions().protection().is_some())
         {
             let is_good = |index: &u8| there.iter().any(|(_, other)| other == index);
             let are_lost = view.code.is_some() && !indexes.iter().any(is_good);
@@ -245,12 +295,18 @@ impl ClusterView for RoundView<'_, '_> {
     }
 
     fn distance(&self, from: ServerId, to: ServerId) -> Duration {
-        self.0.registry.distance(from, to)
+        self.round.registry.distance(from, to)
     }
 
     fn has_in_doubt(&self, server: ServerId, chunk: ChunkId) -> bool {
-        let reported =
-            self.0.registry.get(server).and_then(|server| server.copies.get(&ReplicaId::full_copy(chunk)));
-        reported.is_some_and(|copy| copy.in_doubt)
+        self.round.registry.has_in_doubt(server, chunk)
+    }
+
+    fn has_batches(&self) -> bool {
+        self.round.state().format_version() >= FormatVersion::RESILIENCE
+    }
+
+    fn placements(&self) -> usize {
+        self.placements
     }
 }

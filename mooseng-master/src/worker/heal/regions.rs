@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_meta::Layout;
+use mooseng_meta::{ChunkRow, Layout};
 use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
 use crate::repair::{Availability, Step, is_dependent};
@@ -38,11 +38,16 @@ pub(super) fn with_patience<'a>(
 }
 
 /// Updates the list of chunks that depend on one region. `is_settled` is false if the row has only just changed.
-pub(super) fn note_dependence(round: &mut Round<'_>, chunk: ChunkId, is_settled: bool) {
+pub(super) fn note_dependence(
+    round: &mut Round<'_>,
+    chunk: ChunkId,
+    row: Option<&ChunkRow>,
+    is_settled: bool,
+) {
     let state = round.group.state();
     let Some(rule) = state.regions().protection() else { return };
-    let Some(row) = state.chunk(chunk) else {
-        round.ledger.dependent.remove(&chunk);
+    let Some(row) = row else {
+        round.ledger.dependent.remove(chunk);
         return;
     };
     let (registry, lag) = (&*round.registry, round.limits.report_lag);
@@ -50,24 +55,25 @@ pub(super) fn note_dependence(round: &mut Round<'_>, chunk: ChunkId, is_settled:
         is_dependent(
             (rule, registry),
             |server| round.ledger.availabilities.of(server),
-            (chunk, &row),
+            (chunk, row),
             has_copy,
         )
     };
     let is_recent = |server: ServerId| {
-        let heard = registry.get(server).and_then(|known| known.heard);
+        let heard =
+            registry.get(server).filter(|known| !known.is_in_full_report()).and_then(|known| known.heard);
         is_settled && heard.is_some_and(|heard| round.now.saturating_sub(heard) < lag / 2)
     };
     let is_current = |version: Option<ChunkVersion>| version.is_some_and(|version| version >= row.committed);
     if !check(&|_, version| is_current(version)) {
-        round.ledger.dependent.remove(&chunk);
+        round.ledger.dependent.remove(chunk);
     } else if check(&|server, version| !is_recent(server) || is_current(version)) {
         round.ledger.dependent.insert(chunk);
     } else {
         // Reports may be on their way. The reported versions of a chunk that is being written always lag, but a lease
         // does not prove that a copy exists: its holder may not have written since the copy was lost.
         if row.lease.is_some() && !check(&|_, version| version.is_some()) {
-            round.ledger.dependent.remove(&chunk);
+            round.ledger.dependent.remove(chunk);
         }
         if !round.ledger.is_marked(chunk) {
             round.ledger.mark(chunk, round.now + lag);

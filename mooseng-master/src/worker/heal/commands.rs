@@ -1,0 +1,98 @@
+//! Turns a plan into log proposals and chunkserver commands.
+
+use std::collections::BTreeMap;
+
+use mooseng_meta::RepairCommand;
+use mooseng_types::{ChunkVersion, ReplicaId, ServerId};
+
+use super::sources::source;
+use crate::repair::{Job, Plan};
+use crate::worker::{Fetch, Round, ServerCommand, Source};
+
+/// Starts the jobs of a plan.
+pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
+    for chunk in plan.stale {
+        round.ledger.mark(chunk, round.now);
+    }
+    let mut server_commands = CommandBatches::default();
+    for (chunk, job) in plan.jobs {
+        let (replica, replica_at) = (ReplicaId::full_copy(chunk), |index| ReplicaId::new(chunk, index));
+        match job {
+            Job::Add { server, version } => {
+                round.propose(RepairCommand::AddReplica { chunk, version, server });
+            }
+            Job::BeginReconcile { granted } => round.propose(RepairCommand::BeginSettle { chunk, granted }),
+            Job::Reconcile { server, version } => {
+                round.ledger.choose(chunk, server);
+                round.send_command(ServerCommand::Reconcile(server, replica, version));
+            }
+            Job::EndReconcile { version } => round.propose(RepairCommand::EndSettle { chunk, version }),
+            Job::Remove { server } => round.propose(RepairCommand::RemoveReplica { chunk, server }),
+            Job::Fetch { server, source, version, replace, small_bytes } => {
+                let Some(source) = round.registry.get(source).map(|source| source.address.clone()) else {
+                    continue;
+                };
+                let source = match small_bytes {
+                    Some(length) => Source::Small { address: source, length },
+                    None => {
+                        // An assignment counts as a whole chunk until the server's next heartbeat.
+                        round.registry.record_assignment(server);
+                        Source::Same(source)
+                    }
+                };
+                let awaited = round.ledger.quiescer.is_held(chunk);
+                round.send_command(ServerCommand::Fetch(
+                    server,
+                    Fetch { replica, version, source, replace, awaited },
+                ));
+            }
+            Job::Build { server, index, build, others } => {
+                let (version, replace) = (build.version, build.replaces);
+                let awaited = round.ledger.is_decode_wanted(chunk);
+                let source = source(round, chunk, (server, index), build, &others);
+                if let (Some(replica), Some(source)) = (replica_at(index), source) {
+                    round.registry.record_assignment(server);
+                    others.iter().for_each(|(_, other)| round.registry.record_assignment(*other));
+                    let fetch = Fetch { replica, version, source, replace, awaited };
+                    round.send_command(ServerCommand::Fetch(server, fetch));
+                }
+            }
+            Job::Reshape { version, layout } => {
+                round.propose(RepairCommand::Reshape { chunk, version, layout });
+            }
+            Job::MoveShard { index, server, version } => {
+                round.propose(RepairCommand::MovePart { chunk, version, index, server });
+            }
+            Job::Verify { server, index } => {
+                server_commands.verify.entry(server).or_default().extend(replica_at(index));
+            }
+            Job::Quarantine { server, index, version } => {
+                let Some(replica) = replica_at(index) else { continue };
+                let keep_s = match round.state().chunk(chunk) {
+                    Some(_) => round.limits.tuning.quarantine.as_secs(),
+                    None => round.limits.quarantine_unknown_s,
+                };
+                server_commands.quarantine.entry((server, keep_s)).or_default().push((replica, version));
+            }
+        }
+    }
+    server_commands.issue(round);
+}
+
+/// Batches commands of the same kind for each server.
+#[derive(Default)]
+struct CommandBatches {
+    verify: BTreeMap<ServerId, Vec<ReplicaId>>,
+    quarantine: BTreeMap<(ServerId, u64), Vec<(ReplicaId, ChunkVersion)>>,
+}
+
+impl CommandBatches {
+    fn issue(self, round: &mut Round<'_>) {
+        self.verify
+            .into_iter()
+            .for_each(|(server, replicas)| round.send_command(ServerCommand::Verify(server, replicas)));
+        for ((server, keep_s), copies) in self.quarantine {
+            round.send_command(ServerCommand::Quarantine(server, copies, keep_s));
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Finds the chunks for the next step of a sweep, and examines them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use mooseng_meta::ChunkRow;
+use mooseng_types::{ChunkId, ChunkIndex, ReplicaId, ServerId};
+
+use super::examine::Examiner;
+use crate::registry::chunk_ids;
+use crate::repair::{Condition, Scope, Sweep};
+
+/// The next chunks of a sweep, gathered from several ordered lists.
+struct Batch {
+    /// The chunks for which all lists so far are complete.
+    covered: Range<ChunkId>,
+    /// Each chunk, with its row if a list had that.
+    chunks: BTreeMap<ChunkId, Option<ChunkRow>>,
+    limit: usize,
+}
+
+impl Batch {
+    /// Adds the head of a list that begins with the batch.
+    fn add(&mut self, list: impl Iterator<Item = (ChunkId, Option<ChunkRow>)>) {
+        let end = self.covered.end;
+        for (count, (chunk, row)) in (1..).zip(list).take_while(|(_, (chunk, _))| *chunk < end) {
+            self.chunks.entry(chunk).or_insert(row);
+            if count == self.limit {
+                self.covered.end = ChunkId::from_raw(chunk.raw() + 1);
+                break;
+            }
+        }
+    }
+
+    fn add_ids(&mut self, list: impl Iterator<Item = ChunkId>) {
+        self.add(list.map(|chunk| (chunk, None)));
+    }
+
+    /// Returns the chunk before the batch.
+    fn after(&self) -> Option<ChunkId> {
+        self.covered.start.raw().checked_sub(1).map(ChunkId::from_raw)
+    }
+}
+
+impl Examiner<'_, '_> {
+    /// Examines about `limit` of a sweep's next chunks. Returns the chunk at which it goes on.
+    pub(super) fn sweep(&mut self, sweep: &Sweep, limit: usize) -> ChunkId {
+        let mut batch = Batch { covered: sweep.chunks.clone(), chunks: BTreeMap::new(), limit };
+        let (from, ledger) = (sweep.chunks.start, &*self.round.ledger);
+        match sweep.scope {
+            Scope::All | Scope::Ageing => {
+                let rows = self.round.state().chunks(from, limit);
+                batch.add(rows.into_iter().map(|(chunk, row)| (chunk, Some(row))));
+                if sweep.scope == Scope::All {
+                    self.add_reported(&mut batch, None);
+                }
+            }
+            Scope::Server(server) => {
+                // The server-to-chunk index supplies the copies that a server should have but has not reported.
+                let after = batch.after().and_then(|chunk| ReplicaId::new(chunk, ReplicaId::INDEX_MAX));
+                match self.round.state().replicas_on(server, after, limit) {
+                    Some(held) => batch.add_ids(held.into_iter().map(ReplicaId::chunk)),
+                    // Without the index, only the chunk rows show what the server should have.
+                    None if after.is_none() => self.round.ledger.sweep_rows(),
+                    None => {}
+                }
+                self.add_reported(&mut batch, Some(server));
+            }
+            Scope::Degraded => {
+                for condition in [Condition::Missing, Condition::Endangered, Condition::UnderGoal] {
+                    batch.add_ids(ledger.by_condition(condition, batch.after()));
+                }
+            }
+            Scope::Dependent => batch.add_ids(ledger.dependent.iter_from(from)),
+            Scope::Files => return if self.sweep_files(limit) { sweep.chunks.end } else { from },
+        }
+        for (chunk, row) in batch.chunks.into_iter().take_while(|(chunk, _)| *chunk < batch.covered.end) {
+            if sweep.scope != Scope::Ageing || !self.round.ledger.is_marked(chunk) {
+                let row = row.or_else(|| self.round.state().chunk(chunk));
+                self.examine(chunk, row);
+            }
+        }
+        batch.covered.end
+    }
+
+    /// Adds the chunks that a server, or any server, has reported.
+    fn add_reported(&self, batch: &mut Batch, server: Option<ServerId>) {
+        let (cell, Range { start, end }) = (self.round.group.cell(), batch.covered.clone());
+        // The root cell is also responsible for the chunks of removed cells.
+        let ours = match self.round.state().cell_map().removed.is_empty() {
+            true => chunk_ids(cell),
+            false => start..end,
+        };
+        let searched = start.max(ours.start)..end.min(ours.end);
+        let (found, next) = self.round.registry.search_replicas(server, searched.clone(), batch.limit);
+        if next < searched.end {
+            batch.covered.end = next;
+        }
+        for replica in found {
+            batch.chunks.entry(replica.chunk()).or_default();
+        }
+    }
+
+    /// Examines the chunks at up to `limit` positions in the queued files. Returns whether none is left.
+    fn sweep_files(&mut self, limit: usize) -> bool {
+        let mut left = limit;
+        while left > 0
+            && let Some((file, from)) = self.round.ledger.sweeps.files.pop_front()
+        {
+            let chunks = self.round.state().chunks_of(file, from, left).unwrap_or_default();
+            let mut last = from;
+            for chunk in &chunks {
+                let row = self.round.state().chunk(*chunk);
+                last = row.as_ref().map_or(last, |row| row.index.max(last));
+                self.examine(*chunk, row);
+            }
+            if let Some(next) = last.raw().checked_add(1).filter(|_| chunks.len() >= left) {
+                self.round.ledger.sweeps.files.push_front((file, ChunkIndex::from_raw(next)));
+            }
+            left = left.saturating_sub(chunks.len().max(1));
+        }
+        self.round.ledger.sweeps.files.is_empty()
+    }
+}
