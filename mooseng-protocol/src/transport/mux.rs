@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::io::IoSlice;
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -26,8 +26,14 @@ pub const CALLS_MAX: usize = 4096;
 /// How often the timeout of a reply with a payload is renewed, so that a stuck request on a busy connection ends too.
 const RENEWALS_MAX: u32 = 30;
 
+/// A reply and its payload.
+type WithPayload<T> = Result<(T, Vec<u8>), CallError>;
+
 /// Receives a reply and its payload.
 type Done = Box<dyn FnOnce(Result<(Frame, Vec<u8>), CallError>) + Send>;
+
+/// The id of a request that was sent, and the receiver of its reply.
+type Call = (u64, Receiver<WithPayload<Frame>>);
 
 /// A connection shared by many callers. Dropping it closes the connection, answers every waiting call with an error,
 /// and waits for the reader thread (unless dropped by that thread itself).
@@ -120,7 +126,7 @@ impl Mux {
         payload: &[IoSlice<'_>],
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
-        decode_reply::<R>(&self.call_raw(request, payload, timeout, 0)?.0, &self.peer)
+        decode_reply::<R>(&self.wait(self.begin(request, payload), timeout, 0)?.0, &self.peer)
     }
 
     /// Like [`Self::call`], for a request whose reply has a payload. Payloads queue on a slow link, so the timeout is
@@ -130,23 +136,51 @@ impl Mux {
         request: &R,
         timeout: Duration,
     ) -> Result<(R::Reply, Vec<u8>), CallError> {
-        let (frame, payload) = self.call_raw(request, &[], timeout, RENEWALS_MAX)?;
+        self.wait_for_payload::<R>(self.begin(request, &[]), timeout)
+    }
+
+    /// Like [`Self::call_for_payload`], but sends all requests before it waits. After one has timed out, it does not wait
+    /// for the later ones.
+    pub fn call_all_for_payload<R: Rpc>(
+        &self,
+        requests: &[R],
+        mut timeout: Duration,
+    ) -> Vec<WithPayload<R::Reply>> {
+        let calls: Vec<_> = requests.iter().map(|request| self.begin(request, &[])).collect();
+        let wait = |call| {
+            let result = self.wait_for_payload::<R>(call, timeout);
+            if matches!(result, Err(CallError::Transport(_))) {
+                timeout = Duration::ZERO;
+            }
+            result
+        };
+        calls.into_iter().map(wait).collect()
+    }
+
+    fn wait_for_payload<R: Rpc>(
+        &self,
+        call: Call,
+        timeout: Duration,
+    ) -> Result<(R::Reply, Vec<u8>), CallError> {
+        let (frame, payload) = self.wait(call, timeout, RENEWALS_MAX)?;
         Ok((decode_reply::<R>(&frame, &self.peer)?, payload))
     }
 
-    fn call_raw<R: Rpc>(
-        &self,
-        request: &R,
-        payload: &[IoSlice<'_>],
-        timeout: Duration,
-        renewals: u32,
-    ) -> Result<(Frame, Vec<u8>), CallError> {
+    fn begin<R: Rpc>(&self, request: &R, payload: &[IoSlice<'_>]) -> Call {
         let (sender, receiver) = sync_channel(1);
         let done: Done = Box::new(move |frame| {
             // The receiver is gone when the caller has stopped waiting.
             drop(sender.try_send(frame));
         });
-        let id = self.start_raw(request, payload, done);
+        (self.start_raw(request, payload, done), receiver)
+    }
+
+    fn wait(
+        &self,
+        (id, receiver): Call,
+        timeout: Duration,
+        renewals: u32,
+    ) -> Result<(Frame, Vec<u8>), CallError> {
         let mut received = Err(RecvTimeoutError::Timeout);
         for _ in 0..=renewals {
             let replies = lock(&self.waiting).replies;
