@@ -4,6 +4,7 @@
 pub(crate) mod cell_epochs;
 pub(crate) mod command;
 pub(crate) mod epoch;
+mod full_report;
 pub(crate) mod heartbeat;
 pub(crate) mod marks;
 pub(crate) mod master_list;

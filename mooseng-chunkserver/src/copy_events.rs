@@ -10,8 +10,11 @@ use std::time::Duration;
 
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
 
-/// Maximum number of queued events; beyond it a full report is sent instead, which is not much longer.
-const EVENTS_MAX: usize = 100_000;
+/// Maximum number of queued events; beyond it a full report is sent instead. It covers the changes of a busy server
+/// during a full report, which would otherwise be repeated without end.
+const EVENTS_MAX: usize = 1_000_000;
+/// Maximum number of queued failures of fetches.
+const FAILURES_MAX: usize = 100_000;
 /// Maximum number of imports whose traffic is unreported. The leader charges any others in full.
 const IMPORTS_MAX: usize = 4096;
 
@@ -121,7 +124,7 @@ impl CopyEvents {
 
     /// Records an event that may wait for the next heartbeat, such as a routine version change by a writer.
     pub(crate) fn record_lazily(&self, replica: ReplicaId, event: CopyEvent) {
-        self.lock().inboxes.values_mut().for_each(|inbox| inbox.put(replica, event));
+        self.for_all(|inbox| inbox.put(replica, event));
     }
 
     /// Reports a known copy again, preserving an unreported `verified` flag.
@@ -130,6 +133,15 @@ impl CopyEvents {
             let verified = inbox.by_replica.get(&replica).is_some_and(|pending| pending.verifies(version));
             inbox.record(replica, CopyEvent::Present { version, in_doubt, verified });
         });
+    }
+
+    /// Whether `count` events are worth recording. If not, makes a full report due, so their changes must be visible.
+    pub(crate) fn has_room_for(&self, count: u64) -> bool {
+        let has_room = count <= EVENTS_MAX as u64;
+        if !has_room {
+            self.for_all(|inbox| inbox.requeue(PendingReport::Full));
+        }
+        has_room
     }
 
     /// Records a failed fetch.
@@ -174,9 +186,17 @@ impl CopyEvents {
         self.lock().stopping
     }
 
-    fn for_all(&self, change: impl FnMut(&mut Inbox)) {
-        self.lock().inboxes.values_mut().for_each(change);
-        self.wake.notify_all();
+    fn for_all(&self, mut change: impl FnMut(&mut Inbox)) {
+        let mut is_news = false;
+        for inbox in self.lock().inboxes.values_mut() {
+            let was_urgent = inbox.urgent;
+            change(inbox);
+            is_news |= inbox.urgent && !was_urgent;
+        }
+        // A batch wakes the waiters once, not once per copy.
+        if is_news {
+            self.wake.notify_all();
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -292,7 +312,7 @@ impl Inbox {
     /// Failures beyond the limit are dropped; the leader detects them later by itself.
     fn put_failed(&mut self, replica: ReplicaId, failed: FailedFetch) {
         self.urgent = true;
-        if self.failed.len() < EVENTS_MAX || self.failed.contains_key(&replica) {
+        if self.failed.len() < FAILURES_MAX || self.failed.contains_key(&replica) {
             self.failed.insert(replica, failed);
         }
     }

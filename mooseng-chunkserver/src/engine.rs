@@ -27,7 +27,7 @@ use crate::store::{ContainerLimits, DiskState, PackedData, ReadBytes, Store};
 use crate::time::Now;
 use mooseng_env::BufferPool;
 
-/// The duration of a scrub pass; the server's default.
+/// The duration of a scrub pass.
 const SCRUB_PERIOD: Duration = Duration::from_secs(7 * 86_400);
 /// Pieces verified per housekeeping round, so that other work can interleave.
 const PIECES_PER_ROUND: usize = 256;
@@ -143,7 +143,7 @@ impl ChunkEngine {
             }
             Command::Quarantine(copies, keep_s) => {
                 let until_unix_s = now.unix_s.saturating_add(keep_s);
-                copies.into_iter().for_each(|copy| command::quarantine(store, events, copy, until_unix_s));
+                command::quarantine_all(store, events, &copies, until_unix_s);
                 None
             }
             Command::Reconcile(copy) => {

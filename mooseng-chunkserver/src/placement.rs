@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use mooseng_types::{CHUNK_SIZE, ReplicaId};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Maximum number of copies moving between disks at once.
+/// Maximum number of full chunks moving between disks at once.
 const MOVES_MAX: u64 = 64;
 
 /// A disk that accepts new copies.
@@ -28,7 +28,7 @@ pub(crate) struct Space {
 pub(crate) struct Surplus {
     /// The source disk.
     pub(crate) disk: usize,
-    /// The number of copies to move.
+    /// The number of copies to move, if they are full chunks.
     pub(crate) copies: u64,
 }
 

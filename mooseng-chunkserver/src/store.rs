@@ -3,12 +3,14 @@
 //! A copy is accessed through its [`Chunk`]; the store finds it or chooses a disk for a new one.
 //! `docs/formats/chunk-file.md` specifies the on-disk format and its state after a crash.
 
+mod arrivals;
 mod balance;
 mod chunk;
 mod deliveries;
 mod disk;
 mod error;
 mod hotplug;
+mod index;
 mod name;
 mod open_copies;
 mod pack;
@@ -16,13 +18,14 @@ mod packed;
 mod quarantine;
 mod recovery;
 mod relocate;
+mod restore;
 mod salvage;
 pub mod sidecar;
+mod sorted;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BinaryHeap, HashMap};
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -35,8 +38,8 @@ use mooseng_types::{ChunkId, ChunkVersion, ClusterId, ReplicaId};
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::placement::{self, Space};
 
+pub(crate) use arrivals::Arrival;
 pub(crate) use balance::DiskBalancer;
-use chunk::Phase;
 pub(crate) use chunk::read::{FileBytes, ReadBytes, ReadRequest, ReadResult};
 pub(crate) use chunk::staging::StagedCopy;
 pub(crate) use chunk::verify::{Verification, VerifyStatus};
@@ -46,6 +49,7 @@ use deliveries::DeliveryReceiver;
 pub(crate) use disk::damaged::Salvageable;
 pub(crate) use disk::{ChunkDisk, DiskState, IDENTITY_FILE};
 pub use error::StoreError;
+use index::Index;
 pub(crate) use mooseng_env::disk::READ_MAX;
 pub(crate) use name::META;
 use open_copies::OpenCopies;
@@ -55,6 +59,9 @@ pub use packed::PackedData;
 pub(crate) use quarantine::QuarantineEntry;
 use recovery::catalogue::Catalogue;
 pub(crate) use relocate::Relocation;
+
+/// Entries that a walk over a disk takes from the index at once, so that requests do not wait for the walk.
+const WALK_STEP: usize = 4096;
 
 /// The state of a copy as reported to the masters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,7 +96,7 @@ impl CopyInfo {
 #[derive(Debug)]
 pub(crate) struct Store {
     disks: Vec<Arc<ChunkDisk>>,
-    index: Mutex<HashMap<ReplicaId, Arc<Chunk>>>,
+    index: Mutex<Index>,
     open_copies: Arc<OpenCopies<Chunk>>,
     events: Arc<CopyEvents>,
     failure_reported: Mutex<Vec<bool>>,
@@ -117,16 +124,19 @@ impl Store {
         events: Arc<CopyEvents>,
     ) -> io::Result<Self> {
         let open_copies = Arc::new(OpenCopies::of_disks(disks.len()));
-        let mut opened = Vec::new();
-        let mut index = HashMap::new();
-        let mut last_error = None;
-        for (disk, root, state) in disks {
-            let disk = Arc::new(ChunkDisk::new(disk, root, cluster, reserve_bytes, Arc::clone(&events)));
+        let new = |(disk, root, state)| {
+            let disk = ChunkDisk::new(disk, root, cluster, reserve_bytes, Arc::clone(&events));
             disk.set_state(state);
-            if state == DiskState::Removed {
+            Arc::new(disk)
+        };
+        let opened: Vec<_> = disks.into_iter().map(new).collect();
+        let mut index = Index::new(&opened, &open_copies);
+        let mut last_error = None;
+        for disk in &opened {
+            if disk.state() == DiskState::Removed {
                 disk.set_offline(true);
             } else if let Err(error) =
-                disk.prepare().and_then(|()| index_disk(&disk, &open_copies, &mut index))
+                disk.prepare().and_then(|()| index_disk(disk, &open_copies, &mut index))
             {
                 if disk::anchor::out_of_files(&error) {
                     return Err(error);
@@ -134,14 +144,8 @@ impl Store {
                 disk.fail(&error);
                 last_error = Some(error);
             }
-            opened.push(disk);
         }
-        for disk in &opened {
-            for replica in disk.damaged().list() {
-                let broken = || Arc::new(Chunk::broken(replica, Arc::clone(disk), Arc::clone(&open_copies)));
-                index.entry(replica).or_insert_with(broken);
-            }
-        }
+        opened.iter().for_each(|disk| index_damaged(disk, &open_copies, &mut index));
         if let Some(error) = last_error
             && opened.iter().all(|disk| disk.failed())
         {
@@ -165,39 +169,48 @@ impl Store {
 
     /// Returns the index of a chunk's disk in [`Store::disks`].
     pub(crate) fn disk_index(&self, chunk: &Chunk) -> usize {
-        self.disks.iter().position(|disk| Arc::ptr_eq(disk, chunk.disk())).unwrap_or(0)
+        self.number(chunk.disk())
     }
 
     /// Looks up a copy, which may be broken or not yet created.
     pub(crate) fn find(&self, replica: ReplicaId) -> Option<Arc<Chunk>> {
-        self.lock().get(&replica).cloned()
+        self.lock().get(replica)
     }
 
     /// Looks up a copy, or chooses a disk for it.
     pub(crate) fn find_or_place(&self, replica: ReplicaId) -> Result<Arc<Chunk>, StoreError> {
         let mut index = self.lock();
-        if let Some(found) = index.get(&replica) {
-            return Ok(Arc::clone(found));
+        match index.get(replica) {
+            Some(found) => Ok(found),
+            None => self.place(&mut index, replica, replica, Chunk::absent),
         }
-        self.place(&mut index, replica, Chunk::absent)
     }
 
     /// Looks up or places a copy that will be fetched in full. Chooses another disk if the copy's disk has failed.
     pub(crate) fn find_or_place_for_fetch(&self, replica: ReplicaId) -> Result<Arc<Chunk>, StoreError> {
+        self.find_or_place_like(replica, replica)
+    }
+
+    /// Like [`Self::find_or_place_for_fetch`], but chooses the disk that the copy `like` would get.
+    pub(crate) fn find_or_place_like(
+        &self,
+        replica: ReplicaId,
+        like: ReplicaId,
+    ) -> Result<Arc<Chunk>, StoreError> {
         let mut index = self.lock();
-        match index.get(&replica) {
-            Some(found) if found.may_be_fetched() => Ok(Arc::clone(found)),
+        match index.get(replica) {
+            Some(found) if found.may_be_fetched() => Ok(found),
             // The earlier data is on the failed disk, so a write must not recreate the copy.
-            Some(_) => self.place(&mut index, replica, Chunk::broken),
-            None => self.place(&mut index, replica, Chunk::absent),
+            Some(_) => self.place(&mut index, replica, like, Chunk::broken),
+            None => self.place(&mut index, replica, like, Chunk::absent),
         }
     }
 
-    /// Returns the index of the disk that a fetched copy would go to, without placing it.
-    pub(crate) fn disk_for_fetch(&self, replica: ReplicaId) -> Option<usize> {
+    /// Returns the index of the disk that [`Self::find_or_place_like`] would choose, without placing the copy.
+    pub(crate) fn disk_for_fetch(&self, replica: ReplicaId, like: ReplicaId) -> Option<usize> {
         match self.find(replica) {
             Some(found) if found.may_be_fetched() => Some(self.disk_index(&found)),
-            _ => placement::choose(replica, &self.spaces()),
+            _ => placement::choose(like, &self.spaces()),
         }
     }
 
@@ -212,14 +225,15 @@ impl Store {
     /// Places a copy on a disk that accepts new copies.
     fn place(
         &self,
-        index: &mut HashMap<ReplicaId, Arc<Chunk>>,
+        index: &mut Index,
         replica: ReplicaId,
+        like: ReplicaId,
         make: impl FnOnce(ReplicaId, Arc<ChunkDisk>, Arc<OpenCopies<Chunk>>) -> Chunk,
     ) -> Result<Arc<Chunk>, StoreError> {
         if self.disks.iter().all(|disk| disk.failed()) {
             return Err(StoreError::NoDisk { part: replica });
         }
-        let place = placement::choose(replica, &self.spaces());
+        let place = placement::choose(like, &self.spaces());
         let disk =
             place.and_then(|place| self.disks.get(place)).ok_or(StoreError::NoSpace { part: replica })?;
         // The first write can free space by purging the quarantine.
@@ -227,7 +241,7 @@ impl Store {
             return Err(disk.no_space(replica));
         }
         let placed = Arc::new(make(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
-        index.insert(replica, Arc::clone(&placed));
+        index.insert(Arc::clone(&placed));
         Ok(placed)
     }
 
@@ -237,8 +251,8 @@ impl Store {
             return;
         }
         let mut index = self.lock();
-        if index.get(&chunk.id()).is_some_and(|known| Arc::ptr_eq(known, chunk)) {
-            index.remove(&chunk.id());
+        if index.has(chunk) {
+            index.remove(chunk.id());
         }
     }
 
@@ -247,93 +261,39 @@ impl Store {
         self.deliveries.expire(now, disk).iter().for_each(|chunk| self.remove_if_gone(chunk));
     }
 
-    /// Lists the quarantined copies with their data length and disk, unordered.
-    pub(crate) fn in_quarantine(&self) -> Vec<(QuarantineEntry, u64, &ChunkDisk)> {
-        let disks = self.disks.iter().filter(|disk| !disk.failed());
-        disks
-            .flat_map(|disk| {
-                disk.quarantine().list().into_iter().map(|(entry, length)| (entry, length, &**disk))
-            })
-            .collect()
-    }
-
-    /// Finds the quarantined copy to restore, and the index of its disk in [`Store::disks`].
-    pub(crate) fn find_quarantined(
-        &self,
-        replica: ReplicaId,
-        version: ChunkVersion,
-    ) -> Result<(usize, QuarantineEntry), StoreError> {
-        let disks = self.disks.iter().enumerate().filter(|(_, disk)| !disk.failed());
-        let entry =
-            disks.filter_map(|(index, disk)| Some((index, disk.quarantine().find(replica, version)?)));
-        entry
-            .max_by_key(|(_, entry)| entry.until_unix_s)
-            .ok_or(StoreError::NotKept { part: replica, version })
-    }
-
-    /// Restores a copy from quarantine, replacing an older one if present.
-    pub(crate) fn restore(&self, replica: ReplicaId, version: ChunkVersion) -> Result<(), StoreError> {
-        let (index, entry) = self.find_quarantined(replica, version)?;
-        let disk = self.disks.get(index).ok_or(StoreError::NotKept { part: replica, version })?;
-        let read = disk.quarantined_header(&entry).map_err(|source| disk.classify_error(replica, source))?;
-        let header = read.map_err(|why| StoreError::Broken { part: replica, why })?;
-        let before = self.find(replica);
-        let guard = before.as_ref().map(|chunk| chunk.prepare_restore(version, entry.until_unix_s));
-        let guard = guard.transpose()?.flatten();
-        let chunk = Arc::new(Chunk::absent(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
-        let restored = chunk.restore(&entry, &header, || self.insert(&chunk, before.as_ref()));
-        match (restored, guard, &before) {
-            (Ok(()), Some(mut gone), Some(before)) => {
-                gone.phase = Phase::Gone;
-                before.disk().damaged().unmark(replica);
-                Ok(())
-            }
-            // The restore failed, so put the previous entry back.
-            (Err(error), Some(_), Some(before)) => self.insert(before, Some(&chunk)).and(Err(error)),
-            (restored, ..) => {
-                self.remove_if_gone(&chunk);
-                restored
-            }
-        }
-    }
-
     /// Inserts a chunk into the index, replacing `before` (which is gone) or nothing.
     fn insert(&self, chunk: &Arc<Chunk>, before: Option<&Arc<Chunk>>) -> Result<(), StoreError> {
         let mut index = self.lock();
-        let is_free = match (index.get(&chunk.id()), before) {
-            (Some(known), Some(before)) => Arc::ptr_eq(known, before),
+        let is_free = match (index.get(chunk.id()), before) {
+            (Some(known), Some(before)) => Arc::ptr_eq(&known, before),
             (Some(_), None) => false,
             (None, _) => true,
         };
         if !is_free {
             return Err(StoreError::Busy { part: chunk.id(), why: "the copy is being created" });
         }
-        index.insert(chunk.id(), Arc::clone(chunk));
+        index.insert(Arc::clone(chunk));
         Ok(())
     }
 
-    /// Lists all copies for a full report.
+    /// Returns the number of copies on the disks in service.
+    pub(crate) fn copies(&self) -> u64 {
+        self.disks.iter().filter(|disk| !disk.failed()).map(|disk| disk.copies()).sum()
+    }
+
+    /// Lists all copies, in order.
     pub(crate) fn list(&self) -> Vec<CopyInfo> {
-        let index = self.lock();
-        let mut copies: Vec<_> = index
-            .values()
-            .filter_map(|chunk| {
-                let (version, in_doubt) = chunk.published()?;
-                Some(CopyInfo::new(chunk.id(), Some(chunk), version, in_doubt))
-            })
-            .collect();
-        copies.sort_by_key(|copy| copy.replica);
-        copies
+        self.list_after(None, usize::MAX)
+    }
+
+    /// Lists up to `max` copies after `after`, in order.
+    pub(crate) fn list_after(&self, after: Option<ReplicaId>, max: usize) -> Vec<CopyInfo> {
+        self.lock().usable_after(after, max)
     }
 
     /// Returns the highest chunk of each cell.
     pub(crate) fn highest_chunks(&self) -> Vec<ChunkId> {
-        let mut highest = BTreeMap::new();
-        for chunk in self.lock().keys().map(|replica| replica.chunk()) {
-            let known = highest.entry(chunk.cell()).or_insert(chunk);
-            *known = chunk.max(*known);
-        }
-        highest.into_values().collect()
+        self.lock().highest_chunks()
     }
 
     /// Returns up to `max` copies of a disk after `after`, in order, and the total number after it.
@@ -343,21 +303,22 @@ impl Store {
         after: Option<ReplicaId>,
         max: usize,
     ) -> (Vec<ReplicaId>, u64) {
-        let Some(disk) = self.disks.get(disk) else { return (Vec::new(), 0) };
-        let index = self.lock();
-        let later = index.values().filter(|chunk| {
-            Some(chunk.id()) > after && Arc::ptr_eq(chunk.disk(), disk) && chunk.published().is_some()
-        });
-        let mut first = BinaryHeap::with_capacity(max + 1);
-        let mut remaining = 0;
-        for chunk in later {
-            remaining += 1;
-            first.push(chunk.id());
-            if first.len() > max {
-                first.pop();
-            }
+        if disk >= self.disks.len() {
+            return (Vec::new(), 0);
         }
-        (first.into_sorted_vec(), remaining)
+        let index = self.lock();
+        let first = index.usable_on(disk, after).take(max).map(|copy| copy.replica).collect();
+        (first, index.count_usable_on(disk, after) as u64)
+    }
+
+    /// Walks in order over the copies of a disk, not all of them usable. It may miss those that arrive meanwhile.
+    fn ids_on(&self, disk: &Arc<ChunkDisk>) -> impl Iterator<Item = ReplicaId> {
+        let number = self.number(disk);
+        paged(move |after| self.lock().ids_after(number, after, WALK_STEP), |replica| *replica)
+    }
+
+    fn number(&self, disk: &Arc<ChunkDisk>) -> usize {
+        self.disks.iter().position(|other| Arc::ptr_eq(other, disk)).unwrap_or(0)
     }
 
     /// The dirty copies that have not been written for `idle`.
@@ -388,8 +349,12 @@ impl Store {
             if std::mem::replace(reported, true) {
                 continue;
             }
-            for chunk in self.lock().values().filter(|chunk| Arc::ptr_eq(chunk.disk(), disk)) {
-                self.events.record(chunk.id(), CopyEvent::Lost);
+            if self.events.has_room_for(disk.copies()) {
+                let (number, index) = (self.number(disk), self.lock());
+                // Under the lock, so that no event follows that of a replacement on another disk.
+                for replica in index.ids_after(number, None, usize::MAX) {
+                    self.events.record(replica, CopyEvent::Lost);
+                }
             }
         }
     }
@@ -415,12 +380,32 @@ impl Store {
     }
 
     fn entries(&self, disk: &Arc<ChunkDisk>) -> Vec<(ReplicaId, ChunkVersion)> {
-        let chunks = self.chunks_of(disk);
-        chunks.into_iter().filter_map(|chunk| chunk.entry()).collect()
+        let number = self.number(disk);
+        self.ids_on(disk).filter_map(|replica| self.lock().catalogue_entry(number, replica)).collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<ReplicaId, Arc<Chunk>>> {
+    fn lock(&self) -> MutexGuard<'_, Index> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Iterates over the pages that `page` returns for the key of the last item so far, until one is empty.
+fn paged<K, T>(mut page: impl FnMut(Option<K>) -> Vec<T>, key: impl Fn(&T) -> K) -> impl Iterator<Item = T> {
+    let mut after = None;
+    let pages = std::iter::from_fn(move || {
+        let items = page(after.take());
+        after = Some(key(items.last()?));
+        Some(items)
+    });
+    pages.fuse().flatten()
+}
+
+/// Adds the damaged copies of `disk` to `index`, unless it has others in their place.
+fn index_damaged(disk: &Arc<ChunkDisk>, open_copies: &Arc<OpenCopies<Chunk>>, index: &mut Index) {
+    for replica in disk.damaged().list() {
+        if index.get(replica).is_none() {
+            index.insert(Arc::new(Chunk::broken(replica, Arc::clone(disk), Arc::clone(open_copies))));
+        }
     }
 }
 
@@ -428,29 +413,29 @@ impl Store {
 fn index_disk(
     disk: &Arc<ChunkDisk>,
     open_copies: &Arc<OpenCopies<Chunk>>,
-    index: &mut HashMap<ReplicaId, Arc<Chunk>>,
+    index: &mut Index,
 ) -> io::Result<()> {
     let found = recovery::scan::scan_disk(disk)?;
     let recovered = found.iter().filter(|found| found.dirty).count();
     let lost = !disk.kept_all_writes();
-    for found in found {
+    for found in found.into_iter().chain(recovery::records::records(disk)) {
         let chunk = match Chunk::found(&found, Arc::clone(disk), Arc::clone(open_copies), lost) {
             Ok(chunk) => Arc::new(chunk),
             Err(StoreError::Disk { source, .. }) => return Err(source),
             // The copy has been moved aside and reported.
             Err(_) => continue,
         };
-        if let Some(other) = index.get(&found.replica) {
+        if let Some(other) = index.get(found.replica) {
             // A power cut may have restored the old name of a copy that moved to another disk.
             let value = |chunk: &Chunk| chunk.published().map(|(version, in_doubt)| (version, !in_doubt));
-            let newer = value(&chunk) > value(other);
-            let loser = if newer { other } else { &chunk };
+            let newer = value(&chunk) > value(&other);
+            let loser = if newer { &other } else { &chunk };
             loser.move_duplicate_aside();
             if !newer {
                 continue;
             }
         }
-        index.insert(found.replica, chunk);
+        index.insert(chunk);
     }
     disk.write_mount_marker();
     if recovered > 0 {

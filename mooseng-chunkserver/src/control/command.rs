@@ -123,6 +123,19 @@ pub(crate) fn delete(store: &Store, events: &CopyEvents, id: ReplicaId) {
     store.remove_if_gone(&chunk);
 }
 
+/// Quarantines copies like [`quarantine`]. The packed ones share their syncs.
+pub(crate) fn quarantine_all(
+    store: &Store,
+    events: &CopyEvents,
+    copies: &[QuarantineTarget],
+    until_unix_s: u64,
+) {
+    let copies = copies.iter().map(|copy| (copy.replica, copy.version)).collect();
+    for (replica, version) in store.quarantine_packed(copies, until_unix_s) {
+        quarantine(store, events, QuarantineTarget { replica, version }, until_unix_s);
+    }
+}
+
 /// Quarantines a copy until `until_unix_s`. The result is reported to the leader, also if the copy is missing or newer
 /// than the leader knew.
 pub(crate) fn quarantine(store: &Store, events: &CopyEvents, copy: QuarantineTarget, until_unix_s: u64) {

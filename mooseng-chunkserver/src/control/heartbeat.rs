@@ -1,7 +1,6 @@
 //! The heartbeat state machine: decides what to send to a master and interprets its replies, without sockets or clocks.
 //! Every master receives heartbeats; only the leader receives chunk reports.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -12,15 +11,14 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::ReplicaId;
 
 use crate::config::Config;
+use crate::control::full_report::{FullReport, REPORT_MAX, damaged, status};
 use crate::control::marks::Marks;
 use crate::copy_events::{CopyEvent, CopyEvents, FailedFetch, FetchReason, PendingReport, Subscription};
 use crate::scrub::scrubber::Scrubbers;
 use crate::service::disk_admin::disk_status;
-use crate::store::{CopyInfo, Salvageable, Store};
+use crate::store::{CopyInfo, Store};
 
-/// Maximum copies per report.
-const REPORT_MAX: usize = 10_000;
-/// Maximum incremental reports between two heartbeats.
+/// Maximum reports or pages between two heartbeats.
 const REPORTS_PER_BEAT: u32 = 3;
 /// RPC metrics are sent with the first heartbeat and then once per this many.
 const RPC_METRICS_EVERY: u32 = 10;
@@ -83,8 +81,10 @@ pub struct HeartbeatState {
     beats: u32,
     /// Reports since the last heartbeat.
     reports: u32,
-    /// The unsent pages of a full report.
-    pages: VecDeque<pb::ChunkReportRequest>,
+    /// The full report that has pages left.
+    full: Option<FullReport>,
+    /// The master has some pages of a report that will not be completed.
+    abandoned: bool,
     /// The events in the report in flight.
     in_flight: Option<PendingReport>,
     /// The fetch failures in the report in flight.
@@ -106,7 +106,7 @@ enum Phase {
 impl HeartbeatState {
     /// Returns the next message.
     pub fn next(&mut self, reporter: &Reporter) -> MasterMessage {
-        if self.phase == Phase::Register && self.registered {
+        if self.phase == Phase::Register && (self.registered || self.full.is_some()) {
             self.phase = Phase::Beat;
         }
         let server = reporter.number.load(Ordering::Acquire);
@@ -150,10 +150,10 @@ impl HeartbeatState {
     }
 
     fn next_report(&mut self, reporter: &Reporter, server: u32) -> Option<pb::ChunkReportRequest> {
-        if self.pages.is_empty() {
+        if self.full.is_none() {
             let subscription = self.subscription.as_ref()?;
             match subscription.take(REPORT_MAX) {
-                PendingReport::Full => self.queue_full_report(reporter, server),
+                PendingReport::Full => self.begin_full_report(reporter),
                 PendingReport::Incremental(events) => {
                     let failed = subscription.take_failed(REPORT_MAX);
                     if events.is_empty() && failed.is_empty() {
@@ -188,33 +188,16 @@ impl HeartbeatState {
             }
         }
         self.in_flight = Some(PendingReport::Full);
-        self.pages.pop_front()
+        let page = self.full.as_mut()?.next_page(&reporter.store, server);
+        self.full.take_if(|_| page.last);
+        Some(page)
     }
 
-    /// Queues a full report. It covers earlier events; later ones follow it.
-    fn queue_full_report(&mut self, reporter: &Reporter, server: u32) {
+    /// Begins a full report. It covers earlier events; later ones follow it.
+    fn begin_full_report(&mut self, reporter: &Reporter) {
         let unreported = self.subscription.get_or_insert_with(|| reporter.events.subscribe()).take_all();
-        let verified =
-            |copy: &CopyInfo| unreported.get(&copy.replica).is_some_and(|it| it.verifies(copy.version));
-        let page = |copies: &[CopyInfo]| pb::ChunkReportRequest {
-            server,
-            full: true,
-            chunks: copies.iter().map(|copy| status(copy, verified(copy))).collect(),
-            ..Default::default()
-        };
-        let copies = reporter.store.list();
-        tracing::info!(copies = copies.len(), "sending a full chunk report to the leader");
-        self.pages = copies.chunks(REPORT_MAX).map(page).collect();
-        for replicas in reporter.store.list_salvageable().chunks(REPORT_MAX) {
-            let damaged = replicas.iter().map(damaged).collect();
-            self.pages.push_back(pb::ChunkReportRequest { damaged, ..page(&[]) });
-        }
-        if self.pages.is_empty() {
-            self.pages.push_back(page(&[]));
-        }
-        if let Some(last) = self.pages.back_mut() {
-            last.last = true;
-        }
+        tracing::info!(copies = reporter.store.copies(), "sending a full chunk report to the leader");
+        self.full = Some(FullReport::new(unreported));
     }
 
     /// Handles a registration reply. An error ends the connection.
@@ -243,13 +226,23 @@ impl HeartbeatState {
         (self.beats, self.reports) = (self.beats.wrapping_add(1), 0);
         self.registered &= !reply.register_again;
         reporter.store.set_packing(reply.packing);
+        // Marks exist from the same format version as bundles.
+        reporter.store.set_bundling(!reply.marks.is_empty());
         reporter.marks.observe(&reply.marks);
         self.phase = if reply.leader { Phase::Report } else { Phase::Idle { leader: false } };
         if !reply.leader {
             self.subscription = None;
-        } else if reply.want_full_report || self.subscription.is_none() {
-            self.queue_full_report(reporter, reporter.number.load(Ordering::Acquire));
+            self.abandoned |= self.full.take().is_some();
+        } else if self.full.is_none() && (reply.want_full_report || self.subscription.is_none()) {
+            // A leader asks until it has the last page. If it still asks then, it has begun to lead another cell.
+            self.begin_full_report(reporter);
         }
+    }
+
+    /// Whether the connection must be closed. The master would take the next full report on it for the rest of an
+    /// abandoned one.
+    pub(crate) fn must_reconnect(&self) -> bool {
+        self.abandoned
     }
 
     /// Handles the outcome of a report, requeuing it unless it arrived.
@@ -257,7 +250,7 @@ impl HeartbeatState {
         if let Some(sent) = self.in_flight.take()
             && !arrived
         {
-            self.pages.clear();
+            self.full = None;
             if let Some(subscription) = &self.subscription {
                 subscription.requeue(sent);
             }
@@ -268,11 +261,11 @@ impl HeartbeatState {
         }
     }
 
-    /// Has a heartbeat follow a series of incremental reports. Over a long link new events arrive during every report,
-    /// and a busy server would never report its disks.
-    pub(crate) fn yield_to_heartbeat(&mut self) {
+    /// Has a heartbeat follow a series of reports or pages, or this one if a heartbeat `is_due`. A server with many
+    /// copies or constant changes would otherwise be taken for down.
+    pub(crate) fn yield_to_heartbeat(&mut self, is_due: bool) {
         self.reports += 1;
-        if self.reports >= REPORTS_PER_BEAT && self.pages.is_empty() {
+        if self.reports >= REPORTS_PER_BEAT || is_due {
             self.start_round();
         }
     }
@@ -288,27 +281,6 @@ impl HeartbeatState {
     /// Starts the next round after a wait.
     pub fn start_round(&mut self) {
         self.phase = Phase::Register;
-    }
-}
-
-fn status(copy: &CopyInfo, verified: bool) -> pb::CopyStatus {
-    pb::CopyStatus {
-        chunk: copy.replica.chunk().raw(),
-        version: copy.version.raw(),
-        in_doubt: copy.in_doubt,
-        part: copy.replica.index().into(),
-        verified,
-        leaving: copy.leaving,
-        sketch: copy.sketch.map(|sketch| u32::from_le_bytes(sketch.0)),
-    }
-}
-
-fn damaged((replica, damaged_copy): &(ReplicaId, Salvageable)) -> pb::DamagedReplica {
-    pb::DamagedReplica {
-        chunk: replica.chunk().raw(),
-        index: replica.index().into(),
-        version: damaged_copy.version.raw(),
-        bad_blocks: damaged_copy.bad_blocks.clone(),
     }
 }
 
@@ -329,134 +301,4 @@ fn fetch_failure((replica, failed): &(ReplicaId, FailedFetch)) -> pb::FetchFailu
 }
 
 #[cfg(test)]
-mod tests {
-    use mooseng_types::{ChunkId, ChunkVersion, ClusterId};
-
-    use super::*;
-
-    fn reporter() -> Reporter {
-        let events = Arc::<CopyEvents>::default();
-        let store = Store::open(Vec::new(), ClusterId::from_bytes([1; 16]), 0, Arc::clone(&events)).unwrap();
-        Reporter {
-            store: Arc::new(store),
-            events,
-            scrubbers: Arc::default(),
-            uuid: [1; 16],
-            name: "s".into(),
-            topology: Topology { labels: vec!["A".into()], ..Topology::default() },
-            address: "s:1".into(),
-            number: AtomicU32::new(0),
-            marks: Marks::default(),
-            rpc_metrics: Arc::default(),
-        }
-    }
-
-    fn report(message: MasterMessage) -> pb::ChunkReportRequest {
-        match message {
-            MasterMessage::Report(report) => report,
-            other => panic!("{other:?}"),
-        }
-    }
-
-    #[test]
-    fn every_tenth_heartbeat_carries_rpc_metrics() {
-        let reporter = reporter();
-        let mut state = HeartbeatState::default();
-        assert!(matches!(state.next(&reporter), MasterMessage::Register(_)));
-        state.on_register_reply(&reporter, Ok(pb::RegisterServerReply { server: 4 })).unwrap();
-        let mut sent = Vec::new();
-        for beat in 0..21 {
-            match state.next(&reporter) {
-                MasterMessage::Beat(request) => {
-                    sent.extend(request.door.map(|metrics| (beat, metrics.strangers)))
-                }
-                other => panic!("{other:?}"),
-            }
-            state.on_heartbeat_reply(&reporter, &pb::HeartbeatReply::default());
-            reporter.rpc_metrics.rejections().unauthenticated(&"peer", &"why");
-            state.start_round();
-        }
-        assert_eq!(sent, [(0, 0), (10, 10), (20, 20)]);
-    }
-
-    #[test]
-    fn server_registers_again_on_request() {
-        let (reporter, mut state) = (reporter(), HeartbeatState::default());
-        let registers = |state: &mut HeartbeatState| match state.next(&reporter) {
-            MasterMessage::Register(request) => request.labels == ["A"],
-            _ => false,
-        };
-        assert!(registers(&mut state));
-        state.on_register_reply(&reporter, Ok(pb::RegisterServerReply { server: 1 })).unwrap();
-        state.on_heartbeat_reply(&reporter, &pb::HeartbeatReply::default());
-        state.start_round();
-        assert!(!registers(&mut state));
-        state.on_heartbeat_reply(
-            &reporter,
-            &pb::HeartbeatReply { register_again: true, ..Default::default() },
-        );
-        state.start_round();
-        assert!(registers(&mut state));
-    }
-
-    #[test]
-    fn reports_go_only_to_leader_and_are_resent_on_failure() {
-        let reporter = reporter();
-        let mut state = HeartbeatState::default();
-        assert!(matches!(state.next(&reporter), MasterMessage::Register(_)));
-        state.on_register_reply(&reporter, Err(CallError::NotLeader { leader: None })).unwrap();
-        assert!(matches!(state.next(&reporter), MasterMessage::Wait), "it has no number yet");
-        state.start_round();
-        assert!(matches!(state.next(&reporter), MasterMessage::Register(_)));
-        state.on_register_reply(&reporter, Ok(pb::RegisterServerReply { server: 4 })).unwrap();
-        assert!(matches!(state.next(&reporter), MasterMessage::Beat(beat) if beat.server == 4));
-
-        let present =
-            CopyEvent::Present { version: ChunkVersion::from_raw(3), in_doubt: true, verified: true };
-        let whole = ReplicaId::full_copy(ChunkId::from_raw(9));
-        let shards = [1, 2].map(|index| ReplicaId::new(whole.chunk(), index).unwrap());
-        state.on_heartbeat_reply(&reporter, &pb::HeartbeatReply::default());
-        assert!(matches!(state.next(&reporter), MasterMessage::Wait));
-        state.start_round();
-        assert!(matches!(state.next(&reporter), MasterMessage::Beat(_)));
-        let leader_reply = || pb::HeartbeatReply { leader: true, ..Default::default() };
-        state.on_heartbeat_reply(&reporter, &leader_reply());
-        let full = report(state.next(&reporter));
-        assert!(full.full && full.last && full.chunks.is_empty(), "a new leader gets a full report first");
-        state.on_report_result(true);
-
-        reporter.events.record(whole, present);
-        reporter.events.record(shards[0], present);
-        reporter.events.record(shards[1], CopyEvent::Lost);
-        let failed = FailedFetch { source: "s:2".into(), reason: FetchReason::Damaged };
-        reporter.events.fetch_failed(shards[0], &failed);
-        for arrived in [false, true] {
-            let report = report(state.next(&reporter));
-            let status = |index| pb::CopyStatus {
-                chunk: 9,
-                version: 3,
-                in_doubt: true,
-                part: index,
-                verified: true,
-                leaving: false,
-                sketch: None,
-            };
-            assert_eq!(report.chunks, [status(0), status(1)]);
-            let failed = pb::FetchFailure { chunk: 9, index: 1, source: "s:2".into(), reason: 2 };
-            assert_eq!(report.failed, [failed]);
-            assert_eq!((report.lost, report.lost_parts), (vec![], vec![pb::PartRef { chunk: 9, index: 2 }]));
-            state.on_report_result(arrived);
-        }
-        assert!(matches!(state.next(&reporter), MasterMessage::Wait));
-
-        state.on_heartbeat_reply(
-            &reporter,
-            &pb::HeartbeatReply { leader: true, want_full_report: true, ..Default::default() },
-        );
-        for _ in 0..2 {
-            let full = report(state.next(&reporter));
-            assert!(full.full && full.last);
-            state.on_report_result(false);
-        }
-    }
-}
+mod tests;

@@ -9,6 +9,7 @@
 
 mod clone;
 mod error;
+mod small;
 
 use std::sync::Arc;
 
@@ -17,8 +18,8 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::{checksum, convert};
 use mooseng_types::{BLOCK_SIZE, ChunkCause, ChunkVersion, ReplicaId};
 
-pub(crate) use self::clone::is_small_import;
 pub use self::error::FetchError;
+pub(crate) use self::small::{is_small, placed_like};
 use crate::copy_events::{CopyEvents, FailedFetch};
 use crate::erasure::{ShardPieces, rows_per_request, trim_to_chunk};
 use crate::repair::delivery::Deliveries;
@@ -64,6 +65,8 @@ pub struct Fetch {
     failures: usize,
     /// Below this length, each request is for one block.
     by_block_until: u64,
+    /// Whether a complete copy in memory is published with others.
+    is_batched: bool,
 }
 
 impl Fetch {
@@ -93,7 +96,7 @@ impl Fetch {
         let deliveries = Deliveries::of(&command)
             .filter(|_| clone::is_valid(&command))
             .ok_or_else(|| report_failure(events, replica, &command.source, FetchError::Code))?;
-        let mut chunk = match store.find_or_place_for_fetch(replica) {
+        let mut chunk = match store.find_or_place_like(replica, placed_like(replica, &command)) {
             Ok(chunk) => chunk,
             Err(error) => return Err(report_failure(events, replica, &command.source, error.into())),
         };
@@ -148,6 +151,7 @@ impl Fetch {
             found_damage: false,
             failures: 0,
             by_block_until: 0,
+            is_batched: false,
         }))
     }
 
@@ -281,7 +285,7 @@ impl Fetch {
         if self.patch.as_ref().is_some_and(|patch| patch.source().is_some()) {
             return self.take_patch_piece(reply, piece);
         }
-        let (wanted, version) = (self.source_version(), self.command.version);
+        let wanted = self.source_version();
         if reply.version != wanted {
             // The copy is being written under a newer lease.
             return Err(FetchError::Version { found: reply.version, wanted });
@@ -310,21 +314,15 @@ impl Fetch {
         if incoming.length() < u64::from(reply.copy_length) {
             return Ok(false);
         }
-        self.publish(version)?;
+        self.publish()?;
         Ok(true)
     }
 
-    fn publish(&mut self, version: u32) -> Result<(), FetchError> {
-        if let Some(incoming) = self.incoming.take() {
-            self.report_traffic();
-            match self.relocation.take() {
-                Some(old) => {
-                    self.store.relocate(old, &self.chunk, incoming, ChunkVersion::from_raw(version))?
-                }
-                None => incoming.publish(ChunkVersion::from_raw(version), self.command.replace)?,
-            }
+    fn publish(&mut self) -> Result<(), FetchError> {
+        if self.is_batched && self.incoming.as_ref().is_some_and(StagedCopy::is_in_memory) {
+            return Ok(());
         }
-        Ok(())
+        self.arrival().map_or(Ok(()), |arrival| Ok(self.store.publish(arrival)?))
     }
 
     /// Adds one shard's piece of a range, and decodes the range once enough are present.
@@ -412,7 +410,7 @@ impl Fetch {
         incoming.append(decoded, &checksum::of_range(replica, self.length, decoded))?;
         self.length = incoming.length();
         if self.is_last {
-            self.publish(self.command.version)?;
+            self.publish()?;
         }
         Ok(self.is_last)
     }

@@ -1,12 +1,14 @@
 //! Schedules fetches, without threads or I/O. Each disk has its own lane with a concurrency limit, so a hung disk
-//! blocks only its own fetches.
+//! blocks only its own fetches. A queue runs either single fetches or batches, and its limit counts those.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use mooseng_types::ReplicaId;
 
-/// Maximum number of queued fetches per disk.
-const WAITING_MAX: usize = 1024;
+/// Maximum number of queued fetches per disk. The leader of each cell may have 1,024 outstanding.
+const WAITING_MAX: usize = 16_384;
+/// A batch is chosen from this many of a lane's first commands.
+const CONSIDERED_MAX: usize = 1024;
 /// Extra concurrent fetches per disk for copies that writers are waiting for.
 const AWAITED_MAX: usize = 4;
 
@@ -27,6 +29,8 @@ struct Lane {
     awaited: VecDeque<ReplicaId>,
     waiting: VecDeque<ReplicaId>,
     running: usize,
+    /// A batch has its place, and has not taken its commands yet.
+    is_claimed: bool,
 }
 
 /// A disk's fetch queue is full.
@@ -37,7 +41,8 @@ pub(crate) struct QueueFull;
 impl<O> FetchQueue<O> {
     /// Creates a queue with one lane per disk.
     pub(crate) fn new(disks: usize) -> Self {
-        let lane = || Lane { awaited: VecDeque::new(), waiting: VecDeque::new(), running: 0 };
+        let lane =
+            || Lane { awaited: VecDeque::new(), waiting: VecDeque::new(), running: 0, is_claimed: false };
         let lanes = std::iter::repeat_with(lane).take(disks).collect();
         let (waiting, running) = (BTreeMap::new(), BTreeSet::new());
         Self { lanes, waiting, next_disk: 0, running }
@@ -91,6 +96,46 @@ impl<O> FetchQueue<O> {
             }
         }
         None
+    }
+
+    /// Claims the place of a batch in a lane that has commands and fewer than `limit` batches. Returns the lane and the
+    /// number of its commands. More may arrive until [`Self::take_batch`], and no other batch competes for them.
+    pub(crate) fn claim_batch(&mut self, limit: usize) -> Option<(usize, usize)> {
+        let is_ready = |lane: &Lane| !lane.is_claimed && lane.running < limit && !lane.waiting.is_empty();
+        let (disk, lane) = self.lanes.iter_mut().enumerate().find(|(_, lane)| is_ready(lane))?;
+        (lane.is_claimed, lane.running) = (true, lane.running + 1);
+        Some((disk, lane.waiting.len()))
+    }
+
+    /// Starts a claimed lane's first command, and the later ones that `joins` accepts after the commands so far.
+    pub(crate) fn take_batch(
+        &mut self,
+        disk: usize,
+        mut joins: impl FnMut(&[(ReplicaId, O)], &O) -> bool,
+    ) -> Vec<(ReplicaId, O)> {
+        let (mut batch, mut considered) = (Vec::new(), 0);
+        let Some(lane) = self.lanes.get_mut(disk) else { return batch };
+        lane.is_claimed = false;
+        lane.waiting.retain(|replica| {
+            considered += 1;
+            let is_taken = considered == 1
+                || considered <= CONSIDERED_MAX
+                    && self.waiting.get(replica).is_some_and(|it| joins(&batch, it));
+            batch.extend(is_taken.then(|| self.waiting.remove_entry(replica)).flatten());
+            !is_taken
+        });
+        self.running.extend(batch.iter().map(|(replica, _)| *replica));
+        batch
+    }
+
+    /// Records the end of one fetch of a batch.
+    pub(crate) fn left_batch(&mut self, replica: ReplicaId) {
+        self.running.remove(&replica);
+    }
+
+    /// Frees the place of a batch.
+    pub(crate) fn batch_finished(&mut self, disk: usize) {
+        self.count(disk, |running| running.saturating_sub(1));
     }
 
     /// Moves a running fetch to another disk's lane.
@@ -174,7 +219,7 @@ mod tests {
         for chunk in 0..WAITING_MAX as u64 {
             queue.push(0, replica(chunk), 3, false).unwrap();
         }
-        assert_eq!(queue.push(0, replica(9999), 3, false), Err(QueueFull));
+        assert_eq!(queue.push(0, replica(u64::MAX), 3, false), Err(QueueFull));
         queue.clear();
         assert_eq!(queue.start(1), None);
     }
@@ -193,6 +238,26 @@ mod tests {
         assert_eq!(started(&mut queue), Some(2));
         (10..20).for_each(|chunk| queue.push(0, replica(chunk), (), true).unwrap());
         assert_eq!((0..20).filter_map(|_| started(&mut queue)).count(), AWAITED_MAX, "bounded");
+    }
+
+    #[test]
+    fn batches_take_matching_commands_and_count_once() {
+        let mut queue = FetchQueue::new(2);
+        let take = |queue: &mut FetchQueue<u64>| -> Vec<u64> {
+            let batch = queue.take_batch(1, |batch, source| batch.len() < 3 && batch[0].1 == *source);
+            batch.iter().map(|(replica, _)| replica.chunk().raw()).collect()
+        };
+        queue.push(1, replica(0), 0, false).unwrap();
+        assert_eq!(queue.claim_batch(2), Some((1, 1)));
+        (1..8).for_each(|chunk| queue.push(1, replica(chunk), chunk % 2, false).unwrap());
+        assert_eq!(queue.claim_batch(2), None, "the burst goes to the first batch");
+        assert_eq!(take(&mut queue), [0, 2, 4]);
+        assert_eq!((queue.claim_batch(2), take(&mut queue)), (Some((1, 5)), vec![1, 3, 5]));
+        assert_eq!((queue.claim_batch(2), queue.counts()), (None, (2, 6)));
+        queue.left_batch(replica(0));
+        [0, 2].into_iter().for_each(|chunk| queue.push(1, replica(chunk), 0, false).unwrap());
+        queue.batch_finished(1);
+        assert_eq!((queue.claim_batch(2), take(&mut queue)), (Some((1, 3)), vec![6, 0]));
     }
 
     proptest! {

@@ -10,7 +10,7 @@ use mooseng_types::{CellId, ReplicaId};
 
 use mooseng_protocol::pb;
 
-use crate::control::command::{self, Command};
+use crate::control::command::{self, Command, QuarantineTarget};
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::repair::throttle::ThrottleLimits;
 use crate::runtime::connection::Service;
@@ -18,10 +18,10 @@ use crate::runtime::fetcher::Fetcher;
 use crate::runtime::housekeeping::start_scrubber;
 use crate::store::Store;
 
-/// Copies removed per disk job: enough to be fast, few enough to let other jobs interleave.
-const REMOVE_BATCH: usize = 64;
-/// The same for deletions, which are cheaper and share a sync.
-const DELETE_BATCH: usize = 256;
+/// Copies in files of their own that one disk job quarantines: enough to be fast, few enough to let other jobs interleave.
+const QUARANTINE_BATCH: usize = 64;
+/// The same for copies that share their syncs or need none.
+const SHARED_BATCH: usize = 1024;
 
 /// The command dispatcher.
 #[derive(Debug)]
@@ -40,6 +40,7 @@ impl Dispatcher {
     pub(crate) fn leader_replied(&self) {
         let now_us = self.service.clock.monotonic().as_micros() as u64;
         self.service.counters.leader_replied_us.store(now_us, Ordering::Relaxed);
+        self.fetcher.close_idle();
     }
 
     /// Applies the cluster-wide settings from a heartbeat reply.
@@ -70,18 +71,17 @@ impl Dispatcher {
     pub(crate) fn dispatch(&self, kind: u16, body: &Bytes, is_obeyed: impl Fn(CellId) -> bool) {
         match Command::decode(kind, body).and_then(|command| command.limited_to(is_obeyed)) {
             Some(Command::Delete(replicas)) => {
-                self.run_per_disk(&replicas, DELETE_BATCH, |replica| *replica, command::delete_all)
+                self.run_per_disk(&replicas, SHARED_BATCH, |replica| *replica, command::delete_all)
             }
             Some(Command::Quarantine(copies, keep_s)) => {
                 let until_unix_s = self.service.now().unix_s.saturating_add(keep_s);
-                self.run_per_disk(
-                    &copies,
-                    REMOVE_BATCH,
-                    |copy| copy.replica,
-                    move |store, events, batch| {
-                        batch.iter().for_each(|copy| command::quarantine(store, events, *copy, until_unix_s))
-                    },
-                );
+                let act = move |store: &Store, events: &CopyEvents, batch: &[QuarantineTarget]| {
+                    command::quarantine_all(store, events, batch, until_unix_s)
+                };
+                let (packed, others): (Vec<_>, Vec<_>) =
+                    copies.into_iter().partition(|copy| self.service.store.may_bundle(copy.replica));
+                self.run_per_disk(&packed, SHARED_BATCH, |copy| copy.replica, act);
+                self.run_per_disk(&others, QUARANTINE_BATCH, |copy| copy.replica, act);
             }
             Some(Command::Verify(replicas)) => {
                 let Service { store, events, scrubbers, .. } = &*self.service;

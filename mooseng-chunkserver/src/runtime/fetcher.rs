@@ -2,7 +2,7 @@
 //! alternates between them piece by piece, so network threads never block on a disk.
 //!
 //! Imports for a replication round have their own queues and limits. Each waits for its piece on a thread of its own,
-//! because their round trips are long. Those of [small] chunks also write on that thread.
+//! because their round trips are long. [Small](small) copies of either kind are fetched in batches.
 
 mod small;
 
@@ -18,7 +18,7 @@ use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ReplicaId;
 
 use self::small::Sources;
-use crate::repair::fetch::{Fetch, FetchError, is_small_import};
+use crate::repair::fetch::{Fetch, FetchError, is_small, placed_like};
 use crate::repair::queue::FetchQueue;
 use crate::repair::throttle::{Throttle, ThrottleLimits};
 use crate::runtime::connection::Service;
@@ -38,7 +38,7 @@ const IDLE_MAX: Duration = Duration::from_secs(5);
 const IDLE_CONNECTIONS_MAX: usize = 64;
 /// Maximum concurrent imports of large chunks. They share one lane.
 const IMPORTS_MAX: usize = 32;
-/// Maximum concurrent imports of small chunks: 1,280 a second at 100 ms.
+/// Maximum concurrent batches of small imports.
 const SMALL_IMPORTS_MAX: usize = 128;
 
 /// The queue to which a fetch belongs.
@@ -46,21 +46,23 @@ const SMALL_IMPORTS_MAX: usize = 128;
 enum Kind {
     Repair,
     Import,
+    SmallRepair,
     SmallImport,
 }
 
 impl Kind {
     fn of(command: &pb::CopyChunk) -> Self {
-        match () {
-            () if is_small_import(command) => Self::SmallImport,
-            () if command.is_import => Self::Import,
-            () => Self::Repair,
+        match (is_small(command), command.is_import) {
+            (false, false) => Self::Repair,
+            (false, true) => Self::Import,
+            (true, false) => Self::SmallRepair,
+            (true, true) => Self::SmallImport,
         }
     }
 
     /// Returns the lane for a fetch to this disk.
     fn lane(self, disk: usize) -> usize {
-        if self == Self::Repair { disk } else { 0 }
+        if matches!(self, Self::Repair | Self::SmallRepair) { disk } else { 0 }
     }
 }
 
@@ -87,7 +89,7 @@ pub(crate) struct Fetcher {
     /// The locally configured limit in bytes per second; 0 for unlimited.
     local_limit: u64,
     throttle: Mutex<Throttle>,
-    /// The connections and threads of small imports.
+    /// The connections and threads of batches.
     sources: Sources,
     small_threads: Threads,
 }
@@ -96,6 +98,7 @@ pub(crate) struct Fetcher {
 struct State {
     queue: FetchQueue<pb::CopyChunk>,
     imports: FetchQueue<pb::CopyChunk>,
+    small_repairs: FetchQueue<pb::CopyChunk>,
     small_imports: FetchQueue<pb::CopyChunk>,
     /// Transfers ready to request their next piece.
     ready: VecDeque<Transfer>,
@@ -125,6 +128,7 @@ impl State {
         match kind {
             Kind::Repair => &mut self.queue,
             Kind::Import => &mut self.imports,
+            Kind::SmallRepair => &mut self.small_repairs,
             Kind::SmallImport => &mut self.small_imports,
         }
     }
@@ -136,13 +140,14 @@ impl State {
 }
 
 impl Fetcher {
-    /// Creates a fetcher that runs up to `limit` fetches per disk, or one while clients are active, at `bytes_per_s` in
+    /// Creates a fetcher that runs up to `limit` fetches and batches per disk, or one each while clients are active, at `bytes_per_s` in
     /// total (0 for unlimited).
     pub(crate) fn new(service: Arc<Service>, caller: Caller, limit: usize, bytes_per_s: u64) -> Arc<Self> {
         let queue = FetchQueue::new(service.pools.len());
         let state = State {
             queue,
             imports: FetchQueue::new(1),
+            small_repairs: FetchQueue::new(service.pools.len()),
             small_imports: FetchQueue::new(1),
             ready: VecDeque::new(),
             idle: Vec::new(),
@@ -170,8 +175,9 @@ impl Fetcher {
 
     /// Queues a command without blocking. If the queue is full it is dropped, and the leader resends it.
     pub(crate) fn enqueue(self: &Arc<Self>, replica: ReplicaId, command: pb::CopyChunk) {
-        let disk = self.service.store.disk_for_fetch(replica).unwrap_or_default();
-        let (kind, awaited) = (Kind::of(&command), command.awaited);
+        let disk =
+            self.service.store.disk_for_fetch(replica, placed_like(replica, &command)).unwrap_or_default();
+        let (kind, awaited) = (Kind::of(&command), command.awaited && !is_small(&command));
         let queued = self.lock().queue_of(kind).push(kind.lane(disk), replica, command, awaited);
         if let Err(error) = queued {
             return tracing::warn!(copy = %replica, %error, "dropped a fetch command; the leader will resend it");
@@ -182,7 +188,8 @@ impl Fetcher {
     /// Returns the numbers of queued and of running fetches.
     pub(crate) fn pending(&self) -> (usize, usize) {
         let state = self.lock();
-        let counts = [&state.queue, &state.imports, &state.small_imports].map(FetchQueue::counts);
+        let counts = [&state.queue, &state.imports, &state.small_repairs, &state.small_imports]
+            .map(FetchQueue::counts);
         (counts.iter().map(|it| it.0).sum(), counts.iter().map(|it| it.1).sum())
     }
 
@@ -225,6 +232,7 @@ impl Fetcher {
         state.stopping = true;
         state.queue.clear();
         state.imports.clear();
+        state.small_repairs.clear();
         state.small_imports.clear();
         drop(state);
         self.sources.close();
@@ -245,39 +253,47 @@ impl Fetcher {
             let (throttle, clients) = (self.lock_throttle(), self.service.clients.sample());
             if throttle.must_serialize(clients) { 1 } else { self.limit }
         };
+        self.start_batches(Kind::SmallRepair, limit);
+        self.start_batches(Kind::SmallImport, SMALL_IMPORTS_MAX);
         loop {
             let mut state = self.lock();
             let next = state.queue.start(limit).or_else(|| state.imports.start(IMPORTS_MAX));
-            let next = next.or_else(|| state.small_imports.start(SMALL_IMPORTS_MAX));
             drop(state);
             let Some((lane, replica, command)) = next else { return };
             let kind = Kind::of(&command);
-            let (store, events) = (&self.service.store, &self.service.events);
-            match Fetch::prepare(store, events, replica, command, self.service.now().unix_s) {
-                Ok(Some(fetch)) => {
-                    let disk = fetch.disk();
-                    if disk != lane && kind == Kind::Repair {
-                        self.lock().queue.moved(lane, disk);
-                    }
-                    let transfer = Transfer {
-                        fetch,
-                        kind,
-                        disk,
-                        streams: BTreeMap::new(),
-                        published: false,
-                        due: Duration::ZERO,
-                        began_at: self.service.clock.monotonic(),
-                    };
-                    if kind == Kind::SmallImport { self.start_small(transfer) } else { self.open(transfer) }
-                }
-                Ok(None) => self.lock().finished(kind, lane, replica),
-                Err(error) => {
-                    tracing::warn!(copy = %replica, error = error_chain(&error), "failed to fetch a copy; the leader will schedule it again");
-                    self.service.counters.fetches_failed.add(1);
-                    self.lock().finished(kind, lane, replica);
-                }
+            let Some(fetch) = self.prepare(replica, command) else {
+                self.lock().finished(kind, lane, replica);
+                continue;
+            };
+            let disk = fetch.disk();
+            if disk != lane && kind == Kind::Repair {
+                self.lock().queue.moved(lane, disk);
             }
+            let (streams, began_at) = (BTreeMap::new(), self.service.clock.monotonic());
+            self.open(Transfer {
+                fetch,
+                kind,
+                disk,
+                streams,
+                published: false,
+                due: Duration::ZERO,
+                began_at,
+            });
         }
+    }
+
+    /// Returns the fetch for a command, unless the copy is present or has no place.
+    fn prepare(&self, replica: ReplicaId, command: pb::CopyChunk) -> Option<Fetch> {
+        let Service { store, events, .. } = &*self.service;
+        Fetch::prepare(store, events, replica, command, self.service.now().unix_s).unwrap_or_else(|error| {
+            self.count_failure(replica, &error);
+            None
+        })
+    }
+
+    fn count_failure(&self, copy: ReplicaId, error: &FetchError) {
+        self.service.counters.fetches_failed.add(1);
+        tracing::warn!(%copy, error = error_chain(error), "failed to fetch a copy; the leader will schedule it again");
     }
 
     fn open(self: &Arc<Self>, transfer: Transfer) {
@@ -365,20 +381,15 @@ impl Fetcher {
 
     fn end(self: &Arc<Self>, transfer: Transfer, ended: Result<(), FetchError>) {
         let Transfer { fetch, kind, disk, streams, .. } = transfer;
-        if ended.is_ok() {
-            self.service.counters.fetches_done.add(1);
-            self.keep_idle(streams);
-        } else {
-            self.service.counters.fetches_failed.add(1);
-        }
         let (copy, length, source) = (fetch.replica(), fetch.length(), fetch.source().to_owned());
         drop(fetch);
         match ended {
-            Ok(()) if kind == Kind::SmallImport => tracing::debug!(%copy, length, source, "copy fetched"),
-            Ok(()) => tracing::info!(%copy, length, source, "copy fetched"),
-            Err(error) => {
-                tracing::warn!(%copy, error = error_chain(&error), "failed to fetch a copy; the leader will schedule it again")
+            Ok(()) => {
+                self.service.counters.fetches_done.add(1);
+                self.keep_idle(streams);
+                tracing::info!(%copy, length, source, "copy fetched");
             }
+            Err(error) => self.count_failure(copy, &error),
         }
         self.lock().finished(kind, disk, copy);
         self.start_queued();

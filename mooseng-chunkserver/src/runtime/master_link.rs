@@ -29,6 +29,9 @@ const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fr
 /// The retry delay for a master of another cluster, which will keep refusing.
 const FOREIGN_BACK_OFF: Duration = Duration::from_secs(15);
 
+/// The pause after an incremental report, in which the results of a batch of commands gather for the next one.
+const REPORT_PAUSE: Duration = Duration::from_millis(2);
+
 /// State shared by all links.
 #[derive(Debug)]
 pub(crate) struct LinkContext {
@@ -170,18 +173,19 @@ fn exchange(
     stated: &Mutex<StatedEpochs>,
 ) -> Result<(), CallError> {
     let (mut heartbeat_state, reporter) = (HeartbeatState::default(), &context.reporter);
-    while !reporter.events.stopping() {
+    let Service { clock, cluster_clock, credentials, audit, .. } = context.dispatcher.service();
+    let mut sent = Duration::ZERO;
+    while !reporter.events.stopping() && !heartbeat_state.must_reconnect() {
         match heartbeat_state.next(reporter) {
             MasterMessage::Register(request) => {
                 heartbeat_state.on_register_reply(reporter, mux.call(&request, &[], CALL_TIMEOUT))?
             }
             MasterMessage::Beat(mut request) => {
-                let Service { clock, cluster_clock, credentials, audit, .. } = context.dispatcher.service();
                 request.clock_skew_ms = cluster_clock.skew_ms();
                 request.policy = credentials.endpoint.node().policy().map(|policy| policy.version().into());
                 request.actions = audit.batch();
                 request.peers = context.dispatcher.service().peer_probes.latencies();
-                let sent = clock.monotonic();
+                sent = clock.monotonic();
                 let reply = mux.call(&request, &[], CALL_TIMEOUT)?;
                 audit.replied(request.actions.map(|batch| batch.id), &reply);
                 context.epoch.observe(reply.epoch)?;
@@ -207,7 +211,10 @@ fn exchange(
                 let result = mux.call(&request, &[], CALL_TIMEOUT);
                 heartbeat_state.on_report_result(result.is_ok());
                 result?;
-                heartbeat_state.yield_to_heartbeat();
+                if !request.full {
+                    reporter.events.wait_for_stop(REPORT_PAUSE);
+                }
+                heartbeat_state.yield_to_heartbeat(clock.monotonic() >= sent + context.heartbeat);
             }
             MasterMessage::Wait => {
                 heartbeat_state.wait(reporter, context.heartbeat);

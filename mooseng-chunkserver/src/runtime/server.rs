@@ -45,6 +45,9 @@ use crate::store::{DiskState, Store};
 /// Interval between checks for overdue downstream replies.
 const CHAIN_ROUND: Duration = Duration::from_millis(250);
 
+/// Connections that may wait to be accepted, as when all clients reconnect. `net.core.somaxconn` caps it.
+const BACKLOG: i32 = 4096;
+
 /// A running chunkserver. Dropping it stops it.
 #[derive(Debug)]
 pub struct ChunkServer {
@@ -137,7 +140,7 @@ impl ChunkServer {
             stopped: AtomicBool::new(false),
         };
         server.spawn_all(&context, config.fetches).map_err(StartError::io("start threads"))?;
-        tracing::info!(name = config.name, %address, copies = server.service.store.list().len(), "serving");
+        tracing::info!(name = config.name, %address, copies = server.service.store.copies(), "serving");
         Ok(server)
     }
 
@@ -281,11 +284,14 @@ fn start_pools(config: &Config) -> Result<Vec<IoPool>, StartError> {
 }
 
 fn listen(address: &str) -> Result<TcpListener, StartError> {
-    mooseng_env::config::listen_address(address).and_then(TcpListener::bind).map_err(|error| {
-        StartError::named(format!(
-            "listen: {address}: {error}: stop what uses the port, or choose another address"
-        ))
-    })
+    let deepen = |listener| Ok(rustix::net::listen(&listener, BACKLOG).map(|()| listener)?);
+    mooseng_env::config::listen_address(address).and_then(TcpListener::bind).and_then(deepen).map_err(
+        |error| {
+            StartError::named(format!(
+                "listen: {address}: {error}: stop what uses the port, or choose another address"
+            ))
+        },
+    )
 }
 
 fn accept(service: &Arc<Service>, connections: &Arc<Connections>, listener: &TcpListener) {

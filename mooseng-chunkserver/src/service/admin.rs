@@ -159,8 +159,9 @@ pub(crate) fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
 }
 
 fn list(store: &Store, after: Option<&SortKey>, limit: usize) -> pb::ListQuarantineReply {
+    // Each disk may list the copy `after` again, and one more shows that the listing continues.
     let mut all: Vec<_> = store
-        .in_quarantine()
+        .in_quarantine(after.map(|(replica, version, until, _)| (*replica, *version, *until)), limit + 2)
         .into_iter()
         .map(|(entry, length, disk)| {
             let QuarantineEntry { replica, version, until_unix_s } = entry;

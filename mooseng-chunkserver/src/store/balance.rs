@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_types::ReplicaId;
+use mooseng_protocol::limits::PACKED_BYTES_MAX;
+use mooseng_types::{CHUNK_SIZE, ReplicaId};
 
 use super::Store;
 use super::chunk::Chunk;
@@ -32,8 +33,15 @@ impl DiskBalancer {
         let Some(percent) = percent.filter(|_| self.marked.is_empty()) else { return };
         let Some(Surplus { disk, copies }) = surplus(&store.spaces(), percent) else { return };
         let after = self.at.filter(|(at, _)| *at == disk).map(|(_, replica)| replica);
-        let (replicas, remaining) =
-            store.copies_after(disk, after, usize::try_from(copies).unwrap_or(usize::MAX));
+        // `copies` is for full chunks. Many packed copies take the place of one.
+        let mut bytes = copies * CHUNK_SIZE;
+        let (mut replicas, remaining) = store.copies_after(disk, after, bytes as usize / PACKED_BYTES_MAX);
+        let fits = |replica: &&ReplicaId| {
+            let is_packed = store.disks[disk].has_record(**replica);
+            let left = bytes.checked_sub(if is_packed { PACKED_BYTES_MAX as u64 } else { CHUNK_SIZE });
+            left.inspect(|left| bytes = *left).is_some()
+        };
+        replicas.truncate(replicas.iter().take_while(fits).count());
         self.at = replicas.last().filter(|_| remaining > replicas.len() as u64).map(|last| (disk, *last));
         self.until = now + TIMEOUT;
         self.marked = replicas.into_iter().filter_map(|replica| store.find(replica)).collect();

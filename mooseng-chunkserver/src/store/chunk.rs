@@ -4,7 +4,9 @@
 //! the mutex and then reads without it. A modification waits until all permits are released, and new permits wait
 //! behind it.
 
+pub(super) mod bundling;
 mod failure;
+pub(super) mod idle;
 mod open;
 mod origin;
 mod overwrite;
@@ -39,7 +41,7 @@ const READERS_WAIT: Duration = Duration::from_secs(2);
 const PRESENT: u64 = 1 << 32;
 const IN_DOUBT: u64 = 1 << 33;
 
-/// One full copy or shard of a chunk.
+/// One full copy or shard of a chunk, while it is in use.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     id: ReplicaId,
@@ -69,7 +71,7 @@ pub(super) struct State {
     pub(super) in_doubt: bool,
     /// Not opened since startup. A killed process may have left its sidecar unsynced.
     pub(super) untouched: bool,
-    /// Counts the changes since the start.
+    /// Counts the changes while this chunk exists.
     pub(super) changes: u64,
     /// All blocks were verified, and the copy has not changed since.
     pub(super) verified: bool,

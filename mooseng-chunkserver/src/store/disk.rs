@@ -121,7 +121,7 @@ impl ChunkDisk {
         let disk: Arc<dyn Disk> = Arc::clone(&anchored) as _;
         Self {
             anchored,
-            quarantine: Quarantine::new(Arc::clone(&disk), &root),
+            quarantine: Quarantine::new(Arc::clone(&disk), &root, cluster),
             damaged: Damaged::new(Arc::clone(&disk), &root, cluster),
             change_log: ChangeLog::new(Arc::clone(&disk), root.join(INCOMING)),
             create_log: CreateLog::new(Arc::clone(&disk), root.join(INCOMING)),

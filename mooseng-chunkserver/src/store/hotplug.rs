@@ -3,7 +3,6 @@
 //! Copies on a removed disk stay indexed as broken: a write must not recreate one, because earlier data would become a
 //! hole. A fetched copy goes to another disk.
 
-use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
 
@@ -11,7 +10,8 @@ use super::chunk::{Chunk, Phase};
 use super::disk::anchor::out_of_files;
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
-use super::{Store, index_disk};
+use super::index::Index;
+use super::{Store, WALK_STEP, index_damaged, index_disk};
 use crate::copy_events::CopyEvent;
 
 /// Why a disk was not removed.
@@ -40,6 +40,9 @@ impl Store {
     /// Sets a disk's state and reports the affected copies to the masters.
     pub(crate) fn set_disk_state(&self, disk: &Arc<ChunkDisk>, state: DiskState) {
         disk.set_state(state);
+        if !self.events.has_room_for(disk.copies()) {
+            return;
+        }
         for chunk in self.chunks_of(disk) {
             if let Some((version, in_doubt)) = chunk.published() {
                 self.events.report_again(chunk.id(), version, in_doubt);
@@ -69,15 +72,10 @@ impl Store {
             }
             let was = chunk.release()?;
             let mut index = self.lock();
-            if index.get(&chunk.id()).is_some_and(|known| Arc::ptr_eq(known, &chunk)) {
-                match was {
-                    Phase::Present | Phase::Broken => {
-                        let broken =
-                            Chunk::broken(chunk.id(), Arc::clone(disk), Arc::clone(&self.open_copies));
-                        index.insert(chunk.id(), Arc::new(broken));
-                    }
-                    Phase::Absent | Phase::Gone => drop(index.remove(&chunk.id())),
-                }
+            match was {
+                _ if !index.has(&chunk) => {}
+                Phase::Present | Phase::Broken => index.mark_broken(&chunk),
+                Phase::Absent | Phase::Gone => index.remove(chunk.id()),
             }
         }
         disk.create_log.close();
@@ -93,7 +91,7 @@ impl Store {
     /// aside.
     pub(crate) fn add_disk(&self, disk: &Arc<ChunkDisk>) -> io::Result<()> {
         disk.reset_copy_count();
-        let mut found = HashMap::new();
+        let mut found = Index::new(&self.disks, &self.open_copies);
         let scanned = disk.prepare().and_then(|()| {
             // This allows recovery of its copies; new copies wait for the state change below.
             disk.set_offline(false);
@@ -110,34 +108,34 @@ impl Store {
             disk.anchored.detach();
             return Err(error);
         }
-        let (mut index, mut duplicates) = (self.lock(), Vec::new());
-        for (replica, chunk) in found {
-            if index.get(&replica).is_some_and(|other| other.published().is_some()) {
-                duplicates.push(chunk);
-                continue;
+        while let page @ [_, ..] = &found.ids_after(self.number(disk), None, WALK_STEP)[..] {
+            for replica in page {
+                found.get(*replica).into_iter().for_each(|chunk| self.adopt(chunk));
+                found.remove(*replica);
             }
-            if let Some((version, in_doubt)) = chunk.published() {
-                self.events.record(replica, CopyEvent::Present { version, in_doubt, verified: false });
-            }
-            index.insert(replica, chunk);
         }
-        for replica in disk.damaged().list() {
-            let broken = || Arc::new(Chunk::broken(replica, Arc::clone(disk), Arc::clone(&self.open_copies)));
-            index.entry(replica).or_insert_with(broken);
-        }
-        drop(index);
-        // Each costs several syncs, and every request needs the index.
-        duplicates.iter().for_each(|chunk| chunk.move_duplicate_aside());
+        index_damaged(disk, &self.open_copies, &mut self.lock());
         disk.set_state(DiskState::ReadWrite);
         Ok(())
     }
 
-    /// Returns the indexed chunks of a disk, sorted.
-    pub(super) fn chunks_of(&self, disk: &Arc<ChunkDisk>) -> Vec<Arc<Chunk>> {
-        let index = self.lock();
-        let mut chunks: Vec<_> =
-            index.values().filter(|chunk| Arc::ptr_eq(chunk.disk(), disk)).cloned().collect();
-        chunks.sort_by_key(|chunk| chunk.id());
-        chunks
+    /// Indexes and reports a copy of an added disk, or moves it aside if another is in use.
+    fn adopt(&self, chunk: Arc<Chunk>) {
+        let mut index = self.lock();
+        if index.get(chunk.id()).is_some_and(|other| other.published().is_some()) {
+            // This costs several syncs, and every request needs the index.
+            drop(index);
+            return chunk.move_duplicate_aside();
+        }
+        if let Some((version, in_doubt)) = chunk.published() {
+            self.events.record(chunk.id(), CopyEvent::Present { version, in_doubt, verified: false });
+        }
+        index.insert(chunk);
+    }
+
+    /// Walks in order over the indexed chunks of a disk.
+    fn chunks_of(&self, disk: &Arc<ChunkDisk>) -> impl Iterator<Item = Arc<Chunk>> {
+        let chunks = self.ids_on(disk).filter_map(|replica| self.find(replica));
+        chunks.filter(|chunk| Arc::ptr_eq(chunk.disk(), disk))
     }
 }

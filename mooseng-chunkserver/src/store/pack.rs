@@ -164,9 +164,12 @@ impl Packs {
 
     /// Returns all copies, sorted by chunk.
     pub(crate) fn list(&self) -> Vec<PackedCopy> {
-        let mut copies: Vec<_> = lock(&self.table).entries().map(Entry::copy).collect();
-        copies.sort_unstable_by_key(|copy| copy.chunk);
-        copies
+        self.list_after(None, usize::MAX)
+    }
+
+    /// Returns up to `max` copies after `after`, sorted by chunk.
+    pub(crate) fn list_after(&self, after: Option<ChunkId>, max: usize) -> Vec<PackedCopy> {
+        lock(&self.table).entries_after(after).take(max).map(Entry::copy).collect()
     }
 
     /// Looks up a copy without I/O.

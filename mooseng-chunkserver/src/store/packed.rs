@@ -1,7 +1,8 @@
-//! The store's operations on many packed copies at once: writing, deleting and compacting.
+//! The store's operations on many packed copies at once: writing, deleting, quarantining and compacting.
 //!
 //! An operation that holds the locks of several copies takes them in the order of their ids.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +13,14 @@ use mooseng_protocol::limits::PACKED_BYTES_MAX;
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
 
 use super::Store;
-use super::chunk::Chunk;
+use super::chunk::bundling::bundle;
 use super::chunk::packed::{Content, Packing, delete_packed, pack};
 use super::chunk::verify::{Verification, VerifyStatus};
+use super::chunk::{Chunk, Phase};
 use super::disk::ChunkDisk;
 use super::error::StoreError;
 use super::pack::{Limits, Totals};
+use crate::copy_events::CopyEvent;
 use crate::placement;
 
 /// The whole content of a new, small full copy.
@@ -59,6 +62,16 @@ impl Store {
     /// Makes small fetched copies go into containers. The cluster's format version never falls, so `false` is ignored.
     pub(crate) fn set_packing(&self, allowed: bool) {
         self.disks.iter().filter(|_| allowed).for_each(|disk| disk.packs.allow());
+    }
+
+    /// Whether small fetched copies go into containers.
+    pub(crate) fn is_packing(&self) -> bool {
+        self.disks.iter().any(|disk| disk.packs.is_allowed())
+    }
+
+    /// Makes packed copies move into the quarantine in bundles. As for packing, `false` is ignored.
+    pub(crate) fn set_bundling(&self, allowed: bool) {
+        self.disks.iter().filter(|_| allowed).for_each(|disk| disk.packs.allow_bundles());
     }
 
     /// Replaces the default limits of containers. Call it before the store is shared.
@@ -105,11 +118,11 @@ impl Store {
         let usable = |disk: usize| self.disks.get(disk).filter(|disk| disk.accepts_new_copies());
         let disk = usable(disk).or_else(|| usable(self.disk_for_packed(first.chunk)?));
         let mut index = self.lock();
-        let mut find_or_place = |part: ReplicaId| match (index.get(&part), disk) {
-            (Some(found), _) => Ok(Arc::clone(found)),
+        let mut find_or_place = |part: ReplicaId| match (index.get(part), disk) {
+            (Some(found), _) => Ok(found),
             (None, Some(disk)) => {
                 let placed = Arc::new(Chunk::absent(part, Arc::clone(disk), Arc::clone(&self.open_copies)));
-                index.insert(part, Arc::clone(&placed));
+                index.insert(Arc::clone(&placed));
                 Ok(placed)
             }
             (None, None) if self.disks.iter().all(|disk| disk.failed()) => Err(StoreError::NoDisk { part }),
@@ -127,13 +140,13 @@ impl Store {
         // A concurrent request may have placed some of the copies on another disk.
         let mut of_disk: Vec<Vec<Packing<'_>>> = self.disks.iter().map(|_| Vec::new()).collect();
         for (chunk, copy) in chunks.iter().zip(copies) {
-            let content = Content { bytes: copy.bytes, checksums: copy.checksums };
+            let content = Content { version, bytes: copy.bytes, checksums: copy.checksums };
             let mut state = chunk.lock();
-            if chunk.needs_packing(&mut state, version, content)? {
+            if chunk.needs_packing(&mut state, content)? {
                 of_disk[self.disk_index(chunk)].push(Packing { chunk, state, content });
             }
         }
-        self.disks.iter().zip(of_disk).try_for_each(|(disk, mut copies)| pack(disk, version, &mut copies))
+        self.disks.iter().zip(of_disk).try_for_each(|(disk, mut copies)| pack(disk, &mut copies))
     }
 
     /// Durably deletes the packed ones among these copies, with one sync per container. [`Chunk::delete`] must follow
@@ -149,6 +162,38 @@ impl Store {
                 tracing::debug!(%error, "failed to delete packed copies together; deleting each on its own");
             }
         }
+    }
+
+    /// Whether a copy would be quarantined in a bundle. Does not wait for a disk.
+    pub(crate) fn may_bundle(&self, replica: ReplicaId) -> bool {
+        self.find(replica)
+            .is_some_and(|chunk| chunk.disk().packs.may_bundle() && chunk.disk().has_record(replica))
+    }
+
+    /// Quarantines the packed ones among these copies in bundles, unless they are newer than the given version, and
+    /// reports them lost. Returns the others, and those for which this call has failed.
+    pub(crate) fn quarantine_packed(
+        &self,
+        mut copies: BTreeMap<ReplicaId, ChunkVersion>,
+        until_unix_s: u64,
+    ) -> BTreeMap<ReplicaId, ChunkVersion> {
+        let chunks: Vec<_> = copies.keys().filter_map(|replica| self.find(*replica)).collect();
+        for disk in self.disks.iter().filter(|disk| disk.packs.may_bundle()) {
+            let here = chunks.iter().filter(|chunk| Arc::ptr_eq(chunk.disk(), disk));
+            let mut locked: Vec<_> = here
+                .map(|chunk| (chunk, chunk.lock()))
+                .filter(|(chunk, state)| state.packed && Some(&state.version) <= copies.get(&chunk.id()))
+                .collect();
+            bundle(disk, &mut locked, until_unix_s);
+            locked.retain(|(_, state)| state.phase == Phase::Gone);
+            locked.iter().for_each(|(chunk, _)| self.events.record(chunk.id(), CopyEvent::Lost));
+            // Removing one takes its lock again, which must not happen under the locks of later ones.
+            for chunk in locked.into_iter().map(|(chunk, _)| chunk).collect::<Vec<_>>() {
+                self.remove_if_gone(chunk);
+                copies.remove(&chunk.id());
+            }
+        }
+        copies
     }
 
     /// Does one bounded step of compacting a disk's containers. Returns whether more is ready.
@@ -193,6 +238,11 @@ impl Store {
 }
 
 impl ChunkDisk {
+    /// Whether a container has a record of the copy. Does no I/O.
+    pub(super) fn has_record(&self, replica: ReplicaId) -> bool {
+        replica.is_full_copy() && self.packs.get().is_some_and(|packs| packs.get(replica.chunk()).is_some())
+    }
+
     /// Returns the totals of the disk's containers; zeros while it is removed. Does no I/O.
     pub(crate) fn pack_totals(&self) -> Totals {
         self.packs.get().map(|packs| packs.totals()).unwrap_or_default()

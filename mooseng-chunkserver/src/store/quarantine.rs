@@ -3,6 +3,11 @@
 //! A copy moves in sidecar first and moves out data first, each step durable before the next. File names therefore
 //! reveal the state after a power cut: a sidecar here with its data at the regular path is half a move, which
 //! [`Quarantine::recover`] completes. `docs/formats/chunk-file.md` lists the file names and all cases.
+//!
+//! Packed copies move in as [`Bundles`] instead.
+
+pub(super) mod bundles;
+mod listing;
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -11,8 +16,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
-use mooseng_types::{ChunkVersion, ReplicaId};
+use mooseng_types::{ChunkVersion, ClusterId, ReplicaId};
 
+use self::bundles::Bundles;
+pub(crate) use self::listing::ListKey;
 use super::name::{DATA, META, Stem};
 use super::sidecar::{HEADER_SIZE, Header};
 
@@ -45,7 +52,9 @@ pub(super) struct CopyPaths {
 pub(crate) struct Quarantine {
     disk: Arc<dyn Disk>,
     directory: PathBuf,
+    /// The copies in files of their own.
     state: Mutex<State>,
+    pub(super) bundles: Bundles,
 }
 
 #[derive(Debug, Default)]
@@ -90,27 +99,10 @@ impl QuarantineEntry {
 
 impl Quarantine {
     /// Creates the quarantine of the disk at `root` without reading it.
-    pub(super) fn new(disk: Arc<dyn Disk>, root: &Path) -> Self {
-        Self { disk, directory: root.join(QUARANTINE), state: Mutex::default() }
-    }
-
-    /// Returns the total bytes and copies.
-    pub(crate) fn totals(&self) -> (u64, u64) {
-        let state = self.lock();
-        (state.bytes, state.entries.len() as u64)
-    }
-
-    /// Lists the copies with their data lengths, except those being moved or deleted.
-    pub(crate) fn list(&self) -> Vec<(QuarantineEntry, u64)> {
-        let state = self.lock();
-        state.entries.iter().filter(|(_, it)| !it.claimed).map(|(entry, it)| (*entry, it.length)).collect()
-    }
-
-    /// Finds the copy of this version that expires last.
-    pub(crate) fn find(&self, replica: ReplicaId, version: ChunkVersion) -> Option<QuarantineEntry> {
-        let state = self.lock();
-        let fits = |entry: &&QuarantineEntry| entry.replica == replica && entry.version == version;
-        state.entries.iter().rev().filter(|(_, it)| !it.claimed).map(|(entry, _)| entry).find(fits).copied()
+    pub(super) fn new(disk: Arc<dyn Disk>, root: &Path, cluster: ClusterId) -> Self {
+        let directory = root.join(QUARANTINE);
+        let bundles = Bundles::new(Arc::clone(&disk), directory.clone(), cluster);
+        Self { disk, directory, state: Mutex::default(), bundles }
     }
 
     /// Returns the sidecar path of a quarantined copy.
@@ -197,15 +189,21 @@ impl Quarantine {
         self.disk.sync_dir(to).and_then(|()| self.disk.sync_dir(from))
     }
 
-    /// Deletes up to `max` expired copies and returns their number.
+    /// Deletes up to `max` expired copies or bundles, in expiry order. Returns the number of copies.
     pub(super) fn delete_expired(&self, now_unix_s: u64, max: usize) -> io::Result<usize> {
-        let due = |entry: &QuarantineEntry| entry.until_unix_s <= now_unix_s;
-        self.delete(self.first(max, due))
+        let files: Vec<_> = self.lock().entries.keys().take(max).map(|entry| entry.until_unix_s).collect();
+        let is_among_first = |(earlier, until): &(usize, u64)| {
+            *until <= now_unix_s && earlier + files.partition_point(|other| other <= until) < max
+        };
+        let bundles =
+            self.bundles.first_expiries(max).into_iter().enumerate().take_while(is_among_first).count();
+        let in_files = self.delete(self.first(max - bundles, |entry| entry.until_unix_s <= now_unix_s))?;
+        Ok(in_files + self.bundles.delete_due(now_unix_s, bundles)?)
     }
 
-    /// Deletes up to `max` copies in expiry order.
+    /// Deletes up to `max` copies or bundles in expiry order.
     pub(super) fn delete_first(&self, max: usize) -> io::Result<usize> {
-        self.delete(self.first(max, |_| true))
+        self.delete_expired(u64::MAX, max)
     }
 
     fn first(
@@ -269,17 +267,18 @@ impl Quarantine {
     pub(super) fn recover(&self, paths: impl Fn(ReplicaId) -> CopyPaths) -> io::Result<()> {
         *self.lock() = State::default();
         let mut found: BTreeMap<QuarantineEntry, (bool, bool)> = BTreeMap::new();
-        for path in self.disk.list(&self.directory)? {
+        let listed = self.disk.list(&self.directory)?;
+        if !listed.is_empty() {
+            // A killed process may have left unsynced directory entries.
+            self.disk.sync_dir(&self.directory)?;
+        }
+        for path in self.bundles.recover(listed)? {
             let Some((entry, is_data)) = QuarantineEntry::parse(&path) else {
                 tracing::warn!(path = %path.display(), "ignoring an unexpected file");
                 continue;
             };
             let seen = found.entry(entry).or_default();
             *(if is_data { &mut seen.0 } else { &mut seen.1 }) = true;
-        }
-        if !found.is_empty() {
-            // A killed process may have left unsynced directory entries.
-            self.disk.sync_dir(&self.directory)?;
         }
         for (entry, seen) in found {
             let paths = paths(entry.replica);

@@ -1,5 +1,5 @@
 //! Startup recovery: finds the copies on a disk from its catalogue and its sidecars.
 
 pub(super) mod catalogue;
-mod records;
+pub(super) mod records;
 pub(super) mod scan;

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use mooseng_types::ChunkVersion;
 
 use super::Store;
-use super::chunk::Chunk;
 use super::chunk::staging::StagedCopy;
+use super::chunk::{Chunk, State};
 use super::error::StoreError;
 use crate::placement;
 
 /// A copy that is leaving its disk, with its state at the start of the move.
 #[derive(Debug)]
 pub(crate) struct Relocation {
-    chunk: Arc<Chunk>,
+    pub(super) chunk: Arc<Chunk>,
     version: ChunkVersion,
     changes: u64,
-    until_unix_s: u64,
+    pub(super) until_unix_s: u64,
 }
 
 impl Relocation {
@@ -31,6 +31,12 @@ impl Relocation {
         let busy = StoreError::Busy { part: chunk.id(), why: "the copy to relocate is in use" };
         let changes = chunk.try_lock().ok_or(busy)?.changes;
         Ok(Self { chunk: Arc::clone(chunk), version, changes, until_unix_s })
+    }
+
+    /// Whether the copy, which has this state, is usable and as it was at the start of the move.
+    pub(super) fn is_unchanged(&self, state: &State) -> bool {
+        self.chunk.check_present(state).is_ok()
+            && (state.version, state.changes) == (self.version, self.changes)
     }
 }
 

@@ -7,6 +7,7 @@ mod failures;
 mod fetch;
 mod hotplug;
 mod in_doubt;
+mod index;
 mod io;
 mod killed;
 mod leases;

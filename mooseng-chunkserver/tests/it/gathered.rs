@@ -14,14 +14,15 @@ fn checksums(chunk: u64, offset: u32, bytes: &[u8]) -> Vec<u32> {
     checksum::of_range(ReplicaId::full_copy(ChunkId::from_raw(chunk)), offset.into(), bytes)
 }
 
-/// Writes chunks of the reservation of the ids 1 to 256.
-fn write_packed(
+/// Writes chunks of the reservation of 256 ids from `first` on.
+pub(crate) fn write_packed(
     stream: &mut FrameStream,
     chain: &[pb::ServerAddress],
+    first: u64,
     chunks: &[(u64, Vec<u8>)],
 ) -> Result<(), CallError> {
     let token = ReservationToken {
-        first: ChunkId::from_raw(1),
+        first: ChunkId::from_raw(first),
         count: 256,
         version: ChunkVersion::from_raw(1),
         session: SessionId::from_raw(1),
@@ -55,10 +56,10 @@ fn gathered_writes_reach_all_servers_and_name_a_dead_one() {
         (1..=40).map(|chunk| (chunk, pattern(20_000 + chunk as usize, chunk as u8))).collect();
     chunks[0].1 = pattern(150_000, 0);
     // A refused request leaves the connection usable.
-    let outside = write_packed(&mut client, &chain, &[(257, pattern(5000, 1))]).unwrap_err();
+    let outside = write_packed(&mut client, &chain, 1, &[(257, pattern(5000, 1))]).unwrap_err();
     assert_eq!(fault(&outside), Some((0, ChunkCause::TokenInvalid)), "{outside}");
     for _ in 0..2 {
-        write_packed(&mut client, &chain, &chunks).unwrap();
+        write_packed(&mut client, &chain, 1, &chunks).unwrap();
     }
 
     let (page, offsets) = (pattern(4096, 77), [0, 8192, 63_000]);
@@ -87,7 +88,7 @@ fn gathered_writes_reach_all_servers_and_name_a_dead_one() {
     }
 
     servers[2].server.stop();
-    let error = write_packed(&mut client, &chain, &[(41, pattern(5000, 1))]).unwrap_err();
+    let error = write_packed(&mut client, &chain, 1, &[(41, pattern(5000, 1))]).unwrap_err();
     assert_eq!(fault(&error), Some((3, ChunkCause::Unreachable)), "{error}");
     let error = client.call(&request, &[IoSlice::new(&page); 3], TIMEOUT).unwrap_err();
     assert_eq!(fault(&error), Some((3, ChunkCause::Unreachable)), "{error}");

@@ -16,5 +16,6 @@ mod salvage;
 mod shards;
 mod short_circuit;
 mod slow_peers;
+mod small_copies;
 mod support;
 mod verify;

@@ -21,11 +21,18 @@ pub(crate) struct Master {
     listener: TcpListener,
     stream: Option<FrameStream>,
     want_full_report: bool,
+    /// Whether the format version allows containers.
+    pub(crate) packing: bool,
 }
 
 impl Master {
     pub(crate) fn new() -> Self {
-        Self { listener: TcpListener::bind("127.0.0.1:0").unwrap(), stream: None, want_full_report: true }
+        Self {
+            listener: TcpListener::bind("127.0.0.1:0").unwrap(),
+            stream: None,
+            want_full_report: true,
+            packing: false,
+        }
     }
 
     pub(crate) fn address(&self) -> String {
@@ -95,7 +102,12 @@ impl Master {
                     self.reply(
                         frame.header,
                         0,
-                        &pb::HeartbeatReply { leader: true, want_full_report, ..Default::default() },
+                        &pb::HeartbeatReply {
+                            leader: true,
+                            want_full_report,
+                            packing: self.packing,
+                            ..Default::default()
+                        },
                     );
                 }
                 pb::ChunkReportRequest::KIND => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mooseng_protocol::{checksum, pb};
 use mooseng_types::{ChunkId, ReplicaId};
 
-use super::{Fetch, FetchError, READ_LENGTH};
+use super::{Fetch, FetchError};
 use crate::repair::delta::Delta;
 use crate::store::StoreError;
 
@@ -26,11 +26,6 @@ pub(super) fn is_valid(command: &pb::CopyChunk) -> bool {
             && command.part == 0
             && command.others.is_empty()
             && reads_shards != command.parts.is_empty())
-}
-
-/// Whether a command imports a full copy that one request can read.
-pub(crate) fn is_small_import(command: &pb::CopyChunk) -> bool {
-    command.is_import && command.length <= READ_LENGTH && command.data_parts == 0 && command.others.is_empty()
 }
 
 impl Fetch {

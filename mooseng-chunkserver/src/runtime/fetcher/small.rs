@@ -1,22 +1,34 @@
-//! Imports of chunks that fit in one read request. Their cost is a round trip and several syncs, so many run at once,
-//! each on a thread of its own. They share one connection per source, and the disk's file system can merge their syncs.
+//! Fetches small copies in batches. Alone, each would cost a connection, a round trip and a sync.
+//!
+//! A batch has one source and a thread of its own. It sends all its requests at once on the source's shared connection,
+//! and then publishes the copies together. A copy that is longer than expected or needs a retry continues in further
+//! rounds, after the others are published.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use mooseng_protocol::status::CallError;
+use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::Mux;
+use mooseng_protocol::{pb, token};
+use mooseng_types::ReplicaId;
 
-use super::{CONNECT_TIMEOUT, Fetcher, Transfer};
+use super::{CONNECT_TIMEOUT, Fetcher, Kind};
 use crate::repair::fetch::{Fetch, FetchError};
 use crate::runtime::pipeline::CALL_TIMEOUT;
 use crate::service::completion::error_chain;
 
-/// A connection is not reused after this time without a request. It spans the default interval between rounds.
+/// The most copies of a batch, and the most bytes by their commands.
+const BATCH_MAX: usize = 256;
+const BATCH_BYTES_MAX: u32 = 4 << 20;
+/// The most copies of a later round. Each may hold an open file.
+const LATER_ROUND_MAX: usize = 16;
+/// How long a lone command waits for the rest of its burst.
+const GATHER: Duration = Duration::from_millis(2);
+/// A connection is closed after this time without a request. It spans the default interval between rounds.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 
-/// The outcome of one attempt to connect, which all imports that waited for it share.
+/// The outcome of one attempt to connect, which all batches that waited for it share.
 type Connection = Arc<OnceLock<Result<Arc<Mux>, String>>>;
 
 /// The connection to each source, with the time of its last use.
@@ -25,14 +37,20 @@ pub(super) struct Sources(Mutex<BTreeMap<String, (Connection, Duration)>>);
 
 impl Sources {
     fn get(&self, address: &str, now: Duration) -> Connection {
+        let mut all = self.prune(now);
+        let (connection, used_at) = all.entry(address.to_owned()).or_default();
+        *used_at = now;
+        Arc::clone(connection)
+    }
+
+    /// Drops the connections that are unused or have failed.
+    fn prune(&self, now: Duration) -> MutexGuard<'_, BTreeMap<String, (Connection, Duration)>> {
         let mut all = self.lock();
         all.retain(|_, (connection, used_at)| {
             let is_open = |it: &Result<Arc<Mux>, String>| it.as_ref().is_ok_and(|mux| !mux.is_closed());
             now.saturating_sub(*used_at) < IDLE_MAX && connection.get().is_none_or(is_open)
         });
-        let (connection, used_at) = all.entry(address.to_owned()).or_default();
-        *used_at = now;
-        Arc::clone(connection)
+        all
     }
 
     /// Fails the requests in flight.
@@ -48,51 +66,145 @@ impl Sources {
     }
 }
 
+/// A fetch in a batch.
+struct Member {
+    fetch: Fetch,
+    /// It is opened when its first piece arrives, so that waiting fetches hold no descriptors.
+    is_open: bool,
+}
+
+type Piece = Result<(pb::ReadChunkReply, Vec<u8>), CallError>;
+
+/// Returns the test of whether a command joins a batch. Copies that cannot be packed gain nothing from one.
+fn joins(is_packing: bool) -> impl FnMut(&[(ReplicaId, pb::CopyChunk)], &pb::CopyChunk) -> bool {
+    let may_be_packed =
+        move |it: &pb::CopyChunk| is_packing && it.length > 0 && token::origin(&it.token) == 0;
+    let mut later_bytes = 0;
+    move |batch, command| {
+        let Some((_, first)) = batch.first() else { return true };
+        let fits = batch.len() < BATCH_MAX && first.length + later_bytes + command.length <= BATCH_BYTES_MAX;
+        let joins = fits && first.source == command.source && may_be_packed(first) && may_be_packed(command);
+        later_bytes += if joins { command.length } else { 0 };
+        joins
+    }
+}
+
 impl Fetcher {
-    /// Runs a small import on a new thread, or like a large one if none can be started.
-    pub(super) fn start_small(self: &Arc<Self>, transfer: Transfer) {
-        let slot = Arc::new(Mutex::new(Some(transfer)));
-        let take = move || slot.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let (this, take_there) = (Arc::clone(self), take.clone());
-        let run = move || {
-            if let Some(mut transfer) = take_there() {
-                let ended = this.import_small(&mut transfer.fetch);
-                this.end(transfer, ended);
+    /// Closes the connections that no batch has used for a while, which frees their threads on both servers.
+    pub(crate) fn close_idle(&self) {
+        drop(self.sources.prune(self.service.clock.monotonic()));
+    }
+
+    /// Starts batches of this kind, up to `limit` in each lane.
+    pub(super) fn start_batches(self: &Arc<Self>, kind: Kind, limit: usize) {
+        while let Some((lane, waiting)) = { self.lock().queue_of(kind).claim_batch(limit) } {
+            let this = Arc::clone(self);
+            let run = move || {
+                if waiting == 1 {
+                    this.service.events.wait_for_stop(GATHER);
+                }
+                let batch = this.take_batch(kind, lane);
+                this.start_queued();
+                this.fetch_batch(kind, batch);
+                this.lock().queue_of(kind).batch_finished(lane);
+                this.start_queued();
+            };
+            if let Err(error) = self.small_threads.spawn("fetch-batch", run) {
+                tracing::warn!(%error, "failed to start a thread; dropped fetch commands that the leader will resend");
+                let batch = self.take_batch(kind, lane);
+                let mut state = self.lock();
+                batch.iter().for_each(|(replica, _)| state.queue_of(kind).left_batch(*replica));
+                state.queue_of(kind).batch_finished(lane);
+            }
+        }
+    }
+
+    fn take_batch(&self, kind: Kind, lane: usize) -> Vec<(ReplicaId, pb::CopyChunk)> {
+        let joins = joins(self.service.store.is_packing());
+        self.lock().queue_of(kind).take_batch(lane, joins)
+    }
+
+    fn fetch_batch(&self, kind: Kind, commands: Vec<(ReplicaId, pb::CopyChunk)>) {
+        let mut left = VecDeque::new();
+        for (replica, command) in commands {
+            match self.prepare(replica, command) {
+                Some(mut fetch) => {
+                    fetch.join_batch();
+                    left.push_back(Member { fetch, is_open: false });
+                }
+                None => self.lock().queue_of(kind).left_batch(replica),
+            }
+        }
+        let mut round_max = BATCH_MAX;
+        while let Some(source) = left.front().map(|member| member.fetch.source().to_owned()) {
+            let count =
+                left.iter().take(round_max).take_while(|member| member.fetch.source() == source).count();
+            let unfinished = self.run_round(kind, &source, left.drain(..count).collect());
+            unfinished.into_iter().rev().for_each(|member| left.push_front(member));
+            round_max = LATER_ROUND_MAX;
+        }
+    }
+
+    /// Reads one piece for each member, and publishes the complete copies. Returns the members that need more.
+    fn run_round(&self, kind: Kind, source: &str, members: Vec<Member>) -> Vec<Member> {
+        let pieces = self.read_pieces(source, &members);
+        let bytes = pieces.iter().flatten().map(|(_, bytes)| bytes.len() as u64).sum();
+        self.service.counters.fetched_bytes.add(bytes);
+        let (mut complete, mut unfinished) = (Vec::new(), Vec::new());
+        for (mut member, piece) in members.into_iter().zip(pieces) {
+            match member.take(piece) {
+                Ok(true) => complete.push(member.fetch),
+                Ok(false) => unfinished.push(member),
+                Err(error) => self.leave_batch(kind, member.fetch, Err(error)),
+            }
+        }
+        let results = Fetch::publish_all(&self.service.store, &mut complete);
+        complete.into_iter().zip(results).for_each(|(fetch, result)| self.leave_batch(kind, fetch, result));
+        if kind == Kind::SmallRepair {
+            self.throttle_after(bytes, false);
+        }
+        unfinished
+    }
+
+    fn read_pieces(&self, source: &str, members: &[Member]) -> Vec<Piece> {
+        let mux = match self.connection(source) {
+            Ok(mux) => mux,
+            Err(why) => {
+                // This makes the leader take the source for unreachable.
+                let (action, peer) = ("connect to", || source.to_owned());
+                let failed = || TransportError::Io {
+                    action,
+                    peer: peer(),
+                    source: std::io::Error::other(why.clone()),
+                };
+                return members.iter().map(|_| Err(failed().into())).collect();
             }
         };
-        if self.small_threads.spawn("import", run).is_err() {
-            take().into_iter().for_each(|transfer| self.open(transfer));
+        // A verified read comes from memory. The source has few zero-copy replies in flight per connection.
+        let request = |member: &Member| pb::ReadChunkRequest { verify: true, ..member.fetch.request() };
+        let pieces = mux.call_all_for_payload(&members.iter().map(request).collect::<Vec<_>>(), CALL_TIMEOUT);
+        if pieces.iter().any(|piece| matches!(piece, Err(CallError::Transport(_)))) {
+            mux.close();
         }
+        pieces
     }
 
-    fn import_small(&self, fetch: &mut Fetch) -> Result<(), FetchError> {
-        // The files are created late, so that waiting imports hold no descriptors.
-        let mut is_open = false;
-        loop {
-            let (reply, bytes) = match self.connection(fetch.source()).and_then(|mux| {
-                let piece = mux.call_for_payload(&fetch.request(), CALL_TIMEOUT);
-                if matches!(piece, Err(CallError::Transport(_))) {
-                    mux.close();
-                }
-                piece
-            }) {
-                Ok(piece) => piece,
-                Err(error) if fetch.fall_back(&error) => continue,
-                Err(error) => return Err(fetch.source_failed(error)),
-            };
-            self.service.counters.fetched_bytes.add(bytes.len() as u64);
-            if !std::mem::replace(&mut is_open, true) {
-                fetch.open()?;
+    fn leave_batch(&self, kind: Kind, fetch: Fetch, ended: Result<(), FetchError>) {
+        let (copy, length) = (fetch.replica(), fetch.length());
+        match ended {
+            Ok(()) => {
+                self.service.counters.fetches_done.add(1);
+                tracing::debug!(%copy, length, source = fetch.source(), "copy fetched");
             }
-            if fetch.take(&reply, &bytes)? {
-                return Ok(());
-            }
+            Err(error) => self.count_failure(copy, &error),
         }
+        drop(fetch);
+        self.lock().queue_of(kind).left_batch(copy);
     }
 
-    fn connection(&self, address: &str) -> Result<Arc<Mux>, CallError> {
+    fn connection(&self, address: &str) -> Result<Arc<Mux>, String> {
         if self.lock().stopping {
-            return Err(CallError::Unavailable { message: "this server is stopping".into() });
+            return Err("this server is stopping".into());
         }
         let timeout = CONNECT_TIMEOUT + 2 * self.service.round_trip.get();
         let connect = || {
@@ -100,6 +212,21 @@ impl Fetcher {
             connected.map(|(mux, _)| mux).map_err(|error| error_chain(&error))
         };
         let connection = self.sources.get(address, self.service.clock.monotonic());
-        connection.get_or_init(connect).clone().map_err(|message| CallError::Unavailable { message })
+        connection.get_or_init(connect).clone()
+    }
+}
+
+impl Member {
+    /// Processes the reply to its request. Returns whether the copy is complete.
+    fn take(&mut self, piece: Piece) -> Result<bool, FetchError> {
+        let (reply, bytes) = match piece {
+            Ok(piece) => piece,
+            Err(error) if self.fetch.fall_back(&error) => return Ok(false),
+            Err(error) => return Err(self.fetch.source_failed(error)),
+        };
+        if !std::mem::replace(&mut self.is_open, true) {
+            self.fetch.open()?;
+        }
+        self.fetch.take(&reply, &bytes)
     }
 }

@@ -1,6 +1,6 @@
 //! A copy that is a record in a container (`store/pack.rs`): storing it, locating its data, and unpacking it.
 //!
-//! A record never changes. Before a change, a quarantine or a move to `damaged/`, the copy is *unpacked*: its bytes and
+//! A record never changes. Before a change or a move to `damaged/`, the copy is *unpacked*: its bytes and
 //! stored checksums are copied unverified to ordinary files, so damage stays detectable. The files are complete and
 //! durable before they get their names, and the record is durably deleted before they are removed.
 //! `recovery/records.rs` resolves the states in between.
@@ -27,6 +27,7 @@ const RECORD_OVERHEAD: u64 = 512;
 /// The data of a copy to pack, with verified checksums.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::store) struct Content<'a> {
+    pub(in crate::store) version: ChunkVersion,
     pub(in crate::store) bytes: &'a [u8],
     pub(in crate::store) checksums: &'a [u32],
 }
@@ -48,11 +49,7 @@ pub(super) struct Body {
 
 /// Durably appends copies to the containers of `disk`, with one sync. After an error, those that were stored all the
 /// same are present, and the others are unchanged.
-pub(in crate::store) fn pack(
-    disk: &ChunkDisk,
-    version: ChunkVersion,
-    copies: &mut [Packing<'_>],
-) -> Result<(), StoreError> {
+pub(in crate::store) fn pack(disk: &ChunkDisk, copies: &mut [Packing<'_>]) -> Result<(), StoreError> {
     let Some(first) = copies.first().map(|copy| copy.chunk.id()) else { return Ok(()) };
     let bytes = copies.iter().map(|copy| copy.content.bytes.len() as u64 + RECORD_OVERHEAD).sum();
     disk.ensure_space(bytes);
@@ -61,23 +58,24 @@ pub(in crate::store) fn pack(
     }
     let new = copies.iter().map(|Packing { chunk, content, .. }| NewCopy {
         chunk: chunk.id().chunk(),
-        version,
+        version: content.version,
         data: Bytes::copy_from_slice(content.bytes),
         checksums: content.checksums.to_vec(),
     });
     disk.consume_space(bytes);
     let appended = disk.change_packs(first, |packs| packs.append(new.collect()));
-    let is_stored = |replica: ReplicaId| {
+    let is_stored = |replica: ReplicaId, version| {
         let record = || disk.packs.get().filter(|_| !disk.failed())?.get(replica.chunk());
         appended.is_ok() || record().is_some_and(|record| record.version == version)
     };
-    for Packing { chunk, state, .. } in copies.iter_mut().filter(|copy| is_stored(copy.chunk.id())) {
+    let stored = copies.iter_mut().filter(|copy| is_stored(copy.chunk.id(), copy.content.version));
+    for Packing { chunk, state, content } in stored {
         if state.phase != Phase::Present {
             disk.count_copy();
         }
         chunk.begin_change(state);
         (state.phase, state.packed) = (Phase::Present, true);
-        chunk.set_version(state, version);
+        chunk.set_version(state, content.version);
     }
     appended
 }
@@ -110,6 +108,14 @@ impl Chunk {
         record.ok_or_else(|| StoreError::Broken { part: self.id(), why: "its record is missing".into() })
     }
 
+    /// Reads the bytes and the stored checksums of a packed copy, without verifying them.
+    pub(super) fn read_record(&self) -> Result<NewCopy, StoreError> {
+        let Record { file, offset, length, version, checksums } = self.record()?;
+        let mut data = vec![0; length as usize];
+        file.read_exact_at(&mut data, offset).map_err(self.io())?;
+        Ok(NewCopy { chunk: self.id().chunk(), version, data: data.into(), checksums })
+    }
+
     /// Locates the data of a present copy, and passes its length and checksums to `select`. Opens ordinary files
     /// without marking them as used.
     pub(super) fn body<T>(
@@ -132,10 +138,9 @@ impl Chunk {
     pub(in crate::store) fn needs_packing(
         self: &Arc<Self>,
         state: &mut State,
-        version: ChunkVersion,
         content: Content<'_>,
     ) -> Result<bool, StoreError> {
-        let (part, have) = (self.id(), state.version);
+        let (part, have, version) = (self.id(), state.version, content.version);
         match self.check_present(state) {
             Err(StoreError::NotFound { .. }) => Ok(true),
             Err(error) => Err(error),
@@ -175,16 +180,14 @@ impl Chunk {
             return self.drop_record(state);
         }
         let (disk, id) = (&self.disk, self.id());
-        let record = self.record()?;
-        let bytes = u64::from(record.length) + SIDECAR_SIZE;
+        let record = self.read_record()?;
+        let bytes = record.data.len() as u64 + SIDECAR_SIZE;
         if !disk.has_space_to_unpack(bytes) {
             return Err(disk.no_space(id));
         }
-        let mut data = vec![0; record.length as usize];
-        record.file.read_exact_at(&mut data, record.offset).map_err(self.io())?;
         let number = disk.next_incoming();
         let staged = STAGED.map(|extension| disk.incoming_path(id, number, extension));
-        if let Err(error) = self.write_files(&staged, &record, &data) {
+        if let Err(error) = self.write_files(&staged, &record) {
             // Best effort: what is left over is found at the next start.
             let paths = staged.into_iter().chain([disk.meta_path(id), disk.data_path(id)]);
             paths.for_each(|path| drop(disk.remove_if_exists(&path)));
@@ -205,17 +208,16 @@ impl Chunk {
     fn write_files(
         &self,
         [data_path, meta_path]: &[std::path::PathBuf; 2],
-        record: &Record,
-        bytes: &[u8],
+        record: &NewCopy,
     ) -> Result<(), StoreError> {
         let (disk, home) = (&self.disk, self.disk.paths(self.id()));
         let staging = |source| disk.classify_staging_error(self.id(), source);
         let failure = |source| self.disk_failure(source);
         let table = encode_table(&record.checksums);
-        let header = self.fetched_header(record.version, &table, bytes.len() as u64);
+        let header = self.fetched_header(record.version, &table, record.data.len() as u64);
         let data = disk.disk.open(data_path, OpenMode::CreateNew).map_err(staging)?;
         let meta = disk.disk.open(meta_path, OpenMode::CreateNew).map_err(staging)?;
-        data.write_all_at(bytes, 0)
+        data.write_all_at(&record.data, 0)
             .and_then(|()| meta.set_len(SIDECAR_SIZE))
             .and_then(|()| meta.write_all_at(&table, TABLE_OFFSET))
             .and_then(|()| meta.write_all_at(&header.encode(), 0))

@@ -69,15 +69,19 @@ impl Chunk {
             return Err(StoreError::Busy { part: self.id(), why: "written while it was fetched" });
         }
         install()?;
-        if let Err(error) = self.move_to_quarantine(&mut state, until_unix_s) {
-            // The replacement is in use. The next start moves this copy aside.
+        self.quarantine_replaced(&mut state, until_unix_s);
+        Ok(())
+    }
+
+    /// Quarantines a copy whose replacement is in use.
+    pub(in crate::store) fn quarantine_replaced(&self, state: &mut State, until_unix_s: u64) {
+        if let Err(error) = self.move_to_quarantine(state, until_unix_s) {
             tracing::warn!(%error, "failed to quarantine a replaced copy; the next start moves it aside");
             state.phase = Phase::Gone;
-            self.close(&mut state);
+            self.close(state);
             self.unpublish();
             self.disk.uncount_copy();
         }
-        Ok(())
     }
 
     fn quarantine_and_report(&self, state: &mut State, until_unix_s: u64) -> Result<(), StoreError> {

@@ -79,6 +79,20 @@ impl StagedCopy {
         Ok(data)
     }
 
+    pub(in crate::store) fn chunk(&self) -> &Arc<Chunk> {
+        &self.chunk
+    }
+
+    /// Whether the copy has data and no file, so that it may become a record.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        !self.small.is_empty()
+    }
+
+    /// Returns the content of a copy that is in memory.
+    pub(in crate::store) fn content(&self, version: ChunkVersion) -> Option<Content<'_>> {
+        self.is_in_memory().then_some(Content { version, bytes: &self.small, checksums: &self.table })
+    }
+
     /// Bytes received so far.
     pub(crate) fn length(&self) -> u64 {
         self.length
@@ -136,9 +150,7 @@ impl StagedCopy {
 
     /// Publishes the copy as a record. Returns `false` if it needs files.
     fn publish_packed(&self, version: ChunkVersion) -> Result<bool, StoreError> {
-        if self.small.is_empty() {
-            return Ok(false);
-        }
+        let Some(content) = self.content(version) else { return Ok(false) };
         let chunk = &self.chunk;
         let state = chunk.lock_for_write()?;
         if !self.is_wanted(&state, version, false)? && state.packed {
@@ -147,9 +159,8 @@ impl StagedCopy {
         if !chunk.may_be_packed(&state) {
             return Ok(false);
         }
-        let content = Content { bytes: &self.small, checksums: &self.table };
         let mut copy = [Packing { chunk, state, content }];
-        pack(&chunk.disk, version, &mut copy)?;
+        pack(&chunk.disk, &mut copy)?;
         chunk.mark_verified(&mut copy[0].state, None);
         Ok(true)
     }

@@ -137,14 +137,16 @@ impl Verification {
         if self.cold {
             drop_cached_pages(&*piece.file, piece.base + from, to - from);
         }
-        let Piece { checksums, permit, .. } = piece;
+        let Piece { checksums, permit, base, copy_length, .. } = piece;
         // Error handling waits for all permits.
         drop(permit);
         let (sums, sketcher) = read.map_err(|source| self.chunk.read_failed(source))?;
         if sums == checksums {
             self.chunk.disk().verified_bytes.add(to - from);
             (self.at, self.sketcher) = (to, sketcher);
-            return Ok(VerifyStatus::InProgress);
+            // Another step would read a record's checksums from the disk again.
+            let is_whole_record = base > 0 && to == copy_length;
+            return Ok(if is_whole_record { self.end(copy_length) } else { VerifyStatus::InProgress });
         }
         let good = sums.iter().zip(&checksums).take_while(|(found, expected)| found == expected).count();
         let why = format!("block {} does not match its checksum", from / BLOCK_SIZE + good as u64);
@@ -227,7 +229,7 @@ impl Chunk {
     }
 
     /// Marks the copy as verified, and stores the sketch of a shard.
-    pub(super) fn mark_verified(&self, state: &mut State, sketch: Option<Sketch>) {
+    pub(in crate::store) fn mark_verified(&self, state: &mut State, sketch: Option<Sketch>) {
         state.verified = true;
         self.set_sketch(sketch);
         let event = CopyEvent::Present { version: state.version, in_doubt: state.in_doubt, verified: true };

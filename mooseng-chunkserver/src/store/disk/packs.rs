@@ -19,6 +19,8 @@ pub(in crate::store) struct PackSlot {
     packs: Mutex<Option<Arc<Packs>>>,
     /// The cluster's format version allows containers.
     allowed: AtomicBool,
+    /// It also allows bundles in the quarantine.
+    bundling: AtomicBool,
     /// Copies that were moved from a container to files since the server started.
     pub(in crate::store) unpacked: Counter,
 }
@@ -50,6 +52,15 @@ impl PackSlot {
 
     pub(in crate::store) fn allow(&self) {
         self.allowed.store(true, Ordering::Relaxed);
+    }
+
+    pub(in crate::store) fn allow_bundles(&self) {
+        self.bundling.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether packed copies are quarantined in bundles.
+    pub(in crate::store) fn may_bundle(&self) -> bool {
+        self.bundling.load(Ordering::Relaxed)
     }
 
     /// Whether small fetched copies go into containers.

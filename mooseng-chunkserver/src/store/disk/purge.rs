@@ -10,7 +10,7 @@ use super::anchor::out_of_files;
 use super::{ChunkDisk, is_full};
 use crate::time::Now;
 
-/// Maximum expired copies purged from quarantine per housekeeping round, so that a start with all clocks set to next year cannot
+/// Maximum expired copies or bundles purged from quarantine per housekeeping round, so that a start with all clocks set to next year cannot
 /// empty it before an operator notices.
 const EXPIRED_PER_ROUND: usize = 16;
 /// When freeing space: the copies deleted before free space is first measured (doubling at each step), and the maximum
@@ -23,7 +23,7 @@ const FREE_SPACE_TARGET: u64 = 256 << 20;
 impl ChunkDisk {
     /// Returns the time by which quarantined copies expire, which a step of the wall clock does not advance.
     pub(crate) fn expiry_time(&self, now: Now) -> u64 {
-        let latest = || self.quarantine.list().last().map_or(0, |(entry, _)| entry.until_unix_s);
+        let latest = || self.quarantine.last_expiry();
         self.expiry.lock().unwrap_or_else(PoisonError::into_inner).advance(now, latest)
     }
 

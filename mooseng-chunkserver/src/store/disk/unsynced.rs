@@ -13,7 +13,7 @@ impl ChunkDisk {
     /// Recreates, empty, the files that a power cut removed, so that the writer learns of the lost data. Call before
     /// scanning for copies.
     pub(in crate::store) fn recreate_logged_copies(&self) -> io::Result<()> {
-        let quarantined = self.quarantine().list();
+        let quarantined = self.quarantine().list_files();
         for replica in self.create_log.resume()? {
             // The copy was moved away, and the erasure of its record was lost.
             if self.damaged().has(replica)

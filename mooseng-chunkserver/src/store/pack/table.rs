@@ -1,6 +1,6 @@
 //! The in-memory state of a disk's containers: where each copy is, and how much of each container is in use.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::{Arc, Weak};
 
@@ -9,13 +9,15 @@ use mooseng_types::{ChunkId, ChunkVersion};
 
 use super::Totals;
 use super::format::{Bitmap, Entry, Name, RECORDS_OFFSET};
+use crate::store::sorted::{Keyed, SortedSet};
 
 /// The most containers of one disk that are kept open for later reads.
 const OPEN_FILES_MAX: usize = 32;
 
-/// An [`Entry`] without its chunk, and the number of its container.
+/// An [`Entry`] and the number of its container, without padding between them.
 #[derive(Clone, Copy, Debug)]
 struct Place {
+    chunk: ChunkId,
     container: u32,
     version: ChunkVersion,
     length: u32,
@@ -23,9 +25,18 @@ struct Place {
     slot: u16,
 }
 
+impl Keyed for Place {
+    type Key = ChunkId;
+
+    fn key(&self) -> ChunkId {
+        self.chunk
+    }
+}
+
 impl Place {
-    fn entry(self, chunk: ChunkId) -> Entry {
-        Entry { chunk, version: self.version, length: self.length, offset: self.offset, slot: self.slot }
+    fn entry(self) -> Entry {
+        let Self { chunk, version, length, offset, slot, .. } = self;
+        Entry { chunk, version, length, offset, slot }
     }
 }
 
@@ -53,7 +64,7 @@ impl Container {
 
 #[derive(Default, Debug)]
 pub(super) struct Table {
-    places: HashMap<ChunkId, Place>,
+    places: SortedSet<Place>,
     containers: BTreeMap<u32, Container>,
     /// Open containers, the most recently used first.
     files: VecDeque<(u32, Arc<dyn DiskFile>)>,
@@ -63,20 +74,20 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn find(&self, chunk: ChunkId) -> Option<(Name, Entry)> {
-        let place = self.places.get(&chunk)?;
-        Some((self.containers.get(&place.container)?.name, place.entry(chunk)))
+        let place = self.places.get(chunk)?;
+        Some((self.containers.get(&place.container)?.name, place.entry()))
     }
 
-    /// All live records, in no particular order.
-    pub(super) fn entries(&self) -> impl Iterator<Item = Entry> {
-        self.places.iter().map(|(chunk, place)| place.entry(*chunk))
+    /// The live records after `after`, in the order of their chunks.
+    pub(super) fn entries_after(&self, after: Option<ChunkId>) -> impl Iterator<Item = Entry> {
+        self.places.after(after).map(Place::entry)
     }
 
     /// The live records of a container, in the order of their slots.
     pub(super) fn entries_in(&self, number: u32) -> Vec<Entry> {
         let chunks = self.containers.get(&number).into_iter().flat_map(|container| &container.chunks);
         let live = chunks.filter_map(|chunk| {
-            self.places.get(chunk).filter(|place| place.container == number).map(|place| place.entry(*chunk))
+            self.places.get(*chunk).filter(|place| place.container == number).map(Place::entry)
         });
         let mut entries: Vec<_> = live.collect();
         entries.sort_unstable_by_key(|entry| entry.slot);
@@ -134,9 +145,13 @@ impl Table {
         for entry in entries {
             replaced.extend(self.remove(entry.chunk));
             let Entry { chunk, version, length, offset, slot } = *entry;
-            self.places.insert(chunk, Place { container: number, version, length, offset, slot });
+            self.places.insert(Place { chunk, container: number, version, length, offset, slot });
             if let Some(container) = self.containers.get_mut(&number) {
                 container.live_bytes += entry.footprint();
+                // Doubling would leave up to half of a full container's list unused.
+                if container.chunks.len() == container.chunks.capacity() {
+                    container.chunks.reserve_exact(entries.len().max(container.chunks.len() / 8));
+                }
                 container.chunks.push(chunk);
             }
         }
@@ -145,9 +160,9 @@ impl Table {
 
     /// Marks a chunk's record as deleted, and returns its container.
     pub(super) fn remove(&mut self, chunk: ChunkId) -> Option<u32> {
-        let place = self.places.remove(&chunk)?;
+        let place = self.places.remove(chunk)?;
         let container = self.containers.get_mut(&place.container)?;
-        container.live_bytes -= place.entry(chunk).footprint();
+        container.live_bytes -= place.entry().footprint();
         container.deleted.insert(place.slot);
         Some(place.container)
     }

@@ -1,4 +1,4 @@
-//! Adds a disk's packed copies to the result of its scan, and resolves copies that are both a record and files.
+//! Lists a disk's packed copies at startup, and resolves copies that are both a record and files.
 //!
 //! Both exist after a crash during an unpacking or a fetch, or if a power cut has undone the deletion of the files. The
 //! higher version wins. With the same version the files win, because only they can have changed.
@@ -10,6 +10,7 @@ use mooseng_types::{ChunkVersion, ReplicaId};
 use super::scan::ScannedCopy;
 use crate::store::disk::ChunkDisk;
 use crate::store::sidecar::HeaderFlags;
+use crate::store::{WALK_STEP, paged};
 
 /// Returns the version of a copy's record, if it has one.
 pub(super) fn packed_version(disk: &ChunkDisk, replica: ReplicaId) -> Option<ChunkVersion> {
@@ -17,8 +18,8 @@ pub(super) fn packed_version(disk: &ChunkDisk, replica: ReplicaId) -> Option<Chu
     Some(packs.get(replica.chunk())?.version)
 }
 
-/// Removes the loser of each pair from the disk and from `found`, and adds the remaining records.
-pub(super) fn add_records(disk: &ChunkDisk, found: &mut Vec<ScannedCopy>) -> io::Result<()> {
+/// Removes the loser of each pair from the disk and from `found`.
+pub(super) fn resolve_pairs(disk: &ChunkDisk, found: &mut Vec<ScannedCopy>) -> io::Result<()> {
     let Some(packs) = disk.packs.get() else { return Ok(()) };
     let mut outdated = Vec::new();
     found.retain(|files| match packed_version(disk, files.replica) {
@@ -32,12 +33,16 @@ pub(super) fn add_records(disk: &ChunkDisk, found: &mut Vec<ScannedCopy>) -> io:
         }
         None => true,
     });
-    packs.delete(&outdated)?;
-    found.extend(packs.list().into_iter().map(|record| ScannedCopy {
+    packs.delete(&outdated)
+}
+
+/// Walks over the disk's records. Call this after the scan.
+pub(in crate::store) fn records(disk: &ChunkDisk) -> impl Iterator<Item = ScannedCopy> {
+    let page = |after| disk.packs.get().map(|packs| packs.list_after(after, WALK_STEP)).unwrap_or_default();
+    paged(page, |record| record.chunk).map(|record| ScannedCopy {
         replica: ReplicaId::full_copy(record.chunk),
         flags: HeaderFlags { version: record.version, interrupted: false, in_doubt: false },
         dirty: false,
         packed: true,
-    }));
-    Ok(())
+    })
 }

@@ -10,7 +10,7 @@ use mooseng_env::disk::OpenMode;
 use mooseng_types::ReplicaId;
 
 use super::catalogue::Catalogue;
-use super::records::{add_records, packed_version};
+use super::records::{packed_version, resolve_pairs};
 use crate::store::disk::ChunkDisk;
 use crate::store::name::{DATA, META, Stem};
 use crate::store::sidecar::{HEADER_SIZE, Header, HeaderFlags};
@@ -46,8 +46,8 @@ struct StagedFiles {
     meta: PathBuf,
 }
 
-/// Completes operations interrupted by a crash and scans the directories. Returns the copies with a valid header and
-/// moves the others aside.
+/// Completes operations interrupted by a crash and scans the directories. Returns the copies in files with a valid
+/// header, in order, and moves the others aside.
 pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCopy>> {
     let catalogue = Catalogue::read(disk);
     finish_publishing(disk)?;
@@ -94,7 +94,8 @@ pub(in crate::store) fn scan_disk(disk: &ChunkDisk) -> io::Result<Vec<ScannedCop
             }
         }
     }
-    add_records(disk, &mut found)?;
+    resolve_pairs(disk, &mut found)?;
+    found.sort_unstable_by_key(|copy| copy.replica);
     Ok(found)
 }
 

@@ -109,8 +109,11 @@ fn change(store: &Store, case: u8, chunk: usize, at: u32) {
         (5, Some(chunk)) => chunk.delete().unwrap(),
         (6, Some(chunk)) => drop(chunk.quarantine(version(at), u64::MAX)),
         (7, _) => {
-            let kept =
-                store.in_quarantine().into_iter().map(|(kept, ..)| kept).find(|kept| kept.replica == replica);
+            let kept = store
+                .in_quarantine(None, usize::MAX)
+                .into_iter()
+                .map(|(kept, ..)| kept)
+                .find(|kept| kept.replica == replica);
             kept.into_iter().for_each(|kept| drop(store.restore(replica, kept.version)));
         }
         _ => store.renew_catalogue(&store.disks()[0], 0),

@@ -91,7 +91,7 @@ fn drained_copy_moves_without_being_reported_lost() {
     assert_eq!((read(store, 1), store.list()[0].leaving), (b"MOves".to_vec(), false));
     let late = put(&old, &token(id(1), 1, 1, false), 0, b"x");
     assert!(matches!(late, Err(StoreError::Busy { .. })), "a holder of the old copy must retry: {late:?}");
-    assert_eq!(store.in_quarantine().len(), 1);
+    assert_eq!(store.in_quarantine(None, usize::MAX).len(), 1);
 }
 
 #[test]

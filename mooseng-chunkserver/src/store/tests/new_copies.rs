@@ -145,7 +145,7 @@ fn deleted_or_quarantined_copy_is_not_recreated() {
     let (store, _) = open(&disk, Path::new(ROOT));
     let remaining: Vec<_> = store.list().iter().map(|copy| copy.replica).collect();
     assert_eq!(remaining, [id(3), id(4)]);
-    assert_eq!(store.in_quarantine().len(), 1);
+    assert_eq!(store.in_quarantine(None, usize::MAX).len(), 1);
 }
 
 #[test]

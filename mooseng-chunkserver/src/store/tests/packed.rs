@@ -1,5 +1,6 @@
 //! Tests packed copies: writing, reading, changing, deleting and fetching them.
 
+mod batches;
 mod crashes;
 mod damage;
 

@@ -98,8 +98,11 @@ fn files(disk: &dyn Disk, directory: &str) -> Vec<PathBuf> {
 }
 
 fn list_quarantined(store: &Store) -> Vec<(ReplicaId, u32, u64)> {
-    let mut entries: Vec<_> =
-        store.in_quarantine().iter().map(|(it, length, _)| (it.replica, it.version.raw(), *length)).collect();
+    let mut entries: Vec<_> = store
+        .in_quarantine(None, usize::MAX)
+        .iter()
+        .map(|(it, length, _)| (it.replica, it.version.raw(), *length))
+        .collect();
     entries.sort_unstable();
     entries
 }

@@ -120,6 +120,56 @@ fn move_to_another_disk_leaves_one_good_copy() {
 }
 
 #[test]
+fn bundle_keeps_the_copy_in_use_or_restorable() {
+    let act = |store: &Store| {
+        batches::condemn(store, [2], 1000);
+        published(store).map_or(Ok(()), |_| Err(StoreError::NotFound { part: id(2) }))
+    };
+    let check = |store: &Store, _| {
+        assert!(names(&*store.disks()[0].disk, "quarantine").iter().all(|name| !name.ends_with("tmp")));
+        if published(store).is_none() {
+            store.restore(id(2), version(1)).unwrap();
+        }
+        assert!(read(store, 2).unwrap() == content(2, LENGTH));
+    };
+    at_every_step(0, |_| (), act, check);
+    let prepare = |store: &Store| {
+        write(store, [4], 10).unwrap();
+        batches::condemn(store, [2, 4], 1000);
+    };
+    at_every_step(
+        0,
+        prepare,
+        |store| store.restore(id(2), version(1)),
+        |store, succeeded| {
+            assert!(published(store).is_some() || !succeeded);
+            check(store, succeeded);
+            store.find_quarantined(id(4), version(1)).unwrap();
+        },
+    );
+}
+
+#[test]
+fn batch_of_moves_leaves_one_good_copy_of_each() {
+    let act = |store: &Store| {
+        store.set_bundling(true);
+        let moves = (1..=3).map(|raw| batches::arrival(store, raw, &content(raw, LENGTH), true));
+        store.publish_all(moves.collect::<Result<_, _>>()?).into_iter().collect()
+    };
+    for stopped in [0, 1] {
+        at_every_step(
+            stopped,
+            |_| (),
+            act,
+            |store, _| {
+                assert!(read(store, 2).unwrap() == content(2, LENGTH));
+                assert_eq!(store.list().len(), 3);
+            },
+        );
+    }
+}
+
+#[test]
 fn fetch_replaces_a_record_atomically() {
     for new in [content(7, 5000), content(7, PACKED_BYTES_MAX + 1)] {
         let act = |store: &Store| fetch(store, id(2), 2, &new);

@@ -1,0 +1,103 @@
+//! Publishes complete fetched copies. The small ones of a batch share one append to each disk's container, and the
+//! copies that they relocate share a bundle in the quarantine.
+
+use std::sync::{Arc, MutexGuard};
+
+use mooseng_types::ChunkVersion;
+
+use super::Store;
+use super::chunk::bundling::{Locked, bundle};
+use super::chunk::packed::{Packing, pack};
+use super::chunk::staging::StagedCopy;
+use super::chunk::{Phase, State};
+use super::error::StoreError;
+use super::relocate::Relocation;
+
+/// A fetched copy that is complete.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) staged: StagedCopy,
+    pub(crate) version: ChunkVersion,
+    /// Whether it replaces a copy in doubt that has the same version.
+    pub(crate) replace: bool,
+    /// The copy on another disk that it replaces.
+    pub(crate) relocation: Option<Relocation>,
+}
+
+/// The copy that an arrival relocates, with its lock held.
+type Leaving<'a> = Option<(&'a Relocation, MutexGuard<'a, State>)>;
+
+impl Store {
+    /// Durably publishes a copy.
+    pub(crate) fn publish(&self, arrival: Arrival) -> Result<(), StoreError> {
+        let Arrival { staged, version, replace, relocation } = arrival;
+        match relocation {
+            Some(old) => self.relocate(old, &Arc::clone(staged.chunk()), staged, version),
+            None => staged.publish(version, replace),
+        }
+    }
+
+    /// Durably publishes copies of distinct chunks, and returns the result of each.
+    pub(crate) fn publish_all(&self, arrivals: Vec<Arrival>) -> Vec<Result<(), StoreError>> {
+        let mut is_published = vec![false; arrivals.len()];
+        for disk in &self.disks {
+            let mut here: Vec<_> = arrivals.iter().zip(&mut is_published).collect();
+            here.retain(|(arrival, _)| Arc::ptr_eq(arrival.staged.chunk().disk(), disk));
+            here.sort_unstable_by_key(|(arrival, _)| arrival.staged.chunk().id());
+            self.pack_arrivals(here);
+        }
+        // The others replace a copy, need files, or get their own error this way.
+        let finish = |(arrival, is_published)| if is_published { Ok(()) } else { self.publish(arrival) };
+        arrivals.into_iter().zip(is_published).map(finish).collect()
+    }
+
+    /// Packs those arrivals of one disk that are new on it, and sets their flags. They are sorted by id.
+    fn pack_arrivals(&self, arrivals: Vec<(&Arrival, &mut bool)>) {
+        let (mut packings, mut rest): (Vec<_>, Vec<_>) = arrivals
+            .into_iter()
+            .filter_map(|(arrival, flag)| lock(arrival).map(|(new, old)| (new, (old, flag))))
+            .unzip();
+        let Some(disk) = packings.first().map(|packing| Arc::clone(packing.chunk.disk())) else { return };
+        if let Err(error) = pack(&disk, &mut packings) {
+            tracing::debug!(%error, "failed to pack fetched copies together; publishing each on its own");
+        }
+        for (Packing { chunk, state, .. }, (leaving, is_published)) in packings.iter_mut().zip(&mut rest) {
+            // The old copy is present and locked, so it has kept its place in the index.
+            **is_published = state.phase == Phase::Present
+                && leaving.as_ref().is_none_or(|(old, _)| self.insert(chunk, Some(&old.chunk)).is_ok());
+            if **is_published {
+                chunk.mark_verified(state, None);
+            }
+        }
+        drop(packings);
+        let replaced =
+            rest.into_iter().filter_map(|(leaving, is_published)| leaving.filter(|_| *is_published));
+        self.quarantine_replaced(replaced.collect());
+    }
+
+    fn quarantine_replaced(&self, mut replaced: Vec<(&Relocation, MutexGuard<'_, State>)>) {
+        let until_unix_s = replaced.iter().map(|(old, _)| old.until_unix_s).max().unwrap_or(0);
+        for disk in &self.disks {
+            let here = replaced.extract_if(.., |(old, _)| Arc::ptr_eq(old.chunk.disk(), disk));
+            let mut here: Vec<Locked<'_>> = here.map(|(old, state)| (&old.chunk, state)).collect();
+            bundle(disk, &mut here, until_unix_s);
+            for (chunk, state) in here.iter_mut().filter(|(_, state)| state.phase == Phase::Present) {
+                chunk.quarantine_replaced(state, until_unix_s);
+            }
+        }
+    }
+}
+
+/// Locks an arrival that can be packed with others, and the packed copy that it relocates.
+fn lock(arrival: &Arrival) -> Option<(Packing<'_>, Leaving<'_>)> {
+    let content = arrival.staged.content(arrival.version)?;
+    let leaving = match &arrival.relocation {
+        Some(old) => {
+            Some((old, Some(old.chunk.lock()).filter(|state| state.packed && old.is_unchanged(state))?))
+        }
+        None => None,
+    };
+    let chunk = arrival.staged.chunk();
+    let state = chunk.lock();
+    (state.phase == Phase::Absent).then_some((Packing { chunk, state, content }, leaving))
+}

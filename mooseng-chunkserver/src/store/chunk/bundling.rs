@@ -1,0 +1,95 @@
+//! Moves packed copies into a bundle in the quarantine, many at once, and restores one from there.
+
+use std::sync::{Arc, MutexGuard};
+
+use super::packed::{Content, Packing, pack};
+use super::{Chunk, Phase, State};
+use crate::store::disk::ChunkDisk;
+use crate::store::error::StoreError;
+use crate::store::pack::NewCopy;
+use crate::store::quarantine::QuarantineEntry;
+use crate::store::quarantine::bundles::COPIES_MAX;
+
+/// A bundle is complete once it has this much data.
+const BUNDLE_BYTES: usize = 8 << 20;
+
+/// A copy with its lock held.
+pub(in crate::store) type Locked<'a> = (&'a Arc<Chunk>, MutexGuard<'a, State>);
+
+/// Quarantines the packed ones among copies of `disk`, which are sorted by id. Those that are not gone afterwards must
+/// be quarantined one at a time, which also handles their errors. Reports nothing.
+///
+/// Readers need not finish first: they keep the container open, and its bytes do not change.
+pub(in crate::store) fn bundle(disk: &ChunkDisk, copies: &mut [Locked<'_>], until_unix_s: u64) {
+    let is_packed = |(_, state): &&mut Locked<'_>| state.packed && state.phase == Phase::Present;
+    let mut left = copies.iter_mut().filter(is_packed).peekable();
+    while left.peek().is_some() && disk.packs.may_bundle() && !disk.failed() {
+        let (mut members, mut contents, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while bytes < BUNDLE_BYTES
+            && members.len() < COPIES_MAX
+            && let Some(copy) = left.next()
+        {
+            if let Ok(content) = copy.0.read_record() {
+                bytes += content.data.len();
+                contents.push(content);
+                members.push(copy);
+            }
+        }
+        if let Err(error) = move_in(disk, &mut members, &contents, until_unix_s) {
+            return tracing::debug!(%error, "failed to quarantine packed copies together; moving each on its own");
+        }
+    }
+}
+
+fn move_in(
+    disk: &ChunkDisk,
+    members: &mut [&mut Locked<'_>],
+    contents: &[NewCopy],
+    until_unix_s: u64,
+) -> Result<(), StoreError> {
+    let Some(first) = members.first().map(|(chunk, _)| chunk.id()) else { return Ok(()) };
+    let bytes = contents.iter().map(|copy| copy.data.len() as u64).sum();
+    if !disk.has_space_to_unpack(bytes) {
+        return Err(disk.no_space(first));
+    }
+    disk.change_packs(first, |_| disk.quarantine.bundles.add(until_unix_s, contents))?;
+    disk.consume_space(bytes);
+    let ids: Vec<_> = contents.iter().map(|copy| copy.chunk).collect();
+    let deleted = disk.change_packs(first, |packs| packs.delete(&ids));
+    // A failed deletion may have made records unreadable. If they return at the next start, they are surplus again.
+    let packs = disk.packs.get().filter(|_| !disk.failed());
+    for (chunk, state) in members.iter_mut().map(|member| &mut **member) {
+        if deleted.is_ok() || packs.as_ref().is_some_and(|packs| packs.get(chunk.id().chunk()).is_none()) {
+            (state.phase, state.packed) = (Phase::Gone, false);
+            chunk.unpublish();
+            disk.uncount_copy();
+        }
+    }
+    deleted
+}
+
+impl Chunk {
+    /// Like [`Self::restore`], for a copy from a bundle. It becomes a record again, with its stored checksums.
+    pub(in crate::store) fn restore_bundled(
+        self: &Arc<Self>,
+        entry: &QuarantineEntry,
+        copy: &NewCopy,
+        insert: impl FnOnce() -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let content = Content { version: copy.version, bytes: &copy.data, checksums: &copy.checksums };
+        let mut packing = [Packing { chunk: self, state: self.lock(), content }];
+        insert()?;
+        let packed = pack(&self.disk, &mut packing);
+        let [Packing { mut state, .. }] = packing;
+        if state.phase != Phase::Present {
+            state.phase = Phase::Gone;
+            return packed;
+        }
+        self.disk.damaged().unmark(self.id());
+        self.report_again(&state);
+        if let Err(error) = self.disk.quarantine.bundles.remove(entry) {
+            tracing::warn!(copy = %self.id(), %error, "a restored copy also stays in quarantine until it expires");
+        }
+        Ok(())
+    }
+}
