@@ -2,7 +2,8 @@
 //!
 //! Clients pool connections and reconnect if the server has closed one. An idle client connection therefore expires,
 //! and is evicted early when the table is full. The same goes for the connections of a principal at its own limit.
-//! Connections from other chunkservers are few and never expire.
+//! Connections from other servers are few and never expire. Clients cannot fill the table, so servers and
+//! administrators get in even if no client is idle.
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Shutdown, TcpListener};
@@ -35,6 +36,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const IDLE_TIMEOUT_WHEN_FULL: Duration = Duration::from_millis(100);
 /// A full table closes up to this fraction of its connections at once, so that one scan admits many new ones.
 const EVICTED_AT_ONCE: usize = 16;
+
+/// Clients are refused while no more than this fraction of the table is free.
+const RESERVED: usize = 6;
 
 /// The connections of a server, and their threads.
 #[derive(Debug)]
@@ -102,6 +106,14 @@ impl Open {
         if let Some((_, source)) = at.and_then(|at| self.unauthenticated.remove(at)) {
             self.limiter.end(source, id);
         }
+    }
+
+    /// Makes room for a client's connection among the `max` authenticated ones that leave the reserve free.
+    fn make_room_for_client(&mut self, max: usize, now: Duration) -> bool {
+        if self.principals.len() >= max {
+            self.close_idle(now, IDLE_TIMEOUT_WHEN_FULL, max.div_ceil(EVICTED_AT_ONCE), None);
+        }
+        self.principals.len() < max
     }
 
     /// Counts a connection towards its principal's limit, at which it replaces that principal's idle ones.
@@ -189,11 +201,20 @@ impl Connections {
     fn admit(&self, service: &Service, id: u64, principal: &Principal) -> Result<(), CallError> {
         let policy = service.credentials.endpoint.node().policy();
         let limit = policy.map_or(0, |policy| policy.message().principal_connections_max);
-        let admitted = self.lock().admit(id, principal, limit, service.clock.monotonic());
+        let admitted = self.admit_at(id, principal, limit, service.clock.monotonic());
         admitted.map_err(|error| {
             service.rpc_metrics.rejections().denied(CONNECTION_LIMIT, principal, &error);
             fault(ChunkCause::Busy, error.to_string())
         })
+    }
+
+    fn admit_at(&self, id: u64, principal: &Principal, limit: u32, now: Duration) -> Result<(), CallError> {
+        let (mut open, max) = (self.lock(), self.max - self.max / RESERVED);
+        if principal.role == Role::Client && !open.make_room_for_client(max, now) {
+            let message = format!("the server has {max} connections, its limit for clients");
+            return Err(CallError::Unavailable { message });
+        }
+        open.admit(id, principal, limit, now)
     }
 
     /// Makes a client's connection expire when it is idle.
@@ -245,7 +266,7 @@ mod tests {
     use mooseng_env::{Clock, SystemClock, nonce};
     use mooseng_protocol::handshake::Caller;
     use mooseng_protocol::pb;
-    use mooseng_protocol::principal::PrincipalKey;
+    use mooseng_protocol::principal::{Credential, PrincipalKey};
 
     #[test]
     fn idle_connection_expires_but_busy_one_stays() {
@@ -267,6 +288,18 @@ mod tests {
         connections.expire(clock.monotonic() + IDLE_TIMEOUT);
         assert_eq!(Vec::from_iter(connections.lock().sockets.keys().copied()), [1]);
         assert_eq!((&idle).read(&mut [0]).unwrap(), 0);
+    }
+
+    #[test]
+    fn busy_clients_leave_room_for_servers_and_administrators() {
+        let connections = Connections::new(12);
+        let admit = |id: u64, role| {
+            let credential = Credential { address: Some([127, 0, 0, id as u8].into()), ..Default::default() };
+            let principal = Principal { role, name: String::new(), node: 0, client: None, credential };
+            connections.admit_at(id, &principal, 0, Duration::ZERO).is_ok()
+        };
+        assert_eq!((0..12).filter(|id| admit(*id, Role::Client)).count(), 10);
+        assert!(admit(20, Role::Chunkserver) && admit(21, Role::Admin));
     }
 
     #[test]

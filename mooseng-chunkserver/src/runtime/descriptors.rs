@@ -1,7 +1,7 @@
 //! Divides the descriptor limit of the process between connections and open copies. Pure.
 
-/// Each connection has two threads.
-const CONNECTIONS_MAX: u64 = 4096;
+/// Each connection has two threads, and each thread has four memory mappings. Linux allows 65,530 by default.
+const CONNECTIONS_MAX: u64 = 6144;
 /// The data file, the same file opened for direct I/O, and the sidecar of a dirty copy.
 const PER_COPY: u64 = 3;
 
@@ -29,7 +29,16 @@ mod tests {
     #[test]
     fn shares_scale_with_descriptor_limit() {
         assert_eq!(Descriptors::of(1024), Descriptors { connections: 256, open_copies: 213 });
-        assert_eq!(Descriptors::of(65_536), Descriptors { connections: 4096, open_copies: 17_749 });
-        assert_eq!(Descriptors::of(u64::MAX).connections, 4096);
+        assert_eq!(Descriptors::of(65_536), Descriptors { connections: 6144, open_copies: 17_066 });
+        assert_eq!(Descriptors::of(u64::MAX).connections, 6144);
+    }
+
+    #[test]
+    fn systemd_unit_allows_all_connections() {
+        let unit = include_str!("../../../packaging/systemd/mooseng-chunkserver.service");
+        let value =
+            |key| unit.lines().find_map(|line| line.strip_prefix(key)).unwrap().parse::<u64>().unwrap();
+        assert_eq!(Descriptors::of(value("LimitNOFILE=")).connections as u64, CONNECTIONS_MAX);
+        assert!(value("TasksMax=") >= 2 * CONNECTIONS_MAX + 4096);
     }
 }
