@@ -74,7 +74,7 @@ impl Default for Config {
             certificate_file: PathBuf::new(),
             io_threads_per_disk: 4,
             reserve_bytes: 256 << 20,
-            scrub_days: 7,
+            scrub_days: 30,
             fetches: 4,
             fetch_bytes_per_s: 0,
             metrics_listen: Daemon::Chunkserver.default_listen().into(),

@@ -291,6 +291,20 @@ mod tests {
     }
 
     #[test]
+    fn default_pass_spares_a_large_disk_and_keeps_pace_with_many_copies() {
+        let period = crate::Config::default().scrub_period().unwrap();
+        assert!(
+            20 * 365 * DAY / period.as_secs() < 550 / 2,
+            "TB a year; half of the rating is left for clients"
+        );
+        let mut scrub = ScrubSchedule::new(Some(period), Progress::default());
+        scrub.start(now(0), None);
+        scrub.listed(now(0), (0..10_000).map(replica).collect(), 100_000_000);
+        let read = run(&mut scrub, &BTreeSet::new(), 0, 101).len() as u64;
+        assert!(read * period.as_secs() / 100 > 100_000_000, "{read} in 100 s");
+    }
+
+    #[test]
     fn pass_resumes_after_restart_with_bounded_speedup() {
         let copies: BTreeSet<_> = (0..100).map(replica).collect();
         let period = Some(Duration::from_secs(DAY));
