@@ -59,9 +59,7 @@ pub use packed::PackedData;
 pub(crate) use quarantine::QuarantineEntry;
 use recovery::catalogue::Catalogue;
 pub(crate) use relocate::Relocation;
-
-/// Entries that a walk over a disk takes from the index at once, so that requests do not wait for the walk.
-const WALK_STEP: usize = 4096;
+use sorted::{WALK_STEP, paged};
 
 /// The state of a copy as reported to the masters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -387,17 +385,6 @@ impl Store {
     fn lock(&self) -> MutexGuard<'_, Index> {
         self.index.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-/// Iterates over the pages that `page` returns for the key of the last item so far, until one is empty.
-fn paged<K, T>(mut page: impl FnMut(Option<K>) -> Vec<T>, key: impl Fn(&T) -> K) -> impl Iterator<Item = T> {
-    let mut after = None;
-    let pages = std::iter::from_fn(move || {
-        let items = page(after.take());
-        after = Some(key(items.last()?));
-        Some(items)
-    });
-    pages.fuse().flatten()
 }
 
 /// Adds the damaged copies of `disk` to `index`, unless it has others in their place.

@@ -35,7 +35,7 @@ mod tests {
 
     #[test]
     fn systemd_unit_allows_all_connections() {
-        let unit = include_str!("../../../packaging/systemd/mooseng-chunkserver.service");
+        let unit = include_str!("../../testdata/mooseng-chunkserver.service");
         let value =
             |key| unit.lines().find_map(|line| line.strip_prefix(key)).unwrap().parse::<u64>().unwrap();
         assert_eq!(Descriptors::of(value("LimitNOFILE=")).connections as u64, CONNECTIONS_MAX);

@@ -18,7 +18,7 @@ use crate::runtime::fetcher::Fetcher;
 use crate::runtime::housekeeping::start_scrubber;
 use crate::store::Store;
 
-/// Copies in files of their own that one disk job quarantines: enough to be fast, few enough to let other jobs interleave.
+/// Copies that one disk job quarantines singly: enough to be fast, few enough to let other jobs interleave.
 const QUARANTINE_BATCH: usize = 64;
 /// The same for copies that share their syncs or need none.
 const SHARED_BATCH: usize = 1024;

@@ -140,8 +140,8 @@ impl State {
 }
 
 impl Fetcher {
-    /// Creates a fetcher that runs up to `limit` fetches and batches per disk, or one each while clients are active, at `bytes_per_s` in
-    /// total (0 for unlimited).
+    /// Creates a fetcher that runs up to `limit` fetches and batches per disk, or one each while clients are active,
+    /// at `bytes_per_s` in total (0 for unlimited).
     pub(crate) fn new(service: Arc<Service>, caller: Caller, limit: usize, bytes_per_s: u64) -> Arc<Self> {
         let queue = FetchQueue::new(service.pools.len());
         let state = State {

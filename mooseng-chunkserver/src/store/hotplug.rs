@@ -11,7 +11,8 @@ use super::disk::anchor::out_of_files;
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
 use super::index::Index;
-use super::{Store, WALK_STEP, index_damaged, index_disk};
+use super::sorted::WALK_STEP;
+use super::{Store, index_damaged, index_disk};
 use crate::copy_events::CopyEvent;
 
 /// Why a disk was not removed.

@@ -10,6 +10,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 const LEAF_MAX: usize = 256;
 /// A leaf grows by this many items, and shrinks when twice as many places are unused.
 const GROWTH: usize = 16;
+/// Entries that a walk takes from a locked set at once, so that requests do not wait for the walk.
+pub(super) const WALK_STEP: usize = 4096;
 
 /// An item that contains its key.
 pub(super) trait Keyed: Copy {
@@ -111,6 +113,20 @@ impl<T: Keyed> SortedSet<T> {
     pub(super) fn allocated(&self) -> usize {
         self.leaves.values().map(|leaf| leaf.capacity() * size_of::<T>()).sum()
     }
+}
+
+/// Iterates over the pages that `page` returns for the key of the last item so far, until one is empty.
+pub(super) fn paged<K, T>(
+    mut page: impl FnMut(Option<K>) -> Vec<T>,
+    key: impl Fn(&T) -> K,
+) -> impl Iterator<Item = T> {
+    let mut after = None;
+    let pages = std::iter::from_fn(move || {
+        let items = page(after.take());
+        after = Some(key(items.last()?));
+        Some(items)
+    });
+    pages.fuse().flatten()
 }
 
 fn insert_at<T>(leaf: &mut Vec<T>, at: usize, item: T) {

@@ -139,8 +139,8 @@ impl Mux {
         self.wait_for_payload::<R>(self.begin(request, &[]), timeout)
     }
 
-    /// Like [`Self::call_for_payload`], but sends all requests before it waits. After one has timed out, it does not wait
-    /// for the later ones.
+    /// Like [`Self::call_for_payload`], but sends all requests before it waits. After one has timed out, it does not
+    /// wait for the later ones.
     pub fn call_all_for_payload<R: Rpc>(
         &self,
         requests: &[R],

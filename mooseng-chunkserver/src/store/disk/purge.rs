@@ -10,8 +10,8 @@ use super::anchor::out_of_files;
 use super::{ChunkDisk, is_full};
 use crate::time::Now;
 
-/// Maximum expired copies or bundles purged from quarantine per housekeeping round, so that a start with all clocks set to next year cannot
-/// empty it before an operator notices.
+/// Maximum expired copies or bundles purged from quarantine per housekeeping round, so that a start with all clocks
+/// set to next year cannot empty it before an operator notices.
 const EXPIRED_PER_ROUND: usize = 16;
 /// When freeing space: the copies deleted before free space is first measured (doubling at each step), and the maximum
 /// steps per round.

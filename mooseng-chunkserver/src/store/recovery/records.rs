@@ -10,7 +10,7 @@ use mooseng_types::{ChunkVersion, ReplicaId};
 use super::scan::ScannedCopy;
 use crate::store::disk::ChunkDisk;
 use crate::store::sidecar::HeaderFlags;
-use crate::store::{WALK_STEP, paged};
+use crate::store::sorted::{WALK_STEP, paged};
 
 /// Returns the version of a copy's record, if it has one.
 pub(super) fn packed_version(disk: &ChunkDisk, replica: ReplicaId) -> Option<ChunkVersion> {
