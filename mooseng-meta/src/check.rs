@@ -1,10 +1,16 @@
 //! File system check: verifies that the metadata tables are consistent with each other.
+//!
+//! The check runs on a leader, beside its other work, so it holds no table in memory. It scans the tables in order, and
+//! keeps only [sets of ids](id_set) and [sums of hashes](balance).
 
 mod acls;
+mod balance;
 mod cells;
 mod chunk_reservations;
 mod chunks;
 mod classes;
+mod contents;
+mod id_set;
 mod locks;
 mod mirror;
 mod names;
@@ -14,12 +20,16 @@ mod shared;
 mod snapshots;
 mod staged;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use mooseng_types::{CellId, ClassId, FileKind, InodeFlags, InodeId};
+use mooseng_types::{CellId, InodeId};
 
+use self::balance::Balance;
+use self::classes::Classes;
+use self::contents::Contents;
+use self::id_set::IdSet;
+use self::names::Names;
 use crate::codec::v1::row::decode;
 use crate::inode::InodeRow;
 use crate::key;
@@ -32,6 +42,9 @@ use crate::trash_row::TrashRow;
 #[doc(hidden)]
 pub use crate::compat::Checked;
 
+/// The most inconsistencies that are described. Further ones are counted.
+const VIOLATIONS_MAX: usize = 1000;
+
 /// A metadata inconsistency.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation(String);
@@ -42,50 +55,29 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The fields of an inode that the check compares, kept small because there may be very many.
-#[derive(Clone, Copy)]
-struct Object {
-    size: u64,
-    parent: InodeId,
-    nlink: u32,
-    /// Number of directory entries that refer to it.
-    names: u32,
-    xattr_names: u32,
-    class: ClassId,
-    kind: FileKind,
-    flags: InodeFlags,
-}
-
-impl Object {
-    fn new(row: &InodeRow) -> Self {
-        let InodeRow { size, parent, nlink, xattr_names, class, kind, .. } = *row;
-        Self { size, parent, nlink, names: 0, flags: row.flags, xattr_names, class, kind }
-    }
-
-    fn is_dir(&self) -> bool {
-        self.kind == FileKind::Directory
-    }
-
-    fn is_file(&self) -> bool {
-        self.kind == FileKind::File
-    }
-}
-
 /// The check's working state and results.
 struct Findings<'a> {
     state: &'a MetaState,
-    inodes: BTreeMap<InodeId, Object>,
-    orphans: BTreeSet<InodeId>,
-    trashed: BTreeSet<InodeId>,
+    inodes: IdSet,
+    /// The regular files.
+    files: IdSet,
+    /// The objects with inline content.
+    inlined: IdSet,
+    orphans: IdSet,
+    trashed: IdSet,
     /// The objects that have no name while a round is installed.
-    unnamed: BTreeSet<InodeId>,
+    unnamed: IdSet,
     violations: Vec<Violation>,
+    /// The number of further violations.
+    omitted: u64,
 }
 
 impl Findings<'_> {
     fn require(&mut self, holds: bool, otherwise: impl FnOnce() -> String) {
-        if !holds {
+        if !holds && self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(Violation(otherwise()));
+        } else {
+            self.omitted += u64::from(!holds);
         }
     }
 
@@ -93,15 +85,23 @@ impl Findings<'_> {
         self.state.cell().root()
     }
 
+    fn exists(&self, inode: InodeId) -> bool {
+        self.inodes.contains(inode.raw())
+    }
+
     fn is_file(&self, inode: InodeId) -> bool {
-        self.inodes.get(&inode).is_some_and(Object::is_file)
+        self.files.contains(inode.raw())
+    }
+
+    fn is_deleted(&self, inode: InodeId) -> bool {
+        self.orphans.contains(inode.raw()) || self.trashed.contains(inode.raw())
     }
 }
 
 /// The result of a check.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CheckReport {
-    /// All inconsistencies; empty if there are none.
+    /// The inconsistencies, as [`check`] returns them.
     pub violations: Vec<Violation>,
     /// The totals according to the counters.
     pub totals: Totals,
@@ -114,32 +114,31 @@ pub fn check_view(view: Arc<dyn StoreView>, cell: CellId) -> Result<CheckReport,
     Ok(CheckReport { violations: check(&state), totals: state.totals() })
 }
 
-/// Returns all inconsistencies in the metadata. Memory use is proportional to the namespace.
+/// Returns the inconsistencies in the metadata. After the first 1,000, a last one gives the number of the others.
 #[must_use]
 pub fn check(state: &MetaState) -> Vec<Violation> {
-    let id = |key: &[u8]| InodeId::from_raw(key::number_at(key, 1));
+    let [inodes, files, inlined, orphans, trashed, unnamed] = Default::default();
     let mut findings = Findings {
         state,
-        inodes: BTreeMap::new(),
-        orphans: BTreeSet::new(),
-        trashed: BTreeSet::new(),
-        unnamed: BTreeSet::new(),
+        inodes,
+        files,
+        inlined,
+        orphans,
+        trashed,
+        unnamed,
         violations: Vec::new(),
+        omitted: 0,
     };
-    each(state, b"i", |key, value| {
-        findings.inodes.insert(id(key), Object::new(&decode(key, value)));
-    });
     each(state, b"o", |key, _| {
-        findings.orphans.insert(id(key));
+        findings.orphans.insert(inode_of(key).raw());
     });
     each(state, key::install::UNNAMED, |key, _| {
-        findings.unnamed.insert(key::install::inode_at(key));
+        findings.unnamed.insert(key::install::inode_at(key).raw());
     });
     check_trash(&mut findings);
-    names::check(&mut findings);
+    check_objects(&mut findings);
     chunks::check(&mut findings);
     chunk_reservations::check(&mut findings);
-    classes::check(&mut findings);
     locks::check(&mut findings);
     acls::check(&mut findings);
     cells::check(&mut findings);
@@ -147,8 +146,44 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     mirror::check(&mut findings);
     shared::check(&mut findings);
     security::check(&mut findings);
-    check_totals(&mut findings);
-    findings.violations
+    let Findings { mut violations, omitted, .. } = findings;
+    violations.extend((omitted > 0).then(|| Violation(format!("and {omitted} more"))));
+    violations
+}
+
+/// Scans the objects twice: to learn what the other tables must hold, and to check each object against them.
+fn check_objects(findings: &mut Findings<'_>) {
+    let (state, mut names, mut used) = (findings.state, Names::new(findings), 0_u64);
+    each(state, b"i", |key, value| {
+        let (inode, row) = (inode_of(key), decode::<InodeRow>(key, value));
+        findings.inodes.insert(inode.raw());
+        if row.is_file() {
+            findings.files.insert(inode.raw());
+            used = used.wrapping_add(row.size);
+        }
+        names.expect(findings, inode, &row);
+    });
+    names.check_entries(findings);
+    let (mut contents, mut classes) = (Contents::check_rows(findings), Classes::check_rows(findings));
+    let pinned = state.cell_map().pinned();
+    each(state, b"i", |key, value| {
+        let (inode, row) = (inode_of(key), decode::<InodeRow>(key, value));
+        names.check_object(findings, inode, &row);
+        contents.check_object(findings, inode, &row);
+        classes.iter_mut().for_each(|classes| classes.check_object(findings, inode, row.class));
+        chunks::check_allocation(findings, inode, &row);
+        acls::check_object(findings, inode, &row);
+        cells::check_object(findings, inode, row.flags, pinned.contains(&inode));
+    });
+    names::check_deleted(findings);
+    contents.finish(findings);
+    classes.into_iter().for_each(|classes| classes.finish(findings));
+    check_totals(findings, used);
+}
+
+/// Returns the object of a key that starts with one.
+fn inode_of(key: &[u8]) -> InodeId {
+    InodeId::from_raw(key::number_at(key, 1))
 }
 
 /// Visits every row of a table without loading them all into memory.
@@ -161,29 +196,38 @@ fn each(state: &MetaState, table: &[u8], mut show: impl FnMut(&[u8], &[u8])) {
 
 /// Checks that exactly the objects in the trash have an expiry row.
 fn check_trash(findings: &mut Findings<'_>) {
-    let mut wanted = BTreeSet::new();
-    each(findings.state, b"w", |key, value| {
-        let inode = InodeId::from_raw(key::number_at(key, 1));
-        findings.trashed.insert(inode);
-        wanted.insert(key::trash_end(decode::<TrashRow>(key, value).due(), inode).to_vec());
+    let (state, mut balance) = (findings.state, Balance::new(findings.state.totals().inodes));
+    let end = |key: &[u8], value: &[u8]| key::trash_end(decode::<TrashRow>(key, value).due(), inode_of(key));
+    let fact = |end: &[u8]| [key::number_at(end, 1), end.len() as u64];
+    each(state, b"w", |key, value| {
+        findings.trashed.insert(inode_of(key).raw());
+        balance.add(inode_of(key).raw(), fact(&end(key, value)), 1);
     });
-    let mut ends = BTreeSet::new();
-    each(findings.state, b"e", |key, _| {
-        ends.insert(key.to_vec());
+    each(state, b"e", |key, _| balance.subtract(key::number_at(key, 9), fact(key), 1));
+    if !balance.has_suspects() {
+        return;
+    }
+    // The first expiry row that is missing or stray.
+    let (rows, mut first) = (&state.tables.rows, None);
+    let mut inspect = |end: &[u8], is_matched: &dyn Fn(InodeId) -> bool| {
+        let (due, inode) = (key::number_at(end, 1), InodeId::from_raw(key::number_at(end, 9)));
+        if balance.is_suspect(inode.raw()) && !is_matched(inode) {
+            first = first.into_iter().chain([(due, inode)]).min();
+        }
+    };
+    each(state, b"w", |key, value| inspect(&end(key, value), &|_| rows.contains(&end(key, value))));
+    each(state, b"e", |found, _| {
+        let matches = |key: &[u8]| rows.read(key, |value| end(key, value) == found) == Some(true);
+        inspect(found, &|inode| matches(&key::trashed(inode)));
     });
-    let other = wanted.symmetric_difference(&ends).next().map(|key| key::number_at(key, 9));
-    findings.require(other.is_none(), || {
-        format!(
-            "{} has an expiry row without a trash row, or the reverse",
-            InodeId::from_raw(other.unwrap_or(0))
-        )
-    });
+    if let Some((_, inode)) = first {
+        findings.require(false, || format!("{inode} has an expiry row without a trash row, or the reverse"));
+    }
 }
 
-fn check_totals(findings: &mut Findings<'_>) {
-    let counters = findings.state.tables.counters;
-    let inodes = findings.inodes.len() as u64;
-    let used: u64 = findings.inodes.values().filter(|row| row.is_file()).map(|row| row.size).sum();
+/// `used` is the sum of the files' lengths.
+fn check_totals(findings: &mut Findings<'_>, used: u64) {
+    let (counters, inodes) = (findings.state.tables.counters, findings.inodes.count());
     let totals = counters.totals;
     findings.require(totals.inodes == inodes, || {
         format!("found {inodes} objects, but the counter is {}", totals.inodes)
@@ -191,15 +235,16 @@ fn check_totals(findings: &mut Findings<'_>) {
     findings.require(totals.used_bytes == used, || {
         format!("files have {used} bytes, but the counter is {}", totals.used_bytes)
     });
-    let ends = [findings.inodes.first_key_value(), findings.inodes.last_key_value()];
+    let ends = [findings.inodes.iter().next(), findings.inodes.iter().next_back()];
     let cell = findings.state.cell();
-    for inode in ends.map(|end| end.map(|(&inode, _)| inode)).into_iter().flatten() {
+    for inode in ends.into_iter().flatten().map(InodeId::from_raw) {
         findings
             .require(inode.cell() == cell, || format!("{inode} belongs to {}, not to {cell}", inode.cell()));
     }
     // Higher counts belong to the other cells of the junction.
     let unissued = counters.next_inode..=findings.state.cell_state().last_inode_count();
-    let early = findings.inodes.keys().copied().rfind(|inode| unissued.contains(&inode.count()));
+    let early =
+        findings.inodes.iter().map(InodeId::from_raw).rfind(|inode| unissued.contains(&inode.count()));
     if let Some(inode) = early {
         findings.require(false, || format!("{inode} would be allocated again"));
     }

@@ -20,8 +20,6 @@ use crate::group::Group;
 
 /// The maximum number of requests that wait for a scan to start.
 const WAITING_MAX: usize = 16;
-/// The maximum number of violations reported individually. The rest are counted.
-const VIOLATIONS_MAX: usize = 1000;
 /// The maximum number of objects whose names one request may ask for.
 const NAMED_MAX: usize = 10_000;
 /// The maximum number of deleted objects in one reply.
@@ -166,7 +164,8 @@ impl Scans {
         self.running = served.map(|it| (it.conn, it.header)).collect();
         let totals = group.state().totals();
         self.expected = match scan {
-            Scan::Check => Some(("check", 2 * totals.inodes + totals.chunks)),
+            // The check reads each inode twice, and its entry.
+            Scan::Check => Some(("check", 3 * totals.inodes + totals.chunks)),
             Scan::Names(_) => Some(("names", totals.inodes)),
             Scan::Trash(_) => None,
         };
@@ -203,11 +202,7 @@ impl Scans {
 }
 
 fn checked(found: &CheckReport) -> pb::CheckReply {
-    let mut violations: Vec<String> =
-        found.violations.iter().take(VIOLATIONS_MAX).map(ToString::to_string).collect();
-    if found.violations.len() > VIOLATIONS_MAX {
-        violations.push(format!("and {} more", found.violations.len() - VIOLATIONS_MAX));
-    }
+    let violations = found.violations.iter().map(ToString::to_string).collect();
     pb::CheckReply { violations, inodes: found.totals.inodes, chunks: found.totals.chunks }
 }
 

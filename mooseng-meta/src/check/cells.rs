@@ -22,21 +22,18 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     for junction in map.junctions.values() {
         check_junction(findings, junction);
     }
-    let pinned = map.pinned();
-    let is_linked = |inode| map.junction_at(inode).is_some_and(|junction| map.is_linked(junction.id));
-    let disagrees = |inode: InodeId, flags: InodeFlags| {
-        let is_pinned = pinned.contains(&inode);
-        flags.has(InodeFlags::PINNED) != is_pinned
-            || flags.has(InodeFlags::JUNCTION) != (is_pinned && is_linked(inode))
-    };
-    let wrong = findings.inodes.iter().filter(|(inode, row)| disagrees(**inode, row.flags));
-    for inode in wrong.map(|(&inode, _)| inode).collect::<Vec<_>>() {
-        findings.require(false, || format!("the flags of {inode} and the cell map disagree"));
-    }
     // A member that leaves a shared directory is sealed with its files.
     let is_sealed = findings.state.cell_state().is_sealed && findings.state.members().is_none();
-    findings
-        .require(!is_sealed || findings.inodes.len() <= 1, || "the cell is sealed but not empty".to_owned());
+    findings.require(!is_sealed || findings.inodes.count() <= 1, || {
+        "the cell is sealed but not empty".to_owned()
+    });
+}
+
+pub(super) fn check_object(findings: &mut Findings<'_>, inode: InodeId, flags: InodeFlags, is_pinned: bool) {
+    let map = findings.state.cell_map();
+    let is_junction = is_pinned && map.junction_at(inode).is_some_and(|junction| map.is_linked(junction.id));
+    let agrees = flags.has(InodeFlags::PINNED) == is_pinned && flags.has(InodeFlags::JUNCTION) == is_junction;
+    findings.require(agrees, || format!("the flags of {inode} and the cell map disagree"));
 }
 
 fn check_junction(findings: &mut Findings<'_>, junction: &Junction) {

@@ -1,124 +1,173 @@
 //! Checks chunks, their positions in files and their leases.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use mooseng_types::allocation::blocks_touching;
-use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, InodeId, SessionId};
+use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, InodeId, ReplicaId, ServerId, SessionId};
 
-use super::{Findings, each};
+use super::balance::Balance;
+use super::id_set::IdSet;
+use super::{Findings, each, inode_of};
 use crate::chunk::{ChunkRow, FULL_LENGTH};
 use crate::codec::v1::row::{Number, decode};
 use crate::inode::InodeRow;
 use crate::key;
 use crate::layout::Layout;
 use crate::op::allocation;
+use crate::state::MetaState;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
-    let rows = &findings.state.tables.rows;
-    let id = |key: &[u8]| ChunkId::from_raw(key::number_at(key, 1));
-    let mut chunks: BTreeMap<ChunkId, ChunkRow> = BTreeMap::new();
-    each(findings.state, b"c", |key, value| drop(chunks.insert(id(key), decode(key, value))));
-    let dead = rows.collect(b"g", &[], usize::MAX, |key, _| id(key));
-    let places = rows.collect(b"f", &[], usize::MAX, |key, value| {
-        let place =
-            (InodeId::from_raw(key::number_at(key, 1)), ChunkIndex::from_raw(key::short_number_at(key, 9)));
-        (place, decode::<Number>(key, value).chunk())
-    });
-    let places: BTreeMap<(InodeId, ChunkIndex), ChunkId> = places.into_iter().collect();
-    let leases = rows.collect(b"l", &[], usize::MAX, |key, _| {
+    let state = findings.state;
+    let leases = state.tables.rows.collect(b"l", &[], usize::MAX, |key, _| {
         (SessionId::from_raw(key::number_at(key, 1)), ChunkId::from_raw(key::number_at(key, 9)))
     });
     let leases: BTreeSet<(SessionId, ChunkId)> = leases.into_iter().collect();
-
-    for (&(inode, index), chunk) in &places {
-        findings
-            .require(findings.is_file(inode), || format!("{inode} has {chunk} but is not a regular file"));
-        let agrees = chunks.get(chunk).is_some_and(|row| (row.inode, row.index) == (inode, index));
-        findings.require(agrees, || format!("{inode} {index:?} maps to {chunk}, which belongs elsewhere"));
-    }
-    let mut owned = super::pins::check(findings, &chunks);
-    owned.extend(super::staged::check(findings, &chunks));
-    for (&chunk, row) in &chunks {
-        let placed = places.get(&(row.inode, row.index));
-        let patch = placed.filter(|placed| **placed != chunk).and_then(|placed| chunks.get(placed));
-        let is_below = patch.and_then(|patch| patch.below.as_ref()).is_some_and(|it| it.chunk == chunk);
-        let found = placed == Some(&chunk) || is_below;
+    let [mut places, mut index] = [(); 2].map(|()| Balance::new(state.totals().chunks));
+    let (mut live, mut detached, indexed) = (IdSet::default(), IdSet::default(), indexed(state));
+    each(state, b"c", |key, value| {
+        let (chunk, row) = (chunk_of(key), decode::<ChunkRow>(key, value));
+        live.insert(chunk.raw());
         if row.is_detached() {
-            findings
-                .require(owned.contains(&chunk), || format!("{chunk} belongs to no file and has no owner"));
+            detached.insert(chunk.raw());
         } else {
-            findings.require(found, || format!("{chunk} is not in {} {:?}", row.inode, row.index));
+            places.add(chunk.raw(), [row.inode.raw(), row.index.raw().into()], 1);
         }
-        if let Some(below) = &row.below {
-            let is_encoded = chunks.get(&below.chunk).is_some_and(|row| row.layout.code().is_some());
-            findings.require(is_encoded, || {
-                format!("{chunk} is a patch over {}, which is not erasure-coded", below.chunk)
-            });
+        for (server, replica) in row.layout.replicas(chunk).filter(|_| indexed(chunk)) {
+            index.add(chunk.raw(), replica_fact(server, replica), 1);
         }
-        check_row(findings, &leases, chunk, row);
+        check_row(findings, &leases, chunk, &row);
+    });
+    check_places(findings, places);
+    check_replica_index(findings, index);
+    let mut owned = super::staged::check(findings, &live);
+    super::pins::check(findings, &live, &mut owned);
+    for chunk in detached.iter().filter(|chunk| !owned.contains(*chunk)).map(ChunkId::from_raw) {
+        findings.require(false, || format!("{chunk} belongs to no file and has no owner"));
     }
     for &(session, chunk) in &leases {
-        let held = chunks.get(&chunk).is_some_and(|row| row.lease == Some(session));
+        let held = state.tables.chunk(chunk).is_some_and(|row| row.lease == Some(session));
         findings.require(held, || format!("{session} is listed with a lease of {chunk} it does not hold"));
     }
-    check_replica_index(findings, &chunks);
-    check_allocation(findings, &places);
-    for chunk in &dead {
-        findings.require(!chunks.contains_key(chunk), || format!("{chunk} is both dead and live"));
-    }
-    let (counted, counters) = (chunks.len() as u64, findings.state.tables.counters);
+    check_ids(findings, &live);
+}
+
+fn chunk_of(key: &[u8]) -> ChunkId {
+    ChunkId::from_raw(key::number_at(key, 1))
+}
+
+/// Checks the ids of the live and the dead chunks against the counters.
+fn check_ids(findings: &mut Findings<'_>, live: &IdSet) {
+    let mut newest = live.iter().next_back().map(ChunkId::from_raw);
+    each(findings.state, b"g", |key, _| {
+        let chunk = chunk_of(key);
+        findings.require(!live.contains(chunk.raw()), || format!("{chunk} is both dead and live"));
+        newest = newest.max(Some(chunk));
+    });
+    let (counted, counters) = (live.count(), findings.state.tables.counters);
     let total = counters.totals.chunks;
     findings.require(total == counted, || format!("found {counted} chunks, but the counter is {total}"));
-    let newest = chunks.last_key_value().map(|(&chunk, _)| chunk).max(dead.last().copied());
     let cell = findings.state.cell();
-    for chunk in chunks.first_key_value().map(|(&chunk, _)| chunk).into_iter().chain(newest) {
+    for chunk in live.iter().take(1).map(ChunkId::from_raw).chain(newest) {
         findings
             .require(chunk.cell() == cell, || format!("{chunk} belongs to {}, not to {cell}", chunk.cell()));
         findings.require(chunk.count() < counters.next_chunk, || format!("{chunk} would be allocated again"));
     }
 }
 
-/// Checks that a sparse file counts all its data. It may count more, because a file from before format version 16
-/// began as fully allocated.
-fn check_allocation(findings: &mut Findings<'_>, places: &BTreeMap<(InodeId, ChunkIndex), ChunkId>) {
-    let (t, first) = (&findings.state.tables, ChunkIndex::from_raw(0));
-    each(findings.state, b"i", |key, value| {
-        let (inode, file) = (InodeId::from_raw(key::number_at(key, 1)), decode::<InodeRow>(key, value));
-        let Some(allocated) = file.allocated else { return };
-        let placed = places.range((inode, first)..=(inode, ChunkIndex::from_raw(u32::MAX)));
-        let rows = placed.filter_map(|(_, chunk)| t.chunk(*chunk));
-        let mut data: u64 = rows.map(|row| allocation::bytes(&allocation::data_of(t, &row, file.size))).sum();
-        if !places.contains_key(&(inode, first)) {
-            data += allocation::bytes(&allocation::inline_data(t, inode, first));
-        }
-        findings.require(file.is_file() && data <= allocated && allocated < file.size, || {
-            format!("{inode} counts {allocated} of {} bytes as allocated, and has {data} of data", file.size)
-        });
+/// Checks that files and chunks refer to each other. `places` holds what the chunks state.
+fn check_places(findings: &mut Findings<'_>, mut places: Balance) {
+    let (state, t) = (findings.state, &findings.state.tables);
+    let parse = |key: &[u8], value: &[u8]| {
+        (
+            inode_of(key),
+            ChunkIndex::from_raw(key::short_number_at(key, 9)),
+            decode::<Number>(key, value).chunk(),
+        )
+    };
+    each(state, b"f", |key, value| {
+        let (inode, index, chunk) = parse(key, value);
+        findings
+            .require(findings.is_file(inode), || format!("{inode} has {chunk} but is not a regular file"));
+        places.subtract(chunk.raw(), [inode.raw(), index.raw().into()], 1);
+    });
+    if !places.has_suspects() {
+        return;
+    }
+    each(state, b"f", |key, value| {
+        let (inode, index, chunk) = parse(key, value);
+        let agrees = !places.is_suspect(chunk.raw())
+            || t.chunk(chunk).is_some_and(|row| (row.inode, row.index) == (inode, index));
+        findings.require(agrees, || format!("{inode} {index:?} maps to {chunk}, which belongs elsewhere"));
+    });
+    // A chunk below a patch is always suspect, because its file refers to the patch.
+    each_suspect(state, &places, |chunk, row| {
+        let place = key::file_chunk(row.inode, row.index);
+        let placed = t.rows.read(&place, |value| decode::<Number>(&place, value).chunk());
+        let is_above = |patch| t.chunk(patch).and_then(|row| row.below).is_some_and(|it| it.chunk == chunk);
+        let found = row.is_detached() || placed == Some(chunk) || placed.is_some_and(is_above);
+        findings.require(found, || format!("{chunk} is not in {} {:?}", row.inode, row.index));
     });
 }
 
-/// Checks that the server-to-chunk index, as far as it is built, matches the chunk rows.
-fn check_replica_index(findings: &mut Findings<'_>, chunks: &BTreeMap<ChunkId, ChunkRow>) {
-    let tables = &findings.state.tables;
-    let kept = tables.format_version >= FormatVersion::IDENTITY;
-    let mut held = BTreeSet::new();
-    each(findings.state, b"h", |key, _| {
-        let entry = key::parse_replica(key);
-        let is_true = entry.is_some_and(|(server, replica)| {
-            let mut replicas =
-                chunks.get(&replica.chunk()).into_iter().flat_map(|row| row.layout.replicas(replica.chunk()));
-            kept && replicas.any(|of_row| of_row == (server, replica))
-        });
-        findings.require(is_true, || format!("the server index lists {entry:?}, but no chunk has it"));
-        held.extend(entry);
+fn each_suspect(state: &MetaState, balance: &Balance, mut visit: impl FnMut(ChunkId, ChunkRow)) {
+    each(state, b"c", |key, value| {
+        if balance.is_suspect(chunk_of(key).raw()) {
+            visit(chunk_of(key), decode(key, value));
+        }
     });
-    let entered = |chunk: ChunkId| kept && tables.indexed_to().is_none_or(|next| chunk < next);
-    for (&chunk, row) in chunks.iter().filter(|(chunk, _)| entered(**chunk)) {
-        for (server, replica) in row.layout.replicas(chunk) {
-            let listed = held.contains(&(server, replica));
+}
+
+/// Checks that a sparse file counts all its data. It may count more, because a file from before format version 16
+/// began as fully allocated.
+pub(super) fn check_allocation(findings: &mut Findings<'_>, inode: InodeId, file: &InodeRow) {
+    let Some(allocated) = file.allocated else { return };
+    let (t, first, mut data) = (&findings.state.tables, ChunkIndex::from_raw(0), 0);
+    each(findings.state, &key::file_chunks(inode), |key, value| {
+        let row = t.chunk(decode::<Number>(key, value).chunk());
+        data += row.map_or(0, |row| allocation::bytes(&allocation::data_of(t, &row, file.size)));
+    });
+    if !t.rows.contains(&key::file_chunk(inode, first)) {
+        data += allocation::bytes(&allocation::inline_data(t, inode, first));
+    }
+    findings.require(file.is_file() && data <= allocated && allocated < file.size, || {
+        format!("{inode} counts {allocated} of {} bytes as allocated, and has {data} of data", file.size)
+    });
+}
+
+/// Returns a test of whether the server-to-chunk index must list a chunk yet.
+fn indexed(state: &MetaState) -> impl Fn(ChunkId) -> bool + use<> {
+    let (kept, next) = (state.format_version() >= FormatVersion::IDENTITY, state.tables.indexed_to());
+    move |chunk| kept && next.is_none_or(|next| chunk < next)
+}
+
+fn replica_fact(server: ServerId, replica: ReplicaId) -> [u64; 2] {
+    [server.raw().into(), replica.index().into()]
+}
+
+/// Checks that the server-to-chunk index, as far as it is built, matches the chunk rows. `index` holds what they state.
+fn check_replica_index(findings: &mut Findings<'_>, mut index: Balance) {
+    let (state, t) = (findings.state, &findings.state.tables);
+    let stray = |entry| format!("the server index lists {entry:?}, but no chunk has it");
+    each(state, b"h", |key, _| match key::parse_replica(key) {
+        Some((server, replica)) => index.subtract(replica.chunk().raw(), replica_fact(server, replica), 1),
+        None => findings.require(false, || stray(None)),
+    });
+    if !index.has_suspects() {
+        return;
+    }
+    let (kept, indexed) = (t.format_version >= FormatVersion::IDENTITY, indexed(state));
+    each(state, b"h", |key, _| {
+        let Some(entry) = key::parse_replica(key) else { return };
+        let chunk = entry.1.chunk();
+        let is_true = || t.chunk(chunk).is_some_and(|row| row.layout.replicas(chunk).any(|it| it == entry));
+        findings.require(!index.is_suspect(chunk.raw()) || kept && is_true(), || stray(Some(entry)));
+    });
+    each_suspect(state, &index, |chunk, row| {
+        for (server, replica) in row.layout.replicas(chunk).filter(|_| indexed(chunk)) {
+            let listed = t.rows.contains(&key::server_replica(server, replica));
             findings.require(listed, || format!("{replica} is missing from the index of {server}"));
         }
-    }
+    });
 }
 
 fn check_row(
@@ -140,14 +189,20 @@ fn check_row(
     findings.require(row.valid_length <= FULL_LENGTH, || format!("{chunk} is longer than a chunk"));
     let is_aligned = row.holes.iter().all(|hole| blocks_touching(hole.clone()) == *hole);
     findings.require(is_aligned, || format!("{chunk} has a hole that is not made of whole blocks"));
+    if let Some(below) = &row.below {
+        let is_encoded =
+            findings.state.tables.chunk(below.chunk).is_some_and(|row| row.layout.code().is_some());
+        findings.require(is_encoded, || {
+            format!("{chunk} is a patch over {}, which is not erasure-coded", below.chunk)
+        });
+    }
     if let Some(session) = row.lease {
         let listed = leases.contains(&(session, chunk));
         findings.require(listed, || format!("the lease of {chunk} is not listed with {session}"));
         let known = findings.state.session_exists(session);
         findings.require(known, || format!("{session} holds {chunk} and does not exist"));
     }
-    let double = row.index.raw() == 0
-        && row.committed.raw() > 0
-        && findings.state.tables.rows.contains(&key::inline(row.inode));
+    let double =
+        row.index.raw() == 0 && row.committed.raw() > 0 && findings.inlined.contains(row.inode.raw());
     findings.require(!double, || format!("{} has its first bytes both inline and in {chunk}", row.inode));
 }

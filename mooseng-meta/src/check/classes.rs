@@ -2,40 +2,52 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mooseng_types::{ClassId, FormatVersion};
+use mooseng_types::{ClassId, FormatVersion, InodeId};
 
-use super::{Findings, Object};
+use super::Findings;
 use crate::codec::v1::row::{Number, decode};
 use crate::key;
 
-pub(super) fn check(findings: &mut Findings<'_>) {
-    let tables = &findings.state.tables;
-    if tables.format_version < FormatVersion::CLASSES || tables.settings.is_none() {
-        return;
+const DEFAULT: ClassId = ClassId::from_raw(0);
+
+/// The classes, and the number of objects found in each but the default.
+pub(super) struct Classes {
+    known: BTreeSet<ClassId>,
+    objects: BTreeMap<ClassId, u64>,
+}
+
+impl Classes {
+    /// Checks the classes themselves. Returns `None` if the cell has none yet.
+    pub(super) fn check_rows(findings: &mut Findings<'_>) -> Option<Self> {
+        let tables = &findings.state.tables;
+        if tables.format_version < FormatVersion::CLASSES || tables.settings.is_none() {
+            return None;
+        }
+        let (classes, mut names) = (tables.classes(), BTreeSet::new());
+        for (id, class) in &classes {
+            findings.require(names.insert(&class.name), || {
+                format!("{id} duplicates the class name {}", class.name)
+            });
+        }
+        let known: BTreeSet<ClassId> = classes.iter().map(|(id, _)| *id).collect();
+        findings.require(known.contains(&DEFAULT), || "there is no default class".to_owned());
+        Some(Self { known, objects: BTreeMap::new() })
     }
-    let classes = tables.classes();
-    let counted: BTreeMap<ClassId, u64> = tables
-        .rows
-        .collect(b"z", &[], usize::MAX, |key, value| (key::class_at(key), decode::<Number>(key, value).0))
-        .into_iter()
-        .collect();
-    let mut names = BTreeSet::new();
-    for (id, class) in &classes {
+
+    pub(super) fn check_object(&mut self, findings: &mut Findings<'_>, inode: InodeId, class: ClassId) {
         findings
-            .require(names.insert(&class.name), || format!("{id} duplicates the class name {}", class.name));
+            .require(self.known.contains(&class), || format!("{inode} has {class}, which does not exist"));
+        if class != DEFAULT {
+            *self.objects.entry(class).or_default() += 1;
+        }
     }
-    let has = |id: ClassId| classes.iter().any(|(known, _)| *known == id);
-    let default = ClassId::from_raw(0);
-    findings.require(has(default), || "there is no default class".to_owned());
-    let mut objects: BTreeMap<ClassId, u64> = BTreeMap::new();
-    let inodes = std::mem::take(&mut findings.inodes);
-    for (inode, &Object { class, .. }) in &inodes {
-        findings.require(has(class), || format!("{inode} has {class}, which does not exist"));
-        *objects.entry(class).or_default() += u64::from(class != default);
+
+    pub(super) fn finish(self, findings: &mut Findings<'_>) {
+        let count = |key: &[u8], value: &[u8]| (key::class_at(key), decode::<Number>(key, value).0);
+        let counted: BTreeMap<ClassId, u64> =
+            findings.state.tables.rows.collect(b"z", &[], usize::MAX, count).into_iter().collect();
+        findings.require(self.objects == counted, || {
+            format!("objects per class are {:?}, but the counters are {counted:?}", self.objects)
+        });
     }
-    findings.inodes = inodes;
-    objects.remove(&default);
-    findings.require(objects == counted, || {
-        format!("objects per class are {objects:?}, but the counters are {counted:?}")
-    });
 }

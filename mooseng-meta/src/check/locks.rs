@@ -18,9 +18,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         format!("there are lock rows at format version {}", state.format_version())
     });
     for (inode, file) in &locks.files {
-        findings.require(findings.inodes.contains_key(inode), || {
-            format!("{inode} has locks, but does not exist")
-        });
+        findings.require(findings.exists(*inode), || format!("{inode} has locks, but does not exist"));
         // A client may return conflicting locks of its own, which harm no other client.
         let conflict = file
             .table

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use super::{Findings, Object, each};
+use mooseng_types::InodeId;
+
+use super::{Findings, each};
 use crate::key;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
     let state = findings.state;
     let sources = state.sources();
     let is_installing = sources.iter().any(|(_, source)| source.is_installing());
-    for inode in std::mem::take(&mut findings.unnamed) {
-        findings.require(is_installing && findings.inodes.contains_key(&inode), || {
+    for inode in std::mem::take(&mut findings.unnamed).iter().map(InodeId::from_raw) {
+        findings.require(is_installing && findings.exists(inode), || {
             format!("{inode} awaits a name, but it does not exist or no round is being installed")
         });
     }
@@ -24,7 +26,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     }
     each(state, key::install::LOCAL, |key, _| {
         let inode = key::install::inode_at(key);
-        let is_directory = findings.inodes.get(&inode).is_some_and(Object::is_dir);
+        let is_directory = state.tables.inode(inode).is_some_and(|row| row.is_dir());
         findings.require(is_directory, || format!("{inode} is marked as local-only but is not a directory"));
     });
 }

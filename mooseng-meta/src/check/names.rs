@@ -1,76 +1,186 @@
-//! Checks directories, their objects, and per-object data other than chunks.
+//! Checks directories and the links of objects.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use mooseng_types::{FileKind, FileName, INLINE_MAX, InodeFlags, InodeId};
+use mooseng_types::{FileKind, FileName, InodeFlags, InodeId};
 
-use super::{Findings, Object, each};
+use super::balance::Balance;
+use super::id_set::IdSet;
+use super::{Findings, each};
 use crate::codec::v1::row::decode;
-use crate::inode::Dentry;
+use crate::inode::{Dentry, InodeRow};
 use crate::key;
 
-/// Link information derived from directory entries, for comparison with the inodes.
-#[derive(Default)]
+/// The facts that a directory has an entry, and a subdirectory. A name's fact starts with the kind of its object.
+const ENTRY: [u64; 2] = [u64::MAX, 0];
+const SUBDIRECTORY: [u64; 2] = [u64::MAX, 1];
+
+/// What the directory entries say about one object.
+#[derive(Clone, Copy, Default)]
 struct Links {
-    /// For each directory, the last parent found with an entry for it.
-    above: BTreeMap<InodeId, InodeId>,
-    entries: BTreeMap<InodeId, u64>,
-    subdirs: BTreeMap<InodeId, u32>,
+    /// Number of entries that refer to it.
+    names: u32,
+    /// For a directory, the last parent found with an entry for it.
+    above: Option<InodeId>,
+    entries: u64,
+    subdirs: u32,
 }
 
-pub(super) fn check(findings: &mut Findings<'_>) {
-    let links = check_entries(findings);
-    let inodes = std::mem::take(&mut findings.inodes);
-    for (inode, row) in &inodes {
-        check_object(findings, &links, *inode, row);
+impl Links {
+    /// Returns the links that agree with an object's row.
+    fn implied(findings: &Findings<'_>, inode: InodeId, row: &InodeRow) -> Self {
+        if !row.is_dir() {
+            return Self { names: row.nlink, ..Self::default() };
+        }
+        let nameless = findings.is_deleted(inode);
+        let is_named = inode != findings.root() && !nameless && !findings.unnamed.contains(inode.raw());
+        Self {
+            names: is_named.into(),
+            above: is_named.then_some(row.parent),
+            entries: row.size,
+            subdirs: if nameless { 0 } else { row.nlink.saturating_sub(2) },
+        }
     }
-    let orphans = std::mem::take(&mut findings.orphans);
-    for inode in orphans.into_iter().chain(std::mem::take(&mut findings.trashed)) {
-        let nameless = inodes.get(&inode).is_some_and(|row| row.nlink == 0);
-        findings.require(nameless, || format!("orphan {inode} has names or does not exist"));
-    }
-    findings.inodes = inodes;
-    check_tree(findings);
-    check_inode_data(findings);
 }
 
-fn check_entries(findings: &mut Findings<'_>) -> Links {
-    let mut links = Links::default();
-    each(findings.state, b"d", |key, value| {
-        let (parent, cookie) = (InodeId::from_raw(key::number_at(key, 1)), key::number_at(key, 9));
-        let (name, dentry) = (&key[17..], decode::<Dentry>(key, value));
-        let what = || format!("entry {} of {parent}", name.escape_ascii());
-        let placed = FileName::parse(name).is_ok_and(|name| key::cookie(&name) == cookie);
-        findings.require(placed, || format!("{} is stored under the wrong cookie", what()));
-        let live = findings.inodes.get(&parent).is_some_and(|row| row.is_dir() && row.nlink > 0);
-        findings.require(live, || format!("{} is not in a live directory", what()));
-        let kind = findings.inodes.get_mut(&dentry.inode).map(|row| {
-            row.names += 1;
-            row.kind
+/// The comparison of objects with directory entries: [`Names::expect`] for each object, then [`Names::check_entries`],
+/// then [`Names::check_object`] for each object.
+pub(super) struct Names {
+    balance: Balance,
+    /// The objects other than directories that record no parent.
+    parentless: IdSet,
+    /// The objects that record a parent, but have several names.
+    misplaced: IdSet,
+    /// The links of the suspects that have any.
+    found: BTreeMap<InodeId, Links>,
+    /// The directories that lead to the root, or are reported.
+    reached: IdSet,
+}
+
+impl Names {
+    pub(super) fn new(findings: &Findings<'_>) -> Self {
+        let (balance, mut reached) = (Balance::new(findings.state.totals().inodes), IdSet::default());
+        reached.insert(findings.root().raw());
+        Self {
+            balance,
+            parentless: IdSet::default(),
+            misplaced: IdSet::default(),
+            found: BTreeMap::new(),
+            reached,
+        }
+    }
+
+    /// Records the entries that an object's row implies.
+    pub(super) fn expect(&mut self, findings: &Findings<'_>, inode: InodeId, row: &InodeRow) {
+        let (id, links) = (inode.raw(), Links::implied(findings, inode, row));
+        self.balance.add(id, [row.kind.raw().into(), row.parent.raw()], links.names.into());
+        if row.is_dir() {
+            self.balance.add(id, ENTRY, links.entries);
+            self.balance.add(id, SUBDIRECTORY, links.subdirs.into());
+        } else if row.parent.raw() == 0 {
+            self.parentless.insert(id);
+        } else if row.nlink > 1 {
+            self.misplaced.insert(id);
+        }
+    }
+
+    pub(super) fn check_entries(&mut self, findings: &mut Findings<'_>) {
+        let (state, mut directory) = (findings.state, None);
+        each(state, b"d", |key, value| {
+            let (parent, dentry) = (key::number_at(key, 1), decode::<Dentry>(key, value));
+            let name = FileName::parse(key::dentry_name(key));
+            let placed = name.is_ok_and(|name| key::cookie(&name) == key::number_at(key, 9));
+            findings.require(placed, || format!("{} is stored under the wrong cookie", describe(key)));
+            directory.take_if(|(id, _)| *id != parent);
+            let (_, live) = *directory.get_or_insert_with(|| {
+                let row = state.tables.inode(InodeId::from_raw(parent));
+                (parent, row.is_some_and(|row| row.is_dir() && row.nlink > 0))
+            });
+            findings.require(live, || format!("{} is not in a live directory", describe(key)));
+            let id = dentry.inode.raw();
+            let recorded = if self.parentless.contains(id) { 0 } else { parent };
+            self.balance.subtract(id, [dentry.kind.raw().into(), recorded], 1);
+            self.balance.subtract(parent, ENTRY, 1);
+            if dentry.kind == FileKind::Directory {
+                self.balance.subtract(parent, SUBDIRECTORY, 1);
+            }
         });
+        if self.balance.has_suspects() || self.misplaced.count() > 0 {
+            each(state, b"d", |key, value| self.inspect_entry(findings, key, decode(key, value)));
+        }
+    }
+
+    fn is_suspect(&self, inode: InodeId) -> bool {
+        self.balance.is_suspect(inode.raw()) || self.misplaced.contains(inode.raw())
+    }
+
+    /// Checks and counts an entry that concerns a suspect.
+    fn inspect_entry(&mut self, findings: &mut Findings<'_>, key: &[u8], dentry: Dentry) {
+        let (parent, is_dir) =
+            (InodeId::from_raw(key::number_at(key, 1)), dentry.kind == FileKind::Directory);
+        if self.is_suspect(parent) {
+            let links = self.found.entry(parent).or_default();
+            (links.entries, links.subdirs) = (links.entries + 1, links.subdirs + u32::from(is_dir));
+        }
+        if !self.is_suspect(dentry.inode) {
+            return;
+        }
+        let row = findings.state.tables.inode(dentry.inode);
+        let kind = row.as_ref().map(|row| row.kind);
         findings.require(kind == Some(dentry.kind), || {
-            format!("{} has type {:?}, but {} is {kind:?}", what(), dentry.kind, dentry.inode)
+            format!("{} has type {:?}, but {} is {kind:?}", describe(key), dentry.kind, dentry.inode)
         });
-        let is_placed = findings.inodes.get(&dentry.inode).is_none_or(|row| {
+        let is_placed = row.is_none_or(|row| {
             row.is_dir() || row.parent.raw() == 0 || (row.parent == parent && row.nlink == 1)
         });
-        findings
-            .require(is_placed, || format!("{} leads to an object that records another directory", what()));
-        *links.entries.entry(parent).or_default() += 1;
-        if dentry.kind == FileKind::Directory {
-            *links.subdirs.entry(parent).or_default() += 1;
-            links.above.insert(dentry.inode, parent);
+        findings.require(is_placed, || {
+            format!("{} leads to an object that records another directory", describe(key))
+        });
+        let links = self.found.entry(dentry.inode).or_default();
+        (links.names, links.above) = (links.names + 1, is_dir.then_some(parent).or(links.above));
+    }
+
+    pub(super) fn check_object(&mut self, findings: &mut Findings<'_>, inode: InodeId, row: &InodeRow) {
+        let links = if self.is_suspect(inode) {
+            self.found.remove(&inode).unwrap_or_default()
+        } else {
+            Links::implied(findings, inode, row)
+        };
+        check_links(findings, links, inode, row);
+        if row.is_dir() && row.nlink > 0 {
+            self.check_path(findings, inode, row.parent);
         }
-    });
-    links
+    }
+
+    /// Checks that the parent chain of a linked directory reaches the root.
+    fn check_path(&mut self, findings: &mut Findings<'_>, dir: InodeId, parent: InodeId) {
+        let (t, mut way, mut at) = (&findings.state.tables, IdSet::default(), dir);
+        while !self.reached.contains(at.raw()) && way.insert(at.raw()) {
+            at = if at == dir { parent } else { t.inode(at).map_or(at, |row| row.parent) };
+        }
+        findings
+            .require(self.reached.contains(at.raw()), || format!("{dir} cannot be reached from the root"));
+        for id in way.iter() {
+            self.reached.insert(id);
+        }
+    }
 }
 
-fn check_object(findings: &mut Findings<'_>, links: &Links, inode: InodeId, row: &Object) {
-    let names = row.names;
-    let (is_orphan, is_trashed) = (findings.orphans.contains(&inode), findings.trashed.contains(&inode));
+fn describe(key: &[u8]) -> String {
+    format!("entry {} of {}", key::dentry_name(key).escape_ascii(), InodeId::from_raw(key::number_at(key, 1)))
+}
+
+fn check_links(findings: &mut Findings<'_>, links: Links, inode: InodeId, row: &InodeRow) {
+    let Links { names, above, entries, subdirs } = links;
+    let (is_orphan, is_trashed) =
+        (findings.orphans.contains(inode.raw()), findings.trashed.contains(inode.raw()));
     findings.require(!(is_orphan && is_trashed), || format!("{inode} is both in the trash and an orphan"));
     let nameless = is_orphan || is_trashed;
-    let is_unnamed = findings.unnamed.contains(&inode);
+    // Once for each table that lists it.
+    for is_listed in [is_orphan, is_trashed] {
+        findings.require(!is_listed || row.nlink == 0, || not_nameless(inode));
+    }
+    let is_unnamed = findings.unnamed.contains(inode.raw());
     findings.require(!is_unnamed || (!nameless && names == 0), || {
         format!("{inode} awaits a name from a round, but has one or is deleted")
     });
@@ -90,73 +200,30 @@ fn check_object(findings: &mut Findings<'_>, links: &Links, inode: InodeId, row:
     let names_wanted = u32::from(!root && !nameless && !is_unnamed);
     findings
         .require(names == names_wanted, || format!("directory {inode} has {names} entries that refer to it"));
-    let entries = links.entries.get(&inode).copied().unwrap_or(0);
     findings
         .require(row.size == entries, || format!("{inode} has {entries} entries, but records {}", row.size));
     if nameless {
         return;
     }
-    let links_wanted = 2 + links.subdirs.get(&inode).copied().unwrap_or(0);
+    let links_wanted = 2 + subdirs;
     findings.require(row.nlink == links_wanted, || {
         format!("{inode} has {} links, not {links_wanted}", row.nlink)
     });
-    let top = findings.root();
-    let above = if root || is_unnamed { Some(&top) } else { links.above.get(&inode) };
-    findings.require(above == Some(&row.parent), || {
+    let above = if root || is_unnamed { Some(findings.root()) } else { above };
+    findings.require(above == Some(row.parent), || {
         format!("{inode} records the parent {}, but its entry is in {above:?}", row.parent)
     });
 }
 
-/// Checks that the parent chain of every linked directory reaches the root. The code that counts entries checks that
-/// files have entries and that entries are in live directories.
-fn check_tree(findings: &mut Findings<'_>) {
-    let mut reached = BTreeSet::from([findings.root()]);
-    let dirs: Vec<InodeId> =
-        findings.inodes.iter().filter(|(_, row)| row.is_dir() && row.nlink > 0).map(|(&id, _)| id).collect();
-    for dir in dirs {
-        let mut way = BTreeSet::new();
-        let mut at = dir;
-        while !reached.contains(&at) && way.insert(at) {
-            at = findings.inodes.get(&at).map_or(at, |row| row.parent);
+/// Checks that the orphans and the objects in the trash exist.
+pub(super) fn check_deleted(findings: &mut Findings<'_>) {
+    for deleted in [std::mem::take(&mut findings.orphans), std::mem::take(&mut findings.trashed)] {
+        for inode in deleted.iter().map(InodeId::from_raw) {
+            findings.require(findings.exists(inode), || not_nameless(inode));
         }
-        findings.require(reached.contains(&at), || format!("{dir} cannot be reached from the root"));
-        reached.extend(way);
     }
 }
 
-fn check_inode_data(findings: &mut Findings<'_>) {
-    let rows = &findings.state.tables.rows;
-    let sized = |key: &[u8], value: &[u8]| (InodeId::from_raw(key::number_at(key, 1)), value.len() as u64);
-    let inlines = rows.collect(b"n", &[], usize::MAX, sized);
-    let targets = rows.collect(b"t", &[], usize::MAX, sized);
-    for (inode, length) in inlines {
-        let fits = findings.is_file(inode) && (1..=INLINE_MAX).contains(&length);
-        findings.require(fits, || {
-            format!("{inode} has {length} bytes of inline content but is not a small file")
-        });
-        let size = findings.inodes.get(&inode).map_or(0, |row| row.size);
-        findings.require(length <= size, || format!("{inode} has inline content beyond its end"));
-    }
-    let symlinks = findings.inodes.iter().filter(|(_, row)| row.kind == FileKind::Symlink);
-    let symlinks: Vec<(InodeId, u64)> = symlinks.map(|(&inode, row)| (inode, row.size)).collect();
-    findings.require(symlinks == targets, || "symbolic links and their targets do not match".to_owned());
-    let names = rows
-        .collect(b"x", &[], usize::MAX, |key, _| (InodeId::from_raw(key::number_at(key, 1)), key.len() - 8));
-    let mut listed: BTreeMap<InodeId, u64> = BTreeMap::new();
-    for (inode, bytes) in names {
-        let exists = findings.inodes.contains_key(&inode);
-        findings
-            .require(exists, || format!("an extended attribute belongs to {inode}, which does not exist"));
-        *listed.entry(inode).or_default() += bytes as u64;
-    }
-    let inodes = std::mem::take(&mut findings.inodes);
-    for (inode, row) in &inodes {
-        let (existing, recorded) = (listed.get(inode).copied().unwrap_or(0), u64::from(row.xattr_names));
-        findings.require(existing == recorded, || {
-            format!(
-                "the names of {inode}'s extended attributes have {existing} bytes, but it records {recorded}"
-            )
-        });
-    }
-    findings.inodes = inodes;
+fn not_nameless(inode: InodeId) -> String {
+    format!("orphan {inode} has names or does not exist")
 }

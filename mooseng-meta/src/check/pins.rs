@@ -1,21 +1,20 @@
 //! Checks pins, pending clones and stored content tags.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use mooseng_types::ChunkId;
 
+use super::id_set::IdSet;
 use super::{Findings, each};
-use crate::chunk::ChunkRow;
 use crate::codec::v1::row::{Number, decode};
 use crate::key::pin as key;
 use crate::pin::Pin;
 use crate::snapshot::SnapshotId;
 
-/// Returns the detached chunks that snapshots own.
-pub(super) fn check(findings: &mut Findings<'_>, chunks: &BTreeMap<ChunkId, ChunkRow>) -> BTreeSet<ChunkId> {
+/// Adds the detached chunks that snapshots own to `owned`.
+pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet) {
     let state = findings.state;
     let (mut references, mut bytes) = (BTreeMap::<u64, u64>::new(), BTreeMap::<u64, u64>::new());
-    let mut owned = BTreeSet::new();
     each(state, key::PINS, |key, value| {
         let (snapshot, at) = (key::number(key), key::extent(key));
         let total = bytes.entry(snapshot).or_default();
@@ -23,18 +22,20 @@ pub(super) fn check(findings: &mut Findings<'_>, chunks: &BTreeMap<ChunkId, Chun
             Pin::Preserved(extent) => {
                 *total += u64::from(extent.valid_length);
                 *references.entry(extent.chunk.raw()).or_default() += 1;
-                owned.insert(extent.chunk);
-                owned.extend(extent.below.as_ref().map(|(below, _)| below.chunk));
-                let is_detached = chunks.get(&extent.chunk).is_some_and(ChunkRow::is_detached);
+                owned.insert(extent.chunk.raw());
+                if let Some((below, _)) = &extent.below {
+                    owned.insert(below.chunk.raw());
+                }
+                let is_detached = state.tables.chunk(extent.chunk).is_some_and(|row| row.is_detached());
                 (extent, is_detached)
             }
             Pin::Shared(extent) if state.snapshots().is_open(SnapshotId::from_raw(snapshot)) => {
-                let row = chunks.get(&extent.chunk).filter(|row| row.lease.is_none());
+                let row = state.tables.chunk(extent.chunk).filter(|row| row.lease.is_none());
                 (extent, row.is_some_and(|row| (row.inode, row.index) == at))
             }
             Pin::Shared(_) | Pin::Released => return,
         };
-        let row = chunks.get(&extent.chunk).filter(|row| is_in_place && !row.is_uncommitted());
+        let row = state.tables.chunk(extent.chunk).filter(|row| is_in_place && !row.is_uncommitted());
         let below = extent.below.as_ref().map(|(below, _)| below.chunk);
         findings.require(row.is_some_and(|row| row.below.as_ref().map(|it| it.chunk) == below), || {
             format!(
@@ -54,17 +55,17 @@ pub(super) fn check(findings: &mut Findings<'_>, chunks: &BTreeMap<ChunkId, Chun
         findings.require(stored == counted, || format!("the stored numbers of {what} do not match the pins"));
     }
     for (_, clone) in state.pending_clones(usize::MAX) {
-        let is_new = chunks.get(&clone.chunk).is_some_and(|row| row.is_detached() && row.is_uncommitted());
+        let is_new =
+            state.tables.chunk(clone.chunk).is_some_and(|row| row.is_detached() && row.is_uncommitted());
         findings.require(is_new, || format!("{} is being cloned into, but is not a new chunk", clone.chunk));
-        owned.insert(clone.chunk);
+        owned.insert(clone.chunk.raw());
     }
     for table in [key::CONTENT_TAGS, key::BIRTH_SNAPSHOTS] {
         each(state, table, |key, _| {
             let chunk = ChunkId::from_raw(key::number(key));
-            findings.require(chunks.contains_key(&chunk), || {
+            findings.require(live.contains(chunk.raw()), || {
                 format!("{chunk} has a content tag or birth but does not exist")
             });
         });
     }
-    owned
 }

@@ -1,9 +1,10 @@
 //! Checks that the map of a shared directory, its indexes and the tree agree.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use mooseng_types::{FileKind, FileName, InodeId};
 
+use super::id_set::IdSet;
 use super::{Findings, each};
 use crate::codec::v1::row::decode;
 use crate::crdt::{PathKey, is_conflict_name};
@@ -17,7 +18,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     if !state.is_shared() {
         return;
     }
-    let (mut counts, mut pending, mut hashes, mut bound) = (SharedCounts::default(), 0, 0, BTreeSet::new());
+    let (mut counts, mut pending, mut hashes, mut bound) = (SharedCounts::default(), 0, 0, IdSet::default());
     each(state, keys::PATHS, |key, value| {
         let (Some(path), row) = (keys::parse_path(key), decode::<PathRow>(key, value)) else {
             return findings.require(false, || format!("{} is not a path", key.escape_ascii()));
@@ -28,7 +29,9 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         check_indexes(findings, &path, &row);
         if !shared::is_root(&path) {
             hashes += u64::from(has_hash(&row));
-            bound.extend(row.inodes());
+            for inode in row.inodes() {
+                bound.insert(inode.raw());
+            }
             check_inodes(findings, &path, &row);
         }
     });
@@ -40,7 +43,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         (keys::TOMBSTONES, counts.tombstones),
         (keys::PENDING, pending),
         (keys::HASHES, hashes),
-        (keys::BINDINGS, bound.len() as u64),
+        (keys::BINDINGS, bound.count()),
     ] {
         let mut found = 0;
         each(state, table, |_, _| found += 1);
@@ -113,7 +116,7 @@ fn is_named(state: &MetaState, path: &PathKey, name: &FileName, wanted: Dentry) 
 }
 
 /// Checks that each directory entry is the only name of an inode of the map, unless it awaits its path.
-fn check_names(findings: &mut Findings<'_>, mut bound: BTreeSet<InodeId>) {
+fn check_names(findings: &mut Findings<'_>, mut bound: IdSet) {
     let state = findings.state;
     let (t, is_moving) = (&state.tables, state.is_moving_paths());
     each(state, b"d", |key, value| {
@@ -123,13 +126,13 @@ fn check_names(findings: &mut Findings<'_>, mut bound: BTreeSet<InodeId>) {
             t.directory_at(path.parent) == Some(parent)
                 && t.path_row(&path).held_by(inode).map_or(&path.name, |it| it.name(&path)).as_bytes() == name
         };
-        let is_mapped = bound.remove(&inode) && (!is_moving || t.path_of(inode).is_some_and(is_current));
+        let is_mapped = bound.remove(inode.raw()) && (!is_moving || t.path_of(inode).is_some_and(is_current));
         let waits = is_moving && FileName::parse(name).is_ok_and(|name| t.awaits_move(parent, &name));
         findings.require(is_mapped || waits, || {
             format!("entry {} of {parent} is not in the map", name.escape_ascii())
         });
     });
-    findings.require(bound.is_empty(), || format!("{} inodes of the map have no name", bound.len()));
+    findings.require(bound.count() == 0, || format!("{} inodes of the map have no name", bound.count()));
 }
 
 /// Checks that the stack links all renamed directories, and ends.

@@ -1,36 +1,46 @@
 //! Checks staged chunks, and the index of imported chunks.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use mooseng_types::ChunkId;
 
+use super::balance::Balance;
+use super::id_set::IdSet;
 use super::{Findings, each};
-use crate::chunk::ChunkRow;
 use crate::key;
 use crate::op::stage::{BY_TAG, IMPORTED, index_key};
 
+/// Staged chunks that are read at once. The first round of a mirror stages all.
+const PAGE: usize = 4096;
+
 /// Returns the staged chunks.
-pub(super) fn check(findings: &mut Findings<'_>, chunks: &BTreeMap<ChunkId, ChunkRow>) -> BTreeSet<ChunkId> {
-    let (mut imported, mut expected) = (BTreeSet::new(), BTreeSet::new());
-    each(findings.state, IMPORTED, |key, tag| {
+pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet) -> IdSet {
+    let (state, mut imported, mut index) = (findings.state, IdSet::default(), Balance::new(0));
+    let fact = |key: &[u8]| [xxhash_rust::xxh3::xxh3_64(key), 0];
+    each(state, IMPORTED, |key, tag| {
         let chunk = ChunkId::from_raw(key::number_at(key, IMPORTED.len()));
-        findings.require(chunks.contains_key(&chunk), || {
+        findings.require(live.contains(chunk.raw()), || {
             format!("{chunk} is listed as imported and does not exist")
         });
-        imported.insert(chunk);
-        expected.insert(index_key(tag, chunk));
+        imported.insert(chunk.raw());
+        index.add(0, fact(&index_key(tag, chunk)), 1);
     });
-    let mut indexed = BTreeSet::new();
-    each(findings.state, BY_TAG, |key, _| indexed.extend([key.to_vec()]));
-    findings.require(indexed == expected, || {
+    each(state, BY_TAG, |key, _| index.subtract(0, fact(key), 1));
+    findings.require(!index.has_suspects(), || {
         "the index of content tags does not match the imported chunks".into()
     });
 
-    let mut staged = BTreeSet::new();
-    for chunk in findings.state.staged_chunks(None, usize::MAX).into_iter().map(|it| it.chunk) {
-        let is_valid = imported.contains(&chunk) && chunks.get(&chunk).is_some_and(ChunkRow::is_detached);
-        findings.require(is_valid, || format!("{chunk} is staged, but is not a detached chunk with a tag"));
-        findings.require(staged.insert(chunk), || format!("{chunk} is staged twice"));
+    let (mut staged, mut from) = (IdSet::default(), None);
+    loop {
+        let mut page = state.staged_chunks(from.as_ref(), PAGE + 1);
+        from = if page.len() > PAGE { page.pop() } else { None };
+        for chunk in page.into_iter().map(|it| it.chunk) {
+            let is_detached = || state.tables.chunk(chunk).is_some_and(|row| row.is_detached());
+            findings.require(imported.contains(chunk.raw()) && is_detached(), || {
+                format!("{chunk} is staged, but is not a detached chunk with a tag")
+            });
+            findings.require(staged.insert(chunk.raw()), || format!("{chunk} is staged twice"));
+        }
+        if from.is_none() {
+            return staged;
+        }
     }
-    staged
 }

@@ -183,3 +183,42 @@ fn detects_missing_class_and_wrong_count() {
         world.state.tables.rows.delete(&key::class(ClassId::from_raw(0)));
     });
 }
+
+/// Returns a namespace of 20 directories, each with 100 files of one chunk.
+fn populated() -> (World, Vec<InodeId>) {
+    let (mut world, mut files) = (World::new(), Vec::new());
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY });
+    world.done(ClusterCommand::IndexChunks { from: ChunkId::from_raw(0), count: 9 });
+    for dir in 0..20 {
+        let dir = world.make(InodeId::ROOT, &dir.to_string(), FileKind::Directory);
+        files.extend((0..100).map(|name| world.make(dir, &name.to_string(), FileKind::File)));
+    }
+    files.iter().for_each(|file| drop(world.grant(*file, 0)));
+    (world, files)
+}
+
+#[test]
+fn faults_that_cancel_in_every_count_are_found_among_many_objects() {
+    let (mut world, files) = populated();
+    assert_eq!(check(&world.state), []);
+    let (rows, first) = (&mut world.state.tables.rows, mooseng_types::ChunkIndex::from_raw(0));
+    let mut swap = |one: &[u8], other: &[u8]| {
+        let [of_one, of_other] = [one, other].map(|key| rows.get(key).unwrap());
+        rows.put(one, of_other);
+        rows.put(other, of_one);
+    };
+    swap(&key::file_chunk(files[7], first), &key::file_chunk(files[8], first));
+    swap(&key::inode(files[99]), &key::inode(files[1900]));
+    let violations = check(&world.state);
+    let count = |text| violations.iter().filter(|it| it.0.contains(text)).count();
+    assert_eq!(["belongs elsewhere", "is not in", ""].map(count), [2, 2, 4 + count("another directory")]);
+    assert_eq!(count("another directory"), 2, "{violations:?}");
+}
+
+#[test]
+fn violations_beyond_the_limit_are_counted() {
+    let (mut world, files) = populated();
+    files.iter().for_each(|file| world.state.tables.rows.put(&key::xattr(*file, b"a"), Bytes::new()));
+    let violations = check(&world.state);
+    assert_eq!((violations.len(), &*violations[1000].0), (1001, "and 1000 more"));
+}

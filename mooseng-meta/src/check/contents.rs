@@ -1,0 +1,66 @@
+//! Checks what objects have beside their chunks: inline content, link targets and extended attributes.
+
+use mooseng_types::{FileKind, INLINE_MAX, InodeId};
+
+use super::id_set::IdSet;
+use super::{Findings, each, inode_of};
+use crate::inode::InodeRow;
+use crate::key;
+
+/// The rows that the objects seen so far have not claimed.
+pub(super) struct Contents {
+    with_xattrs: IdSet,
+    targets: u64,
+    do_targets_match: bool,
+}
+
+impl Contents {
+    /// Checks each row against its object.
+    pub(super) fn check_rows(findings: &mut Findings<'_>) -> Self {
+        let state = findings.state;
+        each(state, b"n", |key, value| {
+            let (inode, length) = (inode_of(key), value.len() as u64);
+            let fits = findings.is_file(inode) && (1..=INLINE_MAX).contains(&length);
+            findings.require(fits, || {
+                format!("{inode} has {length} bytes of inline content but is not a small file")
+            });
+            let size = state.tables.inode(inode).map_or(0, |row| row.size);
+            findings.require(length <= size, || format!("{inode} has inline content beyond its end"));
+            findings.inlined.insert(inode.raw());
+        });
+        let mut contents = Self { with_xattrs: IdSet::default(), targets: 0, do_targets_match: true };
+        each(state, b"t", |_, _| contents.targets += 1);
+        each(state, b"x", |key, _| {
+            let inode = inode_of(key);
+            findings.require(findings.exists(inode), || {
+                format!("an extended attribute belongs to {inode}, which does not exist")
+            });
+            contents.with_xattrs.insert(inode.raw());
+        });
+        contents
+    }
+
+    pub(super) fn check_object(&mut self, findings: &mut Findings<'_>, inode: InodeId, row: &InodeRow) {
+        let state = findings.state;
+        if row.kind == FileKind::Symlink {
+            let length = state.tables.rows.read(&key::target(inode), |target| target.len() as u64);
+            self.do_targets_match &= length == Some(row.size);
+            self.targets -= u64::from(length.is_some()).min(self.targets);
+        }
+        let (mut existing, recorded) = (0, u64::from(row.xattr_names));
+        if self.with_xattrs.contains(inode.raw()) {
+            each(state, &key::xattrs(inode), |key, _| existing += key.len() as u64 - 8);
+        }
+        findings.require(existing == recorded, || {
+            format!(
+                "the names of {inode}'s extended attributes have {existing} bytes, but it records {recorded}"
+            )
+        });
+    }
+
+    pub(super) fn finish(self, findings: &mut Findings<'_>) {
+        findings.require(self.do_targets_match && self.targets == 0, || {
+            "symbolic links and their targets do not match".to_owned()
+        });
+    }
+}
