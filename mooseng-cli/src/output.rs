@@ -3,6 +3,7 @@
 
 mod escape;
 mod progress;
+mod table;
 
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::escape::{json_path, name, path, printable, raw_name, unescape};
 pub(crate) use self::progress::{Progress, duration};
+pub(crate) use self::table::Table;
 
 /// The `schema` of JSON output. New keys keep the number; any other change raises it.
 const SCHEMA: u32 = 1;
@@ -85,21 +87,7 @@ fn finish_json(text: String, schema: &str) -> anyhow::Result<String> {
 
 /// Prints a table with a header, each column as wide as its widest cell.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) {
-    let rows: Vec<Vec<String>> =
-        rows.iter().map(|row| row.iter().map(|cell| printable(cell)).collect()).collect();
-    let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-        cells.chain([head.get(column).map_or(0, |h| h.len())]).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..head.len()).map(width).collect();
-    let render = |cells: &mut dyn Iterator<Item = &str>| {
-        let padded: Vec<String> = cells.zip(&widths).map(|(cell, width)| format!("{cell:<width$}")).collect();
-        line(padded.join("  ").trim_end());
-    };
-    render(&mut head.iter().copied());
-    for row in &rows {
-        render(&mut row.iter().map(String::as_str));
-    }
+    Table::new(head).lines(rows).iter().for_each(|text| line(text));
 }
 
 /// Prints a table, without the column `optional` if all its cells are empty.

@@ -10,9 +10,10 @@ use super::survey::{Patience, survey};
 use super::{Masters, call_leader_within};
 use crate::output::Progress;
 
-/// The leader may have to finish another scan first.
-const TIMEOUT: Duration = Duration::from_secs(3600);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Enough for a check of a billion files, which the leader may also have to finish before another scan.
+const TIMEOUT: Duration = Duration::from_hours(12);
+/// Each poll fetches the status of the whole cluster.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Calls the leader, and shows the progress of its scan meanwhile.
 pub(crate) fn call_scan<R: Rpc>(masters: &Masters, request: &R, label: &str) -> anyhow::Result<R::Reply> {

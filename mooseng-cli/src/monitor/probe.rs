@@ -1,6 +1,5 @@
 //! Fetches what the live views show: the cluster's status from the masters, and counters from every chunkserver.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use mooseng_env::Clock;
@@ -9,9 +8,6 @@ use mooseng_protocol::status::CallError;
 
 use crate::admin::{self, Cells, Masters, Session};
 use crate::overview::{self, Overview};
-
-/// The most chunkservers that are asked at once.
-const PARALLEL_MAX: usize = 16;
 
 /// What the masters report.
 #[derive(Debug)]
@@ -67,22 +63,8 @@ pub(super) fn servers(
     servers: &[(u32, String)],
     clock: &impl Clock,
 ) -> Vec<(u32, Report)> {
-    let next = AtomicUsize::new(0);
-    let ask = |(id, address): &(u32, String)| {
+    admin::in_parallel(servers, |(id, address)| {
         let reply = admin::probe_server(masters, address);
         (*id, Report { at: clock.monotonic(), reply })
-    };
-    let work = || -> Vec<(u32, Report)> {
-        std::iter::from_fn(|| servers.get(next.fetch_add(1, Ordering::Relaxed))).map(ask).collect()
-    };
-    std::thread::scope(|scope| {
-        // This thread works too, so all are asked even if no other can be started.
-        let spawn = |_| std::thread::Builder::new().name("probe".into()).spawn_scoped(scope, work).ok();
-        let others: Vec<_> = (1..servers.len().min(PARALLEL_MAX)).filter_map(spawn).collect();
-        let mut reports = work();
-        for other in others {
-            reports.extend(other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        }
-        reports
     })
 }

@@ -76,18 +76,15 @@ fn row(chunk: &Chunk) -> Vec<String> {
 pub(super) fn list(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
     let condition = args.condition.wanted().into();
     let request = pb::ListChunksRequest { condition, ..Default::default() };
-    let mut rows = Vec::new();
+    let mut table = output::Table::new(&HEAD);
     let mut show = |chunks: Vec<Chunk>| {
         if args.json {
             return chunks.iter().try_for_each(output::json_line);
         }
-        rows.extend(chunks.iter().map(row));
+        table.print(&chunks.iter().map(row).collect::<Vec<_>>());
         Ok(())
     };
     let unanswered = Cells::open(target)?.each(|masters| admin::chunks(masters, request, true, &mut show))?;
-    if !rows.is_empty() {
-        output::table(&HEAD, &rows);
-    }
     unanswered.require_none()?;
     Ok(ExitCode::SUCCESS)
 }

@@ -86,16 +86,22 @@ fn list(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> {
         Some(word) => vec![status.find_server(word)?],
         None => status.servers.iter().collect(),
     };
-    let (mut rows, mut unreachable) = (Vec::new(), Vec::new());
-    for server in servers {
-        match list_quarantined(&masters, server) {
-            Ok(copies) if args.json => copies.iter().try_for_each(output::json_line)?,
-            Ok(copies) => rows.extend(copies.iter().map(row)),
-            Err(error) => unreachable.push(error),
+    let mut table = output::Table::new(&["CHUNKSERVER", "CHUNK", "SHARD", "VERSION", "LENGTH", "EXPIRES"]);
+    let mut show = |copies: Vec<QuarantinedCopy>| {
+        if args.json {
+            return copies.iter().try_for_each(output::json_line);
         }
-    }
-    if !rows.is_empty() {
-        output::table(&["CHUNKSERVER", "CHUNK", "SHARD", "VERSION", "LENGTH", "EXPIRES"], &rows);
+        table.print(&copies.iter().map(row).collect::<Vec<_>>());
+        Ok(())
+    };
+    let mut unreachable = Vec::new();
+    for server in servers {
+        for page in pages(&masters, server) {
+            match page {
+                Ok(copies) => show(copies)?,
+                Err(error) => unreachable.push(error),
+            }
+        }
     }
     unreachable.iter().for_each(output::error);
     Ok(if unreachable.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -113,12 +119,16 @@ fn row(it: &QuarantinedCopy) -> Vec<String> {
     ]
 }
 
-/// Lists a server's quarantined copies.
-fn list_quarantined(masters: &Masters, server: &Server) -> anyhow::Result<Vec<QuarantinedCopy>> {
-    let (mut after, mut copies) = (None, Vec::new());
-    loop {
-        let reply = masters.call_server(server, &pb::ListQuarantineRequest { after, limit: 0 })?;
-        after = reply.copies.last().cloned();
+/// Lists a server's quarantined copies, page by page. An error ends the list.
+fn pages(masters: &Masters, server: &Server) -> impl Iterator<Item = anyhow::Result<Vec<QuarantinedCopy>>> {
+    let mut next = Some(pb::ListQuarantineRequest::default());
+    std::iter::from_fn(move || {
+        let reply = match masters.call_server(server, &next.take()?) {
+            Ok(reply) => reply,
+            Err(error) => return Some(Err(error)),
+        };
+        let last = reply.copies.last().filter(|_| reply.more);
+        next = last.map(|last| pb::ListQuarantineRequest { after: Some(last.clone()), limit: 0 });
         let copy = |it: pb::QuarantinedCopy| QuarantinedCopy {
             schema: 1,
             server: server.id,
@@ -130,11 +140,8 @@ fn list_quarantined(masters: &Masters, server: &Server) -> anyhow::Result<Vec<Qu
             until_unix_s: it.until_unix_s,
             disk: it.disk,
         };
-        copies.extend(reply.copies.into_iter().map(copy));
-        if !reply.more || after.is_none() {
-            return Ok(copies);
-        }
-    }
+        Some(Ok(reply.copies.into_iter().map(copy).collect()))
+    })
 }
 
 fn restore(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
@@ -145,8 +152,10 @@ fn restore(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let is_selected = |it: &QuarantinedCopy| {
         it.chunk == chunk && args.copy_version.is_none_or(|version| version == it.version)
     };
-    let mut found: Vec<QuarantinedCopy> =
-        list_quarantined(&masters, server)?.into_iter().filter(is_selected).collect();
+    let mut found = Vec::new();
+    for page in pages(&masters, server) {
+        found.extend(page?.into_iter().filter(is_selected));
+    }
     found.sort_by_key(|it| it.version);
     let copy = found.pop().with_context(|| format!("{} has no such copy in quarantine", server.name))?;
     if found.iter().any(|other| other.shard != copy.shard) {

@@ -45,8 +45,8 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<ExitCode> 
     };
     servers.sort_by_key(|server| (&server.name, server.id));
     let (mut all, mut failed) = (Vec::new(), Vec::new());
-    for server in servers {
-        match disks(&masters, server) {
+    for reply in admin::in_parallel(&servers, |server| disks(&masters, server)) {
+        match reply {
             Ok(disks) => all.extend(disks),
             Err(error) => failed.push(error),
         }

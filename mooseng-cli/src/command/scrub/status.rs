@@ -100,8 +100,10 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
     };
     servers.sort_by_key(|server| (&server.name, server.id));
     let (mut disks, mut failed, now_unix_s) = (Vec::new(), Vec::new(), status.now_unix_s());
-    for server in servers {
-        match masters.call_server(server, &pb::ListDisksRequest {}) {
+    let replies =
+        admin::in_parallel(&servers, |server| masters.call_server(server, &pb::ListDisksRequest {}));
+    for (server, reply) in servers.into_iter().zip(replies) {
+        match reply {
             Ok(reply) => {
                 disks.extend(reply.disks.into_iter().map(|disk| DiskScrub::new(server, disk, now_unix_s)))
             }
