@@ -1,7 +1,7 @@
 //! The client: state shared by its threads, startup and shutdown.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -32,10 +32,9 @@ use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::op_queue::SharedOpQueue;
 use crate::runtime::reservations::SharedReservations;
-use crate::runtime::spares::Growth;
 use crate::runtime::stale_pages::StalePages;
 use crate::runtime::wire::Identity;
-use crate::runtime::workers::{Startup, Workers};
+use crate::runtime::workers::Workers;
 use crate::runtime::write_recalls::WriteRecallPool;
 use crate::writeback::Needs;
 use crate::{ClientError, Result, lock};
@@ -106,8 +105,6 @@ pub struct Client {
     pub(super) is_releasing: AtomicBool,
     /// The caller has asked for extra attributes.
     pub(super) reports_extra: AtomicBool,
-    /// All threads for write-back have been started.
-    has_writers: AtomicBool,
     events: Events,
     threads: Threads,
 }
@@ -176,10 +173,6 @@ impl Client {
         let options = with_masters(shared.options.clone(), masters);
         let (config, clock) = (shared.options.config.clone(), Arc::clone(&shared.clock));
         let begun = clock.unsuspended();
-        // A mount may use hundreds of cells, most of them lightly.
-        let startup = if cell.id == CellId::ROOT { Startup::Immediate } else { Startup::OnDemand };
-        let workers =
-            |name, count, queued| Workers::start_as(startup, name, count, queued).map_err(no_thread);
         let (identity, metrics) = (Identity { cell, ..shared.identity.clone() }, Arc::clone(&shared.metrics));
         let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
         let op_queue = SharedOpQueue::new(config.name_delay(), Arc::clone(&meta_cache), Arc::clone(&clock));
@@ -195,7 +188,7 @@ impl Client {
         meta_cache.begin(masters.session().read_lease, begun);
         let ((events, receiver), timers) = (Events::new(), masters.timers());
         let dirty_expire = Duration::from_millis(options.dirty_expire_ms);
-        let dirty_files = DirtyFileQueue::new(config.close_delay(), Arc::clone(&clock), startup);
+        let dirty_files = DirtyFileQueue::new(config.close_delay(), Arc::clone(&clock));
         let client = Arc::new(Self {
             confined: Confined::of(shared),
             root: shared.export.get().map_or(InodeId::ROOT, |it| root_in(&it.export(), identity.cell.id)),
@@ -211,14 +204,14 @@ impl Client {
             write_memory: Arc::clone(&shared.write_memory),
             cache: Arc::clone(&shared.cache),
             fetch_time: FetchTime::default(),
-            flushers: workers("flush", timers.pieces_in_flight(), FLUSHES_QUEUED)?,
-            fetchers: workers("fetch", timers.pieces_in_flight(), FETCHES_QUEUED)?,
+            flushers: Workers::new("flush", timers.pieces_in_flight(), FLUSHES_QUEUED),
+            fetchers: Workers::new("fetch", timers.pieces_in_flight(), FETCHES_QUEUED),
             write_recalls: WriteRecallPool::new(Arc::clone(&clock)),
-            cleaners: workers("clean", CLEANERS, CLEANUPS_QUEUED)?,
-            dirty_files: Arc::new(dirty_files.map_err(no_thread)?),
+            cleaners: Workers::new("clean", CLEANERS, CLEANUPS_QUEUED),
+            dirty_files: Arc::new(dirty_files),
             deferred_commits: SharedCommits::new(Arc::clone(&clock)),
             write_back: WriteBackQueue::new(dirty_expire, Arc::clone(&clock)),
-            connectors: workers("connect", CONNECTORS, CONNECTS_QUEUED)?,
+            connectors: Workers::new("connect", CONNECTORS, CONNECTS_QUEUED),
             stale_pages: Arc::default(),
             meta_cache,
             dir_prefetch: Mutex::default(),
@@ -232,11 +225,9 @@ impl Client {
             relatime: (options.relatime && !config.read_only).then(Relatime::default),
             is_releasing: AtomicBool::new(false),
             reports_extra: AtomicBool::new(false),
-            has_writers: AtomicBool::new(startup == Startup::Immediate),
             events,
             threads: Threads::default(),
-            locks: LockService::new(Arc::clone(&masters), Arc::clone(&clock), config.retry_ms)
-                .map_err(no_thread)?,
+            locks: LockService::new(Arc::clone(&masters), Arc::clone(&clock), config.retry_ms),
             masters,
             config,
             clock,
@@ -272,9 +263,8 @@ impl Client {
         self.chunks.set_timers(timers);
         self.loaded_inodes().iter().for_each(|inode| inode.enter(self).file.set_timers(timers));
         let pieces = timers.pieces_in_flight();
-        if let Err(error) = self.flushers.grow_to(pieces).and_then(|()| self.fetchers.grow_to(pieces)) {
-            tracing::warn!(%error, "failed to start more threads; transfers between regions will be slower");
-        }
+        self.flushers.grow_to(pieces);
+        self.fetchers.grow_to(pieces);
     }
 
     /// Starts the threads that flush dirty data: for recalls of write leases, for closed files and for expired data.
@@ -282,28 +272,11 @@ impl Client {
         self.dirty_files.set_reserved(self.masters.session().write_back_bytes);
         let client = Arc::downgrade(self);
         self.dirty_files.start(move |queue| dirty_files::work(queue, &client))?;
-        self.start_writers(Growth::First)?;
-        if self.has_writers.load(Ordering::Relaxed) { self.start_writers(Growth::Others) } else { Ok(()) }
-    }
-
-    /// Starts threads for recalls of write leases and for expired data.
-    pub(super) fn start_writers(self: &Arc<Self>, growth: Growth) -> std::io::Result<()> {
         let client = Arc::downgrade(self);
         self.write_recalls
-            .start(growth, move |what| client.upgrade().is_none_or(|it| it.serve_write_recall(what)))?;
+            .start(move |what| client.upgrade().is_none_or(|it| it.serve_write_recall(what)))?;
         let client = Arc::downgrade(self);
-        self.write_back.start(growth, move |queue, job| write_back::work(queue, job, &client))
-    }
-
-    /// Starts the remaining threads for write-back once a file has been opened. Called by the keep-alive thread.
-    pub(super) fn grow_write_back(self: &Arc<Self>) {
-        if self.has_writers.load(Ordering::Relaxed) || self.has_no_inodes() {
-            return;
-        }
-        self.has_writers.store(true, Ordering::Relaxed);
-        if let Err(error) = self.start_writers(Growth::Others) {
-            tracing::warn!(%error, "failed to start more threads; write-back will be slower");
-        }
+        self.write_back.start(move |job| write_back::work(job, &client))
     }
 
     /// Returns the cell that this client serves.

@@ -131,12 +131,12 @@ pub(crate) fn run(
         if keepalive.keep_alive(&client, now) {
             keepalive.keep_alive(&client, now);
         }
-        pause = keepalive.again.unwrap_or(RELEASE_INTERVAL);
+        let reconnects = keepalive.controls.iter().filter_map(|control| control.reconnects_in(now));
+        pause = reconnects.fold(keepalive.again.unwrap_or(RELEASE_INTERVAL), Duration::min);
         keepalive.revalidate_open_files(&client);
         keepalive.warm_up(&client);
         client.dirty_files.acknowledge_despite_stalls(masters.op_queue());
         client.release_closed_soon();
-        client.grow_write_back();
         client.follow_export(now);
         commit_mapped(&client, now);
         if now.saturating_sub(last_tick) >= TICK {
@@ -146,6 +146,7 @@ pub(crate) fn run(
             client.send_access_times_soon(now);
             lock(&masters.contents).trim(now);
             client.reservations.maintain();
+            masters.close_idle_connections(now);
             client.chunks.trim();
             client.write_memory.trim();
         }

@@ -7,7 +7,7 @@ mod closes;
 mod revoke;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -55,7 +55,6 @@ pub(crate) struct LockService {
     pub(super) workers: Workers,
     /// Separate from `workers`, whose releases they wait for.
     close_waiters: Workers,
-    jobs: AtomicUsize,
     has_fenced_processes: AtomicBool,
     masters: Arc<MasterClient>,
     clock: Arc<dyn Clock>,
@@ -69,23 +68,18 @@ impl std::fmt::Debug for LockService {
 }
 
 impl LockService {
-    pub(super) fn new(
-        masters: Arc<MasterClient>,
-        clock: Arc<dyn Clock>,
-        retry_ms: u64,
-    ) -> std::io::Result<Arc<Self>> {
-        Ok(Arc::new(Self {
+    pub(super) fn new(masters: Arc<MasterClient>, clock: Arc<dyn Clock>, retry_ms: u64) -> Arc<Self> {
+        Arc::new(Self {
             state: Mutex::default(),
             mount: OnceLock::new(),
-            workers: Workers::start("lock", 0, JOBS_MAX)?,
+            workers: Workers::new("lock", WORKERS_MAX, JOBS_MAX),
             may_be_closed: OnceLock::new(),
-            close_waiters: Workers::on_demand("lock-close", WORKERS_MAX, CALLS_MAX),
-            jobs: AtomicUsize::new(0),
+            close_waiters: Workers::new("lock-close", WORKERS_MAX, CALLS_MAX),
             has_fenced_processes: AtomicBool::new(false),
             masters,
             clock,
             patience: Duration::from_millis(retry_ms),
-        }))
+        })
     }
 
     /// Starts a call. `id` must differ from that of every call in progress.
@@ -228,18 +222,9 @@ impl LockService {
     }
 
     fn submit(self: &Arc<Self>, work: impl FnOnce(&Arc<Self>) + Send + 'static) -> bool {
-        let jobs = self.jobs.fetch_add(1, Ordering::AcqRel) + 1;
         let service = Arc::clone(self);
-        let is_submitted = self.workers.try_submit(move || {
-            work(&service);
-            service.jobs.fetch_sub(1, Ordering::AcqRel);
-        });
-        if !is_submitted {
-            self.jobs.fetch_sub(1, Ordering::AcqRel);
-        } else if let Err(error) = self.workers.grow_to(jobs.min(WORKERS_MAX)) {
-            tracing::warn!(%error, "failed to start a thread for locks; the request stays queued");
-        }
-        is_submitted
+        // A client that has taken a lock must be able to return it.
+        self.workers.keep_one().is_ok() && self.workers.try_submit(move || work(&service))
     }
 
     /// Ends the threads. The locks end with the session.

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use super::Client;
 use super::inode::Inode;
 use crate::interrupt;
-use crate::runtime::spares::Growth;
 
 impl Client {
     /// Adds threads to the pools that stalled files have occupied. To be called about once a second.
@@ -18,13 +17,9 @@ impl Client {
             &self.reservations.workers,
             &self.locks.workers,
         ];
-        let outcome = pools
-            .into_iter()
-            .try_for_each(|pool| pool.relieve(has_stalls))
-            .and(self.start_writers(Growth::Spares { has_stalls }));
-        if let Err(error) = outcome {
-            tracing::warn!(%error, "failed to start more threads; stalled files may delay others");
-        }
+        pools.into_iter().for_each(|pool| pool.relieve(has_stalls));
+        self.write_recalls.relieve(has_stalls);
+        self.write_back.relieve(has_stalls);
     }
 
     /// Drops the dirty data of a stalled file that is closed and has no name, since its servers may never return.

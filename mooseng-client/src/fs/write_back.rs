@@ -8,13 +8,13 @@ use super::executor::WaitLimit;
 use super::inode::Inode;
 use crate::Result;
 use crate::file::WriteBack;
-use crate::runtime::flusher::{Job, Lane, RETRY_PAUSE, Schedule};
+use crate::runtime::flusher::{Job, Lane, RETRY_PAUSE};
 
 /// A lease that is not used for this long is released.
 pub(super) const IDLE: Duration = Duration::from_secs(5);
 
 /// Runs a job of a write-back thread.
-pub(super) fn work(shared: &Schedule, job: Job, client: &Weak<Client>) {
+pub(super) fn work(job: Job, client: &Weak<Client>) {
     let Some(client) = client.upgrade() else { return };
     let (id, lane) = match job {
         Job::File(id, lane) => (id, lane),
@@ -24,7 +24,7 @@ pub(super) fn work(shared: &Schedule, job: Job, client: &Weak<Client>) {
         Ok(dirty_since) => dirty_since.map(|since| (Lane::Healthy, since + client.write_back.start_age)),
         Err(error) => {
             let now = client.clock.monotonic();
-            if shared.should_log(now) {
+            if client.write_back.should_log(now) {
                 tracing::warn!(inode = %id, %error, "write-back has stalled; the client keeps retrying");
             }
             Some((Lane::Stalled, now + RETRY_PAUSE))
@@ -33,7 +33,7 @@ pub(super) fn work(shared: &Schedule, job: Job, client: &Weak<Client>) {
     if next.is_none_or(|(lane, _)| lane == Lane::Healthy) {
         client.finish_stalled(id);
     }
-    shared.done(id, lane, next);
+    client.write_back.done(id, lane, next);
 }
 
 impl Client {

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
 use std::time::Duration;
 
 use fuser::Errno;
-use mooseng_env::{Clock, Signal, Threads};
+use mooseng_env::{Clock, Signal};
 use mooseng_types::metrics::Histogram;
 use mooseng_types::{CellId, InodeId};
 
@@ -25,10 +25,9 @@ use super::caller;
 use super::convert::errno;
 use super::reply::{AnyReply, Reply};
 use crate::interrupt::{self, Interrupt, POLL_INTERVAL};
+use crate::runtime::thread_pool::{JobQueue, ThreadPool};
 use crate::{ClientError, Result, lock};
 
-/// A worker ends after this long without a request.
-const WORKER_IDLE: Duration = Duration::from_secs(10);
 /// The monitor's period while an interrupt is pending.
 const BUSY_TICK: Duration = Duration::from_millis(20);
 /// Its period otherwise. Requests do not wake it.
@@ -44,11 +43,9 @@ pub(crate) struct Calls {
     state: Mutex<State>,
     /// Signalled when a request ends.
     ended: Signal,
-    /// Signalled when a job is queued.
-    queued: Signal,
     /// Signalled when an interrupt arrives or the mount stops.
     interrupted: Signal,
-    workers: Threads,
+    workers: ThreadPool<Queue<(Key, Job)>>,
     /// In the order of [`CLASSES`].
     latencies: [Histogram; CLASSES.len()],
     clock: Arc<dyn Clock>,
@@ -56,8 +53,6 @@ pub(crate) struct Calls {
 
 struct State {
     table: Table<AnyReply>,
-    jobs: Queue<(Key, Job)>,
-    idle_workers: usize,
     /// The masters refuse the mount's credential.
     is_locked_out: bool,
 }
@@ -83,6 +78,18 @@ pub(super) struct Call<'a, R> {
     reply: PhantomData<R>,
 }
 
+impl JobQueue for Queue<(Key, Job)> {
+    type Job = (CellId, Job);
+
+    fn take(&mut self) -> Option<Self::Job> {
+        self.pop().map(|(cell, (_, job))| (cell, job))
+    }
+
+    fn demand(&self) -> usize {
+        self.ready()
+    }
+}
+
 impl std::fmt::Debug for Calls {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Calls").finish_non_exhaustive()
@@ -92,18 +99,18 @@ impl std::fmt::Debug for Calls {
 impl Calls {
     /// The mount must have `concurrency + 1` readers.
     pub(super) fn new(concurrency: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
-        let state = State {
-            table: Table::new(concurrency),
-            jobs: Queue::new(),
-            idle_workers: 0,
-            is_locked_out: false,
-        };
+        let state = State { table: Table::new(concurrency), is_locked_out: false };
+        // The queue limits the number of workers.
+        let workers = ThreadPool::new("fuse-worker", usize::MAX, Queue::<(Key, Job)>::new());
+        workers.serve(|workers, (cell, job)| {
+            job();
+            workers.queue().finish(cell);
+        });
         Arc::new(Self {
             state: Mutex::new(state),
             ended: Signal::default(),
-            queued: Signal::default(),
             interrupted: Signal::default(),
-            workers: Threads::default(),
+            workers,
             latencies: Default::default(),
             clock,
         })
@@ -176,45 +183,10 @@ impl Calls {
     }
 
     /// Runs `job` on a worker; the job must call [`Calls::run`].
-    pub(super) fn offload(
-        self: &Arc<Self>,
-        ticket: Ticket,
-        cell: CellId,
-        job: impl FnOnce(&Ticket) + Send + 'static,
-    ) {
-        lock(&self.state).jobs.push(cell, (ticket.key, Box::new(move || job(&ticket))));
-        self.queued.notify_one();
-        self.add_worker();
-    }
-
-    /// Starts a worker if a job has none.
-    fn add_worker(self: &Arc<Self>) {
-        let mut state = lock(&self.state);
-        if state.jobs.ready() <= state.idle_workers {
-            return;
-        }
-        state.idle_workers += 1;
-        drop(state);
-        let calls = Arc::clone(self);
-        if let Err(error) = self.workers.spawn("fuse-worker", move || calls.work()) {
-            tracing::warn!(%error, "failed to start a worker thread; the request stays queued");
-            lock(&self.state).idle_workers -= 1;
-        }
-    }
-
-    fn work(&self) {
-        let mut state = lock(&self.state);
-        loop {
-            let waited = self.queued.wait_timeout_while(state, WORKER_IDLE, |state| state.jobs.ready() == 0);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
-            state.idle_workers -= 1;
-            let Some((cell, (_, job))) = state.jobs.pop() else { return };
-            drop(state);
-            job();
-            state = lock(&self.state);
-            state.jobs.finish(cell);
-            state.idle_workers += 1;
-        }
+    pub(super) fn offload(&self, ticket: Ticket, cell: CellId, job: impl FnOnce(&Ticket) + Send + 'static) {
+        let mut jobs = self.workers.queue();
+        jobs.push(cell, (ticket.key, Box::new(move || job(&ticket))));
+        jobs.wake();
     }
 
     /// Records an interrupt from the kernel. Returns `false` if that request is not recorded yet.
@@ -256,7 +228,8 @@ impl Calls {
                     self.abandoned(key, reply, self.cancellation());
                 }
             }
-            self.add_worker();
+            // A worker may have failed to start.
+            self.workers.queue().wake();
             on_tick();
         }
     }
@@ -277,14 +250,13 @@ impl Calls {
 
     /// Answers an abandoned request. One that is still queued never runs.
     fn abandoned(&self, key: Key, reply: AnyReply, error: Errno) {
-        let mut state = lock(&self.state);
-        let job = state.jobs.remove(|(queued, _)| *queued == key);
-        if job.is_some() {
-            state.table.remove(key);
-        }
-        drop(state);
+        let mut jobs = self.workers.queue();
+        let job = jobs.remove(|(queued, _)| *queued == key);
         // Another job may have become ready in its place.
-        self.queued.notify_one();
+        jobs.wake();
+        if job.is_some() {
+            lock(&self.state).table.remove(key);
+        }
         self.ended.notify_all();
         reply.error(error);
     }

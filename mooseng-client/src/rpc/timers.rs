@@ -127,8 +127,8 @@ impl Timers {
         self.plus(20, 1)
     }
 
-    /// Returns how long an unused connection to a chunkserver stays open. Each costs the server two threads, and the
-    /// server closes it after a minute.
+    /// Returns how long an unused connection stays open. Each costs a chunkserver two threads, and the server closes it
+    /// after a minute.
     pub(crate) fn idle_connection(self) -> Duration {
         Duration::from_secs(if self.is_wan() { 55 } else { 10 })
     }

@@ -9,7 +9,7 @@ use mooseng_types::InodeId;
 
 use super::Ack;
 use super::op_queue::SharedOpQueue;
-use super::workers::{Startup, Workers};
+use super::workers::Workers;
 use crate::lock;
 use crate::writeback::{CONTENT_WAIT, DirtyFiles};
 
@@ -51,9 +51,9 @@ impl std::fmt::Debug for DirtyFileQueue {
 
 impl DirtyFileQueue {
     /// Creates the queue without its thread. A closed file waits at most `delay` to be batched with others.
-    pub(crate) fn new(delay: Duration, clock: Arc<dyn Clock>, startup: Startup) -> io::Result<Self> {
+    pub(crate) fn new(delay: Duration, clock: Arc<dyn Clock>) -> Self {
         let state = Mutex::new(State { files: DirtyFiles::new(delay), closed: false });
-        let savers = Workers::start_as(startup, "save", SAVERS, SAVES_QUEUED)?;
+        let savers = Workers::new("save", SAVERS, SAVES_QUEUED);
         let shared = Arc::new(DirtyFileState {
             state,
             sending_acks: Mutex::default(),
@@ -61,7 +61,7 @@ impl DirtyFileQueue {
             saved: Signal::default(),
             clock,
         });
-        Ok(Self { shared, threads: Threads::default(), savers })
+        Self { shared, threads: Threads::default(), savers }
     }
 
     /// Starts the thread that runs `work`.

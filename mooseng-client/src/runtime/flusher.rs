@@ -5,16 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_env::{Clock, Signal, Threads};
+use mooseng_env::Clock;
 use mooseng_types::{Attr, InodeId};
 
-use super::heap::IdleTrim;
-use super::spares::{Growth, Spares};
+use super::thread_pool::{JobQueue, ThreadPool};
 use crate::file::Piece;
-use crate::lock;
 
 const THREADS: usize = 8;
 /// The pause before a stalled file is retried.
@@ -45,19 +43,10 @@ impl Rescue {
 /// The queue and its threads.
 #[derive(Debug)]
 pub(crate) struct WriteBackQueue {
-    shared: Arc<Schedule>,
-    threads: Threads,
+    pool: ThreadPool<Schedule>,
     /// The age at which write-back starts. The rest of `dirty_expire_ms` is for the write-back itself.
     pub(crate) start_age: Duration,
     slack: Duration,
-}
-
-#[derive(Debug)]
-pub(crate) struct Schedule {
-    state: Mutex<State>,
-    changed: Signal,
-    spares: Spares,
-    clock: Arc<dyn Clock>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -66,8 +55,8 @@ pub(crate) enum Lane {
     Stalled = 1,
 }
 
-#[derive(Debug, Default)]
-struct State {
+#[derive(Debug)]
+struct Schedule {
     /// The waiting files of each lane, by due time.
     lanes: [BTreeSet<(Duration, InodeId)>; 2],
     /// Where each file waits; `None` while a thread works on it.
@@ -79,7 +68,7 @@ struct State {
     retried: Duration,
     rescues: VecDeque<Rescue>,
     log_at: Duration,
-    closed: bool,
+    clock: Arc<dyn Clock>,
 }
 
 pub(crate) enum Job {
@@ -87,7 +76,7 @@ pub(crate) enum Job {
     Rescue(Rescue),
 }
 
-impl State {
+impl Schedule {
     /// Returns whether the file is now the first of its lane.
     fn schedule(&mut self, inode: InodeId, lane: Lane, due: Duration) -> bool {
         match self.files.get(&inode).copied() {
@@ -120,142 +109,136 @@ impl State {
     }
 }
 
+impl JobQueue for Schedule {
+    type Job = Job;
+
+    fn take(&mut self) -> Option<Job> {
+        if let Some(rescue) = self.rescues.pop_front() {
+            return Some(Job::Rescue(rescue));
+        }
+        let now = self.clock.monotonic();
+        let (due, inode, lane) = self.first(now).filter(|(due, ..)| *due <= now)?;
+        self.lanes[lane as usize].remove(&(due, inode));
+        self.files.insert(inode, None);
+        if lane == Lane::Stalled {
+            (self.retrying, self.retried) = (self.retrying + 1, now);
+        }
+        Some(Job::File(inode, lane))
+    }
+
+    fn demand(&self) -> usize {
+        usize::from(!self.rescues.is_empty() || self.lanes.iter().any(|lane| !lane.is_empty()))
+    }
+
+    fn delay(&self) -> Option<Duration> {
+        let now = self.clock.monotonic();
+        let delay = self.first(now).map_or(SLEEP_MAX, |(due, ..)| due.saturating_sub(now).min(SLEEP_MAX));
+        (self.demand() > 0).then_some(delay)
+    }
+}
+
 impl WriteBackQueue {
     /// A queue without threads, for data that has to be durable within `expire`.
     pub(crate) fn new(expire: Duration, clock: Arc<dyn Clock>) -> Self {
-        let shared = Arc::new(Schedule {
-            state: Mutex::default(),
-            changed: Signal::default(),
-            spares: Spares::default(),
+        let schedule = Schedule {
+            lanes: Default::default(),
+            files: BTreeMap::new(),
+            again: BTreeMap::new(),
+            retrying: 0,
+            retried: Duration::ZERO,
+            rescues: VecDeque::new(),
+            log_at: Duration::ZERO,
             clock,
-        });
-        let slack = expire / 4;
-        Self { shared, threads: Threads::default(), start_age: expire.saturating_sub(slack), slack }
+        };
+        let (pool, slack) = (ThreadPool::new("write-back", THREADS, schedule), expire / 4);
+        Self { pool, start_age: expire.saturating_sub(slack), slack }
     }
 
-    /// Starts threads, which pass each job to `work`.
-    pub(crate) fn start(
-        &self,
-        growth: Growth,
-        work: impl Fn(&Schedule, Job) + Clone + Send + 'static,
-    ) -> io::Result<()> {
-        self.shared.spares.grow(growth, THREADS, |number| {
-            let (shared, work) = (Arc::clone(&self.shared), work.clone());
-            self.threads.spawn(&format!("write-back-{number}"), move || {
-                while shared.next().is_some_and(|job| shared.spares.run(|| work(&shared, job))) {}
-            })
-        })
+    /// Starts to pass each job to `work`, which calls [`Self::done`] for a file.
+    pub(crate) fn start(&self, work: impl Fn(Job) + Send + Sync + 'static) -> io::Result<()> {
+        self.pool.serve(move |_, job| work(job));
+        self.pool.keep_one()
+    }
+
+    /// See [`ThreadPool::relieve`].
+    pub(crate) fn relieve(&self, has_stalls: bool) {
+        self.pool.relieve(has_stalls);
     }
 
     /// Schedules a file that has had dirty data since `since`.
     pub(crate) fn dirtied(&self, inode: InodeId, since: Duration) {
-        self.shared.schedule(inode, Lane::Healthy, since + self.start_age);
+        self.schedule(inode, Lane::Healthy, |_| since + self.start_age);
     }
 
     /// Schedules a file immediately.
     pub(crate) fn submit(&self, inode: InodeId) {
-        self.shared.schedule(inode, Lane::Healthy, self.shared.clock.monotonic());
+        self.schedule(inode, Lane::Healthy, Clock::monotonic);
     }
 
     /// Schedules a retry of a stalled flush.
     pub(crate) fn retry(&self, inode: InodeId) {
-        self.shared.schedule(inode, Lane::Stalled, self.shared.clock.monotonic() + RETRY_PAUSE);
+        self.schedule(inode, Lane::Stalled, |clock| clock.monotonic() + RETRY_PAUSE);
+    }
+
+    fn schedule(&self, inode: InodeId, lane: Lane, due: impl FnOnce(&(dyn Clock + 'static)) -> Duration) {
+        let mut schedule = self.pool.queue();
+        let due = due(&*schedule.clock);
+        if schedule.schedule(inode, lane, due) {
+            schedule.wake();
+        }
     }
 
     /// Whether the threads are about to miss the age limit. Closes then sync their own data, which slows writers down.
     pub(crate) fn is_behind(&self) -> bool {
-        let first = lock(&self.shared.state).lanes[Lane::Healthy as usize].first().copied();
-        first.is_some_and(|(due, _)| due + self.slack / 2 < self.shared.clock.monotonic())
+        let schedule = self.pool.queue();
+        let first = schedule.lanes[Lane::Healthy as usize].first();
+        first.is_some_and(|(due, _)| *due + self.slack / 2 < schedule.clock.monotonic())
     }
 
     /// Queues fenced data for `lost+found`.
     pub(crate) fn rescue(&self, rescue: Rescue) {
-        let mut state = lock(&self.shared.state);
-        if state.rescues.iter().chain([&rescue]).map(Rescue::bytes).sum::<usize>() > RESCUED_BYTES_MAX {
+        let mut schedule = self.pool.queue();
+        if schedule.rescues.iter().chain([&rescue]).map(Rescue::bytes).sum::<usize>() > RESCUED_BYTES_MAX {
             tracing::error!(inode = %rescue.attr.inode, "too much data is waiting for lost+found; dropping this file's");
             return;
         }
-        state.rescues.push_back(rescue);
-        drop(state);
-        self.shared.changed.notify_one();
+        schedule.rescues.push_back(rescue);
+        schedule.wake();
     }
 
     /// Takes fenced data that no thread has started on.
     pub(crate) fn take_rescue(&self) -> Option<Rescue> {
-        lock(&self.shared.state).rescues.pop_front()
+        self.pool.queue().rescues.pop_front()
+    }
+
+    /// Ends the job of a file, and schedules its `next` one.
+    pub(crate) fn done(&self, inode: InodeId, lane: Lane, next: Option<(Lane, Duration)>) {
+        let mut schedule = self.pool.queue();
+        schedule.retrying -= usize::from(lane == Lane::Stalled);
+        schedule.files.remove(&inode);
+        let again = schedule.again.remove(&inode).map(|due| (Lane::Healthy, due));
+        for (lane, due) in next.into_iter().chain(again) {
+            schedule.schedule(inode, lane, due);
+        }
+    }
+
+    pub(crate) fn should_log(&self, now: Duration) -> bool {
+        let mut schedule = self.pool.queue();
+        let is_due = now >= schedule.log_at;
+        if is_due {
+            schedule.log_at = now + LOG_EVERY;
+        }
+        is_due
     }
 
     /// Ends the threads.
     pub(crate) fn close(&self) {
-        self.shared.close();
-        self.threads.join();
+        self.pool.close();
     }
 }
 
 impl Drop for WriteBackQueue {
     fn drop(&mut self) {
-        self.shared.close();
-    }
-}
-
-impl Schedule {
-    fn schedule(&self, inode: InodeId, lane: Lane, due: Duration) {
-        if lock(&self.state).schedule(inode, lane, due) {
-            self.changed.notify_one();
-        }
-    }
-
-    /// Waits for a job; returns `None` once closed.
-    fn next(&self) -> Option<Job> {
-        let mut trim = IdleTrim::default();
-        let mut state = lock(&self.state);
-        while !state.closed {
-            if let Some(rescue) = state.rescues.pop_front() {
-                return Some(Job::Rescue(rescue));
-            }
-            let now = self.clock.monotonic();
-            let first = state.first(now);
-            if let Some((due, inode, lane)) = first.filter(|(due, ..)| *due <= now) {
-                state.lanes[lane as usize].remove(&(due, inode));
-                state.files.insert(inode, None);
-                if lane == Lane::Stalled {
-                    (state.retrying, state.retried) = (state.retrying + 1, now);
-                }
-                if state.first(now).is_some() {
-                    // Another thread takes over the wait for the next file.
-                    self.changed.notify_one();
-                }
-                return Some(Job::File(inode, lane));
-            }
-            let sleep = first.map_or(SLEEP_MAX, |(due, ..)| due.saturating_sub(now).min(SLEEP_MAX));
-            drop(self.changed.wait_timeout(state, sleep).unwrap_or_else(PoisonError::into_inner));
-            trim.waited(self.clock.monotonic().saturating_sub(now));
-            state = lock(&self.state);
-        }
-        None
-    }
-
-    pub(crate) fn done(&self, inode: InodeId, lane: Lane, next: Option<(Lane, Duration)>) {
-        let mut state = lock(&self.state);
-        state.retrying -= usize::from(lane == Lane::Stalled);
-        state.files.remove(&inode);
-        let again = state.again.remove(&inode).map(|due| (Lane::Healthy, due));
-        for (lane, due) in next.into_iter().chain(again) {
-            state.schedule(inode, lane, due);
-        }
-    }
-
-    pub(crate) fn should_log(&self, now: Duration) -> bool {
-        let mut state = lock(&self.state);
-        let is_due = now >= state.log_at;
-        if is_due {
-            state.log_at = now + LOG_EVERY;
-        }
-        is_due
-    }
-
-    fn close(&self) {
-        lock(&self.state).closed = true;
-        self.changed.notify_all();
+        self.pool.stop();
     }
 }

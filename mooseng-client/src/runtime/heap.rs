@@ -1,7 +1,7 @@
 //! Returns the free memory of idle threads to the kernel.
 //!
 //! mimalloc gives each thread a heap. A block that another thread frees goes back to its heap only when the owner
-//! allocates again, so each of a mount's sixty threads would keep the memory of its last burst of work.
+//! allocates again, so each idle thread of a mount would keep the memory of its last burst of work.
 #![expect(unsafe_code, reason = "one call into the allocator, which has no safe wrapper")]
 
 use std::time::Duration;

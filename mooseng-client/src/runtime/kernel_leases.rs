@@ -66,7 +66,9 @@ pub(crate) struct KernelLeases {
 
 impl KernelLeases {
     pub(crate) fn start(kernel: Arc<dyn KernelCache>, pages: Arc<StalePages>) -> io::Result<Self> {
-        Ok(Self { kernel, pages, worker: Workers::start("ack", 1, ACKS_MAX)?, waiting: Arc::default() })
+        let worker = Workers::new("ack", 1, ACKS_MAX);
+        worker.keep_one()?;
+        Ok(Self { kernel, pages, worker, waiting: Arc::default() })
     }
 
     /// Drops the pages of a file that another client has changed, and raises the kernel's length to `length()`. An

@@ -3,7 +3,7 @@
 //! A caller takes a connection from the pool, sends, receives and returns it; no other thread is involved. When another
 //! master becomes leader, the caller's socket is shut down ([`watch`]) and it resends the request, with the same
 //! number, to the new leader. A frozen leader therefore costs an election, not a timeout. While a reply is overdue, the
-//! caller asks the other masters every 50 ms whether one of them leads.
+//! caller asks the other masters whether one of them leads, at first every 50 ms.
 
 mod access;
 mod attempts;
@@ -171,6 +171,11 @@ impl MasterClient {
     /// Returns the monotonic time.
     pub(crate) fn now(&self) -> Duration {
         self.clock.monotonic()
+    }
+
+    /// Returns a random time between half of `longest` and all of it, so that clients do not act in step.
+    pub(crate) fn jittered(&self, longest: Duration) -> Duration {
+        longest / 2 + longest * (self.entropy.next_u64() % 1024) as u32 / 2048
     }
 
     /// Returns the timers for the cluster's round-trip time.

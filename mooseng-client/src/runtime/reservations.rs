@@ -62,7 +62,7 @@ impl Drop for HeldSlot {
 
 impl SharedReservations {
     pub(crate) fn new(masters: Arc<MasterClient>) -> Arc<Self> {
-        let workers = Workers::on_demand("pack", WRITERS, WRITES_QUEUED);
+        let workers = Workers::new("pack", WRITERS, WRITES_QUEUED);
         Arc::new(Self { masters, pool: Arc::default(), replied: Signal::default(), workers })
     }
 

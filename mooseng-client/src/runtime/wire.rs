@@ -16,6 +16,7 @@ use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{CellId, ClusterId, Consistency, FormatVersions};
 use prost::Message as _;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::cell_link::CellLink;
 use super::credentials::Credentials;
@@ -203,6 +204,13 @@ fn decode_reply<R: Rpc>(stream: &mut FrameStream, frame: &Frame) -> Result<R::Re
         return Err(CallError::from_reply(reply));
     }
     R::Reply::decode(frame.body.clone()).map_err(|_| bad(stream))
+}
+
+/// Whether the peer has closed an idle connection. A request that is lost on such a connection would be in doubt.
+pub(crate) fn is_closed(stream: &FrameStream) -> bool {
+    // Input is no sign of it: a push or a late reply may be waiting.
+    let mut polled = [PollFd::from_borrowed_fd(stream.socket().as_fd(), PollFlags::RDHUP)];
+    poll(&mut polled, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
 }
 
 /// Returns the error for a protocol violation by the peer.

@@ -27,6 +27,20 @@ fn lost_reply_is_retried_exactly_once() {
 }
 
 #[test]
+fn closed_idle_connections_cost_no_error_and_no_new_chain() {
+    let world = World::new(2);
+    let client = client(&world);
+    let ((attr, file), data) = (create(&client, "file"), pattern(1 << 20, 1));
+    for round in 0..3 {
+        client.write(&file, round << 20, &data).unwrap();
+        client.fsync(&file).unwrap();
+        assert!(world.close_pooled() >= 2);
+    }
+    assert_eq!(world.state().granted, [[1, 2]]);
+    assert!(read_all(&client, attr.inode) == data.repeat(3));
+}
+
+#[test]
 fn request_keeps_its_number_across_leader_change() {
     let world = World::new(0);
     let (old, new) = (world.master(), world.master());

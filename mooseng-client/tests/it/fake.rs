@@ -94,6 +94,8 @@ pub(crate) struct State {
     pub(crate) delegates: bool,
     answers: HashMap<(u64, u64), Bytes>,
     controls: Vec<Arc<Mutex<FrameWriter>>>,
+    /// All other connections.
+    pooled: Vec<std::sync::Weak<Socket>>,
     next: u64,
     clock: i64,
 }
@@ -141,6 +143,12 @@ impl World {
         log
     }
 
+    /// Closes all connections but the control connections, and returns their number.
+    pub(crate) fn close_pooled(&self) -> usize {
+        let open = std::mem::take(&mut self.state().pooled).into_iter().filter_map(|socket| socket.upgrade());
+        open.filter(|socket| socket.shutdown(std::net::Shutdown::Both).is_ok()).count()
+    }
+
     /// Pushes to every session.
     pub(crate) fn push<R: Rpc>(&self, message: &R) {
         let header = Header { kind: R::KIND, flags: FLAG_PUSH, ..Header::default() };
@@ -155,6 +163,8 @@ impl World {
         let writer = Arc::new(Mutex::new(writer));
         if principal.node != 0 {
             self.state().controls.push(Arc::clone(&writer));
+        } else {
+            self.state().pooled.push(Arc::downgrade(writer.lock().unwrap().socket()));
         }
         while let Ok(frame) = reader.receive() {
             let mut state = self.state();
@@ -190,6 +200,7 @@ impl World {
     }
 
     fn serve_chunks(&self, id: u32, (mut stream, _): (FrameStream, Principal)) {
+        self.state().pooled.push(Arc::downgrade(stream.writer().socket()));
         while let Ok(frame) = stream.reader().receive() {
             let mut payload = vec![0; frame.payload_length];
             if stream.reader().read_payload(&mut payload).is_err() {

@@ -1,6 +1,8 @@
 //! Repeats one workload and checks for leaks: no process may end with more memory, descriptors or threads than after
 //! the first rounds, or be busy when idle. Then all processes share a small memory limit with a heavy writer.
 
+mod burst;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,9 +25,9 @@ const WARM_UP_OPEN: u32 = 4;
 const FILES: usize = 60;
 /// Allowed memory growth after warm-up, on top of 25%; allocators do not return everything.
 const GROWTH_MIB: f64 = 24.0;
-/// Allowed growth in threads; flush threads come and go.
+/// Allowed growth in threads; the threads of pools come and go.
 const GROWTH_THREADS: usize = 12;
-/// Allowed growth in descriptors; a mount keeps up to 32 idle connections to each server.
+/// Allowed growth in descriptors; idle connections stay open for a while.
 const GROWTH_DESCRIPTORS: usize = 48;
 const QUIET: Duration = Duration::from_secs(4);
 /// The fraction of one CPU that an idle process may use.
@@ -86,6 +88,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
             usage.memory_mib, usage.descriptors, usage.threads
         );
     }
+    burst::run(&cluster)?;
     is_idle(&cluster)?;
     match Group::new(SHARED_MIB)? {
         Some(group) => share(&cluster, &group)?,

@@ -19,9 +19,9 @@ use crate::runtime::master::MasterClient;
 use crate::runtime::recall::{RecallHandler, Wake};
 use crate::runtime::write_recalls::WriteRecallHandler;
 
-/// Retry delay for a lost or failed control connection. Until then, a restarted master can neither notify this client
-/// nor be queried.
-const RECONNECT: Duration = Duration::from_millis(500);
+/// Longest retry delay for a lost or failed control connection. Until then, a restarted master can neither notify this
+/// client nor be queried. The delay is random, because all clients lose a master at the same moment.
+const RECONNECT: Duration = Duration::from_millis(700);
 /// Across regions, a control connection is replaced after this many keep-alives in a row have timed out. After a link
 /// returns, TCP may wait for minutes before it retransmits.
 const TIMEOUTS_MAX: u32 = 3;
@@ -94,6 +94,15 @@ impl Control {
         Some(result)
     }
 
+    fn is_lost(&self) -> bool {
+        !self.connecting && self.mux.as_ref().is_none_or(|mux| mux.is_closed())
+    }
+
+    /// Returns the time until the next connection attempt, if one is scheduled.
+    pub(super) fn reconnects_in(&self, now: Duration) -> Option<Duration> {
+        self.retry_at.checked_sub(now).filter(|_| self.is_lost())
+    }
+
     pub(super) fn keep_connected(
         &mut self,
         client: &Client,
@@ -101,10 +110,10 @@ impl Control {
         events: &Events,
         now: Duration,
     ) {
-        let lost = self.mux.as_ref().is_none_or(|mux| mux.is_closed());
-        if !lost || self.connecting || now < self.retry_at {
+        if !self.is_lost() || now < self.retry_at {
             return;
         }
+        self.retry_at = now + masters.jittered(RECONNECT);
         let (address, masters, events) = (self.address.clone(), Arc::clone(masters), events.clone());
         let channel = AckChannel::new(Arc::clone(masters.metrics()));
         let (meta_cache, dirty_files) = (Arc::clone(&client.meta_cache), Arc::clone(&client.dirty_files));
@@ -119,14 +128,12 @@ impl Control {
             &masters,
             channel.clone(),
         );
-        let write_recalls =
-            WriteRecallHandler::new(Arc::clone(client.write_recalls.queue()), channel.clone());
+        let write_recalls = client.write_recalls.handler(channel.clone());
         let locks = Arc::clone(&client.locks);
         self.connecting = client.connectors.try_submit(move || {
             let mux = connect(&address, &masters, &events, (recalls, write_recalls, locks), &channel);
             events.must_push(Event::Connected(address, mux));
         });
-        self.retry_at = now + RECONNECT;
     }
 }
 

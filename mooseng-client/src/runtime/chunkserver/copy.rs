@@ -40,7 +40,8 @@ impl ChunkClient {
             return CopyOutcome::Untouched;
         }
         let (server, timers) = (self.server(&at.address), self.timers.get());
-        let Some(mut stream) = server.take_idle().or_else(|| self.dial(at, timers.probe()).ok()) else {
+        let idle = std::iter::from_fn(|| server.take_idle()).find(|stream| !wire::is_closed(stream));
+        let Some(mut stream) = idle.or_else(|| self.dial(at, timers.probe()).ok()) else {
             return CopyOutcome::Untouched;
         };
         let (request, begun) = (request(job, at, spans), self.clock.monotonic());

@@ -8,6 +8,7 @@ use mooseng_protocol::transport::{FrameStream, Socket};
 
 use crate::lock;
 use crate::rpc::liveness::Liveness;
+use crate::runtime::wire;
 
 /// Maximum idle connections per server, and separately those with a late reply: as many as pieces can be in flight.
 const IDLE_MAX: usize = 64;
@@ -32,10 +33,12 @@ struct Pooled {
 }
 
 impl ServerConnections {
+    /// Takes the connection that was used last. One that has rested is skipped if the server has closed it.
     pub(crate) fn take_idle(&self) -> Option<FrameStream> {
-        let idle = lock(&self.idle).pop();
-        let idle = if idle.is_none() && self.has_late_reply() { lock(&self.idle).pop() } else { idle };
-        idle.map(|pooled| pooled.stream)
+        let pop = || lock(&self.idle).pop();
+        let is_open = |pooled: &Pooled| pooled.idle_since.is_none() || !wire::is_closed(&pooled.stream);
+        let mut idle = std::iter::from_fn(|| pop().or_else(|| self.has_late_reply().then(pop)?));
+        idle.find(is_open).map(|pooled| pooled.stream)
     }
 
     pub(crate) fn release(&self, stream: FrameStream) {
@@ -92,6 +95,24 @@ mod tests {
     use super::*;
 
     const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+    #[test]
+    fn connection_that_the_server_has_closed_is_skipped() {
+        let (listener, server) = (TcpListener::bind("127.0.0.1:0").unwrap(), ServerConnections::default());
+        let mut accepted = Vec::new();
+        for _ in 0..3 {
+            let socket = Socket::connect(listener.local_addr().unwrap(), Duration::from_secs(20));
+            server.release(FrameStream::new(socket.unwrap()).unwrap());
+            accepted.push(listener.accept().unwrap().0);
+        }
+        server.expire(Duration::ZERO, IDLE_TIMEOUT);
+        std::io::Write::write_all(&mut accepted[0], b"a late reply").unwrap();
+        accepted.truncate(1);
+        for pooled in lock(&server.idle).iter() {
+            Socket::readable(&[pooled.stream.socket()], Duration::from_secs(20)).unwrap();
+        }
+        assert_eq!(std::iter::from_fn(|| server.take_idle()).count(), 1);
+    }
 
     #[test]
     fn idle_connections_expire_and_used_one_stays() {

@@ -9,21 +9,21 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_types::FsError;
 
-use super::pool::{Acquired, Slot};
+use super::pool::{Acquired, Bounds, SLICE, Slot};
 use super::watch::Connection;
 use super::{MasterClient, dial};
 use crate::rpc::{LeaderView, Next, Retry};
 use crate::runtime::wire;
 use crate::{ClientError, Result, interrupt, lock};
 
-/// How long a caller waits before checking whether the leader has changed, and between checks.
-const SLICE: Duration = Duration::from_millis(50);
 /// Timeout of one attempt.
 const TRY_MAX: Duration = Duration::from_secs(10);
 /// Timeout of one attempt if no other master can be asked who leads.
 const TRY_ALONE_MAX: Duration = Duration::from_secs(3);
-/// Connections opened in advance to a leader that may be in another region.
+/// Connections opened in advance to a leader that may be in another region. They do not expire.
 const WARM_CONNECTIONS: usize = 4;
+/// The longest pause before the next connection attempt to a master that has no room for one.
+const REFUSED_PAUSE: Duration = Duration::from_millis(400);
 /// How long a request is retried once the client is closing and has stored everything.
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -157,11 +157,18 @@ impl MasterClient {
     ) -> (std::result::Result<R::Reply, CallError>, bool) {
         let begun = (self.clock.monotonic(), self.watch.probe_replies());
         let keep_waiting = || self.may_wait(view.term, begun, TRY_MAX);
-        let acquired = self.pool.acquire(&view.leader, || self.may_wait(view.term, begun, TRY_ALONE_MAX));
-        let connected = acquired.and_then(|acquired| match acquired {
-            Acquired::Idle(connection) => Ok((connection, true)),
-            Acquired::Dial(slot) => Ok((self.dial(slot, view, begun.1)?, false)),
-        });
+        let connected = loop {
+            let keep_waiting = || self.may_wait(view.term, begun, TRY_ALONE_MAX);
+            let observe = || (self.now(), self.watch.connections_to(&view.leader));
+            match self.pool.acquire(&view.leader, Bounds::of(self.timers()), observe, keep_waiting) {
+                Ok(Acquired::Rested(connection)) if wire::is_closed(&connection.stream) => {}
+                Ok(Acquired::Idle(connection) | Acquired::Rested(connection)) => {
+                    break Ok((connection, true));
+                }
+                Ok(Acquired::Dial(slot)) => break self.dial(slot, view, begun.1).map(|it| (it, false)),
+                Err(error) => break Err(error),
+            }
+        };
         let (mut connection, reused) = match connected {
             Ok(connected) => connected,
             Err(error) => return (Err(error), false),
@@ -196,7 +203,7 @@ impl MasterClient {
         }
         let timers = self.timers();
         if !timers.is_wan() || waited >= timers.poll_masters_after() {
-            self.watch.probe_others(self.session().id, term, now);
+            self.watch.probe_others(self.session().id, term, now, waited);
         }
         waited < TRY_ALONE_MAX || self.watch.masters().len() == 1 || self.watch.probe_replies() != begun.1
     }
@@ -204,24 +211,37 @@ impl MasterClient {
     /// Connects to the leader. `probe_replies` is their count when the attempt began.
     fn dial(
         &self,
-        _slot: Slot<'_, Connection>,
+        slot: Slot<'_, Connection>,
         view: &LeaderView,
         probe_replies: u64,
     ) -> std::result::Result<Connection, CallError> {
         let begun = (self.clock.monotonic(), probe_replies);
         let caller = self.identity.caller_of_masters(0, self.watch.epoch());
         let keep_waiting = || self.may_wait(view.term, begun, self.timers().connect());
-        let (stream, reply) =
-            self.metrics.pass::<pb::Hello, _>(|| dial::dial(&view.leader, &caller, SLICE, keep_waiting))?;
+        let dialed =
+            self.metrics.pass::<pb::Hello, _>(|| dial::dial(&view.leader, &caller, SLICE, keep_waiting));
+        if matches!(dialed, Err(CallError::Unavailable { .. })) {
+            slot.refused(&view.leader, self.now() + self.jittered(REFUSED_PAUSE));
+        }
+        let (stream, reply) = dialed?;
         if !self.watch.is_current(reply.epoch) {
             return Err(CallError::NotLeader { leader: None });
         }
         let named = Some(reply.leader_address).filter(|address| !address.is_empty());
+        let connection = self.watch.adopt(&view.leader, stream);
         if named.is_some() {
-            // The master names another leader and would redirect the request there.
+            // The master would redirect the request. During an election it is asked again soon, without a handshake.
+            self.put_idle(connection);
             return Err(CallError::NotLeader { leader: named });
         }
-        Ok(self.watch.adopt(&view.leader, stream))
+        Ok(connection)
+    }
+
+    /// Closes the connections that have been unused for a while, except a few to the leader. To be called periodically.
+    pub(crate) fn close_idle_connections(&self, now: Duration) {
+        let timers = self.timers();
+        let kept = if timers.is_wan() { WARM_CONNECTIONS } else { 1 };
+        self.pool.expire(now, timers.idle_connection(), (&self.watch.view().leader, kept));
     }
 
     /// Opens connections to the leader, so that no program waits for their handshakes.
@@ -232,7 +252,9 @@ impl MasterClient {
             if self.is_closing.load(Ordering::Acquire) {
                 return;
             }
-            let Some(slot) = self.pool.slot_below(WARM_CONNECTIONS) else { return };
+            let Some(slot) = self.pool.slot_below(WARM_CONNECTIONS, Bounds::of(self.timers())) else {
+                return;
+            };
             // The first caller that needs a connection deals with the failure.
             let Ok(connection) = self.dial(slot, &view, self.watch.probe_replies()) else { return };
             self.put_idle(connection);

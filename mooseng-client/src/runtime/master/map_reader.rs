@@ -86,7 +86,7 @@ impl MapReader {
             state,
             answered: Signal::default(),
         });
-        Self { shared, workers: Workers::on_demand("cell-map", REQUESTS_MAX, 2 * MASTERS_MAX) }
+        Self { shared, workers: Workers::new("cell-map", REQUESTS_MAX, 2 * MASTERS_MAX) }
     }
 
     /// Returns the newest known map.

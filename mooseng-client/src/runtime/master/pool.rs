@@ -1,23 +1,47 @@
-//! The idle connections to the leader, and the limit on attempts to open more.
+//! The idle connections to the masters, their expiry, and the limits on opening more.
 //!
 //! A caller that waits for the right to connect takes a connection that becomes idle meanwhile. Otherwise a burst of
 //! calls would cost one TLS handshake each, all on the master's event loop.
+//!
+//! The limit on open connections is soft. The leader may hold every one of them with a request that waits for a recall,
+//! and the request that ends the recall needs a connection too.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use mooseng_env::Signal;
 use mooseng_protocol::status::{CallError, TransportError};
 
-use crate::interrupt::POLL_INTERVAL;
 use crate::lock;
+use crate::rpc::Timers;
 
-/// Concurrent connection attempts of one client's callers. In an outage each waiting call would make its own.
-const DIALS_MAX: usize = 16;
+/// How long a caller waits before checking whether the leader has changed, and between checks.
+pub(super) const SLICE: Duration = Duration::from_millis(50);
 /// Maximum number of idle connections.
 const IDLE_MAX: usize = 32;
+/// A caller from which others keep taking the returned connections opens its own after this many times the patience.
+const OVERTAKEN_MAX: u32 = 10;
 
-/// A LIFO pool of connections `C`.
+/// The limits on opening connections. They grow with the distance to the masters.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Bounds {
+    /// Concurrent connection attempts. After a leader change each waiting call would make its own.
+    dials: usize,
+    /// Connections to one master, beyond which callers wait for one to be returned.
+    open: usize,
+    /// A caller exceeds that limit if none is returned for this long.
+    patience: Duration,
+}
+
+impl Bounds {
+    pub(super) fn of(timers: Timers) -> Self {
+        let dials = if timers.is_wan() { 16 } else { 4 };
+        Self { dials, open: 4 * timers.pieces_in_flight(), patience: timers.poll_masters_after() }
+    }
+}
+
+/// A LIFO pool of connections `C`, so that a light load leaves most of them to expire.
 #[derive(Debug)]
 pub(super) struct Pool<C> {
     state: Mutex<State<C>>,
@@ -27,75 +51,150 @@ pub(super) struct Pool<C> {
 
 #[derive(Debug)]
 struct State<C> {
-    /// Each with its master's address, oldest first.
-    idle: Vec<(Arc<str>, C)>,
+    /// Oldest first.
+    idle: Vec<Pooled<C>>,
     dials: usize,
+    /// How often a connection has become idle.
+    returns: u64,
+    /// A master that has refused a connection, and the time of the next attempt.
+    refused: Option<(Arc<str>, Duration)>,
+}
+
+#[derive(Debug)]
+struct Pooled<C> {
+    address: Arc<str>,
+    connection: C,
+    /// When [`Pool::expire`] first saw it. The hot path reads no clock.
+    idle_since: Option<Duration>,
 }
 
 /// What a caller gets from the pool.
 pub(super) enum Acquired<'a, C> {
     Idle(C),
+    /// A connection that has been idle for a while, so the master may have closed it.
+    Rested(C),
     Dial(Slot<'a, C>),
 }
 
 /// The right to make one connection attempt.
 pub(super) struct Slot<'a, C>(&'a Pool<C>);
 
+/// One caller's wait for a connection. Pure.
+struct Wait {
+    begun: Duration,
+    /// The pool's count of returns, and since when the caller has seen that value.
+    returns: (u64, Duration),
+}
+
+impl Wait {
+    /// Whether the caller may exceed the limit on open connections.
+    fn is_over(&mut self, returns: u64, now: Duration, patience: Duration) -> bool {
+        if returns != self.returns.0 {
+            self.returns = (returns, now);
+        }
+        now >= self.returns.1 + patience || now >= self.begun + patience * OVERTAKEN_MAX
+    }
+}
+
 impl<C> Pool<C> {
     pub(super) fn new() -> Self {
-        let state = State { idle: Vec::new(), dials: 0 };
+        let state = State { idle: Vec::new(), dials: 0, returns: 0, refused: None };
         Self { state: Mutex::new(state), available: Signal::default() }
     }
 
     /// Waits for an idle connection to `address` or the right to open one, for as long as `keep_waiting` holds.
+    /// `observe` returns the time and the number of open connections to that master.
     pub(super) fn acquire(
         &self,
         address: &str,
+        bounds: Bounds,
+        observe: impl Fn() -> (Duration, usize),
         keep_waiting: impl Fn() -> bool,
     ) -> Result<Acquired<'_, C>, CallError> {
-        let position = |state: &State<C>| state.idle.iter().rposition(|(to, _)| **to == *address);
-        let must_wait = |state: &mut State<C>| state.dials >= DIALS_MAX && position(state).is_none();
+        let (mut state, mut wait, mut checked) = (lock(&self.state), None, None);
         loop {
-            let waited = self.available.wait_timeout_while(lock(&self.state), POLL_INTERVAL, must_wait);
-            let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
-            if let Some(at) = position(&state) {
-                return Ok(Acquired::Idle(state.idle.remove(at).1));
+            if let Some(at) = state.idle.iter().rposition(|it| *it.address == *address) {
+                let Pooled { connection, idle_since, .. } = state.idle.remove(at);
+                return Ok(if idle_since.is_some() {
+                    Acquired::Rested(connection)
+                } else {
+                    Acquired::Idle(connection)
+                });
             }
-            if state.dials < DIALS_MAX {
+            let (now, open) = observe();
+            let wait = wait.get_or_insert(Wait { begun: now, returns: (state.returns, now) });
+            let has_room =
+                wait.is_over(state.returns, now, bounds.patience) || open + state.dials < bounds.open;
+            let refused = state.refused.as_ref().filter(|(by, _)| **by == *address);
+            // After a refusal, one caller at a time finds out whether the master has room again.
+            let (dials, from) = refused.map_or((bounds.dials, now), |(_, until)| (1, *until));
+            if has_room && state.dials < dials && now >= from {
                 state.dials += 1;
                 return Ok(Acquired::Dial(Slot(self)));
+            }
+            let due = *checked.get_or_insert(now) + SLICE;
+            if now < due {
+                state =
+                    self.available.wait_timeout(state, due - now).unwrap_or_else(PoisonError::into_inner).0;
+                continue;
+            }
+            if now < from {
+                return Err(CallError::Unavailable {
+                    message: format!("{address} refuses further connections"),
+                });
             }
             drop(state);
             if !keep_waiting() {
                 let (peer, source) = (address.to_owned(), io::ErrorKind::TimedOut.into());
                 return Err(TransportError::Io { action: "connect to", peer, source }.into());
             }
+            (state, checked) = (lock(&self.state), Some(now));
         }
     }
 
     /// Returns the right to open a connection, unless `wanted` are idle or callers use all attempts.
-    pub(super) fn slot_below(&self, wanted: usize) -> Option<Slot<'_, C>> {
+    pub(super) fn slot_below(&self, wanted: usize, bounds: Bounds) -> Option<Slot<'_, C>> {
         let mut state = lock(&self.state);
-        (state.idle.len() < wanted && state.dials < DIALS_MAX).then(|| {
+        (state.idle.len() < wanted && state.dials < bounds.dials).then(|| {
             state.dials += 1;
             Slot(self)
         })
     }
 
-    /// Adds an idle connection. The oldest is dropped if the pool is full or the leader has changed.
+    /// Adds an idle connection. The oldest is dropped if the pool is full.
     pub(super) fn put(&self, address: Arc<str>, connection: C) {
         let mut state = lock(&self.state);
-        if state.idle.first().is_some_and(|(to, _)| state.idle.len() >= IDLE_MAX || *to != address) {
+        if state.idle.len() >= IDLE_MAX {
             drop(state.idle.remove(0));
         }
-        state.idle.push((address, connection));
+        state.idle.push(Pooled { address, connection, idle_since: None });
+        state.returns += 1;
         drop(state);
         self.available.notify_one();
     }
 
     /// Drops the idle connections to the addresses for which `keep` is false.
     pub(super) fn retain(&self, keep: impl Fn(&str) -> bool) {
-        lock(&self.state).idle.retain(|(to, _)| keep(to));
+        lock(&self.state).idle.retain(|it| keep(&it.address));
+    }
+
+    /// Drops the connections that have been idle for `timeout`, except the `kept` newest ones to the `leader`.
+    pub(super) fn expire(&self, now: Duration, timeout: Duration, (leader, kept): (&str, usize)) {
+        let mut state = lock(&self.state);
+        state.refused.take_if(|(_, until)| now >= *until + timeout);
+        let mut newer = state.idle.iter().filter(|it| *it.address == *leader).count();
+        state.idle.retain_mut(|it| {
+            let is_to_leader = *it.address == *leader;
+            newer -= usize::from(is_to_leader);
+            now < *it.idle_since.get_or_insert(now) + timeout || is_to_leader && newer < kept
+        });
+    }
+}
+
+impl<C> Slot<'_, C> {
+    /// Records that a master has refused the attempt. Callers share the open connections `until` that time.
+    pub(super) fn refused(&self, address: &Arc<str>, until: Duration) {
+        lock(&self.0.state).refused = Some((Arc::clone(address), until));
     }
 }
 
@@ -108,20 +207,35 @@ impl<C> Drop for Slot<'_, C> {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
+    const BOUNDS: Bounds = Bounds { dials: 4, open: 32, patience: SLICE.saturating_mul(3) };
+    const TIMEOUT: Duration = Duration::from_secs(10);
+
+    /// Acquires on a clock that advances at each look, so that the caller never sleeps after its first wait.
+    fn acquire(
+        pool: &Pool<u8>,
+        open: usize,
+        keep_waiting: impl Fn() -> bool,
+    ) -> Result<Acquired<'_, u8>, CallError> {
+        let now = Cell::new(Duration::ZERO);
+        pool.acquire("m", BOUNDS, || (now.replace(now.get() + SLICE), open), keep_waiting)
+    }
+
     fn all_slots(pool: &Pool<u8>) -> Vec<Acquired<'_, u8>> {
-        (0..DIALS_MAX).map(|_| pool.acquire("m", || false).unwrap()).collect()
+        (0..BOUNDS.dials).map(|_| acquire(pool, 0, || false).unwrap()).collect()
     }
 
     #[test]
     fn concurrent_attempts_are_limited() {
         let pool = Pool::new();
         let mut held = all_slots(&pool);
-        assert!(pool.acquire("m", || false).is_err());
-        assert!(pool.slot_below(1).is_none());
+        assert!(acquire(&pool, 0, || false).is_err());
+        assert!(pool.slot_below(1, BOUNDS).is_none());
         held.pop();
-        assert!(matches!(pool.acquire("m", || false), Ok(Acquired::Dial(_))));
+        assert!(matches!(acquire(&pool, 0, || false), Ok(Acquired::Dial(_))));
     }
 
     #[test]
@@ -133,6 +247,53 @@ mod tests {
             pool.put("m".into(), 2);
             true
         };
-        assert!(matches!(pool.acquire("m", keep_waiting), Ok(Acquired::Idle(2))));
+        assert!(matches!(acquire(&pool, 0, keep_waiting), Ok(Acquired::Idle(2))));
+    }
+
+    #[test]
+    fn open_limit_yields_only_to_a_caller_that_would_starve() {
+        let pool = Pool::new();
+        let checks_until_dial = |are_returned: bool| {
+            let checks = Cell::new(0);
+            let keep_waiting = || {
+                checks.set(checks.get() + 1);
+                lock(&pool.state).returns += u64::from(are_returned);
+                true
+            };
+            assert!(matches!(acquire(&pool, BOUNDS.open, keep_waiting), Ok(Acquired::Dial(_))));
+            checks.get()
+        };
+        assert_eq!([checks_until_dial(false), checks_until_dial(true)], [2, 3 * OVERTAKEN_MAX - 1]);
+    }
+
+    #[test]
+    fn refusal_pauses_attempts_but_not_reuse() {
+        let pool = Pool::new();
+        pool.slot_below(1, BOUNDS).unwrap().refused(&"m".into(), TIMEOUT);
+        assert!(matches!(acquire(&pool, 1, || true), Err(CallError::Unavailable { .. })));
+        pool.put("m".into(), 1);
+        assert!(matches!(acquire(&pool, 1, || true), Ok(Acquired::Idle(1))));
+        let dial = |address, now| pool.acquire(address, BOUNDS, || (now, 1), || false);
+        assert!(matches!(dial("other", Duration::ZERO), Ok(Acquired::Dial(_))));
+        assert!(matches!(dial("m", TIMEOUT), Ok(Acquired::Dial(_))));
+    }
+
+    #[test]
+    fn idle_connections_expire_while_one_is_in_use() {
+        let pool = Pool::new();
+        let idle = || lock(&pool.state).idle.iter().map(|it| it.connection).collect::<Vec<_>>();
+        pool.put("other".into(), 0);
+        (1..=9).for_each(|number| pool.put("m".into(), number));
+        for second in 0..=TIMEOUT.as_secs() {
+            assert_eq!(idle().len(), 10);
+            assert!(matches!(acquire(&pool, 9, || false), Ok(Acquired::Idle(9) | Acquired::Rested(9))));
+            pool.put("m".into(), 9);
+            pool.expire(Duration::from_secs(second), TIMEOUT, ("m", 0));
+        }
+        assert_eq!(idle(), [9]);
+        pool.expire(9 * TIMEOUT, TIMEOUT, ("m", 1));
+        assert_eq!(idle(), [9]);
+        pool.expire(9 * TIMEOUT, TIMEOUT, ("other", 1));
+        assert!(idle().is_empty());
     }
 }

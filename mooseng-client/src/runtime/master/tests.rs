@@ -24,6 +24,8 @@ enum Rule {
     Target,
     /// Replies without a leader hint.
     Follows,
+    /// Names another leader in its handshakes.
+    Redirects,
     /// Accepts requests and never replies.
     Frozen,
 }
@@ -97,7 +99,9 @@ fn serve(socket: Arc<Socket>, shared: &Shared) {
         return;
     }
     let keys = Keyring::derive(&CLUSTER_KEY);
-    if stream.welcome(&keys, nonce(), |_| Ok(pb::HelloReply::default())).is_err() {
+    let leader_address = if *lock(&shared.rule) == Rule::Redirects { "dead" } else { "" }.to_owned();
+    let reply = pb::HelloReply { leader_address, ..Default::default() };
+    if stream.welcome(&keys, nonce(), |_| Ok(reply.clone())).is_err() {
         return;
     }
     let (mut reader, mut writer) = stream.split();
@@ -121,7 +125,7 @@ fn serve(socket: Arc<Socket>, shared: &Shared) {
             (Rule::Target, _) => {
                 writer.send(header, &pb::ResumeSessionReply { timeout_ms: 5, ..Default::default() }, &[])
             }
-            (Rule::Follows, _) => {
+            (Rule::Follows | Rule::Redirects, _) => {
                 let reply = CallError::NotLeader { leader: None }.to_reply();
                 writer.send(Header { flags: FLAG_REPLY | FLAG_ERROR, ..header }, &reply, &[])
             }
@@ -201,6 +205,33 @@ fn restarted_leader_is_retried_at_once() {
     let term = client.leader().1;
     mooseng_env::stall::assert_below(timed_query(&client), SOON);
     assert_eq!(client.leader().1, term, "the client switched to another master");
+}
+
+#[test]
+fn connection_closed_while_idle_leaves_no_request_in_doubt() {
+    let (a, _a) = MockMaster::start(Rule::Target);
+    let client = client(&[&a]);
+    client.close_idle_connections(client.now());
+    lock(&a.shared.open).drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
+    // Without time for a retry, the first attempt must succeed.
+    let (reply, is_in_doubt) =
+        client.attempts(Duration::ZERO.into(), "query", pb::ResumeSessionRequest::default);
+    assert_eq!((reply.unwrap().timeout_ms, is_in_doubt), (5, false));
+}
+
+#[test]
+fn follower_that_names_a_dead_leader_is_asked_again_without_a_handshake() {
+    let (a, responded) = MockMaster::start(Rule::Target);
+    let client = client(&[&a]);
+    client.pool.retain(|_| false);
+    a.set(Rule::Redirects);
+    responded.try_iter().for_each(drop);
+    for _ in 0..10 {
+        assert!(
+            client.attempts(Duration::ZERO.into(), "query", pb::ResumeSessionRequest::default).0.is_err()
+        );
+    }
+    assert_eq!(responded.try_iter().filter(|kind| *kind == pb::Hello::KIND).count(), 1);
 }
 
 #[test]

@@ -19,8 +19,9 @@ use crate::lock;
 use crate::rpc::{LeaderHint, LeaderView, Next, Retry, Timers};
 use crate::runtime::metrics::RpcMetrics;
 
-/// Minimum interval between probe rounds, however many callers wait.
-const PROBE_INTERVAL: Duration = Duration::from_millis(20);
+/// Minimum interval between probe rounds, however many callers wait. It grows with a caller's wait up to the second
+/// value, because every client of a slow leader probes.
+const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_millis(40), Duration::from_millis(250));
 
 /// The leader hint, its waiters, and the connections for probes.
 #[derive(Debug)]
@@ -183,6 +184,11 @@ impl Watch {
         Connection { stream, address: Arc::clone(address), number, watch: Arc::clone(self) }
     }
 
+    /// Returns how many connections to a master are in use or idle.
+    pub(super) fn connections_to(&self, address: &str) -> usize {
+        lock(&self.sockets).values().filter(|(to, _)| **to == *address).count()
+    }
+
     /// Registers a connection for probing a master.
     pub(crate) fn add_link(&self, address: &str, mux: &Arc<Mux>) {
         let mut links = lock(&self.links);
@@ -206,10 +212,16 @@ impl Watch {
 
     /// Asks every master except the leader of `term` whether it leads. Does not wait; a positive reply is handled as a
     /// leadership claim.
-    pub(super) fn probe_others(self: &Arc<Self>, session: SessionId, term: u64, now: Duration) {
+    pub(super) fn probe_others(
+        self: &Arc<Self>,
+        session: SessionId,
+        term: u64,
+        now: Duration,
+        waited: Duration,
+    ) {
         {
             let mut probed_at = lock(&self.probed_at);
-            if now.saturating_sub(*probed_at) < PROBE_INTERVAL {
+            if now.saturating_sub(*probed_at) < (waited / 4).clamp(PROBE_INTERVALS.0, PROBE_INTERVALS.1) {
                 return;
             }
             *probed_at = now;
