@@ -36,7 +36,7 @@ fn closed_idle_connections_cost_no_error_and_no_new_chain() {
         client.fsync(&file).unwrap();
         assert!(world.close_pooled() >= 2);
     }
-    assert_eq!(world.state().granted, [[1, 2]]);
+    assert_eq!(world.state().granted, [Vec::<u32>::new()], "one grant, with no failed server");
     assert!(read_all(&client, attr.inode) == data.repeat(3));
 }
 
