@@ -208,11 +208,15 @@ fn faults_that_cancel_in_every_count_are_found_among_many_objects() {
         rows.put(other, of_one);
     };
     swap(&key::file_chunk(files[7], first), &key::file_chunk(files[8], first));
-    swap(&key::inode(files[99]), &key::inode(files[1900]));
+    for file in [files[99], files[1900]] {
+        let mut row = world.state.tables.inode(file).unwrap();
+        row.parent = InodeId::ROOT;
+        world.state.tables.put_inode(file, &row);
+    }
     let violations = check(&world.state);
     let count = |text| violations.iter().filter(|it| it.0.contains(text)).count();
-    assert_eq!(["belongs elsewhere", "is not in", ""].map(count), [2, 2, 4 + count("another directory")]);
-    assert_eq!(count("another directory"), 2, "{violations:?}");
+    let counts = ["belongs elsewhere", "is not in", "another directory", ""].map(count);
+    assert_eq!(counts, [2, 2, 2, 6], "{violations:?}");
 }
 
 #[test]
