@@ -19,6 +19,7 @@ mod netns;
 mod rebuild;
 mod regions;
 mod report;
+mod scale;
 mod seaweedfs;
 mod servers;
 mod start;
@@ -67,7 +68,7 @@ pub(crate) struct BenchArgs {
     /// Repetitions of each fault in the `failover` and `servers` suites.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Number of files in `everyday` [default: 4000], `sustained` [default: 10000 and 100000] and `million`, and of chunk copies in `start` [default: 1000000].
+    /// Number of files in `everyday` [default: 4000], `sustained` [default: 10000 and 100000], `million` and `scale`, and of chunk copies in `start` [default: 1000000].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
     files: Option<u64>,
     /// Take the files of `everyday` from this directory instead of from `cargo vendor`.
@@ -118,6 +119,9 @@ pub(crate) struct BenchArgs {
     /// First port of the MooseNG cluster on 127.0.0.0/8.
     #[arg(long, default_value_t = 24_000)]
     port_base: u16,
+    /// Further options for the `scale` suite; `-- --help` lists them.
+    #[arg(last = true, requires = "suite")]
+    scale_options: Vec<String>,
 }
 
 impl BenchArgs {
@@ -129,7 +133,7 @@ impl BenchArgs {
         }
     }
 
-    /// Returns the size of the `million` and `start` suites.
+    /// Returns the size of the `million`, `scale` and `start` suites.
     fn files(&self) -> u64 {
         self.files.unwrap_or(1_000_000)
     }
@@ -165,6 +169,8 @@ pub(crate) enum SuiteName {
     Groups,
     /// Masters with a million files: restart time, and the cost of a snapshot to writers.
     Million,
+    /// Masters with 200 synthetic chunkservers and 1,000 synthetic clients: failover, repair, replacement and cold start.
+    Scale,
     /// Reads and synced writes while a chunkserver freezes or dies.
     Servers,
     /// Time to re-replicate a lost chunkserver's copies, and the impact on clients.
@@ -325,6 +331,7 @@ pub(crate) fn run(
         Some(SuiteName::Wire) => return wire::run(root, args, scratch.path()),
         Some(SuiteName::Groups) => return groups::run(root, args, scratch.path()),
         Some(SuiteName::Million) => return million::run(root, args, scratch.path()),
+        Some(SuiteName::Scale) => return scale::run(root, args, scratch.path()),
         Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
         Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),

@@ -10,7 +10,7 @@ const BELOW_SIM: &[&str] =
     &["types", "history", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client", "cli"];
 
 /// Each crate with what it may import; a crate of ours that is not here is a finding.
-const LAYERS: [(&str, &[&str]); 12] = [
+const LAYERS: [(&str, &[&str]); 13] = [
     ("mooseng-types", &[]),
     ("mooseng-history", &["types"]),
     ("mooseng-erasure", &[]),
@@ -22,6 +22,7 @@ const LAYERS: [(&str, &[&str]); 12] = [
     ("mooseng-client", &["types", "erasure", "env", "protocol"]),
     ("mooseng-cli", BELOW_CLI),
     ("mooseng-sim", BELOW_SIM),
+    ("mooseng-scale", &["types", "env", "protocol"]),
     ("xtask", &["types", "history"]),
 ];
 

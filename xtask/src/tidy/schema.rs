@@ -5,7 +5,7 @@ use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
 
 /// Where the schema may be named: the protocol crate, and the files that speak to the wire.
-const RUNTIMES: [&str; 13] = [
+const RUNTIMES: [&str; 14] = [
     "mooseng-protocol/",
     "mooseng-master/src/server",
     // Requests are decoded and answered here; nothing below the service layer is exempt.
@@ -21,6 +21,7 @@ const RUNTIMES: [&str; 13] = [
     "mooseng-client/examples/probe.rs",
     "mooseng-cli/src/",
     "mooseng-sim/src/",
+    "mooseng-scale/src/",
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
