@@ -123,6 +123,14 @@ impl Fleet {
         live.map(|server| lock(&server.store).copies.count()).collect()
     }
 
+    /// Returns the numbers of the `count` servers with the most copies.
+    pub(crate) fn fullest(&self, count: usize) -> Vec<u32> {
+        let size = |server: &Server| (lock(&server.store).copies.count(), server.number.load(Relaxed));
+        let mut sizes: Vec<_> = self.servers.iter().map(size).collect();
+        sizes.sort_unstable();
+        sizes.iter().rev().take(count).map(|(_, number)| *number).collect()
+    }
+
     pub(crate) fn record_latency(&self, latency: Duration) {
         let mut latencies = lock(&self.latencies);
         if latencies.len() < SAMPLES_MAX {

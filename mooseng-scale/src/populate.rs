@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
+use mooseng_protocol::limits::FAILED_MAX;
 use mooseng_types::InodeId;
 
 use crate::bench::{Bench, PROGRESS};
@@ -67,6 +68,8 @@ fn fill(
 ) -> Result<Vec<(u64, u64)>> {
     let name = format!("writer-{index}");
     let (mut writer, mut made) = (Writer::new(fleet, &name, deadline), Vec::new());
+    // The leader places whole reservations at random, which leaves the servers of a small population uneven.
+    writer.avoided = FAILED_MAX.min(fleet.servers.len() / 3);
     let parent = writer.make_directory(InodeId::ROOT.raw(), &name)?;
     while Instant::now() < deadline && !wait::is_interrupted() {
         let number = next.fetch_add(1, Relaxed);

@@ -32,6 +32,8 @@ pub(crate) struct Writer<'a> {
     pub(crate) session: Session<'a>,
     /// When its calls give up.
     pub(crate) deadline: Instant,
+    /// How many of the fullest servers the leader is asked to avoid.
+    pub(crate) avoided: usize,
     inodes: Range<u64>,
     /// The current reservation, and how many of its ids are used.
     reservation: pb::ReserveChunksReply,
@@ -44,7 +46,16 @@ pub(crate) struct Writer<'a> {
 impl<'a> Writer<'a> {
     pub(crate) fn new(fleet: &'a Fleet, name: &str, deadline: Instant) -> Self {
         let (session, reservation) = (Session::new(fleet, name), pb::ReserveChunksReply::default());
-        Self { session, deadline, inodes: 0..0, reservation, used: 0, returnable: vec![], exhausted: vec![] }
+        Self {
+            session,
+            deadline,
+            avoided: 0,
+            inodes: 0..0,
+            reservation,
+            used: 0,
+            returnable: vec![],
+            exhausted: vec![],
+        }
     }
 
     /// Makes a directory, asks for its delegation, and returns its inode.
@@ -136,8 +147,14 @@ impl<'a> Writer<'a> {
 
     fn reserve(&mut self, count: u32) -> Result<pb::ReserveChunksReply, CallError> {
         let returned = std::mem::take(&mut self.returnable);
-        let request =
-            |meta| pb::ReserveChunksRequest { meta, count, returned: returned.clone(), ..Default::default() };
+        let avoided = self.session.fleet.fullest(self.avoided);
+        let request = |meta| pb::ReserveChunksRequest {
+            meta,
+            count,
+            returned: returned.clone(),
+            failed_servers: avoided.clone(),
+            ..Default::default()
+        };
         self.session.call(self.deadline, request)
     }
 
