@@ -19,13 +19,16 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const CREATE_EVERY: u64 = 10;
 /// A call that has no reply after this time counts as failed.
 const CALL_LIMIT: Duration = Duration::from_secs(60);
+/// New clients per interval. Each needs a certificate and four handshakes, and their arrival is not under test.
+const ARRIVALS: u16 = 150;
 
-/// Starts `count` clients, spread over one interval.
+/// Starts `count` clients, with their calls spread over the interval.
 pub(crate) fn start_all(fleet: &Arc<Fleet>, tree: &Arc<Tree>, count: u16) -> anyhow::Result<()> {
     for index in 0..count {
         let tree = Arc::clone(tree);
         fleet.spawn("client", move |fleet| {
-            wait::pause(INTERVAL * u32::from(index) / u32::from(count));
+            let wave = INTERVAL * u32::from(index % count.div_ceil(ARRIVALS));
+            wait::pause(wave + INTERVAL * u32::from(index) / u32::from(count));
             run(fleet, &tree, index.into());
         })?;
     }

@@ -16,7 +16,8 @@ use mooseng_types::format_version::SUPPORTED;
 use prost::Message as _;
 
 pub(crate) const MASTERS: usize = 3;
-/// A chunkserver's timeouts for each step of the handshake, and for a call.
+/// A mount does not abandon a handshake with a slow master; a chunkserver does, at each step.
+const CLIENT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// All synthetic nodes share one source address, from which a master accepts only 256 handshakes at a time.
@@ -52,7 +53,9 @@ impl Target {
     pub(crate) fn connect(&self, caller: &Caller) -> Result<Link, CallError> {
         let admitted = self.ended.wait_while(lock(&self.handshakes), |count| *count >= HANDSHAKES_MAX);
         *admitted.unwrap_or_else(PoisonError::into_inner) += 1;
-        let connected = FrameStream::connect(&self.address, caller, CONNECT_TIMEOUT);
+        let is_client = caller.hello.role() == pb::Role::Client;
+        let timeout = if is_client { CLIENT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+        let connected = FrameStream::connect(&self.address, caller, timeout);
         *lock(&self.handshakes) -= 1;
         self.ended.notify_one();
         Ok(Link { stream: connected?.0, pushes: Vec::new() })

@@ -36,7 +36,8 @@ pub(crate) struct Session<'a> {
     resumed: Option<Instant>,
     controls: [Option<Link>; MASTERS],
     reconnect_at: Instant,
-    calls: Option<Link>,
+    /// Those to other masters last only until the leader is found, so that the search repeats no handshake.
+    calls: [Option<Link>; MASTERS],
 }
 
 impl<'a> Session<'a> {
@@ -54,7 +55,7 @@ impl<'a> Session<'a> {
             resumed: None,
             controls: Default::default(),
             reconnect_at: Instant::now(),
-            calls: None,
+            calls: Default::default(),
         }
     }
 
@@ -92,7 +93,7 @@ impl<'a> Session<'a> {
                 }
                 CallError::NotLeader { leader } => self.follow(leader.as_deref()),
                 CallError::Transport(_) => {
-                    self.calls = None;
+                    self.calls[self.leader] = None;
                     self.follow(None);
                 }
                 CallError::Unavailable { .. } => {}
@@ -105,19 +106,20 @@ impl<'a> Session<'a> {
     /// Turns to the master at `address`, or else to the next one.
     fn follow(&mut self, address: Option<&str>) {
         let leader = address.and_then(|it| self.fleet.master_at(it)).unwrap_or((self.leader + 1) % MASTERS);
-        if leader != self.leader {
-            self.calls = None;
-        }
         (self.leader, self.resumed) = (leader, None);
     }
 
     fn call_once<R: Rpc>(&mut self, request: &R) -> Result<R::Reply, CallError> {
-        let mut link = match self.calls.take() {
+        let mut link = match self.calls[self.leader].take() {
             Some(link) => link,
             None => self.fleet.masters[self.leader].connect(&self.caller)?,
         };
         link.pushes.clear();
-        self.calls.insert(link).call(request)
+        let reply = self.calls[self.leader].insert(link).call(request)?;
+        for other in 1..MASTERS {
+            self.calls[(self.leader + other) % MASTERS] = None;
+        }
+        Ok(reply)
     }
 
     fn connect_control(&self, master: usize) -> Result<Link, CallError> {
