@@ -11,6 +11,7 @@ mod security;
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
+mod turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -39,7 +40,6 @@ pub use crate::compat::{Desk, DeskConfig, Greeting, Healing};
 
 use self::hosting::Hosting;
 use crate::group::PeerMessages;
-use crate::lease::WaitingRequest;
 use crate::raft::{Message, Node, Recovered};
 use crate::service::ScanResult;
 use crate::{group, service};
@@ -137,33 +137,6 @@ impl MasterCore {
             }
             self.touched.insert(group.cell());
         });
-    }
-
-    /// Processes the results of this turn's events. All proposals of the turn become one batch.
-    pub fn end_turn(&mut self, now: Now) {
-        let now = self.groups.root().agreed(now);
-        for WaitingRequest { conn, header, payload: (from, body), .. } in self.service.take_ready(now.mono) {
-            self.request(now, &from, conn, header, body);
-        }
-        self.route_cell_messages(now);
-        let due = |group: &&Group| group.node().deferred_until().is_some_and(|until| until <= now.mono);
-        self.touched.extend(self.groups.iter().filter(due).map(Group::cell));
-        while let Some(cell) = self.touched.pop_first() {
-            let Some(group) = self.groups.get_mut(cell) else { continue };
-            loop {
-                let more = group.advance(now);
-                for events in group.take_events() {
-                    self.service.handle_event(group, now, events);
-                }
-                if !more {
-                    break;
-                }
-            }
-            self.drain(cell);
-        }
-        self.stop_failed_groups(now);
-        // The events above may have caused further messages.
-        self.route_cell_messages(now);
     }
 
     /// Passes the service's cell messages to other masters, or back to the service.

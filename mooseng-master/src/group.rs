@@ -7,6 +7,7 @@
 mod apply;
 mod assignment;
 mod clock;
+mod committed;
 mod dependencies;
 mod divergence;
 mod effect;
@@ -19,6 +20,7 @@ mod membership;
 mod message;
 mod peer;
 mod propose;
+mod pulse;
 mod read_index;
 mod regions;
 mod reports;
@@ -57,10 +59,12 @@ pub(crate) use self::event::Event;
 pub(crate) use self::membership::change::known_group;
 pub(crate) use self::membership::{JoinRequest, MembershipState};
 pub(crate) use self::propose::{ENTRY_MAX, Proposal, Ticket};
+pub(crate) use self::pulse::GroupPulse;
 pub(crate) use self::storage::Impairment;
 pub(crate) use self::supersede::first_term;
 
 use self::clock::Clocks;
+use self::committed::Committed;
 use self::divergence::digests::Digests;
 use self::flush::Flushing;
 use self::install::Received;
@@ -119,6 +123,7 @@ pub struct Group {
     queued: Vec<Proposal>,
     /// Pending proposals by log index. The term shows whether the entry applied at that index is the proposed one.
     waiting: BTreeMap<u64, (u64, Option<Ticket>)>,
+    committed: Committed,
     effects: Vec<Effect>,
     events: Vec<Event>,
     led_term: Option<u64>,
@@ -178,6 +183,7 @@ impl Group {
             entropy,
             queued: Vec::new(),
             waiting: BTreeMap::new(),
+            committed: Committed::default(),
             effects: Vec::new(),
             events: Vec::new(),
             led_term: None,
@@ -254,35 +260,55 @@ impl Group {
         self.send(messages);
     }
 
-    /// Proposes the queued commands and processes the next output of the consensus core. Returns whether there was any
-    /// work; the service then reads the events and calls again.
-    pub(crate) fn advance(&mut self, now: Now) -> bool {
+    /// Proposes the queued commands, processes the next output of the consensus core, and applies committed entries
+    /// while `has_time` allows. Returns whether there was any work; the service then reads the events and calls again.
+    pub(crate) fn advance_while(&mut self, now: Now, has_time: &dyn Fn() -> bool) -> bool {
         let held = self.node.take_deferred(now.mono);
         self.send(held);
         self.propose_queued(now);
-        let Some(Output { persist, messages, snapshots, install, committed }) = self.node.output() else {
-            self.follow_role();
-            return !self.events.is_empty();
-        };
-        self.send(messages);
-        for message in snapshots {
-            self.effects.push(Effect::SendSnapshot(MasterId::from_raw(message.to), message));
-        }
-        if let Some(index) = install {
-            self.install(index);
-        }
-        if let Some(persist) = persist {
-            self.effects.push(Effect::Persist(persist));
-        }
-        for entry in committed {
+        let mut has_worked = self.take_output();
+        while self.has_unapplied()
+            && has_time()
+            && let Some(entry) = self.committed.pop()
+        {
+            has_worked = true;
             if self.storage.is_storeless {
                 self.node.applied(entry.index);
             } else {
                 self.apply(&entry);
             }
         }
+        if !has_worked {
+            self.follow_role();
+            return !self.events.is_empty();
+        }
         self.follow_clock(now.mono);
         true
+    }
+
+    /// Turns the next output of the consensus core into effects. Returns whether there was one.
+    fn take_output(&mut self) -> bool {
+        let Some(Output { persist, messages, snapshots, install, committed }) = self.node.output() else {
+            return false;
+        };
+        self.send(messages);
+        for message in snapshots {
+            self.effects.push(Effect::SendSnapshot(MasterId::from_raw(message.to), message));
+        }
+        if let Some(index) = install {
+            self.committed = Committed::default();
+            self.install(index);
+        }
+        if let Some(persist) = persist {
+            self.effects.push(Effect::Persist(persist));
+        }
+        self.committed.extend(committed);
+        true
+    }
+
+    /// Whether committed entries wait to be applied.
+    pub(crate) fn has_unapplied(&self) -> bool {
+        !self.committed.is_empty()
     }
 
     /// Returns the events since the last call, in order.

@@ -15,7 +15,7 @@ pub mod node;
 mod validate;
 
 pub use message::{Message, SnapshotMeta};
-pub(crate) use node::MESSAGE_MAX;
+pub(crate) use node::{BacklogWork, Block, MESSAGE_MAX, Pulse};
 pub use node::{
     ChangeError, MembershipChange, Node, NodeConfig, Output, Persist, ProposeError, Role, Timers,
 };

@@ -1,13 +1,16 @@
 //! The master's runtime: one thread that owns the core and all sockets.
 //!
-//! *Wait for events → feed the core → end the turn → perform the effects.* Everything that arrives in one turn becomes
-//! one log batch and one message per peer. The thread waits neither for the store nor for a slow log: the log writer
-//! and the flusher are separate threads, which signal durability with a flag and a wake-up. Only under light load and
-//! with a fast disk does it write the log itself, with a standby thread ready to take over the loop (`direct_write`).
+//! *Wait for events → feed the core → end the turn → perform the effects.* Everything that one turn reads becomes one
+//! log batch and one message per peer. The log writer and the flusher are separate threads, which signal durability with
+//! a flag and a wake-up. Only under light load and with a fast disk does this thread write the log itself, with a standby
+//! thread ready to take over the loop (`direct_write`). It does wait for the store on a cache miss; `pacemaker` sends the
+//! heartbeats if that takes long.
 //!
-//! This file has the loop; `input` feeds the core, and `effects` performs its effects.
+//! `turn` has the order of work, `input` feeds the core, and `effects` performs its effects.
 
 mod authentication;
+mod backlogs;
+mod capacity;
 mod connection;
 mod connections;
 mod direct_write;
@@ -25,16 +28,19 @@ mod lookup;
 mod maintenance;
 mod metrics;
 mod outgoing;
+mod pacemaker;
 mod peers;
+mod ready;
 mod scan;
 mod security;
 mod snapshots;
 mod storage;
 mod stores;
 mod stream;
+mod turn;
 mod warm_up;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -44,23 +50,25 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use mio::{Events, Poll, Token};
+use mooseng_env::daemon::open_files_limit;
 use mooseng_env::metrics::Source;
 use mooseng_env::{Clock, Entropy, SystemEntropy, Threads, nonce};
-use mooseng_meta::StoreCache as _;
 use mooseng_meta::cells::CELLS_MAX;
 use mooseng_protocol::grpc::{ADMIN, Gateway, Relay};
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::{CellId, RTT_MAX, Tuning};
+use mooseng_types::CellId;
 
+use self::backlogs::Backlogs;
+use self::capacity::Capacity;
 use self::connections::Connections;
 use self::direct_write::LoadTracker;
 use self::facade::Facade;
 use self::flusher::Flush;
-use self::link::LocalState;
 use self::listener::Listener;
 use self::maintenance::Maintenance;
 use self::metrics::Monitor;
+use self::pacemaker::Pacemaker;
 use self::peers::Peers;
 use self::security::Security;
 use self::snapshots::{Incoming, Snapshots};
@@ -81,14 +89,12 @@ const LISTENER: Token = Token(0);
 const WAKER: Token = Token(1);
 /// The token of the first connection.
 const FIRST_CONNECTION: usize = 2;
-/// The maximum number of events per turn.
+/// The maximum number of events per poll.
 const EVENTS_MAX: usize = 1024;
 /// The size of one socket read.
 const SCRATCH: usize = 64 << 10;
 /// The full log segments kept in addition to those for lagging masters.
 const FULL_SPARE: usize = 4;
-/// The interval for checking the cache size setting.
-const CACHE_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How long a stopping master waits for a new leader and for its stores.
 const HAND_OVER_MAX: Duration = Duration::from_secs(1);
 
@@ -103,9 +109,10 @@ pub struct Server {
     listener: Listener,
     connections: Connections,
     security: Security,
-    /// Connections that have something to read.
-    readable: BTreeSet<Token>,
-    peers: Peers,
+    pacemaker: Pacemaker,
+    /// Until when clients wait for a lease after a long turn.
+    renewing_until: Duration,
+    backlogs: Backlogs,
     log: LogWriter,
     /// A batch that this thread writes itself at the end of the turn.
     unwritten: Option<(CellId, Persist)>,
@@ -177,11 +184,8 @@ impl Server {
         let listener = Listener::bind(address, poll.registry(), LISTENER)?;
         let inbox = Arc::new(Inbox::new(mio::Waker::new(poll.registry(), WAKER)?));
         let done = Arc::clone(&inbox);
-        let is_local = config.region.is_empty() && config.rtt_max.is_zero();
-        let keep_bytes = config.log_keep_bytes.saturating_mul(if is_local { 1 } else { KEEP_FACTOR });
-        let full_max = keep_bytes.div_ceil(SEGMENT_BYTES as usize) + FULL_SPARE;
         let done = move |written| done.written(written);
-        let log = LogWriter::start(threads, (segments, full_max), Arc::clone(&clock), done)?;
+        let log = LogWriter::start(threads, (segments, full_segments_max(config)), Arc::clone(&clock), done)?;
         let (flusher, flushes) = flusher::start(threads, &inbox, &clock, 1 + others.len() + CELLS_MAX)?;
         let stores = Stores {
             place: place.clone(),
@@ -205,6 +209,8 @@ impl Server {
         let (metrics, node) = (core.service.metrics(), Arc::clone(security.node()));
         let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);
         let monitor = Monitor::new(Arc::clone(&clock), Arc::clone(&metrics), log.latency(), flushes);
+        let links = (Peers::new(to_peer, Arc::clone(threads)), poll.registry().try_clone()?);
+        let pacemaker = Pacemaker::start(threads, Arc::clone(&clock), links, config.heartbeat)?;
         Ok(Self {
             gateway: Gateway::new(relay),
             metrics,
@@ -213,10 +219,11 @@ impl Server {
             clock,
             poll,
             listener,
-            connections: Connections::new(FIRST_CONNECTION),
+            connections: Connections::new(FIRST_CONNECTION, Capacity::of(open_files_limit())),
             security,
-            readable: BTreeSet::new(),
-            peers: Peers::new(to_peer, Arc::clone(threads)),
+            pacemaker,
+            renewing_until: Duration::ZERO,
+            backlogs: Backlogs::start(threads, &inbox, config.data.clone())?,
             log,
             unwritten: None,
             load: LoadTracker::default(),
@@ -303,84 +310,13 @@ impl Server {
     fn now(&self) -> Now {
         Now { mono: self.clock.monotonic(), wall: self.clock.wall() }
     }
+}
 
-    fn turn(&mut self, events: &mut Events) -> io::Result<()> {
-        self.follow_policy();
-        let next_tick = self.last_tick + MasterCore::next_tick();
-        let due = self.core.deferred_until().map_or(next_tick, |held| held.min(next_tick));
-        let due = due.saturating_sub(self.clock.monotonic());
-        let due = if self.readable.is_empty() { due } else { Duration::ZERO };
-        match self.poll.poll(events, Some(due)) {
-            Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
-            _ => {}
-        }
-        self.load.begin_turn();
-        let now = self.now();
-        for event in events.iter() {
-            match event.token() {
-                LISTENER => self.accept(),
-                WAKER => {}
-                token if self.peers.owns(token) => {
-                    let own = || LocalState { epoch: self.core.epoch(), last: self.core.last_indexes() };
-                    self.peers.event(event, self.poll.registry(), own);
-                }
-                token => {
-                    if event.is_readable() {
-                        self.readable.insert(token);
-                    }
-                    if (event.is_writable() || event.is_read_closed())
-                        && let Some(connection) = self.connections.get(token)
-                    {
-                        connection.event(event);
-                    }
-                }
-            }
-        }
-        for token in std::mem::take(&mut self.readable) {
-            self.serve(now, token);
-        }
-        self.take_inbox(now)?;
-        for peer_hello in self.peers.take_hellos() {
-            self.core.hello_received(&peer_hello);
-        }
-        self.peers.set_rtt(self.peer_rtt());
-        for peer in self.peers.turn(now.mono, self.poll.registry()) {
-            self.core.peer_lost(now, peer);
-        }
-        if now.mono.saturating_sub(self.last_tick) >= MasterCore::next_tick() {
-            self.last_tick = now.mono;
-            let overdue = self.connections.take_overdue(now.mono);
-            overdue.into_iter().for_each(|token| self.close(token));
-            if self.listener.has_failed() {
-                self.accept();
-            }
-            self.report_storage();
-            self.core.tick(now);
-            self.check_each_second(now.mono);
-            self.monitor.tick(&mut self.core, now);
-        }
-        self.core.end_turn(now);
-        self.perform()
-    }
-
-    /// Returns the round-trip time that connections to other masters allow for. A master that joins from another region
-    /// does not know the cluster's yet.
-    fn peer_rtt(&self) -> Duration {
-        let root = self.core.groups().root();
-        let is_joining = root.members().members.is_empty() && !root.config().region.is_empty();
-        if is_joining { RTT_MAX } else { root.rtt_max() }
-    }
-
-    /// Resizes the cache to the cluster setting, if there is one, and renews the master's certificate.
-    fn check_each_second(&mut self, now: Duration) {
-        if now.saturating_sub(self.cache_checked) < CACHE_CHECK_EVERY {
-            return;
-        }
-        self.cache_checked = now;
-        self.security.renew(&mut self.core);
-        let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
-        self.cache.resize((wanted > 0).then_some(wanted));
-    }
+/// Returns the number of full log segments above which the groups must release the oldest.
+fn full_segments_max(config: &Config) -> usize {
+    let is_local = config.region.is_empty() && config.rtt_max.is_zero();
+    let keep_bytes = config.log_keep_bytes.saturating_mul(if is_local { 1 } else { KEEP_FACTOR });
+    keep_bytes.div_ceil(SEGMENT_BYTES as usize) + FULL_SPARE
 }
 
 fn conn_of(token: Token) -> ConnId {

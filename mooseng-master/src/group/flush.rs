@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_types::MasterId;
+
 use super::{Effect, Event, Group, Now};
+use crate::raft::{BacklogWork, Block};
 
 /// The bytes of dirty rows that trigger a flush.
 const FLUSH_BYTES: usize = 8 << 20;
@@ -85,7 +88,8 @@ impl Group {
         self.events.push(Event::Flushed);
     }
 
-    /// Purges the entries up to `index` because the log is too large. A master that still needs them gets a snapshot.
+    /// Purges the entries up to `index` because the log is too large. A master that still needs them gets them from
+    /// the backlog, or a snapshot.
     pub(crate) fn release_log(&mut self, now: Duration, index: u64) {
         self.flushing.release_log = index.max(self.flushing.release_log);
         if self.flushing.durable < index {
@@ -93,6 +97,22 @@ impl Group {
         } else {
             self.purge();
         }
+    }
+
+    /// Reports whether the disk has space for a backlog of purged entries.
+    pub(crate) fn set_backlog_space(&mut self, has_space: bool) {
+        self.node.set_backlog_space(has_space);
+    }
+
+    /// Returns the work on the backlog since the last call, in order.
+    pub(crate) fn take_backlog_work(&mut self, now: Duration) -> Vec<BacklogWork> {
+        self.node.take_backlog_work(now)
+    }
+
+    /// Sends a block of the backlog to the master for which it was read.
+    pub(crate) fn backlog_read(&mut self, peer: MasterId, block: Option<Block>) {
+        let message = self.node.backlog_read(peer, block);
+        self.send(message.into_iter().collect());
     }
 
     fn purge(&mut self) {

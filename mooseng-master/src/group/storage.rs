@@ -159,6 +159,7 @@ impl Group {
     /// Whether further entries would only pile up in memory.
     pub(super) fn is_saturated(&self) -> bool {
         self.state.unflushed_bytes() > UNFLUSHED_MAX
+            || self.committed.is_full()
             || (self.awaits_store() && self.node.log_bytes() > REBUILD_LOG_MAX)
     }
 }

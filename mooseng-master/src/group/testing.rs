@@ -51,7 +51,7 @@ pub(crate) fn group(config: GroupConfig, recovered: Recovered) -> Group {
 /// Runs all work that needs no disk and returns the events.
 pub(crate) fn advance(group: &mut Group, now: Now) -> Vec<Event> {
     let mut events = Vec::new();
-    while group.advance(now) {
+    while group.advance_while(now, &|| true) {
         events.extend(group.take_events());
     }
     events

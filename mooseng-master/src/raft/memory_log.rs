@@ -1,6 +1,6 @@
 //! The in-memory log that the core reads, from the last purge on. Its size is bounded: entries are purged once they are
 //! in the store and on every member's disk. If a member lags far behind, being in the store suffices, and that member
-//! gets a snapshot.
+//! gets the entries from the backlog on disk, or a snapshot.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
-/// The factor by which more log is kept for a member that is being sent a snapshot.
+/// The factor by which more log is kept for a member that is being sent a snapshot, if there is no backlog.
 const KEEP_BEHIND_SNAPSHOT: usize = 8;
 
 /// The last entry in a snapshot that could be sent now.
@@ -33,6 +33,13 @@ pub(super) struct MemoryLog {
     pub(super) snapshot_wanted: Cell<bool>,
     /// The index of the last membership change. An earlier snapshot would not include its receiver.
     pub(super) conf_index: u64,
+    /// The members that get purged entries from the backlog.
+    pub(super) snapshots_withheld: Vec<u64>,
+}
+
+/// Returns an upper bound of the space that an entry takes in a message.
+pub(super) fn message_bytes(entry: &Entry) -> u64 {
+    entry.data.len() as u64 + 32
 }
 
 impl MemoryLog {
@@ -53,6 +60,7 @@ impl MemoryLog {
             snapshot_point: None,
             snapshot_wanted: Cell::new(false),
             conf_index: 0,
+            snapshots_withheld: Vec::new(),
         }
     }
 
@@ -74,8 +82,9 @@ impl MemoryLog {
     }
 
     /// Purges entries up to `durable`: those that all members have, and others while the log is too large. `in_flight`
-    /// is the last entry of a snapshot that is being sent.
-    pub(super) fn purge(&mut self, durable: u64, all_have: u64, in_flight: Option<u64>) {
+    /// is the last entry of a snapshot that is being sent. Returns the purged entries.
+    pub(super) fn purge(&mut self, durable: u64, all_have: u64, in_flight: Option<u64>) -> Vec<Entry> {
+        let mut purged = Vec::new();
         loop {
             let many = self.bytes > self.keep_bytes;
             let far_too_many = self.bytes > self.keep_bytes.saturating_mul(KEEP_BEHIND_SNAPSHOT);
@@ -83,9 +92,10 @@ impl MemoryLog {
                 let needed = in_flight.is_some_and(|last| entry.index > last) && !far_too_many;
                 entry.index <= durable && (entry.index <= all_have || (many && !needed))
             };
-            let Some(entry) = self.entries.pop_front_if(goes) else { return };
+            let Some(entry) = self.entries.pop_front_if(goes) else { return purged };
             self.purged = (entry.index, entry.term);
             self.bytes -= entry.data.len();
+            purged.push(entry);
         }
     }
 
@@ -128,9 +138,9 @@ impl Storage for MemoryLog {
         let end = self.position(high).unwrap_or(0).min(self.entries.len());
         let limit = max_size.into().unwrap_or(u64::MAX);
         let mut size = 0;
-        let mut out = Vec::with_capacity(end.saturating_sub(start));
+        let mut out = Vec::new();
         for entry in self.entries.range(start..end.max(start)) {
-            size += entry.data.len() as u64 + 32;
+            size += message_bytes(entry);
             if size > limit && !out.is_empty() {
                 break;
             }
@@ -155,7 +165,10 @@ impl Storage for MemoryLog {
         Ok(self.last())
     }
 
-    fn snapshot(&self, request_index: u64, _to: u64) -> raft::Result<Snapshot> {
+    fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
+        if self.snapshots_withheld.contains(&to) {
+            return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
+        }
         let needed = request_index.max(self.conf_index).max(self.purged.0);
         let Some(point) = self.snapshot_point.filter(|point| point.index >= needed) else {
             self.snapshot_wanted.set(true);

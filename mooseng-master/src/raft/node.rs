@@ -5,11 +5,14 @@
 //! ```
 //!
 //! The larger topics are in `node/`: [`lease`] (when a leader may serve reads, and when a voter may help replace it),
-//! [`group`] (membership and leadership transfer) and [`quorum_first`] (quorum-first replication).
+//! [`group`] (membership and leadership transfer), [`quorum_first`] (quorum-first replication) and [`backlog`] (purged
+//! entries for a lagging member).
 
+mod backlog;
 mod group;
 mod lease;
 mod output;
+mod pulse;
 mod purge;
 mod quorum_first;
 mod snapshot;
@@ -17,8 +20,10 @@ mod snapshot;
 mod testing;
 mod timers;
 
+pub(crate) use backlog::{BacklogWork, Block};
 pub use group::{ChangeError, MembershipChange};
 pub use output::{Output, Persist};
+pub(crate) use pulse::Pulse;
 pub use timers::Timers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,6 +36,7 @@ use mooseng_types::MasterId;
 use raft::eraftpb::{self, MessageType};
 use raft::{Config, GetEntriesContext, RawNode, StateRole};
 
+use self::backlog::Backlog;
 use self::lease::Lease;
 use self::quorum_first::QuorumFirst;
 use self::timers::TickRate;
@@ -112,6 +118,7 @@ pub struct Node {
     silent_until: Duration,
     lease: Lease,
     quorum_first: QuorumFirst,
+    backlog: Backlog,
     /// When a message from each other member last arrived.
     last_contact: BTreeMap<u64, Duration>,
     /// The term in which this leader has asked another master to take over.
@@ -198,6 +205,7 @@ impl Node {
             silent_until: now + silence,
             lease: Lease::new(timers.promise()),
             quorum_first: QuorumFirst::default(),
+            backlog: Backlog::default(),
             last_contact: BTreeMap::new(),
             handed_over: None,
             impaired: BTreeSet::new(),
@@ -325,8 +333,10 @@ impl Node {
         );
         let (from, term) = (message.from, message.term);
         self.record_contact(now, from);
-        if message.msg_type == MessageType::MsgAppendResponse && !message.reject {
-            self.record_ack(from, message.index);
+        match message.msg_type {
+            MessageType::MsgAppendResponse if message.reject => self.record_rejection(now, from),
+            MessageType::MsgAppendResponse => self.record_ack(from, message.index),
+            _ => {}
         }
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(%error, "dropped a message of a peer");

@@ -55,8 +55,12 @@ impl Server {
         self.security.registrar.serve(&node, &mut admitted, hello, &mut granted, tls::now())?;
         let principal = Arc::new(admitted.principal(proven));
         let max = node.policy().map_or(0, |policy| policy.message().principal_connections_max);
-        let counted =
-            self.connections.welcome(token, (Arc::clone(&principal), admitted.clone()), hello.cell, max);
+        let now = self.clock.monotonic();
+        if let Some(idle) = self.connections.evict_for(principal.role, now) {
+            self.close(idle);
+        }
+        let peer = (Arc::clone(&principal), admitted.clone());
+        let counted = self.connections.welcome(token, peer, hello.cell, max, now);
         if let (Err(error), Some(connection)) = (&counted, self.connections.get(token)) {
             connection.deny(self.metrics.rejections(), CONNECTION_LIMIT, error);
         }

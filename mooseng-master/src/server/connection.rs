@@ -16,7 +16,6 @@ use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc_metrics::RejectionCounters;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Socket;
-use mooseng_types::CellId;
 
 use super::in_flight::InFlight;
 use super::stream::{ReadState, Stream};
@@ -36,6 +35,14 @@ pub(super) struct Connection {
     /// The cell that the peer's Hello names.
     cell: u32,
     in_flight: InFlight,
+    /// When it last carried a frame.
+    used_at: Duration,
+    /// Its place in the table's order of eviction, if it has one.
+    pub(super) listed_at: Option<Duration>,
+    /// Whether it waits in a lane to be read.
+    pub(super) is_queued: bool,
+    /// The state of its socket, while frames that were read from it wait for a later turn.
+    postponed: Option<ReadState>,
     /// Whether the peer has sent a join request instead of authenticating.
     joining: bool,
     /// Whether its refusal has been counted with a reason.
@@ -63,6 +70,10 @@ impl Connection {
             admitted: None,
             cell: 0,
             in_flight: InFlight::default(),
+            used_at: Duration::ZERO,
+            listed_at: None,
+            is_queued: false,
+            postponed: None,
             joining: false,
             denied: false,
             ending: false,
@@ -155,16 +166,34 @@ impl Connection {
         self.admitted = Some(admitted);
     }
 
-    /// Whether a client's session receives a cell's pushes on this connection. The client's other connections only receive
-    /// replies.
-    pub(super) fn takes_pushes(&self, cell: CellId) -> bool {
-        self.cell == u32::from(cell.raw())
-            && self.principal.as_ref().is_some_and(|it| it.role == Role::Client && it.node != 0)
+    /// Returns the cell whose pushes a client's session receives on this connection. The client's other connections only
+    /// receive replies.
+    pub(super) fn pushed_cell(&self) -> Option<u32> {
+        self.principal.as_ref().is_some_and(|it| it.role == Role::Client && it.node != 0).then_some(self.cell)
     }
 
-    /// Reads as [`Stream::fill`] does.
+    pub(super) fn record_use(&mut self, now: Duration) {
+        self.used_at = now;
+    }
+
+    /// Returns since when it has been idle, or `None` while a request is being received, handled or answered.
+    pub(super) fn idle_since(&self) -> Option<Duration> {
+        let is_empty = self.stream.input().is_empty() && self.stream.unsent() == 0;
+        (is_empty && self.in_flight.is_empty() && !self.is_queued).then_some(self.used_at)
+    }
+
+    /// Reads as [`Stream::fill`] does, unless frames have been postponed. The input is thus bounded.
     pub(super) fn fill(&mut self, scratch: &mut [u8], limit: usize) -> ReadState {
-        self.stream.fill(scratch, limit)
+        self.postponed.take().unwrap_or_else(|| self.stream.fill(scratch, limit))
+    }
+
+    /// Leaves the rest of the input for a later turn, and returns whether there is any. `rest` is the result of the last
+    /// [`Connection::fill`].
+    pub(super) fn postpone_frames(&mut self, rest: ReadState) -> bool {
+        // Data may arrive meanwhile, and its event finds the connection queued already.
+        let rest = if rest == ReadState::End { rest } else { ReadState::More };
+        self.postponed = Some(rest).filter(|_| !self.stream.input().is_empty());
+        self.postponed.is_some()
     }
 
     /// Whether the peer has begun gRPC instead of the handshake.

@@ -1,6 +1,6 @@
 //! The table of open connections, including those not yet authenticated.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,21 +8,24 @@ use std::time::Duration;
 
 use mio::{Registry, Token};
 use mooseng_protocol::handshake::{Acceptor, Admitted, Limiter};
-use mooseng_protocol::principal::Principal;
+use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::tls::{NodeTls, Refusal};
 use mooseng_protocol::transport::Socket;
 use mooseng_types::CellId;
 
+use super::capacity::Capacity;
 use super::connection::Connection;
+use super::ready::{Lane, Ready};
 
-/// The maximum number of open connections. Further ones are closed immediately.
-const CONNECTIONS_MAX: usize = 4096;
-/// The number of most recent connections that may still be unauthenticated. All clients of a cluster connect at once
-/// after a leader change.
-const UNAUTHENTICATED_MAX: usize = 1024;
-/// The number of unauthenticated connections from one address.
-const UNAUTHENTICATED_PER_SOURCE_MAX: usize = 256;
+/// How long a client's connection without a session may be idle.
+const IDLE_MAX: Duration = Duration::from_secs(20);
+/// How long it must have been idle to give way to a new one. A client takes a close before its first request for a
+/// failure of the master.
+const IDLE_MIN: Duration = Duration::from_secs(1);
+/// The connections closed per tick for being idle, and those examined to find each.
+const EVICTIONS_MAX: usize = 32;
+const EXAMINED_MAX: usize = 256;
 
 /// All connections of one master, by poll token.
 pub(super) struct Connections {
@@ -30,6 +33,15 @@ pub(super) struct Connections {
     /// The most recent connections, oldest first, starting at the first that may be unauthenticated.
     unauthenticated: VecDeque<Token>,
     limiter: Limiter,
+    capacity: Capacity,
+    clients: usize,
+    admins: usize,
+    /// The clients' connections that carry a session, by cell.
+    sessions: BTreeSet<(u32, Token)>,
+    /// Their other connections, by a time not after their last use. It is corrected when a connection comes first, so a
+    /// request costs no update.
+    evictable: BTreeSet<(Duration, Token)>,
+    ready: Ready,
     next: usize,
     /// The connections accessed since the last flush. No other has output to flush.
     touched: Vec<Token>,
@@ -37,19 +49,20 @@ pub(super) struct Connections {
 
 impl Connections {
     /// Creates an empty table whose first token is `first`.
-    pub(super) fn new(first: usize) -> Self {
+    pub(super) fn new(first: usize, capacity: Capacity) -> Self {
         Self {
             open: HashMap::new(),
             unauthenticated: VecDeque::new(),
-            limiter: Limiter::new(CONNECTIONS_MAX, UNAUTHENTICATED_PER_SOURCE_MAX),
+            limiter: Limiter::new(capacity.clients, capacity.unauthenticated / 2),
+            capacity,
+            clients: 0,
+            admins: 0,
+            sessions: BTreeSet::new(),
+            evictable: BTreeSet::new(),
+            ready: Ready::default(),
             next: first,
             touched: Vec::new(),
         }
-    }
-
-    /// Whether the connection limit is reached.
-    pub(super) fn are_full(&self) -> bool {
-        self.open.len() >= CONNECTIONS_MAX
     }
 
     /// Adds a connection. Returns the unauthenticated ones that it displaces: the oldest of all, and the oldest from
@@ -64,7 +77,7 @@ impl Connections {
         self.next += 1;
         self.open.insert(token, Connection::new(socket, peer, registry, token, opening)?);
         self.unauthenticated.push_back(token);
-        let oldest = if self.unauthenticated.len() > UNAUTHENTICATED_MAX {
+        let oldest = if self.unauthenticated.len() > self.capacity.unauthenticated {
             self.unauthenticated.pop_front()
         } else {
             None
@@ -73,19 +86,101 @@ impl Connections {
         Ok(oldest.into_iter().chain(of_source).filter(|token| self.is_unauthenticated(*token)).collect())
     }
 
-    /// Marks a connection as authenticated, unless its principal already has `max` connections.
+    /// Marks a connection as authenticated, unless its role is at its limit or its principal has `max` connections.
     pub(super) fn welcome(
         &mut self,
         token: Token,
         peer: (Arc<Principal>, Admitted),
         cell: u32,
         max: u32,
+        now: Duration,
     ) -> Result<(), CallError> {
+        let role = peer.0.role;
+        if let Some((&mut open, limit)) = self.count_of(role)
+            && open >= limit
+        {
+            let message = format!(
+                "this master has {limit} {role} connections, its limit: try again later, or raise its open file limit \
+                 if that is below 65536"
+            );
+            return Err(CallError::Unavailable { message });
+        }
         let Some(connection) = self.open.get_mut(&token) else { return Ok(()) };
         self.limiter.admit(&peer.0, max)?;
         self.limiter.end(connection.peer().ip(), token.0 as u64);
         connection.welcome(peer, cell);
+        connection.record_use(now);
+        if let Some(cell) = connection.pushed_cell() {
+            self.sessions.insert((cell, token));
+        } else if role == Role::Client {
+            connection.listed_at = Some(now);
+            self.evictable.insert((now, token));
+        }
+        self.count_of(role).into_iter().for_each(|(open, _)| *open += 1);
         Ok(())
+    }
+
+    /// Returns the number of a role's connections and its limit, if it has one.
+    fn count_of(&mut self, role: Role) -> Option<(&mut usize, usize)> {
+        match role {
+            Role::Client => Some((&mut self.clients, self.capacity.clients)),
+            Role::Admin => Some((&mut self.admins, self.capacity.admins)),
+            Role::Master | Role::Chunkserver => None,
+        }
+    }
+
+    /// Exempts a connection from eviction.
+    pub(super) fn pin(&mut self, token: Token) {
+        if let Some(listed_at) = self.open.get_mut(&token).and_then(|it| it.listed_at.take()) {
+            self.evictable.remove(&(listed_at, token));
+        }
+    }
+
+    /// Returns the idle connection that must be closed to admit another of this role.
+    pub(super) fn evict_for(&mut self, role: Role, now: Duration) -> Option<Token> {
+        let is_full = role == Role::Client && self.clients >= self.capacity.clients;
+        is_full.then(|| self.take_least_recent(now, IDLE_MIN))?
+    }
+
+    /// Returns some of the connections that have been idle for too long. They must be closed.
+    pub(super) fn take_idle(&mut self, now: Duration) -> Vec<Token> {
+        std::iter::from_fn(|| self.take_least_recent(now, IDLE_MAX)).take(EVICTIONS_MAX).collect()
+    }
+
+    /// Takes the least recently used evictable connection, if it has been idle for this long.
+    fn take_least_recent(&mut self, now: Duration, idle: Duration) -> Option<Token> {
+        for _ in 0..EXAMINED_MAX {
+            self.evictable.first().filter(|(listed_at, _)| *listed_at + idle <= now)?;
+            let (listed_at, token) = self.evictable.pop_first()?;
+            let Some(connection) = self.open.get_mut(&token) else { continue };
+            let used_at = connection.idle_since().unwrap_or(now);
+            connection.listed_at = (used_at > listed_at).then_some(used_at);
+            if connection.listed_at.is_none() {
+                return Some(token);
+            }
+            self.evictable.insert((used_at, token));
+        }
+        None
+    }
+
+    /// Queues a connection to be read, unless it is queued already.
+    pub(super) fn enqueue(&mut self, token: Token) {
+        if let Some(connection) = self.open.get_mut(&token)
+            && !std::mem::replace(&mut connection.is_queued, true)
+        {
+            self.ready.push(Lane::of(connection.principal().map(|principal| principal.role)), token);
+        }
+    }
+
+    /// Takes the next connection of a lane, which may have been closed meanwhile.
+    pub(super) fn dequeue(&mut self, lane: Lane) -> Option<Token> {
+        let token = self.ready.pop(lane)?;
+        self.open.entry(token).and_modify(|connection| connection.is_queued = false);
+        Some(token)
+    }
+
+    pub(super) fn ready(&self) -> &Ready {
+        &self.ready
     }
 
     /// Returns the connections that the node's current policy refuses.
@@ -118,19 +213,27 @@ impl Connections {
 
     /// Removes a connection so that it can be closed.
     pub(super) fn remove(&mut self, token: Token, registry: &Registry) -> Option<Connection> {
+        self.pin(token);
         let connection = self.open.remove(&token)?;
         connection.deregister(registry);
         match connection.principal() {
-            Some(principal) => self.limiter.release(principal),
+            Some(principal) => {
+                self.limiter.release(principal);
+                self.count_of(principal.role).into_iter().for_each(|(open, _)| *open -= 1);
+            }
             None => self.limiter.end(connection.peer().ip(), token.0 as u64),
+        }
+        if let Some(cell) = connection.pushed_cell() {
+            self.sessions.remove(&(cell, token));
         }
         Some(connection)
     }
 
     /// Sends this to all clients' sessions in a cell.
     pub(super) fn announce(&mut self, cell: CellId, bytes: &[u8]) {
-        for (token, connection) in self.open.iter_mut().filter(|(_, it)| it.takes_pushes(cell)) {
-            connection.send(bytes);
+        let cell = u32::from(cell.raw());
+        for (_, token) in self.sessions.range((cell, Token(0))..(cell + 1, Token(0))) {
+            self.open.entry(*token).and_modify(|connection| connection.send(bytes));
             self.touched.push(*token);
         }
     }
@@ -151,64 +254,4 @@ impl Connections {
 }
 
 #[cfg(test)]
-mod tests {
-    use mio::Poll;
-    use mooseng_protocol::handshake::HANDSHAKE_MAX;
-    use mooseng_protocol::principal::Role;
-    use mooseng_protocol::tls::Peer;
-
-    use super::*;
-
-    /// Adds a connection that counts as coming from host number `source`.
-    fn add(all: &mut Connections, poll: &Poll, source: usize, at: Duration) -> Vec<Token> {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let socket = Socket::connect(listener.local_addr().unwrap(), Duration::from_secs(5)).unwrap();
-        let peer = SocketAddr::from(([127, 0, 1, source as u8], 1));
-        all.add((socket, peer), poll.registry(), Acceptor::new(at, [0; 32])).unwrap()
-    }
-
-    fn welcome(all: &mut Connections, token: Token, max: u32) -> Result<(), CallError> {
-        let (role, region) = (Role::Client, String::new());
-        let peer = Peer { role, certificate: None, address: None, tls: false, encrypted: false, region };
-        all.welcome(token, (Arc::new(Principal::internal(role, "x")), Admitted::incoming(peer)), 0, max)
-    }
-
-    #[test]
-    fn oldest_unauthenticated_connection_is_evicted() {
-        let poll = Poll::new().unwrap();
-        let mut all = Connections::new(2);
-        assert_eq!(add(&mut all, &poll, 0, Duration::ZERO), []);
-        welcome(&mut all, Token(2), 0).unwrap();
-        (1..UNAUTHENTICATED_MAX).for_each(|n| assert_eq!(add(&mut all, &poll, n % 8, Duration::ZERO), []));
-        assert_eq!(add(&mut all, &poll, 9, HANDSHAKE_MAX), [], "the oldest is known");
-        assert_eq!(add(&mut all, &poll, 9, HANDSHAKE_MAX), [Token(3)]);
-        // The server closes it.
-        assert!(all.remove(Token(3), poll.registry()).is_some());
-        let overdue = all.take_overdue(HANDSHAKE_MAX);
-        assert_eq!((overdue.len(), overdue.first()), (UNAUTHENTICATED_MAX - 2, Some(&Token(4))));
-        assert!(all.take_overdue(HANDSHAKE_MAX).is_empty(), "the others have time left");
-    }
-
-    #[test]
-    fn flood_from_one_address_displaces_only_its_own() {
-        let poll = Poll::new().unwrap();
-        let mut all = Connections::new(2);
-        add(&mut all, &poll, 1, Duration::ZERO);
-        (0..UNAUTHENTICATED_PER_SOURCE_MAX)
-            .for_each(|_| assert_eq!(add(&mut all, &poll, 2, Duration::ZERO), []));
-        assert_eq!(add(&mut all, &poll, 2, Duration::ZERO), [Token(3)]);
-    }
-
-    #[test]
-    fn closing_a_connection_frees_its_principals_share() {
-        let poll = Poll::new().unwrap();
-        let mut all = Connections::new(2);
-        (0..3).for_each(|_| drop(add(&mut all, &poll, 1, Duration::ZERO)));
-        welcome(&mut all, Token(2), 1).unwrap();
-        assert!(welcome(&mut all, Token(3), 1).is_err());
-        all.remove(Token(3), poll.registry());
-        assert!(welcome(&mut all, Token(4), 1).is_err(), "a refused connection frees nothing");
-        all.remove(Token(2), poll.registry());
-        welcome(&mut all, Token(4), 1).unwrap();
-    }
-}
+mod tests;

@@ -63,7 +63,7 @@ pub(super) fn standby(threads: &Threads) -> io::Result<Standby<Box<Server>>> {
 impl Server {
     pub(super) fn may_write_directly(&self) -> bool {
         self.clock.monotonic() >= self.load.busy_until
-            && self.readable.is_empty()
+            && !self.has_work()
             && self.log.log().direct_writer().is_some()
     }
 
@@ -98,8 +98,7 @@ impl Server {
         }
         let now = server.now();
         server.written(now, written);
-        server.core.end_turn(now);
-        server.perform()?;
+        server.end_turn()?;
         Ok(server)
     }
 }

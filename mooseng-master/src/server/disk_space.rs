@@ -47,6 +47,11 @@ impl Space {
         Self { total_bytes, free_bytes, reserve_bytes, is_full: free_bytes < needed }
     }
 
+    /// Whether a backlog may take space. It gives way before the disk counts as nearly full.
+    pub(super) fn has_spare(self) -> bool {
+        self.free_bytes >= self.reserve_bytes + self.reserve_bytes / 2
+    }
+
     /// Whether the disk is full or nearly so.
     pub(super) fn is_low(self) -> bool {
         self.free_bytes < self.reserve_bytes + self.reserve_bytes / 4

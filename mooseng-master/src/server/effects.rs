@@ -31,14 +31,14 @@ impl Server {
                 Effect::Group(cell, effect) => self.perform_for_group(cell, effect)?,
                 Effect::Desk(effect) => self.perform_for_service(effect),
                 Effect::Send(to, batch) => {
-                    wire::frames(batch).iter().for_each(|frame| self.peers.send(to, frame));
+                    wire::frames(batch).iter().for_each(|frame| self.pacemaker.peers().send(to, frame));
                 }
                 // The queue holds one item per cell, and a cell submits one at a time.
                 Effect::Store(cell, effect) => drop(self.stores.send((cell, effect))),
-                Effect::Link(masters) => self.peers.relink(&masters, self.poll.registry()),
+                Effect::Link(masters) => self.pacemaker.peers().relink(&masters, self.poll.registry()),
             }
         }
-        self.peers.flush(self.poll.registry());
+        self.pacemaker.peers().flush(self.poll.registry());
         let broken = self.connections.flush(self.poll.registry());
         broken.into_iter().for_each(|token| self.close(token));
         Ok(())
@@ -116,7 +116,9 @@ impl Server {
 
     pub(super) fn send(&mut self, token: Token, bytes: &[u8]) {
         if let Some(connection) = self.connections.get(token) {
-            connection.in_flight().answered(&self.metrics, bytes, self.clock.monotonic());
+            let now = self.clock.monotonic();
+            connection.in_flight().answered(&self.metrics, bytes, now);
+            connection.record_use(now);
             connection.send(bytes);
         }
     }

@@ -14,6 +14,8 @@ use super::inbox::{FacadeReply, reply_to_facade};
 pub(super) struct Facade {
     /// The identity used for facade requests.
     pub(super) principal: Principal,
+    /// Whether the inbox may hold requests.
+    pub(super) has_waiting: bool,
     waiting: HashMap<u64, (InFlight, FacadeReply)>,
     next: u64,
 }
@@ -22,7 +24,7 @@ impl Facade {
     /// Creates a facade with no pending requests.
     pub(super) fn new() -> Self {
         let principal = Principal::internal(Role::Client, "gRPC");
-        Self { principal, waiting: HashMap::new(), next: 0 }
+        Self { principal, has_waiting: false, waiting: HashMap::new(), next: 0 }
     }
 
     /// Registers a request and records it in the RPC metrics. Returns a header with its request number.

@@ -4,18 +4,25 @@
 //!
 //! The authenticated service on the master's own port is [`mooseng_protocol::grpc::Gateway`].
 
+use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use mooseng_protocol::grpc::{ADMIN, Backend, Handler, METADATA, Method, Relay, Router, status_of};
 use mooseng_protocol::status::CallError;
-use tokio::net::TcpListener;
-use tokio::sync::oneshot;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::transport::Server;
+use tonic::transport::server::Connected;
 
+use super::capacity::Capacity;
 use crate::server::Inbox;
 
 /// How logs name a caller.
@@ -69,6 +76,46 @@ impl Backend for Facade {
     }
 }
 
+/// A connection that counts against the facade's limit.
+struct Counted {
+    stream: TcpStream,
+    _slot: OwnedSemaphorePermit,
+}
+
+impl Connected for Counted {
+    type ConnectInfo = ();
+
+    fn connect_info(&self) {}
+}
+
+impl AsyncRead for Counted {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, into)
+    }
+}
+
+impl AsyncWrite for Counted {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
 /// Serves gRPC on a bound listener until `stop` fires. It uses its own async runtime on the calling thread, so that
 /// slow calls affect nothing else.
 pub(crate) fn serve(
@@ -80,7 +127,13 @@ pub(crate) fn serve(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async move {
         listener.set_nonblocking(true)?;
-        let incoming = TcpListenerStream::new(TcpListener::from_std(listener)?);
+        // Anyone on the machine can connect, and must not take the descriptors of the master's own port.
+        let slots =
+            Arc::new(Semaphore::new(Capacity::of(mooseng_env::daemon::open_files_limit()).unauthenticated));
+        let counted =
+            move |stream| Some(Counted { stream, _slot: Arc::clone(&slots).try_acquire_owned().ok()? });
+        let incoming = TcpListenerStream::new(TcpListener::from_std(listener)?)
+            .filter_map(move |accepted| accepted.map(&counted).transpose());
         let router = Router::new(Arc::new(Facade { inbox, relay })).await?;
         // A dropped sender also means stop.
         let stopped = async move { drop(stop.await) };

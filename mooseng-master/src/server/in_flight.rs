@@ -38,6 +38,10 @@ impl InFlight {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Counts the pending requests as lost when the connection closes.
     pub(super) fn lost(&mut self, metrics: &RpcMetrics, now: Duration) {
         for (_, entered) in self.0.drain() {

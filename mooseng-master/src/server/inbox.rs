@@ -16,6 +16,7 @@ use prost::Message;
 
 use super::snapshots::Arrived;
 use super::stores::StoreEvent;
+use crate::raft::Block;
 use crate::raft::log::Written;
 use crate::service::ScanResult;
 
@@ -35,12 +36,16 @@ pub struct Inbox {
     flushed: Mutex<Vec<CellId>>,
     /// At most one for each cell.
     stores: Mutex<Vec<(CellId, StoreEvent)>>,
+    /// The blocks read from backlogs, one for each lagging member of a cell.
+    blocks: Mutex<Blocks>,
     stop: AtomicBool,
     requests: SyncSender<FacadeRequest>,
     taken: Mutex<Receiver<FacadeRequest>>,
     snapshots: Mutex<SnapshotEvents>,
     scanned: Mutex<Option<ScanOutcome>>,
 }
+
+type Blocks = BTreeMap<(CellId, MasterId), Option<Block>>;
 
 /// The result of a scan, or its failure.
 type ScanOutcome = Result<ScanResult, CallError>;
@@ -64,6 +69,7 @@ impl Inbox {
             written: Mutex::default(),
             flushed: Mutex::default(),
             stores: Mutex::default(),
+            blocks: Mutex::default(),
             stop: AtomicBool::new(false),
             requests,
             taken: Mutex::new(taken),
@@ -99,6 +105,15 @@ impl Inbox {
 
     pub(super) fn take_store_events(&self) -> Vec<(CellId, StoreEvent)> {
         std::mem::take(&mut self.stores.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn backlog_read(&self, cell: CellId, peer: MasterId, block: Option<Block>) {
+        self.blocks.lock().unwrap_or_else(PoisonError::into_inner).insert((cell, peer), block);
+        self.wake();
+    }
+
+    pub(super) fn take_blocks(&self) -> Blocks {
+        std::mem::take(&mut self.blocks.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Ends the loop.

@@ -1,6 +1,7 @@
 //! Feeds the core: accepts connections, reads their frames, and drains the inbox of the other threads.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mio::Token;
 use mooseng_env::nonce;
@@ -12,6 +13,7 @@ use mooseng_protocol::rpc_metrics::Outcome;
 use prost::Message as _;
 
 use super::connection::Connection;
+use super::ready::{Lane, SLICE};
 use super::snapshots::Snapshots;
 use super::stream::{READ_MAX, ReadState};
 use super::{Server, conn_of, grpc};
@@ -20,13 +22,14 @@ use crate::raft::log::Written;
 use crate::service::reply_frame;
 use crate::wire;
 
+/// New connections are accepted while fewer than this many handshakes wait for the loop. The others stay in the listen
+/// backlog, where they cost nothing and their timeout has not begun.
+const HANDSHAKES_READY_MAX: usize = 32;
+
 impl Server {
     pub(super) fn accept(&mut self) {
-        while let Some((socket, peer)) = self.listener.next() {
-            if self.connections.are_full() {
-                self.metrics.rejections().unauthenticated(&peer, &"too many connections are open");
-                continue;
-            }
+        for _ in self.connections.ready().len(Lane::Handshakes)..HANDSHAKES_READY_MAX {
+            let Some((socket, peer)) = self.listener.next() else { return };
             let opening = Acceptor::new(self.clock.monotonic(), nonce());
             let secured = socket.accept_tls(&self.security.node().server_config());
             match secured.and_then(|()| self.connections.add((socket, peer), self.poll.registry(), opening)) {
@@ -48,19 +51,43 @@ impl Server {
         self.close(token);
     }
 
-    pub(super) fn serve(&mut self, now: Now, token: Token) {
+    /// Serves the readable connections of a lane in turn, each at most once, until the lane's time is up.
+    pub(super) fn serve_lane(&mut self, lane: Lane) {
+        let waiting = self.connections.ready().len(lane);
+        if waiting == 0 {
+            return;
+        }
+        let until = if lane == Lane::Masters { Duration::MAX } else { self.clock.monotonic() + SLICE };
+        for _ in 0..waiting {
+            let Some(token) = self.connections.dequeue(lane) else { return };
+            // The frames of a handshake are few, and may change how the following bytes are read.
+            self.serve(token, if lane == Lane::Handshakes { Duration::MAX } else { until });
+            if self.clock.monotonic() >= until {
+                return;
+            }
+        }
+    }
+
+    /// Handles a connection's frames, at least one, until the time `until`.
+    fn serve(&mut self, token: Token, until: Duration) {
         let Some(connection) = self.connections.get(token) else { return };
         let limit = if connection.principal().is_some() { READ_MAX } else { OPENING_MAX };
         let rest = connection.fill(&mut self.scratch, limit);
         if connection.speaks_http2() {
             return self.pass_to_gateway(token);
         }
+        // A lease is judged at a time after the request has arrived.
+        let mut now = self.now();
         while let Some(frame) = self.connections.get(token).and_then(Connection::next_frame) {
             self.enter(now, token, frame);
+            now = self.now();
+            if now.mono >= until && self.connections.get(token).is_some_and(|it| it.postpone_frames(rest)) {
+                return self.connections.enqueue(token);
+            }
         }
         match rest {
             ReadState::Nothing => {}
-            ReadState::More => drop(self.readable.insert(token)),
+            ReadState::More => self.connections.enqueue(token),
             ReadState::End => {
                 self.count_tls_failure(token);
                 self.close(token);
@@ -97,8 +124,13 @@ impl Server {
         let Some(principal) = connection.principal().map(Arc::clone) else {
             return self.authenticate(now, token, &frame);
         };
+        connection.record_use(now.mono);
         let header = frame.header;
         let is_peer = connection.is_master();
+        if [pb::OpenSessionRequest::KIND, pb::ResumeSessionRequest::KIND].contains(&header.kind) {
+            // These requests direct a session's pushes to their connection.
+            self.connections.pin(token);
+        }
         if is_peer && Snapshots::takes(header.kind) {
             if let Err(error) = self.snapshots.take(token, header, frame.body) {
                 self.inbox.answer(token, header, Err(error));
@@ -112,7 +144,7 @@ impl Server {
         let batch = pb::RaftFrame::decode(frame.body).map_err(|error| error.to_string());
         match batch.and_then(|frame| wire::read(frame).map_err(|error| error.to_string())) {
             Ok(batch) => batch.into_iter().for_each(|batch| self.core.peer_messages(now, batch)),
-            Err(error) => connection.fail(&error),
+            Err(error) => self.connections.get(token).into_iter().for_each(|it| it.fail(&error)),
         }
     }
 
@@ -139,7 +171,19 @@ impl Server {
         if let Some(found) = self.inbox.take_scanned() {
             self.core.scanned(now, found);
         }
+        for ((cell, peer), block) in self.inbox.take_blocks() {
+            self.core.backlog_read(cell, peer, block);
+        }
+        // The wake-up may have been for a request, which a turn that holds clients leaves in the inbox.
+        self.facade.has_waiting = true;
+        Ok(())
+    }
+
+    /// Handles the facade's requests for one time slice.
+    pub(super) fn serve_facade(&mut self) {
+        let mut until = None;
         while let Some((kind, body, reply)) = self.inbox.take_request() {
+            let now = self.now();
             // The policy may have changed since the call's headers were checked, even in this turn.
             self.security.load(&mut self.core);
             if let Err(refusal) = self.gateway.relay().refuse_plaintext(grpc::CALLER) {
@@ -148,8 +192,11 @@ impl Server {
             }
             let header = self.facade.enter(&self.metrics, kind, reply, now.mono);
             self.core.request(now, &self.facade.principal, ConnId::Facade(header.request), header, body);
+            if self.clock.monotonic() >= *until.get_or_insert(now.mono + SLICE) {
+                return;
+            }
         }
-        Ok(())
+        self.facade.has_waiting = false;
     }
 
     pub(super) fn written(&mut self, now: Now, written: Written) {

@@ -7,9 +7,14 @@ use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
 use mooseng_protocol::transport::Socket;
 
+/// The connections that may wait to be accepted. The kernel lowers it to `net.core.somaxconn`.
+const BACKLOG: i32 = 16_384;
+
 #[derive(Debug)]
 pub(super) struct Listener {
     socket: TcpListener,
+    /// Whether connections may be waiting. The poll reports them only once.
+    has_waiting: bool,
     failed: bool,
 }
 
@@ -17,8 +22,9 @@ impl Listener {
     /// Binds the socket and registers it with the poll as `token`.
     pub(super) fn bind(address: SocketAddr, registry: &Registry, token: Token) -> io::Result<Self> {
         let mut socket = TcpListener::bind(address)?;
+        rustix::net::listen(&socket, BACKLOG)?;
         registry.register(&mut socket, token, Interest::READABLE)?;
-        Ok(Self { socket, failed: false })
+        Ok(Self { socket, has_waiting: false, failed: false })
     }
 
     pub(super) fn address(&self) -> io::Result<SocketAddr> {
@@ -28,15 +34,14 @@ impl Listener {
     /// Accepts the next connection as a non-blocking socket. An accept error does not stop the service, and is logged
     /// once.
     pub(super) fn next(&mut self) -> Option<(Socket, SocketAddr)> {
-        loop {
+        while self.has_waiting {
             match self.socket.accept() {
                 Ok((stream, peer)) => {
                     self.failed = false;
                     return Some((Socket::accepted(stream), peer));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                    self.failed = false;
-                    return None;
+                    (self.has_waiting, self.failed) = (false, false);
                 }
                 // The peer has already disconnected.
                 Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
@@ -44,15 +49,24 @@ impl Listener {
                     if !std::mem::replace(&mut self.failed, true) {
                         tracing::warn!(%error, "failed to accept a connection; retrying");
                     }
-                    return None;
+                    self.has_waiting = false;
                 }
             }
         }
+        None
     }
 
-    /// Whether an accept failed, most likely from too many open files. Connections that the poll has already reported
-    /// may then still be waiting.
-    pub(super) fn has_failed(&self) -> bool {
-        self.failed
+    /// Notes that the poll has reported connections.
+    pub(super) fn wake(&mut self) {
+        self.has_waiting = true;
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        self.has_waiting
+    }
+
+    /// Accepts again after a failure, most likely from too many open files.
+    pub(super) fn retry(&mut self) {
+        self.has_waiting |= self.failed;
     }
 }

@@ -31,6 +31,7 @@ const UNAPPLIED_MAX: u64 = 10_000;
 mooseng_types::define_metrics! {
     METRICS:
     STALL = Gauge "mooseng_master_loop_stall_seconds" [] "The time since the event loop's last tick, which is due every 10 ms.";
+    TURN = Histogram "mooseng_master_loop_turn_duration_seconds" [] "The time that a turn of the event loop took, without its wait for events.";
     LOG_WRITE = Histogram "mooseng_raft_log_write_duration_seconds" [] "The time to append a batch to the log and sync it.";
     FLUSH = Histogram "mooseng_metadata_flush_duration_seconds" [] "The time to write a batch of rows to the store.";
     LEADER_CHANGES = Counter "mooseng_raft_leader_changes_total" [] "The terms in which this master has seen a leader.";
@@ -63,6 +64,7 @@ pub(super) struct Monitor {
     rpc: Arc<RpcMetrics>,
     log_writes: Arc<Histogram>,
     flushes: Arc<Histogram>,
+    turns: Histogram,
     leader_changes: Counter,
     /// The last term in which a leader was known.
     led_term: AtomicU64,
@@ -92,7 +94,12 @@ impl Monitor {
             next_report: Duration::ZERO,
         };
         let (leader_changes, led_term) = (Counter::default(), AtomicU64::new(0));
-        Self { clock, rpc, log_writes, flushes, leader_changes, led_term, state: Mutex::new(state) }
+        let turns = Histogram::default();
+        Self { clock, rpc, log_writes, flushes, turns, leader_changes, led_term, state: Mutex::new(state) }
+    }
+
+    pub(super) fn record_turn(&self, took: Duration) {
+        self.turns.record(took);
     }
 
     /// Publishes the readiness, and answers a waiting scrape.
@@ -153,6 +160,7 @@ impl Source for Monitor {
         }
         self.rpc.snapshot().export(Daemon::Master.name(), samples);
         samples.set(&STALL, &[], self.stall());
+        samples.set(&TURN, &[], self.turns.value());
         samples.set(&LOG_WRITE, &[], self.log_writes.value());
         samples.set(&FLUSH, &[], self.flushes.value());
         samples.set(&LEADER_CHANGES, &[], self.leader_changes.get());

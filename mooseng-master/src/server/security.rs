@@ -123,7 +123,7 @@ impl Server {
         if std::mem::replace(&mut self.security.swept, generation) == generation {
             return;
         }
-        self.peers.sweep(&node, self.poll.registry());
+        self.pacemaker.peers().sweep(&node, self.poll.registry());
         let refused = self.connections.no_longer_admitted(&node);
         if let Some((_, example)) = refused.first() {
             let closed = refused.len();

@@ -15,9 +15,9 @@ use mooseng_protocol::transport::Socket;
 /// Bytes taken from one connection in one turn, so that none starves the others.
 pub(super) const READ_MAX: usize = 1 << 20;
 
-/// The output buffer size that a connection keeps when it is drained. Most replies are short, and a large listing must
-/// not pin its buffer forever.
-const BUFFER_KEPT: usize = 16 << 10;
+/// The size that each buffer of a connection keeps when it is drained. Most frames are short, and a long one must not pin
+/// its buffer forever.
+const BUFFER_KEPT: usize = 4 << 10;
 
 /// The state of a connection's input after its read limit for the turn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +36,9 @@ pub(super) struct Stream {
     token: Token,
     input: BytesMut,
     output: BytesMut,
+    /// Whether the buffers have held more than [`BUFFER_KEPT`] since they were allocated.
+    input_has_grown: bool,
+    output_has_grown: bool,
     /// Whether the socket is presumed connected and writable.
     may_write: bool,
     /// Whether write readiness is registered with the poll.
@@ -68,6 +71,8 @@ impl Stream {
             token,
             input,
             output,
+            input_has_grown: false,
+            output_has_grown: false,
             may_write,
             waits_to_write,
             read_closed: false,
@@ -141,6 +146,7 @@ impl Stream {
                 Ok(0) => return Ok(ReadState::End),
                 Ok(count) => {
                     self.input.extend_from_slice(&scratch[..count]);
+                    self.input_has_grown |= self.input.len() > BUFFER_KEPT;
                     taken += count;
                     // A short read has drained the socket, so another read would only cost a system call. But the poll
                     // does not repeat a close that it has already reported.
@@ -159,7 +165,11 @@ impl Stream {
 
     /// Returns the next complete frame from the input.
     pub(super) fn next_frame(&mut self, body_max: usize) -> Result<Option<Frame>, FrameError> {
-        frame::decode_up_to(&mut self.input, body_max)
+        let frame = frame::decode_up_to(&mut self.input, body_max);
+        if self.input.is_empty() && std::mem::take(&mut self.input_has_grown) {
+            self.input = BytesMut::new();
+        }
+        frame
     }
 
     /// Queues bytes to be written by the next flush.
@@ -183,7 +193,7 @@ impl Stream {
     /// Writes what the socket accepts, and waits for write readiness if output is left. After an error the connection
     /// is unusable.
     pub(super) fn flush(&mut self, registry: &Registry) -> io::Result<()> {
-        let was_short = self.output.len() <= BUFFER_KEPT;
+        self.output_has_grown |= self.output.len() > BUFFER_KEPT;
         while self.wants_flush() {
             if self.is_handshaking() {
                 self.may_write = self.socket.handshake()? || !self.socket.handshake_wants_write();
@@ -203,7 +213,7 @@ impl Stream {
             }
         }
         self.switch_if_due()?;
-        if self.output.is_empty() && !was_short {
+        if self.output.is_empty() && std::mem::take(&mut self.output_has_grown) {
             self.output = BytesMut::new();
         }
         let waits = !self.may_write;

@@ -14,8 +14,11 @@ use fjall::config::PartitioningPolicy;
 use fjall::{AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use mooseng_env::{Clock as _, Disk as _, FsDisk, SystemClock};
 
-/// Size of the engine's block cache; rows are cached in a higher layer.
-const BLOCK_CACHE_BYTES: u64 = 8 << 20;
+/// The limits of the engine's block cache, which fills on demand. Rows are cached in a higher layer, so it mainly holds
+/// partitions of filters and indexes: about 1.5 bytes per row.
+const BLOCK_CACHE_BYTES: (u64, u64) = (8 << 20, 64 << 20);
+/// The part of a store that its filters and indexes take at most.
+const BLOCK_CACHE_DIVISOR: u64 = 16;
 /// Target table size. A table is synced when complete, and a concurrent log sync on the same disk waits for all of it:
 /// with the engine's default of 64 MiB, creates stalled for up to 130 ms (`bench --suite million`).
 pub(super) const TABLE_BYTES: usize = 8 << 20;
@@ -53,17 +56,28 @@ fn options() -> KeyspaceCreateOptions {
         .index_block_partitioning_policy(PartitioningPolicy::all(true))
 }
 
+/// Returns the size of the block cache for a store of this size. It cannot change while the store is open, so the root
+/// cell's has room to grow. A master may have hundreds of other cells.
+fn block_cache_bytes(dir: &Path, store_bytes: u64) -> u64 {
+    let (least, most) = BLOCK_CACHE_BYTES;
+    let is_of_other_cell = dir.parent().is_some_and(super::place::is_cell_dir);
+    if is_of_other_cell { (store_bytes / BLOCK_CACHE_DIVISOR).clamp(least, most) } else { most }
+}
+
 impl Engine {
     /// Opens or creates the database. Opening deletes the partial tables of failed writes and compactions.
     pub(super) fn open(dir: &Path, compaction: Compaction) -> Result<Self, fjall::Error> {
         forward_log();
+        let mut bytes = 0;
         if dir.exists() {
-            sync_names(dir)?;
+            bytes = sync_names(dir)?;
             super::scrub::verify_manifests(dir)?;
         }
         let workers = usize::from(compaction == Compaction::Running);
-        let database =
-            Database::builder(dir).cache_size(BLOCK_CACHE_BYTES).worker_threads_unchecked(workers).open()?;
+        let database = Database::builder(dir)
+            .cache_size(block_cache_bytes(dir, bytes))
+            .worker_threads_unchecked(workers)
+            .open()?;
         let rows = database.keyspace("rows", options)?;
         Ok(Self { database, rows, compaction, has_partial_tables: AtomicBool::new(false) })
     }
@@ -98,15 +112,16 @@ impl Engine {
 }
 
 /// Syncs directory entries that a killed process may have left unsynced. The engine deletes the files they supersede,
-/// and the Raft log is purged up to what the engine reads, so a power cut would otherwise lose both.
-fn sync_names(dir: &Path) -> io::Result<()> {
+/// and the Raft log is purged up to what the engine reads, so a power cut would otherwise lose both. Returns the size
+/// of all files.
+fn sync_names(dir: &Path) -> io::Result<u64> {
+    let mut bytes = 0;
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_type()?.is_dir() {
-            sync_names(&entry.path())?;
-        }
+        let metadata = entry.metadata()?;
+        bytes += if metadata.is_dir() { sync_names(&entry.path())? } else { metadata.len() };
     }
-    FsDisk.sync_dir(dir)
+    FsDisk.sync_dir(dir).map(|()| bytes)
 }
 
 /// fjall reports the cause of a failed compaction only through the `log` crate.

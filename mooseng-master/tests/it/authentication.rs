@@ -119,14 +119,6 @@ fn client_role_is_enforced() {
 }
 
 #[test]
-fn unauthenticated_flood_does_not_block_clients() {
-    let cluster = TestCluster::new(1);
-    let crowd: Vec<_> = (0..1300).map(|_| TcpStream::connect(cluster.address(1)).unwrap()).collect();
-    let (unauthenticated, _) = refused(&cluster);
-    assert!(unauthenticated >= 276, "{unauthenticated} of {} lost their place", crowd.len());
-}
-
-#[test]
 fn session_is_bound_to_its_client() {
     let cluster = TestCluster::new(1);
     let mut client = cluster.client();

@@ -20,7 +20,7 @@ use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ClusterId;
 use mooseng_types::format_version::SUPPORTED;
 
-const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
+pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
 pub(crate) const CLUSTER_KEY: [u8; 32] = [7; 32];
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -35,6 +35,8 @@ pub(crate) struct TestCluster {
     ports: Vec<ReservedPort>,
     /// Groups that each master hosts.
     pub(crate) cells: u16,
+    /// The clocks of the masters that do not use the system's.
+    pub(crate) clocks: BTreeMap<u64, Arc<dyn Clock>>,
     running: BTreeMap<u64, Running>,
 }
 
@@ -45,7 +47,9 @@ impl TestCluster {
 
     pub(crate) fn with_cells(count: u64, cells: u16) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let mut cluster = Self { dir, peers: Vec::new(), ports: Vec::new(), cells, running: BTreeMap::new() };
+        let clocks = BTreeMap::new();
+        let mut cluster =
+            Self { dir, peers: Vec::new(), ports: Vec::new(), cells, clocks, running: BTreeMap::new() };
         (1..=count).for_each(|id| cluster.add_peer(id));
         (1..=count).for_each(|id| cluster.start(id));
         cluster
@@ -109,7 +113,7 @@ impl TestCluster {
     }
 
     pub(crate) fn try_start(&mut self, id: u64) -> anyhow::Result<()> {
-        let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+        let clock = self.clocks.get(&id).cloned().unwrap_or_else(|| Arc::new(SystemClock::default()));
         let threads = Arc::new(Threads::default());
         let server = Server::open(&self.config(id), clock, &threads)?;
         let inbox = server.inbox();

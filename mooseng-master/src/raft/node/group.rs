@@ -171,7 +171,9 @@ impl Node {
     #[must_use]
     pub fn has_caught_up(&self, peer: MasterId) -> bool {
         let has = self.matched(peer);
-        let due = if self.timers.is_distant { self.recent_ends[0].1 } else { u64::MAX };
+        // Under load, a learner always lacks the entries in flight.
+        let may_trail = self.timers.is_distant || self.raw.store().conf_state.learners.contains(&peer.raw());
+        let due = if may_trail { self.recent_ends[0].1 } else { u64::MAX };
         self.role() == Role::Leader
             && self.is_active(peer)
             && has >= self.raw.store().purged().0.max(1)

@@ -4,14 +4,16 @@ use super::{Node, Role};
 
 impl Node {
     /// Purges entries up to `durable` that no member needs, or that exceed the limit for a lagging member, which then
-    /// gets a snapshot. Entries up to `release_log` count as exceeding the limit. Returns the index and term of the last
-    /// purged entry.
+    /// gets them from the backlog, or a snapshot. Entries up to `release_log` count as exceeding the limit. Returns
+    /// the index and term of the last purged entry.
     pub fn purge(&mut self, durable: u64, release_log: u64) -> (u64, u64) {
         let all_have = self.all_have().max(release_log);
-        // The entries after an in-flight snapshot are needed as soon as it arrives.
+        // The entries after an in-flight snapshot are needed as soon as it arrives. Without a backlog, more stay in memory.
         let progress = self.raw.raft.prs().iter();
         let in_flight = progress.map(|(_, p)| p.pending_snapshot).filter(|index| *index > 0).min();
-        self.raw.mut_store().purge(durable, all_have, in_flight);
+        let (in_flight, after) = (in_flight.filter(|_| !self.keeps_backlog()), self.raw.store().purged());
+        let purged = self.raw.mut_store().purge(durable, all_have, in_flight);
+        self.extend_backlog(after, &purged);
         self.raw.store().purged()
     }
 

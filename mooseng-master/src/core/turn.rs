@@ -1,0 +1,79 @@
+//! Ends a turn: proposes what has accumulated, and applies committed entries for a limited time.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use mooseng_types::{CellId, MasterId};
+
+use super::{Group, MasterCore, Now};
+use crate::lease::WaitingRequest;
+use crate::raft::Block;
+
+/// How long a group applies entries in one turn. It applies at least one.
+const APPLY_SLICE: Duration = Duration::from_millis(10);
+
+impl MasterCore {
+    /// Processes the results of this turn's events. All proposals of the turn become one batch.
+    pub fn end_turn(&mut self, now: Now) {
+        self.end_timed_turn(now, &|| now.mono);
+    }
+
+    /// Like [`MasterCore::end_turn`], but leaves entries for later turns once `clock` shows that a group has used its time.
+    pub(crate) fn end_timed_turn(&mut self, now: Now, clock: &dyn Fn() -> Duration) {
+        let now = self.groups.root().agreed(now);
+        for WaitingRequest { conn, header, payload: (from, body), .. } in self.service.take_ready(now.mono) {
+            self.request(now, &from, conn, header, body);
+        }
+        self.route_cell_messages(now);
+        let due = |group: &&Group| {
+            group.has_unapplied() || group.node().deferred_until().is_some_and(|until| until <= now.mono)
+        };
+        self.touched.extend(self.groups.iter().filter(due).map(Group::cell));
+        while let Some(cell) = self.touched.pop_first() {
+            let Some(group) = self.groups.get_mut(cell) else { continue };
+            let begun = Cell::new(None);
+            let has_time = || {
+                let now = clock();
+                let since = begun.get().unwrap_or(now);
+                begun.set(Some(since));
+                now < since + APPLY_SLICE
+            };
+            loop {
+                let more = group.advance_while(now, &has_time);
+                for events in group.take_events() {
+                    self.service.handle_event(group, now, events);
+                }
+                if !more {
+                    break;
+                }
+            }
+            self.drain(cell);
+        }
+        self.stop_failed_groups(now);
+        // The events above may have caused further messages.
+        self.route_cell_messages(now);
+    }
+
+    /// Whether committed entries wait for the next turn.
+    pub(crate) fn has_unapplied(&self) -> bool {
+        self.groups.iter().any(Group::has_unapplied)
+    }
+
+    /// Whether some wait in a group that this master leads. Clients must then wait too, since a follower may already
+    /// have shown them these changes.
+    pub(crate) fn leads_with_unapplied(&self) -> bool {
+        self.groups.iter().any(|group| group.has_unapplied() && group.leads())
+    }
+
+    /// Whether this master leads a group without a valid lease.
+    pub(crate) fn leads_without_lease(&self, now: Duration) -> bool {
+        self.groups.iter().any(|group| group.leads() && !group.node().may_serve_reads(now))
+    }
+
+    /// Sends a block of a cell's backlog to the master for which it was read. `None` means that the block is lost.
+    pub(crate) fn backlog_read(&mut self, cell: CellId, peer: MasterId, block: Option<Block>) {
+        if let Some(group) = self.touch(cell) {
+            group.backlog_read(peer, block);
+        }
+    }
+}

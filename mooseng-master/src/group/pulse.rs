@@ -1,0 +1,32 @@
+//! A group's pulses, which the runtime sends while the group cannot.
+
+use mooseng_types::{CellId, MasterId};
+
+use super::{Group, PeerMessages};
+use crate::raft::Pulse;
+
+/// A pulse with what its envelope needs.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct GroupPulse {
+    cell: CellId,
+    epoch: u64,
+    pulse: Pulse,
+}
+
+impl GroupPulse {
+    /// Returns the recipient and the batch for it.
+    pub(crate) fn batch(&self) -> (MasterId, PeerMessages) {
+        let message = self.pulse.message();
+        let to = MasterId::from_raw(message.to);
+        (to, PeerMessages { messages: vec![message], epoch: self.epoch, ..PeerMessages::of(self.cell) })
+    }
+}
+
+impl Group {
+    /// Returns the pulses that keep the current leader in place.
+    pub(crate) fn pulses(&self) -> impl Iterator<Item = GroupPulse> {
+        let (cell, epoch) = (self.cell(), self.peer_epoch());
+        let takes_part = !self.membership.removed && !self.is_superseded();
+        self.node.pulses().filter(move |_| takes_part).map(move |pulse| GroupPulse { cell, epoch, pulse })
+    }
+}

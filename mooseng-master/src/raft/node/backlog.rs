@@ -1,0 +1,219 @@
+//! The backlog: entries that the leader has purged from its log while a live member still needs them.
+//!
+//! The runtime keeps them on disk. The library sends such a member nothing, because its snapshot is withheld. This
+//! module sends ordinary appends instead, one block at a time, until the member has reached the log. Purged entries are
+//! committed, so they are valid in any term, and a lost backlog only costs another snapshot.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_types::MasterId;
+use raft::ProgressState;
+use raft::eraftpb::{self, MessageType};
+
+use super::{MESSAGE_MAX, Node, Role};
+use crate::raft::convert::to_log;
+use crate::raft::{LogEntry, Message};
+
+/// How long a member may acknowledge nothing new before its backlog is released. It outlasts a restart.
+const STALL_MAX: Duration = Duration::from_secs(60);
+/// How long a member may reject the entries after its snapshot, which waits for a flush or has been dropped.
+const REJECTING_MAX: Duration = Duration::from_secs(5);
+/// The pause before a block is sent again doubles this often.
+const DOUBLINGS_MAX: u32 = 4;
+
+/// Consecutive entries that fit into one message.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Block {
+    /// The index and term of the entry before the first.
+    pub(crate) after: (u64, u64),
+    pub(crate) entries: Vec<LogEntry>,
+}
+
+impl Block {
+    /// Returns the index and term of the last entry.
+    pub(crate) fn last(&self) -> (u64, u64) {
+        self.entries.last().map_or(self.after, |entry| (entry.index, entry.term))
+    }
+}
+
+/// Work for the runtime, in order.
+#[derive(Debug)]
+pub(crate) enum BacklogWork {
+    /// Keep these blocks.
+    Append(Vec<Block>),
+    /// Pass the block that holds the entry at this index to [`Node::backlog_read`].
+    Read(MasterId, u64),
+    /// Release all blocks.
+    Discard,
+}
+
+/// A leader's record of the members that depend on the backlog.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    /// Whether the runtime has space for a backlog.
+    pub(super) has_space: bool,
+    term: u64,
+    members: BTreeMap<u64, Lagging>,
+    /// Whether the runtime holds blocks.
+    is_stored: bool,
+    work: Vec<BacklogWork>,
+}
+
+#[derive(Debug)]
+struct Lagging {
+    /// The last entry that the member has acknowledged, or that its snapshot covers.
+    has: u64,
+    progress_at: Duration,
+    /// When the block after `has` is next sent, and how often it has been.
+    send_at: Duration,
+    attempts: u32,
+}
+
+impl Lagging {
+    fn new(has: u64, now: Duration) -> Self {
+        Self { has, progress_at: now, send_at: Duration::ZERO, attempts: 0 }
+    }
+}
+
+impl Node {
+    /// Reports whether the runtime has space for a backlog. Without space, an existing one is released.
+    pub(crate) fn set_backlog_space(&mut self, has_space: bool) {
+        self.backlog.has_space = has_space;
+    }
+
+    /// Returns the work since the last call, including the reads that are due.
+    pub(crate) fn take_backlog_work(&mut self, now: Duration) -> Vec<BacklogWork> {
+        if self.backlog.members.is_empty() && !self.backlog.is_stored {
+            return std::mem::take(&mut self.backlog.work);
+        }
+        self.forget_former_backlog();
+        let (purged, progresses) = (self.raw.store().purged().0, self.raw.raft.prs());
+        let Backlog { members, work, is_stored, .. } = &mut self.backlog;
+        members.retain(|id, member| {
+            let Some(progress) = progresses.get(*id) else { return false };
+            // The sender of a snapshot has its own timeouts, and reports a failure.
+            if progress.state == ProgressState::Snapshot || progress.matched > member.has {
+                *member = Lagging::new(member.has.max(progress.matched), now);
+            }
+            if now >= member.progress_at + STALL_MAX {
+                tracing::warn!(peer = %MasterId::from_raw(*id), "a lagging master makes no progress; releasing its backlog");
+                return false;
+            }
+            let needs_block = member.has < purged && progress.next_idx <= purged;
+            if needs_block && progress.state != ProgressState::Snapshot && now >= member.send_at {
+                member.send_at = now + self.timers.election * (1 << member.attempts.min(DOUBLINGS_MAX));
+                member.attempts += 1;
+                work.push(BacklogWork::Read(MasterId::from_raw(*id), member.has + 1));
+            }
+            progress.matched < member.has.max(purged)
+        });
+        if members.is_empty() && std::mem::take(is_stored) {
+            work.push(BacklogWork::Discard);
+        }
+        self.withhold_snapshots();
+        std::mem::take(&mut self.backlog.work)
+    }
+
+    /// Returns the message that carries a block to `peer`. Without the block, the peer gets a snapshot.
+    pub(crate) fn backlog_read(&mut self, peer: MasterId, block: Option<Block>) -> Option<Message> {
+        self.forget_former_backlog();
+        let has = self.backlog.members.get(&peer.raw())?.has;
+        let Some(Block { mut after, mut entries }) = block else {
+            self.release_backlog(peer.raw());
+            return None;
+        };
+        let known = entries.partition_point(|entry| entry.index <= has);
+        after = entries.drain(..known).next_back().map_or(after, |entry| (entry.index, entry.term));
+        (after.0 == has && !entries.is_empty()).then(|| Message {
+            kind: MessageType::MsgAppend as u32,
+            to: peer.raw(),
+            from: self.raw.raft.id,
+            term: self.term(),
+            index: after.0,
+            log_term: after.1,
+            entries,
+            commit: self.commit_index(),
+            ..Message::default()
+        })
+    }
+
+    /// Moves the entries that were purged after the entry `after` to the backlog, if a live member needs them.
+    pub(super) fn extend_backlog(&mut self, after: (u64, u64), purged: &[eraftpb::Entry]) {
+        self.forget_former_backlog();
+        let Some(last) = purged.last().filter(|_| self.keeps_backlog()) else { return };
+        for (id, progress) in self.raw.raft.prs().iter() {
+            let is_active = self.is_active(MasterId::from_raw(*id));
+            if is_active && (after.0..last.index).contains(&progress.matched) {
+                self.backlog.members.entry(*id).or_insert(Lagging::new(progress.matched, self.last_tick));
+            }
+        }
+        if self.backlog.members.values().any(|member| member.has < last.index) {
+            self.backlog.is_stored = true;
+            self.backlog.work.push(BacklogWork::Append(blocks(after, purged)));
+        }
+        self.withhold_snapshots();
+    }
+
+    /// Keeps the entries after a snapshot that is about to be sent.
+    pub(super) fn begin_backlog(&mut self, snapshot: &Message) {
+        self.forget_former_backlog();
+        if self.keeps_backlog() {
+            self.backlog.members.insert(snapshot.to, Lagging::new(snapshot.snapshot_index(), self.last_tick));
+            self.withhold_snapshots();
+        }
+    }
+
+    /// Notes that a member has rejected entries.
+    pub(super) fn record_rejection(&mut self, now: Duration, peer: u64) {
+        let matched = self.matched(MasterId::from_raw(peer));
+        let lacks_snapshot = |it: &Lagging| matched < it.has && now >= it.progress_at + REJECTING_MAX;
+        if self.backlog.members.get(&peer).is_some_and(lacks_snapshot) {
+            self.release_backlog(peer);
+        }
+    }
+
+    /// Keeps no more entries for this member.
+    pub(super) fn release_backlog(&mut self, peer: u64) {
+        self.backlog.members.remove(&peer);
+        self.withhold_snapshots();
+    }
+
+    pub(super) fn keeps_backlog(&self) -> bool {
+        self.backlog.has_space && self.role() == Role::Leader
+    }
+
+    fn forget_former_backlog(&mut self) {
+        let term = self.term();
+        if std::mem::replace(&mut self.backlog.term, term) != term || !self.keeps_backlog() {
+            self.backlog.members.clear();
+            self.withhold_snapshots();
+        }
+    }
+
+    fn withhold_snapshots(&mut self) {
+        let withheld = &mut self.raw.mut_store().snapshots_withheld;
+        withheld.clear();
+        withheld.extend(self.backlog.members.keys());
+    }
+}
+
+/// Splits the entries that follow the entry `after`.
+fn blocks(after: (u64, u64), entries: &[eraftpb::Entry]) -> Vec<Block> {
+    let (mut blocks, mut block, mut bytes) = (Vec::new(), Block { after, entries: Vec::new() }, 0);
+    for entry in entries {
+        let size = crate::raft::memory_log::message_bytes(entry);
+        if bytes + size > MESSAGE_MAX && bytes > 0 {
+            let next = Block { after: block.last(), entries: Vec::new() };
+            blocks.push(std::mem::replace(&mut block, next));
+            bytes = 0;
+        }
+        bytes += size;
+        block.entries.push(to_log(entry));
+    }
+    blocks.push(block);
+    blocks
+}
+
+#[cfg(test)]
+mod tests;

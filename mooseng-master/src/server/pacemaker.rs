@@ -1,0 +1,96 @@
+//! The thread that sends heartbeats while the event loop is blocked, usually by reads of a slow store.
+//!
+//! It sends the [pulses](crate::raft::Pulse) that the loop last published. It gives up after [`BLOCKED_MAX`], so a
+//! master that hangs loses its leadership.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use mio::Registry;
+use mooseng_env::{Clock, Threads};
+use mooseng_types::MasterId;
+
+use super::peers::Peers;
+use crate::group::{GroupPulse, Groups, PeerMessages};
+use crate::wire;
+
+/// The longest turn that costs no election.
+const BLOCKED_MAX: Duration = Duration::from_secs(5);
+
+/// A handle to the thread, and to the links that it shares with the loop. Dropping it stops the thread.
+pub(super) struct Pacemaker {
+    shared: Arc<Shared>,
+    _stop: SyncSender<()>,
+}
+
+/// Neither lock is held across a read of a store.
+struct Shared {
+    peers: Mutex<Peers>,
+    published: Mutex<Published>,
+}
+
+#[derive(Default)]
+struct Published {
+    at: Duration,
+    pulses: Vec<GroupPulse>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Published {
+    /// Returns the messages to send now.
+    fn due(&self, now: Duration, heartbeat: Duration) -> BTreeMap<MasterId, Vec<PeerMessages>> {
+        let mut due = BTreeMap::<_, Vec<_>>::new();
+        if (heartbeat..BLOCKED_MAX).contains(&now.saturating_sub(self.at)) {
+            for (to, batch) in self.pulses.iter().map(GroupPulse::batch) {
+                due.entry(to).or_default().push(batch);
+            }
+        }
+        due
+    }
+}
+
+impl Pacemaker {
+    pub(super) fn start(
+        threads: &Threads,
+        clock: Arc<dyn Clock>,
+        (peers, registry): (Peers, Registry),
+        heartbeat: Duration,
+    ) -> io::Result<Self> {
+        let (stop, stopped) = sync_channel::<()>(0);
+        let shared = Arc::new(Shared { peers: Mutex::new(peers), published: Mutex::default() });
+        // The links close with the loop, and not only when this thread has ended.
+        let weak = Arc::downgrade(&shared);
+        threads.spawn("pacemaker", move || {
+            while stopped.recv_timeout(heartbeat / 2) == Err(RecvTimeoutError::Timeout)
+                && let Some(shared) = weak.upgrade()
+            {
+                let due = lock(&shared.published).due(clock.monotonic(), heartbeat);
+                for (to, batch) in due {
+                    let mut peers = lock(&shared.peers);
+                    wire::frames(batch).iter().for_each(|frame| peers.send(to, frame));
+                    peers.flush(&registry);
+                }
+            }
+        })?;
+        Ok(Self { shared, _stop: stop })
+    }
+
+    /// Returns the links to the other masters.
+    pub(super) fn peers(&self) -> MutexGuard<'_, Peers> {
+        lock(&self.shared.peers)
+    }
+
+    /// Reports that the loop runs, and what to send if it blocks.
+    pub(super) fn publish(&self, now: Duration, groups: &Groups) {
+        let mut published = lock(&self.shared.published);
+        published.at = now;
+        published.pulses.clear();
+        published.pulses.extend(groups.iter().flat_map(crate::group::Group::pulses));
+    }
+}
