@@ -11,6 +11,7 @@ mod security;
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
+mod turn;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -39,7 +40,6 @@ pub use crate::compat::{Desk, DeskConfig, Greeting, Healing};
 
 use self::hosting::Hosting;
 use crate::group::PeerMessages;
-use crate::lease::WaitingRequest;
 use crate::raft::{Message, Node, Recovered};
 use crate::service::ScanResult;
 use crate::{group, service};
@@ -137,51 +137,6 @@ impl MasterCore {
             }
             self.touched.insert(group.cell());
         });
-    }
-
-    /// Whether background work is left that should not wait for the next tick, such as the count of all chunks after an
-    /// election.
-    #[must_use]
-    pub fn has_backlog(&self, now: Duration) -> bool {
-        self.groups.iter().any(|group| self.service.has_backlog(group, now))
-    }
-
-    /// Takes one short step of that work. The caller decides how much of its time the backlog gets.
-    pub fn catch_up(&mut self, now: Now) {
-        let (agreed, reports) = (self.groups.root().agreed(now), self.groups.reports().clone());
-        self.groups.each_with_root(|group, root| {
-            if self.service.has_backlog(group, now.mono) {
-                self.service.catch_up(group, root, &reports, agreed);
-                self.touched.insert(group.cell());
-            }
-        });
-    }
-
-    /// Processes the results of this turn's events. All proposals of the turn become one batch.
-    pub fn end_turn(&mut self, now: Now) {
-        let now = self.groups.root().agreed(now);
-        for WaitingRequest { conn, header, payload: (from, body), .. } in self.service.take_ready(now.mono) {
-            self.request(now, &from, conn, header, body);
-        }
-        self.route_cell_messages(now);
-        let due = |group: &&Group| group.node().deferred_until().is_some_and(|until| until <= now.mono);
-        self.touched.extend(self.groups.iter().filter(due).map(Group::cell));
-        while let Some(cell) = self.touched.pop_first() {
-            let Some(group) = self.groups.get_mut(cell) else { continue };
-            loop {
-                let more = group.advance(now);
-                for events in group.take_events() {
-                    self.service.handle_event(group, now, events);
-                }
-                if !more {
-                    break;
-                }
-            }
-            self.drain(cell);
-        }
-        self.stop_failed_groups(now);
-        // The events above may have caused further messages.
-        self.route_cell_messages(now);
     }
 
     /// Passes the service's cell messages to other masters, or back to the service.

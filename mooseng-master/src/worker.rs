@@ -66,7 +66,7 @@ pub(crate) trait Worker: std::fmt::Debug {
     fn work(&mut self, round: &mut Round<'_>);
 
     /// Whether work is left that should not wait for the next round.
-    fn has_backlog(&self, ledger: &Ledger) -> bool {
+    fn has_spare_work(&self, ledger: &Ledger) -> bool {
         let _ = ledger;
         false
     }

@@ -1,5 +1,5 @@
-//! Finds the path names of inodes. There is no reverse index, so this scans all directory entries once; it should run
-//! on a store view in its own thread.
+//! Finds the path names of inodes. This scans the directories that they record, and all other directories only if
+//! names are left; it should run on a store view in its own thread.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -66,20 +66,29 @@ fn entries_of(state: &MetaState, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<En
         Some((*inode, vec![(last.parent, last.name.as_bytes().to_vec())]))
     };
     let mut found: BTreeMap<InodeId, Vec<Entry>> = inodes.iter().filter_map(trashed).collect();
-    if remaining.is_empty() {
-        return found;
-    }
-    state.tables.rows.scan(b"d", &[], &mut |key, value| {
-        let inode = decode::<Dentry>(key, value).inode;
-        let Some(count) = remaining.get_mut(&inode) else { return true };
-        let entries = found.entry(inode).or_default();
-        entries.push((InodeId::from_raw(key::number_at(key, 1)), name_in(key)));
-        *count -= 1;
-        if *count == 0 || entries.len() == NAMES_MAX {
-            remaining.remove(&inode);
+    let recorded = |inode: &InodeId| Some(state.tables.inode(*inode)?.parent).filter(|it| it.raw() != 0);
+    let parents: BTreeSet<InodeId> = remaining.keys().filter_map(recorded).collect();
+    for parent in parents.iter().copied().map(Some).chain([None]) {
+        if remaining.is_empty() {
+            break;
         }
-        !remaining.is_empty()
-    });
+        let prefix = parent.map_or(b"d".to_vec(), |parent| key::dentries(parent).to_vec());
+        state.tables.rows.scan(&prefix, &[], &mut |key, value| {
+            let directory = InodeId::from_raw(key::number_at(key, 1));
+            if parent.is_none() && parents.contains(&directory) {
+                return true;
+            }
+            let inode = decode::<Dentry>(key, value).inode;
+            let Some(count) = remaining.get_mut(&inode) else { return true };
+            let entries = found.entry(inode).or_default();
+            entries.push((directory, name_in(key)));
+            *count -= 1;
+            if *count == 0 || entries.len() == NAMES_MAX {
+                remaining.remove(&inode);
+            }
+            !remaining.is_empty()
+        });
+    }
     found
 }
 

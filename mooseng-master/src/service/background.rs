@@ -40,9 +40,9 @@ impl Service {
     }
 
     /// Whether the workers of a group's cell have work that should not wait for their next round.
-    pub(crate) fn has_backlog(&self, group: &Group, now: Duration) -> bool {
+    pub(crate) fn has_spare_work(&self, group: &Group, now: Duration) -> bool {
         let cell = self.cells.get(&group.cell()).filter(|cell| cell.leads);
-        cell.is_some_and(|cell| cell.workers.has_backlog(now, group, &cell.ledger))
+        cell.is_some_and(|cell| cell.workers.has_spare_work(now, group, &cell.ledger))
     }
 
     /// Takes one short step of that work.

@@ -154,7 +154,7 @@ impl Worker for Heal {
         });
     }
 
-    fn has_backlog(&self, ledger: &Ledger) -> bool {
+    fn has_spare_work(&self, ledger: &Ledger) -> bool {
         let has_more = self.jobs.has_more() || self.has_marks || ledger.sweeps.is_due(self.spare_time());
         self.led_since.is_some() && has_more
     }

@@ -153,17 +153,17 @@ impl Supervisor {
     }
 
     /// Whether a worker has work that should not wait for the next round.
-    pub(crate) fn has_backlog(&self, now: Duration, group: &Group, ledger: &Ledger) -> bool {
+    pub(crate) fn has_spare_work(&self, now: Duration, group: &Group, ledger: &Ledger) -> bool {
         self.is_running
-            && self.workers.iter().any(|slot| slot.worker.has_backlog(ledger))
+            && self.workers.iter().any(|slot| slot.worker.has_spare_work(ledger))
             && group.node().may_serve_reads(now)
     }
 
-    /// Has each worker with a backlog take one short step.
+    /// Has each worker with such work take one short step.
     pub(crate) fn catch_up(&mut self, now: Now, group: &Group, context: WorkerContext<'_>) -> Work {
         self.idle_at = None;
         self.run(now, group, context, |slot, round| {
-            if slot.worker.has_backlog(round.ledger) {
+            if slot.worker.has_spare_work(round.ledger) {
                 slot.worker.catch_up(round);
             }
         })

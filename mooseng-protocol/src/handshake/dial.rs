@@ -173,6 +173,13 @@ impl Dial {
         let error = explain(peer, error);
         let is_denied = |refusal: Refusal| matches!(&error, CallError::Denied { reason, .. } if reason == refusal.label());
         let next = match (self.attempt, &error) {
+            // It does speak TLS, so it has only dropped the earlier handshake.
+            (Attempt::Plaintext, _)
+                if is_denied(Refusal::Plaintext) && self.tried.contains(&Attempt::Key) =>
+            {
+                let message = format!("{peer} requires TLS but closed the handshake; it may be overloaded");
+                return Err(CallError::Unavailable { message });
+            }
             (Attempt::Plaintext, _) if is_denied(Refusal::Plaintext) => Some(Attempt::Key),
             // Only an outdated certificate is replaced. In particular, a revoked node never enrols again by itself.
             (Attempt::Certificate, _)

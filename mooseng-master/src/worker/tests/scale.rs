@@ -107,15 +107,15 @@ impl Cluster {
         (0..4 * seconds).map(|_| self.obey()).fold([0; 3], larger)
     }
 
-    /// Works off the backlog while no time passes. Returns the number of steps.
+    /// Does the spare work while no time passes. Returns the number of steps.
     fn catch_up(&mut self) -> usize {
         let Leader { core, now, .. } = &mut self.leader;
-        std::iter::from_fn(|| core.has_backlog(now.mono).then(|| core.catch_up(*now))).count()
+        std::iter::from_fn(|| core.has_spare_work(now.mono).then(|| core.catch_up(*now))).count()
     }
 
     /// Lets time pass until a round has seen what happened, without the steps between rounds.
     fn begin_round(&mut self) {
-        self.leader.now.mono += SECOND / 2;
+        self.leader.now.mono += SECOND / 20;
         self.leader.core.tick(self.leader.now);
     }
 
@@ -234,7 +234,7 @@ fn server_counts_as_up_while_it_sends_its_report() {
         page(&mut leader, 1, false);
         leader.pass(SECOND);
     }
-    assert!(leader.health().iter().all(|it| it.id != "CHUNKSERVER_DOWN"));
+    assert!(leader.health().iter().all(|it| it.id != "SERVER_DOWN"));
     leader.pass(3 * SECOND);
-    assert!(leader.health().iter().any(|it| it.id == "CHUNKSERVER_DOWN"));
+    assert!(leader.health().iter().any(|it| it.id == "SERVER_DOWN"));
 }
