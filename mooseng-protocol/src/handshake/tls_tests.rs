@@ -3,6 +3,7 @@
 use std::io::Read as _;
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -238,6 +239,16 @@ fn plaintext_is_tried_only_while_the_mode_may_be_off() {
     assert_eq!(attempts(None), [false, true]);
     assert_eq!(attempts(Some(TlsMode::Off)), [true]);
     assert_eq!([TlsMode::Optional, TlsMode::Required].map(|mode| attempts(Some(mode))), [[false], [false]]);
+}
+
+#[test]
+fn dropped_handshake_is_no_reason_to_give_up() {
+    let master = certified(&authority(), Role::Master, 0, TlsMode::Required);
+    let (serve, is_first) = (server(&master, pb::HelloReply::default()), AtomicBool::new(true));
+    let overloaded = |stream| if is_first.swap(false, Ordering::Relaxed) { None } else { serve(stream) };
+    let (result, served) =
+        call(&caller(Role::Client, &Endpoint::new(NodeTls::in_memory()), true), overloaded);
+    assert!(matches!(result, Err(CallError::Unavailable { .. })) && served.len() == 2, "{result:?}");
 }
 
 #[test]
