@@ -18,6 +18,7 @@ mod node;
 mod pem;
 mod policy;
 mod refusal;
+mod signatures;
 #[cfg(test)]
 mod tests;
 mod trust;

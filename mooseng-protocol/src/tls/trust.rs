@@ -9,10 +9,10 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 
-use super::config::provider;
 use super::identity::{Fingerprint, Identity, fingerprint, parse};
 use super::policy::Policy;
 use super::refusal::Refusal;
+use super::signatures::provider_for_chains;
 use crate::pb::SharedKey;
 use crate::role::Role;
 
@@ -32,8 +32,9 @@ impl Anchor {
     pub(super) fn new(der: &[u8]) -> Option<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(der.into()).ok()?;
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build().ok()?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider_for_chains())
+            .build()
+            .ok()?;
         Some(Self { fingerprint: fingerprint(der), verifier })
     }
 

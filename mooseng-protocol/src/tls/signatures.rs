@@ -1,0 +1,107 @@
+//! Remembers which signatures on certificates are valid.
+//!
+//! Checking a CA's signature takes several times as long as the rest of a handshake, and after a leader change all nodes
+//! connect at once with certificates that the masters have seen before. Only the arithmetic is saved: the path, the
+//! validity and revocations are checked on every connection.
+
+use std::collections::HashSet;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
+use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm};
+use sha2::{Digest as _, Sha256};
+
+use super::config::provider;
+
+/// The signatures per generation. Twice as many are kept at most.
+const GENERATION_MAX: usize = 16_384;
+
+/// An algorithm, with the digests of the inputs that it has accepted: the current generation, and the one before.
+#[derive(Debug)]
+struct Remembering {
+    algorithm: &'static dyn SignatureVerificationAlgorithm,
+    valid: Mutex<[HashSet<[u8; 32]>; 2]>,
+}
+
+impl SignatureVerificationAlgorithm for Remembering {
+    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+        let add = |hash: Sha256, part: &[u8]| hash.chain_update(part.len().to_le_bytes()).chain_update(part);
+        let digest: [u8; 32] =
+            [key, message, signature].into_iter().fold(Sha256::new(), add).finalize().into();
+        let valid = || self.valid.lock().unwrap_or_else(PoisonError::into_inner);
+        if !valid().iter().any(|generation| generation.contains(&digest)) {
+            self.algorithm.verify_signature(key, message, signature)?;
+        }
+        let [current, previous] = &mut *valid();
+        if current.len() >= GENERATION_MAX {
+            *previous = std::mem::take(current);
+        }
+        current.insert(digest);
+        Ok(())
+    }
+
+    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.public_key_alg_id()
+    }
+
+    fn signature_alg_id(&self) -> AlgorithmIdentifier {
+        self.algorithm.signature_alg_id()
+    }
+}
+
+/// Returns the algorithms for verifying certificate chains.
+pub(super) fn provider_for_chains() -> Arc<CryptoProvider> {
+    static ALGORITHMS: LazyLock<Vec<Remembering>> = LazyLock::new(|| {
+        let all = provider().signature_verification_algorithms.all.iter();
+        all.map(|&algorithm| Remembering { algorithm, valid: Mutex::default() }).collect()
+    });
+    static ALL: LazyLock<Vec<&'static dyn SignatureVerificationAlgorithm>> =
+        LazyLock::new(|| ALGORITHMS.iter().map(|it| it as &dyn SignatureVerificationAlgorithm).collect());
+    let plain = CryptoProvider::clone(&provider());
+    let algorithms = WebPkiSupportedAlgorithms { all: &ALL, ..plain.signature_verification_algorithms };
+    Arc::new(CryptoProvider { signature_verification_algorithms: algorithms, ..plain })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use rustls::pki_types::alg_id;
+
+    use super::*;
+
+    /// Accepts a signature that equals the key, and counts its calls.
+    #[derive(Debug)]
+    struct Counting(AtomicUsize);
+
+    impl SignatureVerificationAlgorithm for Counting {
+        fn verify_signature(&self, key: &[u8], _: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
+            self.0.fetch_add(1, Relaxed);
+            if key == signature { Ok(()) } else { Err(InvalidSignature) }
+        }
+
+        fn public_key_alg_id(&self) -> AlgorithmIdentifier {
+            alg_id::ECDSA_P384
+        }
+
+        fn signature_alg_id(&self) -> AlgorithmIdentifier {
+            alg_id::ECDSA_SHA384
+        }
+    }
+
+    #[test]
+    fn only_the_same_valid_input_is_not_checked_again() {
+        static COUNTING: Counting = Counting(AtomicUsize::new(0));
+        let it = Remembering { algorithm: &COUNTING, valid: Mutex::default() };
+        let check = |key: &str, message: &str, signature: &str| {
+            let is_valid =
+                it.verify_signature(key.as_bytes(), message.as_bytes(), signature.as_bytes()).is_ok();
+            (is_valid, COUNTING.0.swap(0, Relaxed))
+        };
+        assert_eq!([check("k", "ab", "k"), check("k", "ab", "k")], [(true, 1), (true, 0)]);
+        assert_eq!([check("ka", "b", "k"), check("ka", "b", "k")], [(false, 1); 2]);
+        assert_eq!(check("k", "other", "k"), (true, 1));
+        (0..2 * GENERATION_MAX).for_each(|number| assert!(check("k", &number.to_string(), "k").0));
+        assert_eq!(check("k", "ab", "k"), (true, 1));
+    }
+}
