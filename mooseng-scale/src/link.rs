@@ -20,7 +20,7 @@ pub(crate) const MASTERS: usize = 3;
 const CLIENT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// All synthetic nodes share one source address, from which a master accepts only 256 handshakes at a time.
+/// All synthetic nodes share one source address, from which earlier releases accept only 256 handshakes at a time.
 const HANDSHAKES_MAX: usize = 200;
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -19,6 +19,8 @@ use crate::wait;
 const RENEWAL: Duration = Duration::from_secs(1);
 /// How often a lost control connection is dialled again.
 const RECONNECT: Duration = Duration::from_secs(1);
+/// The same after a refusal: the mean of a mount's longest pauses.
+const RECONNECT_IF_REFUSED: Duration = Duration::from_millis(2100);
 /// The pause after a failed attempt is a tenth of the call's time so far, within these bounds.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
@@ -38,6 +40,11 @@ pub(crate) struct Session<'a> {
     reconnect_at: Instant,
     /// Those to other masters last only until the leader is found, so that the search repeats no handshake.
     calls: [Option<Link>; MASTERS],
+}
+
+/// Like a mount, a session passes over a master that cannot take its connection.
+fn try_another(error: CallError) -> CallError {
+    if matches!(error, CallError::Unavailable { .. }) { CallError::NotLeader { leader: None } } else { error }
 }
 
 impl<'a> Session<'a> {
@@ -112,7 +119,7 @@ impl<'a> Session<'a> {
     fn call_once<R: Rpc>(&mut self, request: &R) -> Result<R::Reply, CallError> {
         let mut link = match self.calls[self.leader].take() {
             Some(link) => link,
-            None => self.fleet.masters[self.leader].connect(&self.caller)?,
+            None => self.fleet.masters[self.leader].connect(&self.caller).map_err(try_another)?,
         };
         link.pushes.clear();
         let reply = self.calls[self.leader].insert(link).call(request)?;
@@ -142,8 +149,9 @@ impl<'a> Session<'a> {
         if self.resumed.is_some_and(|at| at.elapsed() < RENEWAL) {
             return Ok(());
         }
-        let mut link =
-            self.controls[self.leader].take().map_or_else(|| self.connect_control(self.leader), Ok)?;
+        let mut link = self.controls[self.leader]
+            .take()
+            .map_or_else(|| self.connect_control(self.leader).map_err(try_another), Ok)?;
         let request = pb::ResumeSessionRequest {
             session: self.id,
             list_follows: true,
@@ -169,11 +177,16 @@ impl<'a> Session<'a> {
             let mut wake = end;
             if self.is_open && self.controls.iter().any(Option::is_none) {
                 if Instant::now() >= self.reconnect_at {
+                    let mut pause = RECONNECT;
                     for master in 0..MASTERS {
-                        let link = self.controls[master].take();
-                        self.controls[master] = link.or_else(|| self.connect_control(master).ok());
+                        let link =
+                            self.controls[master].take().map_or_else(|| self.connect_control(master), Ok);
+                        if matches!(link, Err(CallError::Unavailable { .. })) {
+                            pause = RECONNECT_IF_REFUSED;
+                        }
+                        self.controls[master] = link.ok();
                     }
-                    self.reconnect_at = Instant::now() + RECONNECT;
+                    self.reconnect_at = Instant::now() + pause;
                 }
                 wake = end.min(self.reconnect_at);
             }

@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::transport::Mux;
 use mooseng_types::{CellId, FsError, InodeId, SessionId};
 
-use self::control::Control;
+use self::control::{Attempted, Control};
 use super::Client;
 use super::write_back::{commit_mapped, release_idle};
 use crate::cache::MetaCache;
@@ -36,8 +35,8 @@ const INVALIDATION_WAIT: Duration = Duration::from_millis(20);
 #[derive(Debug)]
 enum Event {
     LeaderChanged,
-    /// A connection attempt to this address has finished; `None` if it failed.
-    Connected(String, Option<Arc<Mux>>),
+    /// A connection attempt to this address has finished.
+    Connected(String, Attempted),
     ConnectionEnded,
     /// A recall waits for a deferred commit.
     CommitDue,
@@ -122,7 +121,7 @@ pub(crate) fn run(
         let Some(client) = client.upgrade() else { return };
         match event {
             Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return,
-            Ok(Event::Connected(address, mux)) => keepalive.connected(&address, mux),
+            Ok(Event::Connected(address, outcome)) => keepalive.connected(&address, outcome),
             Ok(Event::LeaderChanged | Event::ConnectionEnded | Event::CommitDue)
             | Err(RecvTimeoutError::Timeout) => {}
         }
@@ -154,14 +153,11 @@ pub(crate) fn run(
 }
 
 impl KeepAlive<'_> {
-    fn connected(&mut self, address: &str, mux: Option<Arc<Mux>>) {
+    fn connected(&mut self, address: &str, outcome: Attempted) {
         let Some(control) = self.controls.iter_mut().find(|control| control.address == address) else {
             return;
         };
-        control.connecting = false;
-        if mux.is_some() {
-            control.mux = mux;
-        }
+        control.connected(outcome);
     }
 
     /// Revalidates the open files in a new epoch, in which they have no read leases and may have changed without

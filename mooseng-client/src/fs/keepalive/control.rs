@@ -22,6 +22,9 @@ use crate::runtime::write_recalls::WriteRecallHandler;
 /// Longest retry delay for a lost or failed control connection. Until then, a restarted master can neither notify this
 /// client nor be queried. The delay is random, because all clients lose a master at the same moment.
 const RECONNECT: Duration = Duration::from_millis(700);
+/// That delay doubles this often while the master answers but cannot take the connection, as when it is being rebuilt.
+/// Each attempt then costs it a handshake.
+const DOUBLINGS_MAX: u32 = 2;
 /// Across regions, a control connection is replaced after this many keep-alives in a row have timed out. After a link
 /// returns, TCP may wait for minutes before it retransmits.
 const TIMEOUTS_MAX: u32 = 3;
@@ -33,11 +36,22 @@ pub(super) struct Control {
     pub(super) address: String,
     pub(super) mux: Option<Arc<Mux>>,
     /// Another thread is connecting, so a host that is down delays only that thread.
-    pub(super) connecting: bool,
+    connecting: bool,
     /// An unreachable master is not retried before this time.
     retry_at: Duration,
     /// The number of consecutive keep-alives that timed out.
     timeouts: u32,
+    /// The number of consecutive attempts that the master has turned away, up to [`DOUBLINGS_MAX`].
+    refusals: u32,
+}
+
+/// The outcome of a connection attempt.
+#[derive(Debug)]
+pub(crate) enum Attempted {
+    Connected(Arc<Mux>),
+    /// The master has answered, but is unavailable.
+    Refused,
+    Failed,
 }
 
 /// Sends the request and waits for the reply while `keep_waiting` returns true.
@@ -72,6 +86,7 @@ impl Control {
             connecting: false,
             retry_at: Duration::ZERO,
             timeouts: 0,
+            refusals: 0,
         }
     }
 
@@ -94,6 +109,16 @@ impl Control {
         Some(result)
     }
 
+    /// Records the end of a connection attempt.
+    pub(super) fn connected(&mut self, outcome: Attempted) {
+        self.connecting = false;
+        self.refusals =
+            if matches!(outcome, Attempted::Refused) { DOUBLINGS_MAX.min(self.refusals + 1) } else { 0 };
+        if let Attempted::Connected(mux) = outcome {
+            self.mux = Some(mux);
+        }
+    }
+
     fn is_lost(&self) -> bool {
         !self.connecting && self.mux.as_ref().is_none_or(|mux| mux.is_closed())
     }
@@ -113,7 +138,7 @@ impl Control {
         if !self.is_lost() || now < self.retry_at {
             return;
         }
-        self.retry_at = now + masters.jittered(RECONNECT);
+        self.retry_at = now + masters.jittered(RECONNECT * (1 << self.refusals));
         let (address, masters, events) = (self.address.clone(), Arc::clone(masters), events.clone());
         let channel = AckChannel::new(Arc::clone(masters.metrics()));
         let (meta_cache, dirty_files) = (Arc::clone(&client.meta_cache), Arc::clone(&client.dirty_files));
@@ -143,7 +168,7 @@ fn connect(
     events: &Events,
     (recalls, mut write_recalls, locks): (RecallHandler, WriteRecallHandler, Arc<LockService>),
     channel: &AckChannel,
-) -> Option<Arc<Mux>> {
+) -> Attempted {
     let (events, watch) = (events.clone(), Arc::clone(masters.watch()));
     let on_push = move |kind, body: Bytes| match kind {
         0 => events.push(Event::ConnectionEnded),
@@ -166,20 +191,24 @@ fn connect(
     match masters.metrics().pass::<pb::Hello, _>(connect) {
         Ok((_, reply)) if !masters.watch().is_current(reply.epoch) => {
             tracing::debug!(address, "ignoring a master from before a forced recovery");
-            None
+            Attempted::Failed
         }
         Ok((mux, reply)) => {
             channel.connect(&mux);
             masters.watch().add_link(address, &mux);
             masters.reached(address, &reply, masters.now().saturating_sub(begun));
-            Some(mux)
+            Attempted::Connected(mux)
         }
         Err(error) => {
             tracing::debug!(address, %error, "no control connection");
             if matches!(error, CallError::Denied { .. }) && *masters.leader().0 == *address {
                 masters.credentials().refused(masters.now(), &error.to_string());
             }
-            None
+            if matches!(error, CallError::Unavailable { .. }) {
+                Attempted::Refused
+            } else {
+                Attempted::Failed
+            }
         }
     }
 }
