@@ -119,6 +119,8 @@ pub struct Registry {
     pub(crate) credentials: security::Credentials,
     kept: cells::Kept,
     copies: copies::Copies,
+    /// The servers that have reported damaged replicas.
+    with_damage: BTreeSet<ServerId>,
     /// The tables of ended terms.
     pub(crate) debris: Debris,
     /// When the servers' probes are compared next.

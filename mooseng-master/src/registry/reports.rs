@@ -69,6 +69,7 @@ impl Registry {
                 server.confirmed.insert(*replica);
             }
         }
+        self.follow_damage(id);
         true
     }
 

@@ -104,12 +104,7 @@ impl Inspector<'_> {
             view
         };
         let is_serving = |server| availabilities.of(server) == Availability::Serving;
-        // The search asks every server, so it is made only if some replica is not good.
-        let damaged = |listed: &[(ServerId, CopyState)]| -> Vec<_> {
-            let is_intact = listed.iter().all(|(_, state)| matches!(state, CopyState::Good { .. }));
-            let found = (listed.is_empty() || !is_intact).then(|| registry.damaged(chunk));
-            found.into_iter().flatten().filter(|(server, ..)| is_serving(*server)).collect()
-        };
+        let damaged: Vec<_> = registry.damaged(chunk).filter(|(server, ..)| is_serving(*server)).collect();
         let Ok(servers) = row.layout.copies() else {
             // Only the writer knows the state of an uncommitted chunk.
             let Some(code) = code.filter(|_| !row.is_uncommitted()) else { return ChunkState::Nothing };
@@ -117,7 +112,7 @@ impl Inspector<'_> {
             let listed = (1..).zip(&view.listed);
             let good = listed.filter(|(_, (_, state))| matches!(state, CopyState::Good { .. }));
             let good: Vec<u8> = good.map(|(index, _)| index).collect();
-            view.salvage = Salvage::of_shards(&damaged(&view.listed), row.committed, &good, code.data());
+            view.salvage = Salvage::of_shards(&damaged, row.committed, &good, code.data());
             return ChunkState::Encoded { row, code, view };
         };
         let reported: Vec<(ServerId, Copy)> = replicas
@@ -131,7 +126,7 @@ impl Inspector<'_> {
             ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
         distrust_lost_writes(state, chunk, &mut view);
         view.accepted = ledger.accepted(chunk);
-        view.salvage = Salvage::of_copies(&damaged(&view.listed), row.committed);
+        view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);
         let leaving: Vec<_> =
             reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();

@@ -24,7 +24,7 @@ pub(in crate::registry) struct DamagedReplicas {
 }
 
 impl KnownServer {
-    /// Records the damaged replicas that came with `report`.
+    /// Records the damaged replicas that came with `report`, which the registry must receive next.
     pub fn report_damaged(&mut self, report: &Report, damaged: Vec<(ReplicaId, Damage)>) {
         let DamagedReplicas { replicas, staged } = &mut self.damaged;
         for replica in &report.lost {
@@ -49,9 +49,22 @@ impl KnownServer {
 }
 
 impl Registry {
+    /// Notes whether a server has damaged replicas, after a report. A search then asks only those that have.
+    pub(in crate::registry) fn follow_damage(&mut self, id: ServerId) {
+        if self.get(id).is_some_and(|server| !server.damaged.replicas.is_empty()) {
+            self.with_damage.insert(id);
+        } else {
+            self.with_damage.remove(&id);
+        }
+    }
+
+    fn with_damage(&self) -> impl Iterator<Item = (ServerId, &KnownServer)> {
+        self.with_damage.iter().filter_map(|id| Some((*id, self.get(*id)?)))
+    }
+
     /// The damaged replicas of a chunk that have not been repaired: server, index, version and known bad blocks.
     pub fn damaged(&self, chunk: ChunkId) -> impl Iterator<Item = (ServerId, u8, ChunkVersion, &[u32])> {
-        self.iter().flat_map(move |(id, server)| {
+        self.with_damage().flat_map(move |(id, server)| {
             let unrepaired =
                 server.damaged_of(chunk).filter(move |(replica, _)| self.copy(id, **replica).is_none());
             unrepaired.map(move |(replica, (version, bad))| (id, replica.index(), *version, bad.as_slice()))
@@ -84,7 +97,7 @@ impl Registry {
         version: ChunkVersion,
     ) -> (Vec<(ServerId, String)>, u32) {
         let listed = servers.len();
-        for (id, server) in self.iter() {
+        for (id, server) in self.with_damage() {
             let damaged = server.damaged.replicas.get(&ReplicaId::full_copy(chunk));
             if damaged.is_some_and(|(has, _)| *has == version)
                 && servers.iter().all(|(other, _)| *other != id)
