@@ -1,4 +1,4 @@
-//! Restarts chunkservers and masters with their clocks 30 days ahead.
+//! Restarts chunkservers and masters with their clocks 61 days ahead, which is more than two scrub periods.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -18,7 +18,7 @@ fn restart_ahead(doctor: &mut Doctor, name: &str) -> Result<()> {
 pub(super) fn restart_ahead_with(doctor: &mut Doctor, name: &str, variables: &[(&str, &str)]) -> Result<()> {
     let library = shell::stdout(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"]))?;
     let environment =
-        [("LD_PRELOAD", library.trim()), ("FAKETIME", "+30d"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+        [("LD_PRELOAD", library.trim()), ("FAKETIME", "+61d"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
     doctor.cluster.restart_with(name, &[&environment, variables].concat())
 }
 
