@@ -133,7 +133,7 @@ fn check_events(doctor: &mut Doctor) -> Result<()> {
                 .is_some_and(|it| it.starts_with("admin ") && it.contains(" at 127.")),
         "the class has the events {class:?}"
     );
-    ensure!(doctor.events(&["--subject", "triple", "--since", "1d"])?.is_empty(), "it is 30 days old");
+    ensure!(doctor.events(&["--subject", "triple", "--since", "1d"])?.is_empty(), "it is 61 days old");
     doctor.cluster.kill_all();
     doctor.cluster.launch()?;
     ensure!(doctor.events(&[])?.starts_with(&before), "the restart has changed the log");
