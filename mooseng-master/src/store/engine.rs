@@ -56,12 +56,9 @@ fn options() -> KeyspaceCreateOptions {
         .index_block_partitioning_policy(PartitioningPolicy::all(true))
 }
 
-/// Returns the size of the block cache for a store of this size. It cannot change while the store is open, so the root
-/// cell's has room to grow. A master may have hundreds of other cells.
-fn block_cache_bytes(dir: &Path, store_bytes: u64) -> u64 {
-    let (least, most) = BLOCK_CACHE_BYTES;
-    let is_of_other_cell = dir.parent().is_some_and(super::place::is_cell_dir);
-    if is_of_other_cell { (store_bytes / BLOCK_CACHE_DIVISOR).clamp(least, most) } else { most }
+/// Returns the size of the block cache for a store of this size. A master may have hundreds of small ones.
+fn block_cache_bytes(store_bytes: u64) -> u64 {
+    (store_bytes / BLOCK_CACHE_DIVISOR).clamp(BLOCK_CACHE_BYTES.0, BLOCK_CACHE_BYTES.1)
 }
 
 impl Engine {
@@ -75,7 +72,7 @@ impl Engine {
         }
         let workers = usize::from(compaction == Compaction::Running);
         let database = Database::builder(dir)
-            .cache_size(block_cache_bytes(dir, bytes))
+            .cache_size(block_cache_bytes(bytes))
             .worker_threads_unchecked(workers)
             .open()?;
         let rows = database.keyspace("rows", options)?;

@@ -44,14 +44,6 @@ fn invalid(what: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what)
 }
 
-/// The beginning of the name of a cell's directory.
-const CELL_PREFIX: &str = "cell-";
-
-/// Whether this is the directory of a cell other than the root cell.
-pub(super) fn is_cell_dir(dir: &Path) -> bool {
-    dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(CELL_PREFIX))
-}
-
 impl StorePlace {
     /// The stores in this data directory, which must exist.
     pub fn new(data: impl Into<PathBuf>) -> Self {
@@ -64,7 +56,7 @@ impl StorePlace {
         if cell == CellId::ROOT {
             return self.clone();
         }
-        Self::new(self.data.join(format!("{CELL_PREFIX}{:04x}", cell.raw())))
+        Self::new(self.data.join(format!("cell-{:04x}", cell.raw())))
     }
 
     /// Returns the directory that contains the stores.
