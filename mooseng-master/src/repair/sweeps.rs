@@ -41,14 +41,14 @@ pub(crate) struct Sweep {
     /// The chunks below this one are visited again afterwards, because the sweep had passed them when it was requested
     /// anew. Starting over instead would never end while requests keep coming.
     again_below: ChunkId,
-    /// Whether its server is lost, so that chunks may be endangered.
-    is_urgent: bool,
+    /// The standing of its server.
+    standing: Option<Availability>,
 }
 
 impl Sweep {
     fn rank(&self) -> u8 {
         match self.scope {
-            Scope::Server(_) if self.is_urgent => 0,
+            Scope::Server(_) if self.standing >= Some(Availability::Missed) => 0,
             Scope::Degraded | Scope::Dependent => 1,
             Scope::Server(_) | Scope::Files => 2,
             Scope::All => 3,
@@ -92,17 +92,17 @@ pub(crate) struct Sweeps {
 impl Sweeps {
     /// Requests a sweep of a whole scope.
     pub(crate) fn request(&mut self, scope: Scope) {
-        self.request_below(scope, END, false);
+        self.request_below(scope, END, None);
     }
 
-    fn request_below(&mut self, scope: Scope, end: ChunkId, is_urgent: bool) {
+    fn request_below(&mut self, scope: Scope, end: ChunkId, standing: Option<Availability>) {
         match self.queue.iter_mut().find(|sweep| sweep.scope == scope) {
             Some(_) if matches!(scope, Scope::Ageing | Scope::Files) => {}
             Some(sweep) => {
                 let start = if sweep.chunks.start < end { sweep.chunks.start } else { FIRST };
-                (sweep.chunks, sweep.again_below, sweep.is_urgent) = (start..end, start, is_urgent);
+                (sweep.chunks, sweep.again_below, sweep.standing) = (start..end, start, standing);
             }
-            None => self.queue.push_back(Sweep { scope, chunks: FIRST..end, again_below: FIRST, is_urgent }),
+            None => self.queue.push_back(Sweep { scope, chunks: FIRST..end, again_below: FIRST, standing }),
         }
     }
 
@@ -124,10 +124,10 @@ impl Sweeps {
         let is_lost = availability >= Availability::Missed;
         let count = self.queue.iter().find(|sweep| sweep.scope == Scope::All && !self.has_counted);
         let Some(passed) = count.map(|sweep| sweep.chunks.start).filter(|_| !is_lost) else {
-            return self.request_below(Scope::Server(server), END, is_lost);
+            return self.request_below(Scope::Server(server), END, Some(availability));
         };
         if passed > FIRST {
-            self.request_below(Scope::Server(server), passed, false);
+            self.request_below(Scope::Server(server), passed, Some(availability));
         }
         // Chunks that were assessed ahead of the count may have been waiting for this server.
         if availability == Availability::Serving {
@@ -171,9 +171,9 @@ impl Sweeps {
         self.queue.iter().any(|sweep| matches!(sweep.scope, Scope::Server(_) | Scope::Degraded))
     }
 
-    /// Whether chunks still count as lacking copies that a server has since reported during the first count.
+    /// Whether chunks still count as lacking copies that a server has since reported.
     pub(crate) fn follows_a_return(&self) -> bool {
-        self.queue.iter().any(|sweep| sweep.scope == Scope::Degraded)
+        self.queue.iter().any(|it| it.scope == Scope::Degraded || it.standing == Some(Availability::Serving))
     }
 }
 

@@ -9,8 +9,10 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ChunkIndex, InodeId, ServerId};
 
 use crate::group::{Group, Now, Unready};
-use crate::registry::Registry;
-use crate::repair::{ChunkState, Condition, CopyState, Inspector, Tally, assess, assess_shards};
+use crate::registry::{KnownServer, Registry};
+use crate::repair::{
+    Availability, ChunkState, Condition, CopyState, Inspector, Tally, assess, assess_shards,
+};
 use crate::service::dispatch::{Action, rejected, respond};
 use crate::service::{CellState, Service};
 
@@ -50,9 +52,16 @@ pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> R
     reply.is_counted = ledger.is_counted();
     reply.omitted_files = group.state().sources().iter().map(|(_, it)| it.omitted.total()).sum();
     reply.provisional |= all_up && (ledger.sweeps.follows_a_server() || ledger.availabilities.away() > 0);
-    // A server that is down must not make the copies of those that are still reporting look lost.
-    reply.provisional |= !ledger.sweeps.has_counted()
-        && (service.registry.is_receiving_reports(now) || ledger.sweeps.follows_a_return());
+    // A server that is down must not make the copies of others look lost while they connect, report or are counted.
+    let is_returning = |(id, server): (ServerId, &KnownServer)| {
+        server.is_up(now)
+            && server.has_reported(group.cell())
+            && ledger.availabilities.of(id) != Availability::Serving
+    };
+    reply.provisional |= (service.is_young(now) && service.registry.awaits(&[]))
+        || service.registry.is_receiving_reports(now)
+        || service.registry.iter().any(is_returning)
+        || ledger.sweeps.follows_a_return();
     reply.marked = ledger.marked_len() as u64;
     let count = |((wanted, live), chunks): ((u8, u8), u64)| pb::ChunkCount {
         wanted: wanted.into(),

@@ -200,6 +200,23 @@ fn class_change_visits_only_its_files() {
     assert_eq!(health(&mut cluster.leader).0, [(2, 2, FILES as u64 - 600), (3, 2, 600)]);
 }
 
+#[test]
+fn returning_server_does_not_show_chunks_as_missing_while_another_is_down() {
+    let mut cluster = Cluster::of(Leader::new());
+    let chunks = cluster.servers.remove(&1).unwrap();
+    cluster.servers.clear();
+    cluster.pass(5 * SECOND);
+    let has = |cluster: &mut Cluster, id: &str| cluster.leader.health().iter().any(|it| it.id == id);
+    assert!(has(&mut cluster, "CHUNKS_MISSING"));
+    cluster.servers.insert(1, chunks);
+    cluster.start(1);
+    for _ in 0..50 {
+        assert!(!has(&mut cluster, "CHUNKS_MISSING"));
+        cluster.leader.pass(MasterCore::next_tick());
+    }
+    assert!(has(&mut cluster, "CHUNKS_ENDANGERED"));
+}
+
 fn beat(leader: &mut Leader, server: u8) -> pb::HeartbeatReply {
     let beat = pb::HeartbeatRequest { server: server.into(), ..Default::default() };
     leader.call(100 + u64::from(server), &beat).unwrap()
