@@ -63,21 +63,7 @@ impl Inspector<'_> {
         let Self { state, registry, ledger, now } = self;
         let availabilities = &ledger.availabilities;
         let replicas = registry.replicas(chunk);
-        let Some(row) = row else {
-            // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
-            // the masters may have been rolled back, and its file may still exist somewhere.
-            // A chunk of another cell is never touched, unless the cell map records that cell's removal.
-            let is_own = state.has_issued(chunk) || state.cell_map().was_removed(chunk.cell());
-            // The copies of a reserved id wait for its commit or the end of its reservation, which both mark it.
-            if replicas.is_empty() || !is_own || state.is_dead(chunk) || state.is_reserved(chunk) {
-                return ChunkState::Nothing;
-            }
-            let serving = replicas
-                .into_iter()
-                .filter(|(server, ..)| availabilities.of(*server) == Availability::Serving);
-            let copies: Vec<_> = serving.map(|(server, index, copy)| (server, index, copy.version)).collect();
-            return if copies.is_empty() { ChunkState::Nothing } else { ChunkState::Unknown(copies) };
-        };
+        let Some(row) = row else { return self.without_row(chunk, replicas) };
         let goal = match common.filter(|_| !row.is_detached()) {
             Some(goal) => Cow::Borrowed(goal),
             None => Cow::Owned(state.goal_for(&row, now).map_or_else(|| Goal::any(1), |(goal, _)| goal)),
@@ -139,6 +125,23 @@ impl Inspector<'_> {
         });
         let shards = has_shards.then(|| Box::new(shards()));
         ChunkState::Known { row, view: Box::new(view), shards }
+    }
+
+    /// Returns the state of a chunk that has these reported replicas, but no row.
+    fn without_row(self, chunk: ChunkId, replicas: Vec<(ServerId, u8, Copy)>) -> ChunkState {
+        let (state, availabilities) = (self.state, &self.ledger.availabilities);
+        // Dead chunks are deleted elsewhere. A chunk id that this state never allocated is newer than the state:
+        // the masters may have been rolled back, and its file may still exist somewhere.
+        // A chunk of another cell is never touched, unless the cell map records that cell's removal.
+        let is_own = state.has_issued(chunk) || state.cell_map().was_removed(chunk.cell());
+        // The copies of a reserved id wait for its commit or the end of its reservation, which both mark it.
+        if replicas.is_empty() || !is_own || state.is_dead(chunk) || state.is_reserved(chunk) {
+            return ChunkState::Nothing;
+        }
+        let serving =
+            replicas.into_iter().filter(|(server, ..)| availabilities.of(*server) == Availability::Serving);
+        let copies: Vec<_> = serving.map(|(server, index, copy)| (server, index, copy.version)).collect();
+        if copies.is_empty() { ChunkState::Nothing } else { ChunkState::Unknown(copies) }
     }
 }
 

@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 use mooseng_protocol::grpc::{ADMIN, Backend, Handler, METADATA, Method, Relay, Router, status_of};
 use mooseng_protocol::status::CallError;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -77,18 +77,18 @@ impl Backend for Facade {
 }
 
 /// A connection that counts against the facade's limit.
-struct Counted {
-    stream: TcpStream,
+struct Counted<S> {
+    stream: S,
     _slot: OwnedSemaphorePermit,
 }
 
-impl Connected for Counted {
+impl<S> Connected for Counted<S> {
     type ConnectInfo = ();
 
     fn connect_info(&self) {}
 }
 
-impl AsyncRead for Counted {
+impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -98,7 +98,7 @@ impl AsyncRead for Counted {
     }
 }
 
-impl AsyncWrite for Counted {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

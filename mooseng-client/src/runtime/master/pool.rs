@@ -140,7 +140,7 @@ impl<C> Pool<C> {
             }
             if now < from {
                 return Err(CallError::Unavailable {
-                    message: format!("{address} refuses further connections"),
+                    message: format!("{address} has just refused a connection"),
                 });
             }
             drop(state);
