@@ -1,5 +1,7 @@
 //! Tests how masters start and stop the groups of the cells in the cell map.
 
+use std::cell::OnceCell;
+
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId};
 
@@ -10,8 +12,13 @@ use crate::failover::{mkdir, names, open_session};
 fn create(cluster: &TestCluster, path: &'static str, masters: &[u64]) -> u16 {
     let request = pb::CreateCellRequest { path: path.into(), masters: masters.into(), ..Default::default() };
     let trial = pb::CreateCellRequest { dry_run: true, ..request.clone() };
-    cluster.until("the voters respond", || cluster.client().call(&trial).is_ok());
-    let cell = cluster.client().call(&request).unwrap().cells[0].cell;
+    let created = OnceCell::new();
+    // A master that has just stopped may count as responding for the trial, and no longer for the request.
+    cluster.until("the voters respond", || {
+        let reply = cluster.client().call(&trial).and_then(|_| cluster.client().call(&request));
+        reply.is_ok_and(|reply| created.set(reply.cells[0].cell).is_ok())
+    });
+    let cell = created.into_inner().unwrap();
     cluster.until("the cell becomes active", || {
         let map = cluster.client().call(&pb::ListCellsRequest { current: true }).unwrap();
         map.cells.iter().any(|it| it.cell == cell && it.phase() == pb::CellPhase::Active)
