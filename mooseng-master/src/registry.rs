@@ -6,6 +6,7 @@
 mod capacity;
 mod cells;
 mod chunkserver;
+mod congestion;
 mod copies;
 pub(crate) mod lag;
 pub(crate) mod log_probes;
@@ -117,6 +118,8 @@ pub struct Registry {
     pub(crate) links: Links,
     /// The credentials of this master and its peers.
     pub(crate) credentials: security::Credentials,
+    /// When nodes could not connect to this master.
+    pub(crate) congestion: congestion::Congestion,
     kept: cells::Kept,
     copies: copies::Copies,
     /// The servers that have reported damaged replicas.

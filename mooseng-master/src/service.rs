@@ -486,7 +486,14 @@ impl Service {
 
     /// Whether this master started so recently that chunkservers may not have found it yet.
     fn is_young(&self, now: Duration) -> bool {
-        now.saturating_sub(self.started) < STARTUP_GRACE
+        self.registry.congestion.silence_until(now).saturating_sub(self.started) < STARTUP_GRACE
+    }
+
+    /// Records that connections have been waiting to be accepted since `since`.
+    pub(crate) fn connections_wait(&mut self, since: Duration, now: Duration) {
+        if self.registry.congestion.record(since, now) {
+            tracing::info!("many nodes are connecting; silent ones get up to a minute more to do so");
+        }
     }
 
     /// Returns the effects since the last call, in order.

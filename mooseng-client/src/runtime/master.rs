@@ -59,6 +59,9 @@ const RENEWALS_MAX: u32 = 4;
 const REVOCATIONS_MAX: u32 = 16;
 /// How long a request that waits for a lease keeps its number. The session's window of numbers cannot move past it.
 const RENUMBER_AFTER: Duration = Duration::from_millis(500);
+/// The random part of a connection's timeout. Clients still give up before servers and administrators do, so these get
+/// through any queue of clients.
+const CONNECT_JITTER_MS: u64 = 500;
 
 /// The session state that requests need.
 #[derive(Debug)]
@@ -176,6 +179,12 @@ impl MasterClient {
     /// Returns a random time between half of `longest` and all of it, so that clients do not act in step.
     pub(crate) fn jittered(&self, longest: Duration) -> Duration {
         longest / 2 + longest * (self.entropy.next_u64() % 1024) as u32 / 2048
+    }
+
+    /// Returns the timeout for one attempt to connect to a master. If it were the same for all clients, a master with a
+    /// long queue would begin each handshake just as its client gives up.
+    pub(crate) fn connect_timeout(&self) -> Duration {
+        self.timers().connect() + Duration::from_millis(self.entropy.next_u64() % CONNECT_JITTER_MS)
     }
 
     /// Returns the timers for the cluster's round-trip time.

@@ -155,6 +155,8 @@ struct Outage {
 #[derive(Debug, Default)]
 pub struct Failover {
     led_since: Option<Duration>,
+    /// The time up to which silence counts, while nodes cannot connect to this master.
+    pub(crate) silence_until: Option<Duration>,
     complaints: BTreeMap<(InodeId, ChunkIndex), Complaint>,
     /// The region that a chain has kept failing to reach, and when.
     unreachable: Option<(String, Duration)>,
@@ -173,6 +175,7 @@ impl Failover {
     /// Whether something that last contacted this master at `heard` has been silent long enough to be lost.
     #[must_use]
     pub fn is_lost(&self, heard: Option<Duration>, now: Duration) -> bool {
+        let now = self.silence_until.unwrap_or(now);
         self.led_since.is_some_and(|led_since| {
             !within(led_since, now, LEADER_GRACE) && !within(heard.unwrap_or(led_since), now, LOST_AFTER)
         })

@@ -168,7 +168,8 @@ impl Connections {
         if let Some(connection) = self.open.get_mut(&token)
             && !std::mem::replace(&mut connection.is_queued, true)
         {
-            self.ready.push(Lane::of(connection.principal().map(|principal| principal.role)), token);
+            let role = connection.principal().map(|principal| principal.role);
+            self.ready.push(Lane::of(role, connection.pushed_cell().is_some()), token);
         }
     }
 

@@ -28,14 +28,18 @@ const HANDSHAKES_READY_MAX: usize = 32;
 
 impl Server {
     pub(super) fn accept(&mut self) {
-        for _ in self.connections.ready().len(Lane::Handshakes)..HANDSHAKES_READY_MAX {
-            let Some((socket, peer)) = self.listener.next() else { return };
-            let opening = Acceptor::new(self.clock.monotonic(), nonce());
+        let now = self.clock.monotonic();
+        let limit = HANDSHAKES_READY_MAX.saturating_sub(self.connections.ready().len(Lane::Handshakes));
+        for (socket, peer) in self.listener.accept(limit, now) {
+            let opening = Acceptor::new(now, nonce());
             let secured = socket.accept_tls(&self.security.node().server_config());
             match secured.and_then(|()| self.connections.add((socket, peer), self.poll.registry(), opening)) {
                 Ok(displaced) => displaced.into_iter().for_each(|token| self.displace(token)),
                 Err(error) => tracing::warn!(%error, %peer, "failed to register a connection; closing it"),
             }
+        }
+        if let Some(since) = self.listener.waiting_since() {
+            self.core.service.connections_wait(since, now);
         }
     }
 

@@ -16,16 +16,20 @@ pub(super) enum Lane {
     Masters,
     /// Chunkservers and administrators.
     Servers,
+    /// The clients' control connections. A keep-alive or an acknowledgement must not wait for a request of every client.
+    Sessions,
+    /// Their other connections.
     Clients,
     /// Connections that are not yet authenticated.
     Handshakes,
 }
 
 impl Lane {
-    pub(super) fn of(role: Option<Role>) -> Self {
+    pub(super) fn of(role: Option<Role>, has_session: bool) -> Self {
         match role {
             Some(Role::Master) => Self::Masters,
             Some(Role::Chunkserver | Role::Admin) => Self::Servers,
+            Some(Role::Client) if has_session => Self::Sessions,
             Some(Role::Client) => Self::Clients,
             None => Self::Handshakes,
         }
@@ -34,7 +38,7 @@ impl Lane {
 
 /// A FIFO queue for each lane.
 #[derive(Debug, Default)]
-pub(super) struct Ready([VecDeque<Token>; 4]);
+pub(super) struct Ready([VecDeque<Token>; 5]);
 
 impl Ready {
     pub(super) fn push(&mut self, lane: Lane, token: Token) {

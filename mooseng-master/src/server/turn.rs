@@ -35,6 +35,7 @@ impl Server {
         self.serve_lane(Lane::Servers);
         self.tick_if_due();
         if !self.holds_clients() {
+            self.serve_lane(Lane::Sessions);
             self.serve_lane(Lane::Clients);
             self.serve_facade();
         }
@@ -77,7 +78,8 @@ impl Server {
 
     /// Whether the previous turn has left work that can be done now.
     pub(super) fn has_work(&self) -> bool {
-        let (ready, clients) = (self.connections.ready(), self.connections.ready().len(Lane::Clients));
+        let ready = self.connections.ready();
+        let clients = ready.len(Lane::Sessions) + ready.len(Lane::Clients);
         ready.total() > clients
             || self.listener.has_waiting()
             || self.core.has_unapplied()

@@ -52,12 +52,13 @@ impl Worker for ExpireSessions {
         let can_lapse = round.state().format_version() >= FormatVersion::RECLAIM;
         let reclaim = if can_lapse { round.limits.tuning.session_reclaim } else { Duration::ZERO };
         expel_revoked(round);
-        for session in round.sessions.due_to_end(round.now, self.timeout, reclaim) {
+        let until = round.registry.congestion.silence_until(round.now);
+        for session in round.sessions.due_to_end(until, self.timeout, reclaim) {
             tracing::info!(%session, "closing an expired session");
             round.sessions.closed(session);
             round.propose(ClusterCommand::CloseSession { session });
         }
-        for session in round.sessions.timed_out(round.now, self.timeout) {
+        for session in round.sessions.timed_out(until, self.timeout) {
             if round.state().session_is_active(session) {
                 tracing::info!(%session, "a session timed out; its client may reclaim it");
                 // Marked before the entry is applied, so that the session gets no read lease in between.

@@ -50,6 +50,8 @@ impl Worker for FollowRegions {
         if std::mem::replace(&mut self.was_protected, rule.is_protected()) && !rule.is_protected() {
             round.ledger.sweeps.request(Scope::Dependent);
         }
+        let until = round.registry.congestion.silence_until(round.now);
+        round.ledger.failover.silence_until = (until < round.now).then_some(until);
         let seen = Observation {
             state: rule.state,
             policy: rule.layout.on_region_loss,

@@ -54,11 +54,12 @@ impl Heal {
         let led_since = *self.led_since.get_or_insert(round.now);
         let (now, limits, cell) = (round.now, round.limits, round.group.cell());
         let with_patience = regions::with_patience(round, led_since);
+        let until = round.registry.congestion.silence_until(now);
         let availability = move |(id, server): (ServerId, &KnownServer)| {
             let in_maintenance = matches!(server.mode, ServerMode::Maintenance { .. });
             let serving = server.is_up(now) && server.has_reported(cell);
             let seen = Seen { serving, heard: server.heard, in_maintenance };
-            (id, with_patience(&server.place.region, &|since| Availability::of(seen, now, since, &limits)))
+            (id, with_patience(&server.place.region, &|since| Availability::of(seen, until, since, &limits)))
         };
         let forgotten = round.ledger.forgotten.iter().map(|server| (*server, Availability::Gone));
         let standings: Vec<_> = round.registry.iter().map(availability).chain(forgotten).collect();
@@ -72,7 +73,7 @@ impl Heal {
         };
         round.ledger.places = round.registry.iter().filter(takes_copies).count();
         self.awaits_reports = round.registry.is_receiving_reports(now)
-            || (now < led_since + FOUND_WITHIN && round.ledger.availabilities.away() > 0);
+            || (until < led_since + FOUND_WITHIN && round.ledger.availabilities.away() > 0);
         let places = round.registry.placement_version();
         if self.places != Some(places) {
             self.places = Some(places);

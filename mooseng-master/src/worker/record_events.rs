@@ -110,12 +110,13 @@ fn masters(round: &Round<'_>) -> Vec<Observation> {
 
 fn servers(round: &Round<'_>) -> Vec<Observation> {
     let mut seen = Vec::new();
+    let delay = round.now - round.registry.congestion.silence_until(round.now);
     for (id, server) in round.registry.iter() {
         let (key, name) = (format!("server/{}", id.raw()), &server.name);
         let event = |state| Event::new("server", name, &format!("{name} at {} is {state}", server.address));
         if !server.is_up(round.now) {
             let settle = if server.heard.is_some() { SERVER_SETTLE } else { UNHEARD_SETTLE };
-            seen.push(Observation::new(key, "down", event("down")).after(settle));
+            seen.push(Observation::new(key, "down", event("down")).after(settle + delay));
             continue;
         }
         seen.push(Observation::new(key.clone(), "up", event("up")));

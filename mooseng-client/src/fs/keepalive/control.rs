@@ -187,7 +187,7 @@ fn connect(
     };
     let caller = masters.control_caller();
     let begun = masters.now();
-    let connect = || Mux::connect(address, &caller, masters.timers().connect(), on_push);
+    let connect = || Mux::connect(address, &caller, masters.connect_timeout(), on_push);
     match masters.metrics().pass::<pb::Hello, _>(connect) {
         Ok((_, reply)) if !masters.watch().is_current(reply.epoch) => {
             tracing::debug!(address, "ignoring a master from before a forced recovery");

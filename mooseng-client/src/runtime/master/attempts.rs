@@ -217,7 +217,8 @@ impl MasterClient {
     ) -> std::result::Result<Connection, CallError> {
         let begun = (self.clock.monotonic(), probe_replies);
         let caller = self.identity.caller_of_masters(0, self.watch.epoch());
-        let keep_waiting = || self.may_wait(view.term, begun, self.timers().connect());
+        let timeout = self.connect_timeout();
+        let keep_waiting = || self.may_wait(view.term, begun, timeout);
         let dialed =
             self.metrics.pass::<pb::Hello, _>(|| dial::dial(&view.leader, &caller, SLICE, keep_waiting));
         if matches!(dialed, Err(CallError::Unavailable { .. })) {

@@ -105,6 +105,14 @@ fn only_idle_connections_without_a_session_are_evicted() {
 }
 
 #[test]
+fn keep_alives_do_not_queue_behind_requests() {
+    let (poll, mut all) = (Poll::new().unwrap(), Connections::new(2, CAPACITY));
+    let tokens = [0, 0, 7].map(|session| connect(&mut all, &poll, Role::Client, session).unwrap());
+    tokens.into_iter().for_each(|token| all.enqueue(token));
+    assert_eq!((all.dequeue(Lane::Sessions), all.ready().len(Lane::Clients)), (Some(tokens[2]), 2));
+}
+
+#[test]
 fn full_master_admits_servers_and_evicts_the_least_recently_used() {
     let poll = Poll::new().unwrap();
     let mut all = Connections::new(2, CAPACITY);

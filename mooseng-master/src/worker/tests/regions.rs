@@ -321,3 +321,17 @@ fn decoding_keeps_its_copies_until_one_is_in_another_region() {
     assert_eq!(report(&[(3, 0, 2)]), (2, false));
     assert_eq!(sites.spread(), ["ab"]);
 }
+
+#[test]
+fn region_that_cannot_connect_to_a_congested_master_is_not_lost() {
+    let mut sites = Sites::stretched("abc", LossPolicy::Auto);
+    sites.down.insert(3);
+    let since = sites.leader.now.mono;
+    for _ in 0..15 {
+        sites.leader.core.service.connections_wait(since, sites.leader.now.mono);
+        sites.pass(1);
+    }
+    assert_eq!(sites.state(), RegionState::Protected);
+    sites.pass(5);
+    assert_eq!(sites.state().degraded(), Some("c"));
+}

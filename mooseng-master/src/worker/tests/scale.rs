@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_meta::ClassCommand;
-use mooseng_types::{ClassId, InodeId};
+use mooseng_types::{ClassId, InodeId, SessionId};
 
 use super::*;
 
@@ -140,6 +140,36 @@ fn new_leader_counts_without_pauses_and_visits_each_chunk_once() {
     assert!(steps <= FILES / 256 + 6, "{steps}");
     assert!(cluster.totals().complete && !cluster.totals().provisional);
     assert_eq!(health(&mut cluster.leader), (vec![(2, 2, FILES as u64)], vec![0; 6]));
+}
+
+#[test]
+fn nodes_that_cannot_connect_to_a_congested_master_are_not_lost() {
+    let mut cluster = Cluster::of(Leader::new());
+    cluster.start(3);
+    let session = SessionId::from_raw(cluster.leader.open(2));
+    cluster.leader.core.flush(cluster.leader.now.mono);
+    cluster.pass(SECOND);
+    let mut cluster = Cluster { leader: cluster.leader.restarted(), ..cluster };
+    let started = cluster.leader.now.mono;
+    cluster.leader.pass(SECOND);
+    cluster.servers.remove(&2);
+    [1, 3].into_iter().for_each(|number| cluster.start(number));
+    let mut verdicts = |seconds, is_congested| {
+        for _ in 0..seconds {
+            if is_congested {
+                cluster.leader.core.service.connections_wait(started, cluster.leader.now.mono);
+            }
+            cluster.pass(SECOND);
+        }
+        [
+            !orders(&mut cluster.leader).is_empty(),
+            !cluster.leader.core.state().session_is_active(session),
+            cluster.leader.events("server").iter().any(|message| message.ends_with("is down")),
+            cluster.leader.health().iter().any(|it| it.id == "CHUNKS_ENDANGERED"),
+        ]
+    };
+    assert_eq!(verdicts(40, true), [false; 4]);
+    assert_eq!(verdicts(6, false), [true; 4]);
 }
 
 #[test]
