@@ -33,7 +33,7 @@ impl<'a> Bench<'a> {
     pub(crate) fn new(options: &'a Options, directory: &Path, report: &'a mut Report) -> Result<Self> {
         let (masters, keys) = Masters::prepare(&options.binary, directory, options.port)?;
         let servers = (options.servers, options.port + 2 * MASTERS as u16);
-        let fleet = Arc::new(Fleet::new(keys, masters.addresses(), servers, options.nice));
+        let fleet = Arc::new(Fleet::new(keys, masters.addresses(), servers));
         Ok(Self { options, report, masters, observer: Observer::new(&fleet), fleet, has_servers: false })
     }
 

@@ -32,7 +32,7 @@ pub(crate) fn start_all(fleet: &Arc<Fleet>) -> anyhow::Result<()> {
                 wait::pause(HEARTBEAT.mul_f64(index as f64 / fleet.servers.len() as f64));
                 let (server, mut back_off) = (&fleet.servers[index], BACK_OFF.0);
                 while !server.is_lost.load(Relaxed) {
-                    if let Ok(link) = fleet.masters[master].connect(&caller) {
+                    if let Ok(link) = Link::connect(&fleet.masters[master], &caller) {
                         back_off = BACK_OFF.0;
                         // Every error ends the connection, and the next one starts afresh.
                         Exchange::new(fleet, index, master, link).run().ok();

@@ -1,11 +1,12 @@
 //! The light load of the synthetic clients: mostly lookups of random files, and now and then a create.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::FileKind;
+use mooseng_types::{FileKind, FsError};
 
 use crate::fleet::Fleet;
 use crate::image::{DIRECTORY_FILES, Tree};
@@ -59,15 +60,28 @@ fn run(fleet: &Fleet, tree: &Tree, index: u64) {
 
 fn call(session: &mut Session<'_>, tree: &Tree, index: u64, round: u64) -> Result<(), CallError> {
     let deadline = Instant::now() + CALL_LIMIT;
-    if (index + round).is_multiple_of(CREATE_EVERY) {
-        let request = create_request(tree.shared, &format!("client-{index}-{round}"), FileKind::File);
+    let is_contended = session.fleet.is_contended.load(Relaxed);
+    if is_contended || (index + round).is_multiple_of(CREATE_EVERY) {
+        let name = format!("client-{index}-{round}");
+        if is_contended {
+            // The client gets a read lease on the directory, which the other clients' changes must then invalidate.
+            match look_up(session, deadline, tree.shared, &name) {
+                Ok(()) | Err(CallError::Refused(FsError::NotFound)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let request = create_request(tree.shared, &name, FileKind::File);
         return session.call(deadline, |meta| pb::CreateRequest { meta, ..request.clone() }).map(drop);
     }
     // Fibonacci hashing spreads the lookups over all files, the same way in every run.
     let file = ((index << 20 | round).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 24) % tree.files;
+    look_up(session, deadline, tree.directories[(file / DIRECTORY_FILES) as usize], &file_name(file))
+}
+
+fn look_up(session: &mut Session<'_>, deadline: Instant, parent: u64, name: &str) -> Result<(), CallError> {
     let request = |meta: Option<pb::RequestMeta>| pb::LookupRequest {
-        parent: tree.directories[(file / DIRECTORY_FILES) as usize],
-        name: file_name(file).into_bytes().into(),
+        parent,
+        name: name.as_bytes().to_vec().into(),
         session: meta.map_or(0, |meta| meta.session),
         content: false,
     };

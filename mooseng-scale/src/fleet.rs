@@ -8,9 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use mooseng_protocol::principal::Keyring;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::copies::Copies;
-use crate::link::{MASTERS, Target, lock};
+use crate::link::{MASTERS, lock};
 
 /// The size of every file.
 pub(crate) const FILE_BYTES: u32 = 5000;
@@ -83,28 +84,30 @@ pub(crate) struct Server {
 #[derive(Debug)]
 pub(crate) struct Fleet {
     pub(crate) keys: Keyring,
-    pub(crate) masters: [Target; MASTERS],
+    pub(crate) masters: [String; MASTERS],
     /// Sorted by address.
     pub(crate) servers: Vec<Server>,
     pub(crate) counters: Counters,
     latencies: Mutex<Vec<Duration>>,
-    nice: i32,
+    /// Whether all clients look up and create files in one directory.
+    pub(crate) is_contended: AtomicBool,
 }
 
 impl Fleet {
-    pub(crate) fn new(
-        keys: Keyring,
-        masters: [String; MASTERS],
-        (count, port): (u16, u16),
-        nice: i32,
-    ) -> Self {
+    pub(crate) fn new(keys: Keyring, masters: [String; MASTERS], (count, port): (u16, u16)) -> Self {
         let address =
             |index| format!("{}:{port}", Ipv4Addr::from_bits(FIRST_HOST.to_bits() + u32::from(index)));
         let mut servers: Vec<_> =
             (0..count).map(|index| Server { address: address(index), ..Server::default() }).collect();
         servers.sort_by(|a, b| a.address.cmp(&b.address));
-        let masters = masters.map(Target::new);
-        Self { keys, masters, servers, counters: Counters::default(), latencies: Mutex::default(), nice }
+        Self {
+            keys,
+            masters,
+            servers,
+            counters: Counters::default(),
+            latencies: Mutex::default(),
+            is_contended: false.into(),
+        }
     }
 
     /// Returns the server at `address`, unless it is lost.
@@ -114,7 +117,7 @@ impl Fleet {
     }
 
     pub(crate) fn master_at(&self, address: &str) -> Option<usize> {
-        self.masters.iter().position(|master| master.address == address)
+        self.masters.iter().position(|master| master == address)
     }
 
     /// Returns the number of copies on each server that is not lost.
@@ -145,7 +148,7 @@ impl Fleet {
         latencies
     }
 
-    /// Starts a thread of low priority, which ends with the process at the latest.
+    /// Starts a thread of the load, which ends with the process at the latest.
     pub(crate) fn spawn(
         self: &Arc<Self>,
         name: &str,
@@ -153,10 +156,19 @@ impl Fleet {
     ) -> Result<()> {
         let fleet = Arc::clone(self);
         let thread = std::thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(move || {
-            // On Linux this affects only the calling thread. Lowering a priority needs no privilege.
-            rustix::process::nice(fleet.nice).ok();
+            // A thread that cannot be confined only takes more time from the masters.
+            confine_thread().ok();
             body(&fleet);
         });
         thread.map(drop).with_context(|| format!("start a {name} thread"))
     }
+}
+
+/// Keeps the calling thread off the first half of the processors. Even at the lowest priority, a thousand runnable
+/// threads would starve the masters.
+fn confine_thread() -> rustix::io::Result<()> {
+    let mut allowed = sched_getaffinity(None)?;
+    let cpus: Vec<usize> = (0..CpuSet::MAX_CPU).filter(|cpu| allowed.is_set(*cpu)).collect();
+    cpus[..cpus.len() / 2].iter().for_each(|cpu| allowed.unset(*cpu));
+    sched_setaffinity(None, &allowed)
 }

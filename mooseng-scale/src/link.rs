@@ -1,6 +1,6 @@
 //! A connection to a master that one thread uses for both calls and pushes.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::nonce;
@@ -16,12 +16,10 @@ use mooseng_types::format_version::SUPPORTED;
 use prost::Message as _;
 
 pub(crate) const MASTERS: usize = 3;
-/// A mount does not abandon a handshake with a slow master; a chunkserver does, at each step.
-const CLIENT_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeouts for each step of a handshake are those of the real nodes. A mount adds up to half as much at random.
+const CLIENT_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// All synthetic nodes share one source address, from which earlier releases accept only 256 handshakes at a time.
-const HANDSHAKES_MAX: usize = 200;
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -37,29 +35,9 @@ pub(crate) fn new_caller(keys: &Keyring, role: Role, name: &str) -> Caller {
     Caller::with_endpoint(hello, Some(keys.of(role).clone()), Endpoint::new(NodeTls::in_memory()), nonce)
 }
 
-/// The address of a master, with the handshakes in progress.
-#[derive(Debug)]
-pub(crate) struct Target {
-    pub(crate) address: String,
-    handshakes: Mutex<usize>,
-    ended: Condvar,
-}
-
-impl Target {
-    pub(crate) fn new(address: String) -> Self {
-        Self { address, handshakes: Mutex::new(0), ended: Condvar::new() }
-    }
-
-    pub(crate) fn connect(&self, caller: &Caller) -> Result<Link, CallError> {
-        let admitted = self.ended.wait_while(lock(&self.handshakes), |count| *count >= HANDSHAKES_MAX);
-        *admitted.unwrap_or_else(PoisonError::into_inner) += 1;
-        let is_client = caller.hello.role() == pb::Role::Client;
-        let timeout = if is_client { CLIENT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
-        let connected = FrameStream::connect(&self.address, caller, timeout);
-        *lock(&self.handshakes) -= 1;
-        self.ended.notify_one();
-        Ok(Link { stream: connected?.0, pushes: Vec::new() })
-    }
+/// Returns a random time of up to `longest`.
+pub(crate) fn jitter(longest: Duration) -> Duration {
+    longest * u32::from(nonce()[0]) / 255
 }
 
 /// An authenticated connection. It is unusable after a transport error.
@@ -71,8 +49,21 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    pub(crate) fn connect(address: &str, caller: &Caller) -> Result<Self, CallError> {
+        let timeout = match caller.hello.role() {
+            pb::Role::Client => CLIENT_CONNECT_TIMEOUT + jitter(CLIENT_CONNECT_TIMEOUT / 2),
+            _ => CONNECT_TIMEOUT,
+        };
+        Ok(Self { stream: FrameStream::connect(address, caller, timeout)?.0, pushes: Vec::new() })
+    }
+
     pub(crate) fn call<R: Rpc>(&mut self, request: &R) -> Result<R::Reply, CallError> {
         self.stream.send(request, &[], Duration::ZERO)?;
+        self.reply::<R>()
+    }
+
+    /// Waits for the reply to the request that was sent last.
+    pub(crate) fn reply<R: Rpc>(&mut self) -> Result<R::Reply, CallError> {
         let frame = loop {
             if let Some(reply) = self.receive()? {
                 break reply;

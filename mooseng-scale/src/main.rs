@@ -6,6 +6,7 @@
 mod bench;
 mod chunkserver;
 mod client;
+mod control;
 mod copies;
 mod fleet;
 mod image;

@@ -27,7 +27,7 @@ impl Observer {
     }
 
     fn ask<R: Rpc>(&mut self, master: usize, request: &R) -> Option<R::Reply> {
-        let connect = || self.fleet.masters[master].connect(&self.caller).ok();
+        let connect = || Link::connect(&self.fleet.masters[master], &self.caller).ok();
         let mut link = self.links[master].take().or_else(connect)?;
         let reply = link.call(request);
         link.pushes.clear();

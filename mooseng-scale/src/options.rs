@@ -21,6 +21,9 @@ pub(crate) struct Options {
     /// Synthetic clients.
     #[arg(long, default_value_t = 1000, value_parser = value_parser!(u16).range(0..=10_000))]
     pub(crate) clients: u16,
+    /// Give one empty directory this storage class, so that the leader cannot assume the default for any file.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) other_class: Option<String>,
     /// The first of seven ports on 127.0.0.0/8.
     #[arg(long, default_value_t = 25_000, value_parser = value_parser!(u16).range(1024..=65_000))]
     pub(crate) port: u16,
@@ -39,15 +42,12 @@ pub(crate) struct Options {
     /// How long the population may take. Without all its files, the benchmark fails.
     #[arg(long, default_value_t = 7200, value_parser = value_parser!(u64).range(1..=1_000_000))]
     pub(crate) populate_limit_s: u64,
-    /// The length of the steady phase.
+    /// The length of the phases `steady` and `contended`.
     #[arg(long, default_value_t = 30, value_parser = value_parser!(u64).range(1..=3600))]
     pub(crate) steady_s: u64,
     /// Files written per second while a master is replaced.
     #[arg(long, default_value_t = 2000, value_parser = value_parser!(u64).range(10..=1_000_000))]
     pub(crate) write_rate: u64,
-    /// How far to lower the priority of the synthetic chunkservers and clients.
-    #[arg(long, default_value_t = 19, value_parser = value_parser!(i32).range(0..=19))]
-    pub(crate) nice: i32,
 }
 
 impl Options {
@@ -61,6 +61,8 @@ impl Options {
 pub(crate) enum Phase {
     /// Only the clients' light load.
     Steady,
+    /// All clients look up and create files in one directory.
+    Contended,
     /// The command-line tools, and a scrape of the leader's metrics.
     Tools,
     /// The leader is killed.

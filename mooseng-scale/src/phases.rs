@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 
 use crate::bench::Bench;
@@ -26,6 +27,9 @@ pub(crate) fn run(bench: &mut Bench<'_>, tree: Tree) -> Result<()> {
     let time = bench.start(start)?;
     bench.report.time("servers_up_s", time);
     let (term, clients) = (bench.term()?, bench.options.clients);
+    if let Some(name) = &bench.options.other_class {
+        use_class(&bench.fleet, name, Instant::now() + bench.options.limit())?;
+    }
     client::start_all(&bench.fleet, &Arc::new(tree), clients)?;
     let time =
         bench.until(start, |bench| bench.fleet.counters.clients_started.get() == u64::from(clients))?;
@@ -34,8 +38,9 @@ pub(crate) fn run(bench: &mut Bench<'_>, tree: Tree) -> Result<()> {
     bench.report_elections(term, 0)?;
 
     type Body = fn(&mut Bench<'_>) -> Result<()>;
-    let all: [(Phase, &str, u64, Body); 6] = [
+    let all: [(Phase, &str, u64, Body); 7] = [
         (Phase::Steady, "steady", 0, steady),
+        (Phase::Contended, "contended", 0, contended),
         (Phase::Tools, "tools", 0, tools::run),
         (Phase::Failover, "failover", 1, failover),
         (Phase::Replace, "replace", 0, replace),
@@ -50,9 +55,24 @@ pub(crate) fn run(bench: &mut Bench<'_>, tree: Tree) -> Result<()> {
     check(bench)
 }
 
+fn use_class(fleet: &Fleet, name: &str, deadline: Instant) -> Result<()> {
+    let mut writer = Writer::new(fleet, "class", deadline);
+    let inodes = vec![writer.make_directory(InodeId::ROOT.raw(), "class")?];
+    let request = pb::SetClassRequest { name: name.into(), inodes, dry_run: false };
+    writer.session.call(deadline, |_| request.clone()).context("set --other-class")?;
+    Ok(writer.close()?)
+}
+
 fn steady(bench: &mut Bench<'_>) -> Result<()> {
     let length = Duration::from_secs(bench.options.steady_s);
     wait::until(Instant::now(), length, || bench.masters.check().map(|()| false)).map(drop)
+}
+
+fn contended(bench: &mut Bench<'_>) -> Result<()> {
+    bench.fleet.is_contended.store(true, Relaxed);
+    let outcome = steady(bench);
+    bench.fleet.is_contended.store(false, Relaxed);
+    outcome
 }
 
 fn failover(bench: &mut Bench<'_>) -> Result<()> {

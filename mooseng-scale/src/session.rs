@@ -11,16 +11,13 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Socket;
 use mooseng_types::FsError;
 
+use crate::control::Control;
 use crate::fleet::Fleet;
-use crate::link::{Link, MASTERS, new_caller, pushed, unavailable};
+use crate::link::{CALL_TIMEOUT, Link, MASTERS, new_caller, pushed, unavailable};
 use crate::wait;
 
 /// A call is preceded by a keep-alive if the last one is this old, so that the session's read leases are valid.
 const RENEWAL: Duration = Duration::from_secs(1);
-/// How often a lost control connection is dialled again.
-const RECONNECT: Duration = Duration::from_secs(1);
-/// The same after a refusal: the mean of a mount's longest pauses.
-const RECONNECT_IF_REFUSED: Duration = Duration::from_millis(2100);
 /// The pause after a failed attempt is a tenth of the call's time so far, within these bounds.
 const RETRY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
@@ -36,8 +33,7 @@ pub(crate) struct Session<'a> {
     leader: usize,
     /// When the presumed leader last answered a keep-alive.
     resumed: Option<Instant>,
-    controls: [Option<Link>; MASTERS],
-    reconnect_at: Instant,
+    controls: [Control; MASTERS],
     /// Those to other masters last only until the leader is found, so that the search repeats no handshake.
     calls: [Option<Link>; MASTERS],
 }
@@ -61,7 +57,6 @@ impl<'a> Session<'a> {
             leader: 0,
             resumed: None,
             controls: Default::default(),
-            reconnect_at: Instant::now(),
             calls: Default::default(),
         }
     }
@@ -99,14 +94,11 @@ impl<'a> Session<'a> {
                     self.read_epoch += 1;
                 }
                 CallError::NotLeader { leader } => self.follow(leader.as_deref()),
-                CallError::Transport(_) => {
-                    self.calls[self.leader] = None;
-                    self.follow(None);
-                }
+                CallError::Transport(_) => self.follow(None),
                 CallError::Unavailable { .. } => {}
                 _ => return Err(error),
             }
-            self.receive_pushes((start.elapsed() / 10).clamp(RETRY.0, RETRY.1));
+            self.receive_pushes((start.elapsed() / 10).clamp(RETRY.0, RETRY.1), None);
         }
     }
 
@@ -119,19 +111,27 @@ impl<'a> Session<'a> {
     fn call_once<R: Rpc>(&mut self, request: &R) -> Result<R::Reply, CallError> {
         let mut link = match self.calls[self.leader].take() {
             Some(link) => link,
-            None => self.fleet.masters[self.leader].connect(&self.caller).map_err(try_another)?,
+            None => Link::connect(&self.fleet.masters[self.leader], &self.caller).map_err(try_another)?,
         };
         link.pushes.clear();
-        let reply = self.calls[self.leader].insert(link).call(request)?;
+        let (leader, end) = (self.leader, Instant::now() + CALL_TIMEOUT);
+        link.stream.send(request, &[], Duration::ZERO)?;
+        // The reply may wait for another client, whose reply waits for this one's acknowledgement.
+        while !self.receive_pushes(wait::left(end), Some(link.stream.socket())) && Instant::now() < end {}
+        let reply = link.reply::<R>();
+        self.calls[leader] = Some(link).filter(|_| !matches!(reply, Err(CallError::Transport(_))));
+        let reply = reply?;
         for other in 1..MASTERS {
             self.calls[(self.leader + other) % MASTERS] = None;
         }
         Ok(reply)
     }
 
-    fn connect_control(&self, master: usize) -> Result<Link, CallError> {
-        let hello = pb::Hello { node_id: self.id, ..self.caller.hello.clone() };
-        self.fleet.masters[master].connect(&self.caller.with_hello(hello))
+    /// Dials the lost control connections. Returns when to call this again.
+    fn restore_controls(&mut self) -> Option<Instant> {
+        let caller = || self.caller.with_hello(pb::Hello { node_id: self.id, ..self.caller.hello.clone() });
+        let controls = self.controls.iter_mut().zip(&self.fleet.masters).filter(|_| self.is_open);
+        controls.filter_map(|(control, address)| control.restore(address, caller)).min()
     }
 
     /// Opens or reclaims the session if necessary, and sends a keep-alive if one is due.
@@ -149,9 +149,8 @@ impl<'a> Session<'a> {
         if self.resumed.is_some_and(|at| at.elapsed() < RENEWAL) {
             return Ok(());
         }
-        let mut link = self.controls[self.leader]
-            .take()
-            .map_or_else(|| self.connect_control(self.leader).map_err(try_another), Ok)?;
+        self.restore_controls();
+        let mut link = self.controls[self.leader].take().map_err(try_another)?;
         let request = pb::ResumeSessionRequest {
             session: self.id,
             list_follows: true,
@@ -160,9 +159,9 @@ impl<'a> Session<'a> {
         };
         let reply = link.call(&request);
         if !matches!(reply, Err(CallError::Transport(_))) {
-            self.controls[self.leader] = Some(link);
+            self.controls[self.leader].link = Some(link);
         }
-        self.receive_pushes(Duration::ZERO);
+        self.receive_pushes(Duration::ZERO, None);
         if reply?.read_lease_ms == Some(0) {
             self.read_epoch += 1;
             return Err(unavailable("the read leases have ended"));
@@ -174,23 +173,8 @@ impl<'a> Session<'a> {
     /// Waits until `end`. Meanwhile it answers pushes, restores control connections, and resumes with a new leader.
     pub(crate) fn idle(&mut self, end: Instant) {
         while Instant::now() < end {
-            let mut wake = end;
-            if self.is_open && self.controls.iter().any(Option::is_none) {
-                if Instant::now() >= self.reconnect_at {
-                    let mut pause = RECONNECT;
-                    for master in 0..MASTERS {
-                        let link =
-                            self.controls[master].take().map_or_else(|| self.connect_control(master), Ok);
-                        if matches!(link, Err(CallError::Unavailable { .. })) {
-                            pause = RECONNECT_IF_REFUSED;
-                        }
-                        self.controls[master] = link.ok();
-                    }
-                    self.reconnect_at = Instant::now() + pause;
-                }
-                wake = end.min(self.reconnect_at);
-            }
-            self.receive_pushes(wait::left(wake));
+            let wake = self.restore_controls().map_or(end, |at| at.min(end));
+            self.receive_pushes(wait::left(wake), None);
             if self.resumed.is_none() {
                 // The next call reports a failure that persists.
                 self.retry(end, Self::keep_alive).ok();
@@ -198,19 +182,25 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Waits up to `timeout` for something to arrive on a control connection, and handles it.
-    fn receive_pushes(&mut self, timeout: Duration) {
+    /// Waits up to `timeout` for something to arrive on a control connection, which it handles, or on `call`. Returns
+    /// whether `call` is readable.
+    fn receive_pushes(&mut self, timeout: Duration, call: Option<&Socket>) -> bool {
         let is_pending = |link: &mut Link| !link.pushes.is_empty() || link.stream.reader().has_buffered();
-        if !timeout.is_zero() && !self.controls.iter_mut().flatten().any(is_pending) {
-            let sockets: Vec<_> = self.controls.iter().flatten().map(|link| link.stream.socket()).collect();
-            if Socket::readable(&sockets, timeout).is_ok_and(|ready| ready.is_empty()) {
-                return;
+        if !self.controls.iter_mut().filter_map(|control| control.link.as_mut()).any(is_pending) {
+            let controls =
+                self.controls.iter().filter_map(|control| Some(control.link.as_ref()?.stream.socket()));
+            let sockets: Vec<_> = call.into_iter().chain(controls).collect();
+            match Socket::readable(&sockets, timeout).as_deref() {
+                Ok([]) => return false,
+                Ok([0, ..]) if call.is_some() => return true,
+                _ => {}
             }
         }
         for master in 0..MASTERS {
-            let Some(mut link) = self.controls[master].take() else { continue };
-            self.controls[master] = self.answer_pushes(&mut link).is_ok().then_some(link);
+            let Some(mut link) = self.controls[master].link.take() else { continue };
+            self.controls[master].link = self.answer_pushes(&mut link).is_ok().then_some(link);
         }
+        false
     }
 
     /// Acknowledges recalls and invalidations at once, since the client caches nothing.

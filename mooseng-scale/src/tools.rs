@@ -9,9 +9,10 @@ use mooseng_protocol::transport::Socket;
 
 use crate::bench::Bench;
 
-const COMMANDS: [(&str, &[&str]); 4] = [
+const COMMANDS: [(&str, &[&str]); 5] = [
     ("status", &["status"]),
     ("health", &["health"]),
+    ("top", &["top", "--once"]),
     ("chunk_list", &["chunk", "list", "--endangered"]),
     ("fsck", &["fsck"]),
 ];

@@ -22,6 +22,7 @@ mod report;
 mod scale;
 mod seaweedfs;
 mod servers;
+mod small_copies;
 mod start;
 mod stream;
 mod sustained;
@@ -68,7 +69,7 @@ pub(crate) struct BenchArgs {
     /// Repetitions of each fault in the `failover` and `servers` suites.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Number of files in `everyday` [default: 4000], `sustained` [default: 10000 and 100000], `million` and `scale`, and of chunk copies in `start` [default: 1000000].
+    /// Number of files in `everyday` [default: 4000], `sustained` [default: 10000 and 100000], `million`, `scale` and `small-copies`, and of chunk copies in `start` [default: 1000000].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
     files: Option<u64>,
     /// Take the files of `everyday` from this directory instead of from `cargo vendor`.
@@ -133,7 +134,7 @@ impl BenchArgs {
         }
     }
 
-    /// Returns the size of the `million`, `scale` and `start` suites.
+    /// Returns the size of the `million`, `scale`, `small-copies` and `start` suites.
     fn files(&self) -> u64 {
         self.files.unwrap_or(1_000_000)
     }
@@ -175,6 +176,8 @@ pub(crate) enum SuiteName {
     Servers,
     /// Time to re-replicate a lost chunkserver's copies, and the impact on clients.
     Rebuild,
+    /// A million small files: the chunkservers' memory, and the time to replace a lost one's copies.
+    SmallCopies,
     /// Startup time and memory of a chunkserver with a million small copies on one disk.
     Start,
     /// Three regions 100 ms apart: small files, creates, stats, streams, repair and the loss of a region.
@@ -334,6 +337,7 @@ pub(crate) fn run(
         Some(SuiteName::Scale) => return scale::run(root, args, scratch.path()),
         Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
         Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
+        Some(SuiteName::SmallCopies) => return small_copies::run(root, args, scratch.path()),
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         Some(SuiteName::Regions) => return regions::run(root, args, scratch.path()),
         Some(SuiteName::Cells) => return cells::run(root, args, scratch.path()),
