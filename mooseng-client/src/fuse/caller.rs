@@ -1,7 +1,9 @@
 //! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`). Only rare requests need them.
 
 use std::fs;
+use std::time::Duration;
 
+use mooseng_env::{Clock, waits};
 use mooseng_types::{Export, Squash};
 
 use crate::types::Caller;
@@ -16,6 +18,10 @@ const EXITING_BY_SIGNAL: u64 = 0x404;
 const IGNORED_BY_DEFAULT: u64 =
     bit(libc::SIGCHLD) | bit(libc::SIGCONT) | bit(libc::SIGURG) | bit(libc::SIGWINCH);
 const STOPPING: u64 = bit(libc::SIGSTOP) | bit(libc::SIGTSTP) | bit(libc::SIGTTIN) | bit(libc::SIGTTOU);
+/// `/proc` shows a system call only once its thread sleeps, and a request can preempt its own caller. On a busy machine
+/// that thread needs up to this many pauses to run again.
+const BLOCK_PAUSES_MAX: u32 = 200;
+const BLOCK_PAUSE: Duration = Duration::from_millis(1);
 
 /// The ids that come with a request, after squash.
 #[derive(Debug, Clone, Copy)]
@@ -179,6 +185,32 @@ pub(super) fn is_outside_unmount(thread: u32) -> bool {
     number.is_some_and(|number| number != libc::SYS_umount2)
 }
 
+/// Whether a thread that waits for a reply is in a `stat` of a path, rather than of a descriptor. Returns `None` for
+/// other calls, and if `/proc` does not tell.
+pub(super) fn stats_path(thread: u32, clock: &dyn Clock) -> Option<bool> {
+    for _ in 0..BLOCK_PAUSES_MAX {
+        let syscall = read(thread, "syscall");
+        if !syscall.starts_with("running") {
+            return is_stat_of_path(&syscall);
+        }
+        waits::begin();
+        clock.sleep(BLOCK_PAUSE);
+    }
+    None
+}
+
+fn is_stat_of_path(syscall: &str) -> Option<bool> {
+    let mut words = syscall.split(' ');
+    let flags = match words.next()?.parse::<libc::c_long>().ok()? {
+        libc::SYS_fstat => return Some(false),
+        libc::SYS_statx => words.nth(2),
+        #[cfg(target_pointer_width = "64")]
+        libc::SYS_newfstatat => words.nth(3),
+        _ => None,
+    }?;
+    Some(u64::from_str_radix(flags.strip_prefix("0x")?, 16).ok()? & libc::AT_EMPTY_PATH as u64 == 0)
+}
+
 /// Returns the arguments of the thread's program, each followed by a NUL byte.
 pub(super) fn command_line(thread: u32) -> String {
     read(thread, "cmdline")
@@ -271,6 +303,21 @@ mod tests {
         for more in ["SigBlk:\t4000", "SigIgn:\t4000", "TracerPid:\t9"] {
             assert!(!is_fatal(libc::SIGTERM, more) && is_fatal(libc::SIGKILL, more), "{more}");
         }
+    }
+
+    #[test]
+    fn stat_of_a_descriptor_is_not_taken_for_a_path() {
+        let of =
+            |number: libc::c_long, rest: &str| is_stat_of_path(&format!("{number} 0x3 0x7000 {rest} 0x0"));
+        assert_eq!(of(libc::SYS_statx, "0x100 0x1fff"), Some(true));
+        assert_eq!(of(libc::SYS_statx, "0x1000 0xfff"), Some(false));
+        assert_eq!(of(libc::SYS_fstat, "0x0 0x0"), Some(false));
+        #[cfg(target_pointer_width = "64")]
+        assert_eq!(
+            ["0x7000 0x0", "0x8000 0x1000"].map(|it| of(libc::SYS_newfstatat, it)),
+            [true, false].map(Some)
+        );
+        assert_eq!([of(libc::SYS_read, "0x0 0x0"), is_stat_of_path("")], [None; 2]);
     }
 
     #[test]

@@ -138,15 +138,15 @@ impl FuseFs {
     /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel
     /// used, `ESTALE` makes it look the name up again.
     fn attributes(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
-        if let Some(known) = self.client.cached_attr(inode) {
-            return Ok(known);
-        }
-        let result = self.client.getattr(inode).map(|attr| (attr, Duration::MAX));
+        let cached = self.client.cached_attr(inode);
+        let result = cached.map_or_else(|| self.client.getattr(inode).map(|attr| (attr, Duration::MAX)), Ok);
         if inode == self.root.0 && result.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
             // Another client has removed the mounted subdirectory. Syncing and unmounting still need to open it.
             return Ok((Attr { nlink: 0, ..dir::bare_directory(inode) }, Duration::ZERO));
         }
         let is_gone = match &result {
+            Ok((attr, _)) if self.has_used_stale_name(attr, thread) => true,
+            Ok(_) if cached.is_some() => false,
             // A program may stat an open directory that was removed, and the client does not track such opens.
             Ok((attr, _)) => {
                 attr.nlink == 0
@@ -167,6 +167,20 @@ impl FuseFs {
                 Err(FsError::Stale.into())
             }
         }
+    }
+
+    /// Whether the object has no links, but may still have a dentry in the kernel.
+    fn may_have_stale_name(&self, attr: &Attr) -> bool {
+        let cache = &self.client.meta_cache;
+        attr.nlink == 0 && cache.kernel_leases().is_some_and(|leases| leases.may_have_stale_names(cache))
+    }
+
+    /// Whether the thread must be assumed to have come through such a dentry. `stat` and `fstat` send the same request,
+    /// but the kernel retries only the former after `ESTALE`.
+    fn has_used_stale_name(&self, attr: &Attr, thread: u32) -> bool {
+        let is_closed_file = || attr.kind == FileKind::File && !self.client.opens().is_open(attr.inode);
+        self.may_have_stale_name(attr)
+            && caller::stats_path(thread, &*self.client.clock).unwrap_or_else(is_closed_file)
     }
 
     /// Returns the result of a request that a path may have led to. If its object is gone, another client may have
@@ -206,7 +220,10 @@ impl FuseFs {
     }
 
     pub(super) fn kernel_lease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> KernelLease {
-        if self.features.kernel_leases {
+        // With cached attributes, a `stat` through a stale name would cause no request.
+        if self.features.kernel_leases && !self.may_have_stale_name(attr) {
+            // With a cached name, a thread's later call would pass for its retry.
+            let name = name.filter(|_| !self.stale_retries.accepts(attr.inode, self.now()));
             self.client.meta_cache.kernel_lease(attr, name)
         } else {
             KernelLease::default()

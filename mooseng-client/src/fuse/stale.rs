@@ -75,6 +75,13 @@ impl StaleRetries {
         }
     }
 
+    /// Whether some thread's retry would accept this object without links.
+    pub(super) fn accepts(&self, inode: InodeId, now: Duration) -> bool {
+        let mut threads = lock(&self.0);
+        threads.retain(|_, retry| now < retry.at + TRIES_FOR);
+        threads.values().any(|retry| retry.found.is_some_and(|found| found.inode == inode))
+    }
+
     /// Ends tracking: the thread found no such name, so it will not retry.
     pub(super) fn end(&self, thread: u32) {
         if thread != 0 {
@@ -145,6 +152,15 @@ mod tests {
         retry.found(0, attr(8), NOW);
         retry.end(0);
         assert_eq!(retry.again(0, InodeId::from_raw(7), NOW), Some(RetryPath::Unknown));
+    }
+
+    #[test]
+    fn found_object_is_accepted_until_the_retry_expires() {
+        let retry = StaleRetries::default();
+        retry.note(1, NOW);
+        retry.found(1, attr(7), NOW);
+        assert_eq!([7, 8].map(|inode| retry.accepts(InodeId::from_raw(inode), NOW)), [true, false]);
+        assert!(!retry.accepts(InodeId::from_raw(7), NOW + TRIES_FOR));
     }
 
     #[test]

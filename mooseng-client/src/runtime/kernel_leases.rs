@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_types::InodeId;
@@ -16,6 +16,7 @@ use super::meta_cache::SharedCache;
 use super::stale_pages::StalePages;
 use super::workers::Workers;
 use crate::cache::{EndedLease, IN_FLIGHT};
+use crate::lock;
 
 /// The kernel may cache a reply that was in flight during an invalidation, so the invalidation is repeated after these
 /// delays. The last one suffices on a very busy machine.
@@ -54,6 +55,15 @@ pub(crate) struct RecalledInodes {
     pub(crate) longest_wait: Box<dyn Fn() -> Duration + Send>,
 }
 
+/// The latest acknowledgement that did not wait for the kernel's dentries.
+#[derive(Debug, Default)]
+struct EarlyAck {
+    /// The pass that invalidates them.
+    pass: u64,
+    /// Until when a request may arrive that has used one of them before that pass ended.
+    until: Duration,
+}
+
 /// The kernel cache, and the thread that waits for its invalidation.
 #[derive(Debug)]
 pub(crate) struct KernelLeases {
@@ -62,13 +72,20 @@ pub(crate) struct KernelLeases {
     worker: Workers,
     /// Number of acknowledgements that the thread has yet to send.
     waiting: Arc<AtomicUsize>,
+    early_ack: Arc<Mutex<EarlyAck>>,
 }
 
 impl KernelLeases {
     pub(crate) fn start(kernel: Arc<dyn KernelCache>, pages: Arc<StalePages>) -> io::Result<Self> {
         let worker = Workers::new("ack", 1, ACKS_MAX);
         worker.keep_one()?;
-        Ok(Self { kernel, pages, worker, waiting: Arc::default() })
+        Ok(Self { kernel, pages, worker, waiting: Arc::default(), early_ack: Arc::default() })
+    }
+
+    /// Whether the kernel may have reached an object through a name whose removal has returned on another client.
+    pub(crate) fn may_have_stale_names(&self, meta_cache: &SharedCache) -> bool {
+        let early_ack = lock(&self.early_ack);
+        !meta_cache.has_pass_ended(early_ack.pass) || meta_cache.now() < early_ack.until
     }
 
     /// Drops the pages of a file that another client has changed, and raises the kernel's length to `length()`. An
@@ -114,10 +131,12 @@ impl KernelLeases {
         self.waiting.fetch_add(1, Ordering::AcqRel);
         let (kernel, pages) = (Arc::clone(&self.kernel), Arc::clone(&self.pages));
         let (meta_cache, waiting) = (Arc::clone(meta_cache), Arc::clone(&self.waiting));
+        let early_ack = Arc::clone(&self.early_ack);
         // This fails only at shutdown, when the kernel no longer uses its cache.
         self.worker.try_submit(move || {
             while !(meta_cache.await_pass(pass, DEADLOCKED) && pages.await_dropped(&open, DEADLOCKED)) {
                 if longest_wait() >= DEADLOCKED || meta_cache.now() >= until {
+                    *lock(&early_ack) = EarlyAck { pass, until: meta_cache.now() + IN_FLIGHT };
                     for inode in inodes {
                         kernel.invalidate_attributes(inode);
                     }
@@ -138,7 +157,7 @@ impl KernelLeases {
             let now = meta_cache.now();
             let is_in_flight = |ended: &EndedLease| now < ended.last_reply_at() + IN_FLIGHT;
             let in_flight = self.invalidate(ended).into_iter().filter(is_in_flight);
-            meta_cache.end_pass();
+            self.end_pass(meta_cache);
             let (mut next, many): (Vec<EndedLease>, _) =
                 in_flight.partition(|ended| ended.names().count() <= NAMES_FEW);
             let last = AGAIN.len() - 1;
@@ -155,6 +174,14 @@ impl KernelLeases {
                 }
             }
         }
+    }
+
+    fn end_pass(&self, meta_cache: &SharedCache) {
+        let mut early_ack = lock(&self.early_ack);
+        if !meta_cache.has_pass_ended(early_ack.pass) {
+            early_ack.until = meta_cache.now() + IN_FLIGHT;
+        }
+        meta_cache.end_pass();
     }
 
     /// Invalidates attributes first: a dentry whose attributes must be refetched exposes no stale data.
@@ -178,13 +205,11 @@ impl KernelLeases {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
     use mooseng_env::SystemClock;
 
     use super::*;
-    use crate::lock;
 
     /// A mock kernel that logs its calls and blocks name invalidation until the directory is unlocked.
     #[derive(Debug)]
@@ -227,6 +252,9 @@ mod tests {
             while !(order.contains(&"name") && order.contains(&"confirmed")) {
                 let Ok(word) = events.recv_timeout(10 * WAIT_MAX) else { break };
                 order.push(word);
+                if word == "confirmed" && kernel_leases.may_have_stale_names(&meta_cache) {
+                    order.push("stale");
+                }
                 unlock.take_if(|_| word == unlock_after).iter().for_each(|unlock| unlock.send(()).unwrap());
             }
             drop(unlock);
@@ -245,6 +273,6 @@ mod tests {
 
     #[test]
     fn ack_does_not_deadlock_on_kernel_directory_lock() {
-        assert_eq!(order(DEADLOCKED, "confirmed"), ["waits", "attributes", "confirmed", "name"]);
+        assert_eq!(order(DEADLOCKED, "confirmed"), ["waits", "attributes", "confirmed", "stale", "name"]);
     }
 }

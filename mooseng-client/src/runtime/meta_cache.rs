@@ -161,10 +161,14 @@ impl SharedCache {
         self.passes_begun.load(Ordering::Acquire) + u64::from(cache.has_ended())
     }
 
+    /// Whether that pass has ended.
+    pub(crate) fn has_pass_ended(&self, pass: u64) -> bool {
+        self.passes_ended.load(Ordering::Acquire) >= pass || self.closed.load(Ordering::Acquire)
+    }
+
     /// Waits at most `time` for that pass to end, and returns whether it has.
     pub(crate) fn await_pass(&self, pass: u64, time: Duration) -> bool {
-        let has_ended =
-            || self.passes_ended.load(Ordering::Acquire) >= pass || self.closed.load(Ordering::Acquire);
+        let has_ended = || self.has_pass_ended(pass);
         drop(self.pass_ended.wait_timeout_while(lock(&self.cache), time, |_| !has_ended()));
         has_ended()
     }

@@ -15,6 +15,7 @@ mod listings;
 mod model;
 mod open_files;
 mod races;
+mod removed;
 mod reopened;
 mod replaced;
 mod stalled;
@@ -65,6 +66,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("open files", &|| open_files::polled(&cluster, points)),
         ("frozen reader", &|| open_files::frozen(&a, &b)),
         ("kernel cache", &|| kernel_cache::kernel_cache(&a, &b)),
+        ("removed", &|| removed::removed(&cluster, points)),
         ("contested", &|| replaced::contested(points)),
         ("races", &|| races::races(points)),
         ("length", &|| length::extended(points, false)),
