@@ -10,6 +10,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::ring::cipher_suite::{
     TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
 };
+use rustls::crypto::ring::kx_group::X25519;
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -87,7 +88,10 @@ pub(super) fn client(
     own: Option<Arc<CertifiedKey>>,
     alpn: &[u8],
 ) -> Arc<ClientConfig> {
-    let builder = tls13(ClientConfig::builder_with_provider(provider()))
+    // A server chooses P-384 whenever it is offered. That takes most of a handshake's time, and is stronger than the
+    // nodes' keys.
+    let provider = CryptoProvider { kx_groups: vec![X25519], ..CryptoProvider::clone(&provider()) };
+    let builder = tls13(ClientConfig::builder_with_provider(Arc::new(provider)))
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(ServerVerifier { trust, server }));
     let mut config = match own {
@@ -223,4 +227,32 @@ impl ClientCertVerifier for ClientVerifier {
     }
 
     verify_signatures!();
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{ClientConnection, HandshakeKind, NamedGroup, ServerConnection};
+
+    use super::*;
+
+    /// Returns the key exchange that a server chooses for a caller's first message.
+    fn chosen_for(caller: Arc<ClientConfig>) -> NamedGroup {
+        let mut hello = Vec::new();
+        ClientConnection::new(caller, server_name("a")).unwrap().write_tls(&mut hello).unwrap();
+        let config = server(Trust::default(), &NodeKey::generate().unwrap(), &[]);
+        let mut server = ServerConnection::new(config).unwrap();
+        server.read_tls(&mut &hello[..]).unwrap();
+        server.process_new_packets().unwrap();
+        assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full), "it needs another round trip");
+        server.negotiated_key_exchange_group().unwrap().name()
+    }
+
+    #[test]
+    fn nodes_use_x25519_and_accept_the_choice_of_earlier_releases() {
+        assert_eq!(chosen_for(unverified_client_config()), NamedGroup::X25519);
+        let earlier = tls13(ClientConfig::builder_with_provider(provider()))
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+        assert_eq!(chosen_for(Arc::new(earlier)), NamedGroup::secp384r1);
+    }
 }

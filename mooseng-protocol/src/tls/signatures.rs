@@ -1,6 +1,6 @@
 //! Remembers which signatures on certificates are valid.
 //!
-//! Checking a CA's signature takes several times as long as the rest of a handshake, and after a leader change all nodes
+//! Every handshake verifies a chain twice, which is slow if the CA has a P-384 key, and after a leader change all nodes
 //! connect at once with certificates that the masters have seen before. Only the arithmetic is saved: the path, the
 //! validity and revocations are checked on every connection.
 
