@@ -65,6 +65,11 @@ impl Connections {
         }
     }
 
+    /// Returns the token that the next connection gets.
+    pub(super) fn next_token(&self) -> Token {
+        Token(self.next)
+    }
+
     /// Adds a connection. Returns the unauthenticated ones that it displaces: the oldest of all, and the oldest from
     /// its address.
     pub(super) fn add(
@@ -73,7 +78,7 @@ impl Connections {
         registry: &Registry,
         opening: Acceptor,
     ) -> io::Result<Vec<Token>> {
-        let token = Token(self.next);
+        let token = self.next_token();
         self.next += 1;
         self.open.insert(token, Connection::new(socket, peer, registry, token, opening)?);
         self.unauthenticated.push_back(token);

@@ -1,5 +1,6 @@
 //! Feeds the core: accepts connections, reads their frames, and drains the inbox of the other threads.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use mooseng_protocol::handshake::{Acceptor, OPENING_MAX, PENDING_LIMIT};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::Outcome;
+use mooseng_protocol::transport::Socket;
 use prost::Message as _;
 
 use super::connection::Connection;
@@ -22,25 +24,37 @@ use crate::raft::log::Written;
 use crate::service::reply_frame;
 use crate::wire;
 
-/// New connections are accepted while fewer than this many handshakes wait for the loop. The others stay in the listen
-/// backlog, where they cost nothing and their timeout has not begun.
-const HANDSHAKES_READY_MAX: usize = 32;
-
 impl Server {
-    pub(super) fn accept(&mut self) {
-        let now = self.clock.monotonic();
-        let limit = HANDSHAKES_READY_MAX.saturating_sub(self.connections.ready().len(Lane::Handshakes));
-        for (socket, peer) in self.listener.accept(limit, now) {
-            let opening = Acceptor::new(now, nonce());
-            let secured = socket.accept_tls(&self.security.node().server_config());
-            match secured.and_then(|()| self.connections.add((socket, peer), self.poll.registry(), opening)) {
-                Ok(displaced) => displaced.into_iter().for_each(|token| self.displace(token)),
-                Err(error) => tracing::warn!(%error, %peer, "failed to register a connection; closing it"),
+    /// Continues the handshakes that have begun, and then begins new ones until the slice is over. The others stay in the
+    /// listen backlog, where they cost nothing and their timeout has not begun.
+    pub(super) fn serve_handshakes(&mut self) {
+        self.serve_lane(Lane::Handshakes);
+        if !self.listener.has_waiting() {
+            return;
+        }
+        let mut now = self.clock.monotonic();
+        // Peers that keep their handshakes busy must not lock out all others, so each turn accepts at least one.
+        let until = if self.connections.ready().len(Lane::Handshakes) == 0 { now + SLICE } else { now };
+        while let Some(accepted) = self.listener.accept(now) {
+            self.begin_handshake(accepted, now);
+            now = self.clock.monotonic();
+            if now >= until {
+                break;
             }
         }
         if let Some(since) = self.listener.waiting_since() {
             self.core.service.connections_wait(since, now);
         }
+    }
+
+    fn begin_handshake(&mut self, (socket, peer): (Socket, SocketAddr), now: Duration) {
+        let (token, opening) = (self.connections.next_token(), Acceptor::new(now, nonce()));
+        let secured = socket.accept_tls(&self.security.node().server_config());
+        match secured.and_then(|()| self.connections.add((socket, peer), self.poll.registry(), opening)) {
+            Ok(displaced) => displaced.into_iter().for_each(|token| self.displace(token)),
+            Err(error) => tracing::warn!(%error, %peer, "failed to register a connection; closing it"),
+        }
+        self.serve(token, Duration::MAX);
     }
 
     fn displace(&mut self, token: Token) {

@@ -40,11 +40,11 @@ impl Listener {
         self.socket.local_addr()
     }
 
-    /// Accepts up to `limit` connections.
-    pub(super) fn accept(&mut self, limit: usize, now: Duration) -> Vec<(Socket, SocketAddr)> {
+    /// Accepts a connection.
+    pub(super) fn accept(&mut self, now: Duration) -> Option<(Socket, SocketAddr)> {
         let sheds = self.waiting_since.is_some_and(|since| now >= since + SHED_AFTER);
-        let queued = std::iter::from_fn(|| self.next()).take(limit + SHED_MAX);
-        let accepted = queued.filter(|(socket, _)| !(sheds && is_abandoned(socket))).take(limit).collect();
+        let mut queued = std::iter::from_fn(|| self.next()).take(SHED_MAX);
+        let accepted = queued.find(|(socket, _)| !(sheds && is_abandoned(socket)));
         self.waiting_since = self.has_waiting.then(|| self.waiting_since.unwrap_or(now));
         accepted
     }
@@ -117,15 +117,11 @@ mod tests {
             peers[abandoned].shutdown(std::net::Shutdown::Write).unwrap();
         }
         listener.wake();
-        let mut accept = |limit, now| {
-            let index = |(_, address)| peers.iter().position(|peer| peer.local_addr().unwrap() == address);
-            (
-                Vec::from_iter(listener.accept(limit, now).into_iter().filter_map(index)),
-                listener.waiting_since(),
-            )
-        };
-        assert_eq!(accept(1, Duration::ZERO), (vec![0], Some(Duration::ZERO)));
-        assert_eq!(accept(2, SHED_AFTER), (vec![3, 6], Some(Duration::ZERO)));
-        assert_eq!(accept(2, SHED_AFTER), (vec![], None));
+        let index = |(_, address)| peers.iter().position(|peer| peer.local_addr().unwrap() == address);
+        let mut accept = |now| (listener.accept(now).and_then(index), listener.waiting_since());
+        assert_eq!(accept(Duration::ZERO), (Some(0), Some(Duration::ZERO)));
+        assert_eq!(accept(SHED_AFTER), (Some(3), Some(Duration::ZERO)));
+        assert_eq!(accept(SHED_AFTER), (Some(6), Some(Duration::ZERO)));
+        assert_eq!(accept(SHED_AFTER), (None, None));
     }
 }

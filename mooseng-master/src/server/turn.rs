@@ -39,8 +39,7 @@ impl Server {
             self.serve_lane(Lane::Clients);
             self.serve_facade();
         }
-        self.accept();
-        self.serve_lane(Lane::Handshakes);
+        self.serve_handshakes();
         self.do_spare_work();
         self.end_turn()?;
         let ended = self.clock.monotonic();
