@@ -1,14 +1,22 @@
 //! Storage class queries.
 
+use std::collections::BTreeSet;
+
 use mooseng_types::{
     ClassId, ClassName, ClassState, FsError, Goal, InodeId, StorageClass, Strictness, TimeNs, Tuning,
 };
 
 use crate::chunk::ChunkRow;
+use crate::codec::v1::row::decode;
 use crate::detached::DetachedGoal;
 use crate::inode::InodeRow;
 use crate::key;
 use crate::state::MetaState;
+
+/// A scan passes this many rows in about the time of one lookup.
+const RUN_GAP_MAX: u64 = 16;
+/// Starting a scan costs about as much as this many lookups.
+const RUN_FILES_MIN: usize = 8;
 
 impl MetaState {
     /// Returns all classes in id order; empty at format versions without classes.
@@ -114,9 +122,35 @@ impl MetaState {
     /// sweep the reading of every file's inode.
     #[must_use]
     pub fn common_goal(&self) -> Option<Goal> {
-        let class = self.class_or_default(ClassId::from_raw(0))?;
+        self.constant_goal(ClassId::from_raw(0)).filter(|_| self.class_objects().is_empty())
+    }
+
+    /// Like [`Self::common_goal`], for the chunks of these files, if all have one class. It reads runs of neighbouring
+    /// inodes in one scan each, and gives up if they are too scattered for that to pay.
+    #[must_use]
+    pub fn common_goal_of(&self, files: &BTreeSet<InodeId>) -> Option<Goal> {
+        let class = self.class_of(*files.first()?).ok()?;
+        let (goal, files) = (self.constant_goal(class)?, Vec::from_iter(files.iter().map(|file| file.raw())));
+        let mut runs = files.chunk_by(|one, next| next - one <= RUN_GAP_MAX);
+        let has_class = |mut run: &[u64]| {
+            let from = key::inode(InodeId::from_raw(run[0]));
+            self.tables.rows.scan(&from[..1], &from, &mut |key, value| {
+                let inode = key::number_at(key, 1);
+                if inode == run[0] && decode::<InodeRow>(key, value).class == class {
+                    run = &run[1..];
+                }
+                run.first().is_some_and(|next| inode < *next)
+            });
+            run.is_empty()
+        };
+        (runs.clone().count() <= files.len() / RUN_FILES_MIN && runs.all(has_class)).then_some(goal)
+    }
+
+    /// Returns the goal of a class, unless it depends on the file or the time.
+    fn constant_goal(&self, class: ClassId) -> Option<Goal> {
+        let class = self.class_or_default(class)?;
         let is_constant = class.archive.is_none() && class.trash.is_none() && !class.is_coded();
-        (is_constant && self.class_objects().is_empty()).then(|| self.across_regions(class.keep))
+        is_constant.then(|| self.across_regions(class.keep))
     }
 
     /// Returns the goal that applies in place of a class's. With regions, it has at least two copies, and full copies

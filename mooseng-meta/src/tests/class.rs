@@ -1,5 +1,6 @@
 //! Tests of storage classes: predefined classes, assignment and removal.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use mooseng_types::{
@@ -291,4 +292,19 @@ fn only_empty_server_is_forgotten_and_gets_new_id() {
         "its number is not used again"
     );
     assert_eq!(check(&world.state), []);
+}
+
+#[test]
+fn files_have_a_common_goal_only_if_each_has_the_class() {
+    let mut world = raised();
+    let all =
+        Vec::from_iter((0..100).map(|name| world.make(InodeId::ROOT, &name.to_string(), FileKind::File)));
+    // Two runs, with other files in their gaps.
+    let files: BTreeSet<InodeId> = all[..30].iter().chain(&all[70..]).step_by(2).copied().collect();
+    world.run(ClassCommand::Set { id: id(2), inodes: files.iter().copied().collect() });
+    assert_eq!((world.state.common_goal(), world.state.common_goal_of(&files)), (None, Some(Goal::any(3))));
+    let missing = InodeId::from_raw(all[99].raw() + 1);
+    for other in all.iter().chain([&missing]).filter(|file| !files.contains(file)) {
+        assert_eq!(world.state.common_goal_of(&(&files | &[*other].into())), None, "{other}");
+    }
 }

@@ -17,7 +17,7 @@ use crate::worker::Round;
 pub(super) struct Examiner<'a, 'b> {
     pub(super) round: &'a mut Round<'b>,
     pub(super) jobs: &'a mut Jobs,
-    /// The goal that all chunks have in common, if it is known.
+    /// The goal that these chunks have in common, if it is known.
     pub(super) goal: Option<Goal>,
 }
 

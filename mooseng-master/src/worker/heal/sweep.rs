@@ -74,13 +74,22 @@ impl Examiner<'_, '_> {
             Scope::Dependent => batch.add_ids(ledger.dependent.iter_from(from)),
             Scope::Files => return if self.sweep_files(limit) { sweep.chunks.end } else { from },
         }
-        for (chunk, row) in batch.chunks.into_iter().take_while(|(chunk, _)| *chunk < batch.covered.end) {
-            if sweep.scope != Scope::Ageing || !self.round.ledger.is_marked(chunk) {
-                let row = row.or_else(|| self.round.state().chunk(chunk));
-                self.examine(chunk, row);
-            }
-        }
+        let chunks = batch.chunks.into_iter().take_while(|(chunk, _)| *chunk < batch.covered.end);
+        let chunks =
+            chunks.filter(|(chunk, _)| sweep.scope != Scope::Ageing || !self.round.ledger.is_marked(*chunk));
+        self.examine_all(
+            chunks.map(|(chunk, row)| (chunk, row.or_else(|| self.round.state().chunk(chunk)))).collect(),
+        );
         batch.covered.end
+    }
+
+    /// Examines neighbouring chunks. Their files were mostly created together, and in one class.
+    fn examine_all(&mut self, chunks: Vec<(ChunkId, Option<ChunkRow>)>) {
+        let files =
+            chunks.iter().filter_map(|(_, row)| Some(row.as_ref().filter(|it| !it.is_detached())?.inode));
+        let goal = self.goal.clone().or_else(|| self.round.state().common_goal_of(&files.collect()));
+        let mut examiner = Examiner { round: self.round, jobs: self.jobs, goal };
+        chunks.into_iter().for_each(|(chunk, row)| examiner.examine(chunk, row));
     }
 
     /// Adds the chunks that a server, or any server, has reported.
