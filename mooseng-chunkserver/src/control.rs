@@ -8,3 +8,4 @@ mod full_report;
 pub(crate) mod heartbeat;
 pub(crate) mod marks;
 pub(crate) mod master_list;
+pub(crate) mod reconnect;

@@ -33,10 +33,13 @@ pub(crate) fn start_all(fleet: &Arc<Fleet>) -> anyhow::Result<()> {
                 let (server, mut back_off) = (&fleet.servers[index], BACK_OFF.0);
                 while !server.is_lost.load(Relaxed) {
                     if let Ok(link) = Link::connect(&fleet.masters[master], &caller) {
-                        back_off = BACK_OFF.0;
+                        let connected = Instant::now();
                         // Every error ends the connection, and the next one starts afresh.
                         Exchange::new(fleet, index, master, link).run().ok();
                         lock(&server.store).unreported[master] = None;
+                        if connected.elapsed() >= HEARTBEAT {
+                            back_off = BACK_OFF.0;
+                        }
                     }
                     wait::pause(back_off);
                     back_off = (back_off * 2).min(BACK_OFF.1);

@@ -19,13 +19,13 @@ use crate::control::epoch::Epoch;
 use crate::control::heartbeat::{HeartbeatState, MasterMessage, Reporter};
 use crate::control::marks::MarkFile;
 use crate::control::master_list::MasterList;
+use crate::control::reconnect::Reconnect;
 use crate::runtime::connection::Service;
 use crate::runtime::dispatch::Dispatcher;
 
 /// For each step of the handshake. Both timeouts leave room for the longest round trip between regions.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-const BACK_OFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(3));
 /// The retry delay for a master of another cluster, which will keep refusing.
 const FOREIGN_BACK_OFF: Duration = Duration::from_secs(15);
 
@@ -104,16 +104,18 @@ pub(crate) fn maintain_links(context: &Arc<LinkContext>) {
 
 /// Maintains the link to `master` until shutdown or until it leaves the group.
 fn run(context: &Arc<LinkContext>, master: &str) {
-    let mut back_off = BACK_OFF.0;
+    let (mut reconnect, clock) = (Reconnect::default(), &context.dispatcher.service().clock);
     let mut logged = None;
     while !context.reporter.events.stopping() && context.wanted().contains(master) {
         let stated = Arc::default();
         let reason = match connect(context, master, &stated) {
             Ok(mux) => {
                 tracing::info!(master, "connected to master");
-                (back_off, logged) = (BACK_OFF.0, None);
+                logged = None;
+                let connected = clock.monotonic();
                 let ended = exchange(context, master, &mux, &stated);
                 mux.close();
+                reconnect.connection_ended(clock.monotonic().saturating_sub(connected));
                 ended
             }
             Err(error) => Err(error),
@@ -135,8 +137,11 @@ fn run(context: &Arc<LinkContext>, master: &str) {
                 tracing::warn!(master, %error, "master is unreachable; retrying");
             }
         }
-        context.reporter.events.wait_for_stop(if foreign { FOREIGN_BACK_OFF } else { back_off });
-        back_off = (back_off * 2).min(BACK_OFF.1);
+        context.reporter.events.wait_for_stop(if foreign {
+            FOREIGN_BACK_OFF
+        } else {
+            reconnect.next_pause()
+        });
     }
 }
 
