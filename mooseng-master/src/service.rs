@@ -158,6 +158,7 @@ pub struct Service {
     out: Outbox,
     /// RPC metrics, which the runtime updates.
     metrics: Arc<RpcMetrics>,
+    /// When this master started, or later received the cluster's state. No chunkserver could use it before.
     started: Duration,
     /// The time of the last tick, for events that carry none.
     last_tick: Duration,
@@ -289,6 +290,9 @@ impl Service {
                 self.tick_rounds(group, root, reports, now);
             }
         } else {
+            if group.state().settings().is_none() && !group.leads() {
+                self.started = now.mono;
+            }
             self.registry.debris.tick();
             self.tick_security(group, now);
             self.tick_audit(group, now);

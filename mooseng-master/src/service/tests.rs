@@ -41,6 +41,14 @@ fn follower_learns_registered_server_address() {
 }
 
 #[test]
+fn rebuilt_master_awaits_its_servers_however_long_it_was_empty() {
+    let mut core = core(config(3), Recovered::default());
+    let mono = NOW.mono + Duration::from_secs(600);
+    core.tick(crate::core::Now { mono, ..NOW });
+    assert_eq!([3, 4].map(|after| core.service.is_young(mono + Duration::from_secs(after))), [true, false]);
+}
+
+#[test]
 fn name_change_returns_directory_attributes() {
     let mut leader = Leader::new();
     let session = leader.open(1);
