@@ -240,8 +240,14 @@ fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
     }
 }
 
-/// Adopts an unlisted copy when the row has no good readable one, unless a listed copy may hold uncommitted data.
+/// Adopts an unlisted copy when the row has no good readable one, unless a listed copy may hold uncommitted data. An
+/// administrator's choice comes first.
 fn adopt(view: &ChunkView) -> Option<Step> {
+    if let Some(accepted) = view.unlisted.iter().find(|(server, _)| view.accepted == Some(*server))
+        && view.is_from_lost_history(accepted.1)
+    {
+        return Some(add_once_verified(view, *accepted));
+    }
     let has_more = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
     let is_hope = view.listed.iter().any(|(_, state)| state.may_return() || has_more(state));
     if is_hope { None } else { add_unlisted(view, |_| true).or_else(|| add_dropped(view)) }
@@ -255,11 +261,14 @@ fn add_dropped(view: &ChunkView) -> Option<Step> {
     };
     let worth =
         |(_, state): &&(ServerId, CopyState)| (matches!(state, CopyState::Good { .. }), state.version());
-    let &(server, state) = view.unlisted.iter().filter(is_complete).max_by_key(worth)?;
-    Some(match state.is_verified() {
+    view.unlisted.iter().filter(is_complete).max_by_key(worth).map(|copy| add_once_verified(view, *copy))
+}
+
+fn add_once_verified(view: &ChunkView, (server, state): (ServerId, CopyState)) -> Step {
+    match state.is_verified() {
         true => Step::Add { server, version: view.committed },
         false => Step::Verify { copies: vec![(server, 0)] },
-    })
+    }
 }
 
 /// Makes the first copy in doubt authoritative when none is good. Each has all synced data, and with no lease holder no

@@ -64,6 +64,10 @@ pub(super) fn run(target: &Target, args: &RepairArgs) -> anyhow::Result<ExitCode
                     let server = chunk.copies.iter().find(|copy| copy.server == reply.server);
                     let lost = match reply.in_doubt {
                         true => "data that was unsynced when its servers lost power may be lost".to_owned(),
+                        false if reply.version > chunk.version => {
+                            "it has writes from after the backup that the masters were restored from"
+                                .to_owned()
+                        }
                         false => format!(
                             "it has version {}; all later writes up to version {} are lost",
                             reply.version, chunk.version
