@@ -407,6 +407,10 @@ fn describe_member(
     };
     let response = replies.iter().filter(|response| response.reply.epoch == best.epoch).find(named);
     match response.and_then(|response| Some((response, response.own.as_ref()?))) {
+        // The voter is the one being replaced. Only a leader would report that it does not reply.
+        _ if twice && member.role == "follower" => {
+            Master { role: "unreachable".into(), ..master(member, None) }
+        }
         _ if twice => master(member, None),
         Some((response, own)) => Master { voter: member.voter, ..master(own, Some(response)) },
         None => Master { role: "unreachable".into(), ..master(member, None) },
@@ -505,6 +509,13 @@ mod tests {
         let merged = merge(&replies).unwrap();
         assert_eq!(roles(&merged), [(1, "leader"), (2, "removed")]);
         assert_eq!((merged.voters, merged.voters_reachable), (1, 1));
+    }
+
+    #[test]
+    fn replaced_incarnation_does_not_count_toward_a_quorum() {
+        let group = [(1, "follower"), (2, "follower"), (3, "candidate"), (2, "learner")];
+        let merged = merge(&[response(3, 1, &group, &[])]).unwrap();
+        assert_eq!((merged.voters, merged.voters_reachable), (3, 1));
     }
 
     #[test]
