@@ -104,13 +104,18 @@ pub fn findings(replies: &Replies<'_>) -> Vec<Finding> {
     let status = replies.status;
     let wall_s = status.wall_ns.and_then(|ns| u64::try_from(ns / 1_000_000_000).ok());
     let mut found = nodes::masters(&status.masters);
-    found
-        .extend(status.servers.iter().flat_map(|it| nodes::server(it, wall_s.unwrap_or(replies.now_unix_s))));
+    // A master that has just started is still waiting for its servers, which `CHUNKS_NOT_COUNTED` reports.
+    let is_awaited = |server: &pb::ServerStatus| {
+        server.state != "up" && server.disks == 0 && replies.chunks.is_some_and(|chunks| chunks.provisional)
+    };
+    let servers = status.servers.iter().filter(|server| !is_awaited(server));
+    found.extend(servers.flat_map(|it| nodes::server(it, wall_s.unwrap_or(replies.now_unix_s))));
     found.extend(replies.regions.iter().flat_map(|reply| &reply.findings).map(|it| Finding {
         action: it.action.clone(),
         ..Finding::new(&it.id, Severity::error_if(it.is_error), it.message.clone())
     }));
-    found.extend(replies.classes.iter().flat_map(|reply| &reply.classes).flat_map(data::class));
+    let classes = replies.classes.filter(|_| !status.servers.iter().any(is_awaited));
+    found.extend(classes.iter().flat_map(|reply| &reply.classes).flat_map(data::class));
     found.extend(replies.chunks.into_iter().flat_map(data::chunks));
     found.extend(replies.chunks.into_iter().flat_map(data::clients));
     found.extend(replies.cells.into_iter().flat_map(cells::cells));

@@ -166,10 +166,11 @@ fn nodes_that_cannot_connect_to_a_congested_master_are_not_lost() {
             !cluster.leader.core.state().session_is_active(session),
             cluster.leader.events("server").iter().any(|message| message.ends_with("is down")),
             cluster.leader.health().iter().any(|it| it.id == "CHUNKS_ENDANGERED"),
+            cluster.leader.health().iter().any(|it| it.id == "SERVER_DOWN"),
         ]
     };
-    assert_eq!(verdicts(40, true), [false; 4]);
-    assert_eq!(verdicts(6, false), [true; 4]);
+    assert_eq!(verdicts(40, true), [false; 5]);
+    assert_eq!(verdicts(6, false), [true; 5]);
 }
 
 #[test]
