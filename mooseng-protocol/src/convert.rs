@@ -9,8 +9,8 @@ mod region;
 pub use class::BadClass;
 
 use mooseng_types::{
-    Attr, ByteRanges, CHUNK_SIZE, ChunkId, Code, FileKind, InodeFlags, InodeId, ReplicaId, RequestId,
-    SessionId, SetAttr, SetTime, TimeNs,
+    Attr, Attributes, ByteRanges, CHUNK_SIZE, ChunkId, ClassId, Code, FileKind, InodeFlags, InodeId,
+    ReplicaId, RequestId, SessionId, SetAttr, SetTime, TimeNs,
 };
 
 use crate::pb;
@@ -103,9 +103,15 @@ impl TryFrom<pb::PartRef> for ReplicaId {
 
 impl From<Attr> for pb::Attr {
     fn from(attr: Attr) -> Self {
+        Attributes::from(attr).into()
+    }
+}
+
+impl From<Attributes> for pb::Attr {
+    fn from(attr: Attributes) -> Self {
         Self {
             inode: attr.inode.raw(),
-            generation: attr.without_extra().generation,
+            generation: attr.generation,
             kind: attr.kind.raw().into(),
             mode: attr.mode.into(),
             uid: attr.uid,
@@ -118,15 +124,24 @@ impl From<Attr> for pb::Attr {
             ctime_ns: attr.ctime.raw(),
             btime_ns: attr.btime.raw(),
             content_version: attr.content_version,
-            bare: attr.bare,
-            flags: attr.flags().raw().into(),
+            bare: attr.no_xattrs,
+            flags: attr.flags.raw().into(),
             blocks: attr.allocated().map(|_| attr.blocks()),
-            class: attr.class().map_or(0, |class| class.raw().into()),
+            // Released clients refuse a class together with blocks.
+            class: attr.class.filter(|_| attr.allocated.is_none()).map_or(0, |class| class.raw().into()),
         }
     }
 }
 
 impl TryFrom<pb::Attr> for Attr {
+    type Error = BadMessage;
+
+    fn try_from(attr: pb::Attr) -> Result<Self, BadMessage> {
+        Attributes::try_from(attr).map(Self::from)
+    }
+}
+
+impl TryFrom<pb::Attr> for Attributes {
     type Error = BadMessage;
 
     fn try_from(attr: pb::Attr) -> Result<Self, BadMessage> {
@@ -137,32 +152,35 @@ impl TryFrom<pb::Attr> for Attr {
         }
         let class = u16::try_from(attr.class).ok().filter(|class| *class == 0 || attr.blocks.is_none());
         let class = class.ok_or(BadMessage { field: "class" })?;
-        Ok(Self {
-            inode: InodeId::from_raw(attr.inode),
-            generation: generation.into(),
-            kind: kind(attr.kind)?,
-            mode: mode(attr.mode)?,
-            uid: attr.uid,
-            gid: attr.gid,
-            nlink: attr.nlink,
-            rdev: attr.rdev,
-            size: attr.size,
-            atime: TimeNs::from_raw(attr.atime_ns),
-            mtime: TimeNs::from_raw(attr.mtime_ns),
-            ctime: TimeNs::from_raw(attr.ctime_ns),
-            btime: TimeNs::from_raw(attr.btime_ns),
-            content_version: attr.content_version,
-            bare: attr.bare,
-        }
-        .with_flags(InodeFlags::from_raw(flags))
-        .with_class(mooseng_types::ClassId::from_raw(class))
-        .with_allocated(attr.blocks.map(|blocks| blocks * Self::BLOCK_BYTES)))
+        let mut decoded = Self::new(InodeId::from_raw(attr.inode), kind(attr.kind)?);
+        decoded.generation = generation.into();
+        decoded.mode = mode(attr.mode)?;
+        decoded.uid = attr.uid;
+        decoded.gid = attr.gid;
+        decoded.nlink = attr.nlink;
+        decoded.rdev = attr.rdev;
+        decoded.size = attr.size;
+        decoded.atime = TimeNs::from_raw(attr.atime_ns);
+        decoded.mtime = TimeNs::from_raw(attr.mtime_ns);
+        decoded.ctime = TimeNs::from_raw(attr.ctime_ns);
+        decoded.btime = TimeNs::from_raw(attr.btime_ns);
+        decoded.content_version = attr.content_version;
+        decoded.no_xattrs = attr.bare;
+        decoded.flags = InodeFlags::from_raw(flags);
+        decoded.allocated = attr.blocks.map(|blocks| blocks * Self::BLOCK_BYTES);
+        decoded.class = attr.blocks.is_none().then_some(ClassId::from_raw(class));
+        Ok(decoded)
     }
 }
 
 /// Decodes the required attributes of a reply.
-pub fn attr(attr: Option<pb::Attr>) -> Result<Attr, BadMessage> {
+pub fn attributes(attr: Option<pb::Attr>) -> Result<Attributes, BadMessage> {
     attr.ok_or(BadMessage { field: "attr" })?.try_into()
+}
+
+/// Like [`attributes`], for an [`Attr`].
+pub fn attr(attr: Option<pb::Attr>) -> Result<Attr, BadMessage> {
+    attributes(attr).map(Attr::from)
 }
 
 /// Decodes a file type.
@@ -253,6 +271,15 @@ mod tests {
             };
             prop_assert_eq!(Attr::try_from(pb::Attr::from(attr)), Ok(attr));
         }
+    }
+
+    #[test]
+    fn class_of_a_sparse_file_is_not_sent() {
+        let file = Attributes::new(InodeId::from_raw(7), FileKind::File).with_class(ClassId::from_raw(3));
+        assert_eq!(attributes(Some(file.into())), Ok(file));
+        let sparse = file.with_allocated(Some(512));
+        assert_eq!(pb::Attr::from(sparse).class, 0);
+        assert_eq!(attributes(Some(sparse.into())), Ok(sparse.with(|it| it.class = None)));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! The encoding is that of Linux's extended attributes: a 32-bit version, then for each entry a 16-bit tag, 16 bits of
 //! permissions and a 32-bit id, all little-endian.
 
-use crate::{Attr, FileKind, FsError, InodeFlags};
+use crate::{AsAttributes, Attr, Attributes, FileKind, FsError, InodeFlags};
 
 /// Maximum entries of an ACL. The kernel reads an ACL from FUSE into one page of 4 KiB.
 pub const ACL_ENTRIES_MAX: usize = 511;
@@ -172,18 +172,25 @@ impl Acl {
     /// whose flags say which ACLs it gets. Each is a copy of this one; the access ACL then [follows the
     /// mode](Acl::with_mode).
     #[must_use]
-    pub fn inherited_by(&self, new: Attr) -> Attr {
+    pub fn passed_to(&self, new: Attributes) -> Attributes {
         if new.kind == FileKind::Symlink {
             return new;
         }
         let flags = new.flags().with(InodeFlags::ACCESS_ACL, !self.is_minimal());
         let flags = flags.with(InodeFlags::DEFAULT_ACL, new.kind == FileKind::Directory);
-        Attr { mode: new.mode & self.applied_to_mode(new.mode), ..new.with_flags(flags) }
+        Attributes { mode: new.mode & self.applied_to_mode(new.mode), flags, ..new }
+    }
+
+    /// Like [`Acl::passed_to`], for an [`Attr`].
+    #[must_use]
+    pub fn inherited_by(&self, new: Attr) -> Attr {
+        self.passed_to(new.into()).into()
     }
 
     /// Whether the access ACL of `object` grants all the `wanted` permissions. Privileges are not considered.
     #[must_use]
-    pub fn permits(&self, object: &Attr, who: Accessor<'_>, wanted: u16) -> bool {
+    pub fn permits(&self, object: &impl AsAttributes, who: Accessor<'_>, wanted: u16) -> bool {
+        let object = &object.attributes();
         let grants = |permissions: u16| permissions & wanted == wanted;
         if who.uid == object.uid {
             return self.get(Tag::Owner).is_some_and(grants);
@@ -202,7 +209,8 @@ impl Acl {
 
     /// Whether the access ACL of `object` grants all the `wanted` permissions to anyone but uid 0 and gid 0.
     #[must_use]
-    pub fn permits_unprivileged(&self, object: &Attr, wanted: u16) -> bool {
+    pub fn permits_unprivileged(&self, object: &impl AsAttributes, wanted: u16) -> bool {
+        let object = &object.attributes();
         let mask = self.get(Tag::Mask).unwrap_or(ALL);
         let effective = |entry: &Entry| match entry.tag {
             Tag::Owner if object.uid != 0 => entry.permissions,

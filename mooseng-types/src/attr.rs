@@ -1,5 +1,8 @@
 //! Object attributes as `stat(2)` reports them, and changes to them.
 
+mod attributes;
+
+pub use self::attributes::{AsAttributes, Attributes};
 use crate::{InodeId, TimeNs};
 
 /// What kind of object an inode is; the values are those of `S_IFMT` shifted right by 12.
@@ -51,14 +54,14 @@ impl FileKind {
     }
 }
 
-/// The attributes of an object.
+/// The attributes of an object, in a type that cannot grow. Prefer [`Attributes`], which converts from and to it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Attr {
     /// The object.
     pub inode: InodeId,
     /// Distinguishes two objects that would share an inode number; constant for one object.
     ///
-    /// Within the daemons, and for a client that asks for them, the upper bits hold the
+    /// For a client that asks for them, the upper bits hold the
     /// [extra attributes](crate::attr_extra), which [`Attr::without_extra`] removes.
     pub generation: u64,
     /// The object's type.
@@ -106,59 +109,28 @@ pub struct NewObject {
     pub target_bytes: u64,
 }
 
-const SET_GID: u16 = 0o2000;
-const MODE_BITS: u16 = 0o7777;
-const SYMLINK_MODE: u16 = 0o777;
-
 impl NewObject {
-    /// Returns the attributes of the object created at `now` in a directory with this mode and group. A set-gid
-    /// directory passes on its group, and to subdirectories also the bit (`inode(7)`).
+    /// Returns [`NewObject::attributes`] as an [`Attr`].
     #[must_use]
     pub fn attr(&self, inode: InodeId, (dir_mode, dir_gid): (u16, u32), now: TimeNs) -> Attr {
-        let inherits = dir_mode & SET_GID != 0;
-        let is_dir = self.kind == FileKind::Directory;
-        let is_device = matches!(self.kind, FileKind::CharDevice | FileKind::BlockDevice);
-        let mode = match self.kind {
-            FileKind::Symlink => SYMLINK_MODE,
-            FileKind::Directory if inherits => self.mode & MODE_BITS | SET_GID,
-            _ => self.mode & MODE_BITS,
-        };
-        Attr {
-            inode,
-            generation: Attr::GENERATION,
-            kind: self.kind,
-            mode,
-            uid: self.uid,
-            gid: if inherits { dir_gid } else { self.gid },
-            nlink: if is_dir { 2 } else { 1 },
-            rdev: if is_device { self.rdev } else { 0 },
-            size: self.target_bytes,
-            atime: now,
-            mtime: now,
-            ctime: now,
-            btime: now,
-            content_version: 0,
-            bare: true,
-        }
+        self.attributes(inode, dir_mode, dir_gid, now).into()
     }
 }
 
 impl Attr {
     /// The generation of every object, since inode numbers are never reused.
-    pub const GENERATION: u64 = 1;
+    pub const GENERATION: u64 = Attributes::GENERATION;
 
     /// Returns a directory's attributes after adding an entry of this kind.
     #[must_use]
     pub fn with_entry(self, kind: FileKind, now: TimeNs) -> Attr {
-        let nlink = self.nlink + u32::from(kind == FileKind::Directory);
-        Attr { size: self.size + 1, nlink, mtime: now, ctime: now, ..self }
+        Attributes::from(self).with_entry(kind, now).into()
     }
 
     /// Returns a directory's attributes after removing an entry of this kind.
     #[must_use]
     pub fn without_entry(self, kind: FileKind, now: TimeNs) -> Attr {
-        let nlink = self.nlink.saturating_sub(u32::from(kind == FileKind::Directory));
-        Attr { size: self.size.saturating_sub(1), nlink, mtime: now, ctime: now, ..self }
+        Attributes::from(self).without_entry(kind, now).into()
     }
 }
 
@@ -191,7 +163,8 @@ pub struct SetAttr {
 impl SetAttr {
     /// Whether the change reduces any non-root user's access.
     #[must_use]
-    pub fn reduces_access(&self, attr: &Attr) -> bool {
+    pub fn reduces_access(&self, attr: &impl AsAttributes) -> bool {
+        let attr = attr.attributes();
         self.mode.is_some_and(|mode| attr.mode & !mode & 0o777 != 0)
             || self.uid.is_some_and(|uid| uid != attr.uid && attr.uid != 0)
             || self.gid.is_some_and(|gid| gid != attr.gid && attr.mode & 0o070 != 0)
@@ -200,19 +173,6 @@ impl SetAttr {
     /// Returns the attributes after applying the change at `now`. Ignores the size.
     #[must_use]
     pub fn applied_to(&self, attr: Attr, now: TimeNs) -> Attr {
-        let time = |set: Option<SetTime>, old| match set {
-            None => old,
-            Some(SetTime::Now) => now,
-            Some(SetTime::At(at)) => at,
-        };
-        Attr {
-            mode: self.mode.map_or(attr.mode, |mode| mode & MODE_BITS),
-            uid: self.uid.unwrap_or(attr.uid),
-            gid: self.gid.unwrap_or(attr.gid),
-            atime: time(self.atime, attr.atime),
-            mtime: time(self.mtime, attr.mtime),
-            ctime: now,
-            ..attr
-        }
+        Attributes::from(attr).with_change(self, now).into()
     }
 }

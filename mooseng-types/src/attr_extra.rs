@@ -1,7 +1,7 @@
-//! Extra attributes: inode flags, allocated space and storage class (docs/design/inodes.md).
+//! Extra attributes: how an [`Attr`] holds inode flags, allocated space and storage class.
 //!
-//! Programs build and destructure [`Attr`], so it cannot grow. The extra attributes occupy the upper bits of its
-//! `generation` instead, and so pass through every cache with the attributes that they belong to:
+//! Programs build and destructure [`Attr`], so it cannot grow. Released methods and stored replies keep these three
+//! fields of [`Attributes`] in the upper bits of its `generation`:
 //!
 //! ```text
 //! bits 0-7 generation | 8-15 flags | 16-63 allocated 512-byte blocks plus 1, or 0 for a fully allocated object
@@ -11,101 +11,90 @@
 //!
 //! Only this file knows the layout. An ordinary object has none of the upper bits set.
 
-use std::fmt;
-use std::ops::BitOr;
-
-use crate::{Attr, ClassId};
+pub use crate::flags::InodeFlags;
+use crate::{AsAttributes, Attr, Attributes, ClassId};
 
 const FLAGS_SHIFT: u32 = 8;
 const BLOCKS_SHIFT: u32 = 16;
 /// Bits 16-63 hold this value plus the id of a class.
 const CLASS_BASE: u64 = (u64::MAX >> BLOCKS_SHIFT) - u16::MAX as u64;
 const GENERATION_MASK: u64 = (1 << FLAGS_SHIFT) - 1;
+const _: () = assert!(Attr::BLOCKS_MAX + 2 == CLASS_BASE, "counts of blocks end where classes begin");
 
-/// The flags of an inode. All are clear below [`FormatVersion::POSIX`](crate::FormatVersion::POSIX).
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct InodeFlags(u8);
-
-impl InodeFlags {
-    /// No flag.
-    pub const NONE: Self = Self(0);
-    /// The object cannot be changed, linked, renamed or removed (`chattr +i`).
-    pub const IMMUTABLE: Self = Self(1);
-    /// The object can only be appended to (`chattr +a`).
-    pub const APPEND: Self = Self(1 << 1);
-    /// The object has an access ACL.
-    pub const ACCESS_ACL: Self = Self(1 << 2);
-    /// The directory has a default ACL.
-    pub const DEFAULT_ACL: Self = Self(1 << 3);
-    /// The file has never had a name, and may be given one (`O_TMPFILE` without `O_EXCL`).
-    pub const LINKABLE: Self = Self(1 << 4);
-    /// The directory is a junction: it stands for the root of another cell, and its `rdev` is the junction's id.
-    pub const JUNCTION: Self = Self(1 << 5);
-    /// The directory is a junction or an ancestor of one, and cannot be renamed or removed.
-    pub const PINNED: Self = Self(1 << 6);
-
-    /// The flags with these bits; for codecs.
-    #[must_use]
-    pub const fn from_raw(raw: u8) -> Self {
-        Self(raw)
-    }
-
-    /// The bits of the flags; for codecs.
-    #[must_use]
-    pub const fn raw(self) -> u8 {
-        self.0
-    }
-
-    /// Whether no flag is set.
-    #[must_use]
-    pub const fn is_empty(self) -> bool {
-        self.0 == 0
-    }
-
-    /// Whether at least one of these flags is set.
-    #[must_use]
-    pub const fn has(self, flags: Self) -> bool {
-        self.0 & flags.0 != 0
-    }
-
-    /// Returns the flags with `flags` set or cleared.
-    #[must_use]
-    pub const fn with(self, flags: Self, is_set: bool) -> Self {
-        Self(if is_set { self.0 | flags.0 } else { self.0 & !flags.0 })
+impl From<Attr> for Attributes {
+    fn from(attr: Attr) -> Self {
+        Self {
+            inode: attr.inode,
+            kind: attr.kind,
+            mode: attr.mode,
+            uid: attr.uid,
+            gid: attr.gid,
+            nlink: attr.nlink,
+            rdev: attr.rdev,
+            size: attr.size,
+            atime: attr.atime,
+            mtime: attr.mtime,
+            ctime: attr.ctime,
+            btime: attr.btime,
+            content_version: attr.content_version,
+            generation: attr.without_extra().generation,
+            no_xattrs: attr.bare,
+            flags: attr.flags(),
+            allocated: attr.allocated(),
+            class: attr.class(),
+        }
     }
 }
 
-impl BitOr for InodeFlags {
-    type Output = Self;
-
-    fn bitor(self, other: Self) -> Self {
-        self.with(other, true)
+/// Loses the class of a sparse file. Any other unknown class becomes the default class.
+impl From<Attributes> for Attr {
+    fn from(attr: Attributes) -> Self {
+        Self {
+            inode: attr.inode,
+            kind: attr.kind,
+            mode: attr.mode,
+            uid: attr.uid,
+            gid: attr.gid,
+            nlink: attr.nlink,
+            rdev: attr.rdev,
+            size: attr.size,
+            atime: attr.atime,
+            mtime: attr.mtime,
+            ctime: attr.ctime,
+            btime: attr.btime,
+            content_version: attr.content_version,
+            generation: attr.generation & GENERATION_MASK,
+            bare: attr.no_xattrs,
+        }
+        .with_flags(attr.flags)
+        .with_class(attr.class.unwrap_or(ClassId::from_raw(0)))
+        .with_allocated(attr.allocated)
     }
 }
 
-impl fmt::Debug for InodeFlags {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "flags {:#04x}", self.0)
+impl AsAttributes for Attr {
+    fn attributes(&self) -> Attributes {
+        (*self).into()
     }
 }
 
 impl Attr {
     /// The unit of [`Attr::blocks`], in bytes.
-    pub const BLOCK_BYTES: u64 = 512;
+    pub const BLOCK_BYTES: u64 = Attributes::BLOCK_BYTES;
     /// The highest count of allocated blocks, about twice that of the largest file.
-    pub const BLOCKS_MAX: u64 = CLASS_BASE - 2;
+    pub const BLOCKS_MAX: u64 = Attributes::BLOCKS_MAX;
 
     /// Returns the inode's flags.
     #[must_use]
     pub const fn flags(&self) -> InodeFlags {
-        InodeFlags((self.generation >> FLAGS_SHIFT) as u8)
+        InodeFlags::from_raw((self.generation >> FLAGS_SHIFT) as u8)
     }
 
     /// Returns the attributes with these flags instead of their own.
     #[must_use]
     pub const fn with_flags(self, flags: InodeFlags) -> Self {
         let others = self.generation & !(0xff << FLAGS_SHIFT);
-        Self { generation: others | (flags.0 as u64) << FLAGS_SHIFT, ..self }
+        Self { generation: others | (flags.raw() as u64) << FLAGS_SHIFT, ..self }
     }
 
     /// Returns the allocated bytes, a multiple of 512, or `None` if the object counts as fully allocated.
@@ -187,6 +176,22 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn every_packed_value_survives_conversion(generation: u64, is_class: bool, bare: bool) {
+            let generation = if is_class { generation | (CLASS_BASE + 1) << BLOCKS_SHIFT } else { generation };
+            let attr = Attr { generation, bare, ..file(9) };
+            prop_assert_eq!(Attr::from(Attributes::from(attr)), attr);
+        }
+
+        #[test]
+        fn only_packing_loses_the_class_of_a_sparse_file(id: u16, bytes: u64) {
+            let class = ClassId::from_raw(id);
+            let sparse = Attributes::from(file(9)).with_class(class).with_allocated(Some(bytes));
+            prop_assert_eq!(sparse.class, Some(class));
+            prop_assert_eq!(Attr::from(sparse), file(9).with_allocated(Some(bytes)));
+            prop_assert_eq!(Attributes::from(Attr::from(sparse)), sparse.with(|it| it.class = None));
+        }
+
         #[test]
         fn class_is_known_unless_the_file_is_sparse(id: u16, raw: u8, bytes: u64) {
             let (class, flags) = (ClassId::from_raw(id), InodeFlags::from_raw(raw));

@@ -17,6 +17,7 @@ mod decimal;
 pub mod error;
 pub mod export;
 pub mod fault;
+mod flags;
 pub mod format_version;
 pub mod geometry;
 pub mod goal;
@@ -35,16 +36,18 @@ pub mod switch;
 pub mod time;
 pub mod topology;
 pub mod tuning;
+#[doc(hidden)]
+pub mod validate;
 
 pub use acl::{Accessor, Acl, AclKind};
-pub use attr::{Attr, FileKind, NewObject, SetAttr, SetTime};
-pub use attr_extra::InodeFlags;
+pub use attr::{AsAttributes, Attr, Attributes, FileKind, NewObject, SetAttr, SetTime};
 pub use class::{CLASSES_MAX, ClassName, ClassNameError, ClassState, DESCRIPTION_MAX, StorageClass};
 pub use code::Code;
 pub use consistency::{Consistency, ConsistencyError};
 pub use error::FsError;
 pub use export::{Export, ExportError, ExportId, Squash};
 pub use fault::ChunkCause;
+pub use flags::InodeFlags;
 pub use format_version::{FormatVersion, FormatVersions};
 pub use geometry::{
     BLOCK_SIZE, BLOCKS_PER_CHUNK, BlockIndex, ByteRanges, CHUNK_SIZE, ChunkIndex, FILE_SIZE_MAX, INLINE_MAX,

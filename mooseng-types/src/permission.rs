@@ -3,7 +3,7 @@
 //!
 //! `acl` is always the object's access ACL, if it has one.
 
-use crate::{Accessor, Acl, AclKind, Attr, FileKind, FsError, SetAttr, SetTime};
+use crate::{Accessor, Acl, AclKind, AsAttributes, FileKind, FsError, SetAttr, SetTime};
 
 /// Permission to read a file or list a directory.
 pub const READ: u16 = 0o4;
@@ -61,7 +61,8 @@ impl Actor<'_> {
 
     /// Whether mode and ACL grant all the `wanted` permissions.
     #[must_use]
-    pub fn permits(self, object: &Attr, acl: Option<&Acl>, wanted: u16) -> bool {
+    pub fn permits(self, object: &impl AsAttributes, acl: Option<&Acl>, wanted: u16) -> bool {
+        let object = &object.attributes();
         let grants = |shift: u16| object.mode >> shift & wanted == wanted;
         let (is_owner, is_member) = (self.has_uid(object.uid), self.has_gid(object.gid));
         match (self, acl) {
@@ -76,26 +77,35 @@ impl Actor<'_> {
     /// Whether it may read a file's data. The owner always may, because a descriptor outlives a `chmod`. Executing a
     /// file requires reading it.
     #[must_use]
-    pub fn may_read_data(self, file: &Attr, acl: Option<&Acl>) -> bool {
+    pub fn may_read_data(self, file: &impl AsAttributes, acl: Option<&Acl>) -> bool {
+        let file = &file.attributes();
         self.has_uid(file.uid) || self.permits(file, acl, READ) || self.permits(file, acl, SEARCH)
     }
 
     /// Whether it may write a file's data. A write lease reveals the data, so this requires reading too.
     #[must_use]
-    pub fn may_write_data(self, file: &Attr, acl: Option<&Acl>) -> bool {
+    pub fn may_write_data(self, file: &impl AsAttributes, acl: Option<&Acl>) -> bool {
+        let file = &file.attributes();
         self.has_uid(file.uid) || (self.permits(file, acl, WRITE) && self.may_read_data(file, acl))
     }
 
     /// Returns the set-ID bits of an object that would confer an identity which this actor lacks.
     #[must_use]
-    pub fn foreign_set_id_bits(self, object: &Attr) -> u16 {
+    pub fn foreign_set_id_bits(self, object: &impl AsAttributes) -> u16 {
+        let object = &object.attributes();
         let user = if self.has_uid(object.uid) { 0 } else { SET_UID };
         let group = if self.has_gid(object.gid) { 0 } else { SET_GID };
         object.mode & (user | group)
     }
 
     /// Checks the sticky bit of a directory from which an object is to lose a name.
-    pub fn check_sticky(self, directory: &Attr, object: &Attr) -> Result<(), FsError> {
+    pub fn check_sticky(
+        self,
+        directory: &impl AsAttributes,
+        object: &impl AsAttributes,
+    ) -> Result<(), FsError> {
+        let directory = &directory.attributes();
+        let object = &object.attributes();
         let is_exempt = self.has_uid(directory.uid) || self.has_uid(object.uid);
         require(directory.mode & STICKY == 0 || is_exempt, FsError::NotPermitted)
     }
@@ -107,7 +117,8 @@ impl Actor<'_> {
     }
 
     /// Checks the source of a hard link, as `fs.protected_hardlinks` does.
-    pub fn check_link(self, object: &Attr, acl: Option<&Acl>) -> Result<(), FsError> {
+    pub fn check_link(self, object: &impl AsAttributes, acl: Option<&Acl>) -> Result<(), FsError> {
+        let object = &object.attributes();
         let is_plain = object.kind == FileKind::File && self.foreign_set_id_bits(object) == 0;
         let is_safe = is_plain && self.permits(object, acl, READ | WRITE);
         require(self.has_uid(object.uid) || is_safe, FsError::NotPermitted)
@@ -119,10 +130,11 @@ impl Actor<'_> {
     /// both in the course of a write.
     pub fn check_set_attr(
         self,
-        object: &Attr,
+        object: &impl AsAttributes,
         acl: Option<&Acl>,
         change: &SetAttr,
     ) -> Result<SetAttr, FsError> {
+        let object = &object.attributes();
         let (is_owner, is_file) = (self.has_uid(object.uid), object.kind == FileKind::File);
         let is_writer = if is_file {
             self.may_write_data(object, acl)
@@ -148,14 +160,25 @@ impl Actor<'_> {
     }
 
     /// Checks the reading of an extended attribute.
-    pub fn check_get_xattr(self, object: &Attr, acl: Option<&Acl>, name: &[u8]) -> Result<(), FsError> {
+    pub fn check_get_xattr(
+        self,
+        object: &impl AsAttributes,
+        acl: Option<&Acl>,
+        name: &[u8],
+    ) -> Result<(), FsError> {
         require(!is_trusted_attribute(name), FsError::NoAttribute)?;
         let is_public = name.starts_with(b"security.") || name.starts_with(b"system.");
         require(is_public || self.permits(object, acl, READ), FsError::AccessDenied)
     }
 
     /// Checks the setting or removal of an extended attribute, which may be an ACL.
-    pub fn check_set_xattr(self, object: &Attr, acl: Option<&Acl>, name: &[u8]) -> Result<(), FsError> {
+    pub fn check_set_xattr(
+        self,
+        object: &impl AsAttributes,
+        acl: Option<&Acl>,
+        name: &[u8],
+    ) -> Result<(), FsError> {
+        let object = &object.attributes();
         let is_owner = self.has_uid(object.uid);
         if AclKind::of_attribute(name).is_some() || name.starts_with(b"system.") {
             return require(is_owner, FsError::NotPermitted);
