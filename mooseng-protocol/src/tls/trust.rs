@@ -18,6 +18,9 @@ use crate::role::Role;
 
 /// A node's certificate, its CA with 5 issuers and 4 cross certificates, and some room.
 const CHAIN_LENGTH_MAX: usize = 16;
+/// How long before its start a certificate is accepted, so that a clock that is behind the issuer's locks no node out.
+/// It equals the default lifetime: a clock that is further ahead already takes all certificates for expired.
+const NOT_BEFORE_TOLERANCE_S: u64 = 90 * 24 * 3600;
 
 /// A trusted CA.
 #[derive(Clone, Debug)]
@@ -45,9 +48,8 @@ impl Anchor {
     pub(super) fn verify(&self, chain: &[CertificateDer<'_>], now: TimeNs) -> Result<(), Refusal> {
         let (leaf, rest) =
             chain.split_first().filter(|_| chain.len() <= CHAIN_LENGTH_MAX).ok_or(Refusal::Malformed)?;
-        // Only the issuer's clock stands behind the start of validity. Enforcing it would protect nothing, and would lock
-        // out every node whose clock is behind that one.
         let start = parse(leaf).map(|it| TimeNs::from_timespec(it.validity().not_before.timestamp(), 0));
+        let start = start.ok().filter(|start| start.seconds_since(now) <= NOT_BEFORE_TOLERANCE_S);
         let now = start.map_or(now, |start| start.max(now));
         let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds_since(TimeNs::default())));
         let Err(error) = self.verifier.verify_client_cert(leaf, rest, now) else { return Ok(()) };

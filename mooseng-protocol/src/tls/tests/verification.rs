@@ -59,6 +59,7 @@ fn unsuitable_certificates_are_refused() {
     disguised[1] = own.certificate().clone();
     for (chain, refusal) in [
         (issue(&own, &other, &master, in_days(-91)), Refusal::Expired),
+        (issue(&own, &other, &master, in_days(91)), Refusal::NotYetValid),
         (issue(&foreign, &other, &master, in_days(30)), Refusal::UnknownAuthority),
         (issue(&own, &key, &master, now()), Refusal::Revoked),
         (issue(&own, &key, &master, in_days(-91)), Refusal::Revoked),
@@ -73,7 +74,10 @@ fn unsuitable_certificates_are_refused() {
     }
     let ahead = issue(&own, &other, &master, in_days(30));
     assert!(verifier.verify_client(&der(&ahead), now()).unwrap().is_some());
-    assert!(verifier.verify_server(&der(&ahead), Role::Master, in_days(-3650)).unwrap().is_some());
+    assert!(verifier.verify_server(&der(&ahead), Role::Master, in_days(-59)).unwrap().is_some());
+    for behind in [in_days(-61), TimeNs::default()] {
+        assert_eq!(verifier.verify_server(&der(&ahead), Role::Master, behind), Err(Refusal::NotYetValid));
+    }
     assert!(verifier.verify_server(&[], Role::Master, now()).is_err());
 }
 
