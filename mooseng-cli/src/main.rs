@@ -26,7 +26,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Run and administer MooseNG, a distributed POSIX file system
 #[derive(Debug, Parser)]
-#[command(name = "mooseng", version, propagate_version = true)]
+#[command(name = "mooseng", version = mooseng_env::version::text(), propagate_version = true)]
 struct Cli {
     #[command(flatten)]
     target: Target,
@@ -206,6 +206,7 @@ struct DaemonArgs {
 }
 
 fn main() -> ExitCode {
+    mooseng_env::version::set_commit(mooseng_commit::hash!());
     let args: Vec<OsString> = std::env::args_os().collect();
     if let Some(program) = programs::named(&args) {
         return (program.run)(args);

@@ -27,7 +27,7 @@ const FAILURE: u8 = 32;
 ///
 /// The exit code is 0 on success, 1 for wrong arguments or settings, and 32 if the mount failed.
 #[derive(Debug, Parser)]
-#[command(name = "mount.mooseng", version)]
+#[command(name = "mount.mooseng", version = mooseng_env::version::text())]
 pub(crate) struct Mount {
     /// Comma-separated masters, and the directory of the cluster to mount
     #[arg(value_name = "MASTERS[:/SUBDIR]")]
@@ -54,7 +54,7 @@ pub(crate) struct Mount {
 ///
 /// The exit code is 0 on success, 1 for wrong arguments, and 32 if the mount is busy or data was lost.
 #[derive(Debug, Parser)]
-#[command(name = "umount.mooseng", version)]
+#[command(name = "umount.mooseng", version = mooseng_env::version::text())]
 pub(crate) struct Umount {
     /// Mount point
     #[arg(value_name = "DIR")]

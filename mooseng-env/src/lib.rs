@@ -24,6 +24,8 @@ pub mod stall;
 pub mod standby;
 pub mod text;
 pub mod threads;
+#[doc(hidden)]
+pub mod version;
 pub mod waits;
 
 pub use buffer::{Buffer, BufferPool};

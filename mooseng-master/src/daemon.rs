@@ -21,7 +21,7 @@ use crate::store::damage::{self, DamagedStore};
 
 /// Run a MooseNG master.
 #[derive(Debug, Parser)]
-#[command(name = "mooseng-master", version)]
+#[command(name = "mooseng-master", version = mooseng_env::version::text())]
 struct Args {
     /// Read the configuration from this file.
     #[arg(long)]

@@ -18,7 +18,7 @@ use crate::runtime::server::ChunkServer;
 
 /// Run a MooseNG chunkserver, which stores file data on local disks
 #[derive(Debug, Parser)]
-#[command(name = "mooseng-chunkserver", version)]
+#[command(name = "mooseng-chunkserver", version = mooseng_env::version::text())]
 struct Arguments {
     /// Read the configuration from this TOML file
     #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/mooseng-chunkserver.toml")]

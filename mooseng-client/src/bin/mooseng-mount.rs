@@ -6,5 +6,6 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    mooseng_env::version::set_commit(mooseng_commit::hash!());
     mooseng_client::run(std::env::args_os())
 }

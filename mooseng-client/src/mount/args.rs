@@ -16,7 +16,7 @@ const INSTALLED_CONFIG: &str = "/etc/mooseng/mount.toml";
 
 /// Mount a MooseNG file system and serve it until it is unmounted or stopped by a signal.
 #[derive(Debug, Parser)]
-#[command(name = "mooseng-mount", version)]
+#[command(name = "mooseng-mount", version = mooseng_env::version::text())]
 pub(super) struct Args {
     /// TOML configuration file; see examples/mooseng-mount.toml.
     #[arg(long, value_name = "FILE")]

@@ -5,21 +5,22 @@ use super::Finding;
 use super::source::{Tree, directory};
 
 const BELOW_CLI: &[&str] =
-    &["types", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client"];
+    &["types", "commit", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client"];
 const BELOW_SIM: &[&str] =
     &["types", "history", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client", "cli"];
 
 /// Each crate with what it may import; a crate of ours that is not here is a finding.
-const LAYERS: [(&str, &[&str]); 13] = [
+const LAYERS: [(&str, &[&str]); 14] = [
     ("mooseng-types", &[]),
+    ("mooseng-commit", &[]),
     ("mooseng-history", &["types"]),
     ("mooseng-erasure", &[]),
     ("mooseng-meta", &["types"]),
     ("mooseng-env", &["types"]),
     ("mooseng-protocol", &["types"]),
-    ("mooseng-master", &["types", "erasure", "meta", "env", "protocol"]),
-    ("mooseng-chunkserver", &["types", "erasure", "env", "protocol"]),
-    ("mooseng-client", &["types", "erasure", "env", "protocol"]),
+    ("mooseng-master", &["types", "commit", "erasure", "meta", "env", "protocol"]),
+    ("mooseng-chunkserver", &["types", "commit", "erasure", "env", "protocol"]),
+    ("mooseng-client", &["types", "commit", "erasure", "env", "protocol"]),
     ("mooseng-cli", BELOW_CLI),
     ("mooseng-sim", BELOW_SIM),
     ("mooseng-scale", &["types", "env", "protocol"]),
