@@ -5,10 +5,11 @@
 //! leader, so an event reported to one must still reach the others.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
+use parking_lot::{Condvar, Mutex};
 
 /// Maximum number of queued events; beyond it a full report is sent instead. It covers the changes of a busy server
 /// during a full report, which would otherwise be repeated without end.
@@ -156,14 +157,15 @@ impl CopyEvents {
 
     /// Records the bytes that an import has received from another cell. Call this before recording its outcome.
     pub(crate) fn imported(&self, chunk: ChunkId, bytes: u64) {
-        for inbox in self.lock().inboxes.values_mut().filter(|inbox| inbox.imported.len() < IMPORTS_MAX) {
+        for inbox in self.state.lock().inboxes.values_mut().filter(|inbox| inbox.imported.len() < IMPORTS_MAX)
+        {
             inbox.imported.insert(chunk, bytes);
         }
     }
 
     /// Subscribes a master to future events.
     pub(crate) fn subscribe(self: &Arc<Self>) -> Subscription {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let number = state.next;
         state.next += 1;
         state.inboxes.insert(number, Inbox::default());
@@ -172,23 +174,23 @@ impl CopyEvents {
 
     /// Waits for shutdown, at most for `timeout`.
     pub(crate) fn wait_for_stop(&self, timeout: Duration) {
-        drop(self.wake.wait_timeout_while(self.lock(), timeout, |state| !state.stopping));
+        self.wake.wait_while_for(&mut self.state.lock(), |state| !state.stopping, timeout);
     }
 
     /// Signals shutdown: wakes all waiters and makes later waits return immediately.
     pub(crate) fn stop(&self) {
-        self.lock().stopping = true;
+        self.state.lock().stopping = true;
         self.wake.notify_all();
     }
 
     /// Whether the server is shutting down.
     pub(crate) fn stopping(&self) -> bool {
-        self.lock().stopping
+        self.state.lock().stopping
     }
 
     fn for_all(&self, mut change: impl FnMut(&mut Inbox)) {
         let mut is_news = false;
-        for inbox in self.lock().inboxes.values_mut() {
+        for inbox in self.state.lock().inboxes.values_mut() {
             let was_urgent = inbox.urgent;
             change(inbox);
             is_news |= inbox.urgent && !was_urgent;
@@ -198,15 +200,11 @@ impl CopyEvents {
             self.wake.notify_all();
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 impl Subscription {
     fn inbox<T: Default>(&self, access: impl FnOnce(&mut Inbox) -> T) -> T {
-        self.events.lock().inboxes.get_mut(&self.number).map(access).unwrap_or_default()
+        self.events.state.lock().inboxes.get_mut(&self.number).map(access).unwrap_or_default()
     }
 
     /// Takes up to `max` events. The caller requeues them if the report fails.
@@ -244,13 +242,13 @@ impl Subscription {
         let idle = |state: &mut State| {
             !state.stopping && !state.inboxes.get(&self.number).is_some_and(|inbox| inbox.urgent)
         };
-        drop(self.events.wake.wait_timeout_while(self.events.lock(), timeout, idle));
+        self.events.wake.wait_while_for(&mut self.events.state.lock(), idle, timeout);
     }
 }
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.events.lock().inboxes.remove(&self.number);
+        self.events.state.lock().inboxes.remove(&self.number);
     }
 }
 
@@ -335,7 +333,7 @@ mod tests {
     /// Accessors for a subscription that exists from the start.
     impl CopyEvents {
         fn test_inbox<T>(&self, access: impl FnOnce(&mut Inbox) -> T) -> T {
-            access(self.lock().inboxes.get_mut(&SUBSCRIPTION).unwrap())
+            access(self.state.lock().inboxes.get_mut(&SUBSCRIPTION).unwrap())
         }
 
         pub(crate) fn take(&self, max: usize) -> PendingReport {

@@ -5,11 +5,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mooseng_env::daemon::DirLock;
 use mooseng_env::{Disk, Entropy};
 use mooseng_types::ClusterId;
+use parking_lot::Mutex;
 
 use crate::error::StartError;
 use crate::identity::{Identity, read_disk_id};
@@ -84,7 +85,7 @@ impl DiskSet {
         self.disk.list(root).map_err(|error| {
             StartError::named(format!("{}: {error}: mount the disk there first", root.display()))
         })?;
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.locks.retain(|(other, _)| other != root);
         let identity =
             inner.identity.as_ref().ok_or_else(|| StartError::named("the server is stopping".into()))?;
@@ -95,12 +96,12 @@ impl DiskSet {
 
     /// Unlocks a disk's directory so that it can be unmounted.
     pub(crate) fn release(&self, root: &Path) {
-        self.lock().locks.retain(|(other, _)| other != root);
+        self.inner.lock().locks.retain(|(other, _)| other != root);
     }
 
     /// Unlocks all directories after the server has stopped.
     pub(crate) fn release_all(&self) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         inner.locks.clear();
         inner.identity = None;
     }
@@ -110,7 +111,7 @@ impl DiskSet {
         if root.to_str().is_none_or(|root| root.contains('\n')) {
             return Err(io::Error::other("the directory's name is not one line of UTF-8"));
         }
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let earlier = inner.records.iter().find(|it| it.root == root).map(|it| it.disk);
         let id = read_disk_id(&*self.disk, root).or(earlier);
         let mut records = inner.records.clone();
@@ -123,10 +124,6 @@ impl DiskSet {
         self.disk.write_whole(&self.path, encode(&records).as_bytes())?;
         inner.records = records;
         Ok(())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -213,7 +210,7 @@ mod tests {
         let (disk_set, states) = take(&data, roots).unwrap();
         assert_eq!(states, [DiskState::ReadWrite], "it is another disk");
         disk_set.save_state(&root, DiskState::ReadWrite).unwrap();
-        assert!(disk_set.lock().records.is_empty());
+        assert!(disk_set.inner.lock().records.is_empty());
         drop(disk_set);
         std::fs::write(data.join(FILE), "mooseng disks, format 2\n").unwrap();
         assert!(take(&data, roots).unwrap_err().to_string().contains("is damaged"));

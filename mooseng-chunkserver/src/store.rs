@@ -28,12 +28,13 @@ mod tests;
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::Disk;
 use mooseng_erasure::Sketch;
 use mooseng_types::{ChunkId, ChunkVersion, ClusterId, ReplicaId};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::placement::{self, Space};
@@ -338,7 +339,7 @@ impl Store {
 
     /// Reports the copies of disks that have failed since the last call as lost.
     pub(crate) fn report_failed_disks(&self) {
-        let mut reported = self.failure_reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reported = self.failure_reported.lock();
         for (disk, reported) in self.disks.iter().zip(reported.iter_mut()) {
             if !disk.failed() {
                 *reported = false;
@@ -383,7 +384,7 @@ impl Store {
     }
 
     fn lock(&self) -> MutexGuard<'_, Index> {
-        self.index.lock().unwrap_or_else(PoisonError::into_inner)
+        self.index.lock()
     }
 }
 

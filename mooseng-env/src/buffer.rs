@@ -4,10 +4,12 @@
 mod pages;
 
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
 
 use self::pages::Pages;
-use crate::Signal;
+use crate::Condvar;
 
 /// The largest buffer, in bytes: a 1 MiB piece that is not block-aligned at either end.
 pub const LENGTH_MAX: usize = PIECE + (128 << 10);
@@ -22,7 +24,7 @@ const PIECE: usize = 1 << 20;
 #[derive(Debug)]
 pub struct BufferPool {
     state: Mutex<State>,
-    returned: Signal,
+    returned: Condvar,
     budget_bytes: usize,
 }
 
@@ -48,7 +50,7 @@ impl BufferPool {
     /// Creates a pool that has at most `budget_bytes` in use at once.
     pub fn new(budget_bytes: usize) -> Arc<Self> {
         let budget_bytes = budget_bytes.max(LENGTH_MAX);
-        Arc::new(Self { state: Mutex::default(), returned: Signal::default(), budget_bytes })
+        Arc::new(Self { state: Mutex::default(), returned: Condvar::default(), budget_bytes })
     }
 
     /// Returns a buffer of `length` bytes, at most [`LENGTH_MAX`], with arbitrary content. Waits while the budget is
@@ -57,7 +59,8 @@ impl BufferPool {
         let (length, class) = class_of(length);
         let size = CLASSES[class];
         let full = |state: &mut State| state.used_bytes + size > self.budget_bytes;
-        let state = self.returned.wait_while(self.lock(), full).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.lock();
+        self.returned.wait_while(&mut state, full);
         self.check_out(state, class, length)
     }
 
@@ -121,7 +124,7 @@ impl BufferPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -6,6 +6,7 @@
 pub mod buffer;
 pub mod clock;
 mod compat;
+mod condvar;
 pub mod config;
 pub mod daemon;
 pub mod disk;
@@ -30,6 +31,8 @@ pub mod waits;
 
 pub use buffer::{Buffer, BufferPool};
 pub use clock::{Clock, SystemClock};
+#[doc(hidden)]
+pub use condvar::Condvar;
 pub use disk::{Disk, DiskFile, FsDisk, MemoryDisk};
 pub use entropy::{Entropy, SystemEntropy, nonce};
 pub use signal::Signal;

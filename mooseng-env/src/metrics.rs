@@ -7,7 +7,7 @@ mod process;
 mod text;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use axum::Router;
 use axum::extract::State;
@@ -15,6 +15,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use mooseng_types::metrics::Samples;
+use parking_lot::Mutex;
 use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use tokio::sync::Semaphore;
 
@@ -141,18 +142,18 @@ impl Endpoint {
 
     /// Reports this source from now on.
     pub fn attach(&self, source: Arc<dyn Source>) {
-        *self.shared.source.lock().unwrap_or_else(PoisonError::into_inner) = Some(source);
+        *self.shared.source.lock() = Some(source);
     }
 
     /// Reports only the process from now on, which is not ready.
     pub fn detach(&self) {
-        *self.shared.source.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.shared.source.lock() = None;
     }
 }
 
 impl Shared {
     fn source(&self) -> Option<Arc<dyn Source>> {
-        self.source.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.source.lock().clone()
     }
 
     fn readiness(&self) -> Result<(), &'static str> {

@@ -9,9 +9,10 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use signal_hook::consts::{SIGINT, SIGTERM, SIGUSR2};
 
 use crate::daemon::notify;
@@ -73,7 +74,7 @@ pub fn enable() -> io::Result<()> {
 #[must_use]
 pub fn request(instance: u64) -> Option<RestartStatus> {
     let process = PROCESS.get()?;
-    let mut refusal = process.refusal.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut refusal = process.refusal.lock();
     if instance == process.instance {
         let sent = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::USR2);
         *refusal = sent.err().map(|error| error.to_string()).unwrap_or_default();
@@ -98,7 +99,7 @@ pub fn wait_for_shutdown(signals: impl IntoIterator<Item = i32>) -> bool {
             Err(error) => {
                 let why = format!("{} --check-config: {error}", process.program.display());
                 tracing::error!(why, "not restarting, because the installed program would not start");
-                *process.refusal.lock().unwrap_or_else(PoisonError::into_inner) = why;
+                *process.refusal.lock() = why;
             }
         }
     }

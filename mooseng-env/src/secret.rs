@@ -6,8 +6,8 @@ use std::fs::{OpenOptions, Permissions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::config::{self, ConfigError};
@@ -111,7 +111,7 @@ fn exposure(path: &Path) -> Option<String> {
 fn warn_once_if_exposed(path: &Path) {
     static LAST: Mutex<Option<PathBuf>> = Mutex::new(None);
     let Some(warning) = exposure(path) else { return };
-    let last = LAST.lock().unwrap_or_else(PoisonError::into_inner).replace(path.to_owned());
+    let last = LAST.lock().replace(path.to_owned());
     if last.as_deref() != Some(path) {
         config::warn(&warning);
     }

@@ -4,11 +4,13 @@
 //! switches per call. A hung disk must not stall other work, however.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::{Signal, Threads};
+use parking_lot::Mutex;
+
+use crate::{Condvar, Threads};
 
 /// The number of idle polls after which the standby thread sleeps until a value is parked.
 const IDLE_POLLS: u32 = 100;
@@ -22,7 +24,7 @@ pub struct Standby<T> {
 #[derive(Debug)]
 struct Shared<T> {
     slot: Mutex<Slot<T>>,
-    changed: Signal,
+    changed: Condvar,
     /// The owner wants its value back.
     wanted: AtomicBool,
 }
@@ -38,12 +40,6 @@ struct Slot<T> {
     ended: bool,
 }
 
-impl<T> Shared<T> {
-    fn lock(&self) -> MutexGuard<'_, Slot<T>> {
-        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl<T: Send + 'static> Standby<T> {
     /// Starts the thread. Once the owner has been blocked for one to two times `takeover_delay`, the thread calls
     /// `serve` on the value repeatedly until the owner returns.
@@ -56,7 +52,7 @@ impl<T: Send + 'static> Standby<T> {
         let slot = Slot { parked: None, park_count: 0, returned: None, asleep: false, ended: false };
         let shared = Arc::new(Shared {
             slot: Mutex::new(slot),
-            changed: Signal::default(),
+            changed: Condvar::default(),
             wanted: AtomicBool::new(false),
         });
         let for_thread = Arc::clone(&shared);
@@ -67,7 +63,7 @@ impl<T: Send + 'static> Standby<T> {
     /// Runs the blocking `work` and returns the value and the result. If the standby thread holds the value when the
     /// work ends, `interrupt` is called to make `serve` return soon.
     pub fn during<R>(&self, value: T, work: impl FnOnce() -> R, interrupt: impl Fn()) -> (T, R) {
-        let mut slot = self.shared.lock();
+        let mut slot = self.shared.slot.lock();
         slot.parked = Some(value);
         slot.park_count += 1;
         let asleep = std::mem::take(&mut slot.asleep);
@@ -77,21 +73,21 @@ impl<T: Send + 'static> Standby<T> {
         }
         let done = work();
         loop {
-            let mut slot = self.shared.lock();
+            let mut slot = self.shared.slot.lock();
             if let Some(value) = slot.parked.take().or_else(|| slot.returned.take()) {
                 return (value, done);
             }
             drop(slot);
             self.shared.wanted.store(true, Ordering::Release);
             interrupt();
-            drop(self.shared.changed.wait_while(self.shared.lock(), |slot| slot.returned.is_none()));
+            self.shared.changed.wait_while(&mut self.shared.slot.lock(), |slot| slot.returned.is_none());
         }
     }
 }
 
 impl<T> Drop for Standby<T> {
     fn drop(&mut self) {
-        let mut slot = self.shared.lock();
+        let mut slot = self.shared.slot.lock();
         slot.ended = true;
         slot.asleep = false;
         drop(slot);
@@ -101,18 +97,16 @@ impl<T> Drop for Standby<T> {
 
 fn run_standby<T>(shared: &Shared<T>, takeover_delay: Duration, mut serve: impl FnMut(&mut T)) {
     let (mut seen, mut idle) = (0, 0);
-    let mut slot = shared.lock();
+    let mut slot = shared.slot.lock();
     while !slot.ended {
         idle = if slot.park_count == seen { idle + 1 } else { 0 };
         seen = slot.park_count;
         if idle > IDLE_POLLS {
             slot.asleep = true;
-            let waited = shared.changed.wait_while(slot, |slot| slot.asleep);
-            slot = waited.unwrap_or_else(PoisonError::into_inner);
+            shared.changed.wait_while(&mut slot, |slot| slot.asleep);
             continue;
         }
-        let waited = shared.changed.wait_timeout_while(slot, takeover_delay, |slot| !slot.ended);
-        slot = waited.unwrap_or_else(PoisonError::into_inner).0;
+        shared.changed.wait_while_for(&mut slot, |slot| !slot.ended, takeover_delay);
         if slot.park_count != seen {
             continue;
         }
@@ -121,7 +115,7 @@ fn run_standby<T>(shared: &Shared<T>, takeover_delay: Duration, mut serve: impl 
         while !shared.wanted.swap(false, Ordering::Acquire) {
             serve(&mut value);
         }
-        slot = shared.lock();
+        slot = shared.slot.lock();
         slot.returned = Some(value);
         shared.changed.notify_all();
     }

@@ -15,7 +15,7 @@ pub fn before_each(action: BeforeWait) {
     BEFORE.set(Some(action));
 }
 
-/// Announces that this thread is about to wait for a reply, a disk or another thread. [`Signal`](crate::Signal) and
+/// Announces that this thread is about to wait for a reply, a disk or another thread. Our condition variables and
 /// [`SystemClock`](crate::SystemClock) do so themselves; any other blocking code must call this.
 pub fn begin() {
     if let Some(action) = BEFORE.get() {
@@ -40,6 +40,18 @@ mod tests {
 
     thread_local! {
         static CALLED: Cell<u32> = const { Cell::new(0) };
+    }
+
+    #[test]
+    fn condvar_runs_the_hook_only_if_it_blocks() {
+        before_each(|_| CALLED.set(CALLED.get() + 1));
+        let (condvar, mutex) = (crate::Condvar::default(), parking_lot::Mutex::new(()));
+        condvar.wait_while(&mut mutex.lock(), |()| false);
+        condvar.wait_while_for(&mut mutex.lock(), |()| false, Duration::ZERO);
+        assert_eq!(CALLED.get(), 0);
+        condvar.wait_for(&mut mutex.lock(), Duration::ZERO);
+        condvar.wait_while_for(&mut mutex.lock(), |()| true, Duration::ZERO);
+        assert_eq!(CALLED.get(), 2);
     }
 
     #[test]

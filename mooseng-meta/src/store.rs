@@ -8,9 +8,10 @@ mod contract;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::RwLock;
 
 use crate::codec::v1::row::{Number, decode};
 use crate::key;
@@ -150,11 +151,11 @@ impl MemoryStore {
 
 impl MetaStore for MemoryStore {
     fn get(&self, key: &[u8]) -> Option<Bytes> {
-        self.rows.read().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
+        self.rows.read().get(key).cloned()
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.rows.read();
         let start = from.max(prefix);
         for (key, value) in rows.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)) {
             if !key.starts_with(prefix) || !visit(key, value) {
@@ -164,7 +165,7 @@ impl MetaStore for MemoryStore {
     }
 
     fn write(&self, batch: &Batch) {
-        let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.rows.write();
         for (key, value) in &batch.rows {
             match value {
                 Some(value) => drop(rows.insert(key.clone(), value.clone())),
@@ -174,7 +175,7 @@ impl MetaStore for MemoryStore {
     }
 
     fn view(&self) -> Box<dyn StoreView> {
-        Box::new(MemoryView(self.rows.read().unwrap_or_else(PoisonError::into_inner).clone()))
+        Box::new(MemoryView(self.rows.read().clone()))
     }
 }
 

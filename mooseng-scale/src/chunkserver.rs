@@ -12,7 +12,7 @@ use mooseng_protocol::status::CallError;
 
 use crate::copies::Copies;
 use crate::fleet::{FILE_BYTES, Fleet, Server};
-use crate::link::{Link, MASTERS, lock, new_caller, pushed};
+use crate::link::{Link, MASTERS, new_caller, pushed};
 use crate::wait;
 
 /// These three are as in the real chunkserver.
@@ -36,7 +36,7 @@ pub(crate) fn start_all(fleet: &Arc<Fleet>) -> anyhow::Result<()> {
                         let connected = Instant::now();
                         // Every error ends the connection, and the next one starts afresh.
                         Exchange::new(fleet, index, master, link).run().ok();
-                        lock(&server.store).unreported[master] = None;
+                        server.store.lock().unreported[master] = None;
                         if connected.elapsed() >= HEARTBEAT {
                             back_off = BACK_OFF.0;
                         }
@@ -104,7 +104,7 @@ impl<'a> Exchange<'a> {
     }
 
     fn heartbeat(&mut self) -> Result<(), CallError> {
-        let chunks = lock(&self.server.store).copies.count();
+        let chunks = self.server.store.lock().copies.count();
         let disks = vec![pb::DiskStatus {
             path: "/srv/disk".into(),
             total_bytes: DISK_BYTES,
@@ -137,7 +137,7 @@ impl<'a> Exchange<'a> {
         }
         let reply = self.link.call(&pb::HeartbeatRequest { server, disks, address, ..Default::default() })?;
         self.is_registered &= !reply.register_again;
-        let unreported = &mut lock(&self.server.store).unreported[self.master];
+        let unreported = &mut self.server.store.lock().unreported[self.master];
         if !reply.leader {
             (*unreported, self.cursor) = (None, None);
         } else if self.cursor.is_none() && (reply.want_full_report || unreported.is_none()) {
@@ -149,7 +149,7 @@ impl<'a> Exchange<'a> {
 
     /// Returns the next page of a full report, or else the changes since that report began.
     fn next_report(&mut self) -> Option<pb::ChunkReportRequest> {
-        let (server, store) = (self.server.number.load(Relaxed), &mut *lock(&self.server.store));
+        let (server, store) = (self.server.number.load(Relaxed), &mut *self.server.store.lock());
         if let Some(first) = self.cursor {
             let chunks;
             (chunks, self.cursor) = page(&store.copies, first, REPORT_MAX);
@@ -180,7 +180,7 @@ impl<'a> Exchange<'a> {
         } else if let Some(command) = pushed::<pb::QuarantineChunks>(frame) {
             command.copies.iter().for_each(|copy| self.remove(copy.chunk, copy.version));
         } else if let Some(command) = pushed::<pb::VerifyChunks>(frame) {
-            let mut store = lock(&self.server.store);
+            let mut store = self.server.store.lock();
             for pb::PartRef { chunk, .. } in command.parts {
                 let version = store.copies.version(chunk);
                 store.set(chunk, version);
@@ -194,9 +194,9 @@ impl<'a> Exchange<'a> {
     /// Makes a copy at once, provided that the source is up and has it.
     fn copy(&mut self, pb::CopyChunk { chunk, version, source, .. }: pb::CopyChunk) {
         self.fleet.counters.copy_commands.add(1);
-        let reason = match self.fleet.server_at(&source).map(|it| lock(&it.store).copies.version(chunk)) {
+        let reason = match self.fleet.server_at(&source).map(|it| it.store.lock().copies.version(chunk)) {
             Some(Some(found)) if found >= version => {
-                lock(&self.server.store).set(chunk, Some(found));
+                self.server.store.lock().set(chunk, Some(found));
                 // A real fetch checks every block on the way.
                 self.verified.insert(chunk);
                 return self.fleet.counters.copied.add(1);
@@ -210,7 +210,7 @@ impl<'a> Exchange<'a> {
 
     /// Removes a copy, unless it is newer than `version`.
     fn remove(&self, chunk: u64, version: u32) {
-        let mut store = lock(&self.server.store);
+        let mut store = self.server.store.lock();
         let found = store.copies.version(chunk);
         let kept = found.filter(|found| *found > version);
         store.set(chunk, kept);

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use mooseng_protocol::principal::Keyring;
+use parking_lot::Mutex;
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::copies::Copies;
-use crate::link::{MASTERS, lock};
+use crate::link::MASTERS;
 
 /// The size of every file.
 pub(crate) const FILE_BYTES: u32 = 5000;
@@ -123,19 +124,19 @@ impl Fleet {
     /// Returns the number of copies on each server that is not lost.
     pub(crate) fn copies(&self) -> Vec<u64> {
         let live = self.servers.iter().filter(|server| !server.is_lost.load(Relaxed));
-        live.map(|server| lock(&server.store).copies.count()).collect()
+        live.map(|server| server.store.lock().copies.count()).collect()
     }
 
     /// Returns the numbers of the `count` servers with the most copies.
     pub(crate) fn fullest(&self, count: usize) -> Vec<u32> {
-        let size = |server: &Server| (lock(&server.store).copies.count(), server.number.load(Relaxed));
+        let size = |server: &Server| (server.store.lock().copies.count(), server.number.load(Relaxed));
         let mut sizes: Vec<_> = self.servers.iter().map(size).collect();
         sizes.sort_unstable();
         sizes.iter().rev().take(count).map(|(_, number)| *number).collect()
     }
 
     pub(crate) fn record_latency(&self, latency: Duration) {
-        let mut latencies = lock(&self.latencies);
+        let mut latencies = self.latencies.lock();
         if latencies.len() < SAMPLES_MAX {
             latencies.push(latency);
         }
@@ -143,7 +144,7 @@ impl Fleet {
 
     /// Returns the clients' latencies since the last call, sorted.
     pub(crate) fn take_latencies(&self) -> Vec<Duration> {
-        let mut latencies = std::mem::take(&mut *lock(&self.latencies));
+        let mut latencies = std::mem::take(&mut *self.latencies.lock());
         latencies.sort_unstable();
         latencies
     }

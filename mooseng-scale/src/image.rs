@@ -9,7 +9,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::copies::Copies;
 use crate::fleet::Fleet;
-use crate::link::lock;
 use crate::options::Options;
 
 pub(crate) const DIRECTORY_FILES: u64 = 1000;
@@ -35,7 +34,7 @@ pub(crate) struct Image {
 
 impl Image {
     pub(crate) fn of(options: &Options, fleet: &Fleet, tree: Tree) -> Self {
-        let servers = fleet.servers.iter().map(|server| lock(&server.store).copies.clone()).collect();
+        let servers = fleet.servers.iter().map(|server| server.store.lock().copies.clone()).collect();
         Self { port: options.port, tree, servers }
     }
 
@@ -68,7 +67,7 @@ impl Image {
     /// Gives the chunkservers their copies.
     pub(crate) fn load_into(self, fleet: &Fleet) -> Tree {
         for (server, copies) in fleet.servers.iter().zip(self.servers) {
-            lock(&server.store).copies = copies;
+            server.store.lock().copies = copies;
         }
         fleet.counters.created.add(self.tree.files);
         self.tree

@@ -1,6 +1,5 @@
 //! A connection to a master that one thread uses for both calls and pushes.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::nonce;
@@ -20,10 +19,6 @@ pub(crate) const MASTERS: usize = 3;
 const CLIENT_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 pub(crate) fn unavailable(message: impl ToString) -> CallError {
     CallError::Unavailable { message: message.to_string() }

@@ -11,7 +11,7 @@ use mooseng_types::InodeId;
 use crate::bench::Bench;
 use crate::fleet::Fleet;
 use crate::image::{DIRECTORY_FILES, Tree};
-use crate::link::{MASTERS, lock};
+use crate::link::MASTERS;
 use crate::observer::is_healthy;
 use crate::options::Phase;
 use crate::writer::Writer;
@@ -161,7 +161,7 @@ fn write_steadily(fleet: &Fleet, rate: u64, limit: Duration, is_over: &AtomicBoo
 /// Loses the server with the most copies.
 fn loss(bench: &mut Bench<'_>) -> Result<()> {
     let fleet = Arc::clone(&bench.fleet);
-    let sized = fleet.servers.iter().map(|server| (lock(&server.store).copies.count(), server));
+    let sized = fleet.servers.iter().map(|server| (server.store.lock().copies.count(), server));
     let (lost, server) = sized.max_by_key(|(copies, _)| *copies).context("there is no server")?;
     let (commands, copied) = (fleet.counters.copy_commands.get(), fleet.counters.copied.get());
     bench.report.add("copies_lost", lost);

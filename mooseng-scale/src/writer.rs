@@ -9,7 +9,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{FileKind, FsError};
 
 use crate::fleet::{FILE_BYTES, Fleet};
-use crate::link::{lock, unavailable};
+use crate::link::unavailable;
 use crate::session::Session;
 use crate::wait;
 
@@ -132,7 +132,7 @@ impl<'a> Writer<'a> {
         for pb::ServerAddress { address, .. } in &self.reservation.servers {
             let server =
                 self.session.fleet.server_at(address).ok_or_else(|| unavailable("a server is lost"))?;
-            lock(&server.store).set(chunk, Some(self.reservation.version));
+            server.store.lock().set(chunk, Some(self.reservation.version));
         }
         Ok(chunk)
     }

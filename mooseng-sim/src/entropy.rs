@@ -1,9 +1,10 @@
 //! The only source of randomness: seeded SplitMix64.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::Entropy;
+use parking_lot::Mutex;
 
 /// A deterministic random number generator.
 #[derive(Clone, Debug)]
@@ -74,7 +75,7 @@ impl SeededEntropy {
 
 impl Entropy for SeededEntropy {
     fn fill(&self, into: &mut [u8]) {
-        let mut rng = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rng = self.0.lock();
         into.copy_from_slice(&rng.bytes(into.len()));
     }
 }

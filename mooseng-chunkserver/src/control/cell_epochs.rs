@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mooseng_env::Disk;
 use mooseng_protocol::pb;
 use mooseng_types::CellId;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::error::StartError;
 
@@ -52,14 +53,14 @@ impl CellEpochs {
     }
 
     fn highest(&self) -> MutexGuard<'_, BTreeMap<CellId, u64>> {
-        self.highest.lock().unwrap_or_else(PoisonError::into_inner)
+        self.highest.lock()
     }
 
     /// Records the epochs in a heartbeat reply, and returns them. A failed write is retried at the next heartbeat.
     pub(crate) fn observe(&self, cells: &[pb::CellEpoch]) -> StatedEpochs {
         let parse = |it: &pb::CellEpoch| Some((CellId::from_raw(it.cell.try_into().ok()?), it.epoch));
         let stated: BTreeMap<CellId, u64> = cells.iter().filter_map(parse).collect();
-        let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.stored.lock();
         let mut highest = self.highest();
         let mut is_new = false;
         for (&cell, &epoch) in &stated {

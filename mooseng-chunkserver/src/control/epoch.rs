@@ -3,10 +3,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mooseng_env::Disk;
 use mooseng_protocol::status::CallError;
+use parking_lot::Mutex;
 
 use crate::error::StartError;
 use crate::identity::EPOCH_FILE;
@@ -47,19 +48,15 @@ impl Epoch {
         Ok(Self { disk, path, state: Mutex::new(State { highest, stored: highest }) })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn highest(&self) -> u64 {
-        self.lock().highest
+        self.state.lock().highest
     }
 
     /// Records a master's epoch. A lower epoch than the highest seen is rejected, because that master was excluded by a
     /// forced recovery. 0 means that the master is in no group yet. A failure to store the epoch does not reject the
     /// master, whose deletions may free space on a full disk; the write is retried at every heartbeat.
     pub(crate) fn observe(&self, epoch: u64) -> Result<(), CallError> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if epoch != 0 && epoch < state.highest {
             let message = "the master was excluded from its group by a forced recovery".to_owned();
             return Err(CallError::Rejected { message });

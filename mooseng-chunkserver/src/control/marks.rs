@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::Disk;
 use mooseng_protocol::pb;
 use mooseng_types::ChunkId;
+use parking_lot::Mutex;
 use prost::Message as _;
 
 /// The file in the data directory: a CRC-32C, and a `HeartbeatReply` with only the marks.
@@ -21,13 +22,9 @@ const STORE_EVERY: Duration = Duration::from_secs(30);
 pub(crate) struct Marks(Mutex<BTreeMap<u32, pb::TimelineMark>>);
 
 impl Marks {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, pb::TimelineMark>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Adopts a leader's marks, unless a forced recovery has excluded it from their cell.
     pub(crate) fn observe(&self, marks: &[pb::TimelineMark]) {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         for mark in marks {
             if known.get(&mark.cell).is_none_or(|known| known.epoch <= mark.epoch) {
                 // A slice would keep the connection's buffer alive.
@@ -39,7 +36,7 @@ impl Marks {
 
     /// Returns the marks, with the highest stored chunk of each cell.
     pub(crate) fn with(&self, highest: &[ChunkId]) -> Vec<pb::TimelineMark> {
-        let mut marks = self.lock().clone();
+        let mut marks = self.0.lock().clone();
         for chunk in highest {
             let cell = chunk.cell().raw().into();
             let mark = marks.entry(cell).or_default();

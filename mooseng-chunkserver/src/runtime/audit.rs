@@ -1,13 +1,13 @@
 //! Keeps the administrators' requests that this server has executed until the leader has them in its event log. They
 //! travel with the heartbeats, and are lost if the process dies first.
 
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::{Entropy as _, SystemEntropy};
 use mooseng_protocol::audit::{self, ActionQueue};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
+use parking_lot::{Condvar, Mutex};
 
 /// How long a restart waits for a heartbeat to deliver its event.
 const DELIVERY_WAIT_MAX: Duration = Duration::from_millis(1500);
@@ -38,13 +38,9 @@ pub(crate) fn action(server: &str, from: &Principal, what: &str) -> pb::AdminAct
 }
 
 impl AuditLog {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues an action that has been executed, if there is one.
     pub(crate) fn record(&self, action: Option<pb::AdminAction>) {
-        action.into_iter().for_each(|action| self.lock().queue.push(action));
+        action.into_iter().for_each(|action| self.state.lock().queue.push(action));
     }
 
     /// Waits briefly until the leader has received all actions.
@@ -52,12 +48,12 @@ impl AuditLog {
         let is_pending = |it: &mut State| {
             it.is_wanted && !it.queue.is_empty() && (it.queue.unsent() > 0 || !it.is_delivered)
         };
-        drop(self.changed.wait_timeout_while(self.lock(), DELIVERY_WAIT_MAX, is_pending));
+        self.changed.wait_while_for(&mut self.state.lock(), is_pending, DELIVERY_WAIT_MAX);
     }
 
     /// Returns the batch for the next heartbeat.
     pub(crate) fn batch(&self) -> Option<pb::AdminActions> {
-        let State { queue, is_delivered, .. } = &mut *self.lock();
+        let State { queue, is_delivered, .. } = &mut *self.state.lock();
         queue.batch(|| {
             *is_delivered = false;
             SystemEntropy.next_u64()
@@ -66,7 +62,7 @@ impl AuditLog {
 
     /// Handles the reply to a heartbeat that carried the batch `sent`.
     pub(crate) fn replied(&self, sent: Option<u64>, reply: &pb::HeartbeatReply) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if reply.leader && !reply.follows_root {
             state.is_wanted = reply.policy.is_some();
             state.is_delivered |= sent.is_some();

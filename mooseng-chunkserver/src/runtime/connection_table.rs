@@ -7,8 +7,8 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::net::{IpAddr, Shutdown, TcpListener};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::Threads;
@@ -20,6 +20,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::tls::NodeTls;
 use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::ChunkCause;
+use parking_lot::Mutex;
 
 use crate::runtime::connection::{Service, serve};
 use crate::runtime::outbox::Outbox;
@@ -163,7 +164,7 @@ impl Connections {
     pub(crate) fn begin(self: &Arc<Self>, service: &Arc<Service>, socket: Arc<Socket>, source: IpAddr) {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
         service.counters.accepted.add(1);
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         if open.sockets.len() >= self.max {
             let count = self.max.div_ceil(EVICTED_AT_ONCE);
             open.close_idle(service.clock.monotonic(), IDLE_TIMEOUT_WHEN_FULL, count, None);
@@ -181,17 +182,17 @@ impl Connections {
         let spawned = self.threads.spawn("connection", move || {
             let admit = |principal: &Principal| this.admit(&service, id, principal);
             serve(&service, socket, admit, |principal, outbox| this.track(id, principal.role, outbox));
-            this.lock().remove(id);
+            this.open.lock().remove(id);
         });
         if let Err(error) = spawned {
             tracing::error!(%error, "failed to start a connection thread; closing the connection");
-            self.lock().remove(id);
+            self.open.lock().remove(id);
         }
     }
 
     /// Closes the connections of clients that have been idle for [`IDLE_TIMEOUT`].
     pub(crate) fn expire(&self, now: Duration) {
-        self.lock().close_idle(now, IDLE_TIMEOUT, usize::MAX, None);
+        self.open.lock().close_idle(now, IDLE_TIMEOUT, usize::MAX, None);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -209,7 +210,7 @@ impl Connections {
     }
 
     fn admit_at(&self, id: u64, principal: &Principal, limit: u32, now: Duration) -> Result<(), CallError> {
-        let (mut open, max) = (self.lock(), self.max - self.max / RESERVED);
+        let (mut open, max) = (self.open.lock(), self.max - self.max / RESERVED);
         if principal.role == Role::Client && !open.make_room_for_client(max, now) {
             let message = format!("the server has {max} connections, its limit for clients");
             return Err(CallError::Unavailable { message });
@@ -220,7 +221,7 @@ impl Connections {
     /// Makes a client's connection expire when it is idle.
     fn track(&self, id: u64, role: Role, outbox: &Arc<Outbox>) {
         if role == Role::Client {
-            self.lock().clients.insert(id, Arc::clone(outbox));
+            self.open.lock().clients.insert(id, Arc::clone(outbox));
         }
     }
 
@@ -231,15 +232,11 @@ impl Connections {
         if let Err(error) = rustix::net::shutdown(listener, rustix::net::Shutdown::Both) {
             tracing::warn!(%error, "failed to shut down the listener");
         }
-        for socket in self.lock().sockets.values() {
+        for socket in self.open.lock().sockets.values() {
             // An error means that the connection has ended already.
             drop(socket.shutdown(Shutdown::Read));
         }
         self.threads.join();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -278,15 +275,15 @@ mod tests {
             let (_, writer) = FrameStream::new(Arc::clone(&socket)).unwrap().split();
             let times = (Arc::default(), Role::Client);
             let outbox = Arc::new(Outbox::new(writer, Arc::default(), Arc::clone(&clock) as _, times));
-            connections.lock().sockets.insert(id, socket);
+            connections.open.lock().sockets.insert(id, socket);
             connections.track(id, Role::Client, &outbox);
             (client, outbox)
         });
         outbox.begin_request(Header::default());
         connections.expire(IDLE_TIMEOUT / 2);
-        assert_eq!(connections.lock().sockets.len(), 2);
+        assert_eq!(connections.open.lock().sockets.len(), 2);
         connections.expire(clock.monotonic() + IDLE_TIMEOUT);
-        assert_eq!(Vec::from_iter(connections.lock().sockets.keys().copied()), [1]);
+        assert_eq!(Vec::from_iter(connections.open.lock().sockets.keys().copied()), [1]);
         assert_eq!((&idle).read(&mut [0]).unwrap(), 0);
     }
 

@@ -2,8 +2,8 @@
 //! connection. Reads and writes of this server's own copies go directly to its disks' threads.
 
 use std::io::IoSlice;
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::{Buffer, BufferPool};
@@ -12,6 +12,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ChunkCause;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::runtime::connection::{Service, stopping};
 use crate::service::completion::{error_chain, fault};
@@ -63,7 +64,7 @@ impl Copier {
     }
 
     fn peers(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock()
     }
 }
 

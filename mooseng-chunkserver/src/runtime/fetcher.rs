@@ -8,7 +8,7 @@ mod small;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_protocol::handshake::Caller;
@@ -16,6 +16,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::ReplicaId;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::small::Sources;
 use crate::repair::fetch::{Fetch, FetchError, is_small, placed_like};
@@ -198,8 +199,8 @@ impl Fetcher {
         std::thread::scope(|scope| {
             loop {
                 let idle = |state: &mut State| state.ready.is_empty() && !state.stopping;
-                let waited = self.work.wait_while(self.lock(), idle);
-                let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+                let mut state = self.lock();
+                self.work.wait_while(&mut state, idle);
                 if state.stopping {
                     return;
                 }
@@ -218,7 +219,7 @@ impl Fetcher {
     fn import_piece<'s>(self: &'s Arc<Self>, scope: &'s std::thread::Scope<'s, '_>, transfer: Transfer) {
         let slot = Arc::new(Mutex::new(Some(transfer)));
         let run = move || {
-            let transfer = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let transfer = slot.lock().take();
             transfer.into_iter().for_each(|transfer| self.fetch_piece(transfer));
         };
         if std::thread::Builder::new().name("import".into()).spawn_scoped(scope, run.clone()).is_err() {
@@ -396,11 +397,11 @@ impl Fetcher {
     }
 
     fn lock_throttle(&self) -> MutexGuard<'_, Throttle> {
-        self.throttle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.throttle.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Returns the transfer's connection to a server, opening it on first use.

@@ -10,10 +10,11 @@ mod priority;
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use mooseng_env::{Signal, Threads};
+use mooseng_env::{Condvar, Threads};
 use mooseng_types::ReplicaId;
+use parking_lot::{Mutex, MutexGuard};
 
 use mooseng_env::BufferPool;
 use priority::{Arbiter, Class};
@@ -49,8 +50,8 @@ pub(crate) struct IoPool {
 #[derive(Debug, Default)]
 struct Shared {
     queue: Mutex<Queue>,
-    work: Signal,
-    not_full: Signal,
+    work: Condvar,
+    not_full: Condvar,
 }
 
 #[derive(Default)]
@@ -102,8 +103,9 @@ impl IoPool {
         job: impl FnOnce() + Send + 'static,
     ) -> Result<(), QueueError> {
         let full = |queue: &mut Queue| queue.waiting >= QUEUE_MAX && !queue.stopping;
-        let queue = self.shared.not_full.wait_while(self.shared.lock(), full);
-        self.shared.add(queue.unwrap_or_else(PoisonError::into_inner), replica, Box::new(job))
+        let mut queue = self.shared.lock();
+        self.shared.not_full.wait_while(&mut queue, full);
+        self.shared.add(queue, replica, Box::new(job))
     }
 
     /// Queues a job unless the queue is full.
@@ -145,7 +147,7 @@ impl IoPool {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     fn add(
@@ -191,7 +193,7 @@ impl Shared {
         loop {
             let idle =
                 |queue: &mut Queue| !(queue.has_client() || queue.has_background() || queue.is_drained());
-            queue = self.work.wait_while(queue, idle).unwrap_or_else(PoisonError::into_inner);
+            self.work.wait_while(&mut queue, idle);
             let (client, background) = (queue.has_client(), queue.has_background());
             queue = match queue.arbiter.next(client, background) {
                 Some(Class::Client) => self.run_client_job(queue),
@@ -269,14 +271,14 @@ mod tests {
         for turn in 0..200 {
             for chunk in 0..3 {
                 let done = Arc::clone(&done);
-                let job = move || done.lock().unwrap().entry(chunk).or_default().push(turn);
+                let job = move || done.lock().entry(chunk).or_default().push(turn);
                 pool.submit(Some(ReplicaId::full_copy(ChunkId::from_raw(chunk))), job).unwrap();
             }
         }
         pool.stop();
         assert_eq!(pool.submit(None, || ()), Err(QueueError));
         let expected: Vec<u32> = (0..200).collect();
-        let done = done.lock().unwrap();
+        let done = done.lock();
         assert_eq!(done.len(), 3);
         assert!(done.values().all(|sequence| *sequence == expected));
     }
@@ -310,7 +312,7 @@ mod tests {
             let (started, wait) = (started.clone(), Arc::clone(&wait));
             let slow = move || {
                 started.send(()).unwrap();
-                wait.lock().unwrap().recv().unwrap();
+                wait.lock().recv().unwrap();
             };
             pool.submit_background(slow).unwrap();
         }

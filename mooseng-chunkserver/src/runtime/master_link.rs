@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Agent;
 use mooseng_protocol::transport::Mux;
+use parking_lot::Mutex;
 
 use crate::control::cell_epochs::{CellEpochs, StatedEpochs};
 use crate::control::epoch::Epoch;
@@ -53,14 +54,14 @@ pub(crate) struct LinkContext {
 
 impl LinkContext {
     fn wanted(&self) -> BTreeSet<String> {
-        let discovered = self.discovered.lock().unwrap_or_else(PoisonError::into_inner);
+        let discovered = self.discovered.lock();
         self.configured.union(discovered.addresses()).cloned().collect()
     }
 
     /// Returns the masters, the leader first.
     fn leader_first(&self) -> Vec<String> {
         let mut masters = Vec::from_iter(self.wanted());
-        let leader = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
+        let leader = self.leader.lock();
         masters.sort_by_key(|master| *master != *leader);
         masters
     }
@@ -152,7 +153,7 @@ fn connect(
 ) -> Result<Arc<Mux>, CallError> {
     let (for_push, stated) = (Arc::clone(context), Arc::clone(stated));
     let on_push = move |kind: u16, body: Bytes| {
-        let stated = stated.lock().unwrap_or_else(PoisonError::into_inner);
+        let stated = stated.lock();
         for_push.dispatcher.dispatch(kind, &body, |cell| for_push.cell_epochs.obeys(&stated, cell));
     };
     let own = &context.caller.hello;
@@ -195,19 +196,19 @@ fn exchange(
                 audit.replied(request.actions.map(|batch| batch.id), &reply);
                 context.epoch.observe(reply.epoch)?;
                 let epochs = context.cell_epochs.observe(&reply.cells);
-                *stated.lock().unwrap_or_else(PoisonError::into_inner) = epochs;
+                *stated.lock() = epochs;
                 if reply.holds_deletions {
                     cluster_clock.hold_deletions(sent);
                 }
                 if reply.leader {
                     cluster_clock.learn(&**clock, sent, reply.wall_ns);
-                    master.clone_into(&mut context.leader.lock().unwrap_or_else(PoisonError::into_inner));
+                    master.clone_into(&mut context.leader.lock());
                 }
                 credentials.endpoint.policy_seen(reply.policy);
                 heartbeat_state.on_heartbeat_reply(reporter, &reply);
                 if reply.leader {
                     context.dispatcher.leader_replied();
-                    if context.discovered.lock().unwrap_or_else(PoisonError::into_inner).learn(&reply) {
+                    if context.discovered.lock().learn(&reply) {
                         context.dispatcher.apply_settings(&reply);
                     }
                 }

@@ -12,11 +12,11 @@ use std::collections::VecDeque;
 use std::io;
 use std::net::Shutdown;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use mooseng_env::{Clock, Signal};
+use mooseng_env::{Clock, Condvar};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
@@ -24,6 +24,7 @@ use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::{self, Outcome, RpcMetrics};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameWriter;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::repair::client_latency::ClientLatency;
 use crate::store::{FileBytes, StoreError};
@@ -48,9 +49,9 @@ const UNCONSUMED_MAX: usize = 256;
 pub(crate) struct Outbox {
     state: Mutex<State>,
     /// Signalled when a request ends or sending stops.
-    ended: Signal,
+    ended: Condvar,
     /// The sending thread has something to do.
-    to_send: Signal,
+    to_send: Condvar,
     /// The server is closing the connection. Set under the lock of `state`, while no request is in flight.
     retired: AtomicBool,
     writer: Mutex<FrameWriter>,
@@ -140,7 +141,7 @@ impl Outbox {
         let state = Mutex::new(State { last_active: clock.monotonic(), ..State::default() });
         let encrypted = writer.socket().is_encrypted();
         let writer = Mutex::new(writer);
-        let (ended, to_send, retired) = (Signal::default(), Signal::default(), AtomicBool::new(false));
+        let (ended, to_send, retired) = (Condvar::default(), Condvar::default(), AtomicBool::new(false));
         Self { state, ended, to_send, retired, writer, encrypted, rpc_metrics, clock, clients }
     }
 
@@ -153,8 +154,8 @@ impl Outbox {
         let full = |state: &mut State| {
             state.in_flight >= IN_FLIGHT_MAX || state.reads_in_flight + read > READS_IN_FLIGHT_MAX
         };
-        let waited = self.ended.wait_while(self.lock(), full);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.lock();
+        self.ended.wait_while(&mut state, full);
         state.in_flight += 1;
         state.reads_in_flight += read;
         request
@@ -182,7 +183,7 @@ impl Outbox {
     /// Waits until every request has had its reply.
     pub(crate) fn wait_until_idle(&self) {
         let busy = |state: &mut State| state.in_flight > 0 || state.busy;
-        drop(self.ended.wait_while(self.lock(), busy));
+        self.ended.wait_while(&mut self.lock(), busy);
     }
 
     /// Sends the reply to `request`: immediately as far as the socket buffer allows, otherwise on the sender thread.
@@ -242,13 +243,12 @@ impl Outbox {
     pub(crate) fn send_until_closed(&self) {
         loop {
             let idle = |state: &mut State| state.busy || state.pending.is_empty() && !state.closed;
-            let state = self.lock();
-            let mut state = if state.unconsumed.is_empty() {
-                self.to_send.wait_while(state, idle).unwrap_or_else(PoisonError::into_inner)
+            let mut state = self.lock();
+            if state.unconsumed.is_empty() {
+                self.to_send.wait_while(&mut state, idle);
             } else {
-                let waited = self.to_send.wait_timeout_while(state, CONSUMED_AFTER, idle);
-                waited.unwrap_or_else(PoisonError::into_inner).0
-            };
+                self.to_send.wait_while_for(&mut state, idle, CONSUMED_AFTER);
+            }
             if state.pending.is_empty() && state.closed && !state.busy {
                 return;
             }
@@ -273,7 +273,7 @@ impl Outbox {
         let all = state.broken || new_request && state.in_flight == 0;
         // If another thread is sending, the check is repeated later.
         let unsent = match self.writer.try_lock() {
-            Ok(writer) if !all => writer.socket().unsent_bytes(),
+            Some(writer) if !all => writer.socket().unsent_bytes(),
             _ => u64::MAX,
         };
         let acknowledged = state.sent_bytes.saturating_sub(unsent);
@@ -430,11 +430,11 @@ impl Outbox {
     }
 
     fn lock_writer(&self) -> MutexGuard<'_, FrameWriter> {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.writer.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

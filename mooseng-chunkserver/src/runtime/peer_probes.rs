@@ -2,7 +2,6 @@
 //! slow link: they are small, and may take another route.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use mooseng_protocol::health::ProbeSeries;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
+use parking_lot::Mutex;
 
 use crate::copy_events::CopyEvents;
 
@@ -29,14 +29,18 @@ pub(crate) struct PeerProbes(Mutex<Vec<(pb::ServerAddress, u32)>>);
 impl PeerProbes {
     /// Replaces the peers, and keeps the results of those that stay.
     pub(crate) fn set_peers(&self, peers: &[pb::ServerAddress]) {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         let result = |peer| known.iter().find(|(it, _)| it == peer).map_or(0, |(_, ms)| *ms);
         *known = peers.iter().map(|peer| (peer.clone(), result(peer))).collect();
     }
 
     /// Returns the results for a heartbeat.
     pub(crate) fn latencies(&self) -> Vec<pb::PeerLatency> {
-        self.lock().iter().map(|(peer, ms)| pb::PeerLatency { server: peer.server, probe_ms: *ms }).collect()
+        self.0
+            .lock()
+            .iter()
+            .map(|(peer, ms)| pb::PeerLatency { server: peer.server, probe_ms: *ms })
+            .collect()
     }
 
     /// Probes the peers until shutdown.
@@ -44,7 +48,7 @@ impl PeerProbes {
         let request = pb::EchoRequest { data: Bytes::from(vec![0; ECHO_BYTES]) };
         let mut links = BTreeMap::<String, Link>::new();
         while !events.stopping() {
-            let addresses: Vec<_> = self.lock().iter().map(|(peer, _)| peer.address.clone()).collect();
+            let addresses: Vec<_> = self.0.lock().iter().map(|(peer, _)| peer.address.clone()).collect();
             links.retain(|address, _| addresses.contains(address));
             for address in addresses {
                 let link = links.entry(address.clone()).or_default();
@@ -57,16 +61,12 @@ impl PeerProbes {
                     };
                     link.series.record(clock.monotonic(), took);
                 }
-                for (_, ms) in self.lock().iter_mut().filter(|(peer, _)| peer.address == address) {
+                for (_, ms) in self.0.lock().iter_mut().filter(|(peer, _)| peer.address == address) {
                     *ms = link.series.typical_ms();
                 }
             }
             events.wait_for_stop(ROUND);
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<(pb::ServerAddress, u32)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

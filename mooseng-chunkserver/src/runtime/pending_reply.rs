@@ -1,9 +1,10 @@
 //! Joins the local and the downstream result of a modification, which arrive on different threads.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mooseng_protocol::status::CallError;
 use mooseng_types::ChunkCause;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::watchdog::Watchdog;
@@ -45,7 +46,7 @@ impl PendingReply {
     }
 
     fn finish(&self, update: impl FnOnce(&mut Completion) -> Option<Result<(), CallError>>) {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
         let outcome = update(&mut state.0);
         let reply = if outcome.is_some() { state.1.take() } else { None };
         drop(state);
@@ -86,7 +87,7 @@ impl DiskReplies {
     }
 
     fn lock(&self) -> MutexGuard<'_, Watchdog<Arc<PendingReply>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,8 +1,8 @@
 //! Assembles the chunkserver. Components start in order and stop in reverse order.
 
 use std::net::{SocketAddr, TcpListener};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_env::daemon::{open_files_limit, raise_open_files};
@@ -13,6 +13,7 @@ use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::transport::Socket;
 use mooseng_types::ClusterId;
+use parking_lot::Mutex;
 
 use crate::config::Config;
 use crate::control::cell_epochs::CellEpochs;

@@ -14,8 +14,8 @@
 
 use std::collections::HashMap;
 use std::io::IoSlice;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Threads};
@@ -25,6 +25,7 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Mux};
 use mooseng_types::{ChunkCause, ServerId};
+use parking_lot::Mutex;
 
 use crate::runtime::round_trip::RoundTrip;
 use crate::service::completion::{blame, fault};
@@ -129,7 +130,7 @@ struct Deadlines {
 
 impl std::fmt::Debug for Outstanding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Waiting").field("due", &lock(&self.due).requests.len()).finish_non_exhaustive()
+        f.debug_struct("Waiting").field("due", &self.due.lock().requests.len()).finish_non_exhaustive()
     }
 }
 
@@ -140,7 +141,7 @@ impl Outstanding {
 
     /// Registers a request that times out at `until_ms`.
     fn begin(&self, now_ms: u64, until_ms: u64, done: Callback) -> u64 {
-        let mut due = lock(&self.due);
+        let mut due = self.due.lock();
         if due.requests.is_empty() {
             self.last_reply_ms.store(now_ms, Ordering::Release);
         }
@@ -152,7 +153,7 @@ impl Outstanding {
 
     /// Completes a request unless it has timed out.
     fn end(&self, id: u64, result: Result<(), CallError>, now_ms: u64) {
-        let mut due = lock(&self.due);
+        let mut due = self.due.lock();
         if !matches!(result, Err(CallError::Transport(_))) {
             self.last_reply_ms.store(now_ms, Ordering::Release);
         }
@@ -166,7 +167,7 @@ impl Outstanding {
     }
 
     fn fail_overdue(&self, now_ms: u64) {
-        let mut due = lock(&self.due);
+        let mut due = self.due.lock();
         let overdue: Vec<u64> =
             due.requests.iter().filter(|(_, (until, _))| *until <= now_ms).map(|(id, _)| *id).collect();
         let expired: Vec<_> = overdue.iter().filter_map(|id| due.requests.remove(id)).collect();
@@ -179,7 +180,7 @@ impl Outstanding {
     /// Whether requests are outstanding and no reply has arrived for [`PROBE_AFTER`] and two round trips.
     fn is_quiet(&self, now_ms: u64, rtt: Duration) -> bool {
         let since = now_ms.saturating_sub(self.last_reply_ms.load(Ordering::Acquire));
-        u128::from(since) >= (PROBE_AFTER + 2 * rtt).as_millis() && !lock(&self.due).requests.is_empty()
+        u128::from(since) >= (PROBE_AFTER + 2 * rtt).as_millis() && !self.due.lock().requests.is_empty()
     }
 }
 
@@ -197,7 +198,7 @@ impl Connected {
                     death = ?peer_failure,
                     "the next server in a write chain is dead; closing the connection"
                 );
-                lock(&self.outstanding.due).silent = peer_failure == PeerFailure::Silent;
+                self.outstanding.due.lock().silent = peer_failure == PeerFailure::Silent;
                 self.mux.close();
             }
             None => last_reply.store(to_ms(clock.monotonic()), Ordering::Release),
@@ -235,7 +236,7 @@ impl Link {
         clock: &dyn Clock,
         rtt: Duration,
     ) -> Result<Arc<Connected>, CallError> {
-        let mut slot = lock(&self.connected);
+        let mut slot = self.connected.lock();
         if let Some(connected) = slot.as_ref().filter(|connected| !connected.mux.is_closed()) {
             return Ok(Arc::clone(connected));
         }
@@ -318,10 +319,10 @@ impl WriteChain {
     pub(crate) fn check_health(&self) {
         let (now, rtt) = (self.now_ms(), self.round_trip.get());
         let links: Vec<_> =
-            lock(&self.links).iter().map(|(to, link)| (to.clone(), Arc::clone(link))).collect();
+            self.links.lock().iter().map(|(to, link)| (to.clone(), Arc::clone(link))).collect();
         for (address, link) in links {
             // A locked link is reconnecting.
-            let connected = link.connected.try_lock().ok().and_then(|slot| slot.clone());
+            let connected = link.connected.try_lock().and_then(|slot| slot.clone());
             let Some(connected) = connected else { continue };
             connected.outstanding.fail_overdue(now);
             let is_recent = now.saturating_sub(link.used_ms.load(Ordering::Acquire)) < to_ms(KEEP_WARM);
@@ -350,9 +351,9 @@ impl WriteChain {
 
     /// Closes all connections.
     pub(crate) fn close(&self) {
-        let links = std::mem::take(&mut *lock(&self.links));
+        let links = std::mem::take(&mut *self.links.lock());
         for link in links.into_values() {
-            let connected = lock(&link.connected).take();
+            let connected = link.connected.lock().take();
             if let Some(connected) = connected {
                 connected.mux.close();
             }
@@ -361,14 +362,14 @@ impl WriteChain {
     }
 
     fn link(&self, address: &str) -> Arc<Link> {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         if let Some(link) = links.get(address) {
             return Arc::clone(link);
         }
         if links.len() >= LINKS_MAX {
             let in_use = |link: &Arc<Link>| match link.connected.try_lock() {
-                Ok(slot) => slot.as_ref().is_some_and(|it| !lock(&it.outstanding.due).requests.is_empty()),
-                Err(_) => true,
+                Some(slot) => slot.as_ref().is_some_and(|it| !it.outstanding.due.lock().requests.is_empty()),
+                None => true,
             };
             links.retain(|_, link| in_use(link));
         }
@@ -388,10 +389,6 @@ fn silent_error(message: &str) -> CallError {
 
 fn to_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

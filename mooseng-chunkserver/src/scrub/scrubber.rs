@@ -2,11 +2,12 @@
 //! calls [`Scrubber::step`] on a thread that may block on the disk, until no work remains.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_types::ReplicaId;
+use parking_lot::Mutex;
 
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::scrub::checkpoint;
@@ -92,7 +93,7 @@ impl Scrubber {
 
     /// Queues a copy on this disk for verification.
     pub(crate) fn enqueue(&self, replica: ReplicaId) -> Result<(), QueueFull> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.verifying.as_ref().is_some_and(|running| running.replica() == replica) {
             return Ok(());
         }
@@ -106,28 +107,28 @@ impl Scrubber {
     /// Reloads the checkpoint, because the disk may have been replaced.
     pub(crate) fn reload_checkpoint(&self, disk: &ChunkDisk) {
         let progress = load_checkpoint(disk);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.scrub = state.scrub.with_progress(progress);
     }
 
     /// Returns the progress of the scrub pass.
     pub(crate) fn progress(&self) -> Progress {
-        self.lock().scrub.progress()
+        self.state.lock().scrub.progress()
     }
 
     /// Returns the scrub period in seconds; 0 if scrubbing is disabled.
     pub(crate) fn period_s(&self) -> u64 {
-        self.lock().scrub.period().map_or(0, |period| period.as_secs())
+        self.state.lock().scrub.period().map_or(0, |period| period.as_secs())
     }
 
     /// Whether scrubbing is disabled.
     pub(crate) fn is_disabled(&self) -> bool {
-        self.lock().scrub.is_disabled()
+        self.state.lock().scrub.is_disabled()
     }
 
     /// Applies a change to the scrub schedule.
     pub(crate) fn update_schedule(&self, change: impl FnOnce(&mut ScrubSchedule)) {
-        change(&mut self.lock().scrub);
+        change(&mut self.state.lock().scrub);
     }
 
     /// Claims the right to call [`Self::step`] until [`Self::release`]. Returns `false` if it is already taken.
@@ -149,7 +150,7 @@ impl Scrubber {
             Work::Nothing => false,
             Work::List(after) => {
                 let (replicas, remaining) = store.copies_after(self.disk, after, LIST_BATCH);
-                let scrub = &mut self.lock().scrub;
+                let scrub = &mut self.state.lock().scrub;
                 // A pass that was started meanwhile must not skip the earlier copies.
                 if scrub.progress().position == after {
                     scrub.listed(now, replicas, remaining);
@@ -170,7 +171,7 @@ impl Scrubber {
     }
 
     fn next(&self, store: &Store, events: &CopyEvents, now: Now) -> Work {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if let Some(current) = state.verifying.take() {
             return Work::Requested(current);
         }
@@ -201,7 +202,7 @@ impl Scrubber {
 
     fn verify(&self, events: &CopyEvents, mut verification: Verification) {
         match verification.step() {
-            Ok(VerifyStatus::InProgress) => self.lock().verifying = Some(verification),
+            Ok(VerifyStatus::InProgress) => self.state.lock().verifying = Some(verification),
             Ok(status) => verification.report(status),
             Err(error) => {
                 tracing::warn!(%error, "failed to verify a copy");
@@ -217,10 +218,10 @@ impl Scrubber {
         let replica = verification.replica();
         let before = verification.verified_bytes();
         let status = verification.step();
-        self.lock().scrub.piece_read(now, verification.verified_bytes().saturating_sub(before));
+        self.state.lock().scrub.piece_read(now, verification.verified_bytes().saturating_sub(before));
         let damaged = match status {
             Ok(VerifyStatus::InProgress) => {
-                self.lock().scrubbed = Some(verification);
+                self.state.lock().scrubbed = Some(verification);
                 return;
             }
             Ok(status) => {
@@ -235,19 +236,15 @@ impl Scrubber {
                 matches!(error, StoreError::Broken { .. })
             }
         };
-        self.lock().scrub.read(now, replica, damaged);
+        self.state.lock().scrub.read(now, replica, damaged);
     }
 
     /// Writes the scrub checkpoint if one is due.
     pub(crate) fn save(&self, store: &Store, now: Duration, stopping: bool) {
         let Some(disk) = store.disks().get(self.disk).filter(|disk| !disk.failed()) else { return };
-        let due = self.lock().scrub.save_due(now, stopping);
+        let due = self.state.lock().scrub.save_due(now, stopping);
         if let Some(progress) = due {
             disk.write_small_file(CHECKPOINT_FILE, &checkpoint::encode(&progress));
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

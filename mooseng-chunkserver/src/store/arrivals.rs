@@ -1,9 +1,10 @@
 //! Publishes complete fetched copies. The small ones of a batch share one append to each disk's container, and the
 //! copies that they relocate share a bundle in the quarantine.
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use mooseng_types::ChunkVersion;
+use parking_lot::MutexGuard;
 
 use super::Store;
 use super::chunk::bundling::{Locked, bundle};

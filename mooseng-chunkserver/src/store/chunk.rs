@@ -19,14 +19,15 @@ pub(super) mod staging;
 pub(super) mod verify;
 mod write;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mooseng_env::{DiskFile, Signal};
+use mooseng_env::{Condvar, DiskFile};
 use mooseng_erasure::{Sketch, Sketcher};
 use mooseng_protocol::token::Token;
 use mooseng_types::{BLOCK_SIZE, ChunkVersion, ReplicaId};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
@@ -57,7 +58,7 @@ pub(crate) struct Chunk {
     /// The origin for the sidecar, or 0. It is known once the copy has been opened, and changes under the lock.
     origin: AtomicU32,
     state: Mutex<State>,
-    idle: Signal,
+    idle: Condvar,
 }
 
 #[derive(Debug)]
@@ -201,7 +202,7 @@ impl Chunk {
             surplus: AtomicBool::new(false),
             origin: AtomicU32::new(0),
             state: Mutex::new(state),
-            idle: Signal::default(),
+            idle: Condvar::default(),
         }
     }
 
@@ -313,12 +314,12 @@ impl Chunk {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Takes the lock if it is free.
     pub(super) fn try_lock(&self) -> Option<MutexGuard<'_, State>> {
-        self.state.try_lock().ok()
+        self.state.try_lock()
     }
 
     /// Takes the lock once no reader is active. Times out on a stalled reader.
@@ -329,8 +330,7 @@ impl Chunk {
         }
         state.writers_waiting += 1;
         let reading = |state: &mut State| state.readers > 0;
-        let waited = self.idle.wait_timeout_while(state, READERS_WAIT, reading);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        self.idle.wait_while_for(&mut state, reading, READERS_WAIT);
         state.writers_waiting -= 1;
         if state.writers_waiting == 0 {
             self.idle.notify_all();
@@ -344,7 +344,9 @@ impl Chunk {
     /// Takes the lock once no modification is waiting, in order to take a permit.
     pub(super) fn lock_for_read(&self) -> MutexGuard<'_, State> {
         let waiting = |state: &mut State| state.writers_waiting > 0;
-        self.idle.wait_while(self.lock(), waiting).unwrap_or_else(PoisonError::into_inner)
+        let mut state = self.lock();
+        self.idle.wait_while(&mut state, waiting);
+        state
     }
 
     pub(super) fn permit(self: &Arc<Self>, state: &mut State) -> ReadPermit {

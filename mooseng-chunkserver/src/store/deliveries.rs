@@ -2,10 +2,11 @@
 //! copy, a shard stays invisible until it is complete.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_types::{ChunkVersion, ReplicaId};
+use parking_lot::Mutex;
 
 use super::chunk::Chunk;
 use super::chunk::staging::StagedCopy;
@@ -59,7 +60,7 @@ impl DeliveryReceiver {
                 version: piece.version,
                 last_piece_at: now,
             };
-            self.lock().insert(chunk.id(), delivery);
+            self.0.lock().insert(chunk.id(), delivery);
             Ok(())
         });
         taken.inspect_err(|_| chunk.cancel_placement())
@@ -68,7 +69,7 @@ impl DeliveryReceiver {
     /// Returns the file that this piece continues or begins.
     fn resume(&self, chunk: &Arc<Chunk>, piece: &DeliveredPiece) -> Result<StagedCopy, StoreError> {
         let replica = chunk.id();
-        let before = self.lock().remove(&replica);
+        let before = self.0.lock().remove(&replica);
         if piece.offset > 0 {
             let fits =
                 |it: &PartialDelivery| (it.version, it.incoming.length()) == (piece.version, piece.offset);
@@ -78,7 +79,7 @@ impl DeliveryReceiver {
                 .map(|it| it.incoming)
                 .ok_or(StoreError::Invalid { part: replica, what });
         }
-        if self.lock().len() >= WAITING_MAX {
+        if self.0.lock().len() >= WAITING_MAX {
             return Err(StoreError::Busy { part: replica, why: "too many deliveries are in progress" });
         }
         StagedCopy::begin(Arc::clone(chunk))
@@ -89,11 +90,7 @@ impl DeliveryReceiver {
         let is_expired = |_: &ReplicaId, it: &mut PartialDelivery| {
             Arc::ptr_eq(&it.chunk.disk, disk) && now >= it.last_piece_at + TIMEOUT
         };
-        let expired: Vec<_> = self.lock().extract_if(.., is_expired).collect();
+        let expired: Vec<_> = self.0.lock().extract_if(.., is_expired).collect();
         expired.into_iter().map(|(_, it)| it.chunk).inspect(|chunk| chunk.cancel_placement()).collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, PartialDelivery>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,12 +16,13 @@ mod unsynced;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::{Disk, disk::OpenMode};
 use mooseng_types::ClusterId;
 use mooseng_types::metrics::Counter;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::anchor::{AnchoredDisk, out_of_files};
 use self::change_log::ChangeLog;
@@ -219,7 +220,7 @@ impl ChunkDisk {
 
     /// Takes the disk out of service without a failure, or returns it to service.
     pub(super) fn set_offline(&self, out: bool) {
-        self.reason.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.reason.lock().clear();
         self.failed.store(out, Ordering::Release);
     }
 
@@ -273,7 +274,7 @@ impl ChunkDisk {
     }
 
     fn lock_fingerprint(&self) -> MutexGuard<'_, Option<Fingerprint>> {
-        self.fingerprint.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fingerprint.lock()
     }
 }
 

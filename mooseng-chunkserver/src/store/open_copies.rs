@@ -6,7 +6,9 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 /// Copies kept open per disk, to bound the number of open files.
 const OPEN_PER_DISK: usize = 2048;
@@ -52,7 +54,7 @@ impl<C: Closable> OpenCopies<C> {
     /// Closes the longest unused copies beyond the descriptor limit. Returns whether that limit is met.
     pub(super) fn trim(&self) -> bool {
         let max = self.hard_max.load(Ordering::Relaxed);
-        if self.lock().len() <= max {
+        if self.copies.lock().len() <= max {
             return true;
         }
         let mut by_age = self.list();
@@ -65,7 +67,7 @@ impl<C: Closable> OpenCopies<C> {
     pub(super) fn opened(&self, copy: &Arc<C>) {
         let max = self.max.load(Ordering::Relaxed);
         let mut by_age = {
-            let mut copies = self.lock();
+            let mut copies = self.copies.lock();
             copies.insert(address(&**copy), Arc::downgrade(copy));
             if copies.len() <= max {
                 return;
@@ -85,16 +87,12 @@ impl<C: Closable> OpenCopies<C> {
 
     /// Removes a closed copy.
     pub(super) fn closed(&self, copy: &C) {
-        self.lock().remove(&address(copy));
+        self.copies.lock().remove(&address(copy));
     }
 
     /// The copies with open files, in no order.
     pub(super) fn list(&self) -> Vec<Arc<C>> {
-        living(&mut self.lock())
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<usize, Weak<C>>> {
-        self.copies.lock().unwrap_or_else(PoisonError::into_inner)
+        living(&mut self.copies.lock())
     }
 }
 

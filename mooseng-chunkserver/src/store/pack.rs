@@ -18,12 +18,13 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{self, Arc, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile};
 use mooseng_types::{ChunkId, ChunkVersion, ClusterId};
+use parking_lot::Mutex;
 
 use super::sidecar::decode_table;
 use compact::Schedule;
@@ -121,15 +122,12 @@ pub(crate) struct Packs {
     /// Held while waiting for `writer`, so that a thread that releases `writer` cannot retake it first.
     next_writer: Mutex<()>,
     /// Held during every change, including its syncs.
-    writer: Mutex<Writer>,
+    /// A standard mutex, so that a panic poisons it and no change follows a half-made one.
+    writer: sync::Mutex<Writer>,
     /// Never held during reads, writes or syncs.
     table: Mutex<Table>,
     /// The containers that were not loaded. Never held during I/O.
     skipped: Mutex<Vec<PathBuf>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Packs {
@@ -149,7 +147,7 @@ impl Packs {
             deletes: Group::default(),
             schedule: Mutex::default(),
             next_writer: Mutex::default(),
-            writer: Mutex::default(),
+            writer: Default::default(),
             table: Mutex::default(),
             skipped: Mutex::default(),
         };
@@ -169,17 +167,17 @@ impl Packs {
 
     /// Returns up to `max` copies after `after`, sorted by chunk.
     pub(crate) fn list_after(&self, after: Option<ChunkId>, max: usize) -> Vec<PackedCopy> {
-        lock(&self.table).entries_after(after).take(max).map(Entry::copy).collect()
+        self.table.lock().entries_after(after).take(max).map(Entry::copy).collect()
     }
 
     /// Looks up a copy without I/O.
     pub(crate) fn get(&self, chunk: ChunkId) -> Option<PackedCopy> {
-        lock(&self.table).find(chunk).map(|(_, entry)| entry.copy())
+        self.table.lock().find(chunk).map(|(_, entry)| entry.copy())
     }
 
     /// Opens a copy and reads its checksums.
     pub(crate) fn record(&self, chunk: ChunkId) -> io::Result<Option<Record>> {
-        let find = || lock(&self.table).find(chunk);
+        let find = || self.table.lock().find(chunk);
         // The loop repeats only if a change has moved the copy meanwhile. Its old place may be gone, or a hole.
         while let Some((name, entry)) = find() {
             let file = self.file(name);
@@ -197,14 +195,14 @@ impl Packs {
     }
 
     pub(crate) fn totals(&self) -> Totals {
-        lock(&self.table).totals()
+        self.table.lock().totals()
     }
 
     /// Waits for the running change and closes all files. Later reads and changes fail.
     pub(crate) fn close(&self) {
-        let mut writer = lock(&self.writer);
+        let mut writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner);
         writer.stop("the disk is out of service".to_owned());
-        lock(&self.table).close();
+        self.table.lock().close();
     }
 
     fn path(&self, name: Name) -> PathBuf {
@@ -213,17 +211,17 @@ impl Packs {
 
     /// Returns the open file of a container.
     fn file(&self, name: Name) -> io::Result<Arc<dyn DiskFile>> {
-        if let Some(file) = lock(&self.table).cached_file(name.number)? {
+        if let Some(file) = self.table.lock().cached_file(name.number)? {
             return Ok(file);
         }
         let file = self.io.open(&self.path(name), OpenMode::Write)?;
-        lock(&self.table).cache_file(name.number, &file);
+        self.table.lock().cache_file(name.number, &file);
         Ok(file)
     }
 
     /// Waits for the exclusive right to change containers.
     fn writer(&self) -> io::Result<MutexGuard<'_, Writer>> {
-        let _next = lock(&self.next_writer);
+        let _next = self.next_writer.lock();
         let writer =
             self.writer.lock().map_err(|_| io::Error::other("a change of a container has panicked"))?;
         writer.check_running()?;

@@ -13,10 +13,11 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mooseng_env::{Disk, disk::OpenMode};
 use mooseng_types::{ChunkVersion, ClusterId, ReplicaId};
+use parking_lot::{Mutex, MutexGuard};
 
 use self::bundles::Bundles;
 pub(crate) use self::listing::ListKey;
@@ -115,7 +116,7 @@ impl Quarantine {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Durably moves in a copy of `length` bytes, whose files must be durable and unused. If the name is taken, the

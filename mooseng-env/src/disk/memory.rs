@@ -5,7 +5,9 @@ use std::io;
 use std::ops::Bound::{Included, Unbounded};
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 use super::pages::Pages;
 use super::{Disk, DiskFile, OpenMode};
@@ -71,7 +73,7 @@ impl MemoryDisk {
     /// Simulates a power cut: `survives` is called once for each unsynced sector to decide whether it is kept. Files
     /// opened before the cut must not be used after it.
     pub fn power_cut(&self, mut survives: impl FnMut() -> bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.power_cuts += 1;
         state.failed_writebacks = false;
         state.names = state.durable_names.clone();
@@ -82,7 +84,7 @@ impl MemoryDisk {
 
     /// Simulates failed write-backs on a running machine: each unsynced sector survives or not, as after a power cut.
     pub fn fail_writebacks(&self, mut survives: impl FnMut() -> bool) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.failed_writebacks = true;
         state.files.values_mut().for_each(|content| content.lose_unsynced(&mut survives));
     }
@@ -90,12 +92,12 @@ impl MemoryDisk {
     /// Kills the process after this many more changes: the next write stores half its pages, and later ones nothing.
     /// `i64::MAX` starts a new process.
     pub fn kill_after(&self, changes: i64) {
-        self.lock().left = changes;
+        self.state.lock().left = changes;
     }
 
     /// Counts a change and returns how many are left: -1 for the one in which the process dies, and less after that.
     fn spend(&self) -> i64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.left < i64::MAX {
             state.left -= 1;
         }
@@ -111,7 +113,7 @@ impl MemoryDisk {
     /// # Errors
     /// There is no such file.
     pub fn without_zeros(&self, path: &Path, length: u64) -> io::Result<Vec<(usize, Vec<u8>)>> {
-        let state = self.lock();
+        let state = self.state.lock();
         let id = state.names.get(path).ok_or_else(not_found)?;
         let content = state.files.get(id).ok_or_else(not_found)?;
         Ok(content.now.without_zeros(index(length)?))
@@ -120,26 +122,22 @@ impl MemoryDisk {
     /// Returns the number of syncs so far.
     #[must_use]
     pub fn syncs(&self) -> u64 {
-        self.lock().syncs
+        self.state.lock().syncs
     }
 
     /// Sets whether every `sync_data` fails.
     pub fn fail_syncs(&self, fail: bool) {
-        self.lock().failing_syncs = fail;
+        self.state.lock().failing_syncs = fail;
     }
 
     /// Sets the capacity for file content.
     pub fn set_capacity(&self, capacity: u64) {
-        self.lock().capacity = capacity;
+        self.state.lock().capacity = capacity;
     }
 
     /// Sets the device id.
     pub fn set_device(&self, device: u64) {
-        self.lock().device = device;
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().device = device;
     }
 }
 
@@ -182,7 +180,7 @@ impl Disk for MemoryDisk {
         if mode == OpenMode::CreateNew {
             self.pass()?;
         }
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let found = state.names.get(path).copied();
         let id = match (mode, found) {
             (OpenMode::CreateNew, Some(_)) => return Err(io::ErrorKind::AlreadyExists.into()),
@@ -205,13 +203,13 @@ impl Disk for MemoryDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         // Directories are durable at once: a lost one would only be created again.
-        self.lock().directories.extend(path.ancestors().map(Path::to_owned));
+        self.state.lock().directories.extend(path.ancestors().map(Path::to_owned));
         Ok(())
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.pass()?;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.syncs += 1;
         if state.failing_syncs {
             return Err(io::Error::other("injected sync failure"));
@@ -227,19 +225,19 @@ impl Disk for MemoryDisk {
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         self.pass()?;
-        self.lock().names.remove(path).map(drop).ok_or_else(not_found)
+        self.state.lock().names.remove(path).map(drop).ok_or_else(not_found)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.pass()?;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let id = state.names.remove(from).ok_or_else(not_found)?;
         state.names.insert(to.to_owned(), id);
         Ok(())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
-        let state = self.lock();
+        let state = self.state.lock();
         if !state.directories.contains(path) {
             return Err(not_found());
         }
@@ -255,24 +253,24 @@ impl Disk for MemoryDisk {
     }
 
     fn space(&self, _path: &Path) -> io::Result<(u64, u64)> {
-        let state = self.lock();
+        let state = self.state.lock();
         Ok((state.capacity, state.capacity.saturating_sub(state.used())))
     }
 
     fn device(&self, path: &Path) -> io::Result<u64> {
-        let state = self.lock();
+        let state = self.state.lock();
         let exists = state.directories.contains(path) || state.names.contains_key(path);
         if exists { Ok(state.device) } else { Err(not_found()) }
     }
 
     fn kept_since(&self, _path: &Path) -> Option<String> {
-        let state = self.lock();
+        let state = self.state.lock();
         Some(format!("power cut {} device {}", state.power_cuts, state.device))
     }
 
     fn sync_all(&self, _path: &Path) -> io::Result<()> {
         self.pass()?;
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.syncs += 1;
         if state.failing_syncs || std::mem::take(&mut state.failed_writebacks) {
             return Err(io::Error::other("injected write-back failure"));
@@ -291,12 +289,12 @@ struct MemoryFile {
 
 impl MemoryFile {
     fn with<T>(&self, change: impl FnOnce(&mut Content) -> T) -> io::Result<T> {
-        let mut state = self.disk.lock();
+        let mut state = self.disk.state.lock();
         state.files.get_mut(&self.id).map(change).ok_or_else(not_found)
     }
 
     fn reserve(&self, length: u64) -> io::Result<()> {
-        let state = self.disk.lock();
+        let state = self.disk.state.lock();
         let have = state.files.get(&self.id).ok_or_else(not_found)?.now.len() as u64;
         let more = length.saturating_sub(have);
         // An operation that needs no more space succeeds on a full disk too.
@@ -335,7 +333,7 @@ impl DiskFile for MemoryFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.disk.pass()?;
-        let mut state = self.disk.lock();
+        let mut state = self.disk.state.lock();
         state.syncs += 1;
         if state.failing_syncs {
             return Err(io::Error::other("injected sync failure"));

@@ -1,9 +1,9 @@
 //! The metrics that every daemon has: its identity, readiness and use of resources.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use mooseng_types::metrics::Samples;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::Daemon;
@@ -36,7 +36,7 @@ impl Process {
     }
 
     pub(super) fn name(&self) -> MutexGuard<'_, String> {
-        self.name.lock().unwrap_or_else(PoisonError::into_inner)
+        self.name.lock()
     }
 
     pub(super) fn collect(&self, is_ready: bool, samples: &mut Samples) {

@@ -2,10 +2,11 @@
 //! that wakes its agent.
 
 use std::net::Shutdown;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 
 use crate::net::Socket;
 use crate::pb;
@@ -69,10 +70,6 @@ struct Open {
     prune_at: usize,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Endpoint {
     /// Creates the endpoint of a node.
     #[must_use]
@@ -98,19 +95,20 @@ impl Endpoint {
     }
 
     pub(crate) fn wake(&self) {
-        *lock(&self.stale) = true;
+        *self.stale.lock() = true;
         self.woken.notify_all();
     }
 
     /// Waits up to `timeout` for [`Endpoint::wake`]. Returns whether it was called since the last wait.
     pub(crate) fn wait(&self, timeout: Duration) -> bool {
-        let waited = self.woken.wait_timeout_while(lock(&self.stale), timeout, |stale| !*stale);
-        std::mem::take(&mut *waited.unwrap_or_else(PoisonError::into_inner).0)
+        let mut stale = self.stale.lock();
+        self.woken.wait_while_for(&mut stale, |stale| !*stale, timeout);
+        std::mem::take(&mut *stale)
     }
 
     /// Remembers a connection, and shuts it down as soon as the policy no longer admits it.
     pub(crate) fn track(&self, socket: &Arc<Socket>, admitted: Admitted) -> Result<(), Refusal> {
-        let mut open = lock(&self.open);
+        let mut open = self.open.lock();
         // Checked under the lock, because a sweep may have run since the handshake.
         admitted.check(&self.node)?;
         if open.connections.len() >= open.prune_at {
@@ -123,7 +121,7 @@ impl Endpoint {
 
     fn sweep(&self) {
         let (mut closed, mut example) = (0, None);
-        lock(&self.open).connections.retain(|(socket, admitted)| {
+        self.open.lock().connections.retain(|(socket, admitted)| {
             let Some(socket) = socket.upgrade() else { return false };
             let Err(refusal) = admitted.check(&self.node) else { return true };
             // This fails only if the connection has already ended.

@@ -4,8 +4,8 @@
 //! Hello, and the daemon's handshake redeems it. It needs no key, and is of no use to another process or a second time.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::{Mutex, MutexGuard};
 use sha2::{Digest as _, Sha256};
 
 use super::Nonce;
@@ -38,7 +38,7 @@ pub(crate) fn redeem(nonce: &[u8]) -> Option<Peer> {
 }
 
 fn callers() -> MutexGuard<'static, BTreeMap<[u8; 32], Peer>> {
-    CALLERS.lock().unwrap_or_else(PoisonError::into_inner)
+    CALLERS.lock()
 }
 
 #[cfg(test)]

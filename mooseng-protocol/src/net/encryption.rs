@@ -17,9 +17,10 @@ mod tests;
 
 use std::io::{self, IoSlice};
 use std::os::fd::BorrowedFd;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
+use parking_lot::Mutex;
 use rustix::net::{RecvFlags, SendFlags};
 use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
@@ -88,7 +89,7 @@ impl Encryption {
 
     /// Advances the handshake without blocking. Returns whether it has ended.
     pub(super) fn handshake(&self, socket: BorrowedFd<'_>) -> io::Result<bool> {
-        let mut slot = lock(&self.negotiation);
+        let mut slot = self.negotiation.lock();
         let Some(negotiation) = slot.take() else {
             return self.channel().map(|_| true);
         };
@@ -104,7 +105,7 @@ impl Encryption {
     }
 
     pub(super) fn handshake_wants_write(&self) -> bool {
-        self.is_handshaking() && lock(&self.negotiation).as_ref().is_some_and(|it| it.wants_write())
+        self.is_handshaking() && self.negotiation.lock().as_ref().is_some_and(|it| it.wants_write())
     }
 
     /// Returns the channel, or `None` for a plaintext caller. It fails until the handshake has succeeded, so that no
@@ -160,10 +161,10 @@ impl Channel {
     }
 
     pub(super) fn continue_in_plaintext(&self) -> io::Result<()> {
-        if !lock(&self.sender).is_flushed() {
+        if !self.sender.lock().is_flushed() {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "an encrypted write is incomplete"));
         }
-        let mut receiver = lock(&self.receiver);
+        let mut receiver = self.receiver.lock();
         receiver.continue_in_plaintext();
         self.buffered.store(receiver.prepare(&self.keys), Ordering::Release);
         self.in_plaintext.store(true, Ordering::Release);
@@ -171,7 +172,7 @@ impl Channel {
     }
 
     pub(super) fn read(&self, socket: BorrowedFd<'_>, into: &mut [u8]) -> io::Result<usize> {
-        let mut receiver = lock(&self.receiver);
+        let mut receiver = self.receiver.lock();
         let read = receiver.read(socket, &self.keys, into);
         self.buffered.store(receiver.prepare(&self.keys), Ordering::Release);
         self.drained.store(receiver.is_drained(), Ordering::Relaxed);
@@ -189,7 +190,7 @@ impl Channel {
     /// Takes what the kernel has received, without blocking. Returns whether a read would now return at once.
     pub(super) fn poll_input(&self, socket: BorrowedFd<'_>) -> bool {
         // If another thread is reading, the kernel's readiness is the best answer.
-        let Ok(mut receiver) = self.receiver.try_lock() else { return true };
+        let Some(mut receiver) = self.receiver.try_lock() else { return true };
         let ready = receiver.poll(socket, &self.keys);
         self.buffered.store(ready, Ordering::Release);
         ready
@@ -201,12 +202,12 @@ impl Channel {
         slices: &[IoSlice<'_>],
         flags: SendFlags,
     ) -> io::Result<usize> {
-        lock(&self.sender).write(socket, &self.keys, slices, flags)
+        self.sender.lock().write(socket, &self.keys, slices, flags)
     }
 
     /// Sends the last record of this direction, if that is possible without waiting.
     pub(super) fn send_alert(&self, socket: BorrowedFd<'_>, alert: AlertDescription) {
-        if let Ok(mut sender) = self.sender.try_lock() {
+        if let Some(mut sender) = self.sender.try_lock() {
             sender.close(socket, alert);
         }
     }
@@ -219,10 +220,6 @@ fn count_bad_record(socket: BorrowedFd<'_>, alert: AlertDescription) {
         let peer = rustix::net::getpeername(socket).ok().flatten();
         tracing::warn!(?peer, ?alert, count, "received an altered TLS record; closing the connection");
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn failure(error: rustls::Error) -> io::Error {

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
+
+use parking_lot::Mutex;
 
 use crate::handshake::{CONNECTION_LIMIT, PENDING_LIMIT};
 use crate::status::CallError;
@@ -37,7 +38,7 @@ impl RejectionCounters {
         let Some(reason) = reasons().find(|known| *known == reason) else {
             return self.unauthenticated(peer, why);
         };
-        let mut denied = self.denied.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut denied = self.denied.lock();
         let count = *denied.entry(reason).and_modify(|count| *count += 1).or_insert(1);
         drop(denied);
         if count.is_power_of_two() {
@@ -62,7 +63,7 @@ impl RejectionCounters {
     /// Returns the number of denied connections for each reason that has occurred.
     #[must_use]
     pub fn denials(&self) -> BTreeMap<&'static str, u64> {
-        self.denied.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.denied.lock().clone()
     }
 
     /// A request came from a role that must not send it.

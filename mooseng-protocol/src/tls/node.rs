@@ -5,9 +5,10 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use mooseng_types::{ClusterId, TimeNs};
+use parking_lot::{Mutex, RwLock};
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
@@ -118,7 +119,7 @@ impl NodeTls {
     }
 
     fn snapshot(&self) -> Arc<Snapshot> {
-        Arc::clone(&self.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.current.read())
     }
 
     /// The options with which it was opened.
@@ -206,7 +207,7 @@ impl NodeTls {
     /// Calls `subscriber` after every change, on the changing thread, until it returns false. It may read this state,
     /// but not change it or subscribe.
     pub fn on_change(&self, subscriber: Subscriber) {
-        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner).push(subscriber);
+        self.subscribers.lock().push(subscriber);
     }
 
     /// Sets the cluster that peers must belong to. The default is that of the node's certificate.
@@ -232,7 +233,7 @@ impl NodeTls {
 
     /// Writes the identity file if the last attempt failed, for example because the disk was full.
     pub fn store_again(&self) {
-        let mut is_unstored = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut is_unstored = self.changing.lock();
         if let Some(path) = self.options.file.as_deref().filter(|_| *is_unstored) {
             *is_unstored = self.snapshot().state.store(path, super::now()).is_err();
         }
@@ -243,7 +244,7 @@ impl NodeTls {
         store: bool,
         edit: impl FnOnce(&mut State) -> Result<bool, PkiError>,
     ) -> Result<bool, PkiError> {
-        let mut changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changing = self.changing.lock();
         let mut state = self.snapshot().state.clone();
         if !edit(&mut state)? {
             return Ok(false);
@@ -256,10 +257,10 @@ impl NodeTls {
             });
             *changing = stored.is_err();
         }
-        *self.current.write().unwrap_or_else(PoisonError::into_inner) = Snapshot::new(state);
+        *self.current.write() = Snapshot::new(state);
         self.generation.fetch_add(1, Ordering::Release);
         drop(changing);
-        self.subscribers.lock().unwrap_or_else(PoisonError::into_inner).retain(|subscriber| subscriber());
+        self.subscribers.lock().retain(|subscriber| subscriber());
         Ok(true)
     }
 

@@ -5,8 +5,9 @@
 //! validity and revocations are checked on every connection.
 
 use std::collections::HashSet;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 
+use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm};
 use sha2::{Digest as _, Sha256};
@@ -28,7 +29,7 @@ impl SignatureVerificationAlgorithm for Remembering {
         let add = |hash: Sha256, part: &[u8]| hash.chain_update(part.len().to_le_bytes()).chain_update(part);
         let digest: [u8; 32] =
             [key, message, signature].into_iter().fold(Sha256::new(), add).finalize().into();
-        let valid = || self.valid.lock().unwrap_or_else(PoisonError::into_inner);
+        let valid = || self.valid.lock();
         if !valid().iter().any(|generation| generation.contains(&digest)) {
             self.algorithm.verify_signature(key, message, signature)?;
         }

@@ -3,13 +3,14 @@
 use std::collections::HashMap;
 use std::io::IoSlice;
 use std::net::Shutdown;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
 use super::Socket;
 use super::stream::decode_reply;
@@ -59,11 +60,6 @@ impl std::fmt::Debug for Mux {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Mux").field("peer", &self.peer).finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Callbacks run outside the locks, so a panic never leaves the guarded state inconsistent.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Mux {
@@ -183,16 +179,16 @@ impl Mux {
     ) -> Result<(Frame, Vec<u8>), CallError> {
         let mut received = Err(RecvTimeoutError::Timeout);
         for _ in 0..=renewals {
-            let replies = lock(&self.waiting).replies;
+            let replies = self.waiting.lock().replies;
             received = receiver.recv_timeout(timeout);
-            if received.is_ok() || lock(&self.waiting).replies == replies {
+            if received.is_ok() || self.waiting.lock().replies == replies {
                 break;
             }
         }
         match received {
             Ok(reply) => reply,
             Err(_) => {
-                lock(&self.waiting).calls.remove(&id);
+                self.waiting.lock().calls.remove(&id);
                 let deadline_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
                 Err(TransportError::TimedOut { peer: self.peer.to_string(), deadline_ms }.into())
             }
@@ -202,7 +198,7 @@ impl Mux {
     /// Sends `request` without expecting a reply.
     pub fn send_one_way<R: Rpc>(&self, request: &R) -> Result<(), TransportError> {
         let header = Header { kind: R::KIND, flags: FLAG_ONE_WAY, ..Header::default() };
-        let sent = lock(&self.writer).send(header, request, &[]);
+        let sent = self.writer.lock().send(header, request, &[]);
         if sent.is_err() {
             self.close();
         }
@@ -212,7 +208,7 @@ impl Mux {
     /// Whether the connection has ended.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        lock(&self.waiting).closed
+        self.waiting.lock().closed
     }
 
     /// The other side's address.
@@ -231,7 +227,7 @@ impl Mux {
     fn start_raw<R: Rpc>(&self, request: &R, payload: &[IoSlice<'_>], done: Done) -> u64 {
         let id = self.next_request.fetch_add(1, Ordering::Relaxed);
         {
-            let mut waiting = lock(&self.waiting);
+            let mut waiting = self.waiting.lock();
             if waiting.closed || waiting.calls.len() >= CALLS_MAX {
                 let closed = waiting.closed;
                 drop(waiting);
@@ -245,7 +241,7 @@ impl Mux {
             waiting.calls.insert(id, done);
         }
         let header = Header { kind: R::KIND, flags: 0, request: id, deadline_ms: 0 };
-        let sent = lock(&self.writer).send(header, request, payload);
+        let sent = self.writer.lock().send(header, request, payload);
         if sent.is_err() {
             self.close();
         }
@@ -279,8 +275,8 @@ fn read_until_closed(mut reader: FrameReader, waiting: &Mutex<Waiting>, mut on_p
         if let Err(error) = reader.read_payload(&mut payload) {
             break error;
         }
-        lock(waiting).replies += 1;
-        if let Some(done) = { lock(waiting).calls.remove(&frame.header.request) } {
+        waiting.lock().replies += 1;
+        if let Some(done) = { waiting.lock().calls.remove(&frame.header.request) } {
             done(Ok((frame, payload)));
         }
     };
@@ -291,7 +287,7 @@ fn read_until_closed(mut reader: FrameReader, waiting: &Mutex<Waiting>, mut on_p
 
 fn fail_all(waiting: &Mutex<Waiting>, peer: &str) {
     let calls = {
-        let mut waiting = lock(waiting);
+        let mut waiting = waiting.lock();
         waiting.closed = true;
         std::mem::take(&mut waiting.calls)
     };

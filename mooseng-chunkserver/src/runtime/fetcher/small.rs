@@ -5,13 +5,14 @@
 //! rounds, after the others are published.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::Mux;
 use mooseng_protocol::{pb, token};
 use mooseng_types::ReplicaId;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{CONNECT_TIMEOUT, Fetcher, Kind};
 use crate::repair::fetch::{Fetch, FetchError};
@@ -45,7 +46,7 @@ impl Sources {
 
     /// Drops the connections that are unused or have failed.
     fn prune(&self, now: Duration) -> MutexGuard<'_, BTreeMap<String, (Connection, Duration)>> {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|_, (connection, used_at)| {
             let is_open = |it: &Result<Arc<Mux>, String>| it.as_ref().is_ok_and(|mux| !mux.is_closed());
             now.saturating_sub(*used_at) < IDLE_MAX && connection.get().is_none_or(is_open)
@@ -55,14 +56,10 @@ impl Sources {
 
     /// Fails the requests in flight.
     pub(super) fn close(&self) {
-        let all = std::mem::take(&mut *self.lock());
+        let all = std::mem::take(&mut *self.0.lock());
         all.values()
             .filter_map(|(connection, _)| connection.get()?.as_ref().ok())
             .for_each(|mux| mux.close());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, (Connection, Duration)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

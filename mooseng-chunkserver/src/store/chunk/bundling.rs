@@ -1,6 +1,8 @@
 //! Moves packed copies into a bundle in the quarantine, many at once, and restores one from there.
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
+
+use parking_lot::MutexGuard;
 
 use super::packed::{Content, Packing, pack};
 use super::{Chunk, Phase, State};

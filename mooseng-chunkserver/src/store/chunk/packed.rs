@@ -6,12 +6,13 @@
 //! `recovery/records.rs` resolves the states in between.
 
 use std::io;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_env::DiskFile;
 use mooseng_env::disk::OpenMode;
 use mooseng_types::{ChunkVersion, ReplicaId};
+use parking_lot::MutexGuard;
 
 use super::{Chunk, Phase, State};
 use crate::store::disk::ChunkDisk;

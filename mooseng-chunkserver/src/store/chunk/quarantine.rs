@@ -1,10 +1,11 @@
 //! Moves copies into quarantine on the leader's command, and restores them.
 
 use std::path::Path;
-use std::sync::{Arc, MutexGuard};
+use std::sync::Arc;
 
 use mooseng_env::disk::OpenMode;
 use mooseng_types::ChunkVersion;
+use parking_lot::MutexGuard;
 
 use super::{Chunk, Phase, State};
 use crate::copy_events::CopyEvent;

@@ -5,10 +5,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile};
+use parking_lot::Mutex;
 
 /// Whether an error is a shortage of descriptors, which says nothing about the disk.
 pub(in crate::store) fn out_of_files(error: &io::Error) -> bool {
@@ -39,14 +40,14 @@ impl AnchoredDisk {
     }
 
     fn set(&self, anchor: Option<Arc<dyn DiskFile>>) {
-        *self.anchor.lock().unwrap_or_else(PoisonError::into_inner) = anchor;
+        *self.anchor.lock() = anchor;
     }
 
     fn or_syncfs(&self, synced: io::Result<()>) -> io::Result<()> {
         if !synced.as_ref().is_err_and(out_of_files) {
             return synced;
         }
-        let anchor = self.anchor.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let anchor = self.anchor.lock().clone();
         match anchor.as_ref().and_then(|anchor| anchor.fd()) {
             Some(fd) => Ok(rustix::fs::syncfs(fd)?),
             None => synced,

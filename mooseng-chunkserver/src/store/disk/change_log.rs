@@ -7,10 +7,11 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use mooseng_env::{Disk, DiskFile, disk::OpenMode};
 use mooseng_types::ReplicaId;
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// The name of the catalogue on disk.
 const CATALOGUE_FILE: &str = "catalogue";
@@ -107,7 +108,7 @@ impl ChangeLog {
         let file = self.disk.open(&path, OpenMode::CreateNew)?;
         file.sync_data()?;
         self.disk.sync_dir(&self.directory)?;
-        let _guard = self.lock();
+        let _guard = self.appending.lock();
         self.write().push(Log { generation, file, ranges: BTreeSet::new() });
         Ok(())
     }
@@ -132,7 +133,7 @@ impl ChangeLog {
         if self.read().iter().all(|log| log.ranges.contains(&range)) {
             return Ok(());
         }
-        let _guard = self.lock();
+        let _guard = self.appending.lock();
         let files: Vec<_> = self
             .read()
             .iter()
@@ -162,16 +163,12 @@ impl ChangeLog {
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, ()> {
-        self.appending.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn read(&self) -> RwLockReadGuard<'_, Vec<Log>> {
-        self.logs.read().unwrap_or_else(PoisonError::into_inner)
+        self.logs.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Vec<Log>> {
-        self.logs.write().unwrap_or_else(PoisonError::into_inner)
+        self.logs.write()
     }
 }
 

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use mooseng_env::{Disk, DiskFile, disk::OpenMode};
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
+use parking_lot::Mutex;
 
 /// The name of the log on disk.
 const LOG_FILE: &str = "births";
@@ -81,7 +82,7 @@ impl CreateLog {
 
     /// Loads the log left by an earlier process and returns the copies in it.
     pub(in crate::store) fn resume(&self) -> io::Result<Vec<ReplicaId>> {
-        let state = &mut *self.lock();
+        let state = &mut *self.state.lock();
         *state = State::default();
         let file = match self.disk.open(&self.path(), OpenMode::Write) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -117,7 +118,7 @@ impl CreateLog {
     /// Durably records that a copy was created under the lease of `version`. Returns `false` if there is no space.
     pub(in crate::store) fn record(&self, replica: ReplicaId, version: ChunkVersion) -> io::Result<bool> {
         let (file, slot) = {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if state.file.is_none() {
                 state.file = self.create_file()?;
                 state.free = (0..SLOTS).rev().collect();
@@ -157,23 +158,23 @@ impl CreateLog {
 
     /// Returns the lease version under which a logged copy was created.
     pub(in crate::store) fn version(&self, replica: ReplicaId) -> Option<ChunkVersion> {
-        self.lock().records.get(&replica).map(|entry| entry.version)
+        self.state.lock().records.get(&replica).map(|entry| entry.version)
     }
 
     /// Whether a power cut could lose the copy's file names.
     pub(in crate::store) fn has_unsynced_names(&self, replica: ReplicaId) -> bool {
-        self.lock().records.get(&replica).is_some_and(|entry| !entry.names_durable)
+        self.state.lock().records.get(&replica).is_some_and(|entry| !entry.names_durable)
     }
 
     /// Records that the copy's file names are durable.
     pub(in crate::store) fn mark_names_durable(&self, replica: ReplicaId) {
-        self.lock().records.get_mut(&replica).into_iter().for_each(|entry| entry.names_durable = true);
+        self.state.lock().records.get_mut(&replica).into_iter().for_each(|entry| entry.names_durable = true);
     }
 
     /// Erases a copy's record once its files are durable or deleted. The erasure is not synced: at worst a stale record
     /// brings back the name of a deleted copy, as an unsynced deletion does.
     pub(in crate::store) fn erase(&self, replica: ReplicaId) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let Some(entry) = state.records.remove(&replica) else { return };
         if let Some(file) = &state.file {
             drop(file.write_all_at(&[0; RECORD], (entry.slot * RECORD) as u64));
@@ -183,11 +184,7 @@ impl CreateLog {
 
     /// Closes the file when the disk is removed.
     pub(in crate::store) fn close(&self) {
-        *self.lock() = State::default();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.state.lock() = State::default();
     }
 }
 

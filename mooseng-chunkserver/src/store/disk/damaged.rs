@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_env::Disk;
 use mooseng_env::disk::OpenMode;
 use mooseng_types::{CHUNK_SIZE, ChunkVersion, ClusterId, ReplicaId};
+use parking_lot::Mutex;
 
 use crate::store::name::{DATA, META, Stem};
 use crate::store::quarantine::CopyPaths;
@@ -62,7 +63,7 @@ impl Damaged {
     pub(in crate::store) fn load(&self) -> io::Result<()> {
         let files = self.disk.list(&self.directory)?;
         self.moved.store(files.len() as u64, Ordering::Relaxed);
-        self.lock().clear();
+        self.broken.lock().clear();
         let mut copies: Vec<_> = files.iter().filter_map(|path| broken_by(path)).collect();
         copies.dedup();
         for (replica, number) in copies {
@@ -83,7 +84,7 @@ impl Damaged {
         if (header.part, header.cluster) == (replica, self.cluster)
             && is_complete
             && length <= CHUNK_SIZE
-            && let Some(known) = self.lock().get_mut(&replica)
+            && let Some(known) = self.broken.lock().get_mut(&replica)
             && known.as_ref().is_none_or(|known| known.version <= version)
         {
             *known = Some(Salvageable { number, version, length, bad_blocks: Vec::new() });
@@ -106,12 +107,12 @@ impl Damaged {
 
     /// The replica, if its intact blocks can be read.
     pub(in crate::store) fn salvageable(&self, replica: ReplicaId) -> Option<Salvageable> {
-        self.lock().get(&replica).cloned().flatten()
+        self.broken.lock().get(&replica).cloned().flatten()
     }
 
     /// Records that a block is damaged. Returns whether that is new.
     pub(in crate::store) fn record_bad_block(&self, replica: ReplicaId, block: u32) -> bool {
-        let mut broken = self.lock();
+        let mut broken = self.broken.lock();
         let Some(Some(Salvageable { bad_blocks, .. })) = broken.get_mut(&replica) else { return false };
         let is_new = !bad_blocks.contains(&block);
         bad_blocks.retain(|other| *other != block);
@@ -122,12 +123,12 @@ impl Damaged {
 
     /// Records that a file of the replica is gone. Returns whether that is new.
     pub(in crate::store) fn mark_unsalvageable(&self, replica: ReplicaId) -> bool {
-        self.lock().get_mut(&replica).and_then(Option::take).is_some()
+        self.broken.lock().get_mut(&replica).and_then(Option::take).is_some()
     }
 
     /// Marks a copy as broken.
     pub(in crate::store) fn mark(&self, replica: ReplicaId) {
-        self.lock().entry(replica).or_default();
+        self.broken.lock().entry(replica).or_default();
     }
 
     /// Moves a copy's remaining files here. With `is_old`, they do not mark the copy as broken.
@@ -169,17 +170,17 @@ impl Damaged {
 
     /// Lists the broken copies.
     pub(in crate::store) fn list(&self) -> Vec<ReplicaId> {
-        self.lock().keys().copied().collect()
+        self.broken.lock().keys().copied().collect()
     }
 
     /// Whether the copy is broken.
     pub(in crate::store) fn has(&self, replica: ReplicaId) -> bool {
-        self.lock().contains_key(&replica)
+        self.broken.lock().contains_key(&replica)
     }
 
     /// Clears the broken mark of a replaced or deleted copy. Its files remain for manual inspection.
     pub(in crate::store) fn unmark(&self, replica: ReplicaId) {
-        if self.lock().remove(&replica).is_none() {
+        if self.broken.lock().remove(&replica).is_none() {
             return;
         }
         let renamed = self.disk.list(&self.directory).and_then(|files| {
@@ -193,10 +194,6 @@ impl Damaged {
         if let Err(error) = renamed {
             tracing::warn!(copy = %replica, %error, "failed to clear a damage marker; the next start treats the copy as broken unless a good one exists");
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, Option<Salvageable>>> {
-        self.broken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Faults of a disk: classifies I/O errors, and takes the disk or one copy out of service.
 
 use std::io;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use mooseng_types::ReplicaId;
@@ -35,13 +34,13 @@ impl ChunkDisk {
 
     /// Returns the reason for the failure; empty if there is none.
     pub(crate) fn reason(&self) -> String {
-        self.reason.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.reason.lock().clone()
     }
 
     /// Takes the disk out of service; its contents are no longer trusted.
     pub(in crate::store) fn fail(&self, source: &io::Error) {
         if !self.failed.swap(true, Ordering::AcqRel) {
-            *self.reason.lock().unwrap_or_else(PoisonError::into_inner) = source.to_string();
+            *self.reason.lock() = source.to_string();
             if self.check_mounted().is_ok() {
                 // If this fails too, the next start detects the failure (`disk/mount_marker.rs`).
                 drop(self.remove_mount_marker());

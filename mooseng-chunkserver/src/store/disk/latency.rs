@@ -2,11 +2,11 @@
 //! while the disk is idle or avoided.
 
 use std::io;
-use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::disk::OpenMode;
 use mooseng_protocol::health::ProbeSeries;
+use parking_lot::MutexGuard;
 
 use super::{ChunkDisk, INCOMING};
 
@@ -52,7 +52,7 @@ impl Latency {
 impl ChunkDisk {
     /// Locks the disk's probes. The lock is never held during I/O.
     pub(crate) fn latency(&self) -> MutexGuard<'_, Latency> {
-        self.latency.lock().unwrap_or_else(PoisonError::into_inner)
+        self.latency.lock()
     }
 
     /// Completes the probe that has begun, if any. Blocks while the disk hangs.

@@ -1,11 +1,12 @@
 //! A disk's containers: opening them, the space that their copies may use, and their errors.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use mooseng_types::ReplicaId;
 use mooseng_types::metrics::Counter;
+use parking_lot::Mutex;
 
 use super::anchor::out_of_files;
 use super::{ChunkDisk, is_full};
@@ -26,24 +27,20 @@ pub(in crate::store) struct PackSlot {
 }
 
 impl PackSlot {
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<Packs>>> {
-        self.packs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns the containers, unless the disk is removed or has never been opened.
     pub(in crate::store) fn get(&self) -> Option<Arc<Packs>> {
-        self.lock().clone()
+        self.packs.lock().clone()
     }
 
     /// Closes the containers, so that the disk can be unmounted.
     pub(in crate::store) fn close(&self) {
-        let packs = self.lock().take();
+        let packs = self.packs.lock().take();
         packs.iter().for_each(|packs| packs.close());
     }
 
     /// Replaces the default limits. Has no effect while another thread uses the containers.
     pub(in crate::store) fn limit(&self, limits: Limits) {
-        let mut slot = self.lock();
+        let mut slot = self.packs.lock();
         let limited = |packs| {
             Arc::try_unwrap(packs).map_or_else(|used| used, |it: Packs| it.with_limits(limits).into())
         };
@@ -74,7 +71,7 @@ impl ChunkDisk {
     pub(super) fn open_packs(&self, identity: &[u8]) -> io::Result<()> {
         let seed = xxhash_rust::xxh3::xxh3_64(identity);
         let packs = Packs::open(Arc::clone(&self.disk), &self.root, self.cluster, seed)?;
-        *self.packs.lock() = Some(Arc::new(packs));
+        *self.packs.packs.lock() = Some(Arc::new(packs));
         Ok(())
     }
 

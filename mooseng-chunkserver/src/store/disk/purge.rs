@@ -1,7 +1,6 @@
 //! Purges a disk's quarantine when copies expire or free space runs low.
 
 use std::io;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 
 use mooseng_types::CHUNK_SIZE;
@@ -24,7 +23,7 @@ impl ChunkDisk {
     /// Returns the time by which quarantined copies expire, which a step of the wall clock does not advance.
     pub(crate) fn expiry_time(&self, now: Now) -> u64 {
         let latest = || self.quarantine.last_expiry();
-        self.expiry.lock().unwrap_or_else(PoisonError::into_inner).advance(now, latest)
+        self.expiry.lock().advance(now, latest)
     }
 
     /// Purges a few expired copies from quarantine, and more if space is short. Call every second, after
@@ -66,7 +65,7 @@ impl ChunkDisk {
     /// Purges the quarantine early, in expiry order, until `wanted` bytes are free. With `force_step`, purges at least one
     /// step.
     fn purge_for_space(&self, wanted: u64, force_step: bool) -> io::Result<()> {
-        let _guard = self.purge_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.purge_lock.lock();
         let mut deleted = 0;
         for step in 0..PURGE_STEPS {
             let continues = self.free_space() < wanted || force_step && step == 0;

@@ -10,7 +10,7 @@ use super::format::{
     Bitmap, Entry, Head, Kind, Name, RECORDS_OFFSET, SECTOR, SLOTS_MAX, encode_index, encode_receipts,
 };
 use super::writer::{Active, Writer};
-use super::{NewCopy, Packs, lock};
+use super::{NewCopy, Packs};
 use crate::store::sidecar::encode_table;
 
 static PADDING: [u8; SECTOR] = [0; SECTOR];
@@ -107,7 +107,7 @@ impl Packs {
             active.end = end;
             active.slots += entries.len() as u16;
         }
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.set_length(name.number, end);
         writer.unsaved.extend(table.insert(name.number, entries));
         drop(table);
@@ -127,14 +127,14 @@ impl Packs {
             number.ok_or_else(|| io::Error::other("no container number is left; drain the disk"))?;
         let name = Name::new(writer.last_number, self.seed);
         let file = self.io.open(&self.path(name), OpenMode::CreateNew)?;
-        lock(&self.table).add_container(name, RECORDS_OFFSET, Bitmap::default());
+        self.table.lock().add_container(name, RECORDS_OFFSET, Bitmap::default());
         let head = Head::encode(name, self.cluster, &Bitmap::default());
         let written = file.write_vectored_at(&[&head, &head], 0);
         if let Err(error) = written.and_then(|()| writer.synced(self.io.sync_dir(&self.directory))) {
             self.discard(writer, name);
             return Err(error);
         }
-        lock(&self.table).cache_file(name.number, &file);
+        self.table.lock().cache_file(name.number, &file);
         Ok(writer.active.insert(Active { name, file, end: RECORDS_OFFSET, slots: 0 }).clone())
     }
 
@@ -149,9 +149,9 @@ impl Packs {
     /// Ends the active container with its index. This needs no sync: startup rebuilds an incomplete index.
     pub(super) fn seal(&self, writer: &mut Writer) -> io::Result<()> {
         let Some(Active { name, file, end, .. }) = writer.active.take() else { return Ok(()) };
-        let entries = lock(&self.table).entries_in(name.number);
+        let entries = self.table.lock().entries_in(name.number);
         let end = writer.extend_if_space(&*file, end, &[&encode_index(&entries, name, end)])?;
-        lock(&self.table).set_length(name.number, end);
+        self.table.lock().set_length(name.number, end);
         Ok(())
     }
 }

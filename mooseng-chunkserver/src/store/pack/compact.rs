@@ -9,7 +9,7 @@ use mooseng_env::DiskFile;
 
 use super::format::{Entry, Name, RECORDS_OFFSET};
 use super::table::{Container, Table};
-use super::{Compaction, NewCopy, Packs, lock};
+use super::{Compaction, NewCopy, Packs};
 use crate::store::sidecar::decode_table;
 
 /// Compaction runs while more than this share of the containers' bytes is waste.
@@ -93,18 +93,18 @@ struct Move {
 impl Packs {
     /// Whether there is enough waste to compact once the delay has passed.
     pub(crate) fn is_compaction_delayed(&self, now: Duration) -> bool {
-        lock(&self.schedule).delay.is_some_and(|(since, _)| now < since + DELAY)
+        self.schedule.lock().delay.is_some_and(|(since, _)| now < since + DELAY)
     }
 
     /// Runs one bounded step of compaction if one is due. Records are moved with their stored checksums. `is_short`
     /// says that the disk is short of space, so that less waste is tolerated.
     pub(crate) fn compact(&self, now: Duration, is_short: bool) -> io::Result<Compaction> {
-        let mut schedule = lock(&self.schedule);
-        if !schedule.is_due(&lock(&self.table), self.limits.waste_min, is_short, now) {
+        let mut schedule = self.schedule.lock();
+        if !schedule.is_due(&self.table.lock(), self.limits.waste_min, is_short, now) {
             return Ok(Compaction::default());
         }
         let (_, free) = self.io.space(&self.directory)?;
-        let source = schedule.choose(&lock(&self.table), free, is_short);
+        let source = schedule.choose(&self.table.lock(), free, is_short);
         let Some(source) = source else {
             let may_not_fit = free < self.limits.container_bytes + HEADROOM;
             return Ok(Compaction { more: may_not_fit && self.punch_deleted()?, ..Compaction::default() });
@@ -144,7 +144,7 @@ impl Packs {
         }
 
         let mut writer = self.writer()?;
-        let table = lock(&self.table);
+        let table = self.table.lock();
         // A copy that was deleted or replaced during the reads must not come back.
         moves.retain(|read| table.find(read.entry.chunk) == Some((source, read.entry)));
         drop(table);
@@ -152,13 +152,13 @@ impl Packs {
         step.moved_bytes = moves.iter().map(|read| u64::from(read.entry.length)).sum();
         let copies: Vec<_> = moves.into_iter().map(|read| read.copy).collect();
         self.store(&mut writer, &copies, !step.damaged.is_empty())?;
-        lock(&self.table).compacted_bytes += step.moved_bytes;
+        self.table.lock().compacted_bytes += step.moved_bytes;
         Ok(step)
     }
 
     /// The live records of `source` that the next step moves.
     fn next_entries(&self, source: Name) -> Vec<Entry> {
-        let mut entries = lock(&self.table).entries_in(source.number);
+        let mut entries = self.table.lock().entries_in(source.number);
         let mut bytes = 0;
         let fitting = entries.iter().take_while(|entry| {
             bytes += entry.footprint();

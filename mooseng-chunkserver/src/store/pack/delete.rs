@@ -5,9 +5,9 @@ use std::io;
 
 use mooseng_types::ChunkId;
 
+use super::Packs;
 use super::format::{Head, Name};
 use super::writer::Writer;
-use super::{Packs, lock};
 
 impl Packs {
     /// Durably deletes the copies of `chunks`, ignoring those that do not exist. Needs no space, and one sync per
@@ -16,7 +16,7 @@ impl Packs {
     pub(crate) fn delete(&self, chunks: &[ChunkId]) -> io::Result<()> {
         self.deletes.commit(chunks.to_vec(), |chunks| {
             let mut by_container = BTreeMap::<_, Vec<_>>::new();
-            let table = lock(&self.table);
+            let table = self.table.lock();
             for chunk in chunks {
                 by_container.entry(table.find(chunk).map(|(name, _)| name)).or_default().push(chunk);
             }
@@ -25,7 +25,7 @@ impl Packs {
             // have failed earlier.
             for chunks in by_container.into_values() {
                 let mut writer = self.writer()?;
-                let mut table = lock(&self.table);
+                let mut table = self.table.lock();
                 writer.unsaved.extend(chunks.into_iter().filter_map(|chunk| table.remove(chunk)));
                 drop(table);
                 self.save_deletions(&mut writer)?;
@@ -38,7 +38,7 @@ impl Packs {
     pub(super) fn save_deletions(&self, writer: &mut Writer) -> io::Result<()> {
         writer.check_running()?;
         let (mut empty, mut heads) = (Vec::new(), Vec::new());
-        let table = lock(&self.table);
+        let table = self.table.lock();
         for container in writer.unsaved.iter().filter_map(|number| table.container(*number)) {
             if container.live_bytes == 0 {
                 empty.push(container.name);
@@ -79,7 +79,7 @@ impl Packs {
         for name in names {
             writer.unsaved.remove(&name.number);
             // The last close frees the file's blocks, which takes too long to happen under the lock.
-            let _file = lock(&self.table).remove_container(name.number);
+            let _file = self.table.lock().remove_container(name.number);
         }
         Ok(())
     }

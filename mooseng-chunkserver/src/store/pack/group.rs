@@ -1,9 +1,9 @@
 //! Group commit: threads that arrive while a change runs share the next one.
 
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
-use super::lock;
+use parking_lot::{Condvar, Mutex};
 
 /// The waiting items of one kind of change. Each caller blocks, so the number of threads bounds them.
 #[derive(Debug)]
@@ -34,11 +34,10 @@ impl<T> Group<T> {
         items: Vec<T>,
         change: impl FnOnce(Vec<T>) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.waiting.extend(items);
         let result = Arc::clone(&state.result);
-        let waited = self.finished.wait_while(state, |state| state.running && result.get().is_none());
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner);
+        self.finished.wait_while(&mut state, |state| state.running && result.get().is_none());
         if let Some(result) = result.get() {
             return duplicate(result);
         }
@@ -52,7 +51,7 @@ impl<T> Group<T> {
 
     #[cfg(test)]
     pub(super) fn waiting(&self) -> usize {
-        lock(&self.state).waiting.len()
+        self.state.lock().waiting.len()
     }
 }
 
@@ -65,7 +64,7 @@ struct Running<'a, T> {
 impl<T> Drop for Running<'_, T> {
     fn drop(&mut self) {
         self.result.get_or_init(|| Err(io::Error::other("a change of a container has panicked")));
-        lock(&self.group.state).running = false;
+        self.group.state.lock().running = false;
         self.group.finished.notify_all();
     }
 }

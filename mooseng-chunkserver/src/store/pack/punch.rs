@@ -3,10 +3,10 @@
 use std::io;
 use std::ops::Range;
 
+use super::Packs;
 use super::format::{ENTRY_SIZE, Entry};
 use super::recover::scan;
 use super::table::Container;
-use super::{Packs, lock};
 
 /// Holes begin and end at multiples of this, so that no block with a live record is written.
 const PAGE: u64 = 4096;
@@ -18,7 +18,7 @@ impl Packs {
     pub(super) fn punch_deleted(&self) -> io::Result<bool> {
         let mut writer = self.writer()?;
         self.save_deletions(&mut writer)?;
-        let table = lock(&self.table);
+        let table = self.table.lock();
         let new_waste = |container: &&Container| container.waste().saturating_sub(container.punched_waste);
         // A reader that opens the container from now on cannot get a record that is deleted by now.
         let is_unread = |container: &&Container| {
@@ -31,7 +31,7 @@ impl Packs {
         let file = self.file(name);
         // A failure is not retried before the next deletion, unless the container could not be opened just now.
         if file.as_ref().err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound) {
-            lock(&self.table).mark_punched(name.number);
+            self.table.lock().mark_punched(name.number);
         }
         drop(writer);
 

@@ -7,11 +7,11 @@ use std::io;
 use mooseng_env::DiskFile;
 use mooseng_env::disk::OpenMode;
 
+use super::Packs;
 use super::format::{
     Bitmap, ENTRY_SIZE, Entry, HEAD_SIZE, Head, Kind, Name, RECORDS_OFFSET, Unusable, encode_index,
 };
 use super::writer::Writer;
-use super::{Packs, lock};
 
 /// How much a scan reads at once.
 const SCAN_BYTES: u64 = 1 << 20;
@@ -66,13 +66,13 @@ impl Packs {
                 Ok(()) => {}
                 Err(LoadError::Foreign(why)) => {
                     tracing::error!(path = %path.display(), why, "ignoring a container");
-                    lock(&self.skipped).push(path);
+                    self.skipped.lock().push(path);
                     continue;
                 }
                 Err(LoadError::Unreadable(error)) if unreadable < UNREADABLE_MAX => {
                     unreadable += 1;
                     tracing::error!(%error, path = %path.display(), "a container is unreadable and its copies are missing; drain and replace the disk");
-                    lock(&self.skipped).push(path);
+                    self.skipped.lock().push(path);
                 }
                 // The caller recognizes a lack of descriptors by its code.
                 Err(LoadError::Fatal(error))
@@ -95,20 +95,20 @@ impl Packs {
 
     /// Returns the number of containers that were not loaded.
     pub(crate) fn skipped(&self) -> usize {
-        lock(&self.skipped).len()
+        self.skipped.lock().len()
     }
 
     /// Stops counting the skipped containers that an operator has removed.
     pub(crate) fn recount_skipped(&self) {
-        let mut skipped = lock(&self.skipped).clone();
+        let mut skipped = self.skipped.lock().clone();
         skipped.retain(|path| {
             !self.io.open(path, OpenMode::Read).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         });
-        *lock(&self.skipped) = skipped;
+        *self.skipped.lock() = skipped;
     }
 
     fn load(&self, writer: &mut Writer, name: Name) -> Result<(), LoadError> {
-        if lock(&self.table).container(name.number).is_some() {
+        if self.table.lock().container(name.number).is_some() {
             let why =
                 "another container has the same number; move the one from another disk out of the directory";
             return Err(LoadError::Foreign(why.to_owned()));
@@ -148,7 +148,7 @@ impl Packs {
                 length = writer.extend_if_space(&*file, length, &parts)?;
             }
         }
-        let mut table = lock(&self.table);
+        let mut table = self.table.lock();
         table.add_container(name, length, deleted);
         writer.unsaved.extend(table.insert(name.number, &entries));
         Ok(())

@@ -147,11 +147,11 @@ impl DiskFile for TestFile {
     fn read_at(&self, into: &mut [u8], offset: u64) -> io::Result<usize> {
         let probes = &self.disk.probes;
         probes.bytes_read.fetch_add(into.len() as u64, SeqCst);
-        drop(lock(&probes.read_gate));
+        drop(probes.read_gate.lock());
         let is_hit = |(path, at): &(PathBuf, u64)| {
             *path == self.path && (offset..offset + into.len() as u64).contains(at)
         };
-        if probes.reads_fail.load(SeqCst) || lock(&probes.bad_byte).as_ref().is_some_and(is_hit) {
+        if probes.reads_fail.load(SeqCst) || probes.bad_byte.lock().as_ref().is_some_and(is_hit) {
             return Err(io::Error::from_raw_os_error(libc::EIO));
         }
         self.file.read_at(into, offset)
@@ -165,7 +165,7 @@ impl DiskFile for TestFile {
     }
     fn sync_data(&self) -> io::Result<()> {
         self.disk.probes.syncs_begun.fetch_add(1, SeqCst);
-        drop(lock(&self.disk.probes.sync_gate));
+        drop(self.disk.probes.sync_gate.lock());
         self.file.sync_data()
     }
     fn set_len(&self, length: u64) -> io::Result<()> {

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _};
 use mooseng_env::{Disk, DiskFile, disk::OpenMode};
 use mooseng_types::{BLOCK_SIZE, ChunkId, ChunkVersion, ClusterId, ReplicaId};
+use parking_lot::Mutex;
 
 use super::QuarantineEntry;
 use crate::store::pack::{NewCopy, PackedCopy};
@@ -73,10 +74,6 @@ fn data_bytes(copies: &[PackedCopy]) -> u64 {
     copies.iter().map(|copy| u64::from(copy.length)).sum()
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn entry_of(until_unix_s: u64, copy: &PackedCopy) -> QuarantineEntry {
     QuarantineEntry { until_unix_s, replica: ReplicaId::full_copy(copy.chunk), version: copy.version }
 }
@@ -88,23 +85,23 @@ impl Bundles {
 
     /// Returns the total bytes and copies.
     pub(super) fn totals(&self) -> (u64, u64) {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         (state.bytes, state.copies)
     }
 
     /// Returns the expiry times of the first `max` bundles.
     pub(super) fn first_expiries(&self, max: usize) -> Vec<u64> {
-        lock(&self.state).bundles.keys().take(max).map(|(until, _)| *until).collect()
+        self.state.lock().bundles.keys().take(max).map(|(until, _)| *until).collect()
     }
 
     pub(super) fn last_expiry(&self) -> Option<u64> {
-        lock(&self.state).bundles.last_key_value().map(|((until, _), _)| *until)
+        self.state.lock().bundles.last_key_value().map(|((until, _), _)| *until)
     }
 
     /// Passes the copies of each bundle from the chunk `from` on to `visit`, with their lengths, until it returns
     /// `false` for that bundle.
     pub(super) fn visit(&self, from: ChunkId, mut visit: impl FnMut(QuarantineEntry, u64) -> bool) {
-        for ((until, _), copies) in &lock(&self.state).bundles {
+        for ((until, _), copies) in &self.state.lock().bundles {
             let later = &copies[copies.partition_point(|copy| copy.chunk < from)..];
             later.iter().all(|copy| visit(entry_of(*until, copy), copy.length.into()));
         }
@@ -112,7 +109,7 @@ impl Bundles {
 
     /// Durably stores up to [`COPIES_MAX`] copies, which are sorted by chunk, as a new bundle.
     pub(in crate::store) fn add(&self, until_unix_s: u64, copies: &[NewCopy]) -> io::Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.last_number = state.last_number.wrapping_add(1);
         let name = (until_unix_s, state.last_number);
         drop(state);
@@ -121,14 +118,14 @@ impl Bundles {
 
     /// Reads a copy with its stored checksums. Returns `None` if no bundle has it.
     pub(in crate::store) fn read(&self, entry: &QuarantineEntry) -> io::Result<Option<NewCopy>> {
-        let _files = lock(&self.files);
+        let _files = self.files.lock();
         let Some((name, at)) = self.locate(entry) else { return Ok(None) };
         Ok(Some(self.read_all(name)?.swap_remove(at)))
     }
 
     /// Durably removes a copy by rewriting its bundle.
     pub(in crate::store) fn remove(&self, entry: &QuarantineEntry) -> io::Result<()> {
-        let _files = lock(&self.files);
+        let _files = self.files.lock();
         let Some((name, at)) = self.locate(entry) else { return Ok(()) };
         let mut copies = self.read_all(name)?;
         copies.remove(at);
@@ -137,8 +134,8 @@ impl Bundles {
 
     /// Deletes up to `max` bundles that expire by `now_unix_s`, in expiry order. Returns the number of their copies.
     pub(super) fn delete_due(&self, now_unix_s: u64, max: usize) -> io::Result<usize> {
-        let _files = lock(&self.files);
-        let state = lock(&self.state);
+        let _files = self.files.lock();
+        let state = self.state.lock();
         let names: Vec<_> =
             state.bundles.range(..=(now_unix_s, u64::MAX)).take(max).map(|it| *it.0).collect();
         drop(state);
@@ -164,7 +161,7 @@ impl Bundles {
                 _ => others.push(path),
             }
         }
-        *lock(&self.state) = state;
+        *self.state.lock() = state;
         Ok(others)
     }
 
@@ -175,7 +172,7 @@ impl Bundles {
     /// Returns the bundle that has a copy, and its position there.
     fn locate(&self, entry: &QuarantineEntry) -> Option<(Name, usize)> {
         let until = entry.until_unix_s;
-        lock(&self.state).bundles.range((until, 0)..=(until, u64::MAX)).find_map(|(name, copies)| {
+        self.state.lock().bundles.range((until, 0)..=(until, u64::MAX)).find_map(|(name, copies)| {
             Some((*name, copies.iter().position(|copy| entry_of(until, copy) == *entry)?))
         })
     }
@@ -185,7 +182,7 @@ impl Bundles {
         for name in names {
             match self.disk.remove(&self.path(*name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => deleted += lock(&self.state).remove(*name),
+                _ => deleted += self.state.lock().remove(*name),
             }
         }
         if !names.is_empty() {
@@ -219,7 +216,7 @@ impl Bundles {
             drop(self.disk.remove(&path.with_extension(UNFINISHED)));
             return Err(error);
         }
-        lock(&self.state).insert(name, list);
+        self.state.lock().insert(name, list);
         Ok(())
     }
 
@@ -249,7 +246,7 @@ impl Bundles {
     fn read_all(&self, name: Name) -> io::Result<Vec<NewCopy>> {
         let file = self.disk.open(&self.path(name), OpenMode::Read)?;
         let list = self.read_list(&*file)?;
-        if lock(&self.state).bundles.get(&name) != Some(&list) {
+        if self.state.lock().bundles.get(&name) != Some(&list) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the bundle has changed"));
         }
         let mut offset = bodies_offset(list.len()) as u64;

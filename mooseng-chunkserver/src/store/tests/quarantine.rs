@@ -5,13 +5,14 @@ mod model;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile, MemoryDisk};
 use mooseng_types::ReplicaId;
+use parking_lot::Mutex;
 
 use super::{
     ROOT, check_content, damaged, flip, get, id, memory, open, pattern, present_event, put, token, version,
@@ -54,7 +55,7 @@ impl Disk for FailingDisk {
         self.spend().and_then(|()| self.memory.remove(path))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let full = self.full_for.lock().unwrap().is_some_and(|end| to.to_str().unwrap().ends_with(end));
+        let full = self.full_for.lock().is_some_and(|end| to.to_str().unwrap().ends_with(end));
         if full {
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -340,7 +341,7 @@ fn failed_second_rename_rolls_back_first() {
     let failing_disk = failing_disk(&memory);
     let disk: Arc<dyn Disk> = failing_disk.clone();
     let (store, events) = open(&disk, Path::new(ROOT));
-    let full = |end| *failing_disk.full_for.lock().unwrap() = end;
+    let full = |end| *failing_disk.full_for.lock() = end;
     fill(&store, id(0x2a), 3, b"bytes");
     for end in [".meta", ".data"] {
         full(Some(end));

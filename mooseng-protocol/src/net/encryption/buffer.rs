@@ -1,8 +1,7 @@
 //! Buffers for TLS records. A connection owns a small one, and borrows a large one while it transfers bulk data.
 
-use std::sync::Mutex;
+use parking_lot::Mutex;
 
-use super::lock;
 use super::record::SEALED_MAX;
 
 /// The size that an idle connection keeps for each direction. Most metadata frames fit.
@@ -70,7 +69,7 @@ impl Buffer {
             own[..length].copy_from_slice(&self.own[filled]);
             self.own = own;
         } else {
-            let pooled = lock(&POOL).pop();
+            let pooled = POOL.lock().pop();
             let mut borrowed = pooled.unwrap_or_else(|| vec![0; LARGE].into());
             borrowed[..length].copy_from_slice(&self.own[filled]);
             self.borrowed = Some(borrowed);
@@ -88,7 +87,7 @@ impl Buffer {
                 None => self.own = filled.into(),
             }
             (self.start, self.end) = (0, length);
-            let mut pool = lock(&POOL);
+            let mut pool = POOL.lock();
             if pool.len() < POOLED_MAX {
                 pool.push(borrowed);
             }

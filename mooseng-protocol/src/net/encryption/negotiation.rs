@@ -3,8 +3,9 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::BorrowedFd;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustix::net::{RecvFlags, SendFlags};
 use rustls::client::UnbufferedClientConnection;
 use rustls::crypto::tls13::OkmBlock;
@@ -18,7 +19,7 @@ use rustls::{
 use super::receiver::Receiver;
 use super::record::{self, ALERT, HANDSHAKE, KeySchedule, Secrets, TrafficKey};
 use super::sender::Sender;
-use super::{ALPN_FRAMES, ALPN_GRPC, Channel, TlsSession, failure, is_transient, lock, receive, send};
+use super::{ALPN_FRAMES, ALPN_GRPC, Channel, TlsSession, failure, is_transient, receive, send};
 
 /// The bytes that a peer may send during the handshake.
 const RECEIVED_MAX: usize = 64 << 10;
@@ -178,7 +179,7 @@ impl Negotiation {
     fn finish(self) -> Result<Channel, Error> {
         let common = self.common().ok_or(Error::HandshakeNotComplete)?;
         let suite = common.negotiated_cipher_suite().and_then(|suite| suite.tls13());
-        let (suite, secret) = suite.zip(lock(&self.exporter.0).take()).ok_or(Error::HandshakeNotComplete)?;
+        let (suite, secret) = suite.zip(self.exporter.0.lock().take()).ok_or(Error::HandshakeNotComplete)?;
         let session = TlsSession {
             peer_certificates: common.peer_certificates().unwrap_or_default().to_vec(),
             alpn: common.alpn_protocol().unwrap_or_default().to_vec(),
@@ -260,7 +261,7 @@ impl KeyLog for ExporterSecret {
 
     fn log(&self, label: &str, _client_random: &[u8], secret: &[u8]) {
         if self.will_log(label) {
-            *lock(&self.0) = Some(OkmBlock::new(secret));
+            *self.0.lock() = Some(OkmBlock::new(secret));
         }
     }
 }

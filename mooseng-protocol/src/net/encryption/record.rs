@@ -1,15 +1,13 @@
 //! Record protection and key updates (RFC 8446, sections 5.2, 5.3 and 4.6.3).
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use ring::aead::{self, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rustls::client::ClientConnectionData;
 use rustls::kernel::KernelConnection;
 use rustls::server::ServerConnectionData;
 use rustls::{ConnectionTrafficSecrets, Error, InvalidMessage};
-
-use super::lock;
 
 /// Content type, version and length.
 pub(super) const HEADER: usize = 5;
@@ -124,21 +122,21 @@ impl KeySchedule {
     }
 
     pub(super) fn next_sending_key(&self) -> Result<TrafficKey, Error> {
-        TrafficKey::new(match &mut *lock(&self.secrets) {
+        TrafficKey::new(match &mut *self.secrets.lock() {
             Secrets::Client(client) => client.update_tx_secret()?,
             Secrets::Server(server) => server.update_tx_secret()?,
         })
     }
 
     pub(super) fn next_receiving_key(&self) -> Result<TrafficKey, Error> {
-        TrafficKey::new(match &mut *lock(&self.secrets) {
+        TrafficKey::new(match &mut *self.secrets.lock() {
             Secrets::Client(client) => client.update_rx_secret()?,
             Secrets::Server(server) => server.update_rx_secret()?,
         })
     }
 
     pub(super) fn store_ticket(&self, ticket: &[u8]) -> Result<(), Error> {
-        match &mut *lock(&self.secrets) {
+        match &mut *self.secrets.lock() {
             Secrets::Client(client) => client.handle_new_session_ticket(ticket),
             Secrets::Server(_) => Err(InvalidMessage::UnexpectedMessage("NewSessionTicket").into()),
         }

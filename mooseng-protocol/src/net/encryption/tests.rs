@@ -54,7 +54,7 @@ fn records((caller, acceptor): &(Socket, Socket), messages: &[&[u8]]) -> Vec<Vec
 }
 
 fn update_keys_often(socket: &Socket) {
-    lock(&socket.established().unwrap().sender).records_per_key = 3;
+    socket.established().unwrap().sender.lock().records_per_key = 3;
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn four_threads_transfer_in_both_directions_and_leave_small_buffers() {
     });
     for channel in [&caller, &acceptor].map(|socket| socket.established().unwrap()) {
         assert!(
-            lock(&channel.sender).output.size() <= SMALL && lock(&channel.receiver).input.size() <= SMALL
+            channel.sender.lock().output.size() <= SMALL && channel.receiver.lock().input.size() <= SMALL
         );
     }
 }

@@ -90,7 +90,7 @@ fn copy_that_changes_during_a_step_is_not_moved() {
     let (disk, packs) = half_deleted();
     packs.compact(Duration::ZERO, false).unwrap();
     std::thread::scope(|scope| {
-        let gate = lock(&disk.probes.read_gate);
+        let gate = disk.probes.read_gate.lock();
         let step = scope.spawn(|| packs.compact(DELAY, false).unwrap());
         wait_until(|| disk.probes.bytes_read.load(SeqCst) > 0);
         packs.delete(&[id(0)]).unwrap();

@@ -13,7 +13,7 @@ fn container(sealed: bool) -> (TestDisk, PathBuf, Vec<Entry>) {
     if sealed {
         packs.seal(&mut packs.writer().unwrap()).unwrap();
     }
-    let (path, entries) = (disk.containers().remove(0), lock(&packs.table).entries_in(1));
+    let (path, entries) = (disk.containers().remove(0), packs.table.lock().entries_in(1));
     (disk, path, entries)
 }
 
@@ -131,12 +131,12 @@ fn bad_sector_costs_only_its_container_and_only_while_it_lasts() {
         disk.load().append(copies(7..9, 90)).unwrap();
         let path = disk.containers().into_iter().max().unwrap();
         let before = disk.memory.read_whole(&path).unwrap();
-        *lock(&disk.probes.bad_byte) = Some((path.clone(), at));
+        *disk.probes.bad_byte.lock() = Some((path.clone(), at));
         let (packs, mut all) = (disk.load(), copies([0, 2, 3, 4], 90));
         assert!(contents(&packs) == expected(&all));
         packs.append(vec![copy(7, 2, 50)]).unwrap();
         assert!(disk.memory.read_whole(&path).unwrap() == before);
-        *lock(&disk.probes.bad_byte) = None;
+        *disk.probes.bad_byte.lock() = None;
         all.extend([copy(7, 2, 50), copy(8, 1, 90)]);
         assert!(contents(&disk.load()) == expected(&all));
     }

@@ -122,7 +122,7 @@ fn concurrently(
 ) -> Vec<io::Result<()>> {
     let (begun, change) = (disk.probes.syncs_begun.load(SeqCst), &change);
     std::thread::scope(|scope| {
-        let gate = lock(&disk.probes.sync_gate);
+        let gate = disk.probes.sync_gate.lock();
         let mut threads = vec![scope.spawn(|| change(0))];
         wait_until(|| disk.probes.syncs_begun.load(SeqCst) > begun);
         threads.extend((1..8).map(|chunk| scope.spawn(move || change(chunk))));
