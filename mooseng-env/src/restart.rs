@@ -118,12 +118,14 @@ pub fn finish() -> io::Result<()> {
 
 /// Whether this process is restartable.
 #[must_use]
+#[doc(hidden)]
 pub fn is_enabled() -> bool {
     PROCESS.get().is_some()
 }
 
 /// Restarts without a shutdown, which leaves the files as a crash would. Exits instead if a stop was requested, and aborts
 /// if the process cannot restart.
+#[doc(hidden)]
 pub fn immediately() -> ! {
     if let Some(process) = PROCESS.get() {
         if process.terminated.load(Ordering::SeqCst) {
@@ -137,6 +139,7 @@ pub fn immediately() -> ! {
 
 /// Sleeps before a write is retried. A requested stop or restart cannot wait for that write, so it then happens
 /// [`immediately`].
+#[doc(hidden)]
 pub fn pause_before_retry(pause: Duration) {
     let is_ending =
         |it: &Process| it.terminated.load(Ordering::SeqCst) || it.restarting.load(Ordering::SeqCst);

@@ -19,6 +19,7 @@ pub mod confinement;
 pub mod conflict;
 mod counters;
 pub mod crdt;
+#[doc(hidden)]
 pub mod damage;
 pub mod detached;
 mod digest;
@@ -63,6 +64,7 @@ mod tables;
 mod testing;
 #[cfg(test)]
 mod tests;
+#[doc(hidden)]
 pub mod timeline;
 pub mod trash;
 mod trash_row;

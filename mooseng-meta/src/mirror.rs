@@ -30,6 +30,7 @@ pub struct Source {
 /// Why a round leaves a file as it is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum OmitCause {
     /// The source has lost some of its data.
     Lost,
@@ -40,6 +41,7 @@ pub enum OmitCause {
 /// The number of files that a round leaves out, by [cause](OmitCause).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct Omitted {
     /// Files of which the source has lost data.
     pub lost: u64,

@@ -3,9 +3,11 @@
 #![expect(deprecated, reason = "defines the deprecated names")]
 
 use std::fmt::Display;
+use std::net::Ipv4Addr;
 
 use bytes::Bytes;
 use mooseng_types::ReplicaId;
+use rustls::pki_types::ServerName;
 
 use crate::convert::BadReplica;
 use crate::handshake::{Acceptor, Caller, HandshakeStep};
@@ -13,6 +15,15 @@ use crate::pb;
 use crate::principal::{Keyring, Principal, Role};
 use crate::rpc_metrics::{ByteCounters, RejectionCounters, RequestStats, RpcMetrics};
 use crate::status::CallError;
+use crate::tls::NodeId;
+
+#[deprecated(note = "`Socket::start_tls` names the server itself")]
+#[doc(hidden)]
+#[must_use]
+pub fn server_name(address: &str) -> ServerName<'static> {
+    let name = format!("{}.invalid", NodeId::of_public_key(address.as_bytes()));
+    ServerName::try_from(name).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into())
+}
 
 #[deprecated(note = "use `rpc_metrics::RpcMetrics`")]
 #[doc(hidden)]

@@ -14,11 +14,13 @@ mod nodes;
 mod probes;
 
 pub use self::cells::{add_chunks, add_reports, cell_path, leading_report, missing_voters, reported_chunks};
+#[doc(hidden)]
 pub use self::completeness::Completeness;
 pub use self::conditions::{CONDITIONS, Condition, condition};
 pub use self::members::Member;
 pub use self::mirrors::{Mirror, installed_snapshot};
 pub use self::nodes::is_scrub_overdue;
+#[doc(hidden)]
 pub use self::probes::ProbeSeries;
 
 use crate::pb;

@@ -27,6 +27,7 @@ pub mod audit;
 pub mod checksum;
 mod compat;
 pub mod convert;
+#[doc(hidden)]
 pub mod digest;
 pub mod frame;
 pub mod group_entry;

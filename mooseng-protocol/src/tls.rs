@@ -30,7 +30,7 @@ use mooseng_types::TimeNs;
 
 pub use self::admission::{Peer, admit, continues_in_plaintext, readmit};
 pub use self::authority::{Authority, AuthorityInfo};
-pub use self::config::{ALPN_FRAMES, ALPN_GRPC, server_name, unverified_client_config};
+pub use self::config::unverified_client_config;
 pub use self::error::PkiError;
 pub use self::file::{IdentityFile, read_authorities, read_pem, write_authorities};
 pub use self::identity::{Chain, Fingerprint, Identity, NodeId, Subject, fingerprint, shared_key_of};
@@ -39,6 +39,11 @@ pub use self::node::{NodeOptions, NodeTls, Update};
 pub use self::pem::certificates_pem;
 pub use self::policy::{ExportRule, Policy, PolicyVersion, parse_network};
 pub use self::refusal::{Refusal, Rejection};
+pub use crate::net::{ALPN_FRAMES, ALPN_GRPC};
+
+#[expect(deprecated, reason = "re-exports deprecated names")]
+#[doc(hidden)]
+pub use crate::compat::server_name;
 
 /// The wall-clock time, against which certificates are checked.
 #[must_use]

@@ -157,6 +157,7 @@ impl TokenKey {
 
     /// Like [`TokenKey::sign`], for an uncommitted chunk. Only copies that were created with this origin accept it.
     #[must_use]
+    #[doc(hidden)]
     pub fn sign_with_origin(&self, token: &Token, origin: u32) -> [u8; TOKEN_SIZE] {
         let mut out = [0; TOKEN_SIZE];
         out[0] = if token.part.is_full_copy() { FORMAT_FULL_COPY } else { FORMAT_SHARD };
@@ -250,6 +251,7 @@ impl TokenKey {
 
 /// Returns the origin in the bytes of a verified [`Token`]; 0 if it has none.
 #[must_use]
+#[doc(hidden)]
 pub fn origin(bytes: &[u8]) -> u32 {
     bytes.try_into().map_or(0, |bytes| word(bytes, 20))
 }

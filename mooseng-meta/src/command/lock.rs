@@ -83,6 +83,7 @@ impl From<LockCommand> for Command {
 impl LockCommand {
     /// Returns the command that this one wraps.
     #[must_use]
+    #[doc(hidden)]
     pub fn change(&self) -> Option<&Command> {
         if let Self::Create { change, .. } = self { Some(change) } else { None }
     }

@@ -12,6 +12,7 @@ use crate::timeline::{Mark, Start};
 /// A change to the timelines.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum TimelineCommand {
     /// Begins a timeline.
     Begin {

@@ -121,6 +121,7 @@ impl MetaState {
     /// Returns the goal of all chunks that are not detached, if it is the same for all and at any time. It spares a
     /// sweep the reading of every file's inode.
     #[must_use]
+    #[doc(hidden)]
     pub fn common_goal(&self) -> Option<Goal> {
         self.constant_goal(ClassId::from_raw(0)).filter(|_| self.class_objects().is_empty())
     }
@@ -128,6 +129,7 @@ impl MetaState {
     /// Like [`Self::common_goal`], for the chunks of these files, if all have one class. It reads runs of neighbouring
     /// inodes in one scan each, and gives up if they are too scattered for that to pay.
     #[must_use]
+    #[doc(hidden)]
     pub fn common_goal_of(&self, files: &BTreeSet<InodeId>) -> Option<Goal> {
         let class = self.class_of(*files.first()?).ok()?;
         let (goal, files) = (self.constant_goal(class)?, Vec::from_iter(files.iter().map(|file| file.raw())));

@@ -33,6 +33,7 @@ impl MetaState {
 
     /// Whether a source's current round leaves out the file of a wanted extent.
     #[must_use]
+    #[doc(hidden)]
     pub fn is_omitted(&self, source: CellId, wanted: &WantedExtent) -> bool {
         self.tables.is_omitted(source, wanted.inode)
     }

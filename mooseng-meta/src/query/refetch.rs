@@ -8,6 +8,7 @@ use crate::codec::v1::{FORMAT, open};
 use crate::staged_chunks::{Position, WantedExtent};
 use crate::state::MetaState;
 
+#[doc(hidden)]
 impl MetaState {
     /// Returns the chunk at a position of a file. If there is a patch, that is the patch.
     #[must_use]

@@ -17,11 +17,13 @@ impl MetaState {
     /// Whether the map lags behind the rename of a large directory. Cuts, merges and resolutions then wait for
     /// [`MovePaths`](crate::MergeCommand::MovePaths).
     #[must_use]
+    #[doc(hidden)]
     pub fn is_moving_paths(&self) -> bool {
         self.tables.is_moving_paths()
     }
 
     /// Makes the renames of small trees take several log entries too. Only for tests, because replicas must agree on it.
+    #[doc(hidden)]
     #[doc(hidden)]
     pub fn limit_moved_paths(&mut self, per_entry: usize) {
         self.tables.moved_paths_max = per_entry;
@@ -65,12 +67,14 @@ impl MetaState {
 
     /// Returns a count above those of all inodes that exist or are reserved.
     #[must_use]
+    #[doc(hidden)]
     pub fn inode_horizon(&self) -> u64 {
         self.tables.counters.next_inode
     }
 
     /// Whether an orphan is displaced, and already existed at this [`inode_horizon`](Self::inode_horizon).
     #[must_use]
+    #[doc(hidden)]
     pub fn is_displaced_below(&self, inode: InodeId, horizon: u64) -> bool {
         self.is_shared() && inode.count() < horizon && self.is_displaced(inode)
     }

@@ -21,6 +21,7 @@ impl MetaState {
 
     /// Returns chunks of this cell that probably have most of the wanted bytes, the likeliest first.
     #[must_use]
+    #[doc(hidden)]
     pub fn bases_for(&self, source: CellId, wanted: &WantedExtent) -> Vec<(ChunkId, ChunkRow)> {
         self.tables.bases_for(source, wanted)
     }

@@ -9,6 +9,7 @@ use crate::timeline::{ID_KINDS, ISSUED_MAX, Mark, Timeline};
 /// The counters that every cell has. The others matter only in the root cell, or change only with the timeline.
 const CELL_ID_KINDS: usize = 3;
 
+#[doc(hidden)]
 impl MetaState {
     /// Returns the current timeline.
     #[must_use]

@@ -162,6 +162,7 @@ pub struct EntryRecord {
 /// An object's place in the trash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct TrashRecord {
     /// The object.
     pub object: ObjectId,

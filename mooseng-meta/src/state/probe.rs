@@ -51,6 +51,7 @@ const TABLES: &[(&[u8], Decoder)] = &[
 
 impl MetaState {
     /// Decodes a row if it belongs to one of the main tables.
+    #[doc(hidden)]
     pub fn verify_row(key: &[u8], value: &[u8]) -> Result<(), FormatError> {
         let Some((_, decode)) = TABLES.iter().find(|(prefix, _)| key.starts_with(prefix)) else {
             return Ok(());

@@ -12,6 +12,7 @@ const LAG_MIN_MS: u64 = 60_000;
 
 /// Returns the last snapshot that a cell has installed, if its encoded status is about this source.
 #[must_use]
+#[doc(hidden)]
 pub fn installed_snapshot(status: &[u8], source: CellId) -> Option<u64> {
     let status = pb::SourceStatus::decode(status).ok()?;
     (status.source == u32::from(source.raw())).then_some(status.snapshot)

@@ -45,7 +45,7 @@ impl Socket {
         if route::proxy().is_some() {
             return Self::connect_while(address, timeout, timeout, &mut || true);
         }
-        TcpStream::connect_timeout(&address, timeout).map(Self::bare)
+        TcpStream::connect_timeout(&address, timeout).map(Self::plaintext)
     }
 
     /// As [`Socket::connect`], and gives up early if `keep_waiting`, which is called after each `slice`, returns `false`.
@@ -88,17 +88,17 @@ impl Socket {
             address = destination;
         }
         match rustix::net::connect(&socket, &address) {
-            Ok(()) | Err(Errno::INPROGRESS) => Ok(Self::bare(socket.into())),
+            Ok(()) | Err(Errno::INPROGRESS) => Ok(Self::plaintext(socket.into())),
             Err(error) => Err(error.into()),
         }
     }
 
     /// Wraps an accepted socket, blocking or not.
     pub fn accepted(stream: impl Into<OwnedFd>) -> Self {
-        Self::bare(stream.into().into())
+        Self::plaintext(stream.into().into())
     }
 
-    fn bare(tcp: TcpStream) -> Self {
+    fn plaintext(tcp: TcpStream) -> Self {
         Self { tcp, encryption: OnceLock::new() }
     }
 

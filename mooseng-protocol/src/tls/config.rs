@@ -1,6 +1,5 @@
 //! The `rustls` configurations: TLS 1.3 only, with MooseNG's verifiers and session resumption.
 
-use std::net::Ipv4Addr;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -21,17 +20,13 @@ use rustls::{
     SignatureScheme, WantsVerifier, WantsVersions,
 };
 
-use super::identity::NodeId;
 use super::key::NodeKey;
 use super::refusal::Refusal;
 use super::trust::Trust;
 use super::x509::{Draft, Party, Profile};
+use crate::net::{ALPN_FRAMES, ALPN_GRPC};
 use crate::role::Role;
 
-/// The ALPN protocol of the framed transport.
-pub const ALPN_FRAMES: &[u8] = b"mooseng";
-/// The ALPN protocol of gRPC.
-pub const ALPN_GRPC: &[u8] = b"h2";
 /// The session tickets that a caller keeps; `rustls` counts 8 for each server.
 const TICKETS_MAX: usize = 2048;
 /// 9999-12-31, which RFC 5280 reserves for "no expiry".
@@ -62,13 +57,6 @@ fn has_aes_instructions() -> bool {
     return std::arch::is_aarch64_feature_detected!("aes");
     #[cfg(not(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64")))]
     return false;
-}
-
-/// The name under which a caller keeps the session tickets of the server at `address`. It is neither sent nor verified.
-#[must_use]
-pub fn server_name(address: &str) -> ServerName<'static> {
-    let name = format!("{}.invalid", NodeId::of_public_key(address.as_bytes()));
-    ServerName::try_from(name).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into())
 }
 
 /// A configuration that accepts any server. The caller must authenticate the server by other means, and bind that to
@@ -238,7 +226,7 @@ mod tests {
     /// Returns the key exchange that a server chooses for a caller's first message.
     fn chosen_for(caller: Arc<ClientConfig>) -> NamedGroup {
         let mut hello = Vec::new();
-        ClientConnection::new(caller, server_name("a")).unwrap().write_tls(&mut hello).unwrap();
+        ClientConnection::new(caller, "a".try_into().unwrap()).unwrap().write_tls(&mut hello).unwrap();
         let config = server(Trust::default(), &NodeKey::generate().unwrap(), &[]);
         let mut server = ServerConnection::new(config).unwrap();
         server.read_tls(&mut &hello[..]).unwrap();

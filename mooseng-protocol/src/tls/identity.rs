@@ -79,7 +79,7 @@ impl NodeId {
         &self.0
     }
 
-    pub(super) fn of_public_key(public: &[u8]) -> Self {
+    pub(crate) fn of_public_key(public: &[u8]) -> Self {
         let digest = fingerprint(public);
         Self(std::array::from_fn(|at| digest[at]))
     }

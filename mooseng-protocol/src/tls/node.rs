@@ -13,7 +13,7 @@ use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, ServerConfig};
 
 use super::admission::{self, Peer};
-use super::config::{self, ALPN_FRAMES, ALPN_GRPC};
+use super::config;
 use super::error::{PkiError, invalid};
 use super::file::{IdentityFile, read_authorities};
 use super::identity::{Chain, Identity};
@@ -21,6 +21,7 @@ use super::key::NodeKey;
 use super::policy::{Policy, PolicyVersion};
 use super::refusal::Refusal;
 use super::trust::{Anchor, Trust};
+use crate::net::{ALPN_FRAMES, ALPN_GRPC};
 use crate::pb;
 use crate::role::Role;
 use crate::token::TokenKey;

@@ -137,6 +137,7 @@ impl Mux {
 
     /// Like [`Self::call_for_payload`], but sends all requests before it waits. After one has timed out, it does not
     /// wait for the later ones.
+    #[doc(hidden)]
     pub fn call_all_for_payload<R: Rpc>(
         &self,
         requests: &[R],

@@ -57,6 +57,7 @@ impl Fetch {
 
     /// Returns the bytes received from the source so far, which count against an import's limit.
     #[must_use]
+    #[doc(hidden)]
     pub fn received_bytes(&self) -> u64 {
         self.received_bytes
     }

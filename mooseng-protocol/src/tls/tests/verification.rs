@@ -8,7 +8,7 @@ use super::*;
 /// Runs a handshake in memory. An error is what the caller sees.
 fn connect(caller: &NodeTls, server: &NodeTls, role: Role) -> Result<[Connection; 2], Refusal> {
     let mut sides: [Connection; 2] = [
-        ClientConnection::new(caller.client_config(role, true), server_name("m:1")).unwrap().into(),
+        ClientConnection::new(caller.client_config(role, true), "master".try_into().unwrap()).unwrap().into(),
         ServerConnection::new(server.server_config()).unwrap().into(),
     ];
     for from in [0, 1, 0, 1] {
