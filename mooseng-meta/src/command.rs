@@ -73,7 +73,7 @@ use crate::lease_conflict::LeaseConflict;
 pub use crate::op::commit::CommittedChunk;
 pub use crate::op::rename::RenameMode;
 pub use crate::op::xattr::XattrMode;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 #[expect(deprecated, reason = "re-exports deprecated names")]
@@ -181,7 +181,7 @@ impl Command {
     }
 
     /// Executes a command that no confinement forbids. Nothing changes if it returns `Err`.
-    fn run_admitted(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    fn run_admitted(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if t.is_read_only()
             && let Some(result) = self.read_only_result(t)
         {
@@ -190,7 +190,7 @@ impl Command {
         if t.is_shared() { self.run_captured(t, stamp) } else { self.dispatch(t, stamp) }
     }
 
-    fn dispatch(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    fn dispatch(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::Name(command) => command.run(t, stamp),
             Self::Attr(command) => command.run(t, stamp),

@@ -1,8 +1,8 @@
 //! Inode and directory entry rows.
 
-use mooseng_types::{Attr, ClassId, FileKind, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{Attributes, ClassId, FileKind, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
 
-/// An inode. See [`Attr`] for the meaning of the fields.
+/// An inode. See [`Attributes`] for the meaning of the fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct InodeRow {
     pub(crate) kind: FileKind,
@@ -34,27 +34,21 @@ pub(crate) struct InodeRow {
 }
 
 impl InodeRow {
-    pub(crate) fn attr(&self, inode: InodeId) -> Attr {
-        Attr {
-            inode,
-            generation: Attr::GENERATION,
-            kind: self.kind,
-            mode: self.mode,
-            uid: self.uid,
-            gid: self.gid,
-            nlink: self.nlink,
-            rdev: self.rdev,
-            size: self.size,
-            atime: self.atime,
-            mtime: self.mtime,
-            ctime: self.ctime,
-            btime: self.btime,
-            content_version: self.content,
-            bare: self.xattr_names == 0,
-        }
-        .with_flags(self.flags)
-        .with_class(self.class)
-        .with_allocated(self.allocated)
+    pub(crate) fn attr(&self, inode: InodeId) -> Attributes {
+        let mut attr = Attributes::new(inode, self.kind);
+        attr.mode = self.mode;
+        attr.uid = self.uid;
+        attr.gid = self.gid;
+        attr.nlink = self.nlink;
+        attr.rdev = self.rdev;
+        attr.size = self.size;
+        attr.atime = self.atime;
+        attr.mtime = self.mtime;
+        attr.ctime = self.ctime;
+        attr.btime = self.btime;
+        attr.content_version = self.content;
+        attr.no_xattrs = self.xattr_names == 0;
+        attr.with_flags(self.flags).with_class(self.class).with_allocated(self.allocated)
     }
 
     pub(crate) fn is_dir(&self) -> bool {

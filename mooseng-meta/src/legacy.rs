@@ -20,10 +20,10 @@ pub use rows::{RowConverter, is_legacy_store};
 use mooseng_types::FsError;
 
 use crate::chunk::ChunkRow;
-use crate::response::Response;
+use crate::reply::Reply;
 
 /// Replaces every stored reply. Legacy clients cannot connect, so a reply only has to keep a duplicate entry from running twice.
-const STORED_REPLY: Response = Response::Refused(FsError::SessionExpired);
+const STORED_REPLY: Reply = Reply::Refused(FsError::SessionExpired);
 
 /// Sets the fields that a legacy row does not determine.
 fn normalize_chunk(row: &mut ChunkRow) {

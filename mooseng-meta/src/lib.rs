@@ -47,6 +47,7 @@ pub mod property;
 pub mod protection;
 pub mod query;
 pub mod regions;
+mod reply;
 pub mod response;
 pub mod role;
 mod row;
@@ -106,6 +107,8 @@ pub use property::{StoreProperty, base_row, store_property};
 pub use protection::Protection;
 pub use query::{DirEntry, LeaseConflict, Listing};
 pub use regions::Regions;
+#[doc(hidden)]
+pub use reply::{Reply, WriteGrant};
 pub use response::{Grant, Response};
 pub use role::{Role, RoleStage, RoleState};
 pub use row::Row;

@@ -1,7 +1,9 @@
-//! Replies to commands.
+//! Replies to commands, as the public API returns them. The masters use `Reply`, whose attributes can grow.
 
 use bytes::Bytes;
 use mooseng_types::{Attr, ChunkId, ChunkVersion, ClassId, FsError, InodeId, ServerId, SessionId};
+
+use crate::reply::{Reply, WriteGrant};
 
 /// The reply to a command. It is stored under the request's number and returned again for a repeated request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -32,19 +34,6 @@ pub enum Response {
     Refused(FsError),
 }
 
-impl Response {
-    /// Returns the reply as a release stores it whose attributes have no class. All masters must store the same row.
-    pub(crate) fn without_classes(self) -> Self {
-        let plain = |attr: Attr| attr.with_class(ClassId::from_raw(0));
-        match self {
-            Self::Attr(attr) => Self::Attr(plain(attr)),
-            Self::Grant(grant) => Self::Grant(Grant { attr: plain(grant.attr), ..grant }),
-            Self::Batch(replies) => Self::Batch(replies.into_iter().map(Self::without_classes).collect()),
-            other => other,
-        }
-    }
-}
-
 /// A write lease of one chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Grant {
@@ -65,4 +54,70 @@ pub struct Grant {
     pub fresh: bool,
     /// The file's attributes as of the grant.
     pub attr: Attr,
+}
+
+impl From<Reply> for Response {
+    fn from(reply: Reply) -> Self {
+        match reply {
+            Reply::Done => Self::Done,
+            Reply::Attr(attr) => Self::Attr(attr.into()),
+            Reply::Session(session) => Self::Session(session),
+            Reply::Server(server) => Self::Server(server),
+            Reply::Inodes(first) => Self::Inodes(first),
+            Reply::Chunks(first) => Self::Chunks(first),
+            Reply::Class(class) => Self::Class(class),
+            Reply::Changed(count) => Self::Changed(count),
+            Reply::Refused(error) => Self::Refused(error),
+            Reply::Delegated => Self::Delegated,
+            Reply::Batch(replies) => Self::Batch(replies.into_iter().map(Self::from).collect()),
+            Reply::Grant(grant) => {
+                let WriteGrant { chunk, base_version, version, servers, valid_length, inline, fresh, attr } =
+                    grant;
+                let attr = attr.into();
+                Self::Grant(Grant {
+                    chunk,
+                    base_version,
+                    version,
+                    servers,
+                    valid_length,
+                    inline,
+                    fresh,
+                    attr,
+                })
+            }
+        }
+    }
+}
+
+impl From<Response> for Reply {
+    fn from(reply: Response) -> Self {
+        match reply {
+            Response::Done => Self::Done,
+            Response::Attr(attr) => Self::Attr(attr.into()),
+            Response::Session(session) => Self::Session(session),
+            Response::Server(server) => Self::Server(server),
+            Response::Inodes(first) => Self::Inodes(first),
+            Response::Chunks(first) => Self::Chunks(first),
+            Response::Class(class) => Self::Class(class),
+            Response::Changed(count) => Self::Changed(count),
+            Response::Refused(error) => Self::Refused(error),
+            Response::Delegated => Self::Delegated,
+            Response::Batch(replies) => Self::Batch(replies.into_iter().map(Self::from).collect()),
+            Response::Grant(grant) => {
+                let Grant { chunk, base_version, version, servers, valid_length, inline, fresh, attr } =
+                    grant;
+                let attr = attr.into();
+                Self::Grant(WriteGrant {
+                    chunk,
+                    base_version,
+                    version,
+                    servers,
+                    valid_length,
+                    inline,
+                    fresh,
+                    attr,
+                })
+            }
+        }
+    }
 }

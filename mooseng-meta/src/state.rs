@@ -33,6 +33,7 @@ use crate::membership::Membership;
 use crate::op::{lock, snapshot, timeline};
 use crate::overlay::Overlay;
 use crate::regions::Regions;
+use crate::reply::Reply;
 use crate::response::Response;
 use crate::security::Security;
 use crate::session::Window;
@@ -243,6 +244,12 @@ impl MetaState {
     /// Applies the entry with this index, which must be above [`MetaState::applied_index`]. Never fails: a command
     /// that cannot be done is [refused](Response::Refused) and changes nothing.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Response {
+        self.apply_entry(index, entry).into()
+    }
+
+    /// Like [`MetaState::apply`], with all attributes in the reply.
+    #[doc(hidden)]
+    pub fn apply_entry(&mut self, index: u64, entry: &Entry) -> Reply {
         self.advance(index);
         let session = entry.request.map(|request| request.id.session);
         let confined = session.and_then(|session| Some((session, self.tables.confined.of(session)?)));
@@ -370,32 +377,32 @@ impl MetaState {
         self.membership = membership;
     }
 
-    fn run(&mut self, entry: &Entry) -> Response {
-        entry.command.run(&mut self.tables, entry.stamp).unwrap_or_else(Response::Refused)
+    fn run(&mut self, entry: &Entry) -> Reply {
+        entry.command.run(&mut self.tables, entry.stamp).unwrap_or_else(Reply::Refused)
     }
 
     /// Returns a request's stored reply, or runs the request and stores its reply.
-    fn run_once(&mut self, request: Request, entry: &Entry) -> Response {
+    fn run_once(&mut self, request: Request, entry: &Entry) -> Reply {
         let Request { id, acked_below } = request;
         let Some(&window) = self.tables.windows.get(&id.session) else {
             // Closing a session that is already gone succeeds.
             return match entry.command {
                 Command::Cluster(ClusterCommand::CloseSession { session }) if session == id.session => {
-                    Response::Done
+                    Reply::Done
                 }
-                _ => Response::Refused(FsError::SessionExpired),
+                _ => Reply::Refused(FsError::SessionExpired),
             };
         };
         // The refusal is not stored: the client reclaims the session and repeats the request under the same number.
         if self.tables.lapsed.contains_key(&id.session) {
-            return Response::Refused(FsError::SessionExpired);
+            return Reply::Refused(FsError::SessionExpired);
         }
         // The leader does not propose what is beyond the bound; it waits for the client to acknowledge more.
         let beyond = id.seq.saturating_sub(acked_below.max(window.acked_below)) >= UNACKED_MAX;
         if id.seq < window.acked_below || acked_below > id.seq || beyond {
-            return Response::Refused(FsError::Invalid);
+            return Reply::Refused(FsError::Invalid);
         }
-        if let Some(response) = self.stored_response(id) {
+        if let Some(response) = self.stored_reply(id) {
             self.tables.touched.again = true;
             return response;
         }
@@ -405,19 +412,19 @@ impl MetaState {
                 | Command::Cluster(ClusterCommand::CloseSession { .. })
         );
         let response = if !passes_fence && lock::is_fenced(&self.tables, id) {
-            Response::Refused(FsError::LocksRevoked)
+            Reply::Refused(FsError::LocksRevoked)
         } else {
             self.run(entry)
         };
         // The client retries with the same number, so this reply must not be stored.
-        if response == Response::Refused(FsError::LeaseHeld) {
+        if response == Reply::Refused(FsError::LeaseHeld) {
             return response;
         }
         self.store_reply(request, &response);
         response
     }
 
-    fn store_reply(&mut self, request: Request, response: &Response) {
+    fn store_reply(&mut self, request: Request, response: &Reply) {
         let Request { id, acked_below } = request;
         // The command may have closed the session.
         let Some(window) = self.tables.windows.get_mut(&id.session) else { return };

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_types::{
-    Attr, ByteRanges, CellId, ChunkId, ChunkIndex, ChunkVersion, ClusterId, FileKind, FileName, FsError,
-    InodeId, RequestId, ServerId, SessionId, SetAttr, TimeNs,
+    Attributes, ByteRanges, CellId, ChunkId, ChunkIndex, ChunkVersion, ClusterId, FileKind, FileName,
+    FsError, InodeId, RequestId, ServerId, SessionId, SetAttr, TimeNs,
 };
 
 use crate::command::{
     AttrCommand, ClusterCommand, Command, CommittedChunk, ContentCommand, Entry, NameCommand, Request,
 };
-use crate::response::{Grant, Response};
+use crate::reply::{Reply, WriteGrant};
 use crate::state::MetaState;
 use crate::store::{MemoryStore, MetaStore};
 
@@ -27,14 +27,14 @@ pub(crate) fn committed(
 }
 
 /// Returns a reply as it is replayed: without the flag that indicates no extended attributes.
-pub(crate) fn again(response: &Response) -> Response {
+pub(crate) fn again(response: &Reply) -> Reply {
     match response {
-        Response::Attr(attr) => Response::Attr(Attr { bare: false, ..*attr }),
-        Response::Grant(grant) => {
-            let attr = Attr { bare: false, ..grant.attr };
-            Response::Grant(Grant { attr, ..grant.clone() })
+        Reply::Attr(attr) => Reply::Attr(attr.with(|it| it.no_xattrs = false)),
+        Reply::Grant(grant) => {
+            let attr = grant.attr.with(|it| it.no_xattrs = false);
+            Reply::Grant(WriteGrant { attr, ..grant.clone() })
         }
-        Response::Batch(replies) => Response::Batch(replies.iter().map(again).collect()),
+        Reply::Batch(replies) => Reply::Batch(replies.iter().map(again).collect()),
         other => other.clone(),
     }
 }
@@ -69,43 +69,43 @@ impl World {
     /// A new session of client `client`.
     pub(crate) fn open(&mut self, client: u8) -> SessionId {
         match self.run(ClusterCommand::OpenSession { client: [client; 16], name: "mount".to_owned() }) {
-            Response::Session(session) => session,
+            Reply::Session(session) => session,
             other => panic!("{other:?}"),
         }
     }
 
     /// Applies a command; the stamp is the entry's index.
-    pub(crate) fn run(&mut self, command: impl Into<Command>) -> Response {
+    pub(crate) fn run(&mut self, command: impl Into<Command>) -> Reply {
         self.request(None, command)
     }
 
-    pub(crate) fn request(&mut self, request: Option<Request>, command: impl Into<Command>) -> Response {
+    pub(crate) fn request(&mut self, request: Option<Request>, command: impl Into<Command>) -> Reply {
         let index = self.state.applied_index() + 1;
         let entry = Entry { stamp: TimeNs::from_raw(index as i64), request, command: command.into() };
         assert_eq!(Entry::decode(&entry.encode()).as_ref(), Ok(&entry));
-        self.state.apply(index, &entry)
+        self.state.apply_entry(index, &entry)
     }
 
     /// Applies a numbered request of the fixture's session.
-    pub(crate) fn numbered(&mut self, seq: u64, acked_below: u64, command: impl Into<Command>) -> Response {
+    pub(crate) fn numbered(&mut self, seq: u64, acked_below: u64, command: impl Into<Command>) -> Reply {
         let id = RequestId { session: self.session, seq };
         self.request(Some(Request { id, acked_below }), command)
     }
 
     pub(crate) fn done(&mut self, command: impl Into<Command>) {
-        assert_eq!(self.run(command), Response::Done);
+        assert_eq!(self.run(command), Reply::Done);
     }
 
     /// Asserts that the command is refused and changes no row.
     pub(crate) fn refused(&mut self, error: FsError, command: impl Into<Command>) {
         let (before, command) = (self.rows(), command.into());
-        assert_eq!(self.run(command.clone()), Response::Refused(error), "{command:?}");
+        assert_eq!(self.run(command.clone()), Reply::Refused(error), "{command:?}");
         assert_eq!(self.rows(), before, "{command:?}");
     }
 
-    pub(crate) fn attr(&mut self, command: impl Into<Command>) -> Attr {
+    pub(crate) fn attr(&mut self, command: impl Into<Command>) -> Attributes {
         match self.run(command) {
-            Response::Attr(attr) => attr,
+            Reply::Attr(attr) => attr,
             other => panic!("{other:?}"),
         }
     }
@@ -129,8 +129,8 @@ impl World {
         self.attr(Self::create(parent, name, kind)).inode
     }
 
-    pub(crate) fn lookup(&self, parent: InodeId, name: &str) -> Result<Attr, FsError> {
-        self.state.lookup(parent, &Self::name(name))
+    pub(crate) fn lookup(&self, parent: InodeId, name: &str) -> Result<Attributes, FsError> {
+        self.state.attributes_at(parent, &Self::name(name))
     }
 
     pub(crate) fn unlink(parent: InodeId, name: &str) -> NameCommand {
@@ -160,13 +160,13 @@ impl World {
         }
     }
 
-    pub(crate) fn grant(&mut self, inode: InodeId, index: u32) -> Grant {
+    pub(crate) fn grant(&mut self, inode: InodeId, index: u32) -> WriteGrant {
         self.granted(Self::grant_by(self.session, inode, index, &[]))
     }
 
-    pub(crate) fn granted(&mut self, command: impl Into<Command>) -> Grant {
+    pub(crate) fn granted(&mut self, command: impl Into<Command>) -> WriteGrant {
         match self.run(command) {
-            Response::Grant(grant) => grant,
+            Reply::Grant(grant) => grant,
             other => panic!("{other:?}"),
         }
     }
@@ -176,7 +176,7 @@ impl World {
         inode: InodeId,
         size: u64,
         index: u32,
-        grant: &Grant,
+        grant: &WriteGrant,
         release: bool,
     ) -> ContentCommand {
         self.commit_written(inode, size, index, grant, (release, &ByteRanges::new()))
@@ -188,7 +188,7 @@ impl World {
         inode: InodeId,
         size: u64,
         index: u32,
-        grant: &Grant,
+        grant: &WriteGrant,
         (release, written): (bool, &ByteRanges),
     ) -> ContentCommand {
         let chunk = committed(ChunkIndex::from_raw(index), grant.chunk, grant.version, release);

@@ -62,7 +62,7 @@ pub fn trash_in_view(
     });
     let above = directories_above(&state, rows.iter().map(|(_, row)| row.parent));
     let trashed = |(inode, row): (InodeId, TrashRow)| {
-        let attr = state.tables.inode(inode)?.attr(inode);
+        let attr = state.tables.inode(inode)?.attr(inode).into();
         let end = state.clock().stamp(row.due());
         let TrashRow { deleted, parent, name, .. } = row;
         let path = path(&above, cell.root(), &(parent, name.as_bytes().to_vec()));

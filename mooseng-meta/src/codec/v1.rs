@@ -5,7 +5,7 @@ pub(crate) mod row;
 #[cfg(test)]
 mod tests;
 
-use mooseng_types::Attr;
+use mooseng_types::{Attr, Attributes};
 
 use super::{CodecError, Reader, Writer};
 
@@ -19,7 +19,9 @@ pub(crate) fn open(bytes: &[u8]) -> Result<Reader<'_>, CodecError> {
     }
 }
 
-fn put_attr(w: &mut Writer, attr: &Attr) {
+/// Writes what an [`Attr`] holds. All masters must store the same bytes, so a further field needs a format version.
+fn put_attr(w: &mut Writer, attr: &Attributes) {
+    let attr = Attr::from(*attr);
     w.inode(attr.inode);
     w.var(attr.generation);
     w.u8(attr.kind.raw());
@@ -33,8 +35,8 @@ fn put_attr(w: &mut Writer, attr: &Attr) {
     w.var(attr.content_version);
 }
 
-fn attr(r: &mut Reader<'_>) -> Result<Attr, CodecError> {
-    Ok(Attr {
+fn attr(r: &mut Reader<'_>) -> Result<Attributes, CodecError> {
+    Ok(Attributes::from(Attr {
         inode: r.inode()?,
         generation: r.var()?,
         kind: r.kind()?,
@@ -51,5 +53,5 @@ fn attr(r: &mut Reader<'_>) -> Result<Attr, CodecError> {
         content_version: r.var()?,
         // This flag is not stored; a client that receives a replayed reply can query it.
         bare: false,
-    })
+    }))
 }

@@ -91,7 +91,7 @@ impl View<'_> {
     fn check_own_time(&self, change: &Command) -> Result<(), FsError> {
         let Command::Attr(AttrCommand::SetAttr { inode, change, .. }) = change else { return Ok(()) };
         let touching = SetAttr { mtime: change.mtime.or(Some(SetTime::Now)), ..*change };
-        self.check(*inode, |actor, attr, acl| actor.check_set_attr(attr, acl, &touching).map(drop))
+        self.check_rule(*inode, |actor, attr, acl| actor.check_set_attr(attr, acl, &touching).map(drop))
     }
 
     /// Returns the command with squashed ids, if it creates an object under squash.
@@ -109,7 +109,7 @@ impl View<'_> {
                     View::new(self.t, self.confinement, None).need(*inode)?;
                 }
                 self.check_entries(*new_parent)?;
-                self.check(*inode, |actor, attr, acl| actor.check_link(attr, acl))?;
+                self.check_rule(*inode, |actor, attr, acl| actor.check_link(attr, acl))?;
             }
             NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name } => {
                 self.check_removal(*parent, name, false)?;
@@ -204,14 +204,14 @@ impl View<'_> {
                 unchanged(self.check_write(*inode))
             }
             AttrCommand::SetXattr { inode, name, .. } | AttrCommand::RemoveXattr { inode, name } => {
-                self.check(*inode, |actor, attr, acl| actor.check_set_xattr(attr, acl, name))?;
+                self.check_rule(*inode, |actor, attr, acl| actor.check_set_xattr(attr, acl, name))?;
                 Ok(self.setting_acl(*inode, AclKind::of_attribute(name)))
             }
             AttrCommand::SetAcl { inode, kind, value, .. } => {
                 self.check_owner(*inode)?;
                 Ok(self.setting_acl(*inode, Some(*kind).filter(|_| !value.is_empty())))
             }
-            AttrCommand::SetFlags { inode, flags } => unchanged(self.check(*inode, |actor, attr, _| {
+            AttrCommand::SetFlags { inode, flags } => unchanged(self.check_rule(*inode, |actor, attr, _| {
                 let is_unchanged = flags.restrictions() == attr.flags().restrictions();
                 (is_unchanged && actor.has_uid(attr.uid)).then_some(()).ok_or(FsError::NotPermitted)
             })),

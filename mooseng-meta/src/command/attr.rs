@@ -10,7 +10,7 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::lease_conflict::LeaseConflict;
 use crate::op::xattr::XattrMode;
 use crate::op::{acl, attr, restriction, xattr};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A change of attributes.
@@ -144,7 +144,7 @@ impl AttrCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::SetAttr { inode, change, session } => attr::set(t, stamp, *inode, change, *session),
             Self::SetXattr { inode, name, value, mode } => {
@@ -152,7 +152,7 @@ impl AttrCommand {
             }
             Self::RemoveXattr { inode, name } => xattr::remove(t, stamp, *inode, name),
             Self::SetAcl { inode, kind, value, clears_set_gid } => {
-                acl::set(t, stamp, *inode, (*kind, value), *clears_set_gid).map(Response::Attr)
+                acl::set(t, stamp, *inode, (*kind, value), *clears_set_gid).map(Reply::Attr)
             }
             Self::SetAccessTime { inode, previous, atime } => {
                 Ok(attr::set_access_time(t, *inode, *previous, *atime))

@@ -4,7 +4,7 @@ use mooseng_types::{FormatVersion, FsError, TimeNs};
 
 use super::{Command, ContentCommand, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Maximum number of changes per batch below [`FormatVersion::REGIONS`].
@@ -65,20 +65,20 @@ impl CommandBatch {
 
     /// Executes the changes individually. A refused change has no effect, and earlier ones remain applied. Nothing runs
     /// at a format version without batches.
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if t.format_version < FormatVersion::IDENTITY {
             return Err(FsError::NotSupported);
         }
         let mut replies = Vec::with_capacity(self.0.len());
         for change in &self.0 {
-            let reply = change.run(t, stamp).unwrap_or_else(Response::Refused);
-            let refused = matches!(reply, Response::Refused(_));
+            let reply = change.run(t, stamp).unwrap_or_else(Reply::Refused);
+            let refused = matches!(reply, Reply::Refused(_));
             replies.push(reply);
             if refused {
                 break;
             }
         }
-        Ok(Response::Batch(replies))
+        Ok(Reply::Batch(replies))
     }
 
     pub(super) fn lease_changes(&self) -> LeaseChanges {

@@ -5,12 +5,12 @@ use mooseng_types::{FsError, TimeNs};
 use super::{AttrCommand, ClassCommand, Command, ContentCommand, NameCommand, RenameMode, TrashCommand};
 use crate::journal::Journal;
 use crate::op::shared::{self, limits};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 impl Command {
     /// Executes the command in a shared cell.
-    pub(super) fn run_captured(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run_captured(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         let journal = self.new_journal();
         if matches!(journal, Journal::Off) || !matches!(t.journal, Journal::Off) {
             return self.dispatch(t, stamp);
@@ -23,14 +23,14 @@ impl Command {
         shared::record(t, journal);
 
         let attr = match &mut result {
-            Ok(Response::Grant(grant)) => {
+            Ok(Reply::Grant(grant)) => {
                 // The holder overwrites committed bytes in place, and may never commit.
                 if t.chunk(grant.chunk).is_some_and(|row| !row.is_uncommitted()) {
                     shared::record_edit(t, grant.attr.inode);
                 }
                 &mut grant.attr
             }
-            Ok(Response::Attr(attr)) => attr,
+            Ok(Reply::Attr(attr)) => attr,
             _ => return result,
         };
         if attr.nlink == 0 {

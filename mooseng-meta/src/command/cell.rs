@@ -7,7 +7,7 @@ use crate::cells::MirrorSettings;
 use crate::codec::{CodecError, Reader, Writer};
 use crate::members::MemberSite;
 use crate::op::{cell, mirror_map, shared_map};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::role::Role;
 use crate::tables::Tables;
 
@@ -136,7 +136,7 @@ impl CellCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::Create { path, region, voters, after } => {
                 cell::create(t, stamp, path, region, voters, *after)

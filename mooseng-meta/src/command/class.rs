@@ -8,7 +8,7 @@ use mooseng_types::{
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::class;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Maximum number of objects assigned a class by one command.
@@ -87,7 +87,7 @@ impl ClassCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         self.check()?;
         match self {
             Self::Create { class } => class::create(t, class),

@@ -13,7 +13,7 @@ use super::{
 use crate::codec::{CodecError, Reader, Writer};
 use crate::event::EventRecord;
 use crate::op::{event, index, lapse, member, reserve, setting};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::server::{ServerMode, ServerPlace};
 use crate::tables::Tables;
 
@@ -249,7 +249,7 @@ impl ClusterCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::Bootstrap { cluster, copies } => member::bootstrap(t, stamp, *cluster, *copies),
             Self::OpenSession { client, name } => member::open_session(t, client, name),

@@ -8,7 +8,7 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::confinement::Confinement;
 use crate::op::view::View;
 use crate::op::{confine, places};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// What the leader logs before it serves a request of a confined client.
@@ -37,12 +37,12 @@ impl From<ConfineCommand> for Command {
 }
 
 impl ConfineCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Response {
+    pub(super) fn run(&self, t: &mut Tables) -> Reply {
         match self {
             Self::Session { session, confinement } => confine::confine(t, *session, *confinement),
             Self::RecordLinks { directory, names } => places::record(t, *directory, names),
         }
-        Response::Done
+        Reply::Done
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {
@@ -77,12 +77,12 @@ impl ConfineCommand {
 impl Command {
     /// Executes the command, within the confinement of the requesting session if it has one. Nothing changes if it returns
     /// `Err`, except that a squashed writer's file may have lost its privileges.
-    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         let Some((session, confinement)) = t.context.confined else { return self.run_admitted(t, stamp) };
         let Admission { before, replacement, is_skipped } =
             View::new(t, confinement, Some(session)).admit(self)?;
         if is_skipped {
-            return Ok(Response::Done);
+            return Ok(Reply::Done);
         }
         for command in before {
             command.run_admitted(t, stamp)?;

@@ -14,7 +14,7 @@ use crate::lease_conflict::LeaseConflict;
 use crate::op::commit::CommittedChunk;
 use crate::op::fallocate::Fallocate;
 use crate::op::{chunk_reservation, commit, grant, inline, lease};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A change to a file's content or write leases.
@@ -200,7 +200,7 @@ impl ContentCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::GrantWrite { session, inode, index, candidates, failed, up, nothing_written, renew } => {
                 let (nothing_written, renew) = (*nothing_written, *renew);

@@ -4,7 +4,7 @@ use mooseng_types::{FormatVersion, FsError, InodeId, TimeNs};
 
 use super::{AttrCommand, Command, ContentCommand, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// An attribute change, inline write or commit, with the time at which the client made it visible to applications.
@@ -60,7 +60,7 @@ impl DeferredChange {
     }
 
     /// Applies the change. Returns `ESTALE` if another client has changed the content since.
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         let file = file_of(&self.change).ok_or(FsError::Invalid)?;
         let content = t.need_file(file)?.content;
         if self.content.is_some_and(|expected| expected != content) {

@@ -1,12 +1,12 @@
 //! Delegated operations: changes that a client performs locally in a delegated directory and sends to the masters
 //! shortly afterwards.
 
-use mooseng_types::{Attr, FormatVersion, FsError, InodeId, TimeNs};
+use mooseng_types::{Attributes, FormatVersion, FsError, InodeId, TimeNs};
 
 use super::{AttrCommand, Command, NameCommand, RenameMode, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::lost_found;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A delegated operation, with the time that applications observed. It is applied exactly once, even if resent under
@@ -76,25 +76,25 @@ impl DelegatedOp {
         self.change.payload()
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         let target_of =
             |dir, name| t.dentry(lost_found::resolve(t, dir), name).map(|existing| existing.inode);
         match &*self.change {
             Command::Name(change) => match change {
                 NameCommand::Create { parent, name, .. } if target_of(*parent, name) == Some(self.inode) => {
-                    Ok(Response::Attr(t.need(self.inode)?.attr(self.inode)))
+                    Ok(Reply::Attr(t.need(self.inode)?.attr(self.inode)))
                 }
                 NameCommand::Create { .. } => change.run_with(t, self.timestamp, Some(self.inode)),
                 // The entry was already removed.
                 NameCommand::Unlink { parent, name } | NameCommand::Rmdir { parent, name }
                     if target_of(*parent, name) != Some(self.inode) =>
                 {
-                    Ok(Response::Done)
+                    Ok(Reply::Done)
                 }
                 NameCommand::Rename { new_parent, new_name, .. }
                     if target_of(*new_parent, new_name) == Some(self.inode) =>
                 {
-                    Ok(Response::Done)
+                    Ok(Reply::Done)
                 }
                 NameCommand::Rename { parent, name, new_parent, new_name, .. }
                     if target_of(*parent, name) != Some(self.inode)
@@ -111,13 +111,13 @@ impl DelegatedOp {
                 }
                 // Another client has changed the inode since. Its times supersede ours; a mode or owner that is dropped must be reported.
                 let attr = row.attr(self.inode);
-                let access = |attr: Attr| (attr.mode, attr.uid, attr.gid);
+                let access = |attr: Attributes| (attr.mode, attr.uid, attr.gid);
                 let is_dropped = matches!(change, Command::Attr(AttrCommand::SetAttr { change, .. })
-                    if access(change.applied_to(attr, self.timestamp)) != access(attr));
+                    if access(attr.with_change(change, self.timestamp)) != access(attr));
                 if is_dropped && t.format_version >= FormatVersion::RECLAIM {
                     Err(FsError::Stale)
                 } else {
-                    Ok(Response::Attr(attr))
+                    Ok(Reply::Attr(attr))
                 }
             }
         }

@@ -5,7 +5,7 @@ use mooseng_types::{Export, ExportId, FsError};
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::export_table;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A change to the exports.
@@ -25,7 +25,7 @@ impl From<ExportCommand> for Command {
 }
 
 impl ExportCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
             Self::Put(export) => export_table::put(t, export),
             Self::Remove(id) => export_table::remove(t, *id),

@@ -7,7 +7,7 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::inheritance::{InheritedRow, RootDirectory, RootPosition};
 use crate::members::NewMember;
 use crate::op::{inherit, members};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::role::Role;
 use crate::settings::Settings;
 use crate::tables::Tables;
@@ -46,7 +46,7 @@ impl From<InheritCommand> for Command {
 }
 
 impl InheritCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::Rows { from, rows } => inherit::rows(t, *from, rows),
             Self::Bootstrap { settings, region, slot, directory, mirror_of, member } => {

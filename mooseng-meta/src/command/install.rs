@@ -6,7 +6,7 @@ use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::mirror::{SourceCut, StagePosition};
 use crate::op::install;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::snapshot::Record;
 use crate::tables::Tables;
 
@@ -74,7 +74,7 @@ impl From<InstallCommand> for Command {
 }
 
 impl InstallCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if t.format_version < FormatVersion::CELLS {
             return Err(FsError::NotSupported);
         }
@@ -90,7 +90,7 @@ impl InstallCommand {
             InstallStep::Forget => install::forget(t, source, INSTALL_ROWS_MAX),
             InstallStep::SetInstalled { cut } => install::set_installed(t, source, *cut),
         }
-        .map(|()| Response::Done)
+        .map(|()| Reply::Done)
     }
 
     /// Returns the size of the variable-length payload in bytes.

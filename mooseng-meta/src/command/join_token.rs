@@ -6,7 +6,7 @@ use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::join_token::{JoinToken, TokenUse};
 use crate::op::join_token;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A change to the join tokens. Repeating one changes nothing.
@@ -35,7 +35,7 @@ impl From<TokenCommand> for Command {
 }
 
 impl TokenCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
             Self::Create(token) => join_token::create(t, token),
             Self::Redeem { id, by } => join_token::redeem(t, *id, by),

@@ -7,7 +7,7 @@ use super::{Command, CommandBatch, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::lock;
 use crate::op::view::View;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Whether the requesting session may lock a file exclusively. A resent create succeeds without that permission.
@@ -111,7 +111,7 @@ impl LockCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if t.format_version < FormatVersion::POSIX {
             return Err(FsError::NotSupported);
         }
@@ -125,12 +125,12 @@ impl LockCommand {
             Self::Create { session, positions, change } => {
                 let response = change.run(t, stamp)?;
                 let responses = match &response {
-                    Response::Batch(responses) => responses.as_slice(),
+                    Reply::Batch(responses) => responses.as_slice(),
                     only => std::slice::from_ref(only),
                 };
                 for created in positions.iter().filter_map(|at| responses.get(usize::from(*at))) {
                     // A delegated create that is resent may find the file locked. A later lock request then says so.
-                    if let Response::Attr(attr) = created
+                    if let Reply::Attr(attr) = created
                         && attr.kind == FileKind::File
                         && t.locks.file(attr.inode).is_none()
                         && may_lock(t, attr.inode)

@@ -5,7 +5,7 @@ use mooseng_types::{CellId, FsError};
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::members;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A step in a member's own log. A step that no longer fits is refused with `ESTALE`.
@@ -31,7 +31,7 @@ impl From<MemberCommand> for Command {
 }
 
 impl MemberCommand {
-    pub(super) fn run(self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
             Self::Admit(cell) => members::admit(t, cell),
             Self::Evict(cell) => members::evict(t, cell),
@@ -39,7 +39,7 @@ impl MemberCommand {
             Self::Answer(attempt) => members::answer(t, attempt),
             Self::Stay => members::stay(t),
         }
-        .map(|()| Response::Done)
+        .map(|()| Reply::Done)
     }
 
     pub(super) fn encode(self, w: &mut Writer) {

@@ -7,7 +7,7 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::crdt::{PathKey, VersionVector};
 use crate::op::install::merge::tree;
 use crate::op::shared::moves;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Maximum paths of one [`MergeCommand`].
@@ -52,7 +52,7 @@ impl MergeCommand {
         if matches!(self, Self::MovePaths) { FormatVersion::RESILIENCE } else { FormatVersion::CELLS }
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         if !t.is_shared() {
             return Err(FsError::NotSupported);
         }
@@ -65,7 +65,7 @@ impl MergeCommand {
             Self::Collect { stable, paths } => paths.iter().for_each(|key| tree::collect(t, stable, key)),
             Self::MovePaths => moves::advance(t),
         }
-        Ok(Response::Done)
+        Ok(Reply::Done)
     }
 
     /// Returns the size of the variable-length payload in bytes.

@@ -9,7 +9,7 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::conflict::Resolution;
 use crate::op::rename::RenameMode;
 use crate::op::{conflict, create, lost_found, rename, reserve, unlink, unnamed};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A change to directory entries.
@@ -196,7 +196,7 @@ impl NameCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         self.run_with(t, stamp, None)
     }
 
@@ -206,7 +206,7 @@ impl NameCommand {
         t: &mut Tables,
         stamp: TimeNs,
         reserved: Option<InodeId>,
-    ) -> Result<Response, FsError> {
+    ) -> Result<Reply, FsError> {
         match self {
             Self::Create { parent, name, kind, mode, umasked, uid, gid, rdev, target } => {
                 let object = NewObject {

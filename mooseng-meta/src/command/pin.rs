@@ -7,7 +7,7 @@ use crate::codec::{CodecError, Reader, Writer};
 use crate::detached::DetachedGoal;
 use crate::op::pin;
 use crate::pin::{ExtentId, UNPIN_MAX};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::snapshot::SnapshotId;
 use crate::tables::Tables;
 
@@ -68,7 +68,7 @@ impl PinCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
             Self::BeginClone { extent, server, goal } => pin::begin_clone(t, *extent, *server, *goal),
             Self::EndClone { extent, chunk, server } => pin::end_clone(t, *extent, *chunk, *server),

@@ -5,15 +5,15 @@ use mooseng_types::{FileName, FormatVersion, FsError, InodeId};
 
 use super::{AttrCommand, ClassCommand, Command, ContentCommand, LockCommand, NameCommand, TrashCommand};
 use crate::op::{local, lost_found};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::role::RoleStage;
 use crate::tables::Tables;
 
 impl Command {
     /// Returns the result in a read-only cell, or `None` if the command runs there as usual.
-    pub(super) fn read_only_result(&self, t: &Tables) -> Option<Result<Response, FsError>> {
+    pub(super) fn read_only_result(&self, t: &Tables) -> Option<Result<Reply, FsError>> {
         let is_accepted = match self {
-            Self::Attr(AttrCommand::SetAccessTime { .. }) => return Some(Ok(Response::Done)),
+            Self::Attr(AttrCommand::SetAccessTime { .. }) => return Some(Ok(Reply::Done)),
             Self::Name(NameCommand::RemoveAs { change, .. }) => {
                 return Self::Name(*change.clone()).read_only_result(t);
             }

@@ -5,7 +5,7 @@ use mooseng_types::{FsError, RegionLayout, RegionState};
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::region;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A change to the regions. One that names an outdated generation is refused as stale.
@@ -41,7 +41,7 @@ impl From<RegionCommand> for Command {
 }
 
 impl RegionCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
             Self::Configure { generation, layout } => region::configure(t, *generation, layout),
             Self::SetState { generation, state } => region::set_state(t, *generation, state),

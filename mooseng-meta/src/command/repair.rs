@@ -6,7 +6,7 @@ use super::{Command, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::Layout;
 use crate::op::{reap, replica};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A change to a chunk's copies, or the deletion of an unlinked object.
@@ -108,7 +108,7 @@ impl RepairCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
             Self::AddReplica { chunk, version, server } => replica::add(t, *chunk, *version, *server),
             Self::RemoveReplica { chunk, server } => replica::remove(t, *chunk, *server),

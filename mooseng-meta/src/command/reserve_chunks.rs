@@ -8,11 +8,11 @@ use super::{ClusterCommand, Command, tag};
 use crate::chunk_reservation::{CHUNK_RESERVATIONS_MAX, RESERVED_CHUNKS_MAX, ReturnedChunks};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::chunk_reservation;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Ends some reservations of a session, and then makes a new one if the state allows it. The reply is
-/// [`Response::Chunks`] with a new reservation, and [`Response::Done`] without.
+/// [`Reply::Chunks`] with a new reservation, and [`Reply::Done`] without.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReserveChunks {
     /// The session.
@@ -34,7 +34,7 @@ impl From<ReserveChunks> for Command {
 }
 
 impl ReserveChunks {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         if t.format_version < FormatVersion::PACKED {
             return Err(FsError::NotSupported);
         }
@@ -46,7 +46,7 @@ impl ReserveChunks {
 
         chunk_reservation::end(t, self.session, &self.returned);
         let first = chunk_reservation::reserve(t, self.session, self.class, self.count, &self.servers);
-        Ok(first.map_or(Response::Done, Response::Chunks))
+        Ok(first.map_or(Reply::Done, Reply::Chunks))
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

@@ -5,7 +5,7 @@ use mooseng_types::{CellId, FsError, TimeNs};
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::role;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::role::Role;
 use crate::tables::Tables;
 
@@ -50,7 +50,7 @@ impl From<RoleCommand> for Command {
 }
 
 impl RoleCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if t.cell == CellId::ROOT {
             return Err(FsError::NotSupported);
         }
@@ -66,7 +66,7 @@ impl RoleCommand {
             Self::Preserve => role::preserve(t, stamp),
             Self::EndFailback => role::end_failback(t),
         }
-        .map(|()| Response::Done)
+        .map(|()| Reply::Done)
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

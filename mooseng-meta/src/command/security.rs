@@ -5,7 +5,7 @@ use mooseng_types::{CellId, FormatVersion, FsError, TimeNs};
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::security;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::security::{Authority, NodeCertificate, NodeId, SharedKey, TlsMode};
 use crate::tables::Tables;
 
@@ -58,7 +58,7 @@ impl From<SecurityCommand> for Command {
 }
 
 impl SecurityCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if t.format_version < FormatVersion::SECURITY || t.cell != CellId::ROOT {
             return Err(FsError::NotSupported);
         }
@@ -72,7 +72,7 @@ impl SecurityCommand {
             Self::RevokeNode(node) => security::revoke_node(t, *node)?,
             Self::ExpireNodes { expired_before } => security::expire_nodes(t, *expired_before),
         }
-        Ok(Response::Done)
+        Ok(Reply::Done)
     }
 
     /// Returns the size of the variable-length payload in bytes.

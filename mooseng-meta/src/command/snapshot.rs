@@ -5,7 +5,7 @@ use mooseng_types::{CellId, ChunkId, FormatVersion, FsError, TimeNs};
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::snapshot;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::snapshot::SnapshotId;
 use crate::tables::Tables;
 
@@ -81,7 +81,7 @@ fn read_subscriber(r: &mut Reader<'_>) -> Result<(CellId, Option<SnapshotId>), C
 }
 
 impl SnapshotCommand {
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         if t.format_version < FormatVersion::CELLS {
             return Err(FsError::NotSupported);
         }
@@ -100,7 +100,7 @@ impl SnapshotCommand {
             Self::Merge => {}
         }
         snapshot::merge(t);
-        Ok(Response::Done)
+        Ok(Reply::Done)
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

@@ -6,7 +6,7 @@ use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::mirror::OmitCause;
 use crate::op::{install, stage};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::staged_chunks::{Position, WantedExtent};
 use crate::tables::Tables;
 
@@ -54,7 +54,7 @@ impl From<StageCommand> for Command {
 }
 
 impl StageCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         if self.steps.len() > STAGE_STEPS_MAX || t.cell == CellId::ROOT {
             return Err(FsError::Invalid);
         }
@@ -70,7 +70,7 @@ impl StageCommand {
                 StageStep::Omit(at, cause) => install::omit(t, self.source, *at, *cause),
             }
         }
-        Ok(Response::Done)
+        Ok(Reply::Done)
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

@@ -5,7 +5,7 @@ use mooseng_types::{FsError, SessionId};
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::timeline;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 use crate::timeline::{Mark, Start};
 
@@ -36,7 +36,7 @@ impl From<TimelineCommand> for Command {
 }
 
 impl TimelineCommand {
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
             Self::Begin { number, id, start, ended } => timeline::begin(t, (*number, *id), *start, ended),
             Self::Confirm => Ok(timeline::confirm(t)),

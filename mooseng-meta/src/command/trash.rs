@@ -6,7 +6,7 @@ use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::op::rename::Place;
 use crate::op::trash;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Maximum number of objects purged by one command.
@@ -45,7 +45,7 @@ impl TrashCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         self.check()?;
         match self {
             Self::Restore { inode, parent, name } => {

@@ -15,6 +15,7 @@ use crate::command::{AttrCommand, Command, ContentCommand, Entry, Request, Xattr
 use crate::digest::RollingHash;
 use crate::key;
 use crate::op::grant;
+use crate::reply::Reply;
 use crate::response::Response;
 use crate::state::MetaState;
 use crate::tables::Tables;
@@ -22,11 +23,17 @@ use crate::tables::Tables;
 impl MetaState {
     /// Like [`MetaState::apply`], for an entry that may be a converted legacy entry.
     pub fn apply_logged(&mut self, index: u64, logged: &LoggedEntry) -> Response {
+        self.apply_committed(index, logged).into()
+    }
+
+    /// Like [`MetaState::apply_logged`], with all attributes in the reply.
+    #[doc(hidden)]
+    pub fn apply_committed(&mut self, index: u64, logged: &LoggedEntry) -> Reply {
         if !logged.is_legacy {
             if self.digest() == 0 && self.tables.row(&key::DIGEST) == Some(Digest::RESTART) {
                 self.tables.rows.digest = RollingHash::START;
             }
-            return self.apply(index, &logged.entry);
+            return self.apply_entry(index, &logged.entry);
         }
         // Replicas that were converted at different indexes would disagree on the rolling hash.
         self.tables.rows.digest = RollingHash::UNKNOWN;
@@ -39,19 +46,19 @@ impl MetaState {
     }
 
     /// The legacy release has no limit on unacknowledged requests.
-    fn run_legacy_once(&mut self, request: Request, entry: &Entry) -> Response {
+    fn run_legacy_once(&mut self, request: Request, entry: &Entry) -> Reply {
         let Request { id, acked_below } = request;
         let Some(window) = self.tables.windows.get(&id.session) else {
-            return Response::Refused(FsError::SessionExpired);
+            return Reply::Refused(FsError::SessionExpired);
         };
         if id.seq < window.acked_below || acked_below > id.seq {
-            return Response::Refused(FsError::Invalid);
+            return Reply::Refused(FsError::Invalid);
         }
-        if let Some(reply) = self.stored_response(id) {
+        if let Some(reply) = self.stored_reply(id) {
             return reply;
         }
         let response = run(&mut self.tables, entry);
-        if response != Response::Refused(FsError::LeaseHeld) {
+        if response != Reply::Refused(FsError::LeaseHeld) {
             store_reply(&mut self.tables, request);
         }
         response
@@ -77,7 +84,7 @@ fn store_reply(t: &mut Tables, Request { id, acked_below }: Request) {
 }
 
 /// Runs a command, and leaves the rows that it changed as the converter would write them.
-fn run(t: &mut Tables, entry: &Entry) -> Response {
+fn run(t: &mut Tables, entry: &Entry) -> Reply {
     let (inodes, chunks) = (t.touched.inodes.len(), t.touched.chunks.len());
     let result = run_command(t, &entry.command, entry.stamp);
     let is_commit = matches!(entry.command, Command::Content(ContentCommand::CommitWrite { .. }));
@@ -98,10 +105,10 @@ fn run(t: &mut Tables, entry: &Entry) -> Response {
         normalize_chunk(&mut row);
         t.put_chunk(chunk, &row);
     }
-    result.unwrap_or_else(Response::Refused)
+    result.unwrap_or_else(Reply::Refused)
 }
 
-fn run_command(t: &mut Tables, command: &Command, stamp: TimeNs) -> Result<Response, FsError> {
+fn run_command(t: &mut Tables, command: &Command, stamp: TimeNs) -> Result<Reply, FsError> {
     match command {
         Command::Content(ContentCommand::GrantWrite {
             session, inode, index, candidates, failed, ..
@@ -137,7 +144,7 @@ fn grant_write(
     place: grant::Place,
     candidates: &[ServerId],
     failed: &[ServerId],
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     t.need_session(session)?;
     let have_failed = |servers: &[ServerId]| servers.iter().all(|server| failed.contains(server));
     let mut up = Vec::new();
@@ -163,7 +170,7 @@ fn set_xattr(
     inode: InodeId,
     (name, value): (&Bytes, &Bytes),
     mode: XattrMode,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let mut row = t.need(inode)?;
     if name.is_empty() || name.len() > NAME_MAX {
         return Err(FsError::Invalid);
@@ -181,5 +188,5 @@ fn set_xattr(
     t.rows.put(&key, value.clone());
     row.ctime = stamp;
     t.put_inode(inode, &row);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }

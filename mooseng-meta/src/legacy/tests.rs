@@ -60,7 +60,7 @@ fn converted_replicas_match_legacy_rows_and_hash() {
         if kind == "entry" {
             index += 1;
             let entry = LoggedEntry::decode(&convert_entry(&unhex(text)).unwrap()).unwrap();
-            replicas.iter_mut().for_each(|replica| drop(replica.apply_logged(index, &entry)));
+            replicas.iter_mut().for_each(|replica| drop(replica.apply_committed(index, &entry)));
             continue;
         }
         let expected = convert(&parse_store(text));
@@ -76,7 +76,7 @@ fn converted_replicas_match_legacy_rows_and_hash() {
         assert_eq!((check(replica), replica.probe_formats()), (vec![], Ok(())));
         replica.skip(index + 1);
         assert_eq!(replica.digest(), 0);
-        replica.apply_logged(index + 2, &LoggedEntry::decode(&first.encode()).unwrap());
+        replica.apply_committed(index + 2, &LoggedEntry::decode(&first.encode()).unwrap());
     }
     let digest = replicas[0].digest();
     assert!(digest != 0 && replicas.iter().all(|replica| replica.digest() == digest));

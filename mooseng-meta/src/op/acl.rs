@@ -2,7 +2,7 @@
 //!
 //! The mode supersedes the entries of owner, mask and others in a stored access ACL, so `chmod` changes no ACL row.
 
-use mooseng_types::{Acl, AclKind, Attr, FileKind, FormatVersion, FsError, InodeId, TimeNs};
+use mooseng_types::{Acl, AclKind, Attributes, FileKind, FormatVersion, FsError, InodeId, TimeNs};
 
 use crate::inode::InodeRow;
 use crate::key;
@@ -30,7 +30,7 @@ pub(crate) fn set(
     inode: InodeId,
     (kind, value): (AclKind, &[u8]),
     clears_set_gid: bool,
-) -> Result<Attr, FsError> {
+) -> Result<Attributes, FsError> {
     let mut row = t.need(inode)?;
     let acl = Acl::parse(value)?;
     row.flags.check_unrestricted()?;
@@ -60,9 +60,14 @@ pub(crate) fn set(
 
 /// Gives a new object the default ACL of its directory, if there is one, and returns its resulting attributes. The ACL
 /// takes the place of the umask, which has removed the bits `umasked` from the mode.
-pub(crate) fn inherit(t: &mut Tables, dir: (InodeId, &InodeRow), new: Attr, umasked: u16) -> Attr {
+pub(crate) fn inherit(
+    t: &mut Tables,
+    dir: (InodeId, &InodeRow),
+    new: Attributes,
+    umasked: u16,
+) -> Attributes {
     let Some(acl) = get(t, dir, AclKind::Default) else { return new };
-    let attr = acl.inherited_by(Attr { mode: new.mode | umasked & PERMISSION_BITS, ..new });
+    let attr = acl.passed_to(new.with(|it| it.mode |= umasked & PERMISSION_BITS));
     for kind in AclKind::ALL.into_iter().filter(|kind| attr.flags().has(kind.flag())) {
         t.rows.put(&key::acl(attr.inode, kind), acl.encode().into());
     }

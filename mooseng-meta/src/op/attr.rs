@@ -8,7 +8,7 @@ use super::allocation::Recount;
 use crate::chunk::ChunkRow;
 use crate::key;
 use crate::lease_conflict::LeaseConflict;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 const MODE_BITS: u16 = 0o7777;
@@ -27,7 +27,7 @@ pub(crate) fn set(
     inode: InodeId,
     change: &SetAttr,
     session: Option<SessionId>,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     if let Some(session) = session {
         t.need_session(session)?;
     }
@@ -40,7 +40,7 @@ pub(crate) fn set(
         cut = affected(t, inode, end, session)?;
     }
     if *change == SetAttr::default() {
-        return Ok(Response::Attr(row.attr(inode)));
+        return Ok(Reply::Attr(row.attr(inode)));
     }
 
     if let Some(size) = change.size {
@@ -62,11 +62,11 @@ pub(crate) fn set(
     row.mtime = change.mtime.map_or(row.mtime, |set| time(set, stamp));
     row.ctime = stamp;
     t.put_inode(inode, &row);
-    Ok(Response::Attr(row.attr(inode)))
+    Ok(Reply::Attr(row.attr(inode)))
 }
 
 /// Records a read. It changes no other time, and yields to any change of the access time since the reader saw `previous`.
-pub(crate) fn set_access_time(t: &mut Tables, inode: InodeId, previous: TimeNs, atime: TimeNs) -> Response {
+pub(crate) fn set_access_time(t: &mut Tables, inode: InodeId, previous: TimeNs, atime: TimeNs) -> Reply {
     if let Some(mut row) = t.inode(inode)
         && row.atime == previous
         && row.flags.check_mutable().is_ok()
@@ -74,7 +74,7 @@ pub(crate) fn set_access_time(t: &mut Tables, inode: InodeId, previous: TimeNs, 
         row.atime = atime;
         t.put_inode(inode, &row);
     }
-    Response::Done
+    Reply::Done
 }
 
 /// Returns the lower of the old and new size, or `None` if the size is unchanged.

@@ -14,7 +14,7 @@ use crate::cells::{
 use crate::codec::v1::row::Number;
 use crate::inode::InodeRow;
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Versions of the map skipped on forced recovery; more than lost entries can have used.
@@ -28,7 +28,7 @@ pub(crate) fn create(
     region: &str,
     voters: &[u64],
     after: CellId,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::CELLS || t.cell != CellId::ROOT {
         return Err(FsError::NotSupported);
     }
@@ -61,7 +61,7 @@ pub(crate) fn create(
         phase: CellPhase::Creating,
         settings: MirrorSettings::default(),
     });
-    Ok(t.inode(inode).map_or(Response::Done, |row| Response::Attr(row.attr(inode))))
+    Ok(t.inode(inode).map_or(Reply::Done, |row| Reply::Attr(row.attr(inode))))
 }
 
 pub(super) fn check_voters(voters: &[u64]) -> Result<(), FsError> {
@@ -93,7 +93,7 @@ fn empty_directory(
     }
     let new = NewObject { kind: FileKind::Directory, mode, uid, gid, rdev: 0, target_bytes: 0 };
     match create::create(t, stamp, (parent, name), (&new, &Bytes::new(), 0), None)? {
-        Response::Attr(attr) => Ok(attr.inode),
+        Reply::Attr(attr) => Ok(attr.inode),
         _ => Err(FsError::Io),
     }
 }
@@ -125,7 +125,7 @@ pub(super) fn need_cell(t: &Tables, id: CellId) -> Result<Cell, FsError> {
 }
 
 /// Makes a new cell active, with the cells that were created together with it.
-pub(crate) fn activate(t: &mut Tables, stamp: TimeNs, id: CellId) -> Result<Response, FsError> {
+pub(crate) fn activate(t: &mut Tables, stamp: TimeNs, id: CellId) -> Result<Reply, FsError> {
     let cell = need_cell(t, id)?;
     let junction = t.cell_map.junction_of(id).cloned().ok_or(FsError::NotFound)?;
     if cell.phase == CellPhase::Creating {
@@ -136,22 +136,22 @@ pub(crate) fn activate(t: &mut Tables, stamp: TimeNs, id: CellId) -> Result<Resp
             t.put_cell(Cell { phase: CellPhase::Active, ..need_cell(t, id)? });
         }
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Records a cell's voters. Those of a new cell are fixed, because all of them must bootstrap the same group.
-pub(crate) fn set_voters(t: &mut Tables, id: CellId, voters: &[u64]) -> Result<Response, FsError> {
+pub(crate) fn set_voters(t: &mut Tables, id: CellId, voters: &[u64]) -> Result<Reply, FsError> {
     let cell = need_cell(t, id)?;
     check_voters(voters)?;
     if cell.phase == CellPhase::Creating {
         return Err(FsError::Stale);
     }
     t.put_cell(Cell { voters: voters.to_vec(), ..cell });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Starts an attempt at removal, unless one is under way.
-pub(crate) fn begin_removal(t: &mut Tables, id: CellId) -> Result<Response, FsError> {
+pub(crate) fn begin_removal(t: &mut Tables, id: CellId) -> Result<Reply, FsError> {
     let cell = need_cell(t, id)?;
     check_removable(t, &cell)?;
     match cell.phase {
@@ -167,17 +167,17 @@ pub(crate) fn begin_removal(t: &mut Tables, id: CellId) -> Result<Response, FsEr
             t.put_cell(Cell { phase: CellPhase::Removing { attempt: t.cell_map.version + 1 }, ..cell });
         }
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Ends this attempt at removal.
-pub(crate) fn cancel_removal(t: &mut Tables, id: CellId, attempt: u64) -> Result<Response, FsError> {
+pub(crate) fn cancel_removal(t: &mut Tables, id: CellId, attempt: u64) -> Result<Reply, FsError> {
     let cell = need_cell(t, id)?;
     if cell.phase != (CellPhase::Removing { attempt }) {
         return Err(FsError::Stale);
     }
     t.put_cell(Cell { phase: CellPhase::Active, ..cell });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// A junction's primary is the last of its cells to go. A shared directory is never left with new members only.
@@ -199,7 +199,7 @@ pub(crate) fn remove(
     stamp: TimeNs,
     id: CellId,
     only_if_creating: bool,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let cell = need_cell(t, id)?;
     check_removable(t, &cell)?;
     if only_if_creating && cell.phase != CellPhase::Creating {
@@ -223,12 +223,12 @@ pub(crate) fn remove(
         }
     }
     t.count_map_change();
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Answers an attempt at removal. A leader with an outdated map may repeat an attempt that was refused and cancelled;
 /// that must not seal the cell.
-pub(crate) fn seal(t: &mut Tables, cell: CellId, attempt: u64) -> Result<Response, FsError> {
+pub(crate) fn seal(t: &mut Tables, cell: CellId, attempt: u64) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::CELLS || t.cell == CellId::ROOT || t.cell != cell {
         return Err(FsError::NotSupported);
     }
@@ -238,7 +238,7 @@ pub(crate) fn seal(t: &mut Tables, cell: CellId, attempt: u64) -> Result<Respons
     // The count includes the trash and unlinked files that are open.
     let is_sealed = t.counters.totals.inodes <= 1;
     t.put_cell_state(CellState { is_sealed, answered_attempt: attempt, ..t.cell_state });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 impl Tables {

@@ -18,7 +18,7 @@ use crate::codec::v1::row::chunk::DeadChunk;
 use crate::inheritance::RootPosition;
 use crate::key;
 use crate::layout::Layout;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::server::{ServerMode, ServerRow};
 use crate::tables::Tables;
 
@@ -119,7 +119,7 @@ pub(crate) fn commit(
     session: SessionId,
     inode: InodeId,
     (chunk, length): (ChunkId, u32),
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::PACKED {
         return Err(FsError::NotSupported);
     }
@@ -166,7 +166,7 @@ pub(crate) fn commit(
     file.touch(stamp);
     file.count_change();
     t.put_inode(inode, &file);
-    Ok(Response::Attr(file.attr(inode)))
+    Ok(Reply::Attr(file.attr(inode)))
 }
 
 /// Identifies the definition of a class. Its id alone does not: a class can be changed, or removed and its id reused.

@@ -6,7 +6,7 @@ use mooseng_types::{
 
 use crate::codec::v1::row::{self, Number, decode};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// The class of a new cluster's root, and of all objects that predate classes.
@@ -57,7 +57,7 @@ pub(crate) fn is_removed(root: &Tables, id: ClassId) -> bool {
 }
 
 /// Creates a class with the lowest free id.
-pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Response, FsError> {
+pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::CLASSES || !is_supported(t, class) {
         return Err(FsError::NotSupported);
     }
@@ -71,11 +71,11 @@ pub(crate) fn create(t: &mut Tables, class: &StorageClass) -> Result<Response, F
     let free = new_ids(t).find(|id| known.iter().all(|(known, _)| known != id));
     let id = free.ok_or(FsError::NoSpace)?;
     put(t, id, class);
-    Ok(Response::Class(id))
+    Ok(Reply::Class(id))
 }
 
 /// Redefines a class.
-pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Result<Response, FsError> {
+pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Result<Reply, FsError> {
     let known = t.classes();
     let now = known.iter().find(|(known, _)| *known == id).map(|(_, now)| now).ok_or(FsError::NotFound)?;
     if !is_supported(t, class) {
@@ -88,11 +88,11 @@ pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Resul
         return Err(FsError::Exists);
     }
     put(t, id, class);
-    Ok(Response::Class(id))
+    Ok(Reply::Class(id))
 }
 
 /// Creates or redefines classes by name, all or none. Returns how many changed.
-pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) -> Result<Response, FsError> {
+pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::OPERATIONS {
         return Err(FsError::NotSupported);
     }
@@ -115,11 +115,11 @@ pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) ->
     for &(id, class) in &changes {
         put(t, id, class);
     }
-    Ok(Response::Changed(u32::try_from(changes.len()).unwrap_or(u32::MAX)))
+    Ok(Reply::Changed(u32::try_from(changes.len()).unwrap_or(u32::MAX)))
 }
 
 /// Removes an unused class.
-pub(crate) fn remove(t: &mut Tables, id: ClassId) -> Result<Response, FsError> {
+pub(crate) fn remove(t: &mut Tables, id: ClassId) -> Result<Reply, FsError> {
     if !t.rows.contains(&key::class(id)) {
         return Err(FsError::NotFound);
     }
@@ -134,16 +134,11 @@ pub(crate) fn remove(t: &mut Tables, id: ClassId) -> Result<Response, FsError> {
     if !t.cell_map.is_empty() && new_ids(t).next().is_some_and(|floor| floor <= id) {
         t.rows.put(&key::CLASS_FLOOR, Number(u64::from(id.raw()) + 1).encode().into());
     }
-    Ok(Response::Class(id))
+    Ok(Reply::Class(id))
 }
 
 /// Assigns a class to objects and returns how many changed.
-pub(crate) fn set(
-    t: &mut Tables,
-    stamp: TimeNs,
-    id: ClassId,
-    inodes: &[InodeId],
-) -> Result<Response, FsError> {
+pub(crate) fn set(t: &mut Tables, stamp: TimeNs, id: ClassId, inodes: &[InodeId]) -> Result<Reply, FsError> {
     if !t.rows.contains(&key::class(id)) {
         return Err(FsError::NotFound);
     }
@@ -157,7 +152,7 @@ pub(crate) fn set(
         t.put_inode(inode, &row);
         changed += 1;
     }
-    Ok(Response::Changed(changed))
+    Ok(Reply::Changed(changed))
 }
 
 /// Whether the format version supports the trash, erasure coding and regions, if the class uses them.

@@ -9,7 +9,7 @@ use super::allocation::{self, Recount};
 use super::lapse;
 use crate::chunk::{ChunkRow, PatchBase};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A chunk that a session reports as written to every server of its grant.
@@ -53,7 +53,7 @@ pub(crate) fn commit(
     inode: InodeId,
     update: FileUpdate,
     chunks: &[CommittedChunk],
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     t.need_session(session)?;
     let mut file = t.need_file(inode)?;
     // A merge sets the flag without waiting for leases. Their holders' writes are concurrent with it.
@@ -105,5 +105,5 @@ pub(crate) fn commit(
     file.mtime = update.mtime;
     file.ctime = update.stamp;
     t.put_inode(inode, &file);
-    Ok(Response::Attr(file.attr(inode)))
+    Ok(Reply::Attr(file.attr(inode)))
 }

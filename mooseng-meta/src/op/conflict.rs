@@ -6,7 +6,7 @@ use super::rename::{self, Place, RenameMode};
 use super::{shared, unlink};
 use crate::conflict::Resolution;
 use crate::crdt::PathKey;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::shared::{PathRow, hash_of};
 use crate::tables::Tables;
 
@@ -35,7 +35,7 @@ pub(crate) fn check(t: &Tables, it: &Resolution) -> Result<(PathKey, PathRow), F
 }
 
 /// The kept version becomes a new one. Otherwise two regions that keep different versions would each delete the other's.
-pub(crate) fn resolve(t: &mut Tables, stamp: TimeNs, it: &Resolution) -> Result<Response, FsError> {
+pub(crate) fn resolve(t: &mut Tables, stamp: TimeNs, it: &Resolution) -> Result<Reply, FsError> {
     let (key, row) = check(t, it)?;
     for placed in it.discard.iter().filter_map(|(dot, _)| row.placed(*dot)) {
         unlink::unlink(t, stamp, it.parent, placed.name(&key))?;
@@ -48,5 +48,5 @@ pub(crate) fn resolve(t: &mut Tables, stamp: TimeNs, it: &Resolution) -> Result<
             shared::record_edit(t, kept.inode);
         }
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use mooseng_types::{
-    Attr, ClassId, FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, SYMLINK_MAX, TimeNs,
+    Attributes, ClassId, FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, SYMLINK_MAX, TimeNs,
 };
 
 use super::places;
 use super::{acl, reserve, unnamed};
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Maximum links per file, as in ext4. Subdirectories are limited only by the counter's width.
@@ -28,7 +28,7 @@ pub(crate) fn check(kind: FileKind, target: &Bytes) -> Result<(), FsError> {
 }
 
 /// The new object's row.
-pub(super) fn row_of(attr: &Attr, parent: InodeId, class: ClassId) -> InodeRow {
+pub(super) fn row_of(attr: &Attributes, parent: InodeId, class: ClassId) -> InodeRow {
     let is_dir = attr.kind == FileKind::Directory;
     InodeRow {
         kind: attr.kind,
@@ -58,7 +58,7 @@ pub(crate) fn create(
     (parent, name): (InodeId, &FileName),
     (new, target, umasked): (&NewObject, &Bytes, u16),
     reserved: Option<InodeId>,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let mut dir = t.need_live_dir(parent)?;
     if t.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
@@ -74,7 +74,7 @@ pub(crate) fn create(
         Some(inode) => reserve::take(t, inode)?,
         None => t.new_inode()?,
     };
-    let attr = acl::inherit(t, (parent, &dir), new.attr(inode, (dir.mode, dir.gid), stamp), umasked);
+    let attr = acl::inherit(t, (parent, &dir), new.attributes(inode, dir.mode, dir.gid, stamp), umasked);
     let mut row = row_of(&attr, parent, dir.class);
     row.place_in(parent, t.format_version);
     t.join_class(row.class);
@@ -87,7 +87,7 @@ pub(crate) fn create(
     dir.nlink += u32::from(is_dir);
     dir.touch(stamp);
     t.put_inode(parent, &dir);
-    Ok(Response::Attr(attr.with_class(row.class)))
+    Ok(Reply::Attr(attr.with_class(row.class)))
 }
 
 /// Adds a hard link (`link(2)`).
@@ -97,7 +97,7 @@ pub(crate) fn link(
     inode: InodeId,
     parent: InodeId,
     name: &FileName,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let mut row = t.need(inode)?;
     let mut dir = t.need_live_dir(parent)?;
     if t.rows.contains(&key::dentry(parent, name)) {
@@ -122,5 +122,5 @@ pub(crate) fn link(
     dir.size += 1;
     dir.touch(stamp);
     t.put_inode(parent, &dir);
-    Ok(Response::Attr(row.attr(inode)))
+    Ok(Reply::Attr(row.attr(inode)))
 }

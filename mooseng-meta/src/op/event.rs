@@ -6,11 +6,11 @@ use crate::codec::v1::row::Number;
 use crate::codec::v1::row::event::{StoredEvent, StoredState};
 use crate::event::{EVENTS_MAX, Event, EventRecord, RECORDS_MAX, SubjectState, TEXT_MAX};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Stores the records in order.
-pub(crate) fn record(t: &mut Tables, stamp: TimeNs, records: &[EventRecord]) -> Result<Response, FsError> {
+pub(crate) fn record(t: &mut Tables, stamp: TimeNs, records: &[EventRecord]) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::OPERATIONS {
         return Err(FsError::NotSupported);
     }
@@ -25,7 +25,7 @@ pub(crate) fn record(t: &mut Tables, stamp: TimeNs, records: &[EventRecord]) -> 
             append(t, stamp, event);
         }
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Stores a subject's state. Returns whether it has changed.

@@ -7,17 +7,17 @@ use mooseng_types::{CellId, Export, ExportId, FormatVersion, FsError};
 
 use crate::codec::v1::row::{Number, export};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Export ids skipped on forced recovery; more than lost entries can have issued.
 const IDS_SKIPPED: u64 = 1 << 16;
 
 /// Stores an export. Repeating the command changes nothing.
-pub(crate) fn put(t: &mut Tables, wanted: &Export) -> Result<Response, FsError> {
+pub(crate) fn put(t: &mut Tables, wanted: &Export) -> Result<Reply, FsError> {
     let export = t.plan_export(wanted)?;
     if t.exports.get(&export.id).is_some_and(|old| **old == export) {
-        return Ok(Response::Done);
+        return Ok(Reply::Done);
     }
     if !t.exports.contains_key(&export.id) {
         t.set_next_export(u64::from(export.id.raw()) + 1);
@@ -25,14 +25,14 @@ pub(crate) fn put(t: &mut Tables, wanted: &Export) -> Result<Response, FsError> 
     t.rows.put(&key::export(export.id), export::encode(&export));
     t.exports.insert(export.id, Arc::new(export));
     t.raise_policy_version();
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
-pub(crate) fn remove(t: &mut Tables, id: ExportId) -> Result<Response, FsError> {
+pub(crate) fn remove(t: &mut Tables, id: ExportId) -> Result<Reply, FsError> {
     t.exports.remove(&id).ok_or(FsError::NotFound)?;
     t.rows.delete(&key::export(id));
     t.raise_policy_version();
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 impl Tables {

@@ -10,7 +10,7 @@ use super::attr;
 use crate::chunk::ChunkRow;
 use crate::key;
 use crate::lease_conflict::LeaseConflict;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// A range of a file, and what to do with it.
@@ -59,7 +59,7 @@ impl Fallocate {
         in_hole.or_else(|| grows.then(|| attr::lease_conflict(t, self.inode, range.end, session)).flatten())
     }
 
-    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         t.need_session(self.session)?;
         let (inode, range) = (self.inode, self.range()?);
         let mut file = t.need_file(inode)?;
@@ -86,7 +86,7 @@ impl Fallocate {
         Recount::finish(recount, t, &mut file);
         file.touch(stamp);
         t.put_inode(inode, &file);
-        Ok(Response::Attr(file.attr(inode)))
+        Ok(Reply::Attr(file.attr(inode)))
     }
 }
 

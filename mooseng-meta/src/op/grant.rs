@@ -4,15 +4,15 @@
 //! whose lease ended cannot commit, because the version has advanced.
 
 use mooseng_types::{
-    Attr, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FormatVersion, FsError,
-    InodeId, ServerId, SessionId,
+    Attributes, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FILE_SIZE_MAX, FormatVersion,
+    FsError, InodeId, ServerId, SessionId,
 };
 
 use super::lapse;
 use crate::chunk::{ChunkRow, FULL_LENGTH, PatchBase};
 use crate::layout::Layout;
 use crate::lease_conflict::LeaseConflict;
-use crate::response::{Grant, Response};
+use crate::reply::{Reply, WriteGrant};
 use crate::tables::Tables;
 
 /// The committed version of a chunk without a commit.
@@ -55,7 +55,7 @@ pub(crate) fn grant(
     session: SessionId,
     place: Place,
     servers: Servers<'_>,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let attr = admit(t, session, place)?;
     let Some((chunk, mut row)) = t.chunk_at(place.inode, place.index) else {
         let chosen = new_chain(t, servers)?;
@@ -118,7 +118,7 @@ pub(crate) fn grant_shards(
     session: SessionId,
     place: Place,
     layout: &Layout,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let attr = admit(t, session, place)?;
     let Layout::Striped(stripe) = layout else { return Err(FsError::Invalid) };
     if t.format_version < FormatVersion::DIRECT {
@@ -146,7 +146,7 @@ pub(crate) fn join_chain(
     (chunk, granted): (ChunkId, ChunkVersion),
     server: ServerId,
     shard: u8,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     t.need_session(session)?;
     let is_unchanged = |row: &ChunkRow| {
         (row.inode, row.lease, row.granted) == (inode, Some(session), granted)
@@ -177,8 +177,8 @@ fn patch(
     place: Place,
     (encoded, row): (ChunkId, ChunkRow),
     servers: Servers<'_>,
-    attr: Attr,
-) -> Result<Response, FsError> {
+    attr: Attributes,
+) -> Result<Reply, FsError> {
     let chosen = new_chain(t, servers)?;
     invalidate_merge(t, encoded)?;
     let below = PatchBase { chunk: encoded, patched: ByteRanges::new() };
@@ -204,8 +204,8 @@ fn renew_shards(
     session: SessionId,
     (chunk, mut row): (ChunkId, ChunkRow),
     servers: Servers<'_>,
-    attr: Attr,
-) -> Result<Response, FsError> {
+    attr: Attributes,
+) -> Result<Reply, FsError> {
     if row.lease != Some(session) || !row.is_uncommitted() {
         return Err(FsError::LeaseHeld);
     }
@@ -232,7 +232,7 @@ pub(crate) fn lease_conflict(t: &Tables, session: SessionId, place: Place) -> Op
 }
 
 /// Rejects writes that are invalid regardless of leases.
-fn admit(t: &Tables, session: SessionId, place: Place) -> Result<Attr, FsError> {
+fn admit(t: &Tables, session: SessionId, place: Place) -> Result<Attributes, FsError> {
     t.need_session(session)?;
     let attr = t.need_file(place.inode)?.attr(place.inode);
     if place.index.start() >= FILE_SIZE_MAX {
@@ -288,8 +288,8 @@ fn begin(
     place: Place,
     (chunk, layout): (ChunkId, Layout),
     below: Option<PatchBase>,
-    attr: Attr,
-) -> Response {
+    attr: Attributes,
+) -> Reply {
     let mut row = ChunkRow {
         inode: place.inode,
         index: place.index,
@@ -309,8 +309,8 @@ fn begin(
     grant_reply(t, chunk, &row, true, attr)
 }
 
-fn grant_reply(t: &Tables, chunk: ChunkId, row: &ChunkRow, fresh: bool, attr: Attr) -> Response {
-    Response::Grant(Grant {
+fn grant_reply(t: &Tables, chunk: ChunkId, row: &ChunkRow, fresh: bool, attr: Attributes) -> Reply {
+    Reply::Grant(WriteGrant {
         chunk,
         base_version: row.committed,
         version: row.granted,

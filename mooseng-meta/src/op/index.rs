@@ -5,7 +5,7 @@ use mooseng_types::{ChunkId, FormatVersion, FsError};
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::{Indexed, decode};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Maximum chunks per command, which bounds the delay of other commands.
@@ -13,7 +13,7 @@ pub const INDEX_MAX: u32 = 1024;
 
 /// Indexes `count` chunks starting at `from`. Returns `EINVAL` at a format version without the index, and `ESTALE` if
 /// indexing does not resume at `from`, since an earlier leader may have proposed the same range.
-pub(crate) fn chunks(t: &mut Tables, from: ChunkId, count: u32) -> Result<Response, FsError> {
+pub(crate) fn chunks(t: &mut Tables, from: ChunkId, count: u32) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::IDENTITY || !(1..=INDEX_MAX).contains(&count) {
         return Err(FsError::Invalid);
     }
@@ -33,5 +33,5 @@ pub(crate) fn chunks(t: &mut Tables, from: ChunkId, count: u32) -> Result<Respon
     let full = found.len() == count as usize;
     let next = found.last().filter(|_| full).and_then(|(last, _)| last.raw().checked_add(1));
     t.rows.put(&key::INDEXED, Indexed(next.map(ChunkId::from_raw)).encode().into());
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }

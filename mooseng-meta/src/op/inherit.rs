@@ -11,13 +11,13 @@ use crate::codec::v1::{FORMAT, open};
 use crate::codec::{CodecError, Writer};
 use crate::inheritance::{Home, InheritedRow, RootDirectory, RootPosition};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::role::{Role, RoleState};
 use crate::settings::Settings;
 use crate::tables::Tables;
 
 /// Copies rows of the root cell. Returns `ESTALE` if the cell has already inherited from a later position.
-pub(crate) fn rows(t: &mut Tables, from: RootPosition, rows: &[InheritedRow]) -> Result<Response, FsError> {
+pub(crate) fn rows(t: &mut Tables, from: RootPosition, rows: &[InheritedRow]) -> Result<Reply, FsError> {
     must_be_heir(t)?;
     if from < t.home.inherited {
         return Err(FsError::Stale);
@@ -29,7 +29,7 @@ pub(crate) fn rows(t: &mut Tables, from: RootPosition, rows: &[InheritedRow]) ->
         }
     }
     put_home(t, Home { inherited: from, ..t.home.clone() });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Creates the root directory of a cell that has inherited its classes.
@@ -40,7 +40,7 @@ pub(crate) fn bootstrap(
     (region, slot): (&str, u8),
     directory: &RootDirectory,
     mirror_of: Option<Role>,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     must_be_heir(t)?;
     let acls = [(AclKind::Access, &directory.access_acl), (AclKind::Default, &directory.default_acl)];
     let acls = acls.into_iter().filter(|(_, value)| !value.is_empty());
@@ -66,7 +66,7 @@ pub(crate) fn bootstrap(
         t.put_role(RoleState { role, is_complete: false, ..RoleState::default() });
     }
     put_home(t, Home { region: region.to_owned(), ..t.home.clone() });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 fn must_be_heir(t: &Tables) -> Result<(), FsError> {

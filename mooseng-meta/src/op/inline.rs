@@ -7,7 +7,7 @@ use super::allocation;
 use crate::inode::InodeRow;
 use crate::key;
 use crate::lease_conflict::LeaseConflict;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Where to write.
@@ -27,7 +27,7 @@ pub(crate) fn write(
     inode: InodeId,
     at: At,
     data: &Bytes,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let (mut file, end) = admit(t, inode, at, data)?;
     match t.chunk_at(inode, ChunkIndex::from_raw(0)) {
         Some((_, row)) if row.held_by_another(None).is_some() => return Err(FsError::LeaseHeld),
@@ -43,7 +43,7 @@ pub(crate) fn write(
     file.touch(stamp);
     file.count_change();
     t.put_inode(inode, &file);
-    Ok(Response::Attr(file.attr(inode)))
+    Ok(Reply::Attr(file.attr(inode)))
 }
 
 /// Returns the lease that blocks the write.

@@ -5,14 +5,14 @@ use mooseng_types::{FormatVersion, FsError};
 use crate::codec::v1::row::decode;
 use crate::join_token::{JOIN_HOST_MAX, JOIN_TOKENS_MAX, JOIN_USES_MAX, JoinToken, TokenUse};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// How long an expired token stays listed, unless the table is full.
 const EXPIRED_KEPT_S: u64 = 24 * 3600;
 
 /// Adds a token. If the table is full, expired and revoked tokens make way.
-pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Response, FsError> {
+pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Reply, FsError> {
     let needed = if token.export == 0 { FormatVersion::OPERATIONS } else { FormatVersion::SECURITY };
     if t.format_version < needed {
         return Err(FsError::NotSupported);
@@ -22,7 +22,7 @@ pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Response, FsEr
     }
     if let Some(existing) = t.join_token(token.id) {
         let is_same = (existing.roles, existing.export) == (token.roles, token.export);
-        return if is_same { Ok(Response::Done) } else { Err(FsError::Exists) };
+        return if is_same { Ok(Reply::Done) } else { Err(FsError::Exists) };
     }
     let all = t.join_tokens();
     let is_full = all.len() >= JOIN_TOKENS_MAX;
@@ -39,7 +39,7 @@ pub(crate) fn create(t: &mut Tables, token: &JoinToken) -> Result<Response, FsEr
 }
 
 /// Records a use, and reserves a master number that no other use has.
-pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Response, FsError> {
+pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Reply, FsError> {
     let mut token = t.join_token(id).ok_or(FsError::NotFound)?;
     let earlier = token.uses.iter().position(|used| used.node_key == by.node_key);
     match () {
@@ -63,14 +63,14 @@ pub(crate) fn redeem(t: &mut Tables, id: u64, by: &TokenUse) -> Result<Response,
 }
 
 /// Revokes a token. Its row stays, so that a machine that presents it learns why it is refused.
-pub(crate) fn revoke(t: &mut Tables, id: u64) -> Result<Response, FsError> {
+pub(crate) fn revoke(t: &mut Tables, id: u64) -> Result<Reply, FsError> {
     let token = t.join_token(id).ok_or(FsError::NotFound)?;
     Ok(put(t, &JoinToken { revoked: true, ..token }))
 }
 
-fn put(t: &mut Tables, token: &JoinToken) -> Response {
+fn put(t: &mut Tables, token: &JoinToken) -> Reply {
     t.rows.put(&key::join_token(token.id), token.encode());
-    Response::Done
+    Reply::Done
 }
 
 impl Tables {

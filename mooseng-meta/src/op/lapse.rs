@@ -11,7 +11,7 @@ use super::{allocation, lease, lock, shared};
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::Number;
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::snapshot::{ContentTag, SnapshotId};
 use crate::tables::Tables;
 
@@ -19,13 +19,13 @@ use crate::tables::Tables;
 const SUSPENDED: u64 = 1 << 63;
 
 /// Marks an open session as lapsed.
-pub(crate) fn begin(t: &mut Tables, stamp: TimeNs, session: SessionId) -> Response {
+pub(crate) fn begin(t: &mut Tables, stamp: TimeNs, session: SessionId) -> Reply {
     if t.windows.contains_key(&session) && !t.lapsed.contains_key(&session) {
         let steady = t.clock.steady(stamp);
         t.lapsed.insert(session, steady);
         t.rows.put(&key::lapse(session), Number(steady.raw().cast_unsigned()).encode().into());
     }
-    Response::Done
+    Reply::Done
 }
 
 /// Removes the mark, because the session was reclaimed or closed.
@@ -36,8 +36,8 @@ pub(crate) fn end(t: &mut Tables, session: SessionId) {
 }
 
 /// Ends the write lease of a chunk if its holder has lapsed. A holder that reclaimed its session in the meantime keeps the lease.
-pub(crate) fn revoke(t: &mut Tables, inode: InodeId, index: ChunkIndex) -> Response {
-    let Some((chunk, mut row)) = t.chunk_at(inode, index) else { return Response::Done };
+pub(crate) fn revoke(t: &mut Tables, inode: InodeId, index: ChunkIndex) -> Reply {
+    let Some((chunk, mut row)) = t.chunk_at(inode, index) else { return Reply::Done };
     if row.lease.is_some_and(|holder| t.lapsed.contains_key(&holder)) {
         if !row.is_uncommitted() && row.lease.is_some_and(|holder| t.locks.holds(holder, inode)) {
             lock::note_unfenced(t, inode, chunk, row.granted);
@@ -46,7 +46,7 @@ pub(crate) fn revoke(t: &mut Tables, inode: InodeId, index: ChunkIndex) -> Respo
         let file_size = t.inode(inode).map_or(0, |file| file.size);
         lease::end_with_session(t, chunk, row, file_size);
     }
-    Response::Done
+    Reply::Done
 }
 
 /// Suspends the leases of lapsed sessions and the `stalled` ones, just before this snapshot begins. A holder continues

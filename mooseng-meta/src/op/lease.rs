@@ -4,7 +4,7 @@ use mooseng_types::{ChunkId, ChunkIndex, FormatVersion, FsError, InodeId, Sessio
 
 use super::{allocation, lapse};
 use crate::chunk::ChunkRow;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Ends a chunk's lease. Copies may hold uncommitted bytes beyond the file's end, even after an earlier commit under
@@ -46,7 +46,7 @@ pub(crate) fn release(
     session: SessionId,
     inode: InodeId,
     indexes: &[ChunkIndex],
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     t.need_session(session)?;
     let file_size = t.need_file(inode)?.size;
 
@@ -61,5 +61,5 @@ pub(crate) fn release(
             end(t, chunk, row, file_size);
         }
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }

@@ -55,7 +55,7 @@ fn new_directory(
     let (root, class) = (t.cell.root(), t.need(t.cell.root())?.class);
     let inode = t.new_inode()?;
     let new = NewObject { kind: FileKind::Directory, mode, uid, gid, rdev: 0, target_bytes: 0 };
-    let row = create::row_of(&new.attr(inode, (0, gid), stamp), root, class);
+    let row = create::row_of(&new.attributes(inode, 0, gid, stamp), root, class);
     t.join_class(class);
     t.put_inode(inode, &InodeRow { flags: InodeFlags::NONE, ..row });
     t.rows.put(&key::install::local(inode), Bytes::copy_from_slice(name.as_bytes()));

@@ -12,7 +12,7 @@ use crate::codec::v1::FORMAT;
 use crate::codec::v1::row::Number;
 use crate::key;
 use crate::locks::FileLocks;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Changes what a session holds on a file, and stores the result.
@@ -43,12 +43,12 @@ fn remove(t: &mut Tables, inode: InodeId, session: SessionId) {
 }
 
 /// Sets a lock, or with `unlock` removes its range.
-pub(crate) fn set(t: &mut Tables, inode: InodeId, lock: Lock, unlock: bool) -> Result<Response, FsError> {
+pub(crate) fn set(t: &mut Tables, inode: InodeId, lock: Lock, unlock: bool) -> Result<Reply, FsError> {
     let (Lock { owner, range, mode, .. }, empty) = (lock, FileLocks::default());
     t.need_session(owner.session)?;
     let file = t.locks.file(inode).unwrap_or(&empty);
     if file.delegate == Some(owner.session) {
-        return Ok(Response::Delegated);
+        return Ok(Reply::Delegated);
     }
     if !unlock {
         t.need(inode)?;
@@ -69,11 +69,11 @@ pub(crate) fn set(t: &mut Tables, inode: InodeId, lock: Lock, unlock: bool) -> R
         forget_unfenced(t, inode);
         change(t, inode, owner.session, |file| file.table.set(lock));
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Delegates a file on which no other session holds anything. The client knows the locks that it has there.
-pub(crate) fn delegate(t: &mut Tables, inode: InodeId, session: SessionId) -> Result<Response, FsError> {
+pub(crate) fn delegate(t: &mut Tables, inode: InodeId, session: SessionId) -> Result<Reply, FsError> {
     t.need_session(session)?;
     t.need(inode)?;
     if t.locks.file(inode).is_some_and(|file| file.holders().iter().any(|holder| *holder != session)) {
@@ -82,30 +82,30 @@ pub(crate) fn delegate(t: &mut Tables, inode: InodeId, session: SessionId) -> Re
 
     forget_unfenced(t, inode);
     change(t, inode, session, |file| (file.table, file.delegate) = (LockTable::default(), Some(session)));
-    Ok(Response::Delegated)
+    Ok(Reply::Delegated)
 }
 
 /// Ends delegations, and takes over their locks. The session's limit does not apply, because programs hold them already.
-pub(crate) fn take_back(t: &mut Tables, session: SessionId, files: &[(InodeId, Vec<Lock>)]) -> Response {
+pub(crate) fn take_back(t: &mut Tables, session: SessionId, files: &[(InodeId, Vec<Lock>)]) -> Reply {
     for (inode, locks) in files {
         if t.locks.delegate(*inode) == Some(session) {
             let table = locks.iter().copied().collect();
             change(t, *inode, session, |file| (file.table, file.delegate) = (table, None));
         }
     }
-    Response::Done
+    Reply::Done
 }
 
 /// Revokes what a session holds on a file, and fences the session. Without `force`, one that is not lapsed keeps it.
-pub(crate) fn revoke(t: &mut Tables, inode: InodeId, session: SessionId, force: bool) -> Response {
+pub(crate) fn revoke(t: &mut Tables, inode: InodeId, session: SessionId, force: bool) -> Reply {
     if !t.locks.holds(session, inode) || !(force || t.lapsed.contains_key(&session)) {
-        return Response::Changed(0);
+        return Reply::Changed(0);
     }
     end_write_leases(t, session, Some(inode));
     remove(t, inode, session);
     t.locks.revoked.insert((session, inode));
     t.rows.put(&key::lock_revoked(session, inode), Bytes::from_static(&[1]));
-    Response::Changed(1)
+    Reply::Changed(1)
 }
 
 /// Ends a session's write leases in one of its locked files, or in all of them.
@@ -142,7 +142,7 @@ fn forget_unfenced(t: &mut Tables, inode: InodeId) {
 }
 
 /// Records that the client has fenced these files, in its request with the number `seq`.
-pub(crate) fn acknowledge(t: &mut Tables, session: SessionId, seq: u64, inodes: &[InodeId]) -> Response {
+pub(crate) fn acknowledge(t: &mut Tables, session: SessionId, seq: u64, inodes: &[InodeId]) -> Reply {
     for &inode in inodes {
         if t.locks.revoked.remove(&(session, inode)) {
             t.rows.delete(&key::lock_revoked(session, inode));
@@ -151,7 +151,7 @@ pub(crate) fn acknowledge(t: &mut Tables, session: SessionId, seq: u64, inodes: 
             t.rows.put(&key::lock_fence(session), Number(*fence).encode().into());
         }
     }
-    Response::Done
+    Reply::Done
 }
 
 /// Whether the client may have made this request without knowing of a revocation.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mooseng_types::{ExportId, FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
 use super::create;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 pub(super) const NAME: &[u8] = b"lost+found";
@@ -63,7 +63,7 @@ fn create_in(t: &mut Tables, stamp: TimeNs, parent: InodeId, name: &FileName) ->
     let uid = t.need(t.cell.root())?.uid;
     let new = NewObject { kind: FileKind::Directory, mode: 0o700, uid, gid: 0, rdev: 0, target_bytes: 0 };
     match create::create(t, stamp, (parent, name), (&new, &Bytes::new(), 0), None)? {
-        Response::Attr(attr) => Ok(attr.inode),
+        Reply::Attr(attr) => Ok(attr.inode),
         _ => Err(FsError::Io),
     }
 }

@@ -9,7 +9,7 @@ use super::{class, lease};
 use crate::codec::v1::row::{self, Number};
 use crate::inode::InodeRow;
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::server::{ServerMode, ServerPlace, ServerRow};
 use crate::session::{SessionRecord, Window};
 use crate::settings::Settings;
@@ -24,7 +24,7 @@ pub(crate) fn bootstrap(
     stamp: TimeNs,
     cluster: ClusterId,
     copies: u8,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     if t.settings.is_some() {
         return Err(FsError::Exists);
     }
@@ -55,26 +55,26 @@ pub(crate) fn bootstrap(
     t.put_inode(root, &row);
     t.counters.totals.inodes += 1;
     class::create_predefined(t);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Returns the client's session, creating it if necessary. A lapsed session becomes active again.
-pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Result<Response, FsError> {
+pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Result<Reply, FsError> {
     if let Some(known) = t.row::<Number>(&key::client(client)) {
         super::lapse::end(t, known.session());
-        return Ok(Response::Session(known.session()));
+        return Ok(Reply::Session(known.session()));
     }
     let session = t.new_session()?;
     let record = SessionRecord { client: *client, name: name.to_owned() };
     t.rows.put(&key::client(client), Number(session.raw()).encode().into());
     t.rows.put(&key::session(session), record.encode().into());
     t.windows.insert(session, Window { acked_below: 0, highest: 0, dirty: true });
-    Ok(Response::Session(session))
+    Ok(Reply::Session(session))
 }
 
 /// Ends a session with its leases, reservations and stored replies. Succeeds if the session is already gone.
-pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Response {
-    let Some(record) = t.row::<SessionRecord>(&key::session(session)) else { return Response::Done };
+pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Reply {
+    let Some(record) = t.row::<SessionRecord>(&key::session(session)) else { return Reply::Done };
     super::lock::end_session(t, session);
     super::confine::end_session(t, session);
     super::chunk_reservation::end_session(t, session);
@@ -94,7 +94,7 @@ pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Response {
     t.rows.delete(&key::window(session));
     t.windows.remove(&session);
     super::lapse::end(t, session);
-    Response::Done
+    Reply::Done
 }
 
 /// Returns the server's id, allocating one if necessary, and updates its name, address and location.
@@ -104,7 +104,7 @@ pub(crate) fn register_server(
     name: &str,
     address: &str,
     place: ServerPlace,
-) -> Response {
+) -> Reply {
     let known = t.row::<Number>(&key::server_uuid(&uuid)).and_then(Number::server);
     let server = known.unwrap_or_else(|| t.new_server());
     let mode = t.row::<ServerRow>(&key::server(server)).map_or(ServerMode::Normal, |row| row.mode);
@@ -113,23 +113,19 @@ pub(crate) fn register_server(
         t.rows.put(&key::server_uuid(&uuid), Number(server.raw().into()).encode().into());
     }
     t.rows.put(&key::server(server), row.encode(t.format_version).into());
-    Response::Server(server)
+    Reply::Server(server)
 }
 
 /// Sets a server's mode.
-pub(crate) fn set_server_mode(
-    t: &mut Tables,
-    server: ServerId,
-    mode: ServerMode,
-) -> Result<Response, FsError> {
+pub(crate) fn set_server_mode(t: &mut Tables, server: ServerId, mode: ServerMode) -> Result<Reply, FsError> {
     let mut row = t.row::<ServerRow>(&key::server(server)).ok_or(FsError::NotFound)?;
     row.mode = mode;
     t.rows.put(&key::server(server), row.encode(t.format_version).into());
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Unregisters a server, unless a row of this cell lists a copy on it.
-pub(crate) fn forget_server(t: &mut Tables, server: ServerId) -> Result<Response, FsError> {
+pub(crate) fn forget_server(t: &mut Tables, server: ServerId) -> Result<Reply, FsError> {
     let row = t.row::<ServerRow>(&key::server(server)).ok_or(FsError::NotFound)?;
     let holds = !t.rows.collect(&key::replicas_on(server), &[], 1, |_, _| ()).is_empty();
     // An incomplete index cannot prove that the server is empty.
@@ -138,26 +134,26 @@ pub(crate) fn forget_server(t: &mut Tables, server: ServerId) -> Result<Response
     }
     t.rows.delete(&key::server(server));
     t.rows.delete(&key::server_uuid(&row.uuid));
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Replaces the topology.
-pub(crate) fn set_topology(t: &mut Tables, topology: &Topology) -> Response {
+pub(crate) fn set_topology(t: &mut Tables, topology: &Topology) -> Reply {
     t.rows.put(&key::TOPOLOGY, row::class::encode_topology(topology));
-    Response::Done
+    Reply::Done
 }
 
 /// Relates this stamp to steady time.
-pub(crate) fn adjust_clock(t: &mut Tables, stamp: TimeNs, steady: TimeNs) -> Result<Response, FsError> {
+pub(crate) fn adjust_clock(t: &mut Tables, stamp: TimeNs, steady: TimeNs) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::REGIONS {
         return Err(FsError::NotSupported);
     }
     t.clock.adjust(stamp, steady);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Raises the format version, enabling that format version's formats. The current or a lower format version has no effect.
-pub(crate) fn raise_format_version(t: &mut Tables, format_version: FormatVersion) -> Response {
+pub(crate) fn raise_format_version(t: &mut Tables, format_version: FormatVersion) -> Reply {
     if format_version > t.format_version {
         let had_codes = t.format_version >= FormatVersion::CODES;
         let was_trash_mirrored = t.is_trash_mirrored();
@@ -171,5 +167,5 @@ pub(crate) fn raise_format_version(t: &mut Tables, format_version: FormatVersion
             class::create_predefined_coded(t);
         }
     }
-    Response::Done
+    Reply::Done
 }

@@ -5,7 +5,7 @@ use mooseng_types::{CellId, FsError};
 
 use super::cell::{check_voters, need_cell};
 use crate::cells::{CELLS_MAX, Cell, CellPhase, Junction, JunctionKind, MirrorSettings};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::role::Role;
 use crate::tables::Tables;
 
@@ -16,7 +16,7 @@ pub(crate) fn add(
     voters: &[u64],
     settings: MirrorSettings,
     after: CellId,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let map = &t.cell_map;
     let junction = map.junctions.get(&junction).cloned().ok_or(FsError::NotFound)?;
     check_voters(voters)?;
@@ -46,25 +46,25 @@ pub(crate) fn add(
         settings,
     });
     t.put_junction(Junction { next_slot: junction.next_slot + 1, ..junction });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Replaces the settings with which a cell pulls rounds.
-pub(crate) fn set(t: &mut Tables, cell: CellId, settings: MirrorSettings) -> Result<Response, FsError> {
+pub(crate) fn set(t: &mut Tables, cell: CellId, settings: MirrorSettings) -> Result<Reply, FsError> {
     let cell = need_cell(t, cell)?;
     if !settings.is_valid() {
         return Err(FsError::Invalid);
     }
     t.put_cell(Cell { settings, ..cell });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Records a role that a cell has reported, unless the map has a greater one.
-pub(crate) fn set_primary(t: &mut Tables, role: Role) -> Result<Response, FsError> {
+pub(crate) fn set_primary(t: &mut Tables, role: Role) -> Result<Reply, FsError> {
     let junction = t.cell_map.junction_of(role.primary).cloned().ok_or(FsError::NotFound)?;
     if junction.role().is_none_or(|known| known >= role) {
         return Err(FsError::Stale);
     }
     t.put_junction(Junction { primary: Some(role.primary), generation: role.generation, ..junction });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }

@@ -15,7 +15,7 @@ use crate::codec::v1::row::{Number, decode};
 use crate::detached::{DetachedGoal, NO_FILE};
 use crate::key::pin as key;
 use crate::pin::{ExtentId, PendingClone, Pin, PinnedExtent, UNPIN_MAX};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::snapshot::SnapshotId;
 use crate::tables::Tables;
 
@@ -168,13 +168,13 @@ impl Tables {
 }
 
 /// Releases extents that the subscriber has fetched.
-pub(crate) fn unpin(t: &mut Tables, snapshot: SnapshotId, extents: &[ExtentId]) -> Result<Response, FsError> {
+pub(crate) fn unpin(t: &mut Tables, snapshot: SnapshotId, extents: &[ExtentId]) -> Result<Reply, FsError> {
     if !t.rows.snapshots().is_open(snapshot) {
         return Err(FsError::Stale);
     }
     // Another subscriber of the same snapshot may still need them.
     if t.rows.snapshots().subscribers.values().filter(|it| it.open == Some(snapshot)).count() > 1 {
-        return Ok(Response::Done);
+        return Ok(Reply::Done);
     }
     for &at in extents {
         if t.extent_as_of(snapshot, at.0, at.1).is_some() {
@@ -185,7 +185,7 @@ pub(crate) fn unpin(t: &mut Tables, snapshot: SnapshotId, extents: &[ExtentId]) 
                 .extend(t.chunk_at(at.0, at.1).map(|(chunk, row)| row.below.map_or(chunk, |it| it.chunk)));
         }
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Allocates the chunk into which `server` copies a pinned extent. It replaces any earlier attempt.
@@ -194,7 +194,7 @@ pub(crate) fn begin_clone(
     at: ExtentId,
     server: ServerId,
     goal: DetachedGoal,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let length = t.longest_pin(at).ok_or(FsError::Stale)?.valid_length;
     let tag = t.chunk_at(at.0, at.1).map(|(chunk, row)| t.content_tag(chunk, &row)).ok_or(FsError::Stale)?;
     let chunk = t.new_detached(goal, server)?;
@@ -203,7 +203,7 @@ pub(crate) fn begin_clone(
         t.kill_detached(earlier.chunk);
     }
     t.rows.put(&key::pending_clone(at), PendingClone { chunk, tag, length }.encode().into());
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Ends a clone. If `server` has completed it, the pins move to it, and the file's chunk may be written.
@@ -212,7 +212,7 @@ pub(crate) fn end_clone(
     at: ExtentId,
     chunk: ChunkId,
     server: Option<ServerId>,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let clone = t.row::<PendingClone>(&key::pending_clone(at)).filter(|it| it.chunk == chunk);
     let clone = clone.ok_or(FsError::Stale)?;
 
@@ -230,12 +230,12 @@ pub(crate) fn end_clone(
         }
         None => t.kill_detached(chunk),
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Removes up to [`UNPIN_MAX`] pins of a snapshot that is no longer open, and the chunks that only they hold.
-pub(crate) fn sweep(t: &mut Tables) -> Response {
-    let Some(snapshot) = t.snapshot_to_sweep() else { return Response::Done };
+pub(crate) fn sweep(t: &mut Tables) -> Reply {
+    let Some(snapshot) = t.snapshot_to_sweep() else { return Reply::Done };
     let pins = t
         .rows
         .collect(&key::pins(snapshot.raw()), &[], UNPIN_MAX, |key, value| (key.to_vec(), decode(key, value)));
@@ -252,5 +252,5 @@ pub(crate) fn sweep(t: &mut Tables) -> Response {
         UNPIN_MAX => t.rows.put(&key::preserved_bytes(snapshot.raw()), Number(bytes).encode().into()),
         _ => t.rows.delete(&key::preserved_bytes(snapshot.raw())),
     }
-    Response::Done
+    Reply::Done
 }

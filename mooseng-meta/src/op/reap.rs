@@ -6,7 +6,7 @@ use mooseng_types::{CellId, ChunkId, ChunkIndex, FileKind, InodeId};
 
 use crate::codec::v1::row::{Number, decode};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Maximum chunks of one object removed per command, which bounds the delay of other commands.
@@ -16,7 +16,7 @@ const SCANNED_PER_ORPHAN: usize = 4;
 
 /// Removes orphans, skipping objects that have a name or that a staged round names again. An orphan with very many
 /// chunks is removed over several commands.
-pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Response {
+pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Reply {
     let mut scanned = scan_neighbours(t, inodes);
     for &inode in inodes {
         if super::install::is_expected(t, inode) || t.awaits_commit(inode) {
@@ -29,7 +29,7 @@ pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Response {
             reap(t, inode, scanned.remove(&inode));
         }
     }
-    Response::Done
+    Reply::Done
 }
 
 /// Returns the complete chunk lists of some of these objects. Neighbouring ids share one scan, because starting a scan
@@ -103,7 +103,7 @@ fn reap(t: &mut Tables, inode: InodeId, chunks: Option<Vec<ChunkId>>) {
 }
 
 /// Drops the records of dead chunks whose copies are all deleted.
-pub(crate) fn drop_dead(t: &mut Tables, chunks: &[ChunkId]) -> Response {
+pub(crate) fn drop_dead(t: &mut Tables, chunks: &[ChunkId]) -> Reply {
     for &chunk in chunks {
         let key = key::dead_chunk(chunk);
         if t.rows.contains(&key) {
@@ -111,5 +111,5 @@ pub(crate) fn drop_dead(t: &mut Tables, chunks: &[ChunkId]) -> Response {
             t.touched.chunks.push(chunk);
         }
     }
-    Response::Done
+    Reply::Done
 }

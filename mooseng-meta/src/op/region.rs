@@ -5,19 +5,19 @@ use mooseng_types::{FormatVersion, FsError, RegionLayout, RegionState};
 
 use crate::key;
 use crate::regions::{PLACED_MASTERS_MAX, Regions};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Replaces the layout.
-pub(crate) fn configure(t: &mut Tables, generation: u64, layout: &RegionLayout) -> Result<Response, FsError> {
+pub(crate) fn configure(t: &mut Tables, generation: u64, layout: &RegionLayout) -> Result<Reply, FsError> {
     let old = current(t, generation)?;
     layout.check().map_err(|_| FsError::Invalid)?;
     t.put_regions(old.configured(layout.clone(), t.counters.totals.chunks > 0));
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Changes the state. Only `Recovering` follows `Degraded`, because chunks written meanwhile lack that region.
-pub(crate) fn set_state(t: &mut Tables, generation: u64, state: &RegionState) -> Result<Response, FsError> {
+pub(crate) fn set_state(t: &mut Tables, generation: u64, state: &RegionState) -> Result<Reply, FsError> {
     let old = current(t, generation)?;
     let is_known = state.degraded().is_none_or(|region| old.layout.holds_data(region));
     let may_follow = *state == RegionState::Recovering
@@ -26,11 +26,11 @@ pub(crate) fn set_state(t: &mut Tables, generation: u64, state: &RegionState) ->
         return Err(FsError::Invalid);
     }
     t.put_regions(Regions { state: state.clone(), generation: generation + 1, ..old });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Records or removes the region of a master.
-pub(crate) fn place_master(t: &mut Tables, number: u64, region: &str) -> Result<Response, FsError> {
+pub(crate) fn place_master(t: &mut Tables, number: u64, region: &str) -> Result<Reply, FsError> {
     let mut regions = current(t, t.regions.generation)?;
     if region.is_empty() {
         regions.masters.remove(&number);
@@ -42,7 +42,7 @@ pub(crate) fn place_master(t: &mut Tables, number: u64, region: &str) -> Result<
         return Err(FsError::NoSpace);
     }
     t.put_regions(regions);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Returns the regions, if they may be changed and still have this generation.

@@ -7,7 +7,7 @@ use super::places;
 use super::unlink::drop_name;
 use super::{DirChange, change_dir, create};
 use crate::inode::Dentry;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// How `rename(2)` treats an existing target.
@@ -71,14 +71,14 @@ pub(crate) fn rename(
     old: Place<'_>,
     new: Place<'_>,
     mode: RenameMode,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let (from, to) = (t.need_dir(old.dir)?.flags, t.need_live_dir(new.dir)?.flags);
     let moved = t.dentry(old.dir, old.name).ok_or(FsError::NotFound)?;
     match (mode, t.dentry(new.dir, new.name)) {
         (RenameMode::NoReplace, Some(_)) => Err(FsError::Exists),
         (RenameMode::Exchange, None) => Err(FsError::NotFound),
         // If both names refer to the same object, rename(2) keeps both.
-        (_, Some(existing)) if existing.inode == moved.inode => Ok(Response::Done),
+        (_, Some(existing)) if existing.inode == moved.inode => Ok(Reply::Done),
         (_, existing) if !may_move(from, to, existing.is_some()) => Err(FsError::NotPermitted),
         (RenameMode::Exchange, Some(existing)) => exchange(t, stamp, (old, moved), (new, existing)),
         (_, existing) => replace(t, stamp, (old, moved), new, existing),
@@ -92,7 +92,7 @@ pub(crate) fn leaving_whiteout(
     (old, new): (Place<'_>, Place<'_>),
     mode: RenameMode,
     (uid, gid): (u32, u32),
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     // Once the rename has succeeded, only the lack of an inode number could refuse the whiteout.
     t.own_inode(t.counters.next_inode)?;
     rename(t, stamp, old, new, mode)?;
@@ -101,7 +101,7 @@ pub(crate) fn leaving_whiteout(
         let whiteout = NewObject { kind: FileKind::CharDevice, mode: 0, uid, gid, rdev: 0, target_bytes: 0 };
         create::create(t, stamp, (old.dir, old.name), (&whiteout, &Bytes::new(), 0), None)?;
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 fn replace(
@@ -110,7 +110,7 @@ fn replace(
     (old, moved): (Place<'_>, Dentry),
     new: Place<'_>,
     existing: Option<Dentry>,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
     let replaced = match existing {
         None => None,
@@ -138,7 +138,7 @@ fn replace(
     change_dir(t, stamp, new.dir, more);
     put_moved(t, stamp, moved, new);
     existing.into_iter().for_each(|existing| places::unlinked(t, existing.inode));
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 fn exchange(
@@ -146,7 +146,7 @@ fn exchange(
     stamp: TimeNs,
     (old, moved): (Place<'_>, Dentry),
     (new, existing): (Place<'_>, Dentry),
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
     check_move(t, existing, new.dir, old.dir)?;
     t.need(moved.inode)?.check_movable()?;
@@ -157,7 +157,7 @@ fn exchange(
     change_dir(t, stamp, new.dir, DirChange { entries: 0, subdirs: -subdirs });
     put_moved(t, stamp, moved, new);
     put_moved(t, stamp, existing, old);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Writes an entry at its new location and updates its inode.

@@ -5,7 +5,7 @@ use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, ServerId};
 use super::allocation;
 use crate::chunk::ChunkRow;
 use crate::layout::Layout;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Adds a copy, if it has the committed version and no write can have occurred since it was made.
@@ -14,7 +14,7 @@ pub(crate) fn add(
     chunk: ChunkId,
     version: ChunkVersion,
     server: ServerId,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
     let mut copies = row.layout.copies()?.to_vec();
     if row.lease.is_some() || row.committed != version || copies.contains(&server) {
@@ -24,11 +24,11 @@ pub(crate) fn add(
     copies.push(server);
     row.layout = Layout::Copies(copies);
     t.put_chunk(chunk, &row);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Removes a copy from the row, but never the last one, which may still return.
-pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result<Response, FsError> {
+pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result<Reply, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Invalid)?;
     let mut copies = row.layout.copies()?.to_vec();
     if !copies.contains(&server) || copies.len() == 1 {
@@ -42,7 +42,7 @@ pub(crate) fn remove(t: &mut Tables, chunk: ChunkId, server: ServerId) -> Result
     copies.retain(|&other| other != server);
     change_layout(t, &mut row, Layout::Copies(copies))?;
     t.put_chunk(chunk, &row);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Issues a version that no session holds. Each server that adopts it fences off earlier writers.
@@ -50,7 +50,7 @@ pub(crate) fn begin_reconcile(
     t: &mut Tables,
     chunk: ChunkId,
     granted: ChunkVersion,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
     let is_patched_now = t.patch_over(chunk, &row).is_some_and(|(_, patch)| !patch.is_quiet());
     if row.lease.is_some() || row.granted != granted || row.is_uncommitted() || is_patched_now {
@@ -61,7 +61,7 @@ pub(crate) fn begin_reconcile(
     }
 
     t.reserve_version(chunk, &mut row);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 impl Tables {
@@ -77,11 +77,7 @@ impl Tables {
 }
 
 /// Commits this version, which makes copies without it stale.
-pub(crate) fn end_reconcile(
-    t: &mut Tables,
-    chunk: ChunkId,
-    version: ChunkVersion,
-) -> Result<Response, FsError> {
+pub(crate) fn end_reconcile(t: &mut Tables, chunk: ChunkId, version: ChunkVersion) -> Result<Reply, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
     // Shards never change version.
     row.layout.copies()?;
@@ -97,7 +93,7 @@ pub(crate) fn end_reconcile(
     // The chosen copy may be an older one that missed a punch.
     allocation::forget_holes(t, &mut row);
     t.put_chunk(chunk, &row);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Changes a chunk's layout. The new copies or shards were built from committed data under a version reserved for them.
@@ -107,7 +103,7 @@ pub(crate) fn reshape(
     chunk: ChunkId,
     version: ChunkVersion,
     layout: &Layout,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
     // Shards are immutable. Copies must have been identical and quiescent when the version was issued.
     let was_quiescent = row.layout.code().is_some() || row.committed.next() == row.granted;
@@ -145,7 +141,7 @@ pub(crate) fn reshape(
     if let Some(tag) = tag {
         t.set_content_tag(chunk, &row, tag);
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Assigns a shard to the server that received it at the committed version.
@@ -155,7 +151,7 @@ pub(crate) fn move_shard(
     version: ChunkVersion,
     index: u8,
     server: ServerId,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
     let Layout::Striped(stripe) = row.layout.clone() else { return Err(FsError::Stale) };
     if row.committed != version {
@@ -165,7 +161,7 @@ pub(crate) fn move_shard(
     let moved = stripe.with(index, server).ok_or(FsError::Invalid)?;
     change_layout(t, &mut row, Layout::Striped(moved))?;
     t.put_chunk(chunk, &row);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Gives a row another layout, unless that would break the rule of regions.

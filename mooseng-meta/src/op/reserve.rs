@@ -5,7 +5,7 @@ use mooseng_types::{ExportId, FormatVersion, FsError, InodeId, TimeNs};
 use crate::codec::v1::row::{Number, Reserved, decode};
 use crate::confinement;
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Inode numbers per reservation. The first is a multiple of this value.
@@ -19,7 +19,7 @@ const RECLAIM_EXPIRY_NS: i64 = 8 * EXPIRY_NS;
 const EXPIRED_MAX: usize = 16;
 
 /// Reserves the next range and expires some old reservations.
-pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError> {
+pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
     let count = t.counters.next_inode.next_multiple_of(RESERVED_INODES);
     t.own_inode(count + RESERVED_INODES - 1)?;
     let first = t.own_inode(count)?;
@@ -43,7 +43,7 @@ pub(crate) fn reserve(t: &mut Tables, stamp: TimeNs) -> Result<Response, FsError
             Number(confinement.export.raw().into()).encode().into(),
         );
     }
-    Ok(Response::Inodes(first))
+    Ok(Reply::Inodes(first))
 }
 
 fn delete(t: &mut Tables, first: InodeId) {

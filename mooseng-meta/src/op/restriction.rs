@@ -3,7 +3,7 @@
 use mooseng_types::{ChunkIndex, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
 
 use crate::lease_conflict::LeaseConflict;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Replaces an object's restrictions. A new one waits for all write leases on the file: chunkservers would accept their
@@ -13,7 +13,7 @@ pub(crate) fn set(
     stamp: TimeNs,
     inode: InodeId,
     wanted: InodeFlags,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let mut row = t.need(inode)?;
     if t.format_version < FormatVersion::POSIX || !(row.is_file() || row.is_dir()) {
         return Err(FsError::NotSupported);
@@ -30,7 +30,7 @@ pub(crate) fn set(
     row.flags = row.flags.with(InodeFlags::RESTRICTIONS, false) | wanted;
     row.ctime = stamp;
     t.put_inode(inode, &row);
-    Ok(Response::Attr(row.attr(inode)))
+    Ok(Reply::Attr(row.attr(inode)))
 }
 
 /// Returns a lease that blocks the change.

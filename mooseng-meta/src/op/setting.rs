@@ -5,13 +5,13 @@ use mooseng_types::{FormatVersion, FsError};
 
 use super::security::POLICY_SETTINGS;
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::settings::NamedValues;
 use crate::tables::Tables;
 
 /// Stores a value or restores the default. Only the leader validates the value, because masters of different releases
 /// know different settings and must all produce the same row.
-pub(crate) fn set(t: &mut Tables, name: &str, value: Option<&str>) -> Result<Response, FsError> {
+pub(crate) fn set(t: &mut Tables, name: &str, value: Option<&str>) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::ADMINISTRATION {
         return Err(FsError::NotSupported);
     }
@@ -33,7 +33,7 @@ pub(crate) fn set(t: &mut Tables, name: &str, value: Option<&str>) -> Result<Res
     if POLICY_SETTINGS.contains(&name) {
         t.raise_policy_version();
     }
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 impl Tables {

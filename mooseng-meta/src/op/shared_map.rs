@@ -8,7 +8,7 @@ use mooseng_types::{CellId, FileName, FsError, InodeId, TimeNs};
 use super::cell;
 use crate::cells::{CELLS_MAX, Cell, CellMap, CellPhase, Junction, JunctionKind, MirrorSettings};
 use crate::members::{MEMBERS_MAX, MemberSite};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Adds a shared junction with all its first members.
@@ -18,7 +18,7 @@ pub(crate) fn create(
     path: &[(InodeId, FileName)],
     (sites, settings): (&[MemberSite], MirrorSettings),
     after: CellId,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let regions: BTreeSet<_> =
         sites.iter().map(|it| &it.region).filter(|it| check_name(it).is_ok()).collect();
     if !(2..=MEMBERS_MAX).contains(&sites.len()) || regions.len() != sites.len() || !settings.is_valid() {

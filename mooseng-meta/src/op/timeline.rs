@@ -4,7 +4,7 @@ use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, FsError, Sessi
 
 use super::{chunk_reservation, member};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 use crate::timeline::{ISSUED_MAX, Issued, Mark, Start, Timeline};
 
@@ -26,7 +26,7 @@ pub(crate) fn begin(
     (number, id): (u64, u64),
     start: Start,
     ended: &[SessionId],
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     if number != t.timeline.number + 1 {
         return Err(FsError::Stale);
     }
@@ -55,15 +55,15 @@ pub(crate) fn begin(
         member::close_session(t, session);
     }
     t.put_timeline();
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Lets deletion resume.
-pub(crate) fn confirm(t: &mut Tables) -> Response {
+pub(crate) fn confirm(t: &mut Tables) -> Reply {
     if std::mem::take(&mut t.timeline.holds_deletions) {
         t.put_timeline();
     }
-    Response::Done
+    Reply::Done
 }
 
 /// Prepares the state of a forced recovery, which loses the entries from `first_lost` on.

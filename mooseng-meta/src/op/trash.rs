@@ -8,7 +8,7 @@ use super::{DirChange, change_dir, snapshot};
 use crate::codec::v1::row::class::TrashRetention;
 use crate::inode::{Dentry, InodeRow};
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 use crate::trash_row::TrashRow;
 
@@ -32,7 +32,7 @@ pub(crate) fn restore(
     stamp: TimeNs,
     inode: InodeId,
     name: Place<'_>,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let trashed = t.trashed(inode).ok_or(FsError::NotFound)?;
     let mut row = t.need(inode)?;
     let dir = t.need_live_dir(name.dir)?;
@@ -53,11 +53,11 @@ pub(crate) fn restore(
     t.put_inode(inode, &row);
     t.put_dentry(name.dir, name.name, Dentry { inode, kind: row.kind });
     change_dir(t, stamp, name.dir, DirChange { entries: 1, subdirs: i32::from(is_dir) });
-    Ok(Response::Attr(row.attr(inode)))
+    Ok(Reply::Attr(row.attr(inode)))
 }
 
 /// Permanently deletes objects, skipping those not in the trash.
-pub(crate) fn purge(t: &mut Tables, inodes: &[InodeId]) -> Response {
+pub(crate) fn purge(t: &mut Tables, inodes: &[InodeId]) -> Reply {
     let mut purged = 0;
     for &inode in inodes {
         let Some(trashed) = t.trashed(inode) else { continue };
@@ -65,7 +65,7 @@ pub(crate) fn purge(t: &mut Tables, inodes: &[InodeId]) -> Response {
         t.add_orphan(inode);
         purged += 1;
     }
-    Response::Changed(purged)
+    Reply::Changed(purged)
 }
 
 pub(super) fn enter(t: &mut Tables, inode: InodeId, trashed: &TrashRow) {

@@ -6,7 +6,7 @@ use super::places;
 use super::rename::Place;
 use super::{DirChange, change_dir, trash};
 use crate::inode::{Dentry, InodeRow};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Returns an entry, if its directory permits removing it.
@@ -23,7 +23,7 @@ pub(crate) fn unlink(
     stamp: TimeNs,
     parent: InodeId,
     name: &FileName,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let dentry = need_dentry(t, parent, name)?;
     if dentry.kind == FileKind::Directory {
         return Err(FsError::IsDirectory);
@@ -35,7 +35,7 @@ pub(crate) fn unlink(
     drop_name(t, stamp, dentry.inode, row, Place { dir: parent, name });
     change_dir(t, stamp, parent, DirChange { entries: -1, subdirs: 0 });
     places::unlinked(t, dentry.inode);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Removes an empty directory.
@@ -44,7 +44,7 @@ pub(crate) fn rmdir(
     stamp: TimeNs,
     parent: InodeId,
     name: &FileName,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let dentry = need_dentry(t, parent, name)?;
     let row = t.need_dir(dentry.inode)?;
     row.check_movable()?;
@@ -55,7 +55,7 @@ pub(crate) fn rmdir(
     t.delete_dentry(parent, name);
     drop_name(t, stamp, dentry.inode, row, Place { dir: parent, name });
     change_dir(t, stamp, parent, DirChange { entries: -1, subdirs: -1 });
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// Removes one link from an object. After the last link, it stays in the trash for its class's retention, and then

@@ -7,7 +7,7 @@ use super::create::row_of;
 use super::places;
 use crate::inode::InodeRow;
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Creates a file that inherits from a directory without an entry in it.
@@ -17,13 +17,13 @@ pub(crate) fn create(
     parent: InodeId,
     (new, umasked): (&NewObject, u16),
     is_linkable: bool,
-) -> Result<Response, FsError> {
+) -> Result<Reply, FsError> {
     let dir = t.need_dir(parent)?;
     t.check_accepts_objects(parent, &dir)?;
     dir.flags.check_mutable()?;
 
     let inode = t.new_inode()?;
-    let attr = acl::inherit(t, (parent, &dir), new.attr(inode, (dir.mode, dir.gid), stamp), umasked);
+    let attr = acl::inherit(t, (parent, &dir), new.attributes(inode, dir.mode, dir.gid, stamp), umasked);
     let flags = attr.flags().with(InodeFlags::LINKABLE, is_linkable);
     let row = InodeRow { nlink: 0, flags, ..row_of(&attr, parent, dir.class) };
     t.join_class(row.class);
@@ -34,7 +34,7 @@ pub(crate) fn create(
     } else {
         t.add_orphan(inode);
     }
-    Ok(Response::Attr(row.attr(inode)))
+    Ok(Reply::Attr(row.attr(inode)))
 }
 
 /// Ends a file's time as a linkable orphan, if it is one. The caller stores the row.

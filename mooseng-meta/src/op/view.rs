@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use mooseng_types::permission::{Actor, READ, SEARCH, WRITE};
-use mooseng_types::{Acl, AclKind, Attr, ChunkIndex, FsError, InodeId, SessionId};
+use mooseng_types::{Acl, AclKind, Attr, Attributes, ChunkIndex, FsError, InodeId, SessionId};
 
 use super::{acl, lost_found, places, reserve};
 use crate::confinement::{Confinement, DEPTH_MAX, rows};
@@ -66,12 +66,22 @@ impl<'a> View<'a> {
         inode: InodeId,
         rule: impl FnOnce(Actor<'_>, &Attr, Option<&Acl>) -> Result<(), FsError>,
     ) -> Result<(), FsError> {
+        self.check_rule(inode, |actor, attr, acl| rule(actor, &Attr::from(*attr), acl))
+    }
+
+    /// Like [`View::check`], with all attributes.
+    #[doc(hidden)]
+    pub fn check_rule(
+        &self,
+        inode: InodeId,
+        rule: impl FnOnce(Actor<'_>, &Attributes, Option<&Acl>) -> Result<(), FsError>,
+    ) -> Result<(), FsError> {
         self.apply_rule((inode, &self.need(inode)?), rule).unwrap_or(Ok(()))
     }
 
     /// Checks that mode and ACL grant the `wanted` permissions.
     pub fn check_access(&self, inode: InodeId, wanted: u16) -> Result<(), FsError> {
-        self.check(inode, |actor, attr, acl| granted(actor.permits(attr, acl, wanted)))
+        self.check_rule(inode, |actor, attr, acl| granted(actor.permits(attr, acl, wanted)))
     }
 
     /// Checks that the session may list a directory.
@@ -89,19 +99,21 @@ impl<'a> View<'a> {
 
     /// Checks that the session may read a file's data.
     pub fn check_read(&self, inode: InodeId) -> Result<(), FsError> {
-        self.check(inode, |actor, attr, acl| granted(actor.may_read_data(attr, acl)))
+        self.check_rule(inode, |actor, attr, acl| granted(actor.may_read_data(attr, acl)))
     }
 
     /// Checks that the session may write a file's data.
     pub fn check_write(&self, inode: InodeId) -> Result<(), FsError> {
         self.check_writable()?;
-        self.check(inode, |actor, attr, acl| granted(actor.may_write_data(attr, acl)))
+        self.check_rule(inode, |actor, attr, acl| granted(actor.may_write_data(attr, acl)))
     }
 
     /// Checks that the session may change an object as its owner.
     pub fn check_owner(&self, inode: InodeId) -> Result<(), FsError> {
         self.check_writable()?;
-        self.check(inode, |actor, attr, _| actor.has_uid(attr.uid).then_some(()).ok_or(FsError::NotPermitted))
+        self.check_rule(inode, |actor, attr, _| {
+            actor.has_uid(attr.uid).then_some(()).ok_or(FsError::NotPermitted)
+        })
     }
 
     /// Checks that the session may change the entries of a directory.
@@ -122,7 +134,7 @@ impl<'a> View<'a> {
     pub(crate) fn apply_rule<T>(
         &self,
         (inode, row): (InodeId, &InodeRow),
-        rule: impl FnOnce(Actor<'_>, &Attr, Option<&Acl>) -> T,
+        rule: impl FnOnce(Actor<'_>, &Attributes, Option<&Acl>) -> T,
     ) -> Option<T> {
         let actor = self.confinement.actor()?;
         Some(rule(actor, &row.attr(inode), acl::get(self.t, (inode, row), AclKind::Access).as_ref()))

@@ -5,7 +5,7 @@ use mooseng_types::{FsError, InodeId, NAME_MAX, TimeNs, XATTR_NAMES_MAX, XATTR_V
 
 use super::acl;
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::tables::Tables;
 
 /// Whether `setxattr(2)` may create or replace an attribute.
@@ -42,17 +42,12 @@ pub(crate) fn check(name: &[u8], value: &[u8]) -> Result<(), FsError> {
 }
 
 /// `setxattr(2)`. Returns `ENOSPC` if the name list would become too long to list.
-pub(crate) fn set(
-    t: &mut Tables,
-    stamp: TimeNs,
-    inode: InodeId,
-    new: Value<'_>,
-) -> Result<Response, FsError> {
+pub(crate) fn set(t: &mut Tables, stamp: TimeNs, inode: InodeId, new: Value<'_>) -> Result<Reply, FsError> {
     let mut row = t.need(inode)?;
     check(new.name, new.value)?;
     if let Some(kind) = acl::kind_of(t, new.name) {
         // Linux ignores `XATTR_CREATE` and `XATTR_REPLACE` for ACLs.
-        return acl::set(t, stamp, inode, (kind, new.value), false).map(|_| Response::Done);
+        return acl::set(t, stamp, inode, (kind, new.value), false).map(|_| Reply::Done);
     }
     row.flags.check_unrestricted()?;
     let place = key::xattr(inode, new.name);
@@ -70,27 +65,22 @@ pub(crate) fn set(
     row.xattr_names = names;
     row.ctime = stamp;
     t.put_inode(inode, &row);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }
 
 /// `removexattr(2)`.
-pub(crate) fn remove(
-    t: &mut Tables,
-    stamp: TimeNs,
-    inode: InodeId,
-    name: &Bytes,
-) -> Result<Response, FsError> {
+pub(crate) fn remove(t: &mut Tables, stamp: TimeNs, inode: InodeId, name: &Bytes) -> Result<Reply, FsError> {
     let mut row = t.need(inode)?;
     let place = key::xattr(inode, name);
     row.flags.check_unrestricted()?;
     if !t.rows.contains(&place) {
         let kind = acl::kind_of(t, name).ok_or(FsError::NoAttribute)?;
-        return acl::set(t, stamp, inode, (kind, &[]), false).map(|_| Response::Done);
+        return acl::set(t, stamp, inode, (kind, &[]), false).map(|_| Reply::Done);
     }
 
     t.rows.delete(&place);
     row.xattr_names = row.xattr_names.saturating_sub(listed(name));
     row.ctime = stamp;
     t.put_inode(inode, &row);
-    Ok(Response::Done)
+    Ok(Reply::Done)
 }

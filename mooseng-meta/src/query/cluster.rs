@@ -7,6 +7,7 @@ use crate::codec::v1::row::decode;
 use crate::join_token::JoinToken;
 use crate::key;
 use crate::regions::Regions;
+use crate::reply::Reply;
 use crate::response::Response;
 use crate::server::ServerRow;
 use crate::session::{SessionRecord, SessionRow};
@@ -145,11 +146,18 @@ impl MetaState {
     /// Returns a request's stored reply, unless it was acknowledged or the request was never made.
     #[must_use]
     pub fn stored_response(&self, id: RequestId) -> Option<Response> {
+        self.stored_reply(id).map(Response::from)
+    }
+
+    /// Like [`MetaState::stored_response`], with all stored attributes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stored_reply(&self, id: RequestId) -> Option<Reply> {
         if self.tables.windows.get(&id.session)?.highest < id.seq {
             return None;
         }
         let key = key::response(id.session, id.seq);
-        self.tables.rows.read(&key, |value| match Response::decode(value) {
+        self.tables.rows.read(&key, |value| match Reply::decode(value) {
             Ok(response) => response,
             Err(error) => crate::damage::stop(&key, Some(value), error),
         })

@@ -1,7 +1,7 @@
 //! Queries on a single object.
 
 use bytes::Bytes;
-use mooseng_types::{AclKind, Attr, FileKind, FileName, FsError, InodeId, XATTR_NAMES_MAX};
+use mooseng_types::{AclKind, Attr, Attributes, FileKind, FileName, FsError, InodeId, XATTR_NAMES_MAX};
 
 use crate::key;
 use crate::op::acl;
@@ -9,16 +9,26 @@ use crate::state::MetaState;
 
 impl MetaState {
     /// Looks up a name in a directory.
-    pub fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attr, FsError> {
+    pub fn attributes_at(&self, parent: InodeId, name: &FileName) -> Result<Attributes, FsError> {
         match self.tables.dentry(parent, name) {
-            Some(dentry) => self.getattr(dentry.inode),
+            Some(dentry) => self.attributes(dentry.inode),
             None => Err(self.tables.need_dir(parent).err().unwrap_or(FsError::NotFound)),
         }
     }
 
     /// Returns an object's attributes, even if it is unlinked but not yet reaped.
-    pub fn getattr(&self, inode: InodeId) -> Result<Attr, FsError> {
+    pub fn attributes(&self, inode: InodeId) -> Result<Attributes, FsError> {
         self.tables.need(inode).map(|row| row.attr(inode))
+    }
+
+    /// Returns [`MetaState::attributes_at`] as an [`Attr`].
+    pub fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attr, FsError> {
+        self.attributes_at(parent, name).map(Attr::from)
+    }
+
+    /// Returns [`MetaState::attributes`] as an [`Attr`].
+    pub fn getattr(&self, inode: InodeId) -> Result<Attr, FsError> {
+        self.attributes(inode).map(Attr::from)
     }
 
     /// Returns a directory's parent; the root is its own parent.

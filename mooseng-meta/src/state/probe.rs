@@ -11,7 +11,7 @@ use crate::codec::v1::row::{Indexed, Number, Reserved, RowValue};
 use crate::inode::{Dentry, InodeRow};
 use crate::join_token::JoinToken;
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::server::ServerRow;
 use crate::session::SessionRecord;
 use crate::settings::NamedValues;
@@ -34,7 +34,7 @@ const TABLES: &[(&[u8], Decoder)] = &[
     (b"c", decodes::<ChunkRow>),
     (b"g", decodes::<DeadChunk>),
     (b"s", decodes::<SessionRecord>),
-    (b"r", |value| Response::decode(value).map(drop)),
+    (b"r", |value| Reply::decode(value).map(drop)),
     (b"v", decodes::<ServerRow>),
     (b"y", decodes::<StorageClass>),
     (b"w", decodes::<TrashRow>),

@@ -11,7 +11,7 @@ use crate::command::{
     RenameMode, RepairCommand, XattrMode,
 };
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::testing::World;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -77,7 +77,7 @@ fn acl_and_mode_follow_each_other() {
     world.refused(FsError::AccessDenied, set_acl(file, AclKind::Default, SHARED));
     world.refused(FsError::Invalid, set_xattr(file, AclKind::Access.attribute(), &SHARED[..20]));
     world.done(AttrCommand::RemoveXattr { inode: file, name: AclKind::Access.attribute().into() });
-    assert_eq!((access_acl(&world, file), world.state.getattr(file).unwrap().mode), (None, 0o640));
+    assert_eq!((access_acl(&world, file), world.state.attributes(file).unwrap().mode), (None, 0o640));
     assert_eq!(check(&world.state), []);
 }
 
@@ -89,7 +89,7 @@ fn default_acl_replaces_umask_and_is_inherited_by_delegated_creates() {
     let direct = world.attr(create("direct", 0o600, 0o066));
     assert_eq!((direct.mode, access_acl(&world, direct.inode)), (0o660, shared_with_mode(0o660)));
 
-    let Response::Inodes(first) = world.run(ClusterCommand::ReserveInodes) else { panic!() };
+    let Reply::Inodes(first) = world.run(ClusterCommand::ReserveInodes) else { panic!() };
     let op = DelegatedOp::new(create("late", 0o660, 0).into(), (first, None), TimeNs::from_raw(99)).unwrap();
     let created = world.attr(op.clone());
     assert_eq!((world.attr(op), access_acl(&world, first)), (created, shared_with_mode(0o660)));
@@ -142,7 +142,7 @@ fn restricted_file_refuses_changes_from_any_client() {
         let additions: [Command; 2] =
             [write(file, 0, true).into(), World::grant_by(world.session, file, 0, &[]).into()];
         for addition in additions {
-            let is_refused = world.run(addition) == Response::Refused(REFUSED);
+            let is_refused = world.run(addition) == Reply::Refused(REFUSED);
             assert_eq!(is_refused, flags == InodeFlags::IMMUTABLE);
         }
     }
@@ -170,7 +170,7 @@ fn restricted_directory_keeps_its_entries() {
             NameCommand::Link { inode: other, new_parent: dir, new_name: World::name("link") },
             rename((ROOT, "f"), (dir, "moved"), RenameMode::Replace),
         ] {
-            let is_refused = world.run(addition) == Response::Refused(REFUSED);
+            let is_refused = world.run(addition) == Reply::Refused(REFUSED);
             assert_eq!(is_refused, flags == InodeFlags::IMMUTABLE);
         }
     }

@@ -6,7 +6,7 @@ use mooseng_types::{CellId, ChunkIndex, FileKind, FsError, ID_COUNT_MAX, InodeId
 
 use crate::check::check;
 use crate::command::{ClusterCommand, ContentCommand, NameCommand, RenameMode};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::state::{FormatError, MetaState};
 use crate::store::MetaStore;
 use crate::testing::World;
@@ -20,7 +20,7 @@ fn cell_allocates_own_ids_under_own_root() {
     let grant = world.grant(file, 0);
     assert_eq!((file.raw(), grant.chunk.raw()), (0xabcd_0000_0000_0002, 0xabcd_0000_0000_0001));
     assert_eq!(world.session.raw(), 0xabcd_0000_0000_0001);
-    assert_eq!(world.state.getattr(InodeId::ROOT), Err(FsError::NotFound));
+    assert_eq!(world.state.attributes(InodeId::ROOT), Err(FsError::NotFound));
     assert_eq!(world.state.parent_of(CELL.root()), Ok(CELL.root()));
     assert_eq!(check(&world.state), []);
 }
@@ -54,9 +54,9 @@ fn exhausted_cell_refuses_and_never_wraps() {
     assert_eq!((grant.chunk.cell(), grant.chunk.count()), (CELL, ID_COUNT_MAX));
     world.refused(FsError::NoSpace, World::grant_by(world.session, file, 1, &[]));
     let open = |client| ClusterCommand::OpenSession { client: [client; 16], name: String::new() };
-    assert!(matches!(world.run(open(8)), Response::Session(last) if last.count() == ID_COUNT_MAX));
+    assert!(matches!(world.run(open(8)), Reply::Session(last) if last.count() == ID_COUNT_MAX));
     world.refused(FsError::NoSpace, open(9));
-    assert!(matches!(world.run(open(8)), Response::Session(_)), "an open session needs no new id");
+    assert!(matches!(world.run(open(8)), Reply::Session(_)), "an open session needs no new id");
 }
 
 #[test]

@@ -59,14 +59,14 @@ fn reopened(world: &mut World) -> MetaState {
 fn junction_is_linked_last_and_pins_end_with_the_last_cell() {
     let (mut world, above, junction) = with_junction();
     let flags =
-        |world: &World| [ROOT, above, junction].map(|inode| world.state.getattr(inode).unwrap().flags());
+        |world: &World| [ROOT, above, junction].map(|inode| world.state.attributes(inode).unwrap().flags());
     let (none, pinned) = (InodeFlags::NONE, InodeFlags::PINNED);
     assert_eq!((flags(&world), check(&world.state)), ([pinned; 3], Vec::new()));
     world.refused(FsError::Stale, CellCommand::SetVoters { cell: ONE, voters: vec![2] });
     world.done(CellCommand::Activate { cell: ONE });
     world.done(CellCommand::SetVoters { cell: ONE, voters: vec![2] });
     assert_eq!(flags(&world)[2], pinned | InodeFlags::JUNCTION);
-    assert_eq!(world.state.getattr(junction).unwrap().rdev, 1);
+    assert_eq!(world.state.attributes(junction).unwrap().rdev, 1);
     assert_eq!(world.state.cell_map().junction_of(ONE).unwrap().path(), b"/a/j");
     world.attr(creation(&[(ROOT, "a"), (above, "k")]));
 

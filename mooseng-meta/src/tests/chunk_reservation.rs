@@ -16,7 +16,7 @@ use crate::command::{
 };
 use crate::key;
 use crate::membership::Membership;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::role::{Role, RoleState};
 use crate::server::{ServerMode, ServerPlace};
 use crate::snapshot::KEY_LIMIT_DEFAULT;
@@ -54,7 +54,7 @@ fn returning(session: SessionId, first: ChunkId, used: u32) -> ReserveChunks {
 
 fn reserve_on(world: &mut World, count: u32, servers: &[u32]) -> ChunkId {
     match world.run(request(world.session, count, servers)) {
-        Response::Chunks(first) => first,
+        Reply::Chunks(first) => first,
         other => panic!("{other:?}"),
     }
 }
@@ -88,8 +88,8 @@ fn commit_equals_grant_commit_and_release() {
     let batch = Command::from(CommandBatch::new(vec![change.into()]).unwrap());
     assert_eq!(batch.format_version(), FormatVersion::PACKED);
     let reply = world.run(batch);
-    let attr = world.state.getattr(packed).unwrap();
-    assert_eq!(reply, Response::Batch(vec![Response::Attr(attr)]));
+    let attr = world.state.attributes(packed).unwrap();
+    assert_eq!(reply, Reply::Batch(vec![Reply::Attr(attr)]));
     assert_eq!((attr.mtime.raw(), attr.ctime.raw()), (2, 2));
 
     let grant = world.grant(ordinary, 0);
@@ -269,8 +269,8 @@ fn earlier_format_version_has_no_reservations_and_stores_no_class() {
         let mut world = world_at(level);
         world.run(ClassCommand::Set { id: OTHER, inodes: vec![InodeId::ROOT] });
         let first = world.numbered(1, 1, World::create(InodeId::ROOT, "f", FileKind::File));
-        let again = world.state.stored_response(RequestId { session: world.session, seq: 1 }).unwrap();
-        let (Response::Attr(first), Response::Attr(again)) = (first, again) else { panic!() };
+        let again = world.state.stored_reply(RequestId { session: world.session, seq: 1 }).unwrap();
+        let (Reply::Attr(first), Reply::Attr(again)) = (first, again) else { panic!() };
         assert_eq!((first.class(), again.class()), (Some(OTHER), Some(stored)));
     }
     let mut world = world_at(FormatVersion::SECURITY);
@@ -301,7 +301,7 @@ fn encodings_are_frozen() {
     let command =
         ReserveChunks { returned: returning(session, first, 3).returned, ..request(session, 7, &[2]) };
     assert_eq!(encoded(command.into()), [81, 1, 1, 0x80, 2, 3, 0, 7, 1, 2]);
-    assert_eq!(Response::Chunks(first).encode(), [1, 10, 0x80, 2]);
+    assert_eq!(Reply::Chunks(first).encode(), [1, 10, 0x80, 2]);
 
     world.attr(commit(&world, inode, nth(first, 9)));
     let rows = world.rows().0;
@@ -332,7 +332,7 @@ proptest! {
                 (4, _) => world.flush(),
                 (_, Some(chunk)) => {
                     let (inode, was_reserved) = (file(&mut world), world.state.is_reserved(chunk));
-                    let is_done = matches!(world.run(commit(&world, inode, chunk)), Response::Attr(_));
+                    let is_done = matches!(world.run(commit(&world, inode, chunk)), Reply::Attr(_));
                     prop_assert_eq!(is_done, was_reserved);
                     prop_assert!(!is_done || committed.insert(chunk));
                     files.push(inode);

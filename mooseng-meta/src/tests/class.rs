@@ -13,7 +13,7 @@ use crate::chunk::ChunkRow;
 use crate::command::{ClassCommand, ClusterCommand, Command, RepairCommand, SET_CLASS_MAX};
 use crate::key;
 use crate::layout::{Layout, Stripe};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::server::{ServerMode, ServerPlace};
 use crate::state::MetaState;
 use crate::store::{MemoryStore, MetaStore};
@@ -60,8 +60,8 @@ fn import_is_all_or_nothing() {
     world.refused(FsError::NoSpace, import(&many, false));
     assert_eq!(names(&world.state), before);
     let all = [("new", "1"), ("2CP", "3"), ("3CP", "3")];
-    assert_eq!(world.run(import(&all, true)), Response::Changed(2));
-    assert_eq!(world.run(import(&all, false)), Response::Changed(0));
+    assert_eq!(world.run(import(&all, true)), Reply::Changed(2));
+    assert_eq!(world.run(import(&all, false)), Reply::Changed(0));
     let after = names(&world.state);
     assert_eq!((after[1].as_str(), &after[before.len()..]), ("1 2CP: 3", &["7 new: *".to_owned()][..]));
 }
@@ -87,12 +87,12 @@ fn coded_classes_are_added_unless_name_is_taken() {
     let coded = ClassCommand::Create { class: class("x", "@4+2") };
     assert_eq!(Command::from(coded.clone()).format_version(), FormatVersion::CODES);
     world.refused(FsError::NotSupported, coded);
-    assert_eq!(world.run(ClassCommand::Create { class: class("EC8+3", "3") }), Response::Class(id(3)));
+    assert_eq!(world.run(ClassCommand::Create { class: class("EC8+3", "3") }), Reply::Class(id(3)));
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::CODES });
     let wanted = ["3 EC8+3: 3", "4 EC4+2: @4+2", "5 EC8+4: @8+4", "6 EC16+4: @16+4"];
     assert_eq!(names(&world.state)[3..], wanted);
     let removed = ClassCommand::Remove { id: id(4) };
-    assert_eq!(world.run(removed), Response::Class(id(4)));
+    assert_eq!(world.run(removed), Reply::Class(id(4)));
     assert_eq!(check(&world.state), []);
 }
 
@@ -103,13 +103,13 @@ fn idle_large_file_is_encoded_and_stays_encoded() {
     let coded = class("x", "3");
     let coded =
         Box::new(StorageClass { archive: Some("@4+2".parse().unwrap()), archive_delay_s: 600, ..*coded });
-    let Response::Class(id) = world.run(ClassCommand::Create { class: coded }) else { panic!() };
+    let Reply::Class(id) = world.run(ClassCommand::Create { class: coded }) else { panic!() };
     let file = world.make(InodeId::ROOT, "file", FileKind::File);
     world.run(ClassCommand::Set { id, inodes: vec![file] });
     let grant = world.grant(file, 0);
     let length = BLOCK_SIZE + 1;
     world.attr(world.commit(file, length, 0, &grant, true));
-    let changed = world.state.getattr(file).unwrap().ctime;
+    let changed = world.state.attributes(file).unwrap().ctime;
     let goal = |row: &ChunkRow, seconds: i64| {
         let now = TimeNs::from_raw(changed.raw() + seconds * 1_000_000_000);
         world.state.goal_for(row, now).unwrap().0.to_string()
@@ -140,10 +140,10 @@ fn new_objects_inherit_class_and_existing_keep_theirs() {
     let mut world = raised();
     let dir = world.make(InodeId::ROOT, "dir", FileKind::Directory);
     let before = world.make(dir, "before", FileKind::File);
-    assert_eq!(world.run(ClassCommand::Create { class: class("gold", "A,B") }), Response::Class(id(3)));
+    assert_eq!(world.run(ClassCommand::Create { class: class("gold", "A,B") }), Reply::Class(id(3)));
     let set = ClassCommand::Set { id: id(3), inodes: vec![dir, dir, InodeId::from_raw(99)] };
-    assert_eq!(world.run(set.clone()), Response::Changed(1));
-    assert_eq!(world.run(set), Response::Changed(0));
+    assert_eq!(world.run(set.clone()), Reply::Changed(1));
+    assert_eq!(world.run(set), Reply::Changed(0));
     let after = world.make(dir, "after", FileKind::File);
     let classes = [dir, before, after].map(|inode| world.state.class_of(inode).unwrap());
     assert_eq!(classes, [id(3), id(0), id(3)]);
@@ -161,10 +161,10 @@ fn only_unused_class_can_be_removed() {
     world.done(World::unlink(InodeId::ROOT, "file"));
     world.refused(FsError::InUse, ClassCommand::Remove { id: id(1) });
     world.done(RepairCommand::ReapOrphans { inodes: vec![file] });
-    assert_eq!(world.run(ClassCommand::Remove { id: id(1) }), Response::Class(id(1)));
+    assert_eq!(world.run(ClassCommand::Remove { id: id(1) }), Reply::Class(id(1)));
     world.refused(FsError::NotFound, ClassCommand::Remove { id: id(1) });
     world.refused(FsError::NotPermitted, ClassCommand::Remove { id: id(0) });
-    assert_eq!(world.run(ClassCommand::Create { class: class("new", "2") }), Response::Class(id(1)));
+    assert_eq!(world.run(ClassCommand::Create { class: class("new", "2") }), Reply::Class(id(1)));
 }
 
 #[test]
@@ -175,9 +175,9 @@ fn class_names_are_unique_and_default_is_fixed() {
     world.refused(FsError::NotFound, ClassCommand::Change { id: id(9), class: class("x", "2") });
     world.refused(FsError::NotPermitted, ClassCommand::Change { id: id(0), class: class("x", "2") });
     let changed = ClassCommand::Change { id: id(0), class: class("default", "3") };
-    assert_eq!(world.run(changed), Response::Class(id(0)));
+    assert_eq!(world.run(changed), Reply::Class(id(0)));
     let renamed = ClassCommand::Change { id: id(1), class: class("two", "2") };
-    assert_eq!(world.run(renamed), Response::Class(id(1)));
+    assert_eq!(world.run(renamed), Reply::Class(id(1)));
     assert_eq!(names(&world.state), ["0 default: 3", "1 two: 2", "2 3CP: 3"]);
     assert_eq!(world.state.class_named(&ClassName::parse("two").unwrap()).unwrap().0, id(1));
 }
@@ -211,7 +211,7 @@ fn server_location_is_stored_from_classes_version() {
         place,
     };
     let mut world = World::new();
-    let server = Response::Server(ServerId::from_raw(1));
+    let server = Reply::Server(ServerId::from_raw(1));
     assert_eq!(world.run(register(None)), server);
     let format = |world: &World| world.rows().0[&key::server(ServerId::from_raw(1))[..]][0];
     assert_eq!(format(&world), 1);
@@ -235,10 +235,10 @@ fn server_mode_survives_reregistration() {
     };
     let server = ServerId::from_raw(1);
     world.refused(FsError::NotFound, ClusterCommand::SetServerMode { server, mode: ServerMode::Draining });
-    assert_eq!(world.run(register.clone()), Response::Server(server));
+    assert_eq!(world.run(register.clone()), Reply::Server(server));
     assert_eq!(mode(&world), ServerMode::Normal);
     world.done(ClusterCommand::SetServerMode { server, mode: ServerMode::Draining });
-    assert_eq!(world.run(register), Response::Server(server));
+    assert_eq!(world.run(register), Reply::Server(server));
     assert_eq!(mode(&world), ServerMode::Draining);
     world.done(ClusterCommand::SetServerMode { server, mode: ServerMode::Normal });
     assert_eq!(mode(&world), ServerMode::Normal);
@@ -271,7 +271,7 @@ fn only_empty_server_is_forgotten_and_gets_new_id() {
     let forget = ClusterCommand::ForgetServer { server: first };
     world.refused(FsError::NotFound, forget.clone());
     let servers = [1, 2, 3].map(ServerId::from_raw);
-    assert_eq!([1, 2, 3].map(|uuid| world.run(register(uuid))), servers.map(Response::Server));
+    assert_eq!([1, 2, 3].map(|uuid| world.run(register(uuid))), servers.map(Reply::Server));
     let file = world.make(InodeId::ROOT, "f", FileKind::File);
     let grant = world.grant(file, 0);
     assert_eq!(grant.servers, servers);
@@ -286,11 +286,7 @@ fn only_empty_server_is_forgotten_and_gets_new_id() {
     world.done(forget);
     let known: Vec<ServerId> = world.state.servers().into_iter().map(|row| row.server).collect();
     assert_eq!(known, servers[1..]);
-    assert_eq!(
-        world.run(register(1)),
-        Response::Server(ServerId::from_raw(4)),
-        "its number is not used again"
-    );
+    assert_eq!(world.run(register(1)), Reply::Server(ServerId::from_raw(4)), "its number is not used again");
     assert_eq!(check(&world.state), []);
 }
 

@@ -15,7 +15,7 @@ use crate::command::{
     RepairCommand, Request,
 };
 use crate::confinement::{Confinement, DEPTH_MAX, nowhere};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::state::MetaState;
 use crate::store::MetaStore;
 use crate::testing::World;
@@ -96,7 +96,7 @@ proptest! {
                 (_, 12, _) => {
                     world.flush();
                     world.state = MetaState::open(Arc::clone(&world.store) as Arc<dyn MetaStore>, CellId::ROOT).unwrap();
-                    Response::Done
+                    Reply::Done
                 }
                 (is_confined, ..) => {
                     let request = Request { id: RequestId { session, seq }, acked_below: seq };
@@ -104,8 +104,8 @@ proptest! {
                 }
             };
             match response {
-                Response::Attr(attr) if attr.kind == FileKind::Directory => directories.push(attr.inode),
-                Response::Attr(attr) => objects.push(attr.inode),
+                Reply::Attr(attr) if attr.kind == FileKind::Directory => directories.push(attr.inode),
+                Reply::Attr(attr) => objects.push(attr.inode),
                 _ => {}
             }
             let (now_inside, now_all) = (tree(&world.state, root), tree(&world.state, ROOT));
@@ -181,7 +181,7 @@ fn earlier_generation_and_other_commands_are_refused() {
     assert_eq!(world.state.confinement(session), Some(newer));
     world.session = session;
     let lifted = ConfineCommand::Session { session, confinement: Confinement { read_only: false, ..newer } };
-    assert_eq!(world.numbered(1, 1, lifted), Response::Refused(FsError::NotPermitted));
+    assert_eq!(world.numbered(1, 1, lifted), Reply::Refused(FsError::NotPermitted));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use proptest::prelude::*;
 
 use crate::check::check;
 use crate::command::{ClusterCommand, ContentCommand};
-use crate::response::{Grant, Response};
+use crate::reply::{Reply, WriteGrant};
 use crate::testing::World;
 
 const LENGTH: usize = 48;
@@ -46,7 +46,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 struct Client {
     session: SessionId,
     /// The lease that the client assumes it holds.
-    grant: Option<Grant>,
+    grant: Option<WriteGrant>,
     /// Bytes written to the copy and not committed.
     pending: BTreeMap<usize, u8>,
 }
@@ -72,7 +72,7 @@ impl Scene {
     }
 
     fn size(&self) -> usize {
-        self.world.state.getattr(self.file).unwrap().size as usize
+        self.world.state.attributes(self.file).unwrap().size as usize
     }
 
     fn value(&mut self) -> u8 {
@@ -99,8 +99,8 @@ impl Scene {
     fn write(&mut self, client: usize, at: usize, length: usize) {
         let session = self.clients[client].session;
         let grant = match self.world.run(World::grant_by(session, self.file, 0, &[])) {
-            Response::Grant(grant) => grant,
-            other => return assert_eq!(other, Response::Refused(FsError::LeaseHeld)),
+            Reply::Grant(grant) => grant,
+            other => return assert_eq!(other, Reply::Refused(FsError::LeaseHeld)),
         };
         let copy = self.copies.entry(grant.chunk).or_default();
         if self.clients[client].grant.as_ref().is_none_or(|held| held.version != grant.version) {
@@ -134,9 +134,9 @@ impl Scene {
     fn truncate(&mut self, client: Option<usize>, size: usize) {
         let (session, old) = (client.map(|client| self.clients[client].session), self.size());
         match self.world.run(World::truncate(self.file, size as u64, session)) {
-            Response::Attr(_) if size < old => self.allowed[size..].fill(BTreeSet::from([0])),
-            Response::Attr(_) => {}
-            other => assert_eq!(other, Response::Refused(FsError::LeaseHeld)),
+            Reply::Attr(_) if size < old => self.allowed[size..].fill(BTreeSet::from([0])),
+            Reply::Attr(_) => {}
+            other => assert_eq!(other, Reply::Refused(FsError::LeaseHeld)),
         }
     }
 
@@ -144,7 +144,7 @@ impl Scene {
         let (value, end) = (self.value(), (at + length).min(LENGTH));
         let data = Bytes::from(vec![value; end - at]);
         let write = ContentCommand::WriteInline { inode: self.file, offset: at as u32, append: false, data };
-        if let Response::Attr(_) = self.world.run(write) {
+        if let Reply::Attr(_) = self.world.run(write) {
             self.allowed[at..end].fill(BTreeSet::from([value]));
         }
     }

@@ -30,7 +30,7 @@ fn deferred_change_keeps_client_timestamps() {
     let set = AttrCommand::SetAttr { inode: file, change: mtime, session: None };
     let changes = vec![deferred(write(file, b"new"), Some(0)).into(), deferred(set, None).into()];
     world.run(CommandBatch::new(changes).unwrap());
-    let attr = world.state.getattr(file).unwrap();
+    let attr = world.state.attributes(file).unwrap();
     assert_eq!((attr.size, attr.mtime, attr.ctime), (3, TimeNs::from_raw(7), SHOWN));
 }
 

@@ -6,7 +6,7 @@ use crate::command::{
     AttrCommand, ClusterCommand, Command, CommandBatch, DelegatedOp, NameCommand, RenameMode, XattrMode,
 };
 use crate::op::reserve::RESERVED_INODES;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::testing::World;
 
 const TIMESTAMP: TimeNs = TimeNs::from_raw(5_000);
@@ -21,7 +21,7 @@ fn world() -> (World, InodeId) {
 
 fn reserve(world: &mut World) -> InodeId {
     match world.run(ClusterCommand::ReserveInodes) {
-        Response::Inodes(first) => first,
+        Reply::Inodes(first) => first,
         other => panic!("{other:?}"),
     }
 }
@@ -58,10 +58,10 @@ fn delegated_unlink_is_idempotent_and_spares_new_target() {
     let file = world.make(InodeId::ROOT, "f", FileKind::File);
     let remove = delegated(unlink("f"), file, None);
     world.done(remove.clone());
-    assert_eq!(world.state.getattr(InodeId::ROOT).unwrap().mtime, TIMESTAMP);
+    assert_eq!(world.state.attributes(InodeId::ROOT).unwrap().mtime, TIMESTAMP);
     let other = world.make(InodeId::ROOT, "f", FileKind::File);
     world.done(remove);
-    assert_eq!(world.state.lookup(InodeId::ROOT, &World::name("f")).unwrap().inode, other);
+    assert_eq!(world.state.attributes_at(InodeId::ROOT, &World::name("f")).unwrap().inode, other);
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn delegated_rename_is_idempotent_and_replaces_only_seen_target() {
     let again = world.make(InodeId::ROOT, "a", FileKind::File);
     world.done(moved);
     let target_of =
-        |world: &World, name| world.state.lookup(InodeId::ROOT, &World::name(name)).unwrap().inode;
+        |world: &World, name| world.state.attributes_at(InodeId::ROOT, &World::name(name)).unwrap().inode;
     assert_eq!([target_of(&world, "a"), target_of(&world, "b")], [again, a]);
 }
 
@@ -94,7 +94,7 @@ fn delegated_setattr_keeps_newer_attributes() {
         command: mode(0o711).into(),
     };
     let index = world.state.applied_index() + 1;
-    world.state.apply(index, &entry);
+    world.state.apply_entry(index, &entry);
     assert_eq!(world.attr(delegated(mode(0o755), dir, None)).mode, 0o711);
 }
 
@@ -104,7 +104,7 @@ fn delegated_create_matches_ordinary_create() {
     let dir = world.attr(deferred(InodeId::ROOT, "d", FileKind::Directory, first));
     let link = world.attr(deferred(first, "l", FileKind::Symlink, after(first, 1)));
     assert_eq!((dir.inode, dir.btime, link.inode, link.size), (first, TIMESTAMP, after(first, 1), 6));
-    let above = world.state.getattr(InodeId::ROOT).unwrap();
+    let above = world.state.attributes(InodeId::ROOT).unwrap();
     assert_eq!((above.nlink, above.size, above.mtime), (3, 1, TIMESTAMP));
     assert_eq!(world.state.totals().inodes, 3);
     assert!(
@@ -142,8 +142,8 @@ fn unreserved_inode_number_is_refused() {
         command: ClusterCommand::ReserveInodes.into(),
     };
     let index = world.state.applied_index();
-    world.state.apply(index + 1, &entry(day_ns));
-    world.state.apply(index + 2, &entry(2 * day_ns));
+    world.state.apply_entry(index + 1, &entry(day_ns));
+    world.state.apply_entry(index + 2, &entry(2 * day_ns));
     world.refused(FsError::Stale, deferred(InodeId::ROOT, "old", FileKind::File, second));
 }
 

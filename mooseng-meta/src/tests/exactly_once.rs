@@ -6,7 +6,7 @@ use mooseng_types::{CellId, FileKind, FormatVersion, FsError, InodeId, RequestId
 
 use crate::check::check;
 use crate::command::{AttrCommand, BATCH_MAX, ClusterCommand, Command, CommandBatch};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::state::{FormatError, MetaState};
 use crate::store::{Batch, MemoryStore, MetaStore};
 use crate::testing::{World, again};
@@ -22,16 +22,16 @@ fn resent_request_executes_once() {
     let mut world = World::new();
     let create = World::create(ROOT, "f", FileKind::File);
     let first = world.numbered(1, 0, create.clone());
-    assert!(matches!(first, Response::Attr(_)));
+    assert!(matches!(first, Reply::Attr(_)));
     let before = world.rows();
     assert_eq!(world.numbered(1, 0, create.clone()), again(&first));
     assert_eq!(world.rows(), before);
-    let refused = Response::Refused(FsError::Exists);
+    let refused = Reply::Refused(FsError::Exists);
     assert_eq!(world.numbered(2, 0, create.clone()), refused);
     world.done(World::unlink(ROOT, "f"));
     assert_eq!(world.numbered(2, 0, create), refused);
     let id = RequestId { session: world.session, seq: 2 };
-    assert_eq!(world.state.stored_response(id), Some(refused));
+    assert_eq!(world.state.stored_reply(id), Some(refused));
 }
 
 #[test]
@@ -44,20 +44,24 @@ fn resent_batch_executes_once() {
     };
     assert_eq!(
         world.numbered(1, 0, batch()),
-        Response::Refused(FsError::NotSupported),
+        Reply::Refused(FsError::NotSupported),
         "at the first format version"
     );
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY });
     let first = world.numbered(2, 0, batch());
-    let Response::Batch(replies) = &first else { panic!("{first:?}") };
-    let is_created = |reply: &Response| matches!(reply, Response::Attr(_));
+    let Reply::Batch(replies) = &first else { panic!("{first:?}") };
+    let is_created = |reply: &Reply| matches!(reply, Reply::Attr(_));
     assert_eq!(replies.iter().map(is_created).collect::<Vec<_>>(), [true, true, false]);
-    assert_eq!(replies[2], Response::Refused(FsError::Exists));
+    assert_eq!(replies[2], Reply::Refused(FsError::Exists));
     let before = world.rows();
     assert_eq!(world.numbered(2, 0, batch()), again(&first));
     assert_eq!(world.rows(), before);
     let c = World::name("c");
-    assert_eq!(world.state.lookup(ROOT, &c), Err(FsError::NotFound), "nothing runs after the first refusal");
+    assert_eq!(
+        world.state.attributes_at(ROOT, &c),
+        Err(FsError::NotFound),
+        "nothing runs after the first refusal"
+    );
 }
 
 #[test]
@@ -79,7 +83,7 @@ fn requests_may_arrive_in_any_order() {
     let mut world = World::new();
     for seq in [5, 3, 4, 1] {
         let create = World::create(ROOT, &format!("f{seq}"), FileKind::File);
-        assert!(matches!(world.numbered(seq, 1, create), Response::Attr(_)));
+        assert!(matches!(world.numbered(seq, 1, create), Reply::Attr(_)));
     }
     assert_eq!(stored(&world), 4);
 }
@@ -98,7 +102,7 @@ fn acknowledged_request_is_dropped_and_not_rerun() {
     assert_eq!(stored(&world), 1);
     world.numbered(202, 202, World::unlink(ROOT, "f"));
     assert_eq!(stored(&world), 1);
-    let invalid = Response::Refused(FsError::Invalid);
+    let invalid = Reply::Refused(FsError::Invalid);
     assert_eq!(world.numbered(7, 0, World::create(ROOT, "f", FileKind::File)), invalid);
     assert_eq!(world.numbered(203, 204, World::create(ROOT, "f", FileKind::File)), invalid);
     assert!(world.lookup(ROOT, "f").is_err());
@@ -109,7 +113,7 @@ fn acknowledged_request_is_dropped_and_not_rerun() {
 #[test]
 fn unacknowledged_replies_are_bounded() {
     let mut world = World::new();
-    let invalid = Response::Refused(FsError::Invalid);
+    let invalid = Reply::Refused(FsError::Invalid);
     let chmod = || AttrCommand::SetAttr {
         inode: ROOT,
         change: mooseng_types::SetAttr { mode: Some(0o777), ..Default::default() },
@@ -117,14 +121,14 @@ fn unacknowledged_replies_are_bounded() {
     };
     let beyond = mooseng_types::UNACKED_MAX + 1;
     for seq in 1..beyond {
-        assert!(matches!(world.numbered(seq, 1, chmod()), Response::Attr(_)), "{seq}");
+        assert!(matches!(world.numbered(seq, 1, chmod()), Reply::Attr(_)), "{seq}");
     }
     for seq in [beyond, u64::MAX] {
         assert_eq!(world.numbered(seq, 1, chmod()), invalid);
     }
     assert_eq!(stored(&world), 4096);
-    assert!(matches!(world.numbered(beyond, 2, chmod()), Response::Attr(_)));
-    assert!(matches!(world.numbered(u64::MAX, u64::MAX, chmod()), Response::Attr(_)));
+    assert!(matches!(world.numbered(beyond, 2, chmod()), Reply::Attr(_)));
+    assert!(matches!(world.numbered(u64::MAX, u64::MAX, chmod()), Reply::Attr(_)));
 }
 
 #[test]
@@ -135,11 +139,11 @@ fn retryable_refusal_is_not_stored() {
     let grant = world.granted(World::grant_by(other, file, 0, &[]));
     let mine = World::grant_by(world.session, file, 0, &[]);
     let before = world.rows();
-    assert_eq!(world.numbered(1, 0, mine.clone()), Response::Refused(FsError::LeaseHeld));
+    assert_eq!(world.numbered(1, 0, mine.clone()), Reply::Refused(FsError::LeaseHeld));
     assert_eq!(world.rows(), before);
     world.done(ClusterCommand::CloseSession { session: other });
     match world.numbered(1, 0, mine) {
-        Response::Grant(mine) => assert_eq!((mine.chunk, mine.version), (grant.chunk, grant.version.next())),
+        Reply::Grant(mine) => assert_eq!((mine.chunk, mine.version), (grant.chunk, grant.version.next())),
         refused => panic!("{refused:?}"),
     }
 }
@@ -151,12 +155,12 @@ fn closed_session_is_refused_and_leaves_no_rows() {
     world.numbered(1, 0, World::create(ROOT, "f", FileKind::File));
     assert_eq!(world.open(1), session);
     let close = ClusterCommand::CloseSession { session };
-    assert_eq!(world.numbered(2, 1, close.clone()), Response::Done);
+    assert_eq!(world.numbered(2, 1, close.clone()), Reply::Done);
     assert_eq!(stored(&world), 0);
     assert!(!world.state.session_exists(session) && world.state.sessions().is_empty());
-    assert_eq!(world.numbered(2, 1, close.clone()), Response::Done);
+    assert_eq!(world.numbered(2, 1, close.clone()), Reply::Done);
     world.done(close);
-    let expired = Response::Refused(FsError::SessionExpired);
+    let expired = Reply::Refused(FsError::SessionExpired);
     assert_eq!(world.numbered(3, 0, World::create(ROOT, "g", FileKind::File)), expired);
     world.refused(FsError::SessionExpired, World::truncate(ROOT, 0, Some(session)));
     world.flush();
@@ -173,9 +177,9 @@ fn server_keeps_id_and_updates_address() {
         let (name, address) = ("cs".to_owned(), address.to_owned());
         world.run(ClusterCommand::RegisterServer { uuid: [uuid; 16], name, address, place: None })
     };
-    let first = Response::Server(ServerId::from_raw(1));
+    let first = Reply::Server(ServerId::from_raw(1));
     assert_eq!(register(1, "a:1"), first);
-    assert_eq!(register(2, "b:1"), Response::Server(ServerId::from_raw(2)));
+    assert_eq!(register(2, "b:1"), Reply::Server(ServerId::from_raw(2)));
     assert_eq!(register(1, "a:2"), first);
     let servers = world.state.servers();
     assert_eq!(servers.iter().map(|row| row.address.as_str()).collect::<Vec<_>>(), ["a:2", "b:1"]);
@@ -204,7 +208,7 @@ fn reopened_state_resumes() {
     let before = world.rows();
     world.state = again;
     assert_eq!(world.rows(), before);
-    assert!(matches!(world.numbered(1, 0, World::unlink(ROOT, "f")), Response::Attr(_)));
+    assert!(matches!(world.numbered(1, 0, World::unlink(ROOT, "f")), Reply::Attr(_)));
     assert_eq!(check(&world.state), []);
 }
 

@@ -10,7 +10,7 @@ use mooseng_types::{
 use crate::check::check;
 use crate::command::{ClassCommand, ClusterCommand, InheritCommand};
 use crate::inheritance::{InheritedRow, RootDirectory, RootPosition};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::server::ServerMode;
 use crate::state::MetaState;
 use crate::store::{MemoryStore, MetaStore};
@@ -30,7 +30,7 @@ fn root() -> World {
 
 fn create_class(root: &mut World, name: &str, goal: &str) -> ClassId {
     let class = Box::new(StorageClass::new(ClassName::parse(name).unwrap(), goal.parse().unwrap()));
-    let Response::Class(id) = root.run(ClassCommand::Create { class }) else { panic!("{name}") };
+    let Reply::Class(id) = root.run(ClassCommand::Create { class }) else { panic!("{name}") };
     id
 }
 
@@ -75,7 +75,7 @@ fn cell_starts_from_the_root_cell_and_its_junction() {
     let mut root = root();
     let class = create_class(&mut root, "spread", "%east,A%west/[REGION]");
     let mut cell = cell_of(&root, class);
-    let attr = cell.state.getattr(CELL.root()).unwrap();
+    let attr = cell.state.attributes(CELL.root()).unwrap();
     assert_eq!((attr.mode, attr.uid, attr.gid), (0o2750, 7, 8));
     assert_eq!((cell.state.servers(), cell.state.classes()), (root.state.servers(), root.state.classes()));
     let file = cell.make(CELL.root(), "f", FileKind::File);

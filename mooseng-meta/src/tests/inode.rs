@@ -1,6 +1,6 @@
 //! Tests of unnamed files, whiteouts, access times and the recorded directory of a file.
 
-use mooseng_types::{Attr, FileKind, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{Attributes, FileKind, FormatVersion, FsError, InodeFlags, InodeId, TimeNs};
 
 use crate::check::check;
 use crate::command::{AttrCommand, ClusterCommand, Command, Entry, NameCommand, RepairCommand};
@@ -50,10 +50,10 @@ fn commands_need_format_version_16_and_keep_their_bytes() {
 #[test]
 fn unnamed_file_is_linked_at_most_once() {
     let mut world = world();
-    let root = world.state.getattr(ROOT);
+    let root = world.state.attributes(ROOT);
     let [linkable, exclusive, unused] = [true, false, true].map(|may| world.attr(unnamed(may)).inode);
     assert_eq!(
-        (world.state.getattr(ROOT), world.state.orphans(9)),
+        (world.state.attributes(ROOT), world.state.orphans(9)),
         (root, vec![linkable, exclusive, unused])
     );
     assert_clean(&world);
@@ -88,7 +88,7 @@ fn whiteout_appears_only_if_name_moves() {
     world.done(whiteout("a", (ROOT, "same"), false));
     assert_eq!(world.lookup(ROOT, "a").unwrap().inode, file);
     world.done(whiteout("a", (ROOT, "b"), false));
-    let Attr { kind, mode, rdev, uid, gid, .. } = world.lookup(ROOT, "a").unwrap();
+    let Attributes { kind, mode, rdev, uid, gid, .. } = world.lookup(ROOT, "a").unwrap();
     assert_eq!((kind, mode, rdev, uid, gid), (FileKind::CharDevice, 0, 0, 5, 6));
     assert_eq!(world.lookup(ROOT, "b").unwrap().inode, file);
     assert_clean(&world);
@@ -101,7 +101,7 @@ fn read_changes_only_access_time_that_it_saw() {
     for (inode, ns) in [(before.inode, 100), (before.inode, 200), (InodeId::from_raw(99), 300)] {
         world.done(AttrCommand::SetAccessTime { inode, previous: before.atime, atime: TimeNs::from_raw(ns) });
     }
-    assert_eq!(world.state.getattr(before.inode), Ok(Attr { atime: TimeNs::from_raw(100), ..before }));
+    assert_eq!(world.state.attributes(before.inode), Ok(before.with(|it| it.atime = TimeNs::from_raw(100))));
 }
 
 #[test]

@@ -20,7 +20,7 @@ use crate::mirror::{InboundPhase, SourceCut};
 use crate::op::local;
 use crate::snapshot::{ObjectId, Record};
 use crate::testing::World;
-use crate::{Response, StageCommand, StageStep};
+use crate::{Reply, StageCommand, StageStep};
 
 const ROOT: InodeId = PRIMARY.root();
 const DIR: FileKind = FileKind::Directory;
@@ -30,7 +30,7 @@ fn rename(world: &mut World, (parent, name): (InodeId, &str), (new_parent, new_n
     let (name, new_name) = (World::name(name), World::name(new_name));
     let response =
         world.run(NameCommand::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace });
-    assert!(!matches!(response, Response::Refused(_)), "{response:?}");
+    assert!(!matches!(response, Reply::Refused(_)), "{response:?}");
 }
 
 /// Returns a pair that is in step, with the file `f` of two chunks in both cells.
@@ -52,7 +52,7 @@ fn chunks(world: &World, file: InodeId) -> Vec<u64> {
 fn small_round_installs_in_one_entry_and_keeps_unchanged_chunks() {
     let (mut pair, file, copy) = with_file();
     let (before, version) =
-        (chunks(&pair.mirror, copy), pair.mirror.state.getattr(copy).unwrap().content_version);
+        (chunks(&pair.mirror, copy), pair.mirror.state.attributes(copy).unwrap().content_version);
     let dir = pair.primary.make(ROOT, "d", DIR);
     rename(&mut pair.primary, (ROOT, "f"), (dir, "g"));
     write(&mut pair.primary, file, 1, 200);
@@ -74,7 +74,7 @@ fn small_round_installs_in_one_entry_and_keeps_unchanged_chunks() {
     assert!(touched.inodes.contains(&copy) && touched.names.contains(&(MIRROR.root(), World::name("f"))));
     let after = chunks(&pair.mirror, copy);
     assert!(after[0] == before[0] && after[1] != before[1]);
-    assert!(pair.mirror.state.getattr(copy).unwrap().content_version > version);
+    assert!(pair.mirror.state.attributes(copy).unwrap().content_version > version);
     assert_eq!(pair.mirror.state.directory_of(copy), Ok(find(&pair.mirror, "d").ok()));
 }
 
@@ -259,13 +259,13 @@ fn mirror_refuses_changes_but_accepts_sessions_and_shared_locks() {
     mirror.refused(FsError::ReadOnly, lock(LockMode::Exclusive, false));
     mirror.refused(FsError::ReadOnly, LockCommand::Delegate { inode, session });
     let batch = CommandBatch::new(vec![World::unlink(root, "f").into()]).unwrap();
-    assert_eq!(mirror.run(batch), Response::Batch(vec![Response::Refused(FsError::ReadOnly)]));
+    assert_eq!(mirror.run(batch), Reply::Batch(vec![Reply::Refused(FsError::ReadOnly)]));
     mirror.done(lock(LockMode::Shared, false));
     mirror.done(lock(LockMode::Exclusive, true));
 
-    let previous = mirror.state.getattr(inode).unwrap().atime;
+    let previous = mirror.state.attributes(inode).unwrap().atime;
     mirror.done(AttrCommand::SetAccessTime { inode, previous, atime: TimeNs::from_raw(777) });
-    assert_eq!(mirror.state.getattr(inode).unwrap().atime, previous);
+    assert_eq!(mirror.state.attributes(inode).unwrap().atime, previous);
 }
 
 /// Returns a pair whose mirror has the local-only file `lost+found/kept/f`.

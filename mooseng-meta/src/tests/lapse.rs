@@ -5,7 +5,7 @@ use std::sync::Arc;
 use mooseng_types::{ChunkIndex, FileKind, FormatVersion, FsError, InodeId, SetAttr, TimeNs};
 
 use crate::command::{AttrCommand, ClusterCommand, DelegatedOp, NameCommand, RenameMode};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::state::MetaState;
 use crate::testing::World;
 
@@ -29,13 +29,13 @@ fn lapsed_session_is_refused_until_reclaimed_and_keeps_lease() {
     let mut world = world();
     let (file, grant) = lapsed_writer(&mut world);
     let create = World::create(InodeId::ROOT, "g", FileKind::File);
-    assert_eq!(world.numbered(1, 1, create.clone()), Response::Refused(FsError::SessionExpired));
+    assert_eq!(world.numbered(1, 1, create.clone()), Reply::Refused(FsError::SessionExpired));
     world.flush();
     let reopened = MetaState::open(Arc::clone(world.state.store()), world.state.cell()).unwrap();
     assert!(reopened.session_exists(world.session) && !reopened.session_is_active(world.session));
 
     assert_eq!(world.open(9), world.session);
-    assert!(matches!(world.numbered(1, 1, create), Response::Attr(_)), "the same number works");
+    assert!(matches!(world.numbered(1, 1, create), Reply::Attr(_)), "the same number works");
     world.done(ClusterCommand::RevokeLease { inode: file, index: ChunkIndex::from_raw(0) });
     let again = world.grant(file, 0);
     assert_eq!((again.chunk, again.version), (grant.chunk, grant.version), "a late revocation has no effect");

@@ -359,7 +359,7 @@ fn dead_writer_bytes_stay_hidden_when_file_grows() {
 #[test]
 fn content_version_counts_only_content_and_length_changes() {
     let (mut world, file) = world();
-    let version = |world: &World| world.state.getattr(file).unwrap().content_version;
+    let version = |world: &World| world.state.attributes(file).unwrap().content_version;
     assert_eq!(version(&world), 0);
     assert_eq!(world.attr(write(file, 0, b"hello")).content_version, 1);
     world.attr(World::truncate(file, 5, None));

@@ -10,7 +10,7 @@ use crate::command::{
     ClusterCommand, Command, CommandBatch, Entry, LockCommand, RepairCommand, TrashCommand,
 };
 use crate::key;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::state::MetaState;
 use crate::testing::{World, again};
 
@@ -63,8 +63,8 @@ fn locks_exclude_until_their_session_ends() {
 #[test]
 fn delegation_excludes_others_until_it_is_returned() {
     let (mut world, file, other) = world();
-    assert_eq!(world.run(LockCommand::Delegate { inode: file, session: other }), Response::Delegated);
-    assert_eq!(world.run(set(file, byte(other, 1))), Response::Delegated);
+    assert_eq!(world.run(LockCommand::Delegate { inode: file, session: other }), Reply::Delegated);
+    assert_eq!(world.run(set(file, byte(other, 1))), Reply::Delegated);
     world.done(LockCommand::Return { session: world.session, files: vec![(file, Vec::new())] });
     world.refused(FsError::WouldBlock, set(file, byte(world.session, 9)));
     assert_stored(&mut world);
@@ -103,23 +103,23 @@ fn revocation_refuses_every_request_made_before_its_acknowledgement() {
     let (session, create) = (world.session, |name| World::create(InodeId::ROOT, name, FileKind::File));
     let revoke = LockCommand::Revoke { inode: file, session, force: false };
     world.done(set(file, byte(session, 0)));
-    assert_eq!(world.run(revoke.clone()), Response::Changed(0), "the session is active");
+    assert_eq!(world.run(revoke.clone()), Reply::Changed(0), "the session is active");
     let early = world.numbered(1, 1, create("early"));
     world.done(ClusterCommand::LapseSession { session });
-    assert_eq!(world.run(revoke), Response::Changed(1));
+    assert_eq!(world.run(revoke), Reply::Changed(1));
     let client = world.state.sessions().into_iter().find(|row| row.session == session).unwrap().client;
     world.run(ClusterCommand::OpenSession { client, name: String::new() });
     assert_stored(&mut world);
 
-    let refused = Response::Refused(FsError::LocksRevoked);
+    let refused = Reply::Refused(FsError::LocksRevoked);
     assert_eq!(world.numbered(1, 1, create("early")), again(&early), "it was applied in time");
     assert_eq!(world.numbered(9, 1, create("concurrent")), refused);
     let acknowledge = LockCommand::Acknowledge { session, seq: 5, inodes: vec![file] };
-    assert_eq!(world.numbered(5, 1, acknowledge), Response::Done);
+    assert_eq!(world.numbered(5, 1, acknowledge), Reply::Done);
     assert_stored(&mut world);
     assert_eq!(world.numbered(4, 1, create("delayed")), refused);
     assert_eq!(world.numbered(9, 1, create("concurrent")), refused, "the refusal is final");
-    assert!(matches!(world.numbered(6, 1, create("later")), Response::Attr(_)));
+    assert!(matches!(world.numbered(6, 1, create("later")), Reply::Attr(_)));
     world.done(ClusterCommand::CloseSession { session });
     assert!(!has_lock_rows(&world));
 }
@@ -129,11 +129,11 @@ fn revocation_ends_write_leases_and_notes_their_chunks_until_a_later_commit() {
     let (mut world, file, other) = world();
     let grant = world.grant(file, 0);
     world.attr(world.commit(file, 10, 0, &grant, false));
-    let (session, before) = (world.session, world.state.getattr(file).unwrap().content_version);
+    let (session, before) = (world.session, world.state.attributes(file).unwrap().content_version);
     world.done(set(file, byte(session, 0)));
     world.run(LockCommand::Revoke { inode: file, session, force: true });
     assert_eq!(world.state.chunk(grant.chunk).unwrap().lease, None);
-    assert!(world.state.getattr(file).unwrap().content_version > before);
+    assert!(world.state.attributes(file).unwrap().content_version > before);
     assert!(world.state.has_unfenced_chunks(file) && world.state.is_unfenced(grant.chunk));
     assert_stored(&mut world);
     world.session = other;
@@ -188,6 +188,6 @@ fn commands_round_trip_and_do_not_nest() {
     assert_eq!(encoded[3..5], [vec![123, 3, 5], with_lock(&[124, 3, 1, 5, 1])]);
     assert_eq!(encoded[5..7], [vec![125, 3, 5, 1], vec![126, 3, 9, 1, 5]]);
     assert_eq!(encoded[7][..5], [127, 3, 1, 0, 5]);
-    assert_eq!(Response::Delegated.encode(), [1, 20]);
+    assert_eq!(Reply::Delegated.encode(), [1, 20]);
     assert!(Entry::decode(&entry(wrap(LockCommand::Deny.into())).encode()).is_err());
 }

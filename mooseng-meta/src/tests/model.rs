@@ -22,7 +22,7 @@ use crate::command::{
 };
 use crate::model::{KEPT, Model, Op};
 use crate::op::index::INDEX_MAX;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::state::MetaState;
 use crate::store::{Batch, MetaStore};
 use crate::testing::{World, again, committed};
@@ -140,7 +140,7 @@ fn compare(world: &World, model: &Model) -> Result<(), TestCaseError> {
     let state = &world.state;
     for (&inode, node) in &model.nodes {
         let id = object(world, inode);
-        let attr = state.getattr(id).map_err(|error| TestCaseError::fail(format!("{id}: {error}")))?;
+        let attr = state.attributes(id).map_err(|error| TestCaseError::fail(format!("{id}: {error}")))?;
         prop_assert_eq!((attr.kind, attr.mode), (node.kind, node.mode));
         prop_assert_eq!(attr.nlink as usize, model.nlink(inode), "links of {}", id);
         prop_assert_eq!(attr.size, model.size(inode), "size of {}", id);
@@ -152,7 +152,7 @@ fn compare(world: &World, model: &Model) -> Result<(), TestCaseError> {
         prop_assert_eq!(state.inline(id).unwrap_or_default(), Bytes::from(node.inline.clone()));
         let xattrs: BTreeSet<Bytes> =
             node.xattrs.iter().map(|name| Bytes::from_static(name.as_bytes())).collect();
-        prop_assert_eq!(attr.bare, xattrs.is_empty());
+        prop_assert_eq!(attr.no_xattrs, xattrs.is_empty());
         prop_assert_eq!(state.listxattr(id).unwrap().into_iter().collect::<BTreeSet<_>>(), xattrs);
         if node.kind == FileKind::Directory {
             let listing = state.readdir(id, 0, usize::MAX).unwrap();
@@ -199,7 +199,7 @@ fn run_beside_model(cell: CellId, ops: &[Op]) -> Result<Vec<Command>, TestCaseEr
         let response = world.run(command);
         prop_assert_eq!(
             conflict.is_some(),
-            response == Response::Refused(FsError::LeaseHeld),
+            response == Reply::Refused(FsError::LeaseHeld),
             "{:?}: {:?}",
             op,
             conflict
@@ -217,7 +217,7 @@ fn run_beside_model(cell: CellId, ops: &[Op]) -> Result<Vec<Command>, TestCaseEr
             op
         );
         let outcome = match response {
-            Response::Refused(error) => Err(error),
+            Reply::Refused(error) => Err(error),
             _ => Ok(()),
         };
         prop_assert_eq!(outcome, expected, "{:?}", op);
@@ -273,9 +273,9 @@ impl Replica {
         Self { world, out: None }
     }
 
-    fn apply(&mut self, entry: &Entry) -> Response {
+    fn apply(&mut self, entry: &Entry) -> Reply {
         let index = self.world.state.applied_index() + 1;
-        self.world.state.apply(index, entry)
+        self.world.state.apply_entry(index, entry)
     }
 
     fn finish_flush(&mut self) {
@@ -286,7 +286,7 @@ impl Replica {
     }
 
     /// Runs an event after `entry` was applied.
-    fn handle(&mut self, event: Event, entry: &Entry, response: &Response) -> Result<(), TestCaseError> {
+    fn handle(&mut self, event: Event, entry: &Entry, response: &Reply) -> Result<(), TestCaseError> {
         match event {
             Event::Nothing => {}
             Event::Freeze => self.out = self.world.state.freeze().or(self.out.take()),
@@ -306,7 +306,7 @@ impl Replica {
     }
 
     /// Returns a reply as this replica's format version stores it.
-    fn replayed(&self, response: &Response) -> Response {
+    fn replayed(&self, response: &Reply) -> Reply {
         let has_classes = self.world.state.format_version() >= FormatVersion::PACKED;
         if has_classes { again(response) } else { again(response).without_classes() }
     }
@@ -360,16 +360,16 @@ proptest! {
         let entry = |command| Entry { stamp: TimeNs::from_raw(7_000), request: None, command };
         let mut replies = Vec::new();
         for command in &commands {
-            let reply = alone.state.apply(alone.state.applied_index() + 1, &entry(command.clone()));
-            let refused = matches!(reply, Response::Refused(_));
+            let reply = alone.state.apply_entry(alone.state.applied_index() + 1, &entry(command.clone()));
+            let refused = matches!(reply, Reply::Refused(_));
             replies.push(reply);
             if refused {
                 break;
             }
         }
         let batch = CommandBatch::new(commands).unwrap().into();
-        let reply = together.state.apply(together.state.applied_index() + 1, &entry(batch));
-        prop_assert_eq!(reply, Response::Batch(replies));
+        let reply = together.state.apply_entry(together.state.applied_index() + 1, &entry(batch));
+        prop_assert_eq!(reply, Reply::Batch(replies));
         // The comparison excludes the store's own rows: the applied index and the hash.
         let rows = |world: &World| {
             let mut rows = world.rows().0;
@@ -392,8 +392,8 @@ proptest! {
             let response = undisturbed.apply(entry);
             let other = busy.apply(entry);
             prop_assert_eq!(&response, &other);
-            if response != Response::Refused(FsError::LeaseHeld) {
-                let stored = busy.world.state.stored_response(entry.request.unwrap().id);
+            if response != Reply::Refused(FsError::LeaseHeld) {
+                let stored = busy.world.state.stored_reply(entry.request.unwrap().id);
                 prop_assert_eq!(stored, Some(busy.replayed(&response)));
             }
             busy.handle(event, entry, &response)?;

@@ -22,15 +22,15 @@ fn link(inode: InodeId, new_parent: InodeId, new_name: &str) -> NameCommand {
 #[test]
 fn create_updates_parent_and_uses_entry_time() {
     let mut world = World::new();
-    let before = world.state.getattr(ROOT).unwrap();
+    let before = world.state.attributes(ROOT).unwrap();
     let dir = world.attr(World::create(ROOT, "d", DIR));
-    let after = world.state.getattr(ROOT).unwrap();
+    let after = world.state.attributes(ROOT).unwrap();
     assert_eq!((dir.nlink, dir.size, dir.mtime, dir.btime), (2, 0, after.mtime, after.ctime));
     assert_eq!((after.nlink, after.size), (before.nlink + 1, before.size + 1));
     assert!(after.mtime > before.mtime && after.atime == before.atime);
     let file = world.attr(World::create(dir.inode, "f", FILE));
     assert_eq!((file.nlink, file.size, file.mode, file.uid, file.gid), (1, 0, 0o755, 1, 2));
-    assert_eq!(world.state.getattr(dir.inode).unwrap().nlink, 2);
+    assert_eq!(world.state.attributes(dir.inode).unwrap().nlink, 2);
     assert_eq!(world.state.parent_of(dir.inode), Ok(ROOT));
     assert_eq!(world.state.parent_of(ROOT), Ok(ROOT));
     assert_eq!(world.state.parent_of(file.inode), Err(FsError::NotDirectory));
@@ -88,14 +88,14 @@ fn last_unlink_makes_orphan() {
     world.done(World::unlink(ROOT, "a"));
     assert!(!world.state.is_orphan(file));
     world.done(World::unlink(ROOT, "b"));
-    let attr = world.state.getattr(file).unwrap();
-    assert_eq!((attr.nlink, attr.ctime), (0, world.state.getattr(ROOT).unwrap().mtime));
+    let attr = world.state.attributes(file).unwrap();
+    assert_eq!((attr.nlink, attr.ctime), (0, world.state.attributes(ROOT).unwrap().mtime));
     assert_eq!(world.state.orphans(9), [file]);
     world.refused(FsError::NotFound, link(file, ROOT, "c"));
     world.refused(FsError::NotFound, World::unlink(ROOT, "b"));
     assert_eq!(check(&world.state), []);
     world.done(RepairCommand::ReapOrphans { inodes: vec![file, ROOT] });
-    assert_eq!(world.state.getattr(file), Err(FsError::NotFound));
+    assert_eq!(world.state.attributes(file), Err(FsError::NotFound));
     assert_eq!(world.state.totals().inodes, 1);
     assert_eq!(check(&world.state), []);
 }
@@ -148,7 +148,7 @@ fn rmdir_needs_empty_directory_and_blocks_creates() {
     world.refused(FsError::IsDirectory, World::unlink(ROOT, "d"));
     world.done(World::unlink(dir, "f"));
     world.done(World::rmdir(ROOT, "d"));
-    assert_eq!(world.state.getattr(ROOT).unwrap().nlink, 2);
+    assert_eq!(world.state.attributes(ROOT).unwrap().nlink, 2);
     assert!(world.state.is_orphan(dir));
     assert_eq!(world.state.readdir(dir, 0, 9).unwrap().entries, []);
     world.refused(FsError::NotFound, World::create(dir, "x", FILE));
@@ -178,7 +178,7 @@ fn rename_replaces_only_same_kind() {
     world.done(rename(ROOT, "a", b, "inner", RenameMode::Replace));
     assert!(world.state.is_orphan(inner));
     assert_eq!(world.state.parent_of(a), Ok(b));
-    assert_eq!(world.state.getattr(ROOT).unwrap().nlink, 3);
+    assert_eq!(world.state.attributes(ROOT).unwrap().nlink, 3);
     assert_eq!(check(&world.state), []);
 }
 
@@ -208,7 +208,10 @@ fn exchange_swaps_two_names() {
     assert_eq!(world.lookup(a, "f").unwrap().inode, dir);
     assert_eq!(world.lookup(ROOT, "d").unwrap().inode, file);
     assert_eq!(world.state.parent_of(dir), Ok(a));
-    assert_eq!((world.state.getattr(a).unwrap().nlink, world.state.getattr(ROOT).unwrap().nlink), (3, 3));
+    assert_eq!(
+        (world.state.attributes(a).unwrap().nlink, world.state.attributes(ROOT).unwrap().nlink),
+        (3, 3)
+    );
     assert_eq!(check(&world.state), []);
 }
 

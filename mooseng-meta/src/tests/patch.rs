@@ -7,7 +7,7 @@ use mooseng_types::{
 use crate::check::check;
 use crate::command::{ClusterCommand, RepairCommand};
 use crate::layout::{Layout, Stripe};
-use crate::response::Grant;
+use crate::reply::WriteGrant;
 use crate::testing::World;
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -42,7 +42,7 @@ fn full_copy(chunk: ChunkId, raw: u32) -> RepairCommand {
 }
 
 /// Writes some bytes and releases the lease.
-fn write(world: &mut World, file: InodeId, size: u64, written: &[(u32, u32)]) -> Grant {
+fn write(world: &mut World, file: InodeId, size: u64, written: &[(u32, u32)]) -> WriteGrant {
     let grant = world.grant(file, 0);
     world.attr(world.commit_written(file, size, 0, &grant, (true, &ranges(written))));
     grant

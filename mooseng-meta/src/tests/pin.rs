@@ -11,7 +11,7 @@ use crate::command::{ClusterCommand, PinCommand, RepairCommand, SnapshotCommand}
 use crate::detached::DetachedGoal;
 use crate::layout::{Layout, Stripe};
 use crate::pin::{ExtentId, PinnedExtent};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::snapshot::{ContentTag, KEY_LIMIT_DEFAULT, SnapshotId};
 use crate::testing::World;
 
@@ -77,7 +77,7 @@ impl Model {
 
     /// Returns `false` if the grant is refused.
     fn write(&mut self, range: std::ops::Range<u32>, value: u8) -> bool {
-        let Response::Grant(grant) = self.world.run(World::grant_by(self.world.session, self.file, 0, &[]))
+        let Reply::Grant(grant) = self.world.run(World::grant_by(self.world.session, self.file, 0, &[]))
         else {
             assert!(self.world.state.extent_to_clone(self.at()).is_some());
             return false;
@@ -94,7 +94,7 @@ impl Model {
     /// The writer lapses with uncommitted data, and a cut follows. `sequel` selects what then becomes of the lease.
     fn cut_while_lapsed(&mut self, mirror: usize, sequel: u8, value: u8) {
         let (session, inode) = (self.world.session, self.file);
-        let Response::Grant(grant) = self.world.run(World::grant_by(session, inode, 0, &[])) else { return };
+        let Reply::Grant(grant) = self.world.run(World::grant_by(session, inode, 0, &[])) else { return };
         let written = std::iter::once(0..LENGTH as u32).collect();
         let commit = |world: &World, release| {
             world.commit_written(inode, LENGTH as u64, 0, &grant, (release, &written))
@@ -149,7 +149,7 @@ impl Model {
         };
         self.world.done(RepairCommand::BeginSettle { chunk, granted: row.granted });
         let version = row.granted.next();
-        let is_done = self.world.run(RepairCommand::Reshape { chunk, version, layout }) == Response::Done;
+        let is_done = self.world.run(RepairCommand::Reshape { chunk, version, layout }) == Reply::Done;
         if is_done {
             self.disks.insert(chunk, bytes.clone());
         }
@@ -172,7 +172,7 @@ impl Model {
         self.world.run(World::unlink(InodeId::ROOT, "f"));
         self.world.run(crate::TrashCommand::Purge { inodes: vec![self.file] });
         self.world.done(RepairCommand::ReapOrphans { inodes: vec![self.file] });
-        assert!(self.world.state.getattr(self.file).is_err());
+        assert!(self.world.state.attributes(self.file).is_err());
         self.file = self.world.make(InodeId::ROOT, "f", FileKind::File);
     }
 

@@ -6,7 +6,7 @@ use mooseng_types::{
 
 use crate::command::{ClusterCommand, ContentCommand, RegionCommand, RepairCommand};
 use crate::layout::{Layout, Stripe};
-use crate::response::{Grant, Response};
+use crate::reply::{Reply, WriteGrant};
 use crate::server::ServerPlace;
 use crate::testing::World;
 
@@ -48,7 +48,7 @@ fn grant(world: &World, inode: InodeId, candidates: &[u32], failed: &[u32]) -> C
     }
 }
 
-fn written(world: &mut World, file: InodeId, servers: &[u32]) -> Grant {
+fn written(world: &mut World, file: InodeId, servers: &[u32]) -> WriteGrant {
     let first = world.granted(grant(world, file, servers, &[]));
     world.attr(world.commit(file, 10, 0, &first, true));
     first
@@ -91,7 +91,7 @@ fn exposing_a_chunk_voids_the_end_of_a_recovery() {
 #[test]
 fn repair_keeps_two_regions() {
     let (mut world, file) = stretched();
-    let Grant { chunk, version, .. } = written(&mut world, file, &[1, 2, 3]);
+    let WriteGrant { chunk, version, .. } = written(&mut world, file, &[1, 2, 3]);
     let server = ServerId::from_raw;
     world.refused(FsError::NotPermitted, RepairCommand::RemoveReplica { chunk, server: server(3) });
     world.done(RepairCommand::RemoveReplica { chunk, server: server(2) });
@@ -109,7 +109,7 @@ fn repair_keeps_two_regions() {
     world.refused(FsError::NotPermitted, move_to(4));
     world.refused(FsError::LeaseHeld, grant(&world, file, &[3, 4], &[]));
     enter(&mut world, RegionState::Recovering);
-    assert_eq!(world.run(move_to(4)), Response::Done);
+    assert_eq!(world.run(move_to(4)), Reply::Done);
 }
 
 #[test]

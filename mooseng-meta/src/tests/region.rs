@@ -86,7 +86,7 @@ fn regions_and_clock_survive_a_restart() {
     world.done(RegionCommand::PlaceMaster { number: 2, region: "b".into() });
     world.done(set(1, degraded("a")));
     let command = ClusterCommand::AdjustClock { steady: TimeNs::from_raw(-3) }.into();
-    world.state.apply(99, &Entry { stamp: TimeNs::from_raw(2), request: None, command });
+    world.state.apply_entry(99, &Entry { stamp: TimeNs::from_raw(2), request: None, command });
     let state = reopened(&mut world);
     assert_eq!((state.regions(), state.regions().of_master(2)), (world.state.regions(), "b"));
     assert_eq!(state.clock(), LogClock { era: 1, last: TimeNs::from_raw(2), offset_ns: 5 });

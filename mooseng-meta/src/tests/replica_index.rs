@@ -14,7 +14,7 @@ use crate::check::check;
 use crate::chunk::ChunkRow;
 use crate::command::{ClusterCommand, Command, ContentCommand, RepairCommand};
 use crate::layout::{Layout, Stripe};
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::state::MetaState;
 use crate::store::MetaStore;
 use crate::testing::{World, committed};
@@ -277,7 +277,7 @@ fn index_builds_incrementally_and_each_step_once() {
     assert_eq!((rows(&world), world.state.next_to_index()), (6, Some(ChunkId::from_raw(3))));
     world.done(index(3, 2));
     assert_eq!((rows(&world), world.state.next_to_index()), (12, Some(ChunkId::from_raw(5))));
-    assert_eq!(world.run(index(5, 2)), Response::Done);
+    assert_eq!(world.run(index(5, 2)), Reply::Done);
     assert!(world.state.is_indexed());
     world.refused(FsError::Stale, index(5, 2));
 }

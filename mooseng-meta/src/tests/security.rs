@@ -108,7 +108,7 @@ fn tables_are_bounded() {
     let kept = (1..NODES_MAX).map(|number| node(number, None, NEVER));
     let all: Vec<_> = kept.chain([node(0, Some(SharedKey::Client), NEVER)]).collect();
     all.chunks(NODE_BATCH_MAX).for_each(|batch| {
-        assert_eq!(world.run(SecurityCommand::RecordNodes(batch.into())), crate::Response::Done)
+        assert_eq!(world.run(SecurityCommand::RecordNodes(batch.into())), crate::Reply::Done)
     });
     world.done(SecurityCommand::RecordNodes(vec![node(NODES_MAX, None, NEVER)]));
     assert!(!world.state.node_certificates().contains_key(&id(0)));

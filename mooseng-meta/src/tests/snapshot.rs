@@ -15,7 +15,7 @@ use crate::check::check;
 use crate::command::{AttrCommand, ClusterCommand, RepairCommand, SnapshotCommand, XattrMode};
 use crate::key;
 use crate::membership::Membership;
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::snapshot::{EXPORT_BYTES_MAX, ExportCursor, KEY_LIMIT_DEFAULT, ObjectId, Record, SnapshotId};
 use crate::state::MetaState;
 use crate::store::{Batch, MemoryStore, MetaStore, StoreView};
@@ -38,7 +38,7 @@ pub(super) fn restart(world: &mut World) {
 
 /// Writes a chunk, if its lease is granted.
 pub(super) fn try_write(world: &mut World, file: InodeId, index: u32) {
-    if let Response::Grant(grant) = world.run(World::grant_by(world.session, file, index, &[])) {
+    if let Reply::Grant(grant) = world.run(World::grant_by(world.session, file, index, &[])) {
         world.attr(world.commit(file, u64::from(index) * CHUNK_SIZE + 100, index, &grant, true));
     }
 }

@@ -5,16 +5,16 @@ use std::ops::Range;
 use bytes::Bytes;
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
-    Attr, BLOCK_SIZE, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FileKind, FormatVersion,
-    FsError, InodeId, ServerId, SessionId, TimeNs,
+    Attributes, BLOCK_SIZE, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, FileKind,
+    FormatVersion, FsError, InodeId, ServerId, SessionId, TimeNs,
 };
 
 use crate::check::check;
 use crate::command::{ClusterCommand, CommittedChunk, ContentCommand, RepairCommand};
 use crate::layout::{Layout, Stripe};
-use crate::response::Grant;
+use crate::reply::WriteGrant;
 use crate::testing::{World, committed};
-use crate::{ChunkRow, Entry, Fallocate, Response};
+use crate::{ChunkRow, Entry, Fallocate, Reply};
 
 const BLOCK: u64 = BLOCK_SIZE;
 const SIZE: u64 = 3 * CHUNK_SIZE;
@@ -32,7 +32,13 @@ fn blocks(range: Range<u32>) -> ByteRanges {
 }
 
 /// Commits the written and punched blocks of a chunk, in a file of `SIZE` bytes.
-fn change(world: &mut World, inode: InodeId, index: u32, written: Range<u32>, punched: Range<u32>) -> Grant {
+fn change(
+    world: &mut World,
+    inode: InodeId,
+    index: u32,
+    written: Range<u32>,
+    punched: Range<u32>,
+) -> WriteGrant {
     let (grant, session) = (world.grant(inode, index), world.session);
     let chunk = CommittedChunk {
         written: &blocks(written.clone()) | &blocks(punched.clone()),
@@ -57,7 +63,7 @@ fn expect(world: &World, file: InodeId, expected: &[(u64, u64)]) {
     let found: Vec<_> = map.data.iter().map(|data| (data.start / BLOCK, data.end / BLOCK)).collect();
     assert_eq!(found, expected);
     let bytes = expected.iter().map(|(from, to)| (to - from) * BLOCK).sum();
-    assert_eq!(world.state.getattr(file).unwrap().allocated(), Some(bytes));
+    assert_eq!(world.state.attributes(file).unwrap().allocated(), Some(bytes));
 }
 
 #[test]
@@ -148,10 +154,10 @@ fn file_from_before_the_upgrade_never_counts_too_little() {
     let grant = world.grant(file, 1);
     assert_eq!(world.attr(world.commit(file, SIZE, 1, &grant, true)).allocated(), None);
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::POSIX });
-    let allocated = |attr: Attr| attr.allocated().unwrap_or(attr.size);
+    let allocated = |attr: Attributes| attr.allocated().unwrap_or(attr.size);
     change(&mut world, file, 0, 0..1, 0..0);
-    assert_eq!(world.state.getattr(file).map(allocated), Ok(SIZE));
-    let Response::Attr(attr) = world.run(punch(world.session, file, CHUNK_SIZE..SIZE)) else { panic!() };
+    assert_eq!(world.state.attributes(file).map(allocated), Ok(SIZE));
+    let Reply::Attr(attr) = world.run(punch(world.session, file, CHUNK_SIZE..SIZE)) else { panic!() };
     assert_eq!((allocated(attr), check(&world.state)), (2 * CHUNK_SIZE, Vec::new()));
 }
 

@@ -9,7 +9,7 @@ use crate::check::check;
 use crate::command::{
     ClassCommand, ClusterCommand, Command, NameCommand, PURGE_MAX, RenameMode, RepairCommand, TrashCommand,
 };
-use crate::response::Response;
+use crate::reply::Reply;
 use crate::store::MetaStore as _;
 use crate::testing::World;
 use crate::trash::{TrashEntry, trash_in_view};
@@ -31,9 +31,7 @@ fn keeping() -> Box<StorageClass> {
 fn world() -> World {
     let mut world = World::new();
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::ADMINISTRATION });
-    let Response::Class(id) = world.run(ClassCommand::Create { class: keeping() }) else {
-        panic!("no class")
-    };
+    let Reply::Class(id) = world.run(ClassCommand::Create { class: keeping() }) else { panic!("no class") };
     world.run(ClassCommand::Set { id, inodes: vec![ROOT] });
     world
 }
@@ -103,14 +101,14 @@ fn purged_object_is_reapable_and_not_restorable() {
     let mut world = world();
     let file = world.make(ROOT, "file", FILE);
     world.done(World::unlink(ROOT, "file"));
-    assert_eq!(world.run(RepairCommand::ReapOrphans { inodes: vec![file] }), Response::Done);
-    assert!(world.state.getattr(file).is_ok());
+    assert_eq!(world.run(RepairCommand::ReapOrphans { inodes: vec![file] }), Reply::Done);
+    assert!(world.state.attributes(file).is_ok());
     world.refused(FsError::Invalid, TrashCommand::Purge { inodes: vec![file; PURGE_MAX + 1] });
-    assert_eq!(world.run(TrashCommand::Purge { inodes: vec![file, file, ROOT] }), Response::Changed(1));
+    assert_eq!(world.run(TrashCommand::Purge { inodes: vec![file, file, ROOT] }), Reply::Changed(1));
     world.refused(FsError::NotFound, restore(file, ROOT, "file"));
     assert_eq!(check(&world.state), []);
     world.run(RepairCommand::ReapOrphans { inodes: vec![file] });
-    assert_eq!(world.state.getattr(file), Err(FsError::NotFound));
+    assert_eq!(world.state.attributes(file), Err(FsError::NotFound));
     assert_eq!(check(&world.state), []);
 }
 
@@ -154,7 +152,7 @@ fn trash_is_absent_below_its_format_version() {
         Command::from(ClassCommand::Create { class: class.clone() }).format_version(),
         FormatVersion::CLASSES
     );
-    assert_eq!(world.run(ClassCommand::Create { class }), Response::Class(ClassId::from_raw(3)));
+    assert_eq!(world.run(ClassCommand::Create { class }), Reply::Class(ClassId::from_raw(3)));
     world.refused(FsError::NotSupported, ClassCommand::Change { id: ClassId::from_raw(3), class: keeping() });
     let file = world.make(ROOT, "file", FILE);
     world.done(World::unlink(ROOT, "file"));

@@ -4,7 +4,8 @@ use mooseng_types::{ClassId, FsError};
 
 use super::{FORMAT, attr, open, put_attr};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::response::{Grant, Response};
+use crate::reply::{Reply, WriteGrant};
+use crate::response::Response;
 
 mod tag {
     pub(super) const DONE: u8 = 0;
@@ -25,6 +26,19 @@ mod tag {
 const USUAL_SIZE: usize = 72;
 
 impl Response {
+    /// Encodes the reply.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        Reply::from(self.clone()).encode()
+    }
+
+    /// Decodes a reply.
+    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        Reply::decode(bytes).map(Self::from)
+    }
+}
+
+impl Reply {
     /// Encodes the reply.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -109,7 +123,7 @@ impl Response {
             tag::ATTR => Self::Attr(attr(r)?),
             tag::SESSION => Self::Session(r.session()?),
             tag::SERVER => Self::Server(r.server()?),
-            tag::GRANT => Self::Grant(Grant {
+            tag::GRANT => Self::Grant(WriteGrant {
                 chunk: r.chunk()?,
                 base_version: r.version()?,
                 version: r.version()?,

@@ -22,7 +22,7 @@ use crate::inode::{Dentry, InodeRow};
 use crate::key;
 use crate::layout::Layout;
 use crate::membership::{Member, Membership};
-use crate::response::{Grant, Response};
+use crate::reply::{Reply, WriteGrant};
 use crate::server::{ServerMode, ServerPlace, ServerRow};
 use crate::session::{SessionRecord, Window};
 use crate::settings::{NamedValues, Settings, Totals};
@@ -157,13 +157,13 @@ fn rows() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-fn responses() -> Vec<Response> {
+fn responses() -> Vec<Reply> {
     vec![
-        Response::Done,
-        Response::Attr(inode_row().attr(InodeId::from_raw(300))),
-        Response::Session(SessionId::from_raw(4)),
-        Response::Server(ServerId::from_raw(5)),
-        Response::Grant(Grant {
+        Reply::Done,
+        Reply::Attr(inode_row().attr(InodeId::from_raw(300))),
+        Reply::Session(SessionId::from_raw(4)),
+        Reply::Server(ServerId::from_raw(5)),
+        Reply::Grant(WriteGrant {
             chunk: ChunkId::from_raw(6),
             base_version: ChunkVersion::from_raw(7),
             version: ChunkVersion::from_raw(8),
@@ -173,11 +173,11 @@ fn responses() -> Vec<Response> {
             fresh: true,
             attr: inode_row().attr(InodeId::from_raw(300)),
         }),
-        Response::Refused(FsError::NotEmpty),
-        Response::Class(ClassId::from_raw(300)),
-        Response::Changed(300),
-        Response::Inodes(InodeId::from_raw(4096)),
-        Response::Batch(vec![Response::Done, Response::Refused(FsError::NotEmpty)]),
+        Reply::Refused(FsError::NotEmpty),
+        Reply::Class(ClassId::from_raw(300)),
+        Reply::Changed(300),
+        Reply::Inodes(InodeId::from_raw(4096)),
+        Reply::Batch(vec![Reply::Done, Reply::Refused(FsError::NotEmpty)]),
     ]
 }
 
@@ -239,7 +239,7 @@ fn encodings_match_golden_bytes() {
         lines.push(format!("entry {variant}: {}", hex(&entry.encode())));
     }
     for response in responses() {
-        assert_eq!(Response::decode(&response.encode()).as_ref(), Ok(&response));
+        assert_eq!(Reply::decode(&response.encode()).as_ref(), Ok(&response));
         let variant = format!("{response:?}");
         let variant: String = variant.chars().take_while(|c| c.is_alphanumeric()).collect();
         lines.push(format!("response {variant}: {}", hex(&response.encode())));
@@ -347,7 +347,7 @@ fn decode_all(bytes: &[u8]) {
     fn row<T: RowValue>(bytes: &[u8]) {
         drop(T::decode(bytes));
     }
-    drop((Entry::decode(bytes), Response::decode(bytes)));
+    drop((Entry::decode(bytes), Reply::decode(bytes)));
     row::<InodeRow>(bytes);
     row::<Dentry>(bytes);
     row::<ChunkRow>(bytes);
@@ -396,7 +396,7 @@ proptest! {
 
     #[test]
     fn reply_round_trips(response in strategies::responses()) {
-        prop_assert_eq!(Response::decode(&response.encode()), Ok(response));
+        prop_assert_eq!(Reply::decode(&response.encode()), Ok(response));
     }
 
     #[test]

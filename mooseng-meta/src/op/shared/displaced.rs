@@ -59,7 +59,10 @@ pub(crate) fn make_directory(
     let (inode, &Attributes { mode, uid, gid, .. }) = (t.new_inode()?, attributes);
     let new = NewObject { kind: FileKind::Directory, mode, uid, gid, rdev: 0, target_bytes: 0 };
     t.join_class(class::DEFAULT);
-    t.put_inode(inode, &create::row_of(&new.attr(inode, (0, gid), t.context.stamp), parent, class::DEFAULT));
+    t.put_inode(
+        inode,
+        &create::row_of(&new.attributes(inode, 0, gid, t.context.stamp), parent, class::DEFAULT),
+    );
     apply_attributes(t, inode, attributes);
     links::link(t, parent, name, inode);
     Ok(inode)

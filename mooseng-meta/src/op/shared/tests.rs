@@ -155,7 +155,7 @@ fn access_times_make_no_change() {
     let file = world.make(directory, "f", FileKind::File);
     let known = world.state.known_vector();
     for inode in [directory, file] {
-        let previous = world.state.getattr(inode).unwrap().atime;
+        let previous = world.state.attributes(inode).unwrap().atime;
         world.done(AttrCommand::SetAccessTime { inode, previous, atime });
         world.attr(set(inode, SetAttr { atime: Some(SetTime::Now), ..SetAttr::default() }));
     }
@@ -277,7 +277,7 @@ fn displaced_file_with_a_lease_outlasts_reaping_until_its_commit() {
     supersede(&mut world, file);
     supersede(&mut world, idle);
     world.done(RepairCommand::ReapOrphans { inodes: vec![file, idle] });
-    assert_eq!(world.state.getattr(idle), Err(FsError::NotFound));
+    assert_eq!(world.state.attributes(idle), Err(FsError::NotFound));
     assert_eq!(world.attr(world.commit(file, 9000, 0, &grant, true)).nlink, 1);
     assert_eq!(check(&world.state), []);
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_types::{
-    Attr, CellId, ChunkIndex, ClassName, FileKind, FormatVersion, FsError, Goal, InodeId, ServerId,
-    StorageClass, TimeNs,
+    CellId, ChunkIndex, ClassName, FileKind, FormatVersion, FsError, Goal, InodeId, ServerId, StorageClass,
+    TimeNs,
 };
 
 use crate::command::{
@@ -17,7 +17,7 @@ use crate::op::install;
 use crate::role::{Role, RoleState};
 use crate::snapshot::{ExportCursor, Extent, KEY_LIMIT_DEFAULT, Record, SnapshotId};
 use crate::testing::World;
-use crate::{MetaState, MetaStore, Response, StageCommand, StageStep, check};
+use crate::{MetaState, MetaStore, Reply, StageCommand, StageStep, check};
 
 pub(super) const PRIMARY: CellId = CellId::from_raw(1);
 pub(super) const MIRROR: CellId = CellId::from_raw(2);
@@ -77,7 +77,7 @@ impl Pair {
         let installed = self.mirror.state.source(PRIMARY).and_then(|it| it.installed).filter(|_| !is_full);
         let subscribers = vec![(MIRROR, installed.map(|cut| SnapshotId::from_raw(cut.snapshot)))];
         let response = self.primary.run(SnapshotCommand::Cut { subscribers, key_limit: KEY_LIMIT_DEFAULT });
-        assert!(!matches!(response, Response::Refused(_)), "{response:?}");
+        assert!(!matches!(response, Reply::Refused(_)), "{response:?}");
         let subscriber = self.primary.state.snapshots().subscriber(MIRROR).unwrap();
         let snapshot = subscriber.open.unwrap();
         let cut = SourceCut { epoch: 1, snapshot: snapshot.raw(), time: TimeNs::from_raw(5) };
@@ -193,8 +193,8 @@ pub(super) fn tree(world: &World) -> BTreeMap<String, String> {
         }
     }
     while let Some((path, inode)) = pending.pop() {
-        let attr = state.getattr(inode).unwrap();
-        let attr = Attr { inode: InodeId::from_raw(inode.count()), content_version: 0, ..attr };
+        let attr = state.attributes(inode).unwrap();
+        let attr = attr.with(|it| (it.inode, it.content_version) = (InodeId::from_raw(inode.count()), 0));
         let names = state.listxattr(inode).unwrap().into_iter();
         let xattrs: Vec<_> = names.map(|name| (state.getxattr(inode, &name).unwrap(), name)).collect();
         let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX).into_iter();
@@ -216,7 +216,7 @@ pub(super) fn tree(world: &World) -> BTreeMap<String, String> {
 
 /// Writes the first `length` bytes of a chunk, if the lease is granted.
 pub(super) fn write(world: &mut World, file: InodeId, index: u32, length: u64) {
-    if let Response::Grant(grant) = world.run(World::grant_by(world.session, file, index, &[])) {
+    if let Reply::Grant(grant) = world.run(World::grant_by(world.session, file, index, &[])) {
         world.attr(world.commit(file, ChunkIndex::from_raw(index).start() + length, index, &grant, true));
     }
 }

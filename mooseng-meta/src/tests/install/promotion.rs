@@ -115,14 +115,14 @@ fn failback_keeps_changed_files_with_their_paths_links_and_chunks() {
     old.make(dir, "empty", DIR);
     old.run(NameCommand::Link { inode: file, new_parent: dir, new_name: World::name("link") });
     (0..20).for_each(|number| _ = old.make(dir, &number.to_string(), FILE));
-    let (before, size) = (chunks(old, file), old.state.getattr(file).unwrap().size);
+    let (before, size) = (chunks(old, file), old.state.attributes(file).unwrap().size);
 
     let (files, steps) = fail_back(old);
     assert!(files == 21 && steps > 1, "{files} files in {steps} steps");
     pair.round(true);
     let (old, kept) =
         (&pair.mirror, |path: &str| find(&pair.mirror, &format!("lost+found/failback-3/{path}")));
-    let copy = old.state.getattr(kept("f").unwrap()).unwrap();
+    let copy = old.state.attributes(kept("f").unwrap()).unwrap();
     assert_eq!((chunks(old, copy.inode), copy.size, copy.nlink), (before, size, 2));
     assert_eq!((kept("d/link"), kept("unchanged")), (Ok(copy.inode), Err(FsError::NotFound)));
     assert!(kept("d/empty").is_ok() && kept("d/19").is_ok() && old.state.role().is_complete);

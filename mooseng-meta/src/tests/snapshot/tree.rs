@@ -50,7 +50,7 @@ impl Tree {
         let extents = committed.map(|(chunk, row)| Extent::of(state.tables.content_tag(chunk, &row), &row));
         self.objects.insert(id, Object { head, xattrs, extents: extents.collect() });
         for entry in state.readdir(inode, 0, usize::MAX).map(|listing| listing.entries).unwrap_or_default() {
-            let kind = state.getattr(entry.inode).unwrap().kind;
+            let kind = state.attributes(entry.inode).unwrap().kind;
             self.names.insert((id, entry.name), (ObjectId::of(entry.inode), kind));
             self.add(state, entry.inode);
         }

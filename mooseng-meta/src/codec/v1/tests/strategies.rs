@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use mooseng_types::allocation::BlockChanges;
 use mooseng_types::{
-    Attr, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName, ClusterId, FileKind,
-    FileName, FormatVersion, FsError, Goal, InodeId, Labels, MasterId, ReplicaId, RequestId, ServerId,
-    SessionId, SetAttr, SetTime, StorageClass, Strictness, TimeNs, Topology,
+    Attr, Attributes, ByteRanges, CHUNK_SIZE, ChunkId, ChunkIndex, ChunkVersion, ClassId, ClassName,
+    ClusterId, FileKind, FileName, FormatVersion, FsError, Goal, InodeId, Labels, MasterId, ReplicaId,
+    RequestId, ServerId, SessionId, SetAttr, SetTime, StorageClass, Strictness, TimeNs, Topology,
 };
 use proptest::collection::vec;
 use proptest::option;
@@ -20,7 +20,7 @@ use crate::command::{
 };
 use crate::layout::{Layout, Stripe};
 use crate::membership::{Member, Membership};
-use crate::response::{Grant, Response};
+use crate::reply::{Reply, WriteGrant};
 use crate::server::{ServerMode, ServerPlace};
 
 pub(crate) fn inodes() -> impl Strategy<Value = InodeId> {
@@ -402,7 +402,7 @@ pub(crate) fn entries() -> impl Strategy<Value = Entry> {
     })
 }
 
-pub(crate) fn responses() -> impl Strategy<Value = Response> {
+pub(crate) fn responses() -> impl Strategy<Value = Reply> {
     let numbers = (any::<u16>(), any::<u32>(), any::<u32>(), any::<u32>(), any::<u32>());
     let attr = (
         inodes(),
@@ -432,7 +432,7 @@ pub(crate) fn responses() -> impl Strategy<Value = Response> {
             bare: false,
         }
     });
-    let attrs = attrs.boxed();
+    let attrs = attrs.prop_map(Attributes::from).boxed();
     let grant = (
         chunks(),
         [versions(), versions()],
@@ -444,19 +444,19 @@ pub(crate) fn responses() -> impl Strategy<Value = Response> {
     );
     let grant =
         grant.prop_map(|(chunk, [base_version, version], servers, valid_length, inline, fresh, attr)| {
-            Grant { chunk, base_version, version, servers, valid_length, inline, fresh, attr }
+            WriteGrant { chunk, base_version, version, servers, valid_length, inline, fresh, attr }
         });
     let one = prop_oneof![
-        Just(Response::Done),
-        attrs.prop_map(Response::Attr),
-        sessions().prop_map(Response::Session),
-        any::<u32>().prop_map(|raw| Response::Server(ServerId::from_raw(raw))),
-        grant.prop_map(Response::Grant),
-        any::<u16>().prop_map(|raw| Response::Class(ClassId::from_raw(raw))),
-        any::<u32>().prop_map(Response::Changed),
-        inodes().prop_map(Response::Inodes),
-        chunks().prop_map(Response::Chunks),
-        (0u32..30).prop_map(|code| Response::Refused(FsError::from_code(code))),
+        Just(Reply::Done),
+        attrs.prop_map(Reply::Attr),
+        sessions().prop_map(Reply::Session),
+        any::<u32>().prop_map(|raw| Reply::Server(ServerId::from_raw(raw))),
+        grant.prop_map(Reply::Grant),
+        any::<u16>().prop_map(|raw| Reply::Class(ClassId::from_raw(raw))),
+        any::<u32>().prop_map(Reply::Changed),
+        inodes().prop_map(Reply::Inodes),
+        chunks().prop_map(Reply::Chunks),
+        (0u32..30).prop_map(|code| Reply::Refused(FsError::from_code(code))),
     ];
-    prop_oneof![9 => one.clone(), 1 => vec(one, 0..5).prop_map(Response::Batch)]
+    prop_oneof![9 => one.clone(), 1 => vec(one, 0..5).prop_map(Reply::Batch)]
 }

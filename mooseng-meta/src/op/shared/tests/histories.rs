@@ -9,7 +9,7 @@ use super::*;
 use crate::command::{ClassCommand, Command, CommandBatch, DelegatedOp, TrashCommand};
 use crate::op::class;
 use crate::op::fallocate::Fallocate;
-use crate::response::Response;
+use crate::reply::Reply;
 
 /// A kind of step, and three numbers that choose its arguments.
 type Step = (u8, [usize; 3]);
@@ -30,9 +30,9 @@ impl History {
         world.state.limit_moved_paths(1);
         let default = world.state.tables.classes().remove(0).1;
         let class = StorageClass { name: ClassName::parse("kept").unwrap(), trash_retention_s: 9, ..default };
-        assert!(!matches!(world.run(ClassCommand::Create { class: Box::new(class) }), Response::Refused(_)));
+        assert!(!matches!(world.run(ClassCommand::Create { class: Box::new(class) }), Reply::Refused(_)));
         let first = crate::op::reserve::reserve(&mut world.state.tables, TimeNs::from_raw(0));
-        let Ok(Response::Inodes(first)) = first else { panic!("{first:?}") };
+        let Ok(Reply::Inodes(first)) = first else { panic!("{first:?}") };
         Self { world, reserved: first.raw(), contents: BTreeMap::new() }
     }
 
@@ -97,7 +97,7 @@ impl History {
             13 => World::truncate(file, [0, 1, 9000][y % 3], Some(session)).into(),
             14 => World::grant_by(session, file, 0, &[]).into(),
             15 => match self.world.run(World::grant_by(session, file, 0, &[])) {
-                Response::Grant(grant) => self.world.commit(file, 9000, 0, &grant, y % 2 == 0).into(),
+                Reply::Grant(grant) => self.world.commit(file, 9000, 0, &grant, y % 2 == 0).into(),
                 _ => write(file).into(),
             },
             16 => {

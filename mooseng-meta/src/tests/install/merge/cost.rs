@@ -71,7 +71,7 @@ fn cost_of(files: usize) -> (usize, usize) {
         second.flush();
     }
     let cost = (store.rows.load(Relaxed) - before.0, store.scans.load(Relaxed) - before.1);
-    assert_eq!(second.state.getattr(find(second, "d").unwrap()).unwrap().size, files as u64);
+    assert_eq!(second.state.attributes(find(second, "d").unwrap()).unwrap().size, files as u64);
     cost
 }
 

@@ -11,7 +11,7 @@ use crate::shared::{MOVED_PATHS_MAX, RENAMED_ENTRIES_MAX};
 use crate::testing::World;
 
 fn size(world: &World, path: &str) -> u64 {
-    world.state.getattr(find(world, path).unwrap()).unwrap().size
+    world.state.attributes(find(world, path).unwrap()).unwrap().size
 }
 
 /// Makes `d/NAME` in the first member, with files that are named by their numbers.

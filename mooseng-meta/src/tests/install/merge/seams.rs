@@ -17,7 +17,7 @@ use crate::mirror::InboundPhase;
 use crate::snapshot::{ExportCursor, RECORD_BYTES_MAX, Record};
 use crate::store::{Batch, MemoryStore};
 use crate::testing::World;
-use crate::{MetaState, MetaStore, Response, shared};
+use crate::{MetaState, MetaStore, Reply, shared};
 
 fn append(inode: InodeId) -> ContentCommand {
     ContentCommand::WriteInline { inode, offset: 0, append: true, data: Bytes::from_static(b"x") }
@@ -59,7 +59,7 @@ fn a_remote_immutable_flag_lets_the_holder_of_a_lease_commit() {
     second.refused(FsError::NotPermitted, World::grant_by(second.session, files[1], 2, &[]));
     assert_eq!(paths(&mut trio), ["", "/d", "/d/f", "/d/g"]);
     let first = &trio.members[0];
-    let attr = first.state.getattr(find(first, "d/f").unwrap()).unwrap();
+    let attr = first.state.attributes(find(first, "d/f").unwrap()).unwrap();
     assert_eq!((attr.size, attr.flags().restrictions()), (size, InodeFlags::IMMUTABLE));
 }
 
@@ -115,7 +115,7 @@ fn a_second_commit_of_one_lease_is_shipped() {
     }
     assert_eq!(paths(&mut trio), ["", "/d", "/d/f", "/d/g"]);
     let third = &trio.members[2];
-    assert_eq!(third.state.getattr(find(third, "d/f").unwrap()).unwrap().size, start + 20);
+    assert_eq!(third.state.attributes(find(third, "d/f").unwrap()).unwrap().size, start + 20);
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn an_oversized_entry_is_named_and_ships_after_its_resolution() {
     assert_eq!(trio.members[1].state.oversized_path(&sent[0]), None);
 
     let discard = crate::InstallCommand { source: id(0), step: crate::InstallStep::Discard };
-    assert_eq!(trio.members[1].run(discard), Response::Done);
+    assert_eq!(trio.members[1].run(discard), Reply::Done);
     let first = &mut trio.members[0];
     let conflict = first.state.conflict(&first.state.key_at(b"d/big").unwrap()).unwrap();
     let mut discard: Vec<_> = conflict.versions.iter().map(|(dot, _, attr)| (*dot, attr.inode)).collect();

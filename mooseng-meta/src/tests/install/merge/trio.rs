@@ -13,7 +13,7 @@ use crate::op::shared::attributes_of;
 use crate::op::{install, members};
 use crate::snapshot::{ExportCursor, KEY_LIMIT_DEFAULT, ObjectId, SnapshotId};
 use crate::testing::World;
-use crate::{MERGE_PATHS_MAX, Response, StageCommand, StageStep, key};
+use crate::{MERGE_PATHS_MAX, Reply, StageCommand, StageStep, key};
 
 /// A subscriber and its source.
 pub(super) type Link = (usize, usize);
@@ -111,10 +111,7 @@ impl Trio {
                     member.done(stage(StageStep::Commit(wanted.position(), chunk, servers)));
                 }
                 let response = member.run(command(InstallStep::Publish { snapshot }));
-                assert!(
-                    matches!(response, Response::Done | Response::Refused(FsError::InUse)),
-                    "{response:?}"
-                );
+                assert!(matches!(response, Reply::Done | Reply::Refused(FsError::InUse)), "{response:?}");
             }
             InboundPhase::Installing | InboundPhase::Discarding => {
                 let scope = install::merge::touched_by_next(&member.state.tables, id(from), budget);
@@ -148,7 +145,7 @@ impl Trio {
         }
         let response = source
             .run(SnapshotCommand::Cut { subscribers: vec![(id(to), base)], key_limit: KEY_LIMIT_DEFAULT });
-        assert!(!matches!(response, Response::Refused(_)), "{response:?}");
+        assert!(!matches!(response, Reply::Refused(_)), "{response:?}");
         let subscriber = source.state.snapshots().subscriber(id(to)).unwrap();
         let cut = SourceCut { epoch: 1, snapshot: subscriber.open.unwrap().raw(), time: TimeNs::from_raw(5) };
         let step = InstallStep::Begin { cut, base: subscriber.base.map(SnapshotId::raw) };
