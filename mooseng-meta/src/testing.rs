@@ -179,7 +179,7 @@ impl World {
         grant: &WriteGrant,
         release: bool,
     ) -> ContentCommand {
-        self.commit_written(inode, size, index, grant, (release, &ByteRanges::new()))
+        self.commit_written(inode, size, index, grant, release, &ByteRanges::new())
     }
 
     /// Like `commit`, for a patch with these `written` ranges.
@@ -189,7 +189,8 @@ impl World {
         size: u64,
         index: u32,
         grant: &WriteGrant,
-        (release, written): (bool, &ByteRanges),
+        release: bool,
+        written: &ByteRanges,
     ) -> ContentCommand {
         let chunk = committed(ChunkIndex::from_raw(index), grant.chunk, grant.version, release);
         let chunk = CommittedChunk { written: written.clone(), ..chunk };

@@ -32,8 +32,8 @@ pub(crate) struct Bench<'a> {
 impl<'a> Bench<'a> {
     pub(crate) fn new(options: &'a Options, directory: &Path, report: &'a mut Report) -> Result<Self> {
         let (masters, keys) = Masters::prepare(&options.binary, directory, options.port)?;
-        let servers = (options.servers, options.port + 2 * MASTERS as u16);
-        let fleet = Arc::new(Fleet::new(keys, masters.addresses(), servers));
+        let port = options.port + 2 * MASTERS as u16;
+        let fleet = Arc::new(Fleet::new(keys, masters.addresses(), options.servers, port));
         Ok(Self { options, report, masters, observer: Observer::new(&fleet), fleet, has_servers: false })
     }
 

@@ -95,7 +95,7 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    pub(crate) fn new(keys: Keyring, masters: [String; MASTERS], (count, port): (u16, u16)) -> Self {
+    pub(crate) fn new(keys: Keyring, masters: [String; MASTERS], count: u16, port: u16) -> Self {
         let address =
             |index| format!("{}:{port}", Ipv4Addr::from_bits(FIRST_HOST.to_bits() + u32::from(index)));
         let mut servers: Vec<_> =

@@ -29,7 +29,7 @@ pub(crate) fn run(bench: &mut Bench<'_>) -> Result<Tree> {
 
     let mut directories = std::thread::scope(|scope| {
         let next = &next;
-        let spawn = |index| scope.spawn(move || fill(fleet, index, (next, files), deadline));
+        let spawn = |index| scope.spawn(move || fill(fleet, index, next, files, deadline));
         let (writers, mut shown): (Vec<_>, _) = ((0..WRITERS).map(spawn).collect(), start);
         wait::until(start, Duration::MAX, || {
             if shown.elapsed() >= PROGRESS {
@@ -63,7 +63,8 @@ pub(crate) fn run(bench: &mut Bench<'_>) -> Result<Tree> {
 fn fill(
     fleet: &Fleet,
     index: usize,
-    (next, files): (&AtomicU64, u64),
+    next: &AtomicU64,
+    files: u64,
     deadline: Instant,
 ) -> Result<Vec<(u64, u64)>> {
     let name = format!("writer-{index}");

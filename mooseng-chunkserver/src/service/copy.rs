@@ -172,7 +172,7 @@ fn read_copy(
 ) -> Result<(), CallError> {
     let mut failure = no_source();
     for (_, server) in candidates(from, source) {
-        match read_replica(from, (source, server, 0), offset, range) {
+        match read_replica(from, source, server, 0, offset, range) {
             Ok(()) => return Ok(()),
             Err(error) => failure = error,
         }
@@ -193,7 +193,7 @@ fn read_shards(
     let mut piece = vec![0; (end - first) as usize * BLOCK];
     let (mut pieces, mut failure) = (ShardPieces::new(code), no_source());
     for (index, server) in candidates(from, source) {
-        match read_replica(from, (source, server, index), first * BLOCK_SIZE, &mut piece) {
+        match read_replica(from, source, server, index, first * BLOCK_SIZE, &mut piece) {
             Ok(()) => pieces.add(index, &piece),
             Err(error) => failure = error,
         }
@@ -209,7 +209,9 @@ fn read_shards(
 /// Reads a range of one copy or shard. Bytes beyond its end are zeros.
 fn read_replica(
     from: &mut impl Sources,
-    (source, server, index): (&pb::CopySource, &pb::ServerAddress, u8),
+    source: &pb::CopySource,
+    server: &pb::ServerAddress,
+    index: u8,
     offset: u64,
     range: &mut [u8],
 ) -> Result<(), CallError> {

@@ -29,7 +29,7 @@ impl PackedWrite {
         payload_length: usize,
     ) -> Result<Self, CallError> {
         let pieces = request.chunks.iter().map(|it| (0, it.length, it.checksums.len()));
-        check_pieces("chunks", pieces, (RESERVED_CHUNKS_MAX as usize, PACKED_BYTES_MAX), payload_length)?;
+        check_pieces("chunks", pieces, RESERVED_CHUNKS_MAX as usize, PACKED_BYTES_MAX, payload_length)?;
         if request.version != token.version.raw() {
             let message = "the token does not allow writing this version of the chunks";
             return Err(fault(ChunkCause::TokenInvalid, message));
@@ -74,7 +74,7 @@ fn no_disk(store: &Store, part: ReplicaId) -> StoreError {
 /// Checks the extents of a `WriteExtentsRequest` against the chunk and the payload.
 pub(super) fn check_extents(extents: &[pb::WrittenExtent], payload_length: usize) -> Result<(), CallError> {
     let pieces = extents.iter().map(|it| (it.offset, it.length, it.checksums.len()));
-    check_pieces("extents", pieces, (EXTENTS_MAX, EXTENTS_BYTES_MAX), payload_length)?;
+    check_pieces("extents", pieces, EXTENTS_MAX, EXTENTS_BYTES_MAX, payload_length)?;
     let bounds =
         extents.iter().flat_map(|it| [it.offset.into(), u64::from(it.offset) + u64::from(it.length)]);
     if !bounds.chain([CHUNK_SIZE]).is_sorted() {
@@ -89,7 +89,8 @@ pub(super) fn check_extents(extents: &[pb::WrittenExtent], payload_length: usize
 fn check_pieces(
     noun: &str,
     pieces: impl ExactSizeIterator<Item = (u32, u32, usize)>,
-    (count_max, bytes_max): (usize, usize),
+    count_max: usize,
+    bytes_max: usize,
     payload_length: usize,
 ) -> Result<(), CallError> {
     let count = pieces.len();

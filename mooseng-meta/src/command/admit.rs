@@ -147,7 +147,7 @@ impl View<'_> {
         let row = self.t.need(dentry.inode)?;
         actor.check_sticky(&self.t.need(directory)?.attr(directory), &row.attr(dentry.inode))?;
         let is_writable =
-            || self.apply_rule((dentry.inode, &row), |actor, attr, acl| actor.permits(attr, acl, WRITE));
+            || self.apply_rule(dentry.inode, &row, |actor, attr, acl| actor.permits(attr, acl, WRITE));
         let is_denied = changes_parent && row.is_dir() && is_writable() == Some(false);
         if is_denied { Err(FsError::AccessDenied) } else { Ok(()) }
     }
@@ -187,13 +187,12 @@ impl View<'_> {
             _ if self.confinement.read_only => Err(FsError::ReadOnly),
             AttrCommand::SetAttr { inode, change, session } => {
                 let row = self.need(*inode)?;
-                let checked = self
-                    .apply_rule((*inode, &row), |actor, attr, acl| actor.check_set_attr(attr, acl, change));
+                let checked =
+                    self.apply_rule(*inode, &row, |actor, attr, acl| actor.check_set_attr(attr, acl, change));
                 let Some(change) = checked.transpose()? else { return unchanged(Ok(())) };
                 let before = change.size.map_or_else(Vec::new, |_| self.dropping_privileges(*inode));
                 // A mode that comes with a truncation must not bring the dropped bits back.
-                let foreign =
-                    self.apply_rule((*inode, &row), |actor, attr, _| actor.foreign_set_id_bits(attr));
+                let foreign = self.apply_rule(*inode, &row, |actor, attr, _| actor.foreign_set_id_bits(attr));
                 let dropped = foreign.filter(|_| change.size.is_some()).unwrap_or(0);
                 let change = SetAttr { mode: change.mode.map(|mode| mode & !dropped), ..change };
                 let command = AttrCommand::SetAttr { inode: *inode, change, session: *session };

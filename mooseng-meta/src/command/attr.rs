@@ -152,7 +152,7 @@ impl AttrCommand {
             }
             Self::RemoveXattr { inode, name } => xattr::remove(t, stamp, *inode, name),
             Self::SetAcl { inode, kind, value, clears_set_gid } => {
-                acl::set(t, stamp, *inode, (*kind, value), *clears_set_gid).map(Reply::Attr)
+                acl::set(t, stamp, *inode, *kind, value, *clears_set_gid).map(Reply::Attr)
             }
             Self::SetAccessTime { inode, previous, atime } => {
                 Ok(attr::set_access_time(t, *inode, *previous, *atime))

@@ -142,10 +142,10 @@ impl CellCommand {
                 cell::create(t, stamp, path, region, voters, *after)
             }
             Self::AddMirror { junction, region, voters, settings, after } => {
-                mirror_map::add(t, (*junction, region), voters, *settings, *after)
+                mirror_map::add(t, *junction, region, voters, *settings, *after)
             }
             Self::CreateShared { path, sites, settings, after } => {
-                shared_map::create(t, stamp, path, (sites, *settings), *after)
+                shared_map::create(t, stamp, path, sites, *settings, *after)
             }
             Self::SetMirror { cell, settings } => mirror_map::set(t, *cell, *settings),
             Self::SetPrimary { role } => mirror_map::set_primary(t, *role),

@@ -216,14 +216,14 @@ impl ContentCommand {
                 commit::commit(t, *session, *inode, update, chunks)
             }
             Self::CommitPacked { session, inode, chunk, length } => {
-                chunk_reservation::commit(t, stamp, *session, *inode, (*chunk, *length))
+                chunk_reservation::commit(t, stamp, *session, *inode, *chunk, *length)
             }
             Self::WriteInline { inode, offset, append, data } => {
                 inline::write(t, stamp, *inode, place_of(*offset, *append), data)
             }
             Self::ReleaseLease { session, inode, indexes } => lease::release(t, *session, *inode, indexes),
             Self::JoinChain { session, inode, chunk, granted, server, shard } => {
-                grant::join_chain(t, (*session, *inode), (*chunk, *granted), *server, *shard)
+                grant::join_chain(t, *session, *inode, *chunk, *granted, *server, *shard)
             }
             Self::Fallocate(it) => it.run(t, stamp),
         }

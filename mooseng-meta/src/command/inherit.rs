@@ -50,8 +50,7 @@ impl InheritCommand {
         match self {
             Self::Rows { from, rows } => inherit::rows(t, *from, rows),
             Self::Bootstrap { settings, region, slot, directory, mirror_of, member } => {
-                let response =
-                    inherit::bootstrap(t, stamp, *settings, (region, *slot), directory, *mirror_of)?;
+                let response = inherit::bootstrap(t, stamp, *settings, region, *slot, directory, *mirror_of)?;
                 if let Some(new) = member {
                     members::join(t, new);
                 }

@@ -82,7 +82,7 @@ impl InstallCommand {
         match &self.step {
             InstallStep::Begin { cut, base } => install::begin(t, source, *cut, *base),
             InstallStep::Stage { snapshot, records_before, records, position, is_last } => {
-                install::stage(t, source, (*snapshot, *records_before), records, (position, *is_last))
+                install::stage(t, source, *snapshot, *records_before, records, position, *is_last)
             }
             InstallStep::Publish { snapshot } => install::publish(t, source, *snapshot, INSTALL_ROWS_MAX),
             InstallStep::Install => install::install(t, stamp, source, INSTALL_ROWS_MAX),

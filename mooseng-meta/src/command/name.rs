@@ -222,7 +222,8 @@ impl NameCommand {
                     reserve::reservation_of(t, inode)?;
                 }
                 let parent = lost_found::resolve_or_create(t, stamp, *parent)?;
-                create::create(t, stamp, (parent, name), (&object, target, *umasked), reserved)
+                let options = create::Options { target: target.clone(), umasked: *umasked, reserved };
+                create::create(t, stamp, parent, name, &object, options)
             }
             Self::Link { inode, new_parent, new_name } => {
                 create::link(t, stamp, *inode, *new_parent, new_name)
@@ -242,13 +243,13 @@ impl NameCommand {
             Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
                 let (kind, mode, uid, gid) = (FileKind::File, *mode, *uid, *gid);
                 let file = NewObject { kind, mode, uid, gid, rdev: 0, target_bytes: 0 };
-                unnamed::create(t, stamp, *parent, (&file, *umasked), *is_linkable)
+                unnamed::create(t, stamp, *parent, &file, *umasked, *is_linkable)
             }
             Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
                 let old = rename::Place { dir: *parent, name };
                 let new = rename::Place { dir: *new_parent, name: new_name };
                 let mode = if *no_replace { RenameMode::NoReplace } else { RenameMode::Replace };
-                rename::leaving_whiteout(t, stamp, (old, new), mode, (*uid, *gid))
+                rename::leaving_whiteout(t, stamp, old, new, mode, *uid, *gid)
             }
             Self::Resolve(it) => conflict::resolve(t, stamp, it),
             Self::RemoveAs { uid, change } => {

@@ -61,10 +61,8 @@ impl StageCommand {
         for step in &self.steps {
             match step {
                 StageStep::Allocate(wanted, servers) => stage::allocate(t, self.source, wanted, servers),
-                StageStep::Commit(at, chunk, servers) => {
-                    stage::commit(t, (self.source, *at), *chunk, servers)
-                }
-                StageStep::Drop(at, chunk) => stage::drop_chunk(t, (self.source, *at), *chunk),
+                StageStep::Commit(at, chunk, servers) => stage::commit(t, self.source, *at, *chunk, servers),
+                StageStep::Drop(at, chunk) => stage::drop_chunk(t, self.source, *at, *chunk),
                 _ if t.format_version < FormatVersion::RESILIENCE => {}
                 StageStep::Replace(at) => stage::replace(t, self.source, *at),
                 StageStep::Omit(at, cause) => install::omit(t, self.source, *at, *cause),

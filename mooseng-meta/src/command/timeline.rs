@@ -38,7 +38,7 @@ impl From<TimelineCommand> for Command {
 impl TimelineCommand {
     pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
         match self {
-            Self::Begin { number, id, start, ended } => timeline::begin(t, (*number, *id), *start, ended),
+            Self::Begin { number, id, start, ended } => timeline::begin(t, *number, *id, *start, ended),
             Self::Confirm => Ok(timeline::confirm(t)),
         }
     }

@@ -114,7 +114,7 @@ fn run_command(t: &mut Tables, command: &Command, stamp: TimeNs) -> Result<Reply
             session, inode, index, candidates, failed, ..
         }) => grant_write(t, *session, grant::Place { inode: *inode, index: *index }, candidates, failed),
         Command::Attr(AttrCommand::SetXattr { inode, name, value, mode }) => {
-            set_xattr(t, stamp, *inode, (name, value), *mode)
+            set_xattr(t, stamp, *inode, name, value, *mode)
         }
         Command::Attr(AttrCommand::SetAttr { inode, change, session }) => {
             if let Some(size) = change.size {
@@ -168,7 +168,8 @@ fn set_xattr(
     t: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
-    (name, value): (&Bytes, &Bytes),
+    name: &Bytes,
+    value: &Bytes,
     mode: XattrMode,
 ) -> Result<Reply, FsError> {
     let mut row = t.need(inode)?;

@@ -28,7 +28,8 @@ pub(crate) fn set(
     t: &mut Tables,
     stamp: TimeNs,
     inode: InodeId,
-    (kind, value): (AclKind, &[u8]),
+    kind: AclKind,
+    value: &[u8],
     clears_set_gid: bool,
 ) -> Result<Attributes, FsError> {
     let mut row = t.need(inode)?;

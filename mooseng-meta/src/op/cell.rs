@@ -1,6 +1,5 @@
 //! Changes to the cell map, with the pins of its directories, and to a cell's own state.
 
-use bytes::Bytes;
 use mooseng_types::region::check_name;
 use mooseng_types::{
     CellId, FileKind, FileName, FormatVersion, FsError, InodeFlags, InodeId, NewObject, TimeNs,
@@ -92,7 +91,7 @@ fn empty_directory(
         return if is_empty { Ok(dentry.inode) } else { Err(FsError::NotEmpty) };
     }
     let new = NewObject { kind: FileKind::Directory, mode, uid, gid, rdev: 0, target_bytes: 0 };
-    match create::create(t, stamp, (parent, name), (&new, &Bytes::new(), 0), None)? {
+    match create::create(t, stamp, parent, name, &new, create::Options::default())? {
         Reply::Attr(attr) => Ok(attr.inode),
         _ => Err(FsError::Io),
     }

@@ -118,7 +118,8 @@ pub(crate) fn commit(
     stamp: TimeNs,
     session: SessionId,
     inode: InodeId,
-    (chunk, length): (ChunkId, u32),
+    chunk: ChunkId,
+    length: u32,
 ) -> Result<Reply, FsError> {
     if t.format_version < FormatVersion::PACKED {
         return Err(FsError::NotSupported);

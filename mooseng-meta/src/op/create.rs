@@ -51,20 +51,33 @@ pub(super) fn row_of(attr: &Attributes, parent: InodeId, class: ClassId) -> Inod
     }
 }
 
-/// Creates an object, using its [reserved](super::reserve) inode number if there is one.
+/// What a client may specify beyond a [`NewObject`].
+#[derive(Default)]
+pub(crate) struct Options {
+    /// The target of a symbolic link.
+    pub(crate) target: Bytes,
+    /// The permission bits that the umask removed. A default ACL overrides the umask.
+    pub(crate) umasked: u16,
+    /// A [reserved](super::reserve) inode number to use.
+    pub(crate) reserved: Option<InodeId>,
+}
+
+/// Creates an object.
 pub(crate) fn create(
     t: &mut Tables,
     stamp: TimeNs,
-    (parent, name): (InodeId, &FileName),
-    (new, target, umasked): (&NewObject, &Bytes, u16),
-    reserved: Option<InodeId>,
+    parent: InodeId,
+    name: &FileName,
+    new: &NewObject,
+    options: Options,
 ) -> Result<Reply, FsError> {
+    let Options { target, umasked, reserved } = options;
     let mut dir = t.need_live_dir(parent)?;
     if t.rows.contains(&key::dentry(parent, name)) {
         return Err(FsError::Exists);
     }
     dir.flags.check_mutable()?;
-    check(new.kind, target)?;
+    check(new.kind, &target)?;
     let is_dir = new.kind == FileKind::Directory;
     if is_dir && dir.nlink == u32::MAX {
         return Err(FsError::TooManyLinks);
@@ -80,7 +93,7 @@ pub(crate) fn create(
     t.join_class(row.class);
     t.put_inode(inode, &row);
     if !target.is_empty() {
-        t.rows.put(&key::target(inode), target.clone());
+        t.rows.put(&key::target(inode), target);
     }
     t.put_dentry(parent, name, Dentry { inode, kind: new.kind });
     dir.size += 1;
@@ -113,7 +126,7 @@ pub(crate) fn link(
     }
 
     unnamed::end(t, inode, &mut row);
-    places::linked(t, (inode, &row), parent, name);
+    places::linked(t, inode, &row, parent, name);
     row.nlink += 1;
     row.place_in(parent, t.format_version);
     row.ctime = stamp;

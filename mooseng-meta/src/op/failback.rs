@@ -76,7 +76,7 @@ fn visit_next(
             }
         };
         links::link(t, directory, &local::free_name(t, directory, &name), copy);
-        remove_name(t, (parent, &name), inode, copy);
+        remove_name(t, parent, &name, inode, copy);
     }
     walk.path[depth - 1].next = [&key::dentry(parent, &name)[..], &[0]].concat();
     if row.is_dir() && !local::is_local(t, inode) {
@@ -171,7 +171,7 @@ fn end_leases(t: &mut Tables, inode: InodeId, size: u64) {
 }
 
 /// Removes an original's name, and with the last one the object, even if it is open: it no longer has its content.
-fn remove_name(t: &mut Tables, (parent, name): (InodeId, &FileName), inode: InodeId, copy: InodeId) {
+fn remove_name(t: &mut Tables, parent: InodeId, name: &FileName, inode: InodeId, copy: InodeId) {
     links::unlink(t, parent, name, inode);
     if !links::is_unnamed(t, inode) {
         return t.rows.put(&key::failback_copy(inode), Number(copy.raw()).encode().into());

@@ -60,7 +60,7 @@ pub(crate) fn grant(
     let Some((chunk, mut row)) = t.chunk_at(place.inode, place.index) else {
         let chosen = new_chain(t, servers)?;
         let chunk = t.new_chunk()?;
-        return Ok(begin(t, session, place, (chunk, Layout::Copies(chosen)), None, attr));
+        return Ok(begin(t, session, place, chunk, Layout::Copies(chosen), None, attr));
     };
     if row.held_by_another(Some(session)).is_some() || !t.pins_on(chunk, &row).is_empty() {
         return Err(FsError::LeaseHeld);
@@ -68,9 +68,9 @@ pub(crate) fn grant(
     if row.layout.code().is_some() {
         return match row.lease {
             None if t.format_version >= FormatVersion::PATCHES => {
-                patch(t, session, place, (chunk, row), servers, attr)
+                patch(t, session, place, chunk, row, servers, attr)
             }
-            _ => renew_shards(t, session, (chunk, row), servers, attr),
+            _ => renew_shards(t, session, chunk, row, servers, attr),
         };
     }
     // Such a chunk exists only until the leader notices that a server has changed its region.
@@ -95,7 +95,7 @@ pub(crate) fn grant(
         Placement::Replace(chosen) => {
             let (fresh, below) = (t.new_chunk()?, row.below.take());
             t.kill_chunk(chunk, row);
-            return Ok(begin(t, session, place, (fresh, Layout::Copies(chosen)), below, attr));
+            return Ok(begin(t, session, place, fresh, Layout::Copies(chosen), below, attr));
         }
         Placement::Keep(_) if row.granted.raw() == u32::MAX => return Err(FsError::Io),
         Placement::Keep(kept) => kept,
@@ -135,15 +135,17 @@ pub(crate) fn grant_shards(
         return grant(t, session, place, servers);
     }
     let chunk = t.new_chunk()?;
-    Ok(begin(t, session, place, (chunk, layout.clone()), None, attr))
+    Ok(begin(t, session, place, chunk, layout.clone(), None, attr))
 }
 
 /// Renews the session's lease with a further copy, or with another server for a shard. If the lease has changed since
 /// the leader chose the server, its replica may lack data, and the holder must ask again.
 pub(crate) fn join_chain(
     t: &mut Tables,
-    (session, inode): (SessionId, InodeId),
-    (chunk, granted): (ChunkId, ChunkVersion),
+    session: SessionId,
+    inode: InodeId,
+    chunk: ChunkId,
+    granted: ChunkVersion,
     server: ServerId,
     shard: u8,
 ) -> Result<Reply, FsError> {
@@ -175,7 +177,8 @@ fn patch(
     t: &mut Tables,
     session: SessionId,
     place: Place,
-    (encoded, row): (ChunkId, ChunkRow),
+    encoded: ChunkId,
+    row: ChunkRow,
     servers: Servers<'_>,
     attr: Attributes,
 ) -> Result<Reply, FsError> {
@@ -184,7 +187,7 @@ fn patch(
     let below = PatchBase { chunk: encoded, patched: ByteRanges::new() };
     debug_assert!(row.below.is_none(), "an erasure-coded chunk is never a patch");
     let patch = t.new_chunk()?;
-    Ok(begin(t, session, place, (patch, Layout::Copies(chosen)), Some(below), attr))
+    Ok(begin(t, session, place, patch, Layout::Copies(chosen), Some(below), attr))
 }
 
 /// Invalidates full copies that are being decoded from the shards and the previous state of their patch.
@@ -202,7 +205,8 @@ fn invalidate_merge(t: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
 fn renew_shards(
     t: &mut Tables,
     session: SessionId,
-    (chunk, mut row): (ChunkId, ChunkRow),
+    chunk: ChunkId,
+    mut row: ChunkRow,
     servers: Servers<'_>,
     attr: Attributes,
 ) -> Result<Reply, FsError> {
@@ -213,7 +217,7 @@ fn renew_shards(
     if servers.nothing_written && !chosen.is_empty() && t.may_write_to(&chosen) {
         let (fresh, place) = (t.new_chunk()?, Place { inode: row.inode, index: row.index });
         t.kill_chunk(chunk, row);
-        return Ok(begin(t, session, place, (fresh, Layout::Copies(chosen)), None, attr));
+        return Ok(begin(t, session, place, fresh, Layout::Copies(chosen), None, attr));
     }
     if !servers.failed.is_empty() || servers.renew {
         if row.granted.raw() == u32::MAX {
@@ -286,7 +290,8 @@ fn begin(
     t: &mut Tables,
     session: SessionId,
     place: Place,
-    (chunk, layout): (ChunkId, Layout),
+    chunk: ChunkId,
+    layout: Layout,
     below: Option<PatchBase>,
     attr: Attributes,
 ) -> Reply {

@@ -37,7 +37,8 @@ pub(crate) fn bootstrap(
     t: &mut Tables,
     stamp: TimeNs,
     settings: Settings,
-    (region, slot): (&str, u8),
+    region: &str,
+    slot: u8,
     directory: &RootDirectory,
     mirror_of: Option<Role>,
 ) -> Result<Reply, FsError> {
@@ -59,7 +60,7 @@ pub(crate) fn bootstrap(
     }
     for (kind, value) in acls {
         // The value is valid, and the directory is new.
-        acl::set(t, stamp, root, (kind, value), false).ok();
+        acl::set(t, stamp, root, kind, value, false).ok();
     }
     t.take_slot(slot);
     if let Some(role) = mirror_of {

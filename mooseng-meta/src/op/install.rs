@@ -96,9 +96,11 @@ pub(crate) fn begin(
 pub(crate) fn stage(
     t: &mut Tables,
     source: CellId,
-    (snapshot, records_before): (u64, u64),
+    snapshot: u64,
+    records_before: u64,
     records: &[Record],
-    (position, is_last): (&StagePosition, bool),
+    position: &StagePosition,
+    is_last: bool,
 ) -> Result<(), FsError> {
     check_role(t, source)?;
     let (installed, mut round) = need_round(t, source)?;
@@ -110,7 +112,7 @@ pub(crate) fn stage(
         return Err(FsError::Invalid);
     }
     if t.is_shared() {
-        merge::store(t, source, &mut round, (records, is_last))?;
+        merge::store(t, source, &mut round, records, is_last)?;
     } else {
         staging::store(t, source, records_before, records)?;
     }

@@ -42,7 +42,7 @@ pub(super) fn link(t: &mut Tables, parent: InodeId, name: &FileName, inode: Inod
     if is_unnamed(t, inode) {
         t.rows.delete(&key::install::unnamed(inode));
     }
-    places::linked(t, (inode, &row), parent, name);
+    places::linked(t, inode, &row, parent, name);
     row.nlink += u32::from(!row.is_dir());
     row.place_in(parent, t.format_version);
     t.put_inode(inode, &row);

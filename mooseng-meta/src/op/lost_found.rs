@@ -2,7 +2,6 @@
 //!
 //! For a confined session the alias stands for its export's subdirectory, the only part that it can see.
 
-use bytes::Bytes;
 use mooseng_types::{ExportId, FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
 use super::create;
@@ -62,7 +61,7 @@ pub(crate) fn resolve_or_create(t: &mut Tables, stamp: TimeNs, parent: InodeId) 
 fn create_in(t: &mut Tables, stamp: TimeNs, parent: InodeId, name: &FileName) -> Result<InodeId, FsError> {
     let uid = t.need(t.cell.root())?.uid;
     let new = NewObject { kind: FileKind::Directory, mode: 0o700, uid, gid: 0, rdev: 0, target_bytes: 0 };
-    match create::create(t, stamp, (parent, name), (&new, &Bytes::new(), 0), None)? {
+    match create::create(t, stamp, parent, name, &new, create::Options::default())? {
         Reply::Attr(attr) => Ok(attr.inode),
         _ => Err(FsError::Io),
     }

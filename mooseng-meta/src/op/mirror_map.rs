@@ -12,7 +12,8 @@ use crate::tables::Tables;
 /// Adds a cell to a junction, in a region in which it has none.
 pub(crate) fn add(
     t: &mut Tables,
-    (junction, region): (CellId, &str),
+    junction: CellId,
+    region: &str,
     voters: &[u64],
     settings: MirrorSettings,
     after: CellId,

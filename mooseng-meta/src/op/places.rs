@@ -58,12 +58,7 @@ pub(crate) fn record(t: &mut Tables, directory: InodeId, names: &[FileName]) {
 }
 
 /// Handles a further name of an object, or its first one after it had none. `before` is its row without that name.
-pub(crate) fn linked(
-    t: &mut Tables,
-    (inode, before): (InodeId, &InodeRow),
-    directory: InodeId,
-    name: &FileName,
-) {
+pub(crate) fn linked(t: &mut Tables, inode: InodeId, before: &InodeRow, directory: InodeId, name: &FileName) {
     if before.is_dir() || before.nlink == 0 {
         return end_deletion(t, inode);
     }
@@ -79,7 +74,7 @@ pub(crate) fn linked(
 }
 
 /// Handles the new name of a renamed object, whose row is up to date.
-pub(crate) fn moved(t: &mut Tables, (inode, row): (InodeId, &InodeRow), directory: InodeId, name: &FileName) {
+pub(crate) fn moved(t: &mut Tables, inode: InodeId, row: &InodeRow, directory: InodeId, name: &FileName) {
     if row.parent.raw() == 0 && needs_links(t, inode, directory) {
         put_link(t, inode, directory, name.as_bytes());
     }

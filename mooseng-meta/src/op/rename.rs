@@ -1,6 +1,5 @@
 //! Renames and exchanges directory entries.
 
-use bytes::Bytes;
 use mooseng_types::{FileKind, FileName, FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
 use super::places;
@@ -80,8 +79,8 @@ pub(crate) fn rename(
         // If both names refer to the same object, rename(2) keeps both.
         (_, Some(existing)) if existing.inode == moved.inode => Ok(Reply::Done),
         (_, existing) if !may_move(from, to, existing.is_some()) => Err(FsError::NotPermitted),
-        (RenameMode::Exchange, Some(existing)) => exchange(t, stamp, (old, moved), (new, existing)),
-        (_, existing) => replace(t, stamp, (old, moved), new, existing),
+        (RenameMode::Exchange, Some(existing)) => exchange(t, stamp, old, moved, new, existing),
+        (_, existing) => replace(t, stamp, old, moved, new, existing),
     }
 }
 
@@ -89,9 +88,11 @@ pub(crate) fn rename(
 pub(crate) fn leaving_whiteout(
     t: &mut Tables,
     stamp: TimeNs,
-    (old, new): (Place<'_>, Place<'_>),
+    old: Place<'_>,
+    new: Place<'_>,
     mode: RenameMode,
-    (uid, gid): (u32, u32),
+    uid: u32,
+    gid: u32,
 ) -> Result<Reply, FsError> {
     // Once the rename has succeeded, only the lack of an inode number could refuse the whiteout.
     t.own_inode(t.counters.next_inode)?;
@@ -99,7 +100,7 @@ pub(crate) fn leaving_whiteout(
     // Two names of one object both stay.
     if t.dentry(old.dir, old.name).is_none() {
         let whiteout = NewObject { kind: FileKind::CharDevice, mode: 0, uid, gid, rdev: 0, target_bytes: 0 };
-        create::create(t, stamp, (old.dir, old.name), (&whiteout, &Bytes::new(), 0), None)?;
+        create::create(t, stamp, old.dir, old.name, &whiteout, create::Options::default())?;
     }
     Ok(Reply::Done)
 }
@@ -107,7 +108,8 @@ pub(crate) fn leaving_whiteout(
 fn replace(
     t: &mut Tables,
     stamp: TimeNs,
-    (old, moved): (Place<'_>, Dentry),
+    old: Place<'_>,
+    moved: Dentry,
     new: Place<'_>,
     existing: Option<Dentry>,
 ) -> Result<Reply, FsError> {
@@ -144,8 +146,10 @@ fn replace(
 fn exchange(
     t: &mut Tables,
     stamp: TimeNs,
-    (old, moved): (Place<'_>, Dentry),
-    (new, existing): (Place<'_>, Dentry),
+    old: Place<'_>,
+    moved: Dentry,
+    new: Place<'_>,
+    existing: Dentry,
 ) -> Result<Reply, FsError> {
     check_move(t, moved, old.dir, new.dir)?;
     check_move(t, existing, new.dir, old.dir)?;
@@ -167,5 +171,5 @@ fn put_moved(t: &mut Tables, stamp: TimeNs, dentry: Dentry, place: Place<'_>) {
     row.ctime = stamp;
     row.place_in(place.dir, t.format_version);
     t.put_inode(dentry.inode, &row);
-    places::moved(t, (dentry.inode, &row), place.dir, place.name);
+    places::moved(t, dentry.inode, &row, place.dir, place.name);
 }

@@ -16,7 +16,8 @@ pub(crate) fn create(
     t: &mut Tables,
     stamp: TimeNs,
     path: &[(InodeId, FileName)],
-    (sites, settings): (&[MemberSite], MirrorSettings),
+    sites: &[MemberSite],
+    settings: MirrorSettings,
     after: CellId,
 ) -> Result<Reply, FsError> {
     let regions: BTreeSet<_> =

@@ -180,7 +180,7 @@ pub(crate) fn merge_rows(t: &mut Tables, mut rows_left: usize) {
         });
         for key in keys {
             if let Some(previous) = previous {
-                pass_image(t, &key, (id, previous), keeps_values);
+                pass_image(t, &key, id, previous, keeps_values);
             }
             t.rows.delete_image(id, &key);
         }
@@ -194,7 +194,7 @@ pub(crate) fn merge_rows(t: &mut Tables, mut rows_left: usize) {
 }
 
 /// Copies an image to the previous table, unless that has an older one or no use for it.
-fn pass_image(t: &mut Tables, key: &[u8], (from, to): (SnapshotId, SnapshotId), keeps_values: bool) {
+fn pass_image(t: &mut Tables, key: &[u8], from: SnapshotId, to: SnapshotId, keeps_values: bool) {
     let is_needed = keeps_values || key::versioned(key) == Some(Versioned::Listed);
     if !is_needed || t.rows.image(to, key).is_some() {
         return;

@@ -84,7 +84,7 @@ pub(crate) fn allocate(t: &mut Tables, source: CellId, wanted: &WantedExtent, se
     t.rows.put(&imported_key(chunk), tag.into());
 }
 
-pub(crate) fn commit(t: &mut Tables, (source, at): (CellId, Position), chunk: ChunkId, stored: &[ServerId]) {
+pub(crate) fn commit(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId, stored: &[ServerId]) {
     let Some((_, mut row)) = t.staged_at(source, at).filter(|(it, row)| *it == chunk && row.is_uncommitted())
     else {
         return;
@@ -97,7 +97,7 @@ pub(crate) fn commit(t: &mut Tables, (source, at): (CellId, Position), chunk: Ch
     }
 }
 
-pub(crate) fn drop_chunk(t: &mut Tables, (source, at): (CellId, Position), chunk: ChunkId) {
+pub(crate) fn drop_chunk(t: &mut Tables, source: CellId, at: Position, chunk: ChunkId) {
     if let Some((_, row)) = t.staged_at(source, at).filter(|(it, _)| *it == chunk) {
         t.rows.delete(&position_key(source, at));
         t.kill_row(chunk, row);
@@ -180,7 +180,7 @@ impl Tables {
     pub(crate) fn discard_staged(&mut self, source: CellId, limit: usize) -> bool {
         let staged = self.rows.collect(&positions(source), &[], limit.saturating_add(1), parse);
         for it in staged.iter().take(limit) {
-            drop_chunk(self, (source, it.position), it.chunk);
+            drop_chunk(self, source, it.position, it.chunk);
         }
         staged.len() <= limit
     }

@@ -23,7 +23,8 @@ const REMAINDER_DIVISOR: u64 = 128;
 /// Begins the timeline with this number and id, and closes the `ended` sessions.
 pub(crate) fn begin(
     t: &mut Tables,
-    (number, id): (u64, u64),
+    number: u64,
+    id: u64,
     start: Start,
     ended: &[SessionId],
 ) -> Result<Reply, FsError> {

@@ -15,7 +15,8 @@ pub(crate) fn create(
     t: &mut Tables,
     stamp: TimeNs,
     parent: InodeId,
-    (new, umasked): (&NewObject, u16),
+    new: &NewObject,
+    umasked: u16,
     is_linkable: bool,
 ) -> Result<Reply, FsError> {
     let dir = t.need_dir(parent)?;

@@ -76,7 +76,7 @@ impl<'a> View<'a> {
         inode: InodeId,
         rule: impl FnOnce(Actor<'_>, &Attributes, Option<&Acl>) -> Result<(), FsError>,
     ) -> Result<(), FsError> {
-        self.apply_rule((inode, &self.need(inode)?), rule).unwrap_or(Ok(()))
+        self.apply_rule(inode, &self.need(inode)?, rule).unwrap_or(Ok(()))
     }
 
     /// Checks that mode and ACL grant the `wanted` permissions.
@@ -133,7 +133,8 @@ impl<'a> View<'a> {
     /// Evaluates a rule for an object, visible or not. Returns `None` without squash.
     pub(crate) fn apply_rule<T>(
         &self,
-        (inode, row): (InodeId, &InodeRow),
+        inode: InodeId,
+        row: &InodeRow,
         rule: impl FnOnce(Actor<'_>, &Attributes, Option<&Acl>) -> T,
     ) -> Option<T> {
         let actor = self.confinement.actor()?;
@@ -178,7 +179,7 @@ impl<'a> View<'a> {
             }
             path.push(at);
             let Some(row) = self.t.inode(at).filter(|row| row.is_dir() && row.nlink > 0) else { break false };
-            let passes = self.apply_rule((at, &row), |actor, attr, acl| {
+            let passes = self.apply_rule(at, &row, |actor, attr, acl| {
                 actor.has_uid(attr.uid) || actor.permits(attr, acl, SEARCH)
             });
             match row.parent {

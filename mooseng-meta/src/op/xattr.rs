@@ -47,7 +47,7 @@ pub(crate) fn set(t: &mut Tables, stamp: TimeNs, inode: InodeId, new: Value<'_>)
     check(new.name, new.value)?;
     if let Some(kind) = acl::kind_of(t, new.name) {
         // Linux ignores `XATTR_CREATE` and `XATTR_REPLACE` for ACLs.
-        return acl::set(t, stamp, inode, (kind, new.value), false).map(|_| Reply::Done);
+        return acl::set(t, stamp, inode, kind, new.value, false).map(|_| Reply::Done);
     }
     row.flags.check_unrestricted()?;
     let place = key::xattr(inode, new.name);
@@ -75,7 +75,7 @@ pub(crate) fn remove(t: &mut Tables, stamp: TimeNs, inode: InodeId, name: &Bytes
     row.flags.check_unrestricted()?;
     if !t.rows.contains(&place) {
         let kind = acl::kind_of(t, name).ok_or(FsError::NoAttribute)?;
-        return acl::set(t, stamp, inode, (kind, &[]), false).map(|_| Reply::Done);
+        return acl::set(t, stamp, inode, kind, &[], false).map(|_| Reply::Done);
     }
 
     t.rows.delete(&place);

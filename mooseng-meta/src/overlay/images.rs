@@ -196,7 +196,8 @@ impl Overlay {
     /// no values.
     pub(crate) fn changed_page(
         &self,
-        (since, until): (SnapshotId, Option<SnapshotId>),
+        since: SnapshotId,
+        until: Option<SnapshotId>,
         prefix: &[u8],
         from: &[u8],
         limit: usize,

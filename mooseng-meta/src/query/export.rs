@@ -141,7 +141,7 @@ impl Export<'_> {
             ),
             Some(base) => each_row(
                 from,
-                |from| rows.changed_page((base, Some(snapshot)), table, from, SCAN_ROWS),
+                |from| rows.changed_page(base, Some(snapshot), table, from, SCAN_ROWS),
                 |key, _| visit(self, key, rows.get_as_of(snapshot, key)),
             ),
         }

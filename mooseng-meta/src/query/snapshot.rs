@@ -33,7 +33,7 @@ impl MetaState {
         limit: usize,
     ) -> Option<Vec<InodeId>> {
         self.snapshots().is_kept(since).then(|| {
-            let page = self.tables.rows.changed_page((since, None), b"i", &key::inode(from), limit.max(1));
+            let page = self.tables.rows.changed_page(since, None, b"i", &key::inode(from), limit.max(1));
             page.rows.keys().take(limit).map(|key| InodeId::from_raw(key::number_at(key, 1))).collect()
         })
     }

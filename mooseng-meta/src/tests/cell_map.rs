@@ -34,11 +34,7 @@ fn removal(cell: CellId) -> CellCommand {
     CellCommand::Remove { cell, only_if_creating: false }
 }
 
-fn rename(
-    (parent, name): (InodeId, &str),
-    (new_parent, new): (InodeId, &str),
-    mode: RenameMode,
-) -> NameCommand {
+fn rename(parent: InodeId, name: &str, new_parent: InodeId, new: &str, mode: RenameMode) -> NameCommand {
     NameCommand::Rename { parent, name: World::name(name), new_parent, new_name: World::name(new), mode }
 }
 
@@ -92,11 +88,11 @@ fn pinned_directories_keep_their_names() {
     let busy: [Command; 10] = [
         rmdir.into(),
         delegated.into(),
-        rename((ROOT, "a"), (ROOT, "b"), RenameMode::Replace).into(),
-        rename((ROOT, "other"), (above, "j"), RenameMode::Replace).into(),
-        rename((ROOT, "other"), (above, "j"), RenameMode::Exchange).into(),
-        rename((ROOT, "a"), (ROOT, "other"), RenameMode::Exchange).into(),
-        rename((above, "file"), (junction, "file"), RenameMode::Replace).into(),
+        rename(ROOT, "a", ROOT, "b", RenameMode::Replace).into(),
+        rename(ROOT, "other", above, "j", RenameMode::Replace).into(),
+        rename(ROOT, "other", above, "j", RenameMode::Exchange).into(),
+        rename(ROOT, "a", ROOT, "other", RenameMode::Exchange).into(),
+        rename(above, "file", junction, "file", RenameMode::Replace).into(),
         World::create(junction, "new", FileKind::File).into(),
         NameCommand::Link { inode: file, new_parent: junction, new_name: World::name("link") }.into(),
         creation(&[(ROOT, "a"), (above, "j"), (junction, "nested")]).into(),
@@ -104,7 +100,7 @@ fn pinned_directories_keep_their_names() {
     for command in busy {
         world.refused(FsError::InUse, command);
     }
-    world.done(rename((above, "file"), (ROOT, "file"), RenameMode::Replace));
+    world.done(rename(above, "file", ROOT, "file", RenameMode::Replace));
 }
 
 #[test]

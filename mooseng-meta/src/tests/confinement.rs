@@ -50,10 +50,7 @@ fn tree(state: &MetaState, top: InodeId) -> BTreeMap<(InodeId, Vec<u8>), InodeId
 /// Whether the confined session acts, what it does, and indexes of two objects and two names.
 type Step = (bool, u8, [usize; 4]);
 
-fn command_of(
-    (_, what, [x, y, name, other]): Step,
-    (objects, directories): (&[InodeId], &[InodeId]),
-) -> Command {
+fn command_of((_, what, [x, y, name, other]): Step, objects: &[InodeId], directories: &[InodeId]) -> Command {
     let (parent, new_parent) = (directories[x % directories.len()], directories[y % directories.len()]);
     let (text, new_name) = (NAMES[name % 3], World::name(NAMES[other % 3]));
     let rename = |mode| NameCommand::Rename {
@@ -100,7 +97,7 @@ proptest! {
                 }
                 (is_confined, ..) => {
                     let request = Request { id: RequestId { session, seq }, acked_below: seq };
-                    world.request(is_confined.then_some(request), command_of(step, (&objects, &directories)))
+                    world.request(is_confined.then_some(request), command_of(step, &objects, &directories))
                 }
             };
             match response {

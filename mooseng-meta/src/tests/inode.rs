@@ -26,7 +26,7 @@ fn link(inode: InodeId, new_parent: InodeId, name: &str) -> NameCommand {
     NameCommand::Link { inode, new_parent, new_name: World::name(name) }
 }
 
-fn whiteout(from: &str, (new_parent, to): (InodeId, &str), no_replace: bool) -> NameCommand {
+fn whiteout(from: &str, new_parent: InodeId, to: &str, no_replace: bool) -> NameCommand {
     let (name, new_name) = (World::name(from), World::name(to));
     NameCommand::Whiteout { parent: ROOT, name, new_parent, new_name, no_replace, uid: 5, gid: 6 }
 }
@@ -37,7 +37,7 @@ fn commands_need_format_version_16_and_keep_their_bytes() {
     let read = AttrCommand::SetAccessTime { inode: ROOT, previous, atime };
     let samples: [(Command, &[u8]); 3] = [
         (unnamed(true).into(), &[140, 1, 0x80, 3, 0o22, 1, 2, 1]),
-        (whiteout("a", (ROOT, "b"), true).into(), &[141, 1, 1, b'a', 1, 1, b'b', 1, 5, 6]),
+        (whiteout("a", ROOT, "b", true).into(), &[141, 1, 1, b'a', 1, 1, b'b', 1, 5, 6]),
         (read.into(), &[142, 1, 3, 0, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0]),
     ];
     for (command, bytes) in samples {
@@ -83,11 +83,11 @@ fn linked_file_leaves_no_orphan_row_in_store() {
 fn whiteout_appears_only_if_name_moves() {
     let mut world = world();
     let [file, _] = ["a", "b"].map(|name| world.make(ROOT, name, FileKind::File));
-    world.refused(FsError::Exists, whiteout("a", (ROOT, "b"), true));
+    world.refused(FsError::Exists, whiteout("a", ROOT, "b", true));
     world.attr(link(file, ROOT, "same"));
-    world.done(whiteout("a", (ROOT, "same"), false));
+    world.done(whiteout("a", ROOT, "same", false));
     assert_eq!(world.lookup(ROOT, "a").unwrap().inode, file);
-    world.done(whiteout("a", (ROOT, "b"), false));
+    world.done(whiteout("a", ROOT, "b", false));
     let Attributes { kind, mode, rdev, uid, gid, .. } = world.lookup(ROOT, "a").unwrap();
     assert_eq!((kind, mode, rdev, uid, gid), (FileKind::CharDevice, 0, 0, 5, 6));
     assert_eq!(world.lookup(ROOT, "b").unwrap().inode, file);
@@ -112,7 +112,7 @@ fn file_records_directory_of_its_only_name() {
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::POSIX });
     let new = world.make(ROOT, "new", FileKind::File);
     assert_eq!([old, new].map(|file| world.state.directory_of(file)), [Ok(None), Ok(Some(ROOT))]);
-    world.done(whiteout("old", (directory, "old"), true));
+    world.done(whiteout("old", directory, "old", true));
     world.attr(link(new, directory, "new"));
     world.done(World::unlink(ROOT, "new"));
     assert_eq!([old, new].map(|file| world.state.directory_of(file)), [Ok(Some(directory)), Ok(None)]);

@@ -26,7 +26,7 @@ const ROOT: InodeId = PRIMARY.root();
 const DIR: FileKind = FileKind::Directory;
 const FILE: FileKind = FileKind::File;
 
-fn rename(world: &mut World, (parent, name): (InodeId, &str), (new_parent, new_name): (InodeId, &str)) {
+fn rename(world: &mut World, parent: InodeId, name: &str, new_parent: InodeId, new_name: &str) {
     let (name, new_name) = (World::name(name), World::name(new_name));
     let response =
         world.run(NameCommand::Rename { parent, name, new_parent, new_name, mode: RenameMode::Replace });
@@ -54,7 +54,7 @@ fn small_round_installs_in_one_entry_and_keeps_unchanged_chunks() {
     let (before, version) =
         (chunks(&pair.mirror, copy), pair.mirror.state.attributes(copy).unwrap().content_version);
     let dir = pair.primary.make(ROOT, "d", DIR);
-    rename(&mut pair.primary, (ROOT, "f"), (dir, "g"));
+    rename(&mut pair.primary, ROOT, "f", dir, "g");
     write(&mut pair.primary, file, 1, 200);
     let snapshot = pair.begin(false).raw();
     pair.mirror.refused(FsError::Stale, step(InstallStep::Publish { snapshot }));
@@ -83,7 +83,7 @@ fn replaced_name_never_disappears_and_its_file_stays_readable() {
     let (mut pair, _, copy) = with_file();
     for is_full in [false, true] {
         pair.primary.make(ROOT, "new", FILE);
-        rename(&mut pair.primary, (ROOT, "new"), (ROOT, "f"));
+        rename(&mut pair.primary, ROOT, "new", ROOT, "f");
         let snapshot = pair.begin(is_full);
         pair.stage(4096);
         pair.install(snapshot, 1, |mirror| assert!(find(mirror, "f").is_ok()));
@@ -103,8 +103,8 @@ fn parent_and_child_directories_change_places() {
         let inner = pair.primary.make(outer, "b", DIR);
         pair.primary.make(inner, "f", FILE);
         pair.round(false);
-        rename(&mut pair.primary, (outer, "b"), (ROOT, "b"));
-        rename(&mut pair.primary, (ROOT, "a"), (inner, "a"));
+        rename(&mut pair.primary, outer, "b", ROOT, "b");
+        rename(&mut pair.primary, ROOT, "a", inner, "a");
         pair.round(is_full);
         pair.assert_equal();
     }

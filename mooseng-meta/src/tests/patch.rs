@@ -44,7 +44,7 @@ fn full_copy(chunk: ChunkId, raw: u32) -> RepairCommand {
 /// Writes some bytes and releases the lease.
 fn write(world: &mut World, file: InodeId, size: u64, written: &[(u32, u32)]) -> WriteGrant {
     let grant = world.grant(file, 0);
-    world.attr(world.commit_written(file, size, 0, &grant, (true, &ranges(written))));
+    world.attr(world.commit_written(file, size, 0, &grant, true, &ranges(written)));
     grant
 }
 
@@ -69,9 +69,9 @@ fn write_to_encoded_chunk_creates_patch_with_ranges() {
     assert!(grant.fresh && grant.chunk != encoded);
     assert_eq!(grant.servers, servers(&[1, 2, 3]));
     let first = ranges(&[(10, 20)]);
-    world.attr(world.commit_written(file, 1000, 0, &grant, (false, &first)));
+    world.attr(world.commit_written(file, 1000, 0, &grant, false, &first));
     let second = ranges(&[(15, 30), (900, 2000)]);
-    world.attr(world.commit_written(file, 2000, 0, &grant, (true, &second)));
+    world.attr(world.commit_written(file, 2000, 0, &grant, true, &second));
     assert_eq!(patched(&world, grant.chunk), ranges(&[(10, 30), (900, 2000)]));
     assert_eq!(chunks(&world, file), [grant.chunk, encoded]);
     assert_eq!(world.grant(file, 0).chunk, grant.chunk, "another writer reuses the patch");
@@ -110,13 +110,13 @@ fn merge_replaces_patch_and_base_unless_written_meanwhile() {
     let (mut world, file, encoded) = world();
     let grant = world.grant(file, 0);
     world.refused(FsError::Stale, begin(encoded, 2));
-    world.attr(world.commit_written(file, 1500, 0, &grant, (true, &ranges(&[(10, 20)]))));
+    world.attr(world.commit_written(file, 1500, 0, &grant, true, &ranges(&[(10, 20)])));
     world.refused(FsError::Stale, full_copy(grant.chunk, 1));
     world.done(begin(encoded, 2));
     world.grant(file, 0);
     world.refused(FsError::Stale, full_copy(encoded, 3));
     let again = world.grant(file, 0);
-    world.attr(world.commit_written(file, 1500, 0, &again, (true, &ByteRanges::new())));
+    world.attr(world.commit_written(file, 1500, 0, &again, true, &ByteRanges::new()));
     world.refused(FsError::Stale, full_copy(encoded, 3));
     world.done(begin(encoded, 4));
     world.done(full_copy(encoded, 5));

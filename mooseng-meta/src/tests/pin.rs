@@ -87,7 +87,7 @@ impl Model {
         bytes.resize(LENGTH, 0);
         bytes[range.start as usize..range.end as usize].fill(value);
         let (size, written) = (range.end.into(), std::iter::once(range).collect());
-        self.world.attr(self.world.commit_written(self.file, size, 0, &grant, (true, &written)));
+        self.world.attr(self.world.commit_written(self.file, size, 0, &grant, true, &written));
         true
     }
 
@@ -96,9 +96,8 @@ impl Model {
         let (session, inode) = (self.world.session, self.file);
         let Reply::Grant(grant) = self.world.run(World::grant_by(session, inode, 0, &[])) else { return };
         let written = std::iter::once(0..LENGTH as u32).collect();
-        let commit = |world: &World, release| {
-            world.commit_written(inode, LENGTH as u64, 0, &grant, (release, &written))
-        };
+        let commit =
+            |world: &World, release| world.commit_written(inode, LENGTH as u64, 0, &grant, release, &written);
         for (value, is_last) in [(value, sequel.is_multiple_of(2)), (!value, true)] {
             self.disks.insert(grant.chunk, vec![value; LENGTH]);
             self.world.done(ClusterCommand::LapseSession { session });

@@ -37,7 +37,7 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
     if !run.round.is_full() {
         return each_name(run, |run, parent, name, target| {
             if let Some(dentry) = run.t.dentry(parent, name).filter(is_due) {
-                remove_unless(run, (parent, name), dentry, target);
+                remove_unless(run, parent, name, dentry, target);
             }
         });
     }
@@ -45,7 +45,7 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
         if let Some((parent, name, dentry)) = links::parse_entry(key, value).filter(|it| is_due(&it.2)) {
             let staged = run.t.row(&key::install::name(run.source, parent.count(), &name));
             let target = staged.and_then(|record| parse(run.t, record)?.2);
-            remove_unless(run, (parent, &name), dentry, target);
+            remove_unless(run, parent, &name, dentry, target);
         }
         Ok(())
     })
@@ -55,7 +55,8 @@ pub(super) fn remove_outdated(run: &mut Run<'_>, of_directories: bool) -> Progre
 /// replaced, so that readers always find it. An omitted file keeps its last name.
 fn remove_unless(
     run: &mut Run<'_>,
-    (parent, name): (InodeId, &FileName),
+    parent: InodeId,
+    name: &FileName,
     dentry: Dentry,
     target: Option<InodeId>,
 ) {

@@ -76,7 +76,7 @@ pub(super) fn prune(run: &mut Run<'_>) -> Progress {
         let staged = stage::parse(key, value);
         let (inode, index) = staged.position;
         if !run.t.rows.contains(&keys::want(run.source, inode.count(), index)) {
-            stage::drop_chunk(run.t, (run.source, staged.position), staged.chunk);
+            stage::drop_chunk(run.t, run.source, staged.position, staged.chunk);
         }
         Ok(())
     })

@@ -102,13 +102,13 @@ pub(crate) fn apply_attributes(t: &mut Tables, inode: InodeId, attributes: &Attr
     }
     (row.mode, row.uid, row.gid, row.mtime) = (mode & 0o7777, uid, gid, mtime);
     if let Some(new) = new {
-        set_extended(t, (inode, &mut row), &old, new);
+        set_extended(t, inode, &mut row, &old, new);
     }
     row.ctime = t.context.stamp;
     t.put_inode(inode, &row);
 }
 
-fn set_extended(t: &mut Tables, (inode, row): (InodeId, &mut InodeRow), old: &Extended, new: Extended) {
+fn set_extended(t: &mut Tables, inode: InodeId, row: &mut InodeRow, old: &Extended, new: Extended) {
     if new.class != row.class && t.rows.contains(&key::class(new.class)) {
         t.leave_class(row.class);
         t.join_class(new.class);

@@ -31,20 +31,20 @@ pub(crate) fn record_root(t: &mut Tables) {
 /// Records that a file's content has changed or may change. A displaced orphan gets a name again.
 pub(crate) fn record_edit(t: &mut Tables, inode: InodeId) {
     if let Some(row) = t.inode(inode) {
-        record_file(t, (inode, &row), true);
+        record_file(t, inode, &row, true);
     }
 }
 
 fn record_object(t: &mut Tables, inode: InodeId, before: &InodeRow) {
     let Some(row) = t.inode(inode) else { return };
     if row.is_dir() {
-        record_directory(t, (inode, &row), row.mtime != before.mtime);
+        record_directory(t, inode, &row, row.mtime != before.mtime);
     } else {
-        record_file(t, (inode, &row), row.content != before.content);
+        record_file(t, inode, &row, row.content != before.content);
     }
 }
 
-fn record_file(t: &mut Tables, (inode, row): (InodeId, &InodeRow), is_edit: bool) {
+fn record_file(t: &mut Tables, inode: InodeId, row: &InodeRow, is_edit: bool) {
     let Some(key) = t.path_of(inode) else {
         if is_edit {
             displaced::relink(t, inode);
@@ -67,7 +67,7 @@ fn record_file(t: &mut Tables, (inode, row): (InodeId, &InodeRow), is_edit: bool
 }
 
 /// A directory's modification time follows its entries in each member. It is a change only if it was set.
-fn record_directory(t: &mut Tables, (inode, row): (InodeId, &InodeRow), is_time_set: bool) {
+fn record_directory(t: &mut Tables, inode: InodeId, row: &InodeRow, is_time_set: bool) {
     let Some(key) = t.path_of(inode) else { return };
     let (mut path, new) = (t.path_row(&key), attributes_of(t, inode, row));
     let differs = |old: &Attributes| Attributes { mtime: new.mtime, ..old.clone() } != new;

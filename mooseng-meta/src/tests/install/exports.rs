@@ -26,10 +26,10 @@ fn renamed_file_leaves_no_back_reference_behind() {
     let is_seen =
         |pair: &Pair| pair.mirror.state.view(confinement, None).sees(ObjectId::of(file).in_cell(MIRROR));
 
-    rename(&mut pair.primary, (inside, "a"), (inside, "b"));
+    rename(&mut pair.primary, inside, "a", inside, "b");
     pair.round(false);
     assert!(is_seen(&pair));
-    rename(&mut pair.primary, (inside, "b"), (ROOT, "c"));
+    rename(&mut pair.primary, inside, "b", ROOT, "c");
     pair.round(false);
     pair.primary.attr(NameCommand::Link { inode: file, new_parent: ROOT, new_name: World::name("d") });
     pair.round(false);

@@ -53,7 +53,7 @@ fn omitted_file_keeps_its_older_version_while_the_others_follow() {
         let (mut pair, file, copy) = with_file();
         let (old, base) = (chunks(&pair.mirror, copy), pair.mirror.state.source(PRIMARY).unwrap().installed);
         write(&mut pair.primary, file, 1, 200);
-        rename(&mut pair.primary, (ROOT, "f"), (ROOT, "g"));
+        rename(&mut pair.primary, ROOT, "f", ROOT, "g");
         let [new, _] = ["new", "other"].map(|name| add(&mut pair, name));
         assert_eq!(round_without(&mut pair, is_full, &[file, new]), "/g/other");
         let source = pair.mirror.state.source(PRIMARY).unwrap();
@@ -83,7 +83,7 @@ fn omitted_file_does_not_replace_another() {
             pair.round(false);
             write(&mut pair.primary, new, 0, 200);
         }
-        rename(&mut pair.primary, (ROOT, "tmp"), (ROOT, "f"));
+        rename(&mut pair.primary, ROOT, "tmp", ROOT, "f");
         assert_eq!(round_without(&mut pair, false, &[new]), if was_shipped { "/f/tmp" } else { "/f" });
         assert_eq!(find(&pair.mirror, "f"), Ok(copy));
         pair.round(false);

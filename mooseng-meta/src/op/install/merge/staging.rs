@@ -69,7 +69,8 @@ pub(in crate::op::install) fn store(
     t: &mut Tables,
     source: CellId,
     round: &mut InboundRound,
-    (records, is_last): (&[Record], bool),
+    records: &[Record],
+    is_last: bool,
 ) -> Result<(), FsError> {
     let first = round.position.records;
     let (known, rest) = match records {
