@@ -1,40 +1,34 @@
-//! The file system without FUSE: [`Client`], its operations, and the bodies of its background threads.
+//! The file system of one cell, without FUSE. [`Client`] assembles the parts, each of which is a module here. A part
+//! keeps its own state private, holds only the services and lower parts that it uses, and never names the client.
 
-mod access;
 mod access_times;
-mod ancestry;
-mod attrs;
-mod buffer_space;
+mod admission;
+mod attr_reader;
+mod attr_sender;
+mod attr_writer;
 mod client;
-mod contents;
-mod copy;
+mod closed_files;
 mod data_sync;
 mod dirs;
-mod dirty_files;
 mod executor;
-mod export;
 mod file_requests;
-mod files;
-mod follower_reads;
+mod forward;
+mod handles;
 pub(crate) mod inode;
 mod inode_table;
 mod keepalive;
 pub(crate) mod locks;
 mod names;
-mod read;
-mod rescue;
+mod ranges;
+mod reader;
 mod resources;
-mod retained;
-mod roles;
+mod services;
 mod small_files;
-mod sparse;
-mod stalls;
-mod sync;
-mod unnamed;
-mod write_back;
+mod syncer;
+mod writer;
 
+pub(crate) use self::admission::export::root_in;
 pub use self::client::Client;
 pub(crate) use self::client::{START_TIMEOUT, no_thread};
 pub(crate) use self::dirs::FetchedPage;
-pub(crate) use self::export::root_in;
 pub(crate) use self::resources::Resources;

@@ -20,6 +20,7 @@ pub mod messages;
 pub(crate) mod meta_cache;
 pub(crate) mod metrics;
 pub(crate) mod op_queue;
+pub(crate) mod queues;
 pub(crate) mod recall;
 pub(crate) mod reservations;
 pub(crate) mod revocations;

@@ -1,14 +1,25 @@
-//! Directory listings and file system statistics.
+//! Directory listings.
 
+mod ancestry;
+pub(super) mod lookup;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_types::InodeId;
+use parking_lot::Mutex;
 
-use super::Client;
-use super::follower_reads::Answered;
+use super::attr_reader::AttrReader;
+use super::attr_reader::followers::Answered;
+use super::inode_table::InodeTable;
+use super::services::Base;
 use crate::Result;
 use crate::cache::RequestStamp;
-use crate::types::{DirPage, FsStats};
+use crate::cache::prefetch::DirPrefetch;
+use crate::config::ClientConfig;
+use crate::runtime::master::MasterClient;
+use crate::runtime::meta_cache::SharedCache;
+use crate::types::DirPage;
 
 /// A page of a directory listing that is not cached yet.
 #[derive(Debug)]
@@ -45,33 +56,54 @@ impl FetchedPage {
     }
 }
 
-impl Client {
-    /// Up to `entries_max` entries of a directory after `cookie` (0: from the start); with attributes if `plus`.
-    pub fn readdir(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<DirPage> {
-        let inode = self.rooted(inode);
-        let fetched = self.fetch_page(inode, cookie, entries_max, plus)?;
-        let mut page = self.insert_page(inode, fetched).0;
-        for entry in &mut page.entries {
-            entry.attr = entry.attr.map(|attr| self.exported(attr));
-        }
-        Ok(page)
+/// Reads directories.
+#[derive(Debug)]
+pub(crate) struct Directories {
+    /// Locked after everything else.
+    dir_prefetch: Mutex<DirPrefetch>,
+    config: Arc<ClientConfig>,
+    masters: Arc<MasterClient>,
+    meta_cache: Arc<SharedCache>,
+    inodes: Arc<InodeTable>,
+    attrs: Arc<AttrReader>,
+}
+
+impl Directories {
+    pub(super) fn new(base: &Base<'_>, attrs: &Arc<AttrReader>) -> Arc<Self> {
+        Arc::new(Self {
+            dir_prefetch: Mutex::default(),
+            config: Arc::clone(&base.services.config),
+            masters: Arc::clone(&base.services.masters),
+            meta_cache: Arc::clone(&base.services.meta_cache),
+            inodes: Arc::clone(&base.inodes),
+            attrs: Arc::clone(attrs),
+        })
     }
 
-    /// Like `readdir`, but never from a follower.
-    pub(super) fn readdir_current(
+    /// Implements [`Client::readdir`](crate::Client::readdir).
+    pub(crate) fn readdir(
         &self,
         inode: InodeId,
         cookie: u64,
         entries_max: u32,
         plus: bool,
     ) -> Result<DirPage> {
+        let fetched = self.fetch_page(inode, cookie, entries_max, plus)?;
+        Ok(self.insert_page(inode, fetched).0)
+    }
+
+    /// Like `readdir`, but never from a follower.
+    fn readdir_current(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<DirPage> {
         let fetched = self.fetch_from_leader(inode, cookie, entries_max, plus)?;
         Ok(self.insert_page(inode, fetched).0)
     }
 
     fn fetch_page(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<FetchedPage> {
         let requested_at = self.meta_cache.stamp();
-        match self.ask_follower(inode, || self.masters.follower_readdir(inode, cookie, entries_max, plus))? {
+        match self
+            .attrs
+            .ask_follower(inode, || self.masters.follower_readdir(inode, cookie, entries_max, plus))?
+        {
             Some(Answered { value: page, until }) => {
                 Ok(FetchedPage { page, requested_at, origin: Origin::Follower(until) })
             }
@@ -105,7 +137,7 @@ impl Client {
             return self.fetch_page(inode, cookie, entries_max, plus);
         };
         for (entry, stamp) in page.entries.iter_mut().zip(&stamps) {
-            entry.attr = entry.attr.map(|attr| self.visible(attr, *stamp));
+            entry.attr = entry.attr.map(|attr| self.inodes.visible(attr, *stamp));
         }
         let stamp = stamps.into_iter().fold(requested_at.stamp, u64::min);
         Ok(FetchedPage { page, requested_at: RequestStamp { stamp, ..requested_at }, origin: Origin::Cache })
@@ -120,26 +152,15 @@ impl Client {
                 let now = self.meta_cache.stamp();
                 self.meta_cache.enter().listed(inode, cookie, &page, requested_at, now.stamp, now.at);
                 for entry in &mut page.entries {
-                    entry.attr = entry.attr.map(|attr| self.visible(attr, requested_at.stamp));
+                    entry.attr = entry.attr.map(|attr| self.inodes.visible(attr, requested_at.stamp));
                 }
             }
             Origin::Follower(_) => {
                 for entry in &mut page.entries {
-                    entry.attr = entry.attr.map(|attr| self.newest(attr));
+                    entry.attr = entry.attr.map(|attr| self.attrs.newest(attr));
                 }
             }
         }
         (page, requested_at)
-    }
-
-    /// Makes every change of names before the call durable. Fails once if the masters rejected a delegated operation.
-    pub fn sync_names(&self) -> Result<()> {
-        self.masters.flush_ops()?;
-        self.masters.op_queue().check_rejections(None)
-    }
-
-    /// Returns the file system statistics.
-    pub fn statfs(&self) -> Result<FsStats> {
-        self.masters.stat_fs()
     }
 }

@@ -3,22 +3,29 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_env::Clock;
 use mooseng_protocol::recall::Recalled;
 use mooseng_types::{Attr, ChunkIndex, FsError, InodeId};
 
-use super::Client;
+use super::attr_sender::AttrSender;
 use super::inode::{Inode, InodeGuard};
+use super::inode_table::InodeTable;
+use super::services::Base;
 use crate::cache::inline::Content;
 use crate::file::{
     Action, CommitJob, Event, EventTime, File, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob,
     Operation, Prepare, SendAhead, Step, SyncJob,
 };
+use crate::runtime::chunkserver::ChunkClient;
+use crate::runtime::dirty_files::DirtyFileQueue;
 use crate::runtime::master::MasterClient;
 use crate::runtime::messages::WriteOptions;
+use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::revocations::Subject;
 use crate::runtime::small_file::{SmallContent, SmallFile};
+use crate::runtime::workers::Workers;
 use crate::writeback::Needs;
-use crate::{ClientError, Result, interrupt, lock};
+use crate::{ClientError, Result, interrupt};
 
 /// Longest wait before the core is polled again, in case a change is not signalled.
 pub(crate) const WAIT_MAX: Duration = interrupt::POLL_INTERVAL;
@@ -43,7 +50,33 @@ fn is_interruptible(action: &Action) -> bool {
     matches!(action, Action::Locate(_) | Action::Grant(_, GrantParams { nothing_written: true, .. }))
 }
 
-impl Client {
+/// Runs the operations of files' state machines.
+#[derive(Debug)]
+pub(crate) struct Executor {
+    clock: Arc<dyn Clock>,
+    masters: Arc<MasterClient>,
+    chunks: Arc<ChunkClient>,
+    meta_cache: Arc<SharedCache>,
+    flushers: Arc<Workers>,
+    dirty_files: Arc<DirtyFileQueue>,
+    inodes: Arc<InodeTable>,
+    attr_sender: Arc<AttrSender>,
+}
+
+impl Executor {
+    pub(super) fn new(base: &Base<'_>, attr_sender: &Arc<AttrSender>) -> Arc<Self> {
+        Arc::new(Self {
+            clock: Arc::clone(&base.services.clock),
+            masters: Arc::clone(&base.services.masters),
+            chunks: Arc::clone(&base.services.chunks),
+            meta_cache: Arc::clone(&base.services.meta_cache),
+            flushers: Arc::clone(&base.services.queues.flushers),
+            dirty_files: Arc::clone(&base.services.queues.dirty_files),
+            inodes: Arc::clone(&base.inodes),
+            attr_sender: Arc::clone(attr_sender),
+        })
+    }
+
     /// Runs an operation to completion.
     pub(crate) fn run<O: Operation>(&self, inode: &Inode, operation: O) -> Result<O::Output> {
         self.run_with(inode, operation, WaitLimit::Call)
@@ -79,7 +112,7 @@ impl Client {
         time_limit: WaitLimit,
         mut watch: impl FnMut(&O, &InodeGuard<'_>),
     ) -> Result<O::Output> {
-        let mut core = inode.enter(self);
+        let mut core = inode.lock();
         let mut begun = None;
         loop {
             let now = self.clock.monotonic();
@@ -119,13 +152,13 @@ impl Client {
 
     /// Performs an action and reports the result to the core. Called without the core's lock; returns with it held.
     pub(crate) fn run_action<'a>(&'a self, inode: &'a Inode, action: Action) -> (InodeGuard<'a>, Result<()>) {
-        let requested_at = self.next_stamp();
+        let requested_at = self.meta_cache.next_stamp();
         let event = match is_interruptible(&action) {
             true => self.execute(inode.id, action),
             false => interrupt::masked(|| self.execute(inode.id, action)),
         };
-        let mut core = inode.enter(self);
-        let at = EventTime::new(self.clock.monotonic(), requested_at, self.next_stamp());
+        let mut core = inode.lock();
+        let at = EventTime::new(self.clock.monotonic(), requested_at, self.meta_cache.next_stamp());
         let outcome = core.file.apply(event, at);
         (core, outcome)
     }
@@ -134,7 +167,7 @@ impl Client {
     pub(crate) fn execute(&self, inode: InodeId, action: Action) -> Event {
         match action {
             Action::Grant(key, params) => {
-                let report = self.loaded_inode(inode).map(|it| it.enter(self).file.chain_report(key));
+                let report = self.inodes.get(inode).map(|it| it.lock().file.chain_report(key));
                 let report = report.unwrap_or_default();
                 Event::Granted(key, self.masters.grant_write(inode, key.index, &params, &report))
             }
@@ -184,21 +217,21 @@ impl Client {
 
     /// Returns the content that arrived with the file's name, if the file has not changed since.
     fn prefetched_content(&self, inode: InodeId, job: &LocateJob) -> Option<Content> {
-        let loaded = self.loaded_inode(inode).filter(|_| job.first.raw() == 0)?;
-        let attr = Some(loaded.enter(self)).filter(|core| core.is_evictable())?.visible()?;
-        lock(&self.masters.contents).take(&attr, self.clock.monotonic())
+        let loaded = self.inodes.get(inode).filter(|_| job.first.raw() == 0)?;
+        let attr = Some(loaded.lock()).filter(|core| core.is_evictable())?.visible()?;
+        self.masters.contents.lock().take(&attr, self.clock.monotonic())
     }
 
     /// Writes inline, together with any attributes that wait for the content.
     fn write_inline(&self, inode: InodeId, job: InlineJob) -> Event {
-        let Some(loaded) = self.loaded_inode(inode) else {
+        let Some(loaded) = self.inodes.get(inode) else {
             let done = self.masters.write_inline(inode, &job, None, || None);
             return Event::WroteInline(job, done);
         };
-        let change = loaded.enter(self).attrs.begin();
-        let visible = loaded.enter(self).visible();
+        let change = loaded.lock().attrs.begin();
+        let visible = loaded.lock().visible();
         // Evaluated for each attempt, because the session may lapse while the request waits.
-        let expected = || loaded.enter(self).file.expected_version();
+        let expected = || loaded.lock().file.expected_version();
         let done = match visible
             .filter(|visible| visible.content_version == 0 && self.masters.supports_deferred_changes())
         {
@@ -218,7 +251,7 @@ impl Client {
             _ => self.masters.write_inline(inode, &job, change, expected),
         };
         if change.is_some() {
-            loaded.enter(self).attrs.end(done.is_ok());
+            loaded.lock().attrs.end(done.is_ok());
             loaded.wake();
         }
         Event::WroteInline(job, done)
@@ -226,17 +259,17 @@ impl Client {
 
     /// Commits data that the chunkservers have. The new content must never be visible with the old attributes.
     fn commit(&self, inode: InodeId, job: &CommitJob) -> Result<Attr> {
-        let Some(loaded) = self.loaded_inode(inode) else {
+        let Some(loaded) = self.inodes.get(inode) else {
             return self.masters.commit_write(inode, job);
         };
         let together = {
-            let mut core = loaded.enter(self);
+            let mut core = loaded.lock();
             let is_new = core.file.visible().is_some_and(|attr| attr.content_version == 0);
             let may = is_new && !core.attrs.is_sending() && self.masters.supports_deferred_changes();
             core.visible().filter(|_| may).map(|visible| (visible.ctime, core.attrs.begin()))
         };
         let Some((ctime, change)) = together else {
-            self.send_attributes_once(&loaded)?;
+            self.attr_sender.send_attributes_once(&loaded)?;
             return self.masters.commit_write(inode, job);
         };
         let begun = self.meta_cache.stamp();
@@ -246,7 +279,7 @@ impl Client {
             self.meta_cache.saved(*attr, begun);
         }
         if change.is_some() {
-            loaded.enter(self).attrs.end(done.is_ok());
+            loaded.lock().attrs.end(done.is_ok());
             loaded.wake();
         }
         done
@@ -270,7 +303,7 @@ impl Client {
         durable: bool,
         time_limit: WaitLimit,
     ) -> Result<()> {
-        let flush = Flush::new(&inode.enter(self).file, durable, self.clock.monotonic());
+        let flush = Flush::new(&inode.lock().file, durable, self.clock.monotonic());
         self.run_flush(inode, flush, time_limit)
     }
 
@@ -282,7 +315,7 @@ impl Client {
         time_limit: WaitLimit,
     ) -> Result<()> {
         let send_separately = {
-            let mut core = inode.enter(self);
+            let mut core = inode.lock();
             core.attrs.publish();
             if self.masters.supports_packed() {
                 core.file.gather_writes();
@@ -295,8 +328,8 @@ impl Client {
                 is_sent = true;
                 // Send the attributes while the content goes to the chunkservers. Any still unsent are sent before the
                 // commit.
-                let (client, inode) = (Arc::clone(self), Arc::clone(inode));
-                self.flushers.try_submit(move || drop(client.send_attributes_once(&inode)));
+                let (this, inode) = (Arc::clone(self), Arc::clone(inode));
+                self.flushers.try_submit(move || drop(this.attr_sender.send_attributes_once(&inode)));
             }
             self.widen(inode, flush.sender(), &core.file);
             let helpers = flush.helpers(&core.file).min(HELPERS_MAX);
@@ -305,12 +338,12 @@ impl Client {
             }
             helped = true;
             for _ in 0..helpers {
-                let (client, inode, flush) = (Arc::clone(self), Arc::clone(inode), flush.clone());
+                let (this, inode, flush) = (Arc::clone(self), Arc::clone(inode), flush.clone());
                 // If the queue is full, the caller does the work alone. The caller also sees any error.
-                self.flushers.try_submit(move || drop(client.run_with(&inode, flush, WaitLimit::Slice)));
+                self.flushers.try_submit(move || drop(this.run_with(&inode, flush, WaitLimit::Slice)));
             }
         });
-        flushed.and(self.send_attributes(inode))
+        flushed.and(self.attr_sender.send_attributes(inode))
     }
 
     /// Sends full pieces in the background.
@@ -319,12 +352,12 @@ impl Client {
     }
 
     fn send_ahead(self: &Arc<Self>, inode: &Arc<Inode>, send: SendAhead) {
-        let (client, inode) = (Arc::clone(self), Arc::clone(inode));
+        let (this, inode) = (Arc::clone(self), Arc::clone(inode));
         // A full queue means that the threads are busy. The next flush, which a waiting writer also starts, sends the
         // rest. The file records any errors.
         self.flushers.try_submit(move || {
-            let widen = |send: &SendAhead, core: &InodeGuard<'_>| client.widen(&inode, *send, &core.file);
-            drop(client.run_watched(&inode, send, WaitLimit::Call, widen));
+            let widen = |send: &SendAhead, core: &InodeGuard<'_>| this.widen(&inode, *send, &core.file);
+            drop(this.run_watched(&inode, send, WaitLimit::Call, widen));
         });
     }
 
@@ -344,15 +377,29 @@ impl Client {
     /// Releases all write leases, with a limit on the wait.
     pub(crate) fn release_leases_with(&self, inode: &Inode, time_limit: WaitLimit) -> Result<()> {
         let now = self.clock.monotonic();
-        let release = LeaseRelease::new(&mut inode.enter(self).file, None, now);
+        let release = LeaseRelease::new(&mut inode.lock().file, None, now);
         self.run_with(inode, release, time_limit)
     }
 
     /// Releases a recalled write lease. Returns `false` if that is not possible yet.
     pub(crate) fn release_recalled(&self, inode: &Inode, index: ChunkIndex) -> Result<bool> {
         let now = self.clock.monotonic();
-        let release = LeaseRelease::recalled(&mut inode.enter(self).file, index, now);
+        let release = LeaseRelease::recalled(&mut inode.lock().file, index, now);
         release.map_or(Ok(false), |release| self.run_with(inode, release, WaitLimit::Slice).map(|()| true))
+    }
+
+    /// Releases the recalled lease. Returns `false` if that is not possible yet.
+    pub(crate) fn serve_write_recall(&self, what: Recalled) -> bool {
+        let Recalled::Chunk { inode, index } = what;
+        let Some(inode) = self.inodes.get(inode) else {
+            // The masters record a lease that this client does not hold.
+            drop(self.masters.release_leases(inode, &[index]));
+            return true;
+        };
+        self.release_recalled(&inode, index).unwrap_or_else(|error| {
+        tracing::debug!(inode = %inode.id, %error, "failed to release a recalled write lease; the leader will recall it again");
+        true
+    })
     }
 }
 
@@ -362,21 +409,5 @@ fn stalled(spent: Duration) -> ClientError {
         what: "write-back",
         after_ms,
         last: "a server does not answer, or another client holds the lease".into(),
-    }
-}
-
-impl Client {
-    /// Releases the recalled lease. Returns `false` if that is not possible yet.
-    pub(crate) fn serve_write_recall(&self, what: Recalled) -> bool {
-        let Recalled::Chunk { inode, index } = what;
-        let Some(inode) = self.loaded_inode(inode) else {
-            // The masters record a lease that this client does not hold.
-            drop(self.masters.release_leases(inode, &[index]));
-            return true;
-        };
-        self.release_recalled(&inode, index).unwrap_or_else(|error| {
-        tracing::debug!(inode = %inode.id, %error, "failed to release a recalled write lease; the leader will recall it again");
-        true
-    })
     }
 }

@@ -1,12 +1,36 @@
 //! Relays a [`FileRequest`] to the leader. The masters trust the mount, so the caller's identity is checked here.
 
+use std::sync::Arc;
+
 use mooseng_types::{Accessor, Acl, AclKind, FsError, InodeId, Squash};
 
-use super::Client;
+use super::admission::Admission;
+use super::attr_reader::AttrReader;
+use super::services::Base;
 use crate::file_request::{CONFINED, ERROR, FORBIDDEN, FileRequest, REPLY};
+use crate::runtime::master::MasterClient;
 use crate::{ClientError, Result};
 
-impl Client {
+/// Checks and relays the requests about files.
+#[derive(Debug)]
+pub(crate) struct FileRequests {
+    /// Whether a mount supports ACLs.
+    has_acls: bool,
+    masters: Arc<MasterClient>,
+    admission: Arc<Admission>,
+    attrs: Arc<AttrReader>,
+}
+
+impl FileRequests {
+    pub(super) fn new(base: &Base<'_>, attrs: &Arc<AttrReader>) -> Arc<Self> {
+        Arc::new(Self {
+            has_acls: base.shared.options.acl,
+            masters: Arc::clone(&base.services.masters),
+            admission: Arc::clone(&base.admission),
+            attrs: Arc::clone(attrs),
+        })
+    }
+
     /// Returns the value of the request's attribute. Changes nothing.
     pub(crate) fn ask_about(
         &self,
@@ -19,7 +43,7 @@ impl Client {
         let is_permitted =
             self.is_owner(inode, uid)? || is_query && self.is_named_reader(inode, uid, groups)?;
         if !is_permitted
-            && self.export().is_some_and(|it| it.squash != Squash::None && uid == Some(it.anon_uid))
+            && self.admission.export().is_some_and(|it| it.squash != Squash::None && uid == Some(it.anon_uid))
         {
             return Ok(vec![CONFINED]);
         }
@@ -29,14 +53,14 @@ impl Client {
         match self.masters.relay(inode, request, true) {
             Ok(reply) => Ok([&[REPLY][..], &reply].concat()),
             Err(ClientError::Refused(FsError::AccessDenied | FsError::NotPermitted | FsError::ReadOnly))
-                if self.is_confined() =>
+                if self.admission.is_confined() =>
             {
                 Ok(vec![CONFINED])
             }
             // The error keeps only the text of a `CallError`.
             Err(ClientError::Rejected { message, .. }) => Ok(match message.strip_prefix("rejected: ") {
                 None if message.starts_with("a client must not send") => {
-                    vec![if self.is_confined() { CONFINED } else { FORBIDDEN }]
+                    vec![if self.admission.is_confined() { CONFINED } else { FORBIDDEN }]
                 }
                 reason => [&[ERROR], reason.unwrap_or(&message).as_bytes()].concat(),
             }),
@@ -53,7 +77,7 @@ impl Client {
     }
 
     fn is_owner(&self, inode: InodeId, uid: Option<u32>) -> Result<bool> {
-        Ok(uid == Some(0) || uid == Some(self.getattr_current(inode)?.0.uid))
+        Ok(uid == Some(0) || uid == Some(self.attrs.getattr_current(inode)?.0.uid))
     }
 
     /// Whether the object's ACL names the caller, or one of its groups, and lets it read.
@@ -64,8 +88,8 @@ impl Client {
         groups: impl FnOnce() -> Vec<u32>,
     ) -> Result<bool> {
         let Some(uid) = uid.filter(|_| self.has_acls) else { return Ok(false) };
-        let attr = self.current_attr(inode)?;
-        Ok(self.acl(&attr, AclKind::Access)?.is_some_and(|acl| {
+        let attr = self.attrs.current_attr(inode)?;
+        Ok(self.attrs.acl(&attr, AclKind::Access)?.is_some_and(|acl| {
             let who = Accessor { uid, groups: &groups() };
             acl.names(who) && acl.permits(&attr, who, Acl::READ)
         }))

@@ -2,28 +2,57 @@
 //! lock.
 
 use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use mooseng_env::Signal;
+use mooseng_env::{Clock, Condvar};
 use mooseng_types::{Attr, FsError, InodeId};
+use parking_lot::{Mutex, MutexGuard};
 
-use super::Client;
+use super::services::Services;
+use crate::Result;
 use crate::file::read::ahead::ReadAhead;
 use crate::file::{ErrorCursor, File, Pages, Syscall};
 use crate::runtime::budget::{Account, Permit};
-use crate::runtime::flusher::Rescue;
+use crate::runtime::flusher::{Rescue, WriteBackQueue};
+use crate::runtime::master::MasterClient;
+use crate::runtime::stale_pages::StalePages;
 use crate::writeback::deferred_attrs::DeferredAttrs;
-use crate::{Result, lock};
+
+/// What a file consults when it is locked, and notifies when it is unlocked.
+pub(crate) struct InodeContext {
+    clock: Arc<dyn Clock>,
+    masters: Arc<MasterClient>,
+    write_back: Arc<WriteBackQueue>,
+    stale_pages: Arc<StalePages>,
+}
+
+impl std::fmt::Debug for InodeContext {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("InodeContext").finish_non_exhaustive()
+    }
+}
+
+impl InodeContext {
+    pub(super) fn new(services: &Services) -> Arc<Self> {
+        Arc::new(Self {
+            clock: Arc::clone(&services.clock),
+            masters: Arc::clone(&services.masters),
+            write_back: Arc::clone(&services.queues.write_back),
+            stale_pages: Arc::clone(&services.stale_pages),
+        })
+    }
+}
 
 /// The client's in-memory state of one file.
 #[derive(Debug)]
 pub(crate) struct Inode {
     pub(crate) id: InodeId,
     core: Mutex<Core>,
+    context: Arc<InodeContext>,
     /// Signalled on changes to the file that other threads may wait for.
-    changed: Signal,
+    changed: Condvar,
     /// The file may have capabilities, which the next write removes.
     pub(crate) may_be_capable: AtomicBool,
     /// Whether the kernel does not report the closes of some handle, which may still be open.
@@ -56,13 +85,12 @@ pub(crate) struct Core {
 /// A guard for the locked core. Dropping it releases unused buffer budget and logs data losses.
 #[derive(Debug)]
 pub(crate) struct InodeGuard<'a> {
-    guard: Option<MutexGuard<'a, Core>>,
+    guard: MutexGuard<'a, Core>,
     inode: &'a Inode,
-    client: &'a Client,
 }
 
 impl Inode {
-    pub(crate) fn new(file: File, permit: Permit) -> Arc<Self> {
+    pub(crate) fn new(file: File, permit: Permit, context: Arc<InodeContext>) -> Arc<Self> {
         let core = Core {
             file,
             attrs: DeferredAttrs::default(),
@@ -76,7 +104,8 @@ impl Inode {
             account: core.permit.account(),
             is_draining: AtomicBool::new(false),
             core: Mutex::new(core),
-            changed: Signal::default(),
+            context,
+            changed: Condvar::default(),
             may_be_capable: AtomicBool::new(false),
             has_skipped_flush: AtomicBool::new(false),
             changes_at_lock: AtomicU64::new(0),
@@ -86,8 +115,8 @@ impl Inode {
     }
 
     /// Locks the core and applies the effects of a lost session.
-    pub(crate) fn enter<'a>(&'a self, client: &'a Client) -> InodeGuard<'a> {
-        let mut entered = InodeGuard { guard: Some(lock(&self.core)), inode: self, client };
+    pub(crate) fn lock(&self) -> InodeGuard<'_> {
+        let mut entered = InodeGuard { guard: self.core.lock(), inode: self };
         entered.follow_session();
         entered
     }
@@ -105,13 +134,6 @@ impl Inode {
     /// Wakes waiters after a change outside the file's core.
     pub(crate) fn wake(&self) {
         self.changed.notify_all();
-    }
-
-    /// Wakes waiters if the file has an event for them.
-    fn notify_waiters(&self, core: &mut Core) {
-        if core.file.take_wakeup() {
-            self.changed.notify_all();
-        }
     }
 }
 
@@ -131,18 +153,18 @@ impl Core {
         self.permit.merge(permit);
     }
 
-    fn leave(&mut self, client: &Client) {
-        let now = client.clock.monotonic();
+    fn leave(&mut self, context: &InodeContext) {
+        let now = context.clock.monotonic();
         if !self.is_scheduled && self.file.buffered() > 0 {
             self.is_scheduled = true;
-            client.write_back.dirtied(self.file.id(), self.file.dirty_since().unwrap_or(now));
+            context.write_back.dirtied(self.file.id(), self.file.dirty_since().unwrap_or(now));
         }
         let pieces = self.file.take_rescued();
         if !pieces.is_empty()
             && let Some(attr) = self.file.visible()
         {
-            client.write_back.rescue(Rescue { attr, pieces });
-            client.stale_pages.note(attr.inode);
+            context.write_back.rescue(Rescue { attr, pieces });
+            context.stale_pages.note(attr.inode);
         }
         self.permit.keep(self.file.buffered());
         self.permit.set_stalled(self.file.buffered() > 0 && self.file.is_stalled());
@@ -155,19 +177,23 @@ impl Core {
 
 impl InodeGuard<'_> {
     fn follow_session(&mut self) {
-        let masters = &self.client.masters;
+        let masters = &self.inode.context.masters;
         let (lapses, lost) = (masters.lapses(), masters.sessions_lost());
         self.file.session_lapsed(lapses);
         self.file.session_lost(lost);
     }
 
+    fn leave(&mut self) {
+        self.guard.leave(&self.inode.context);
+        if self.file.take_wakeup() {
+            self.inode.wake();
+        }
+    }
+
     /// Releases the lock until the core changes, for at most `time`.
     pub(crate) fn wait(&mut self, time: Duration) {
-        let Some(mut guard) = self.guard.take() else { return };
-        guard.leave(self.client);
-        self.inode.notify_waiters(&mut guard);
-        let waited = self.inode.changed.wait_timeout(guard, time);
-        self.guard = Some(waited.unwrap_or_else(PoisonError::into_inner).0);
+        self.leave();
+        self.inode.changed.wait_for(&mut self.guard, time);
         self.follow_session();
     }
 }
@@ -176,22 +202,19 @@ impl Deref for InodeGuard<'_> {
     type Target = Core;
 
     fn deref(&self) -> &Core {
-        self.guard.as_ref().unwrap_or_else(|| unreachable!("only a wait releases the lock"))
+        &self.guard
     }
 }
 
 impl DerefMut for InodeGuard<'_> {
     fn deref_mut(&mut self) -> &mut Core {
-        self.guard.as_mut().unwrap_or_else(|| unreachable!("only a wait releases the lock"))
+        &mut self.guard
     }
 }
 
 impl Drop for InodeGuard<'_> {
     fn drop(&mut self) {
-        if let Some(guard) = &mut self.guard {
-            guard.leave(self.client);
-            self.inode.notify_waiters(guard);
-        }
+        self.leave();
     }
 }
 
@@ -205,6 +228,7 @@ pub struct OpenFile {
     as_opened: Option<(Attr, Pages)>,
     /// Whether this handle has writes that no flush or sync of it has covered.
     wrote: AtomicBool,
+    is_released: AtomicBool,
     /// The inode's count of fences at open time.
     fences: u64,
     /// The kernel does not report the closes of this handle.
@@ -227,6 +251,7 @@ impl OpenFile {
             cursor,
             as_opened,
             wrote,
+            is_released: AtomicBool::new(false),
         })
     }
 
@@ -241,6 +266,11 @@ impl OpenFile {
         self.as_opened
     }
 
+    /// Returns whether this is the first release of the handle.
+    pub(super) fn mark_released(&self) -> bool {
+        !self.is_released.swap(true, Ordering::AcqRel)
+    }
+
     /// Records a write through this handle.
     pub(crate) fn writes(&self) {
         self.wrote.store(true, Ordering::Relaxed);
@@ -253,7 +283,7 @@ impl OpenFile {
 
     /// Reports a write-back error to this handle.
     pub(crate) fn report_error(&self, core: &mut Core, syscall: Syscall) -> Result<()> {
-        core.file.report_error(&mut lock(&self.cursor), syscall).and(self.check_fence())
+        core.file.report_error(&mut self.cursor.lock(), syscall).and(self.check_fence())
     }
 
     /// Fails if the file's locks were revoked since it was opened.

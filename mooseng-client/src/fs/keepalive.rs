@@ -13,9 +13,7 @@ use mooseng_types::{CellId, FsError, InodeId, SessionId};
 
 use self::control::{Attempted, Control};
 use super::Client;
-use super::write_back::{commit_mapped, release_idle};
 use crate::cache::MetaCache;
-use crate::lock;
 use crate::runtime::master::MasterClient;
 use crate::runtime::write_gate::Flushed;
 
@@ -126,7 +124,7 @@ pub(crate) fn run(
             | Err(RecvTimeoutError::Timeout) => {}
         }
         let now = client.clock.monotonic();
-        client.send_deferred_commits(now);
+        client.data_sync.send_deferred_commits(now);
         if keepalive.keep_alive(&client, now) {
             keepalive.keep_alive(&client, now);
         }
@@ -134,20 +132,22 @@ pub(crate) fn run(
         pause = reconnects.fold(keepalive.again.unwrap_or(RELEASE_INTERVAL), Duration::min);
         keepalive.revalidate_open_files(&client);
         keepalive.warm_up(&client);
-        client.dirty_files.acknowledge_despite_stalls(masters.op_queue());
-        client.release_closed_soon();
-        client.follow_export(now);
-        commit_mapped(&client, now);
+        client.queues.dirty_files.acknowledge_despite_stalls(masters.op_queue());
+        client.handles.release_closed_soon();
+        client.admission.follow_export(now);
+        client.syncer.commit_mapped(now);
         if now.saturating_sub(last_tick) >= TICK {
             last_tick = now;
-            release_idle(&client, now);
-            client.relieve_pools();
-            client.send_access_times_soon(now);
-            lock(&masters.contents).trim(now);
-            client.reservations.maintain();
+            client.syncer.release_idle(now);
+            let has_stalls = client.inodes.all().iter().any(|inode| inode.lock().file.is_stalled());
+            client.queues.relieve(has_stalls);
+            client.locks.workers.relieve(has_stalls);
+            client.access_times.send_soon(now);
+            masters.contents.lock().trim(now);
+            client.queues.reservations.maintain();
             masters.close_idle_connections(now);
             client.chunks.trim();
-            client.write_memory.trim();
+            client.inodes.trim_memory();
         }
     }
 }
@@ -170,16 +170,16 @@ impl KeepAlive<'_> {
             return;
         }
         self.revalidated_epoch = epoch;
-        let (open, for_job) = (client.opens().mark_all_stale(), Arc::clone(client));
+        let (open, for_job) = (client.inodes.opens().mark_all_stale(), Arc::clone(client));
         let failed = Arc::clone(&self.revalidation_failed);
         let revalidate = move || {
             let counts = || for_job.meta_cache.are_leased() && for_job.meta_cache.enter().epoch() == epoch;
-            let mut loaded = open.into_iter().filter_map(|inode| for_job.loaded_inode(inode));
-            if !loaded.all(|inode| counts() && for_job.revalidate(&inode)) {
+            let mut loaded = open.into_iter().filter_map(|inode| for_job.inodes.get(inode));
+            if !loaded.all(|inode| counts() && for_job.attrs.revalidate(&inode)) {
                 failed.store(true, Ordering::Release);
             }
         };
-        if !client.cleaners.try_submit(revalidate) {
+        if !client.queues.cleaners.try_submit(revalidate) {
             self.revalidation_failed.store(true, Ordering::Release);
         }
     }
@@ -190,7 +190,7 @@ impl KeepAlive<'_> {
         if std::mem::replace(&mut self.warm_term, term) != term {
             let masters = Arc::clone(self.masters);
             // If the queue is full, callers connect themselves.
-            client.connectors.try_submit(move || masters.warm_up());
+            client.queues.connectors.try_submit(move || masters.warm_up());
         }
     }
 
@@ -234,17 +234,19 @@ impl KeepAlive<'_> {
     fn list_files(&self, client: &Client, request: &mut pb::ResumeSessionRequest) {
         // A new epoch confirms that everything cached in the previous one is invalidated.
         client.meta_cache.await_pass(client.meta_cache.pass_needed(), INVALIDATION_WAIT);
-        let open = client.list_open();
+        let open = client.inodes.list_open();
         request.open_inodes = open.inodes.iter().map(|inode| inode.raw()).collect();
         (request.list_follows, request.as_of) = (true, open.as_of);
-        let dirty_files = client.dirty_files.list().into_iter().chain(self.masters.op_queue().directories());
+        let dirty_files =
+            client.queues.dirty_files.list().into_iter().chain(self.masters.op_queue().directories());
         request.delegated = dirty_files.map(InodeId::raw).collect();
     }
 
     /// Other clients wait for this kernel's cache and for pending write-back only while the masters receive keep-alives.
     fn keep_leases_in_use(&self, client: &Client) {
-        let reads = client.opens().is_any_open();
-        if reads || !client.dirty_files.list().is_empty() || self.masters.op_queue().unsent().is_some() {
+        let reads = client.inodes.opens().is_any_open();
+        if reads || !client.queues.dirty_files.list().is_empty() || self.masters.op_queue().unsent().is_some()
+        {
             client.meta_cache.enter().need_leases();
         }
     }
@@ -270,7 +272,7 @@ impl KeepAlive<'_> {
         let read_epoch = client.meta_cache.enter().epoch();
         // A new leader does not know the open files, and a client that gives up its read leases must list them again.
         let current = Some((term, session.id, read_epoch));
-        let list = self.reported_for != current || !client.opens().list_holds();
+        let list = self.reported_for != current || !client.inodes.opens().list_holds();
         let is_due = self.is_due(session.timeout, now);
         let flushed = self.masters.cell().gate.flushed();
         let is_due = is_due || self.masters.credentials().lockout.is_refused();
@@ -278,7 +280,7 @@ impl KeepAlive<'_> {
             return false;
         }
         let mut request = self.request(session.id, read_epoch, flushed.as_ref(), now);
-        if list || client.opens().has_unlisted() {
+        if list || client.inodes.opens().has_unlisted() {
             self.list_files(client, &mut request);
         }
         let sent = client.meta_cache.now();
@@ -299,7 +301,7 @@ impl KeepAlive<'_> {
                     self.reported_for =
                         (*leader == *control.address).then_some((term, session.id, read_epoch));
                     let counts_for = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
-                    let stamp = client.next_stamp();
+                    let stamp = client.meta_cache.next_stamp();
                     let is_over = client.meta_cache.enter().renewed(read_epoch, sent, counts_for, stamp);
                     self.last_alive = (!is_over).then_some(now);
                     return is_over;
@@ -344,5 +346,5 @@ fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, 
     client.masters.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
     client.set_timers(client.masters.timers_for(reply.regions.as_ref()));
     client.masters.watch().set_masters(&reply.masters);
-    client.dirty_files.set_reserved(reply.write_back_bytes);
+    client.queues.dirty_files.set_reserved(reply.write_back_bytes);
 }

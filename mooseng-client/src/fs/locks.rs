@@ -2,29 +2,29 @@
 //!
 //! No call blocks its thread. It leaves a function behind that gets the result, and workers make the requests.
 
-mod caches;
+pub(super) mod caches;
 mod closes;
-mod revoke;
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::Clock;
 use mooseng_types::lock::{DELEGATIONS_MAX, Lock};
 use mooseng_types::{FsError, InodeId};
+use parking_lot::Mutex;
 
+use self::caches::LockCaches;
 use self::closes::MayBeClosed;
-use super::Client;
 use crate::locks::{Action, CallKind, Conditions, Effect, Job, Locks};
 use crate::program::Program;
 use crate::runtime::master::MasterClient;
 use crate::runtime::messages::locks::{file_locks, notice};
 use crate::runtime::revocations::{Revocations, Subject};
 use crate::runtime::workers::Workers;
-use crate::{ClientError, Result, lock};
+use crate::{ClientError, Result};
 
 /// Calls that may wait. Further ones fail with `ENOLCK`, unless they release locks.
 const CALLS_MAX: usize = 16_384;
@@ -50,7 +50,7 @@ struct State {
 pub(crate) struct LockService {
     state: Mutex<State>,
     /// Set when the file system is mounted.
-    mount: OnceLock<(Weak<Client>, IsDeferred)>,
+    mount: OnceLock<(Weak<LockCaches>, IsDeferred)>,
     may_be_closed: OnceLock<MayBeClosed>,
     pub(super) workers: Workers,
     /// Separate from `workers`, whose releases they wait for.
@@ -128,7 +128,7 @@ impl LockService {
 
     /// Reads the state.
     pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Locks) -> T) -> T {
-        read(&lock(&self.state).locks)
+        read(&self.state.lock().locks)
     }
 
     /// Whether the program has lost a lock and not closed its file yet.
@@ -172,7 +172,7 @@ impl LockService {
 
     /// Changes the state, and then performs the effects.
     fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut State, Conditions) -> T) -> T {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (time, revocations) = (self.clock.unsuspended(), &self.masters.revocations);
         let now = Conditions {
             time,
@@ -206,9 +206,9 @@ impl LockService {
     fn start(self: &Arc<Self>, jobs: Vec<Job>, since: u64) {
         let inodes: Vec<InodeId> = jobs.iter().map(|job| job.inode).collect();
         let is_started = self.submit(move |service| {
-            let client = service.mount.get().and_then(|(client, _)| client.upgrade());
+            let caches = service.mount.get().and_then(|(caches, _)| caches.upgrade());
             // A return without locks is harmless for the other files of a batch, whatever was revoked.
-            let run = || client.ok_or(ClientError::Closed)?.run_lock_jobs(&jobs);
+            let run = || caches.ok_or(ClientError::Closed)?.run_lock_jobs(&jobs);
             let result = Revocations::scope_since(Subject::Locks(jobs[0].inode), since, run);
             service.update(|state, now| {
                 jobs.iter().for_each(|job| state.locks.done(job.inode, result.clone(), now))

@@ -1,21 +1,27 @@
-//! Namespace operations: lookup, create, link, remove and rename.
+//! Changes of names: create, link, remove and rename.
+
+mod replace;
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use bytes::Bytes;
 use mooseng_types::permission::Actor;
-use mooseng_types::{Accessor, Attr, FileKind, FileName, FsError, InodeId};
+use mooseng_types::{Accessor, AclKind, Attr, FileKind, FileName, FsError, InodeFlags, InodeId};
 
-use super::Client;
-use crate::cache::prefetch::Wanted;
+use super::admission::Admission;
+use super::attr_reader::AttrReader;
+use super::attr_sender::AttrSender;
+use super::closed_files::ClosedFiles;
+use super::dirs::Directories;
+use super::dirs::lookup::bytes;
+use super::executor::Executor;
+use super::inode_table::InodeTable;
+use super::services::Base;
 use crate::cache::{AttrReply, Dentry, LookupResult, PostOpAttrs, Target};
+use crate::runtime::master::MasterClient;
+use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::write_gate::Admitted;
 use crate::types::{Caller, NewNode, RenameMode};
 use crate::{ClientError, Result};
-
-/// Lookups in a directory within this time count as one series.
-const SERIES_WINDOW: Duration = Duration::from_secs(1);
 
 /// The result of a namespace change.
 pub(super) struct Changed {
@@ -27,102 +33,44 @@ pub(super) struct Changed {
     pub(super) created: Option<AttrReply>,
 }
 
-impl Client {
-    /// Looks up `name` in `parent` at the masters, bypassing the cache.
-    pub fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
-        let parent = self.rooted(parent);
-        let requested_at = self.meta_cache.stamp();
-        let found = self.masters.lookup(parent, name);
-        let now = self.meta_cache.stamp();
-        let insert_name = |target, leased| {
-            let name = (parent, bytes(name), target);
-            self.meta_cache.enter().insert_name(name, leased, requested_at, now.stamp, now.at);
-        };
-        match found {
-            Ok((reply, parent_leased)) => {
-                insert_name(Target::To(reply.attr.inode), parent_leased);
-                self.meta_cache.insert_attr(&reply, requested_at);
-                Ok(self.exported(self.visible(reply.attr, requested_at.stamp)))
-            }
-            Err(error) => {
-                if error.is(FsError::NotFound) {
-                    insert_name(Target::Nowhere, false);
-                }
-                Err(error)
-            }
-        }
-    }
+/// Creates, links, removes and renames names.
+#[derive(Debug)]
+pub(crate) struct Names {
+    masters: Arc<MasterClient>,
+    meta_cache: Arc<SharedCache>,
+    admission: Arc<Admission>,
+    inodes: Arc<InodeTable>,
+    attrs: Arc<AttrReader>,
+    dirs: Arc<Directories>,
+    attr_sender: Arc<AttrSender>,
+    executor: Arc<Executor>,
+    closed_files: Arc<ClosedFiles>,
+}
 
-    /// Like `lookup`, for callers that cache the result. Also returns how long it may be cached, if less than
-    /// configured. The result is as current as the client's consistency level requires.
-    pub fn lookup_cached(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
-        let parent = self.rooted(parent);
-        let (attr, ttl) =
-            self.follower_lookup(parent, name)?.map_or_else(|| self.lookup_current(parent, name), Ok)?;
-        Ok((self.exported(attr), ttl))
-    }
-
-    /// Like `lookup_cached`, but never from a follower.
-    pub(crate) fn lookup_current(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
-        if let Some(cached) = self.cached_lookup(parent, name) {
-            self.dir_prefetch().hit(parent);
-            return cached;
-        }
-        let now = self.meta_cache.now();
-        while let Some(wanted) = self.wanted_of(parent, now) {
-            let page = match self.readdir_current(parent, wanted.cookie, wanted.entries_max, true) {
-                Ok(page) => page,
-                // The single lookup below reports the error, if there is one.
-                Err(ClientError::Refused(_)) => break,
-                // Do not wait a second time for masters that do not reply.
-                Err(error) => return Err(error),
-            };
-            let next = page.entries.last().map(|last| last.cookie).filter(|_| !page.end);
-            let until = now + self.config.cache_ttl().max(SERIES_WINDOW);
-            self.dir_prefetch().fetched(parent, page.entries.len(), next, until);
-            if let Some(cached) = self.cached_lookup(parent, name) {
-                return cached;
-            }
-        }
-        let found = self.lookup(parent, name);
-        if found.is_ok() || found.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
-            self.dir_prefetch().record_lookup(
-                parent,
-                found.is_ok(),
-                now,
-                self.config.cache_ttl().max(SERIES_WINDOW),
-            );
-        }
-        Ok((found?, Duration::MAX))
-    }
-
-    /// Returns the page of a directory worth prefetching before the next lookup in it.
-    fn wanted_of(&self, parent: InodeId, now: Duration) -> Option<Wanted> {
-        if self.config.cache_ttl().is_zero() && !self.meta_cache.enter().has_lease(parent, now) {
-            // None of the page would be cached.
-            return None;
-        }
-        let names = self.meta_cache.enter().names_in(parent, now);
-        self.dir_prefetch().wanted(parent, names, now)
-    }
-
-    fn cached_lookup(&self, parent: InodeId, name: &FileName) -> Option<Result<(Attr, Duration)>> {
-        let lookup = self.meta_cache.enter().lookup(parent, name.as_bytes(), self.meta_cache.now());
-        match lookup {
-            LookupResult::Found(cached) => {
-                // Files that are open here may have been written to.
-                let (attr, remaining) = self
-                    .meta_cache
-                    .attr(cached.attr.inode, |attr, requested_at| self.visible(attr, requested_at))?;
-                Some(Ok((attr, remaining.min(cached.left))))
-            }
-            LookupResult::Absent => Some(Err(FsError::NotFound.into())),
-            LookupResult::Unknown => None,
-        }
+impl Names {
+    pub(super) fn new(
+        base: &Base<'_>,
+        attrs: &Arc<AttrReader>,
+        dirs: &Arc<Directories>,
+        attr_sender: &Arc<AttrSender>,
+        executor: &Arc<Executor>,
+        closed_files: &Arc<ClosedFiles>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            masters: Arc::clone(&base.services.masters),
+            meta_cache: Arc::clone(&base.services.meta_cache),
+            admission: Arc::clone(&base.admission),
+            inodes: Arc::clone(&base.inodes),
+            attrs: Arc::clone(attrs),
+            dirs: Arc::clone(dirs),
+            attr_sender: Arc::clone(attr_sender),
+            executor: Arc::clone(executor),
+            closed_files: Arc::clone(closed_files),
+        })
     }
 
     /// Changes names in these directories and updates the cache.
-    pub(super) fn change_names(
+    fn change_names(
         &self,
         directories: [InodeId; 2],
         change: impl FnOnce() -> Result<Changed>,
@@ -160,79 +108,49 @@ impl Client {
         created?.ok_or_else(|| FsError::Io.into())
     }
 
-    /// Creates a directory, link, device, pipe, socket, or a regular file without opening it.
-    pub fn make(&self, parent: InodeId, name: &FileName, node: &NewNode) -> Result<Attr> {
-        self.make_masked(parent, name, node, 0)
-    }
-
-    /// Like `make`, and applies `umask` unless the directory has a default ACL.
-    pub(crate) fn make_masked(
-        &self,
-        parent: InodeId,
-        name: &FileName,
-        node: &NewNode,
-        umask: u16,
-    ) -> Result<Attr> {
-        let parent = self.rooted(parent);
-        let _change = self.writable()?;
-        let (node, umasked) = self.new_node(node, umask);
+    /// Creates an object without opening it. Applies `umask` unless the directory has a default ACL.
+    pub(crate) fn make(&self, parent: InodeId, name: &FileName, node: &NewNode, umask: u16) -> Result<Attr> {
+        let _change = self.admission.writable()?;
+        let (node, umasked) = self.admission.new_node(node, umask);
         if let Some(created) = self.make_delegated((parent, name), (&node, umasked), None)? {
-            return Ok(self.exported(created));
+            return Ok(created);
         }
         let created =
             self.change_name(parent, name, || self.masters.create(parent, name, &node, None, umasked))?;
         if created.kind == FileKind::Directory {
             self.meta_cache.enter().mark_empty(created.inode);
         }
-        Ok(self.exported(created))
+        Ok(created)
     }
 
-    /// Creates a hard link.
-    pub fn link(self: &Arc<Self>, inode: InodeId, parent: InodeId, name: &FileName) -> Result<Attr> {
-        let parent = self.rooted(parent);
-        let _change = self.writable()?;
-        self.flush_closed(None)?;
+    /// Implements [`Client::link`](crate::Client::link).
+    pub(crate) fn link(&self, inode: InodeId, parent: InodeId, name: &FileName) -> Result<Attr> {
+        let _change = self.admission.writable()?;
+        self.closed_files.flush_closed(None)?;
         self.complete_unnamed(inode)?;
-        let stamp = self.next_stamp();
+        let stamp = self.meta_cache.next_stamp();
         let linked = self.change_name(parent, name, || self.masters.link(inode, parent, name))?;
-        Ok(self.exported(self.visible(linked, stamp)))
+        Ok(self.inodes.visible(linked, stamp))
     }
 
-    /// Removes a name of anything but a directory.
-    pub fn unlink(self: &Arc<Self>, parent: InodeId, name: &FileName) -> Result<()> {
-        self.unlink_as(parent, name, None)
-    }
-
-    /// Like `unlink`, but fails if the sticky bit protects the name from the user `remover`.
-    pub(crate) fn unlink_as(
-        self: &Arc<Self>,
-        parent: InodeId,
-        name: &FileName,
-        remover: Option<u32>,
-    ) -> Result<()> {
-        let parent = self.rooted(parent);
-        let change = self.removable()?;
-        let (target, is_ordered) = (self.cached_target(parent, name), self.are_closed_ordered());
+    /// Removes a name of anything but a directory. Fails if the sticky bit protects the name from the user `remover`.
+    pub(crate) fn unlink(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
+        let change = self.admission.removable()?;
+        let (target, is_ordered) = (self.cached_target(parent, name), self.closed_files.are_closed_ordered());
         if !is_ordered {
-            self.flush_closed(target)?;
+            self.closed_files.flush_closed(target)?;
         }
         self.remove((parent, name), false, remover, change, || {
             if is_ordered {
-                self.flush_closed(target)?;
+                self.closed_files.flush_closed(target)?;
             }
             self.masters.unlink(parent, name, remover)
         })
     }
 
-    /// Removes an empty directory.
-    pub fn rmdir(&self, parent: InodeId, name: &FileName) -> Result<()> {
-        self.rmdir_as(parent, name, None)
-    }
-
-    /// Like `rmdir`, with the check of `unlink_as`.
-    pub(crate) fn rmdir_as(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
-        let parent = self.rooted(parent);
-        let change = self.removable()?;
+    /// Removes an empty directory, with the check of `unlink`.
+    pub(crate) fn rmdir(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
+        let change = self.admission.removable()?;
         self.remove((parent, name), true, remover, change, || self.masters.rmdir(parent, name, remover))
     }
 
@@ -251,11 +169,11 @@ impl Client {
                 && self.may_remove_cached((parent, name), remover)
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
         };
-        let may_queue = change.is_some() && self.may_defer_changes();
-        if may_queue && (remove_here() || self.request_delegation(parent)? && remove_here()) {
+        let may_queue = change.is_some() && self.admission.may_defer_changes();
+        if may_queue && (remove_here() || self.attr_sender.request_delegation(parent)? && remove_here()) {
             return Ok(());
         }
-        let directory = of.filter(|_| is_directory).and_then(|of| self.cached_attr(of));
+        let directory = of.filter(|_| is_directory).and_then(|of| self.inodes.cached_attr(of));
         let removed = self.change_names([parent; 2], || {
             let post_op = remove()?.filter(|post_op| !post_op.others.is_empty());
             Ok(Changed { names, post_op, created: None })
@@ -290,9 +208,9 @@ impl Client {
 
     /// Whether the cached attributes of these objects match what programs see. The cache lacks writes made since a file
     /// was opened.
-    pub(super) fn are_cached_as_visible(&self, inodes: [Option<InodeId>; 2]) -> bool {
+    fn are_cached_as_visible(&self, inodes: [Option<InodeId>; 2]) -> bool {
         inodes.into_iter().flatten().all(|inode| {
-            let visible = self.loaded_attr(inode);
+            let visible = self.inodes.loaded_attr(inode);
             let cached = self.meta_cache.enter().attr(inode, self.meta_cache.now());
             visible.is_none_or(|visible| {
                 cached.is_some_and(|cached| cached.attr.content_version == visible.content_version)
@@ -303,12 +221,12 @@ impl Client {
     /// Prepares to remove a name of this object. Local opens of it that the masters do not know are reported first,
     /// because this may be its last name. If that fails, the name must stay.
     fn begin_removal(&self, of: Option<InodeId>) -> Result<Removal<'_>> {
-        let unreported = self.opens().begin_removal(of);
-        let removal = Removal(self);
+        let unreported = self.inodes.opens().begin_removal(of);
+        let removal = Removal(&self.inodes);
         for inode in unreported {
-            let number = self.opens().begin(inode);
+            let number = self.inodes.opens().begin(inode);
             let reply = self.masters.open(inode, number);
-            let mut opens = self.opens();
+            let mut opens = self.inodes.opens();
             opens.end(inode, reply.is_ok());
             if reply.is_ok() {
                 // That request opened no new handle.
@@ -324,30 +242,19 @@ impl Client {
         Ok(removal)
     }
 
-    /// Renames an entry.
-    pub fn rename(
-        self: &Arc<Self>,
-        from: (InodeId, &FileName),
-        to: (InodeId, &FileName),
-        mode: RenameMode,
-    ) -> Result<()> {
-        self.rename_with(from, to, mode, None, None)
-    }
-
-    /// Like `rename`. With `whiteout`, the old name then refers to a whiteout of that owner (`RENAME_WHITEOUT`).
-    pub(crate) fn rename_with(
-        self: &Arc<Self>,
+    /// Renames an entry. With `whiteout`, the old name then refers to a whiteout of that owner (`RENAME_WHITEOUT`).
+    pub(crate) fn rename(
+        &self,
         from: (InodeId, &FileName),
         to: (InodeId, &FileName),
         mode: RenameMode,
         whiteout: Option<Caller>,
         remover: Option<u32>,
     ) -> Result<()> {
-        let [from, to] = [from, to].map(|(directory, name)| (self.rooted(directory), name));
-        let _change = self.writable()?;
+        let _change = self.admission.writable()?;
         let may_queue = mode != RenameMode::Exchange
             && whiteout.is_none()
-            && self.may_defer_changes()
+            && self.admission.may_defer_changes()
             && !self.masters.cell().may_reserve(to.1);
         let targets = || [from, to].map(|(directory, name)| self.cached_target(directory, name));
         let queue = |objects, may_replace| {
@@ -356,10 +263,10 @@ impl Client {
                 && self.masters.op_queue().rename(from, to, may_replace).is_some()
         };
         // A program that renames a finished file into place relies on its content, and the old file is gone.
-        if may_queue && self.are_closed_ordered() {
+        if may_queue && self.closed_files.are_closed_ordered() {
             let [moved, there] = targets();
             let may_replace = match moved.filter(|_| there.is_some() && mode == RenameMode::Replace) {
-                Some(moved) => self.secure_content(moved)?,
+                Some(moved) => self.closed_files.secure_content(moved)?,
                 None => false,
             };
             let _removal = self.begin_removal(there)?;
@@ -367,7 +274,7 @@ impl Client {
                 return Ok(());
             }
         }
-        self.flush_closed(None)?;
+        self.closed_files.flush_closed(None)?;
         self.secure_replacement(from, to, mode)?;
         let [moved, there] = targets();
         let _removal = self.begin_removal(there)?;
@@ -396,24 +303,55 @@ impl Client {
         renamed.map(drop)
     }
 
-    /// The target of a symbolic link.
-    pub fn readlink(&self, inode: InodeId) -> Result<Bytes> {
-        match self.ask_follower(inode, || self.masters.follower_readlink(inode))? {
-            Some(found) => Ok(found.value),
-            None => self.masters.readlink(inode),
+    /// Implements [`Client::sync_directory`](crate::Client::sync_directory).
+    pub(crate) fn sync_directory(&self, directory: InodeId) -> Result<()> {
+        self.masters.flush_ops()?;
+        self.masters.op_queue().check_rejections(Some(directory))
+    }
+
+    /// Creates an object locally if the directory is delegated. Fetches the directory's default ACL if only that is
+    /// missing.
+    pub(super) fn make_delegated(
+        &self,
+        (parent, name): (InodeId, &FileName),
+        node: (&NewNode, u16),
+        open: Option<u64>,
+    ) -> Result<Option<Attr>> {
+        if self.masters.cell().may_reserve(name) || !self.admission.may_defer_changes() {
+            return Ok(None);
         }
+        let make = || self.masters.op_queue().make(parent, name, node, open);
+        if let Some(created) = make() {
+            return Ok(Some(created));
+        }
+        let lacks_acl = {
+            let (mut cache, now) = (self.meta_cache.enter(), self.meta_cache.now());
+            cache.attr(parent, now).is_some_and(|known| known.attr.flags().has(InodeFlags::DEFAULT_ACL))
+                && cache.is_delegated(parent, now)
+                && cache.acl(parent, AclKind::Default, now).is_none()
+        };
+        if !lacks_acl {
+            return Ok(None);
+        }
+        match self.attrs.fetch_acl(parent, AclKind::Default) {
+            // The masters report a refusal again, for the create itself.
+            Ok(_) | Err(ClientError::Refused(_)) => Ok(make()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Implements [`Client::sync_names`](crate::Client::sync_names).
+    pub(crate) fn sync_names(&self) -> Result<()> {
+        self.masters.flush_ops()?;
+        self.masters.op_queue().check_rejections(None)
     }
 }
 
 /// A guard for a removal in progress.
-struct Removal<'a>(&'a Client);
+struct Removal<'a>(&'a InodeTable);
 
 impl Drop for Removal<'_> {
     fn drop(&mut self) {
         self.0.opens().end_removal();
     }
-}
-
-fn bytes(name: &FileName) -> Bytes {
-    Bytes::copy_from_slice(name.as_bytes())
 }

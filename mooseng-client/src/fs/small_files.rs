@@ -5,13 +5,16 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
+use mooseng_env::Clock;
 use mooseng_types::{ChunkId, FsError};
 
-use super::Client;
 use super::inode::{Core, Inode};
+use super::services::Base;
 use crate::cache::RequestStamp;
 use crate::file::{Event, EventTime, SmallKind, SmallOutcome};
-use crate::runtime::reservations::HeldSlot;
+use crate::runtime::chunkserver::ChunkClient;
+use crate::runtime::meta_cache::SharedCache;
+use crate::runtime::reservations::{HeldSlot, SharedReservations};
 use crate::runtime::small_file::{SmallContent, SmallFile};
 use crate::writeback::reservations::{Reservation, packed_writes};
 
@@ -39,7 +42,25 @@ impl SmallFile {
     }
 }
 
-impl Client {
+/// Saves the content of small new files without a write lease.
+#[derive(Debug)]
+pub(crate) struct SmallFiles {
+    clock: Arc<dyn Clock>,
+    chunks: Arc<ChunkClient>,
+    meta_cache: Arc<SharedCache>,
+    reservations: Arc<SharedReservations>,
+}
+
+impl SmallFiles {
+    pub(super) fn new(base: &Base<'_>) -> Arc<Self> {
+        Arc::new(Self {
+            clock: Arc::clone(&base.services.clock),
+            chunks: Arc::clone(&base.services.chunks),
+            meta_cache: Arc::clone(&base.services.meta_cache),
+            reservations: Arc::clone(&base.services.queues.reservations),
+        })
+    }
+
     /// Returns how the file's dirty data can be saved in a batch now; `None` if it needs a write lease.
     pub(crate) fn small_kind(&self, core: &Core) -> Option<SmallKind> {
         let may_pack = || core.file.class().is_some_and(|class| self.reservations.is_available(class));
@@ -47,9 +68,9 @@ impl Client {
     }
 
     /// Takes the content of a small file and its deferred attributes. Other changes of the file wait for
-    /// [`Client::end_content`].
+    /// `end_content`.
     pub(crate) fn begin_content(&self, inode: &Inode) -> Option<SmallFile> {
-        let mut core = inode.enter(self);
+        let mut core = inode.lock();
         let visible = core.visible()?;
         let content = match self.small_kind(&core)? {
             SmallKind::Inline => SmallContent::Inline(core.file.begin_inline()?),
@@ -66,7 +87,7 @@ impl Client {
 
     /// Adds the attributes that were deferred since the content was taken.
     pub(crate) fn refresh_content(&self, inode: &Inode, file: &mut SmallFile) {
-        let mut core = inode.enter(self);
+        let mut core = inode.lock();
         if file.change.is_some() {
             core.attrs.end(false);
         }
@@ -110,10 +131,10 @@ impl Client {
                 chunks: chunks[run.clone()].iter().map(|it| (it.slot.chunk(), it.data.clone())).collect(),
             };
             let job = {
-                let (client, write, run, sender) =
+                let (this, write, run, sender) =
                     (Arc::clone(self), write.clone(), run.clone(), sender.clone());
                 // The channel has room for every result, and the receiver waits for all.
-                move || drop(sender.send((run, client.write_packed(&write))))
+                move || drop(sender.send((run, this.write_packed(&write))))
             };
             if number + 1 == runs.len() || !self.reservations.workers.try_submit(job) {
                 is_written[run].fill(self.write_packed(&write));
@@ -145,11 +166,11 @@ impl Client {
         if let SmallOutcome::Saved(attr) = &outcome {
             self.meta_cache.saved(*attr, begun);
         }
-        let mut core = inode.enter(self);
+        let mut core = inode.lock();
         if file.change.is_some() {
             core.attrs.end(matches!(outcome, SmallOutcome::Saved(_)));
         }
-        let at = EventTime::new(self.clock.monotonic(), begun.stamp, self.next_stamp());
+        let at = EventTime::new(self.clock.monotonic(), begun.stamp, self.meta_cache.next_stamp());
         match (file.content, outcome) {
             (SmallContent::Packed { job, stored, .. }, outcome) => {
                 if matches!(&outcome, SmallOutcome::Failed(error) if error.is(FsError::LeaseLost)) {

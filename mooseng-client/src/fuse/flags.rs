@@ -160,7 +160,7 @@ impl FuseFs {
             return self.client.write_accepted(file, offset + existing.len() as u64, added);
         }
         let pieces = vec![Piece::loose(offset, Bytes::copy_from_slice(data))];
-        self.client.write_back.rescue(Rescue { attr, pieces });
+        self.client.queues.write_back.rescue(Rescue { attr, pieces });
         self.client.stale_pages.note(attr.inode);
         Err(FsError::NotPermitted.into())
     }

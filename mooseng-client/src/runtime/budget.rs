@@ -1,18 +1,18 @@
 //! The lock around the [`Budget`] for dirty data. A permit returns its bytes when dropped.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_env::Signal;
+use mooseng_env::Condvar;
+use parking_lot::Mutex;
 
-use crate::lock;
 use crate::writeback::budget::{Budget, Group, Share};
 
 /// The budget of all cells together.
 #[derive(Debug)]
 pub(crate) struct SharedBudget {
     budget: Mutex<Budget>,
-    freed: Signal,
+    freed: Condvar,
 }
 
 /// One file's part of a [`SharedBudget`].
@@ -33,7 +33,7 @@ pub(crate) struct Permit {
 
 impl SharedBudget {
     pub(crate) fn new(limit: usize, guaranteed: usize) -> Arc<Self> {
-        Arc::new(Self { budget: Mutex::new(Budget::new(limit, guaranteed)), freed: Signal::default() })
+        Arc::new(Self { budget: Mutex::new(Budget::new(limit, guaranteed)), freed: Condvar::default() })
     }
 
     /// Returns an empty permit of a new account, to merge others into.
@@ -44,7 +44,7 @@ impl SharedBudget {
 
     /// Returns the bytes in use.
     pub(crate) fn used(&self) -> usize {
-        lock(&self.budget).used()
+        self.budget.lock().used()
     }
 }
 
@@ -56,16 +56,17 @@ impl Account {
         bytes: usize,
         time_limit: Duration,
     ) -> Option<Permit> {
-        let mut is_taken = false;
-        drop(self.shared.freed.wait_timeout_while(lock(&self.shared.budget), time_limit, |budget| {
-            is_taken = is_taken || budget.take(&mut lock(&self.share), group, bytes);
-            !is_taken
-        }));
+        let is_full = |budget: &mut Budget| !budget.take(&mut self.share.lock(), group, bytes);
+        let is_taken = !self
+            .shared
+            .freed
+            .wait_while_for(&mut self.shared.budget.lock(), is_full, time_limit)
+            .timed_out();
         is_taken.then(|| Permit { account: Arc::clone(self), bytes, is_stalled: false })
     }
 
     fn change(&self, change: impl FnOnce(&mut Budget, &mut Share)) {
-        change(&mut lock(&self.shared.budget), &mut lock(&self.share));
+        change(&mut self.shared.budget.lock(), &mut self.share.lock());
         self.shared.freed.notify_all();
     }
 }

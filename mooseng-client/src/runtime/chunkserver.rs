@@ -11,8 +11,8 @@ pub(crate) mod short_circuit;
 
 use std::collections::HashMap;
 use std::io::IoSlice;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use mooseng_env::{Buffer, BufferPool, Clock, waits};
@@ -22,18 +22,19 @@ use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{ChunkCause, ServerId};
+use parking_lot::{Mutex, MutexGuard};
 
 use self::pool::ServerConnections;
 use self::short_circuit::LocalCopies;
-use super::messages::{self, WriteOptions};
+use super::messages::WriteOptions;
 use super::metrics::RpcMetrics;
 use super::timers::SharedTimers;
-use super::wire::{self, Identity};
+use super::wire::Identity;
+use super::{messages, wire};
 use crate::chunk::{Fault, Grant, Placement};
 use crate::config::ClientConfig;
 use crate::file::{HedgePolicy, RangeRead, ReadReply, ReadRequest, Source, Split, WriteJob};
 use crate::interrupt::POLL_INTERVAL;
-use crate::lock;
 use crate::rpc::Timers;
 use crate::rpc::liveness::ProbeStep;
 
@@ -99,7 +100,7 @@ impl ChunkClient {
     /// Releases idle memory, connections and short-circuit descriptors.
     pub(crate) fn trim(&self) {
         let now = self.clock.monotonic();
-        let servers: Vec<_> = lock(&self.servers).values().cloned().collect();
+        let servers: Vec<_> = self.servers.lock().values().cloned().collect();
         servers.iter().for_each(|server| server.expire(now, self.timers.get().idle_connection()));
         self.buffers.trim();
         self.local.iter().for_each(LocalCopies::release);
@@ -238,7 +239,7 @@ impl ChunkClient {
 
     /// Locks the hedging policy, which tracks server latency.
     pub(crate) fn hedging(&self) -> MutexGuard<'_, HedgePolicy> {
-        lock(&self.hedging)
+        self.hedging.lock()
     }
 
     /// Begins a round of a read. Avoided servers that have replied meanwhile become eligible again.
@@ -256,7 +257,7 @@ impl ChunkClient {
     }
 
     pub(crate) fn server(&self, address: &str) -> Arc<ServerConnections> {
-        let mut servers = lock(&self.servers);
+        let mut servers = self.servers.lock();
         if let Some(server) = servers.get(address) {
             return Arc::clone(server);
         }
@@ -303,7 +304,7 @@ impl ChunkClient {
             })
         });
         let Err(error) = result else {
-            lock(&self.server(&first.address).liveness).responded(self.clock.monotonic());
+            self.server(&first.address).liveness.lock().responded(self.clock.monotonic());
             return Ok(());
         };
         let mut fault = Fault::of(&error);
@@ -311,7 +312,7 @@ impl ChunkClient {
             // After the full timeout, any server of the chain may be the cause.
             fault.server = fault.server.or(in_time().then_some(first.server));
             if let Some(at) = grant.servers.iter().find(|at| Some(at.server) == fault.server) {
-                lock(&self.server(&at.address).liveness).found_silent(self.clock.monotonic());
+                self.server(&at.address).liveness.lock().found_silent(self.clock.monotonic());
             }
         }
         let chunk = &grant.chunk;
@@ -356,7 +357,7 @@ impl ChunkClient {
             return None;
         }
         let now = self.clock.monotonic();
-        let is_recent = |at: &&Placement| lock(&self.server(&at.address).liveness).is_recent(now);
+        let is_recent = |at: &&Placement| self.server(&at.address).liveness.lock().is_recent(now);
         let mut recent = grant.servers.iter().filter(is_recent);
         recent.find(|at| !self.is_alive(at, self.timers.get().brief_connect())).map(|at| at.server)
     }
@@ -364,7 +365,7 @@ impl ChunkClient {
     /// Whether a server with a reply outstanding since `since` is dead.
     fn is_silent(&self, placement: &Placement, since: Duration) -> bool {
         let (now, timers) = (self.clock.monotonic(), self.timers.get());
-        let next_step = lock(&self.server(&placement.address).liveness).next_step(since, now, timers);
+        let next_step = self.server(&placement.address).liveness.lock().next_step(since, now, timers);
         match next_step {
             ProbeStep::Wait => false,
             ProbeStep::Probe => !self.is_alive(placement, timers.probe()),
@@ -384,7 +385,7 @@ impl ChunkClient {
             }
             Err(_) => true,
         };
-        lock(&server.liveness).probed(is_alive, self.clock.monotonic());
+        server.liveness.lock().probed(is_alive, self.clock.monotonic());
         is_alive
     }
 

@@ -1,6 +1,6 @@
 //! The client's key and certificate, which the connections of all cells share, and the agent that keeps them current.
 
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mooseng_env::nonce;
@@ -9,10 +9,11 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::PrincipalKey;
 use mooseng_protocol::tls::NodeTls;
 use mooseng_protocol::transport::Agent;
+use parking_lot::Mutex;
 
 use super::lockout::Lockout;
 use crate::config::ClientOptions;
-use crate::{ClientError, Result, lock};
+use crate::{ClientError, Result};
 
 /// What authenticates a client.
 #[derive(Debug)]
@@ -76,13 +77,13 @@ impl Credentials {
     pub(crate) fn start_agent(&self, caller: Caller) -> std::io::Result<()> {
         let masters = Arc::clone(&self.masters);
         // A second agent stops at once.
-        drop(self.agent.set(Agent::start(caller, move || lock(&masters).list())?));
+        drop(self.agent.set(Agent::start(caller, move || masters.lock().list())?));
         Ok(())
     }
 
     /// Records a leader's reply to a keep-alive.
     pub(crate) fn leader_replied(&self, leader: &str, is_root: bool, policy: Option<pb::PolicyVersion>) {
-        let mut masters = lock(&self.masters);
+        let mut masters = self.masters.lock();
         *(if is_root { &mut masters.root_leader } else { &mut masters.any_leader }) = Some(leader.to_owned());
         drop(masters);
         self.lockout.admitted();

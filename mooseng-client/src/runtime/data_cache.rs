@@ -1,16 +1,17 @@
 //! Caches read-ahead pieces until the program or the kernel has consumed them. The size is bounded in bytes.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::Signal;
+use mooseng_env::Condvar;
 use mooseng_types::{CellId, InodeId};
+use parking_lot::Mutex;
 
+use crate::Result;
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::interrupt::{self, POLL_INTERVAL};
-use crate::{Result, lock};
 
 /// Identifies a piece by file, MiB index and file state. A local write or another client's change starts a new state,
 /// which hides older pieces.
@@ -41,12 +42,12 @@ pub(crate) struct FetchTime(Mutex<Duration>);
 
 impl FetchTime {
     pub(crate) fn note(&self, took: Duration) {
-        let mut average = lock(&self.0);
+        let mut average = self.0.lock();
         *average = (*average * 7 + took) / 8;
     }
 
     pub(crate) fn get(&self) -> Duration {
-        *lock(&self.0)
+        *self.0.lock()
     }
 }
 
@@ -55,7 +56,7 @@ impl FetchTime {
 pub(crate) struct DataCache {
     pieces_max: usize,
     inner: Mutex<Inner>,
-    loaded: Signal,
+    loaded: Condvar,
 }
 
 /// The claim to fetch one piece. If it is dropped without a result, waiting readers fetch the data themselves.
@@ -70,13 +71,13 @@ impl DataCache {
         Arc::new(Self {
             pieces_max: bytes_max / PIECE_SIZE as usize,
             inner: Mutex::default(),
-            loaded: Signal::default(),
+            loaded: Condvar::default(),
         })
     }
 
     /// Claims a missing piece. Returns `None` if it is cached or being read, or the cache is full.
     pub(crate) fn claim(self: &Arc<Self>, key: PieceKey) -> Option<Loading> {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         let pieces_max = inner.limit_for(key.inode.cell(), self.pieces_max);
         if inner.pieces.contains_key(&key) || !inner.evict_if_full(pieces_max) {
             return None;
@@ -98,9 +99,8 @@ impl DataCache {
             is_loading
         };
         loop {
-            let waited = self.loaded.wait_timeout_while(lock(&self.inner), POLL_INTERVAL, waits);
-            let (mut inner, timeout) = waited.unwrap_or_else(std::sync::PoisonError::into_inner);
-            if !timeout.timed_out() {
+            let mut inner = self.inner.lock();
+            if !self.loaded.wait_while_for(&mut inner, waits, POLL_INTERVAL).timed_out() {
                 return Ok(inner.pieces.get(&key).cloned().flatten());
             }
             if inner.queued.remove(&key) {
@@ -113,7 +113,7 @@ impl DataCache {
 
     /// Drops a fully read piece, which the kernel now caches.
     pub(crate) fn taken(&self, key: PieceKey) {
-        lock(&self.inner).remove(key);
+        self.inner.lock().remove(key);
     }
 }
 
@@ -155,14 +155,14 @@ impl Inner {
 impl Loading {
     /// The fetch starts. Returns `false` if a reader has taken the piece over meanwhile.
     pub(crate) fn start(&self) -> bool {
-        let mut inner = lock(&self.cache.inner);
+        let mut inner = self.cache.inner.lock();
         inner.abandoned.remove(&self.key);
         inner.queued.remove(&self.key)
     }
 
     /// Stores the fetched piece.
     pub(crate) fn complete(self, data: Bytes) {
-        if let Some(slot) = lock(&self.cache.inner).pieces.get_mut(&self.key) {
+        if let Some(slot) = self.cache.inner.lock().pieces.get_mut(&self.key) {
             *slot = Some(data);
         }
     }
@@ -170,7 +170,7 @@ impl Loading {
 
 impl Drop for Loading {
     fn drop(&mut self) {
-        let mut inner = lock(&self.cache.inner);
+        let mut inner = self.cache.inner.lock();
         if matches!(inner.pieces.get(&self.key), Some(None)) {
             inner.pieces.remove(&self.key);
         }

@@ -1,12 +1,12 @@
 //! The deferred commits of all files, shared by all threads.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use mooseng_env::Clock;
 use mooseng_types::InodeId;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Ack;
-use crate::lock;
 use crate::writeback::DeferredCommits;
 
 /// The locked table.
@@ -30,7 +30,7 @@ impl SharedCommits {
     }
 
     pub(crate) fn enter(&self) -> MutexGuard<'_, DeferredCommits<Ack>> {
-        lock(&self.commits)
+        self.commits.lock()
     }
 
     /// Runs `ack` once these files have no deferred commit. Returns whether a commit has become due.
@@ -42,7 +42,7 @@ impl SharedCommits {
 
     /// Passes on the acknowledgements that wait no longer.
     pub(crate) fn send_ready_acks(&self) {
-        let _sending = lock(&self.sending_acks);
+        let _sending = self.sending_acks.lock();
         let ready = self.enter().take_ready_acks(self.clock.monotonic());
         ready.into_iter().for_each(|ack| ack());
     }

@@ -1,16 +1,16 @@
 //! The queue of new files that were closed before their content reached the masters, and its threads.
 
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_env::{Clock, Signal, Threads};
+use mooseng_env::{Clock, Condvar, Threads};
 use mooseng_types::InodeId;
+use parking_lot::Mutex;
 
 use super::Ack;
 use super::op_queue::SharedOpQueue;
 use super::workers::Workers;
-use crate::lock;
 use crate::writeback::{CONTENT_WAIT, DirtyFiles};
 
 /// Number of threads that save files concurrently.
@@ -32,9 +32,9 @@ pub(crate) struct DirtyFileState {
     /// Held while acknowledgements are sent, to keep them in order.
     sending_acks: Mutex<()>,
     /// Wakes the thread that waits for files to become due.
-    due: Signal,
+    due: Condvar,
     /// Wakes changes that wait for files to be saved.
-    saved: Signal,
+    saved: Condvar,
     clock: Arc<dyn Clock>,
 }
 
@@ -57,8 +57,8 @@ impl DirtyFileQueue {
         let shared = Arc::new(DirtyFileState {
             state,
             sending_acks: Mutex::default(),
-            due: Signal::default(),
-            saved: Signal::default(),
+            due: Condvar::default(),
+            saved: Condvar::default(),
             clock,
         });
         Self { shared, threads: Threads::default(), savers }
@@ -72,17 +72,17 @@ impl DirtyFileQueue {
 
     /// Records the session's reservation.
     pub(crate) fn set_reserved(&self, bytes: Option<u64>) {
-        lock(&self.shared.state).files.set_reserved(bytes);
+        self.shared.state.lock().files.set_reserved(bytes);
     }
 
     /// Whether the write-back of this closed file has stalled.
     pub(crate) fn is_stalled(&self, inode: InodeId) -> bool {
-        lock(&self.shared.state).files.is_stalled(inode)
+        self.shared.state.lock().files.is_stalled(inode)
     }
 
     /// The inode numbers of all such files.
     pub(crate) fn stalled(&self) -> Vec<u64> {
-        lock(&self.shared.state).files.stalled().map(InodeId::raw).collect()
+        self.shared.state.lock().files.stalled().map(InodeId::raw).collect()
     }
 
     /// Sends the acknowledgements that have waited long enough for stalled files, or for a slow content in `queue`.
@@ -91,14 +91,14 @@ impl DirtyFileQueue {
             true => DirtyFiles::stop_awaiting_ordered,
             false => DirtyFiles::stop_awaiting_stalled,
         };
-        stop(&mut lock(&self.shared.state).files, self.shared.clock.monotonic());
+        stop(&mut self.shared.state.lock().files, self.shared.clock.monotonic());
         self.shared.send_ready_acks();
     }
 
     /// Queues a closed file that needs `bytes` on chunkservers. Returns `false` if the close must wait for write-back,
     /// for example because the file is not delegated.
     pub(crate) fn hold(&self, inode: InodeId, bytes: u64, is_delegated: impl FnOnce() -> bool) -> bool {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         let before = state.files.due();
         // Checked under the lock, so that a later recall of the delegation finds the file here.
         let may = !state.closed && is_delegated();
@@ -121,16 +121,11 @@ impl DirtyFileQueue {
         is_delegated: impl FnOnce() -> bool,
     ) -> bool {
         let clock = &self.shared.clock;
-        let (mut state, until) = (lock(&self.shared.state), clock.monotonic() + PLACE_WAIT);
+        let (mut state, until) = (self.shared.state.lock(), clock.monotonic() + PLACE_WAIT);
         while state.files.is_full_for(bytes) && !state.files.holds(inode) {
             queue.expedite(|_| true);
             let left = until.saturating_sub(clock.monotonic());
-            let (guard, wait) = self
-                .shared
-                .saved
-                .wait_timeout(state, left)
-                .unwrap_or_else(std::sync::PoisonError::into_inner);
-            state = guard;
+            let wait = self.shared.saved.wait_for(&mut state, left);
             if wait.timed_out() {
                 break;
             }
@@ -146,27 +141,27 @@ impl DirtyFileQueue {
 
     /// As [`DirtyFiles::is_ordered`].
     pub(crate) fn is_ordered(&self, inode: InodeId) -> bool {
-        lock(&self.shared.state).files.is_ordered(inode)
+        self.shared.state.lock().files.is_ordered(inode)
     }
 
     /// As [`DirtyFiles::has_unordered`].
     pub(crate) fn has_unordered(&self) -> bool {
-        lock(&self.shared.state).files.has_unordered()
+        self.shared.state.lock().files.has_unordered()
     }
 
     /// Whether this file awaits write-back.
     pub(crate) fn holds(&self, inode: InodeId) -> bool {
-        lock(&self.shared.state).files.holds(inode)
+        self.shared.state.lock().files.holds(inode)
     }
 
     /// Returns all files awaiting write-back.
     pub(crate) fn list(&self) -> Vec<InodeId> {
-        lock(&self.shared.state).files.iter().collect()
+        self.shared.state.lock().files.iter().collect()
     }
 
     /// Runs `ack` once none of these files awaits write-back.
     pub(crate) fn queue_ack(&self, number: (u64, u64), inodes: impl Iterator<Item = InodeId>, ack: Ack) {
-        if lock(&self.shared.state).files.queue_ack(number, inodes, ack) {
+        if self.shared.state.lock().files.queue_ack(number, inodes, ack) {
             self.shared.due.notify_all();
         }
         self.shared.send_ready_acks();
@@ -188,13 +183,13 @@ impl Drop for DirtyFileQueue {
 
 impl DirtyFileState {
     fn close(&self) {
-        lock(&self.state).closed = true;
+        self.state.lock().closed = true;
         self.due.notify_all();
     }
 
     /// Waits until files are due. Returns `None` once the queue is closed and empty.
     pub(crate) fn next(&self) -> Option<Vec<InodeId>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         loop {
             let now = if state.closed { Duration::MAX } else { self.clock.monotonic() };
             let due = state.files.take(now);
@@ -206,14 +201,13 @@ impl DirtyFileState {
             }
             let wait = state.files.due().map_or(Duration::MAX, |due| due.saturating_sub(now));
             // The wait is bounded in case the clock does not advance.
-            let waited = self.due.wait_timeout(state, wait.min(Duration::from_secs(1)));
-            state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
+            self.due.wait_for(&mut state, wait.min(Duration::from_secs(1)));
         }
     }
 
     pub(crate) fn finish(&self, inodes: impl IntoIterator<Item = InodeId>) {
         {
-            let mut state = lock(&self.state);
+            let mut state = self.state.lock();
             inodes.into_iter().for_each(|inode| state.files.saved(inode));
         }
         self.saved.notify_all();
@@ -222,17 +216,17 @@ impl DirtyFileState {
 
     /// Marks the write-back of this file as stalled.
     pub(crate) fn stall(&self, inode: InodeId) {
-        lock(&self.state).files.stall(inode);
+        self.state.lock().files.stall(inode);
     }
 
     /// Records that a closed file has lost data.
     pub(crate) fn record_loss(&self) {
-        lock(&self.state).files.lost(self.clock.monotonic());
+        self.state.lock().files.lost(self.clock.monotonic());
     }
 
     /// Makes all unordered files except `except` due. Returns those files, and the files that the caller must now save.
     pub(crate) fn take_all_except(&self, except: Option<InodeId>) -> (Vec<InodeId>, Vec<InodeId>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let mut earlier = state.files.expedite(|inode| Some(inode) != except);
         earlier.retain(|inode| !state.files.is_ordered(*inode));
         let due = if earlier.is_empty() { Vec::new() } else { state.files.take(self.clock.monotonic()) };
@@ -242,21 +236,20 @@ impl DirtyFileState {
     /// Waits until these files are saved or stalled, for a limited time.
     pub(crate) fn await_saved(&self, earlier: &[InodeId]) {
         let until = self.clock.monotonic() + CONTENT_WAIT;
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while earlier.iter().any(|inode| state.files.holds(*inode) && !state.files.is_stalled(*inode)) {
             let left = until.saturating_sub(self.clock.monotonic());
             if left.is_zero() {
                 tracing::warn!("timed out flushing closed files; the namespace change proceeds without them");
                 return;
             }
-            let waited = self.saved.wait_timeout(state, left);
-            state = waited.unwrap_or_else(std::sync::PoisonError::into_inner).0;
+            self.saved.wait_for(&mut state, left);
         }
     }
 
     fn send_ready_acks(&self) {
-        let _sending = lock(&self.sending_acks);
-        let confirmed = lock(&self.state).files.take_ready_acks();
+        let _sending = self.sending_acks.lock();
+        let confirmed = self.state.lock().files.take_ready_acks();
         confirmed.into_iter().for_each(|ack| ack());
     }
 }

@@ -1,7 +1,7 @@
 //! The export to which a client's certificate confines it (docs/design/exports.md).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use mooseng_env::Clock;
@@ -9,6 +9,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::Export;
+use parking_lot::RwLock;
 
 use super::wire::Identity;
 use crate::{ClientError, Result, interrupt};
@@ -77,7 +78,7 @@ impl Confinement {
     }
 
     pub(crate) fn export(&self) -> Arc<Export> {
-        Arc::clone(&self.export.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.export.read())
     }
 
     pub(crate) fn is_read_only(&self) -> bool {
@@ -86,7 +87,7 @@ impl Confinement {
 
     /// Adopts newer options. A master that lags behind may still send older ones.
     pub(crate) fn adopt(&self, new: Export) {
-        let mut known = self.export.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.export.write();
         if new.id == known.id && new.generation > known.generation {
             tracing::info!(
                 export = new.name,

@@ -6,17 +6,17 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_types::InodeId;
+use parking_lot::Mutex;
 
 use super::meta_cache::SharedCache;
 use super::stale_pages::StalePages;
 use super::workers::Workers;
 use crate::cache::{EndedLease, IN_FLIGHT};
-use crate::lock;
 
 /// The kernel may cache a reply that was in flight during an invalidation, so the invalidation is repeated after these
 /// delays. The last one suffices on a very busy machine.
@@ -84,7 +84,7 @@ impl KernelLeases {
 
     /// Whether the kernel may have reached an object through a name whose removal has returned on another client.
     pub(crate) fn may_have_stale_names(&self, meta_cache: &SharedCache) -> bool {
-        let early_ack = lock(&self.early_ack);
+        let early_ack = self.early_ack.lock();
         !meta_cache.has_pass_ended(early_ack.pass) || meta_cache.now() < early_ack.until
     }
 
@@ -136,7 +136,7 @@ impl KernelLeases {
         self.worker.try_submit(move || {
             while !(meta_cache.await_pass(pass, DEADLOCKED) && pages.await_dropped(&open, DEADLOCKED)) {
                 if longest_wait() >= DEADLOCKED || meta_cache.now() >= until {
-                    *lock(&early_ack) = EarlyAck { pass, until: meta_cache.now() + IN_FLIGHT };
+                    *early_ack.lock() = EarlyAck { pass, until: meta_cache.now() + IN_FLIGHT };
                     for inode in inodes {
                         kernel.invalidate_attributes(inode);
                     }
@@ -177,7 +177,7 @@ impl KernelLeases {
     }
 
     fn end_pass(&self, meta_cache: &SharedCache) {
-        let mut early_ack = lock(&self.early_ack);
+        let mut early_ack = self.early_ack.lock();
         if !meta_cache.has_pass_ended(early_ack.pass) {
             early_ack.until = meta_cache.now() + IN_FLIGHT;
         }
@@ -224,7 +224,7 @@ mod tests {
         }
 
         fn invalidate_name(&self, _: InodeId, _: &[u8]) {
-            if lock(&self.unlocked).recv().is_ok() {
+            if self.unlocked.lock().recv().is_ok() {
                 self.ack.send("name").unwrap();
             }
         }

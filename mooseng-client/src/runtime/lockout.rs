@@ -4,11 +4,12 @@
 //! operator may replace the certificate. Once refusals have lasted for [`CONFIRM_AFTER`], the client is *locked out*,
 //! and calls fail with `EACCES` instead of waiting. A leader's next reply ends that.
 
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::{ClientError, Result, lock};
+use parking_lot::Mutex;
+
+use crate::{ClientError, Result};
 
 /// Long enough to try every master, and for a follower to learn of a new export.
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
@@ -32,7 +33,7 @@ struct Refusals {
 impl Lockout {
     /// Records that the presumed leader has refused the credential. Returns whether the lockout begins with this.
     pub(crate) fn refused(&self, now: Duration, reason: &str) -> bool {
-        let mut refusals = lock(&self.refusals);
+        let mut refusals = self.refusals.lock();
         let refusals = refusals.get_or_insert(Refusals { first: now, confirmed: None });
         self.is_refused.store(true, Ordering::Release);
         now >= refusals.first + CONFIRM_AFTER && refusals.confirmed.replace(reason.to_owned()).is_none()
@@ -43,7 +44,7 @@ impl Lockout {
         if !self.is_refused() {
             return;
         }
-        let mut refusals = lock(&self.refusals);
+        let mut refusals = self.refusals.lock();
         self.is_refused.store(false, Ordering::Release);
         if refusals.take().is_some_and(|refusals| refusals.confirmed.is_some()) {
             tracing::info!("the masters accept this client's credential again");
@@ -57,7 +58,7 @@ impl Lockout {
 
     /// Fails if the client is locked out.
     pub(crate) fn check(&self) -> Result<()> {
-        let reason = self.is_refused().then(|| lock(&self.refusals).as_ref()?.confirmed.clone());
+        let reason = self.is_refused().then(|| self.refusals.lock().as_ref()?.confirmed.clone());
         reason.flatten().map_or(Ok(()), |reason| Err(ClientError::Denied { reason }))
     }
 }

@@ -23,8 +23,8 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Entropy};
@@ -32,13 +32,11 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{FsError, SessionId};
+use parking_lot::{Mutex, RwLock};
 
 use self::attempts::Limits;
-pub(crate) use self::followers::{FollowerAnswer, FollowerRead};
-pub(crate) use self::map_reader::MapReader;
 use self::pool::Pool;
 use self::watch::Connection;
-pub(crate) use self::watch::Watch;
 use super::cell_link::CellLink;
 use super::credentials::Credentials;
 use super::metrics::RpcMetrics;
@@ -50,7 +48,11 @@ use crate::cache::MetaCache;
 use crate::cache::inline::Contents;
 use crate::config::ClientOptions;
 use crate::rpc::{Kind, ReadRouter, RequestIds, Timers};
-use crate::{ClientError, Result, interrupt, lock};
+use crate::{ClientError, Result, interrupt};
+
+pub(crate) use self::followers::{FollowerAnswer, FollowerRead};
+pub(crate) use self::map_reader::MapReader;
+pub(crate) use self::watch::Watch;
 
 /// Maximum number of session expiries during one operation, so that masters that reject every session are not retried
 /// forever.
@@ -171,6 +173,11 @@ impl MasterClient {
         Ok(client)
     }
 
+    /// Returns how long operations are retried.
+    pub(crate) fn time_limit(&self) -> Duration {
+        self.retry
+    }
+
     /// Returns the monotonic time.
     pub(crate) fn now(&self) -> Duration {
         self.clock.monotonic()
@@ -215,7 +222,7 @@ impl MasterClient {
 
     /// Returns the current session.
     pub(crate) fn session(&self) -> Arc<Session> {
-        Arc::clone(&self.session.read().unwrap_or_else(std::sync::PoisonError::into_inner))
+        Arc::clone(&self.session.read())
     }
 
     /// Returns how many of this client's sessions have expired. Leases end with their session.
@@ -282,7 +289,7 @@ impl MasterClient {
     /// Reclaims a session that has timed out, or opens a new one if it has ended; once, however many callers notice.
     /// `renewals` is the count from before the request that was refused.
     pub(crate) fn renew(&self, expired: SessionId, renewals: u64) -> Result<()> {
-        let _renewing = lock(&self.renewing);
+        let _renewing = self.renewing.lock();
         if self.session().id != expired || self.renewals() != renewals {
             return Ok(());
         }
@@ -327,7 +334,7 @@ impl MasterClient {
             ids: Mutex::default(),
         };
         tracing::info!(session = %session.id, timeout_ms = reply.timeout_ms, "session opened");
-        *self.session.write().unwrap_or_else(std::sync::PoisonError::into_inner) = Arc::new(session);
+        *self.session.write() = Arc::new(session);
         Ok(())
     }
 
@@ -479,18 +486,18 @@ struct SequenceNumber<'a> {
 
 impl<'a> SequenceNumber<'a> {
     fn begin(session: &'a Session) -> Self {
-        let seq = lock(&session.ids).begin();
+        let seq = session.ids.lock().begin();
         Self { session, seq }
     }
 
     fn meta(&self) -> pb::RequestMeta {
-        let acked_below = lock(&self.session.ids).acked_below();
+        let acked_below = self.session.ids.lock().acked_below();
         pb::RequestMeta { session: self.session.id.raw(), seq: self.seq, acked_below }
     }
 }
 
 impl Drop for SequenceNumber<'_> {
     fn drop(&mut self) {
-        lock(&self.session.ids).end(self.seq);
+        self.session.ids.lock().end(self.seq);
     }
 }

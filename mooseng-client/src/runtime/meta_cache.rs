@@ -2,15 +2,15 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use mooseng_env::{Clock, Signal};
+use mooseng_env::{Clock, Condvar};
 use mooseng_types::{Attr, InodeId};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::kernel_leases::KernelLeases;
 use crate::cache::{AttrReply, Dentry, EndedLease, KernelLease, MetaCache, PostOpAttrs, RequestStamp};
-use crate::lock;
 
 /// Maximum wait before rechecking read lease expiry: a wait is extended while the machine is suspended, but leases are
 /// not.
@@ -23,12 +23,12 @@ pub(crate) struct SharedCache {
     stamps: AtomicU64,
     clock: Arc<dyn Clock>,
     /// Signalled when kernel leases need invalidating.
-    has_ended: Signal,
+    has_ended: Condvar,
     /// Counts of invalidation passes begun and ended, both changed under the cache's lock. A pass invalidates the
     /// kernel leases that had ended when it began.
     passes_begun: AtomicU64,
     passes_ended: AtomicU64,
-    pass_ended: Signal,
+    pass_ended: Condvar,
     /// Set while the file system is mounted.
     kernel_leases: OnceLock<Arc<KernelLeases>>,
     closed: AtomicBool,
@@ -37,7 +37,7 @@ pub(crate) struct SharedCache {
 /// A lock guard for the cache.
 pub(crate) struct CacheGuard<'a> {
     cache: MutexGuard<'a, MetaCache>,
-    has_ended: &'a Signal,
+    has_ended: &'a Condvar,
 }
 
 impl Deref for CacheGuard<'_> {
@@ -69,10 +69,10 @@ impl SharedCache {
             cache: Mutex::new(MetaCache::new(cache_ttl)),
             stamps: AtomicU64::new(1),
             clock,
-            has_ended: Signal::default(),
+            has_ended: Condvar::default(),
             passes_begun: AtomicU64::new(0),
             passes_ended: AtomicU64::new(0),
-            pass_ended: Signal::default(),
+            pass_ended: Condvar::default(),
             kernel_leases: OnceLock::new(),
             closed: AtomicBool::new(false),
         }
@@ -130,7 +130,7 @@ impl SharedCache {
 
     /// Waits, at most until `due`, for kernel leases to invalidate. Returns `None` after close.
     pub(crate) fn next_ended(&self, due: Option<Duration>) -> Option<Vec<EndedLease>> {
-        let mut cache = lock(&self.cache);
+        let mut cache = self.cache.lock();
         loop {
             if self.closed.load(Ordering::Acquire) {
                 return None;
@@ -143,13 +143,13 @@ impl SharedCache {
             }
             let until = [due, cache.kernel_leases_until()].into_iter().flatten().min();
             let wait = until.map_or(EXPIRY_CHECK, |until| until.saturating_sub(now).min(EXPIRY_CHECK));
-            cache = self.has_ended.wait_timeout(cache, wait).unwrap_or_else(PoisonError::into_inner).0;
+            self.has_ended.wait_for(&mut cache, wait);
         }
     }
 
     /// Records that the kernel has invalidated the last result of [`SharedCache::next_ended`].
     pub(crate) fn end_pass(&self) {
-        let cache = lock(&self.cache);
+        let cache = self.cache.lock();
         self.passes_ended.fetch_add(1, Ordering::AcqRel);
         drop(cache);
         self.pass_ended.notify_all();
@@ -157,7 +157,7 @@ impl SharedCache {
 
     /// Returns the pass after which all currently ended kernel leases are invalidated.
     pub(crate) fn pass_needed(&self) -> u64 {
-        let cache = lock(&self.cache);
+        let cache = self.cache.lock();
         self.passes_begun.load(Ordering::Acquire) + u64::from(cache.has_ended())
     }
 
@@ -168,15 +168,14 @@ impl SharedCache {
 
     /// Waits at most `time` for that pass to end, and returns whether it has.
     pub(crate) fn await_pass(&self, pass: u64, time: Duration) -> bool {
-        let has_ended = || self.has_pass_ended(pass);
-        drop(self.pass_ended.wait_timeout_while(lock(&self.cache), time, |_| !has_ended()));
-        has_ended()
+        self.pass_ended.wait_while_for(&mut self.cache.lock(), |_| !self.has_pass_ended(pass), time);
+        self.has_pass_ended(pass)
     }
 
     /// Ends all kernel lease handling.
     pub(crate) fn close(&self) {
         // Set under the lock, so that a waiter either sees the flag or is woken.
-        let cache = lock(&self.cache);
+        let cache = self.cache.lock();
         self.closed.store(true, Ordering::Release);
         drop(cache);
         self.has_ended.notify_all();
@@ -227,7 +226,7 @@ impl SharedCache {
 
     /// Locks the cache. This lock is taken last.
     pub(crate) fn enter(&self) -> CacheGuard<'_> {
-        CacheGuard { cache: lock(&self.cache), has_ended: &self.has_ended }
+        CacheGuard { cache: self.cache.lock(), has_ended: &self.has_ended }
     }
 
     /// Caches attributes received from the masters.

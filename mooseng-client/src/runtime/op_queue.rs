@@ -3,13 +3,13 @@
 mod contents;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use mooseng_env::{Clock, Signal};
+use mooseng_env::{Clock, Condvar};
 use mooseng_types::{Attr, FileKind, FileName, InodeId, NewObject, SetAttr};
+use parking_lot::Mutex;
 
-pub(crate) use self::contents::ContentHost;
 use super::Ack;
 use super::incidents::Incidents;
 use super::meta_cache::SharedCache;
@@ -20,7 +20,9 @@ use crate::program::Program;
 use crate::rpc::Timers;
 use crate::types::NewNode;
 use crate::writeback::{DelegatedOp, Goal, OpKind, OpQueue, OpResult, RejectedOp, Step};
-use crate::{Loss, Result, lock};
+use crate::{Loss, Result};
+
+pub(crate) use self::contents::ContentHost;
 
 /// A symbolic link with a longer target is sent at once, because a whole batch must fit into one entry of the masters'
 /// log.
@@ -41,9 +43,9 @@ struct State {
 pub(crate) struct SharedOpQueue {
     state: Mutex<State>,
     /// Wakes the thread that waits for operations to become due.
-    due: Signal,
+    due: Condvar,
     /// Wakes callers that wait for a batch in flight or for a content.
-    batch_done: Signal,
+    batch_done: Condvar,
     /// The owner of the files, and how long a content waits to be batched.
     host: OnceLock<(Weak<dyn ContentHost>, Duration)>,
     meta_cache: Arc<SharedCache>,
@@ -81,8 +83,8 @@ impl SharedOpQueue {
         });
         Arc::new(Self {
             state,
-            due: Signal::default(),
-            batch_done: Signal::default(),
+            due: Condvar::default(),
+            batch_done: Condvar::default(),
             host: OnceLock::new(),
             meta_cache,
             clock,
@@ -92,17 +94,17 @@ impl SharedOpQueue {
 
     /// Adapts to the cluster's round-trip time.
     pub(crate) fn set_timers(&self, timers: Timers) {
-        lock(&self.state).changes.set_timers(timers);
+        self.state.lock().changes.set_timers(timers);
     }
 
     /// Whether this client requests directory delegations.
     pub(crate) fn is_on(&self) -> bool {
-        lock(&self.state).changes.is_on()
+        self.state.lock().changes.is_on()
     }
 
     /// Records that the masters have delegated a directory to this client.
     pub(crate) fn permitted(&self) {
-        if lock(&self.state).changes.permitted() {
+        if self.state.lock().changes.permitted() {
             self.due.notify_all();
         }
     }
@@ -185,7 +187,7 @@ impl SharedOpQueue {
         // Hold both locks, so that a recall of the directory finds every change made in it.
         let mut cache = self.meta_cache.enter();
         let when = OpTime { asked: self.meta_cache.stamp(), wall: self.clock.wall() };
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.closed || !state.changes.may_change(when.asked.at) {
             return None;
         }
@@ -200,30 +202,30 @@ impl SharedOpQueue {
 
     /// Waits briefly while the queue is full of large batches.
     fn await_space(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while (state.changes.is_in_flight() || state.changes.has_contents())
             && let Some(time) = state.changes.wait_for_space(self.meta_cache.now())
         {
-            state = self.batch_done.wait_timeout(state, time).unwrap_or_else(PoisonError::into_inner).0;
+            self.batch_done.wait_for(&mut state, time);
         }
     }
 
     /// Whether to request a delegation for this file or directory.
     pub(crate) fn wants_delegation(&self, object: InodeId, now: Duration) -> bool {
         let mut cache = self.meta_cache.enter();
-        lock(&self.state).changes.wants_delegation(&mut cache, object, now)
+        self.state.lock().changes.wants_delegation(&mut cache, object, now)
     }
 
     /// Returns the total number of operations so far, if some have not reached the masters.
     pub(crate) fn unsent(&self) -> Option<u64> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let count = state.changes.count();
         (!state.changes.is_sent(count)).then_some(count)
     }
 
     /// Fails once if the masters have rejected a delegated operation that concerned the inode, or with `None` any inode.
     pub(crate) fn check_rejections(&self, inode: Option<InodeId>) -> Result<()> {
-        let changes = &mut lock(&self.state).changes;
+        let changes = &mut self.state.lock().changes;
         let is_rejected = match inode {
             Some(inode) => changes.take_rejection(inode),
             None => changes.take_any_rejection(),
@@ -233,12 +235,12 @@ impl SharedOpQueue {
 
     /// As [`OpQueue::drop_numbers`].
     pub(crate) fn drop_numbers(&self) {
-        lock(&self.state).changes.drop_numbers();
+        self.state.lock().changes.drop_numbers();
     }
 
     /// Records reserved inode numbers.
     pub(crate) fn reserved(&self, first: InodeId, count: u32) {
-        lock(&self.state).changes.reserved_at(first, count, self.meta_cache.now());
+        self.state.lock().changes.reserved_at(first, count, self.meta_cache.now());
     }
 
     /// Records the masters' replies, which end at the first refused operation.
@@ -246,7 +248,7 @@ impl SharedOpQueue {
         let refused = {
             let mut cache = self.meta_cache.enter();
             let now = self.meta_cache.stamp();
-            let changes = &mut lock(&self.state).changes;
+            let changes = &mut self.state.lock().changes;
             let refused = changes.on_reply(&mut cache, results, begun, now);
             changes.drop_fenced(&mut cache, now.at);
             refused
@@ -277,7 +279,7 @@ impl SharedOpQueue {
 
     fn end_with<T>(&self, end: impl FnOnce(&mut OpQueue<Ack>, &mut MetaCache, Duration) -> T) -> T {
         let mut cache = self.meta_cache.enter();
-        let result = end(&mut lock(&self.state).changes, &mut cache, self.meta_cache.now());
+        let result = end(&mut self.state.lock().changes, &mut cache, self.meta_cache.now());
         drop(cache);
         self.notify_progress();
         result
@@ -285,24 +287,24 @@ impl SharedOpQueue {
 
     /// Returns the total number of operations so far.
     pub(crate) fn count(&self) -> u64 {
-        lock(&self.state).changes.count()
+        self.state.lock().changes.count()
     }
 
     /// Whether the masters have the first `count` operations.
     pub(crate) fn is_sent(&self, count: u64) -> bool {
-        lock(&self.state).changes.is_sent(count)
+        self.state.lock().changes.is_sent(count)
     }
 
     /// As [`OpQueue::delegate_locks`].
     pub(crate) fn delegate_locks(&self, inode: InodeId) -> bool {
-        lock(&self.state).changes.delegate_locks(inode)
+        self.state.lock().changes.delegate_locks(inode)
     }
 
     /// Wakes waiters and sends the acknowledgements that are now due.
     fn notify_progress(&self) {
         self.batch_done.notify_all();
         let (confirmed, has_steps) = {
-            let changes = &mut lock(&self.state).changes;
+            let changes = &mut self.state.lock().changes;
             (changes.take_ready_acks(), changes.orders_contents())
         };
         if has_steps {
@@ -313,14 +315,14 @@ impl SharedOpQueue {
 
     /// Runs `ack` once the masters have all operations made so far.
     pub(crate) fn queue_ack(&self, ack: Ack) {
-        lock(&self.state).changes.queue_ack(ack);
+        self.state.lock().changes.queue_ack(ack);
         self.due.notify_all();
         self.notify_progress();
     }
 
     /// Returns the directories with operations not yet sent to the masters.
     pub(crate) fn directories(&self) -> Vec<InodeId> {
-        lock(&self.state).changes.directories().into_iter().collect()
+        self.state.lock().changes.directories().into_iter().collect()
     }
 
     /// Waits for a task. Also returns the number of `fences` from before it was chosen. Returns `None` once the queue
@@ -330,7 +332,7 @@ impl SharedOpQueue {
         is_alive: impl Fn() -> bool,
         fences: impl Fn() -> u64,
     ) -> Option<(Task, u64)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         loop {
             if state.closed || !is_alive() {
                 return None;
@@ -355,19 +357,19 @@ impl SharedOpQueue {
             };
             // The wait is bounded in case the clock does not advance.
             let wait = due.map_or(PAUSE, |due| due.saturating_sub(now.at).min(PAUSE));
-            state = self.due.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
+            self.due.wait_for(&mut state, wait);
         }
     }
 
     /// Suspends background flushing after the masters could not be reached.
     pub(crate) fn pause(&self) {
         let until = self.meta_cache.now() + PAUSE;
-        lock(&self.state).paused_until = until;
+        self.state.lock().paused_until = until;
     }
 
     /// Stops accepting operations and ends the thread.
     pub(crate) fn close(&self) {
-        lock(&self.state).closed = true;
+        self.state.lock().closed = true;
         self.due.notify_all();
     }
 }

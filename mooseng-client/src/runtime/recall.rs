@@ -7,12 +7,13 @@
 //!
 //! No step blocks the thread that reads the connection. Each passes the acknowledgement on when it is complete.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::pb;
 use mooseng_types::InodeId;
+use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::deferred_commits::SharedCommits;
@@ -24,7 +25,6 @@ use super::meta_cache::SharedCache;
 use super::op_queue::SharedOpQueue;
 use super::{Ack, AckChannel};
 use crate::lease::OpenFiles;
-use crate::lock;
 use crate::writeback::OpQueue;
 
 /// Wakes a thread.
@@ -94,7 +94,7 @@ impl RecallHandler {
     /// Invalidates the kernel's cache, then runs `next`.
     fn invalidate_kernel(&self, inodes: Vec<InodeId>, next: Ack) {
         let Some(kernel) = self.meta_cache.kernel_leases() else { return next() };
-        let open = inodes.iter().copied().filter(|inode| lock(&self.opens).is_open(*inode)).collect();
+        let open = inodes.iter().copied().filter(|inode| self.opens.lock().is_open(*inode)).collect();
         let masters = Weak::clone(&self.masters);
         let longest_wait =
             Box::new(move || masters.upgrade().map_or(Duration::MAX, |masters| masters.longest_wait()));
@@ -116,7 +116,7 @@ impl RecallHandler {
     /// the masters.
     fn acknowledgement(&self, recall: &pb::Forget, inodes: &[InodeId]) -> Option<Ack> {
         let pb::Forget { session, number, read_epoch, .. } = *recall;
-        let (open_number, open) = lock(&self.opens).recalled(inodes.iter().copied());
+        let (open_number, open) = self.opens.lock().recalled(inodes.iter().copied());
         let open_inodes = open.iter().map(|inode| inode.raw()).collect();
         let (send, dirty_files) = (self.channel.sender()?, Arc::downgrade(&self.dirty_files));
         let op_queue = Arc::downgrade(&self.op_queue);

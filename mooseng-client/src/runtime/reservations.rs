@@ -1,14 +1,14 @@
 //! The lock around the client's chunk reservations, and the requests that renew them.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
-use mooseng_env::Signal;
+use mooseng_env::Condvar;
 use mooseng_types::{ChunkId, ClassId};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::master::MasterClient;
 use super::workers::Workers;
 use crate::chunk::Fault;
-use crate::lock;
 use crate::writeback::reservations::{Reservation, Reservations, Slot};
 
 /// Packed writes in flight, besides those of the threads that store files.
@@ -25,7 +25,7 @@ pub(crate) struct SharedReservations {
     /// Nothing is locked while this is held.
     pool: Arc<Mutex<Reservations>>,
     /// Signalled at the end of a request.
-    replied: Signal,
+    replied: Condvar,
     /// Sends packed writes and requests for reservations. No job waits for delegated operations.
     pub(crate) workers: Workers,
 }
@@ -48,14 +48,14 @@ impl HeldSlot {
 
     /// Stops using the reservation, because the masters have refused this id.
     pub(crate) fn retire(&self) {
-        lock(&self.pool).retire(&self.slot().reservation);
+        self.pool.lock().retire(&self.slot().reservation);
     }
 }
 
 impl Drop for HeldSlot {
     fn drop(&mut self) {
         if let Some(slot) = self.slot.take() {
-            lock(&self.pool).done(slot);
+            self.pool.lock().done(slot);
         }
     }
 }
@@ -63,18 +63,18 @@ impl Drop for HeldSlot {
 impl SharedReservations {
     pub(crate) fn new(masters: Arc<MasterClient>) -> Arc<Self> {
         let workers = Workers::new("pack", WRITERS, WRITES_QUEUED);
-        Arc::new(Self { masters, pool: Arc::default(), replied: Signal::default(), workers })
+        Arc::new(Self { masters, pool: Arc::default(), replied: Condvar::default(), workers })
     }
 
     fn enter(&self) -> MutexGuard<'_, Reservations> {
-        let mut pool = lock(&self.pool);
+        let mut pool = self.pool.lock();
         pool.follow_session(self.masters.sessions_lost());
         pool
     }
 
     /// Whether files of this class can be packed now.
     pub(crate) fn is_available(&self, class: ClassId) -> bool {
-        self.masters.supports_packed() && !lock(&self.pool).is_paused(class, self.masters.now())
+        self.masters.supports_packed() && !self.pool.lock().is_paused(class, self.masters.now())
     }
 
     /// Returns an id for `bytes` of data, and reserves more if there is none. `None` if the masters provide none.
@@ -89,8 +89,7 @@ impl SharedReservations {
             }
             if pool.is_requesting() {
                 let replies = pool.replies();
-                let waited = self.replied.wait_while(pool, |pool| pool.replies() == replies);
-                drop(waited.unwrap_or_else(PoisonError::into_inner));
+                self.replied.wait_while(&mut pool, |pool| pool.replies() == replies);
             } else {
                 self.request(pool);
             }

@@ -7,15 +7,15 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use mooseng_env::Signal;
+use mooseng_env::Condvar;
 use mooseng_types::{FsError, InodeId};
+use parking_lot::Mutex;
 
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::program::Program;
-use crate::{Loss, Result, lock};
+use crate::{Loss, Result};
 
 /// Revoked files and fenced programs that are remembered one by one. Beyond it, every change in progress counts as fenced.
 const FENCED_MAX: usize = 1 << 16;
@@ -65,7 +65,7 @@ struct State {
 #[derive(Debug, Default)]
 pub(crate) struct Revocations {
     state: Mutex<State>,
-    changed: Signal,
+    changed: Condvar,
     fences: AtomicU64,
     is_pending: AtomicBool,
     is_supported: AtomicBool,
@@ -97,7 +97,7 @@ impl Revocations {
 
     /// Records that locks were revoked, or have ended with the session. Changes wait until that is handled.
     pub(crate) fn heard(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.is_served && self.is_supported() {
             state.heard += 1;
             self.is_pending.store(true, Ordering::Release);
@@ -107,20 +107,20 @@ impl Revocations {
 
     /// Starts or ends the handling of revocations.
     pub(crate) fn serve(&self, is_served: bool) {
-        lock(&self.state).is_served = is_served;
+        self.state.lock().is_served = is_served;
         self.changed.notify_all();
     }
 
     /// Waits for a revocation, and returns the count to pass to [`Revocations::handled`]. `None` at the end.
     pub(crate) fn next(&self) -> Option<u64> {
         let is_idle = |state: &mut State| state.is_served && state.heard == state.handled;
-        let state =
-            self.changed.wait_while(lock(&self.state), is_idle).unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state.lock();
+        self.changed.wait_while(&mut state, is_idle);
         state.is_served.then_some(state.heard)
     }
 
     pub(crate) fn handled(&self, heard: u64) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.handled = heard;
         self.is_pending.store(state.heard > heard, Ordering::Release);
         self.changed.notify_all();
@@ -131,16 +131,14 @@ impl Revocations {
         if !self.is_pending.load(Ordering::Acquire) || SCOPE.get().0 == Subject::Acknowledgement {
             return Ok(());
         }
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (heard, mut waited) = (state.heard, Duration::ZERO);
         while state.handled < heard {
             interrupt::check()?;
             if waited >= limit || !state.is_served {
                 return Err(Loss::NoAnswer.into());
             }
-            let (guard, wait) =
-                self.changed.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner);
-            state = guard;
+            let wait = self.changed.wait_for(&mut state, POLL_INTERVAL);
             waited += if wait.timed_out() { POLL_INTERVAL } else { Duration::ZERO };
         }
         Ok(())
@@ -149,7 +147,7 @@ impl Revocations {
     /// Fences the requests in preparation for the file's locks, optionally for its data, and for the names that `programs`
     /// change. What is buffered must have been dropped first.
     pub(crate) fn fence(&self, inode: InodeId, data: bool, programs: &BTreeSet<Program>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let number = self.fences.fetch_add(1, Ordering::AcqRel) + 1;
         if state.files.len() + state.programs.len() >= FENCED_MAX {
             state.programs.clear();
@@ -193,7 +191,7 @@ impl Revocations {
         if self.fences() == since {
             return Ok(());
         }
-        let state = lock(&self.state);
+        let state = self.state.lock();
         let file = |inode| state.files.get(&inode).copied().unwrap_or_default();
         let last = match subject {
             Subject::Unaffected | Subject::Acknowledgement => return Ok(()),

@@ -7,15 +7,15 @@ mod limit;
 
 use std::io;
 use std::ops::{Deref, DerefMut};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
 use mooseng_env::Threads;
+use parking_lot::{Mutex, MutexGuard};
 
 use self::limit::Limit;
 use super::heap::IdleTrim;
-use crate::lock;
 
 /// A thread ends after this long without a job.
 const IDLE_MAX: Duration = Duration::from_secs(10);
@@ -126,7 +126,7 @@ impl<Q: JobQueue> ThreadPool<Q> {
 
     /// Locks the queue. After adding a job, call [`QueueGuard::wake`], unless this is one of the pool's threads.
     pub(crate) fn queue(&self) -> QueueGuard<'_, Q> {
-        QueueGuard { pool: self, state: lock(&self.0.state) }
+        QueueGuard { pool: self, state: self.0.state.lock() }
     }
 
     /// Raises the number of threads that the pool may have to `size`.
@@ -146,7 +146,7 @@ impl<Q: JobQueue> ThreadPool<Q> {
 
     /// Makes the threads end, without waiting for them.
     pub(crate) fn stop(&self) {
-        let mut state = lock(&self.0.state);
+        let mut state = self.0.state.lock();
         state.is_closed = true;
         state.woken += state.idle.len();
         state.idle.drain(..).for_each(|thread| thread.unpark());
@@ -313,8 +313,8 @@ mod tests {
     fn settle(pool: &ThreadPool<Counted>, threads: usize, idle: usize) {
         let begun = Instant::now();
         let counts = |state: &State<Counted>| (state.threads, state.idle.len(), state.woken);
-        while counts(&lock(&pool.0.state)) != (threads, idle, 0) {
-            assert!(begun.elapsed() < PATIENCE, "{:?}", counts(&lock(&pool.0.state)));
+        while counts(&pool.0.state.lock()) != (threads, idle, 0) {
+            assert!(begun.elapsed() < PATIENCE, "{:?}", counts(&pool.0.state.lock()));
             std::thread::yield_now();
         }
     }
@@ -341,8 +341,8 @@ mod tests {
             barrier.wait();
             barrier.wait();
             // A kept thread that another has replaced ends at its next check.
-            while lock(&pool.0.state).threads > kept {
-                lock(&pool.0.state).idle.iter().for_each(Thread::unpark);
+            while pool.0.state.lock().threads > kept {
+                pool.0.state.lock().idle.iter().for_each(Thread::unpark);
                 std::thread::yield_now();
             }
             settle(&pool, kept, kept);

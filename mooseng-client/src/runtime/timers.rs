@@ -1,6 +1,6 @@
 //! The current timers, shared by all threads.
 
-use std::sync::{PoisonError, RwLock};
+use parking_lot::RwLock;
 
 use crate::rpc::Timers;
 
@@ -14,10 +14,10 @@ impl SharedTimers {
     }
 
     pub(crate) fn get(&self) -> Timers {
-        *self.0.read().unwrap_or_else(PoisonError::into_inner)
+        *self.0.read()
     }
 
     pub(crate) fn set(&self, timers: Timers) {
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = timers;
+        *self.0.write() = timers;
     }
 }

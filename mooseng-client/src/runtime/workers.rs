@@ -102,10 +102,10 @@ mod tests {
         let done = Arc::new(Mutex::new(0));
         for _ in 0..50 {
             let done = Arc::clone(&done);
-            assert!(workers.try_submit(move || *lock(&done) += 1));
+            assert!(workers.try_submit(move || *done.lock() += 1));
         }
         workers.close();
-        assert_eq!(*lock(&done), 50);
+        assert_eq!(*done.lock(), 50);
         assert!(!workers.try_submit(|| {}));
     }
 }

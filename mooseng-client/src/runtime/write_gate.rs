@@ -1,14 +1,14 @@
 //! Admits changes to a cell according to its role, and holds them while the primary of its junction is switched.
 
 use std::cell::Cell;
-use std::sync::{Mutex, PoisonError};
 
-use mooseng_env::Signal;
+use mooseng_env::Condvar;
 use mooseng_types::FsError;
+use parking_lot::Mutex;
 
+use crate::Result;
 use crate::cell_map::roles::Access;
 use crate::interrupt::{self, POLL_INTERVAL};
-use crate::{Result, lock};
 
 thread_local! {
     /// The thread is within an admitted change, whose further steps must not wait for a flush that waits for them.
@@ -26,7 +26,7 @@ pub(crate) struct Flushed {
 #[derive(Debug, Default)]
 pub(crate) struct WriteGate {
     state: Mutex<State>,
-    changed: Signal,
+    changed: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +61,7 @@ impl Drop for Admitted<'_> {
     fn drop(&mut self) {
         let Some(gate) = self.0 else { return };
         IS_ADMITTED.set(false);
-        let mut state = lock(&gate.state);
+        let mut state = gate.state.lock();
         state.admitted -= 1;
         if state.is_holding {
             gate.changed.notify_all();
@@ -71,11 +71,11 @@ impl Drop for Admitted<'_> {
 
 impl WriteGate {
     pub(crate) fn access(&self) -> Access {
-        lock(&self.state).access
+        self.state.lock().access
     }
 
     pub(crate) fn set_access(&self, access: Access) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if std::mem::replace(&mut state.access, access) != access {
             // One attempt that follows another must also let the kernel write back.
             (state.is_holding, state.flushed) = (false, None);
@@ -87,13 +87,13 @@ impl WriteGate {
     /// Records whether the leader refuses changes. A session that opens late in a switch is not asked to flush, so its
     /// changes are held until the map has caught up.
     pub(crate) fn set_refused(&self, is_refused: bool) {
-        lock(&self.state).is_refused = is_refused;
+        self.state.lock().is_refused = is_refused;
         self.changed.notify_all();
     }
 
     /// Whether changes wait for the outcome of a switch.
     pub(crate) fn is_held(&self) -> bool {
-        lock(&self.state).is_held()
+        self.state.lock().is_held()
     }
 
     /// Admits a change. Returns `None` if it is held, after waiting for at most [`POLL_INTERVAL`].
@@ -101,10 +101,9 @@ impl WriteGate {
         if IS_ADMITTED.get() {
             return Ok(Some(Admitted(None)));
         }
-        let is_held = |state: &mut State| state.is_held();
-        let waited = self.changed.wait_timeout_while(lock(&self.state), POLL_INTERVAL, is_held);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
-        if is_held(&mut state) {
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, |state| state.is_held(), POLL_INTERVAL);
+        if state.is_held() {
             return Ok(None);
         }
         match state.access {
@@ -122,35 +121,35 @@ impl WriteGate {
 
     /// Returns the attempt that needs a flush, unless one is running. The caller must call [`WriteGate::end_flush`].
     pub(crate) fn begin_flush(&self) -> Option<u64> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let Access::Flushing(attempt) = state.access else { return None };
         (state.flushed.is_none() && !std::mem::replace(&mut state.is_flushing, true)).then_some(attempt)
     }
 
     /// Holds new changes, waits for those in progress, and admits the caller alone. `None` if the attempt has ended.
     pub(crate) fn drain(&self, attempt: u64) -> Result<Option<Admitted<'_>>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while state.access == Access::Flushing(attempt) {
             state.is_holding = true;
             if state.admitted == 0 {
                 return Ok(Some(self.enter(&mut state)));
             }
             interrupt::check()?;
-            state = self.changed.wait_timeout(state, POLL_INTERVAL).unwrap_or_else(PoisonError::into_inner).0;
+            self.changed.wait_for(&mut state, POLL_INTERVAL);
         }
         Ok(None)
     }
 
     /// Records the outcome of a flush. Without one, the flush is due again.
     pub(crate) fn end_flush(&self, flushed: Option<Flushed>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_flushing = false;
         state.flushed = flushed.filter(|it| state.access == Access::Flushing(it.attempt));
     }
 
     /// Returns the acknowledgement that keep-alives carry.
     pub(crate) fn flushed(&self) -> Option<Flushed> {
-        lock(&self.state).flushed.clone()
+        self.state.lock().flushed.clone()
     }
 }
 

@@ -141,21 +141,22 @@ impl Control {
         self.retry_at = now + masters.jittered(RECONNECT * (1 << self.refusals));
         let (address, masters, events) = (self.address.clone(), Arc::clone(masters), events.clone());
         let channel = AckChannel::new(Arc::clone(masters.metrics()));
-        let (meta_cache, dirty_files) = (Arc::clone(&client.meta_cache), Arc::clone(&client.dirty_files));
+        let (meta_cache, dirty_files) =
+            (Arc::clone(&client.meta_cache), Arc::clone(&client.queues.dirty_files));
         let due = events.clone();
         let on_commit_due: Wake = Arc::new(move || due.push(Event::CommitDue));
-        let commits = (Arc::clone(&client.deferred_commits), on_commit_due);
+        let commits = (Arc::clone(&client.queues.deferred_commits), on_commit_due);
         let recalls = RecallHandler::new(
             meta_cache,
-            client.shared_opens(),
+            client.inodes.shared_opens(),
             dirty_files,
             commits,
             &masters,
             channel.clone(),
         );
-        let write_recalls = client.write_recalls.handler(channel.clone());
+        let write_recalls = client.queues.write_recalls.handler(channel.clone());
         let locks = Arc::clone(&client.locks);
-        self.connecting = client.connectors.try_submit(move || {
+        self.connecting = client.queues.connectors.try_submit(move || {
             let mux = connect(&address, &masters, &events, (recalls, write_recalls, locks), &channel);
             events.must_push(Event::Connected(address, mux));
         });

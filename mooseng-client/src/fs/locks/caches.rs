@@ -1,24 +1,71 @@
 //! Keeps the caches coherent with locks: publishes changes before a lock leaves this client, and revalidates when one
 //! arrives.
 
+mod revoke;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use mooseng_env::Clock;
 use mooseng_types::InodeId;
 
+use super::LockService;
 use crate::Result;
+use crate::config::ClientConfig;
 use crate::file::AwaitChange;
-use crate::fs::Client;
+use crate::fs::attr_reader::AttrReader;
+use crate::fs::closed_files::ClosedFiles;
+use crate::fs::executor::Executor;
+use crate::fs::inode_table::InodeTable;
+use crate::fs::services::Base;
 use crate::interrupt::POLL_INTERVAL;
 use crate::locks::{Action, Job, Outcome};
+use crate::runtime::master::MasterClient;
+use crate::runtime::meta_cache::SharedCache;
+use crate::runtime::stale_pages::StalePages;
 
 /// How often a deferred invalidation of pages is checked.
 const DEFERRED_POLL: Duration = Duration::from_millis(20);
 
-impl Client {
+/// Flushes, revalidates and fences files as their locks come and go.
+#[derive(Debug)]
+pub(crate) struct LockCaches {
+    config: Arc<ClientConfig>,
+    clock: Arc<dyn Clock>,
+    masters: Arc<MasterClient>,
+    meta_cache: Arc<SharedCache>,
+    stale_pages: Arc<StalePages>,
+    locks: Arc<LockService>,
+    inodes: Arc<InodeTable>,
+    attrs: Arc<AttrReader>,
+    executor: Arc<Executor>,
+    closed_files: Arc<ClosedFiles>,
+}
+
+impl LockCaches {
+    pub(crate) fn new(
+        base: &Base<'_>,
+        attrs: &Arc<AttrReader>,
+        executor: &Arc<Executor>,
+        closed_files: &Arc<ClosedFiles>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            config: Arc::clone(&base.services.config),
+            clock: Arc::clone(&base.services.clock),
+            masters: Arc::clone(&base.services.masters),
+            meta_cache: Arc::clone(&base.services.meta_cache),
+            stale_pages: Arc::clone(&base.services.stale_pages),
+            locks: Arc::clone(&base.services.locks),
+            inodes: Arc::clone(&base.inodes),
+            attrs: Arc::clone(attrs),
+            executor: Arc::clone(executor),
+            closed_files: Arc::clone(closed_files),
+        })
+    }
+
     /// Runs one job, or several that return delegations.
-    pub(super) fn run_lock_jobs(self: &Arc<Self>, jobs: &[Job]) -> Result<Outcome> {
+    pub(crate) fn run_lock_jobs(&self, jobs: &[Job]) -> Result<Outcome> {
         for job in jobs.iter().filter(|job| job.action.releases()) {
             self.publish(job.inode, job.action.ends_exclusive())?;
         }
@@ -35,19 +82,19 @@ impl Client {
     }
 
     /// Commits the file and the files that are closed. The request that follows flushes the queued names.
-    fn publish(self: &Arc<Self>, id: InodeId, with_mappings: bool) -> Result<()> {
-        self.flush_closed(None)?;
-        let Some(inode) = self.loaded_inode(id) else { return Ok(()) };
-        if (with_mappings || self.config.exclusive) && self.opens().is_open(id) {
+    fn publish(&self, id: InodeId, with_mappings: bool) -> Result<()> {
+        self.closed_files.flush_closed(None)?;
+        let Some(inode) = self.inodes.get(id) else { return Ok(()) };
+        if (with_mappings || self.config.exclusive) && self.inodes.opens().is_open(id) {
             // The kernel writes dirty pages back before it drops them.
             self.stale_pages.note(id);
             self.await_pages(id);
         }
         let is_published = {
-            let core = inode.enter(self);
+            let core = inode.lock();
             core.file.is_clean() && core.attrs.is_sent()
         };
-        if is_published { Ok(()) } else { self.flush_and_commit(&inode, false) }
+        if is_published { Ok(()) } else { self.executor.flush_and_commit(&inode, false) }
     }
 
     /// Waits until no cache of this client or its kernel is older than the lock.
@@ -57,19 +104,19 @@ impl Client {
     fn revalidate_for_lock(&self, id: InodeId) -> Result<()> {
         let now = self.meta_cache.now();
         self.meta_cache.enter().lapse(now);
-        if let Some(inode) = self.loaded_inode(id) {
-            if !self.meta_cache.is_leased(id) || self.cached_attr(id).is_none() {
-                self.getattr(id)?;
+        if let Some(inode) = self.inodes.get(id) {
+            if !self.meta_cache.is_leased(id) || self.inodes.cached_attr(id).is_none() {
+                self.attrs.fetch_attr(id)?;
             }
-            let await_change = AwaitChange::new(&inode.enter(self).file, self.clock.monotonic());
-            self.run(&inode, await_change)?;
-            let changes = inode.enter(self).file.foreign_changes();
+            let await_change = AwaitChange::new(&inode.lock().file, self.clock.monotonic());
+            self.executor.run(&inode, await_change)?;
+            let changes = inode.lock().file.foreign_changes();
             if inode.changes_at_lock.swap(changes, Ordering::AcqRel) != changes
                 && let Some(kernel) = self.meta_cache.kernel_leases()
             {
                 kernel.refresh_file(
                     id,
-                    || inode.enter(self).file.size(),
+                    || inode.lock().file.size(),
                     || {
                         self.await_pages(id);
                         true

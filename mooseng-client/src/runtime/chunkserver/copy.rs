@@ -10,9 +10,8 @@ use crate::chunk::Placement;
 use crate::file::WriteJob;
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::file::write::copy::CopySpan;
-use crate::lock;
-use crate::runtime::messages::{self, WriteOptions};
-use crate::runtime::wire;
+use crate::runtime::messages::WriteOptions;
+use crate::runtime::{messages, wire};
 
 /// The server starts reads for 4 s, and then waits 10 s for its writes.
 const COPY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -51,7 +50,7 @@ impl ChunkClient {
         if matches!(result, Err(CallError::Transport(_))) {
             server.clear_idle();
         } else {
-            lock(&server.liveness).responded(self.clock.monotonic());
+            server.liveness.lock().responded(self.clock.monotonic());
             server.release(stream);
         }
         let address = &at.address;

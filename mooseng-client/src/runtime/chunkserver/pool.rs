@@ -1,12 +1,11 @@
 //! The pool of connections to one chunkserver. Each costs the server two threads, so unused connections expire.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use mooseng_protocol::transport::{FrameStream, Socket};
+use parking_lot::Mutex;
 
-use crate::lock;
 use crate::rpc::liveness::Liveness;
 use crate::runtime::wire;
 
@@ -35,7 +34,7 @@ struct Pooled {
 impl ServerConnections {
     /// Takes the connection that was used last. One that has rested is skipped if the server has closed it.
     pub(crate) fn take_idle(&self) -> Option<FrameStream> {
-        let pop = || lock(&self.idle).pop();
+        let pop = || self.idle.lock().pop();
         let is_open = |pooled: &Pooled| pooled.idle_since.is_none() || !wire::is_closed(&pooled.stream);
         let mut idle = std::iter::from_fn(|| pop().or_else(|| self.has_late_reply().then(pop)?));
         idle.find(is_open).map(|pooled| pooled.stream)
@@ -47,7 +46,7 @@ impl ServerConnections {
 
     /// Drops all idle connections; if the server closed one, it has closed the others too.
     pub(crate) fn clear_idle(&self) {
-        lock(&self.idle).clear();
+        self.idle.lock().clear();
     }
 
     /// Parks a connection whose reply is no longer awaited.
@@ -57,13 +56,13 @@ impl ServerConnections {
 
     /// Whether data has arrived on a parked connection. Such connections return to the pool with the lowest priority.
     pub(crate) fn has_late_reply(&self) -> bool {
-        let mut late = lock(&self.late);
+        let mut late = self.late.lock();
         if late.is_empty() {
             return false;
         }
         let sockets: Vec<_> = late.iter().map(|pooled| pooled.stream.socket()).collect();
         let ready = Socket::readable(&sockets, Duration::ZERO).unwrap_or_default();
-        let mut idle = lock(&self.idle);
+        let mut idle = self.idle.lock();
         for at in ready.iter().rev() {
             let pooled = late.swap_remove(*at);
             if idle.len() < IDLE_MAX {
@@ -76,13 +75,13 @@ impl ServerConnections {
     /// Closes the connections that have been unused for `timeout`. To be called periodically.
     pub(crate) fn expire(&self, now: Duration, timeout: Duration) {
         for pool in [&self.idle, &self.late] {
-            lock(pool).retain_mut(|pooled| now < *pooled.idle_since.get_or_insert(now) + timeout);
+            pool.lock().retain_mut(|pooled| now < *pooled.idle_since.get_or_insert(now) + timeout);
         }
     }
 }
 
 fn keep(pool: &Mutex<Vec<Pooled>>, stream: FrameStream) {
-    let mut pool = lock(pool);
+    let mut pool = pool.lock();
     if pool.len() < IDLE_MAX {
         pool.push(Pooled { stream, idle_since: None });
     }
@@ -108,7 +107,7 @@ mod tests {
         server.expire(Duration::ZERO, IDLE_TIMEOUT);
         std::io::Write::write_all(&mut accepted[0], b"a late reply").unwrap();
         accepted.truncate(1);
-        for pooled in lock(&server.idle).iter() {
+        for pooled in server.idle.lock().iter() {
             Socket::readable(&[pooled.stream.socket()], Duration::from_secs(20)).unwrap();
         }
         assert_eq!(std::iter::from_fn(|| server.take_idle()).count(), 1);
@@ -124,7 +123,7 @@ mod tests {
         let server = ServerConnections::default();
         (0..8).for_each(|_| server.release(connect()));
         server.park(connect());
-        let open = || lock(&server.idle).len() + lock(&server.late).len();
+        let open = || server.idle.lock().len() + server.late.lock().len();
         for second in 0..=IDLE_TIMEOUT.as_secs() {
             assert_eq!(open(), 9);
             server.release(server.take_idle().unwrap());

@@ -8,18 +8,18 @@
 //! on a server where another is overdue. Other reads go to the server, on a path that handles unresponsive servers.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::disk::{CacheBypass, FsDisk};
 use mooseng_env::fd_passing::Mailbox;
-use mooseng_env::{BufferPool, Clock, DiskFile, Signal, waits};
+use mooseng_env::{BufferPool, Clock, Condvar, DiskFile, waits};
 use mooseng_protocol::pb;
 use mooseng_types::{BLOCK_SIZE, ReplicaId, ServerId};
+use parking_lot::Mutex;
 
 use crate::file::{ReadReply, ReadRequest, Source};
-use crate::lock;
 
 /// How long a short-circuit descriptor is valid.
 const DESCRIPTOR_TTL: Duration = Duration::from_secs(1);
@@ -91,7 +91,7 @@ impl ReadsInFlight {
 pub(crate) struct LocalCopies {
     in_flight: Mutex<ReadsInFlight>,
     /// Signalled when a read ends.
-    ended: Signal,
+    ended: Condvar,
     copies: Mutex<HashMap<Key, Copy>>,
     /// Remote servers, and when to try each again.
     remote: Mutex<HashMap<ServerId, Duration>>,
@@ -112,7 +112,7 @@ impl LocalCopies {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             in_flight: Mutex::default(),
-            ended: Signal::default(),
+            ended: Condvar::default(),
             copies: Mutex::default(),
             remote: Mutex::default(),
             clock,
@@ -144,7 +144,7 @@ impl LocalCopies {
         }
         let begun = self.begin(server, wanted)?;
         let result = self.read_descriptor(key, &descriptor, wanted, buffers);
-        lock(&self.in_flight).end(server, begun);
+        self.in_flight.lock().end(server, begun);
         self.ended.notify_one();
         if result.is_none() {
             self.back_off(key);
@@ -158,9 +158,10 @@ impl LocalCopies {
         let waits = |in_flight: &mut ReadsInFlight| {
             wanted.length >= SHORT && in_flight.is_busy(self.clock.monotonic())
         };
-        let waited = self.ended.wait_timeout_while(lock(&self.in_flight), LATE, waits);
+        let mut in_flight = self.in_flight.lock();
+        self.ended.wait_while_for(&mut in_flight, waits, LATE);
         let now = self.clock.monotonic();
-        waited.unwrap_or_else(PoisonError::into_inner).0.begin(server, now).then_some(now)
+        in_flight.begin(server, now).then_some(now)
     }
 
     fn read_path(&self, key: Key, source: &Source, wanted: ReadRequest) -> ReadPath {
@@ -170,11 +171,11 @@ impl LocalCopies {
         let is_long_shard_read = !key.1.is_full_copy() && wanted.length >= SHORT;
         if source.intact
             || is_long_shard_read
-            || lock(&self.remote).get(&key.0).is_some_and(|again| now < *again)
+            || self.remote.lock().get(&key.0).is_some_and(|again| now < *again)
         {
             return ReadPath::Remote;
         }
-        let mut copies = lock(&self.copies);
+        let mut copies = self.copies.lock();
         if copies.len() >= COPIES_MAX && !copies.contains_key(&key) {
             copies
                 .retain(|_, copy| copy.descriptor.as_ref().is_some_and(|descriptor| now < descriptor.until));
@@ -222,16 +223,16 @@ impl LocalCopies {
             return None;
         };
         if reply.packed {
-            lock(&self.copies).entry(key).or_default().not_before = requested_at + AGAIN;
+            self.copies.lock().entry(key).or_default().not_before = requested_at + AGAIN;
             return None;
         }
         let Some(file) = mailbox.take(&reply.receipt).ok().filter(|_| reply.lent) else {
-            lock(&self.remote).insert(key.0, requested_at + AGAIN);
+            self.remote.lock().insert(key.0, requested_at + AGAIN);
             return None;
         };
         let descriptor =
             Arc::new(Descriptor { file: FsDisk::opened(file), reply, until: requested_at + DESCRIPTOR_TTL });
-        lock(&self.copies).entry(key).or_default().descriptor = Some(Arc::clone(&descriptor));
+        self.copies.lock().entry(key).or_default().descriptor = Some(Arc::clone(&descriptor));
         Some(descriptor)
     }
 
@@ -251,7 +252,7 @@ impl LocalCopies {
         let is_long = CacheBypass::applies_to(length, key.1.is_full_copy()) || end == copy_length;
         let past_cache = is_long && !descriptor.file.is_cached(start, length) && {
             let now = self.clock.monotonic();
-            lock(&self.copies).get_mut(&key).is_some_and(|copy| copy.past_cache.admit(now, start, length))
+            self.copies.lock().get_mut(&key).is_some_and(|copy| copy.past_cache.admit(now, start, length))
         };
         waits::begin();
         let read = match past_cache {
@@ -272,14 +273,15 @@ impl LocalCopies {
     /// Closes expired descriptors: a deleted copy occupies disk space while one is open.
     pub(crate) fn release(&self) {
         let now = self.clock.monotonic();
-        lock(&self.copies)
+        self.copies
+            .lock()
             .retain(|_, copy| copy.descriptor.as_ref().is_none_or(|descriptor| now < descriptor.until));
     }
 
     /// Routes reads of the copy through its server for a while.
     fn back_off(&self, key: Key) {
         let now = self.clock.monotonic();
-        let mut copies = lock(&self.copies);
+        let mut copies = self.copies.lock();
         let copy = copies.entry(key).or_default();
         (copy.descriptor, copy.not_before) = (None, now + AGAIN_FOR_COPY);
     }

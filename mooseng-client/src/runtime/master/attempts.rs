@@ -14,7 +14,7 @@ use super::watch::Connection;
 use super::{MasterClient, dial};
 use crate::rpc::{LeaderView, Next, Retry};
 use crate::runtime::wire;
-use crate::{ClientError, Result, interrupt, lock};
+use crate::{ClientError, Result, interrupt};
 
 /// Timeout of one attempt.
 const TRY_MAX: Duration = Duration::from_secs(10);
@@ -68,9 +68,9 @@ impl MasterClient {
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {
         let start = self.clock.monotonic();
-        lock(&self.pending_since).push(start);
+        self.pending_since.lock().push(start);
         let result = self.attempts_since(start, limit, what, make);
-        let mut pending_since = lock(&self.pending_since);
+        let mut pending_since = self.pending_since.lock();
         if let Some(at) = pending_since.iter().position(|since| *since == start) {
             pending_since.swap_remove(at);
         }
@@ -79,7 +79,7 @@ impl MasterClient {
 
     /// Returns how long the oldest pending request has waited.
     pub(crate) fn longest_wait(&self) -> Duration {
-        let oldest = lock(&self.pending_since).iter().min().copied();
+        let oldest = self.pending_since.lock().iter().min().copied();
         oldest.map_or(Duration::ZERO, |since| self.clock.monotonic().saturating_sub(since))
     }
 

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::waits;
-use mooseng_protocol::convert::{self, BadMessage};
-use mooseng_protocol::pb;
+use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb::follower_read_request::Query;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{convert, pb};
 use mooseng_types::{Attr, Consistency, FileName, FormatVersion, FsError, InodeId};
 use prost::Message;
 
 use super::MasterClient;
 use super::names::dir_page;
 use crate::types::DirPage;
-use crate::{Result, interrupt, lock};
+use crate::{Result, interrupt};
 
 /// The answer to a follower read.
 #[derive(Debug)]
@@ -78,14 +78,14 @@ impl MasterClient {
     pub(crate) fn reached(&self, address: &str, hello: &pb::HelloReply, latency: Duration) {
         if self.has_weak_level() && hello.level_highest >= FormatVersion::REGIONS.raw().into() {
             let is_own_region = !hello.region.is_empty() && hello.region == self.identity.region;
-            lock(&self.router).reached(address, is_own_region, latency);
+            self.router.lock().reached(address, is_own_region, latency);
         }
     }
 
     /// Records the log position at the end of a leader's reply.
     pub(super) fn saw(&self, body: Bytes) {
         if self.has_weak_level() {
-            lock(&self.router).saw(pb::ReplyIndex::decode(body).unwrap_or_default());
+            self.router.lock().saw(pb::ReplyIndex::decode(body).unwrap_or_default());
         }
     }
 
@@ -100,13 +100,13 @@ impl MasterClient {
             self.flush_ops()?;
         }
         // An eventual read may ask a master twice.
-        let tries = 2 * lock(&self.router).masters();
+        let tries = 2 * self.router.lock().masters();
         for _ in 0..tries {
             let sent = self.clock.unsuspended();
-            let Some(address) = lock(&self.router).route(sent) else { break };
-            let request = lock(&self.router).request(&address, query.clone(), sent);
+            let Some(address) = self.router.lock().route(sent) else { break };
+            let request = self.router.lock().request(&address, query.clone(), sent);
             let result = self.ask_follower(&address, &request);
-            let (mut router, now) = (lock(&self.router), self.clock.unsuspended());
+            let (mut router, now) = (self.router.lock(), self.clock.unsuspended());
             match result {
                 Some(Ok(reply)) => {
                     let until = now + router.answered(&address, &reply, sent, now);

@@ -1,21 +1,23 @@
 //! Reads the cell map. Any master answers from its own copy, without a session or a leader, so the newest answer counts.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_env::{Clock, Signal};
+use mooseng_env::{Clock, Condvar};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{CellId, FormatVersion, FsError};
+use parking_lot::Mutex;
 
 use super::dial;
 use crate::cell_map::CellMap;
 use crate::rpc::{MASTERS_MAX, Timers};
 use crate::runtime::metrics::RpcMetrics;
-use crate::runtime::wire::{self, Identity};
+use crate::runtime::wire;
+use crate::runtime::wire::Identity;
 use crate::runtime::workers::Workers;
-use crate::{Result, interrupt, lock};
+use crate::{Result, interrupt};
 
 /// How long the nearest master may take before the others are asked too, in addition to twice its last latency.
 const HEAD_START: Duration = Duration::from_millis(50);
@@ -39,7 +41,7 @@ struct Shared {
     metrics: Arc<RpcMetrics>,
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
-    answered: Signal,
+    answered: Condvar,
 }
 
 #[derive(Debug, Default)]
@@ -84,19 +86,19 @@ impl MapReader {
             metrics,
             clock,
             state,
-            answered: Signal::default(),
+            answered: Condvar::default(),
         });
         Self { shared, workers: Workers::new("cell-map", REQUESTS_MAX, 2 * MASTERS_MAX) }
     }
 
     /// Returns the newest known map.
     pub(crate) fn map(&self) -> Arc<CellMap> {
-        Arc::clone(&lock(&self.shared.state).map)
+        Arc::clone(&self.shared.state.lock().map)
     }
 
     /// Asks the nearest master, and then all others, until an answer satisfies `suffices`. Returns whether one did.
     pub(crate) fn refresh(&self, suffices: impl Fn(&CellMap) -> bool) -> Result<bool> {
-        let mut state = lock(&self.shared.state);
+        let mut state = self.shared.state.lock();
         state.round += 1;
         let round = state.round;
         let latency = state.peers.first().and_then(|nearest| nearest.latency).unwrap_or_default();
@@ -121,13 +123,13 @@ impl MapReader {
                     peer.round = current;
                 }
             }
-            state = self.shared.answered.wait_timeout(state, SLICE).unwrap_or_else(PoisonError::into_inner).0;
+            self.shared.answered.wait_for(&mut state, SLICE);
         }
     }
 
     /// Ends all requests and joins the threads.
     pub(crate) fn close(&self) {
-        lock(&self.shared.state).is_closed = true;
+        self.shared.state.lock().is_closed = true;
         self.workers.close();
     }
 }
@@ -138,7 +140,7 @@ impl Shared {
         let reused = kept.and_then(|stream| self.request(address, Some(stream)).ok());
         let answer = reused.map_or_else(|| self.request(address, None), Ok);
         let now = self.clock.monotonic();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let (mut stream, mut latency) = (None, None);
         match answer
             .map(|(stream, reply, took)| (stream, CellMap::from_wire(reply, now.saturating_sub(took)), took))
@@ -179,7 +181,7 @@ impl Shared {
         stream: Option<FrameStream>,
     ) -> std::result::Result<(FrameStream, pb::CellMap, Duration), CallError> {
         let deadline = self.clock.monotonic() + Timers::FIRST_CONTACT.connect();
-        let keep_waiting = || self.clock.monotonic() < deadline && !lock(&self.state).is_closed;
+        let keep_waiting = || self.clock.monotonic() < deadline && !self.state.lock().is_closed;
         let mut stream = if let Some(stream) = stream {
             stream
         } else {

@@ -3,17 +3,17 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use mooseng_protocol::convert::{self, BadMessage};
-use mooseng_protocol::pb;
+use mooseng_protocol::convert::BadMessage;
+use mooseng_protocol::{convert, pb};
 use mooseng_types::{Attr, FileKind, FileName, InodeId, SetAttr};
 
 use super::MasterClient;
+use crate::Result;
 use crate::cache::{AttrReply, PostOpAttrs};
 use crate::runtime::messages;
 use crate::runtime::messages::names::{create, rename, rmdir, unlink};
 use crate::types::{DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 use crate::writeback::Needs;
-use crate::{Result, lock};
 
 fn bytes(name: &[u8]) -> Bytes {
     Bytes::copy_from_slice(name)
@@ -25,7 +25,7 @@ impl MasterClient {
     pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(AttrReply, bool)> {
         let outdated = self.flush_ops_in(parent)?;
         let (parent, name) = (parent.raw(), bytes(name.as_bytes()));
-        let content = lock(&self.contents).wanted() > 0;
+        let content = self.contents.lock().wanted() > 0;
         let request = |session| pb::LookupRequest { parent, name: name.clone(), session, content };
         let mut reply = self.query_now("lookup", request)?;
         if outdated.contains(&attr_reply(&reply)?.attr.inode) {
@@ -37,7 +37,7 @@ impl MasterClient {
 
     fn keep_contents(&self, contents: impl IntoIterator<Item = pb::LocateReply>) -> Result<()> {
         for content in contents {
-            lock(&self.contents).keep(messages::located(content)?, self.clock.monotonic());
+            self.contents.lock().keep(messages::located(content)?, self.clock.monotonic());
         }
         Ok(())
     }
@@ -162,7 +162,7 @@ impl MasterClient {
         plus: bool,
     ) -> Result<DirPage> {
         let inode = inode.raw();
-        let contents_max = lock(&self.contents).wanted();
+        let contents_max = self.contents.lock().wanted();
         let mut reply = self.query("readdir", |session| pb::ReaddirRequest {
             inode,
             cookie,

@@ -7,13 +7,13 @@
 //! and the request that ends the recall needs a connection too.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_env::Signal;
+use mooseng_env::Condvar;
 use mooseng_protocol::status::{CallError, TransportError};
+use parking_lot::Mutex;
 
-use crate::lock;
 use crate::rpc::Timers;
 
 /// How long a caller waits before checking whether the leader has changed, and between checks.
@@ -46,7 +46,7 @@ impl Bounds {
 pub(super) struct Pool<C> {
     state: Mutex<State<C>>,
     /// Signalled when a connection becomes idle or an attempt ends.
-    available: Signal,
+    available: Condvar,
 }
 
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl Wait {
 impl<C> Pool<C> {
     pub(super) fn new() -> Self {
         let state = State { idle: Vec::new(), dials: 0, returns: 0, refused: None };
-        Self { state: Mutex::new(state), available: Signal::default() }
+        Self { state: Mutex::new(state), available: Condvar::default() }
     }
 
     /// Waits for an idle connection to `address` or the right to open one, for as long as `keep_waiting` holds.
@@ -111,7 +111,7 @@ impl<C> Pool<C> {
         observe: impl Fn() -> (Duration, usize),
         keep_waiting: impl Fn() -> bool,
     ) -> Result<Acquired<'_, C>, CallError> {
-        let (mut state, mut wait, mut checked) = (lock(&self.state), None, None);
+        let (mut state, mut wait, mut checked) = (self.state.lock(), None, None);
         loop {
             if let Some(at) = state.idle.iter().rposition(|it| *it.address == *address) {
                 let Pooled { connection, idle_since, .. } = state.idle.remove(at);
@@ -134,8 +134,7 @@ impl<C> Pool<C> {
             }
             let due = *checked.get_or_insert(now) + SLICE;
             if now < due {
-                state =
-                    self.available.wait_timeout(state, due - now).unwrap_or_else(PoisonError::into_inner).0;
+                self.available.wait_for(&mut state, due - now);
                 continue;
             }
             if now < from {
@@ -148,13 +147,13 @@ impl<C> Pool<C> {
                 let (peer, source) = (address.to_owned(), io::ErrorKind::TimedOut.into());
                 return Err(TransportError::Io { action: "connect to", peer, source }.into());
             }
-            (state, checked) = (lock(&self.state), Some(now));
+            (state, checked) = (self.state.lock(), Some(now));
         }
     }
 
     /// Returns the right to open a connection, unless `wanted` are idle or callers use all attempts.
     pub(super) fn slot_below(&self, wanted: usize, bounds: Bounds) -> Option<Slot<'_, C>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         (state.idle.len() < wanted && state.dials < bounds.dials).then(|| {
             state.dials += 1;
             Slot(self)
@@ -163,7 +162,7 @@ impl<C> Pool<C> {
 
     /// Adds an idle connection. The oldest is dropped if the pool is full.
     pub(super) fn put(&self, address: Arc<str>, connection: C) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if state.idle.len() >= IDLE_MAX {
             drop(state.idle.remove(0));
         }
@@ -175,12 +174,12 @@ impl<C> Pool<C> {
 
     /// Drops the idle connections to the addresses for which `keep` is false.
     pub(super) fn retain(&self, keep: impl Fn(&str) -> bool) {
-        lock(&self.state).idle.retain(|it| keep(&it.address));
+        self.state.lock().idle.retain(|it| keep(&it.address));
     }
 
     /// Drops the connections that have been idle for `timeout`, except the `kept` newest ones to the `leader`.
     pub(super) fn expire(&self, now: Duration, timeout: Duration, (leader, kept): (&str, usize)) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.refused.take_if(|(_, until)| now >= *until + timeout);
         let mut newer = state.idle.iter().filter(|it| *it.address == *leader).count();
         state.idle.retain_mut(|it| {
@@ -194,13 +193,13 @@ impl<C> Pool<C> {
 impl<C> Slot<'_, C> {
     /// Records that a master has refused the attempt. Callers share the open connections `until` that time.
     pub(super) fn refused(&self, address: &Arc<str>, until: Duration) {
-        lock(&self.0.state).refused = Some((Arc::clone(address), until));
+        self.0.state.lock().refused = Some((Arc::clone(address), until));
     }
 }
 
 impl<C> Drop for Slot<'_, C> {
     fn drop(&mut self) {
-        lock(&self.0.state).dials -= 1;
+        self.0.state.lock().dials -= 1;
         self.0.available.notify_one();
     }
 }
@@ -257,7 +256,7 @@ mod tests {
             let checks = Cell::new(0);
             let keep_waiting = || {
                 checks.set(checks.get() + 1);
-                lock(&pool.state).returns += u64::from(are_returned);
+                pool.state.lock().returns += u64::from(are_returned);
                 true
             };
             assert!(matches!(acquire(&pool, BOUNDS.open, keep_waiting), Ok(Acquired::Dial(_))));
@@ -281,7 +280,7 @@ mod tests {
     #[test]
     fn idle_connections_expire_while_one_is_in_use() {
         let pool = Pool::new();
-        let idle = || lock(&pool.state).idle.iter().map(|it| it.connection).collect::<Vec<_>>();
+        let idle = || pool.state.lock().idle.iter().map(|it| it.connection).collect::<Vec<_>>();
         pool.put("other".into(), 0);
         (1..=9).for_each(|number| pool.put("m".into(), number));
         for second in 0..=TIMEOUT.as_secs() {

@@ -62,7 +62,7 @@ impl MockMaster {
     }
 
     fn set(&self, rule: Rule) {
-        *lock(&self.shared.rule) = rule;
+        *self.shared.rule.lock() = rule;
     }
 }
 
@@ -70,7 +70,7 @@ impl Drop for MockMaster {
     fn drop(&mut self) {
         self.shared.stopped.store(true, Ordering::SeqCst);
         drop(TcpStream::connect(&self.address));
-        lock(&self.shared.open).drain(..).for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+        self.shared.open.lock().drain(..).for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
         self.thread.take().unwrap().join().unwrap();
     }
 }
@@ -82,24 +82,24 @@ fn accept(listener: &TcpListener, shared: &Arc<Shared>) {
             break;
         }
         let socket = Arc::new(Socket::accepted(socket.unwrap()));
-        lock(&shared.open).push(Arc::clone(&socket));
+        shared.open.lock().push(Arc::clone(&socket));
         let shared = Arc::clone(shared);
         threads.push(std::thread::spawn(move || serve(socket, &shared)));
     }
-    lock(&shared.open).drain(..).for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
+    shared.open.lock().drain(..).for_each(|socket| drop(socket.shutdown(Shutdown::Both)));
     threads.into_iter().for_each(|thread| thread.join().unwrap());
 }
 
 fn serve(socket: Arc<Socket>, shared: &Shared) {
     let mut stream = FrameStream::new(socket).unwrap();
     shared.requested_at.try_send(pb::Hello::KIND).ok();
-    if *lock(&shared.rule) == Rule::Frozen {
+    if *shared.rule.lock() == Rule::Frozen {
         // Block until the peer disconnects.
         drop(stream.reader().receive().and_then(|_| stream.reader().receive()));
         return;
     }
     let keys = Keyring::derive(&CLUSTER_KEY);
-    let leader_address = if *lock(&shared.rule) == Rule::Redirects { "dead" } else { "" }.to_owned();
+    let leader_address = if *shared.rule.lock() == Rule::Redirects { "dead" } else { "" }.to_owned();
     let reply = pb::HelloReply { leader_address, ..Default::default() };
     if stream.welcome(&keys, nonce(), |_| Ok(reply.clone())).is_err() {
         return;
@@ -107,7 +107,7 @@ fn serve(socket: Arc<Socket>, shared: &Shared) {
     let (mut reader, mut writer) = stream.split();
     while let Ok(frame) = reader.receive() {
         shared.requested_at.try_send(frame.header.kind).ok();
-        let rule = *lock(&shared.rule);
+        let rule = *shared.rule.lock();
         let header = Header { flags: FLAG_REPLY, ..frame.header };
         let sent = match (rule, frame.header.kind) {
             (Rule::Frozen, _) => continue,
@@ -201,7 +201,7 @@ fn restarted_leader_is_retried_at_once() {
     let client = client(&[&a, &b]);
     timed_query(&client);
     // Reset the connections but keep listening, which is how a restart looks to an idle client.
-    lock(&a.shared.open).drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
+    a.shared.open.lock().drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
     let term = client.leader().1;
     mooseng_env::stall::assert_below(timed_query(&client), SOON);
     assert_eq!(client.leader().1, term, "the client switched to another master");
@@ -212,7 +212,7 @@ fn connection_closed_while_idle_leaves_no_request_in_doubt() {
     let (a, _a) = MockMaster::start(Rule::Target);
     let client = client(&[&a]);
     client.close_idle_connections(client.now());
-    lock(&a.shared.open).drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
+    a.shared.open.lock().drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
     // Without time for a retry, the first attempt must succeed.
     let (reply, is_in_doubt) =
         client.attempts(Duration::ZERO.into(), "query", pb::ResumeSessionRequest::default);
@@ -278,9 +278,9 @@ fn burst_of_calls_shares_connections() {
     let client = client(&[&a]);
     std::thread::scope(|scope| {
         // The master answers nothing until all calls have begun.
-        let _paused = lock(&a.shared.rule);
+        let _paused = a.shared.rule.lock();
         (0..CALLERS).for_each(|_| drop(scope.spawn(|| timed_query(&client))));
-        while lock(&client.pending_since).len() < CALLERS {
+        while client.pending_since.lock().len() < CALLERS {
             std::thread::yield_now();
         }
     });

@@ -7,15 +7,15 @@
 use std::collections::BTreeMap;
 use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, Mux, Socket};
 use mooseng_types::SessionId;
+use parking_lot::{Condvar, Mutex};
 
-use crate::lock;
 use crate::rpc::{LeaderHint, LeaderView, Next, Retry, Timers};
 use crate::runtime::metrics::RpcMetrics;
 
@@ -60,7 +60,7 @@ pub(super) struct Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        lock(&self.watch.sockets).remove(&self.number);
+        self.watch.sockets.lock().remove(&self.number);
     }
 }
 
@@ -80,44 +80,44 @@ impl Watch {
 
     /// Records the master addresses reported by the leader.
     pub(crate) fn set_masters(&self, addresses: &[String]) {
-        lock(&self.hint).set_masters(addresses);
+        self.hint.lock().set_masters(addresses);
     }
 
     /// Records the masters that the cell map lists.
     pub(crate) fn set_configured(&self, addresses: &[String]) {
-        lock(&self.hint).set_configured(addresses);
+        self.hint.lock().set_configured(addresses);
     }
 
     pub(super) fn set_timers(&self, timers: Timers) {
-        lock(&self.hint).set_timers(timers);
+        self.hint.lock().set_timers(timers);
     }
 
     /// Returns all known masters.
     pub(crate) fn masters(&self) -> Vec<Arc<str>> {
-        lock(&self.hint).masters().to_vec()
+        self.hint.lock().masters().to_vec()
     }
 
     /// Returns the highest known epoch of the master group.
     pub(crate) fn epoch(&self) -> u64 {
-        lock(&self.hint).epoch()
+        self.hint.lock().epoch()
     }
 
     /// Whether a master that reports this epoch belongs to the current group.
     pub(crate) fn is_current(&self, epoch: u64) -> bool {
-        lock(&self.hint).is_current(epoch)
+        self.hint.lock().is_current(epoch)
     }
 
     pub(super) fn view(&self) -> LeaderView {
-        lock(&self.hint).now()
+        self.hint.lock().now()
     }
 
     pub(crate) fn term(&self) -> u64 {
-        lock(&self.hint).term()
+        self.hint.lock().term()
     }
 
     /// Records that `address` claims to be the leader.
     pub(crate) fn claimed(&self, address: &str) {
-        let new = lock(&self.hint).claimed(address);
+        let new = self.hint.lock().claimed(address);
         self.notify_waiters(new, address);
     }
 
@@ -125,7 +125,7 @@ impl Watch {
     /// information.
     pub(crate) fn claimed_under(&self, term: u64, address: &str) {
         let new = {
-            let mut hint = lock(&self.hint);
+            let mut hint = self.hint.lock();
             hint.term() == term && hint.claimed(address)
         };
         self.notify_waiters(new, address);
@@ -133,7 +133,7 @@ impl Watch {
 
     /// Records that the presumed leader of `term` named another leader.
     pub(crate) fn hinted(&self, term: u64, address: &str, now: Duration) {
-        let new = lock(&self.hint).hinted(term, address, now);
+        let new = self.hint.lock().hinted(term, address, now);
         self.notify_waiters(new, address);
     }
 
@@ -147,7 +147,7 @@ impl Watch {
         reused: bool,
         at: (Duration, u64),
     ) -> Next {
-        let (next, new_leader) = retry.failed(&mut lock(&self.hint), view, error, reused, at.0, at.1);
+        let (next, new_leader) = retry.failed(&mut self.hint.lock(), view, error, reused, at.0, at.1);
         if let Some(leader) = new_leader {
             self.notify_waiters(true, &leader);
         }
@@ -156,9 +156,7 @@ impl Watch {
 
     /// Waits for `time`, or until the event count differs from `known`.
     pub(super) fn wait(&self, known: u64, time: Duration) {
-        let hint = lock(&self.hint);
-        let waited = self.updates.wait_timeout_while(hint, time, |hint| hint.updates() == known);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
+        self.updates.wait_while_for(&mut self.hint.lock(), |hint| hint.updates() == known, time);
     }
 
     /// Wakes all callers that wait for a master other than `leader`.
@@ -168,7 +166,7 @@ impl Watch {
         }
         tracing::info!(address = leader, "the masters have a new leader");
         self.updates.notify_all();
-        for (address, socket) in lock(&self.sockets).values() {
+        for (address, socket) in self.sockets.lock().values() {
             if **address != *leader {
                 // An error means that the socket is already closed.
                 drop(socket.shutdown(Shutdown::Both));
@@ -180,18 +178,18 @@ impl Watch {
     pub(super) fn adopt(self: &Arc<Self>, address: &Arc<str>, mut stream: FrameStream) -> Connection {
         let socket = Arc::clone(stream.writer().socket());
         let number = self.next_socket.fetch_add(1, Ordering::Relaxed);
-        lock(&self.sockets).insert(number, (Arc::clone(address), socket));
+        self.sockets.lock().insert(number, (Arc::clone(address), socket));
         Connection { stream, address: Arc::clone(address), number, watch: Arc::clone(self) }
     }
 
     /// Returns how many connections to a master are in use or idle.
     pub(super) fn connections_to(&self, address: &str) -> usize {
-        lock(&self.sockets).values().filter(|(to, _)| **to == *address).count()
+        self.sockets.lock().values().filter(|(to, _)| **to == *address).count()
     }
 
     /// Registers a connection for probing a master.
     pub(crate) fn add_link(&self, address: &str, mux: &Arc<Mux>) {
-        let mut links = lock(&self.links);
+        let mut links = self.links.lock();
         links.retain(|link| *link.address != *address && link.mux.strong_count() > 0);
         links.push(ProbeLink {
             address: address.into(),
@@ -202,7 +200,7 @@ impl Watch {
 
     /// Returns the shared connection to a master.
     pub(super) fn link(&self, address: &str) -> Option<Arc<Mux>> {
-        lock(&self.links).iter().find(|link| *link.address == *address)?.mux.upgrade()
+        self.links.lock().iter().find(|link| *link.address == *address)?.mux.upgrade()
     }
 
     /// Returns how many probes other masters have replied to.
@@ -220,14 +218,16 @@ impl Watch {
         waited: Duration,
     ) {
         {
-            let mut probed_at = lock(&self.probed_at);
+            let mut probed_at = self.probed_at.lock();
             if now.saturating_sub(*probed_at) < (waited / 4).clamp(PROBE_INTERVALS.0, PROBE_INTERVALS.1) {
                 return;
             }
             *probed_at = now;
         }
         let leader = self.view().leader;
-        let links: Vec<_> = lock(&self.links)
+        let links: Vec<_> = self
+            .links
+            .lock()
             .iter()
             .filter(|link| link.address != leader)
             .filter_map(|link| {

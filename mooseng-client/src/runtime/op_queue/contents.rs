@@ -1,6 +1,6 @@
 //! The contents of closed files in the shared queue, and the steps that its threads take.
 
-use std::sync::{Arc, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mooseng_types::{Attr, InodeId};
@@ -10,7 +10,7 @@ use crate::cache::RequestStamp;
 use crate::file::SmallOutcome;
 use crate::runtime::small_file::SmallFile;
 use crate::writeback::{Goal, OpQueue, Step};
-use crate::{Result, interrupt, lock};
+use crate::{Result, interrupt};
 
 /// The owner of the files whose contents are in the queue. Its methods are called without any lock, and do not wait for
 /// servers.
@@ -39,24 +39,24 @@ impl SharedOpQueue {
     /// Starts to accept contents, because the cluster's format version permits it.
     pub(crate) fn order_contents(&self) {
         if let Some((_, delay)) = self.host.get() {
-            lock(&self.state).changes.order_contents(*delay);
+            self.state.lock().changes.order_contents(*delay);
         }
     }
 
     /// Answers a question about the queue.
     pub(crate) fn read<R>(&self, read: impl FnOnce(&OpQueue<super::Ack>) -> R) -> R {
-        read(&lock(&self.state).changes)
+        read(&self.state.lock().changes)
     }
 
     /// Reports progress of contents, and wakes all who wait for it.
     pub(crate) fn report(&self, report: impl FnOnce(&mut OpQueue<super::Ack>, Duration)) {
-        report(&mut lock(&self.state).changes, self.meta_cache.now());
+        report(&mut self.state.lock().changes, self.meta_cache.now());
         self.notify_progress();
     }
 
     /// Queues the content of a closed file, if `hold` agrees. Its argument says whether it is queued already.
     pub(crate) fn closed(&self, inode: InodeId, bytes: u64, hold: impl FnOnce(bool) -> bool) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let is_held = !state.closed && hold(state.changes.is_queued(inode));
         if is_held && state.changes.closed(inode, bytes, self.meta_cache.now()) {
             self.due.notify_all();
@@ -66,12 +66,12 @@ impl SharedOpQueue {
 
     /// As [`OpQueue::take_due_contents`].
     pub(crate) fn take_due_contents(&self) -> Vec<InodeId> {
-        lock(&self.state).changes.take_due_contents(self.meta_cache.now())
+        self.state.lock().changes.take_due_contents(self.meta_cache.now())
     }
 
     /// Makes the selected contents due at once.
     pub(crate) fn expedite(&self, which: impl Fn(InodeId) -> bool) {
-        if lock(&self.state).changes.expedite(which) {
+        if self.state.lock().changes.expedite(which) {
             self.due.notify_all();
         }
     }
@@ -81,7 +81,7 @@ impl SharedOpQueue {
         if files.is_empty() {
             return;
         }
-        let (mut state, now) = (lock(&self.state), self.meta_cache.now());
+        let (mut state, now) = (self.state.lock(), self.meta_cache.now());
         for file in files {
             state.changes.stored(file.inode, file.logged_bytes(), now);
             state.ready.insert(file.inode, file);
@@ -92,12 +92,12 @@ impl SharedOpQueue {
 
     /// Takes a content of the batch in flight.
     pub(crate) fn take_ready(&self, inode: InodeId) -> Option<SmallFile> {
-        lock(&self.state).ready.remove(&inode)
+        self.state.lock().ready.remove(&inode)
     }
 
     /// Returns the contents of the batch in flight that the masters have not applied.
     pub(crate) fn put_back(&self, files: impl Iterator<Item = SmallFile>) {
-        lock(&self.state).ready.extend(files.map(|file| (file.inode, file)));
+        self.state.lock().ready.extend(files.map(|file| (file.inode, file)));
     }
 
     /// As [`OpQueue::amended`].
@@ -107,7 +107,7 @@ impl SharedOpQueue {
 
     /// As [`OpQueue::stop_awaiting_blocked`].
     pub(crate) fn acknowledge_despite_blocks(&self) -> bool {
-        let is_slow = lock(&self.state).changes.stop_awaiting_blocked(self.meta_cache.now());
+        let is_slow = self.state.lock().changes.stop_awaiting_blocked(self.meta_cache.now());
         if is_slow {
             self.notify_progress();
         }
@@ -116,7 +116,7 @@ impl SharedOpQueue {
 
     /// Waits for a step towards `goal` that the caller has to take, or [`Step::Done`]. Also returns when it began.
     pub(crate) fn next_step(&self, goal: Goal) -> Result<(Step, RequestStamp)> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         loop {
             let now = self.meta_cache.stamp();
             let until = match state.changes.step(goal, now.at) {
@@ -125,7 +125,7 @@ impl SharedOpQueue {
             };
             interrupt::check()?;
             let wait = until.saturating_sub(now.at).min(interrupt::POLL_INTERVAL);
-            state = self.batch_done.wait_timeout(state, wait).unwrap_or_else(PoisonError::into_inner).0;
+            self.batch_done.wait_for(&mut state, wait);
         }
     }
 }

@@ -1,17 +1,19 @@
 //! What an export means for a client's operations: its root, the owner of new objects, and changes of its options.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use mooseng_protocol::tls::PolicyVersion;
 use mooseng_types::{CellId, Export, InodeId, Squash};
+use parking_lot::Mutex;
 
-use super::{Client, Resources};
+use super::Admission;
+use crate::fs::Resources;
+use crate::interrupt;
 use crate::runtime::export::Confinement;
 use crate::runtime::wire::Identity;
 use crate::types::{Caller, NewNode};
-use crate::{interrupt, lock};
 
 /// The export is also read this often without a new policy, because the master that answered may have lagged behind.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
@@ -49,16 +51,14 @@ pub(crate) fn root_in(export: &Export, cell: CellId) -> InodeId {
     moved.filter(|_| export.cell != CellId::ROOT).unwrap_or(export.root)
 }
 
-impl Client {
-    /// Returns the export to which the client's certificate confines it. Every method then takes [`InodeId::ROOT`] to
-    /// mean the export's root, and the masters treat whatever is outside it as nonexistent.
-    #[must_use]
-    pub fn export(&self) -> Option<Arc<Export>> {
+impl Admission {
+    /// Implements [`Client::export`](crate::Client::export).
+    pub(crate) fn export(&self) -> Option<Arc<Export>> {
         self.confined.as_ref().map(|confined| confined.shared.export())
     }
 
     /// Returns the inode that a caller means.
-    pub(super) fn rooted(&self, inode: InodeId) -> InodeId {
+    pub(crate) fn rooted(&self, inode: InodeId) -> InodeId {
         if inode == InodeId::ROOT { self.root } else { inode }
     }
 
@@ -67,7 +67,7 @@ impl Client {
     }
 
     /// Whether the configuration or the export forbids all changes.
-    pub(super) fn is_read_only(&self) -> bool {
+    pub(crate) fn is_read_only(&self) -> bool {
         self.config.read_only || self.confined.as_ref().is_some_and(|it| it.shared.is_read_only())
     }
 
@@ -77,7 +77,7 @@ impl Client {
     }
 
     /// Whether a change may be acknowledged before the masters have checked it.
-    pub(super) fn may_defer_changes(&self) -> bool {
+    pub(crate) fn may_defer_changes(&self) -> bool {
         let is_safe = |it: &Confined| {
             it.is_checked.load(Ordering::Acquire) || it.shared.export().squash == Squash::None
         };
@@ -85,7 +85,7 @@ impl Client {
     }
 
     /// Applies a umask and the export's squash to a new object. Also returns the bits that the umask has removed.
-    pub(super) fn new_node(&self, node: &NewNode, umask: u16) -> (NewNode, u16) {
+    pub(crate) fn new_node(&self, node: &NewNode, umask: u16) -> (NewNode, u16) {
         let (mut node, umasked) = node.masked(umask);
         if let Some(export) = self.export() {
             node.caller =
@@ -95,22 +95,22 @@ impl Client {
     }
 
     /// Has the export read again when that is due. Called by the keep-alive thread.
-    pub(super) fn follow_export(self: &Arc<Self>, now: Duration) {
+    pub(crate) fn follow_export(self: &Arc<Self>, now: Duration) {
         let Some(confined) = &self.confined else { return };
         self.apply_export(confined);
         let (policy, mut read) =
-            (confined.identity.credentials.node().policy_version(), lock(&confined.read));
+            (confined.identity.credentials.node().policy_version(), confined.read.lock());
         if read.0 == policy && now.saturating_sub(read.1) < READ_INTERVAL {
             return;
         }
-        let client = Arc::clone(self);
+        let this = Arc::clone(self);
         let job = move || {
-            let Some(confined) = &client.confined else { return };
-            match interrupt::within(READ_INTERVAL, || client.masters.get_export()) {
+            let Some(confined) = &this.confined else { return };
+            match interrupt::within(READ_INTERVAL, || this.masters.get_export()) {
                 Ok(export) => confined.shared.adopt(export),
                 Err(error) => tracing::debug!(%error, "failed to read the export; trying again later"),
             }
-            client.apply_export(confined);
+            this.apply_export(confined);
         };
         if self.cleaners.try_submit(job) {
             *read = (policy, now);

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
 
-use super::Client;
-use crate::{Result, lock};
+use super::Handles;
+use crate::Result;
 
 /// How long a file is kept. This is well beyond the time for which a retry is recognized.
 const RETAINED_FOR: Duration = Duration::from_secs(5);
@@ -15,13 +15,13 @@ const RETAINED_MAX: usize = 4096;
 /// Lookups while other clients keep replacing the file before it can be retained.
 const TRIES: u32 = 8;
 
-impl Client {
-    /// Like [`Client::lookup`]. Anything but a directory that it finds remains usable without its last name.
+impl Handles {
+    /// Like [`Client::lookup`](crate::Client::lookup). Anything but a directory that it finds remains usable without its last name.
     pub(crate) fn lookup_and_retain(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
-        let mut attr = self.lookup(parent, name)?;
+        let mut attr = self.dirs.lookup(parent, name)?;
         for _ in 0..TRIES {
             match (attr.kind != FileKind::Directory).then(|| self.retain(attr.inode)) {
-                Some(Err(error)) if error.is(FsError::NotFound) => attr = self.lookup(parent, name)?,
+                Some(Err(error)) if error.is(FsError::NotFound) => attr = self.dirs.lookup(parent, name)?,
                 // The next request reports any other error.
                 _ => break,
             }
@@ -30,21 +30,21 @@ impl Client {
     }
 
     fn retain(&self, inode: InodeId) -> Result<()> {
-        if lock(&self.retained).len() >= RETAINED_MAX {
+        if self.retained.lock().len() >= RETAINED_MAX {
             return Ok(());
         }
-        let number = self.opens().begin(inode);
+        let number = self.inodes.opens().begin(inode);
         let opened = self.masters.open(inode, number);
-        self.opens().end(inode, opened.is_ok());
-        opened.map(|_| lock(&self.retained).push_back((self.clock.monotonic() + RETAINED_FOR, inode)))
+        self.inodes.opens().end(inode, opened.is_ok());
+        opened.map(|_| self.retained.lock().push_back((self.clock.monotonic() + RETAINED_FOR, inode)))
     }
 
     /// Closes the retained files whose time is over.
     pub(super) fn close_retained(&self) {
         let now = self.clock.monotonic();
-        let next = || lock(&self.retained).pop_front_if(|(until, _)| *until <= now);
+        let next = || self.retained.lock().pop_front_if(|(until, _)| *until <= now);
         while let Some((_, inode)) = next() {
-            self.opens().closed(inode);
+            self.inodes.opens().closed(inode);
         }
     }
 }

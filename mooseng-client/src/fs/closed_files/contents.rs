@@ -4,64 +4,17 @@ use std::sync::Arc;
 
 use mooseng_types::InodeId;
 
-use super::Client;
-use super::executor::WaitLimit;
-use super::inode::Inode;
+use super::ClosedFiles;
+use crate::Result;
 use crate::cache::RequestStamp;
 use crate::file::SmallOutcome;
+use crate::fs::executor::WaitLimit;
+use crate::fs::inode::Inode;
 use crate::runtime::op_queue::ContentHost;
 use crate::runtime::small_file::SmallFile;
 use crate::writeback::{Goal, OpQueue};
-use crate::{Result, lock};
 
-impl ContentHost for Client {
-    fn store(self: Arc<Self>, inodes: Vec<InodeId>) {
-        let files = inodes.into_iter().filter_map(|id| self.take_content(id));
-        let (ready, mut packed): (Vec<_>, Vec<_>) = files.partition(SmallFile::is_ready);
-        self.masters.op_queue().stored(ready);
-        if packed.is_empty() {
-            return;
-        }
-        self.in_saver(move |client| {
-            client.store_contents(&mut packed.iter_mut().collect::<Vec<_>>());
-            let (ready, failed): (Vec<_>, Vec<_>) = packed.into_iter().partition(SmallFile::is_ready);
-            client.masters.op_queue().stored(ready);
-            for file in failed {
-                client.end(file, SmallOutcome::Withdrawn, client.meta_cache.stamp());
-            }
-        });
-    }
-
-    fn fall_back(self: Arc<Self>, inodes: Vec<InodeId>) {
-        for id in inodes {
-            self.in_saver(move |client| {
-                let Some(inode) = client.loaded_inode(id) else { return client.finish_content(id) };
-                // A queued rename may be about to replace another file with it, so it is synced.
-                let flushed = client.flush_with(&inode, true, WaitLimit::Slice);
-                if flushed.is_ok() || inode.enter(client).file.is_durable() {
-                    return client.finish_content(id);
-                }
-                client.masters.op_queue().report(|queue, _| queue.stalled(id));
-                client.dirty_files.shared.stall(id);
-                client.write_back.retry(id);
-            });
-        }
-    }
-
-    fn refresh(&self, file: &mut SmallFile) -> bool {
-        let inode = self.loaded_inode(file.inode).filter(|inode| !file.is_fenced(inode));
-        inode.map(|inode| self.refresh_content(&inode, file)).is_some()
-    }
-
-    fn end(&self, file: SmallFile, outcome: SmallOutcome, begun: RequestStamp) {
-        let id = file.inode;
-        let Some(inode) = self.loaded_inode(id) else { return self.finish_content(id) };
-        self.end_content(&inode, file, outcome, begun);
-        self.finish_or_fall_back(&inode);
-    }
-}
-
-impl Client {
+impl ClosedFiles {
     /// Whether closed files get a place in the queue of delegated operations.
     pub(super) fn orders_contents(&self) -> bool {
         let queue = self.masters.op_queue();
@@ -72,7 +25,7 @@ impl Client {
     }
 
     /// Whether a queued rename or removal follows the contents of all closed files without a flush.
-    pub(super) fn are_closed_ordered(&self) -> bool {
+    pub(crate) fn are_closed_ordered(&self) -> bool {
         self.orders_contents() && !self.dirty_files.has_unordered()
     }
 
@@ -87,7 +40,7 @@ impl Client {
         let queue = self.masters.op_queue();
         let is_held = self.dirty_files.hold_ordered(queue, inode.id, bytes, is_delegated);
         if is_held {
-            inode.enter(self).file.fence();
+            inode.lock().file.fence();
         }
         let due = queue.take_due_contents();
         if let Some(host) = queue.host().filter(|_| !due.is_empty()) {
@@ -98,7 +51,7 @@ impl Client {
 
     /// Waits until the masters have all queued operations and contents, except that of `except` and those whose
     /// chunkservers do not reply.
-    pub(super) fn flush_contents(&self, except: Option<InodeId>) -> Result<()> {
+    pub(crate) fn flush_contents(&self, except: Option<InodeId>) -> Result<()> {
         let goal =
             self.masters.op_queue().read(|queue| queue.has_contents().then(|| queue.closed_goal(except)));
         goal.map_or(Ok(()), |goal| self.masters.reach(goal))
@@ -106,26 +59,26 @@ impl Client {
 
     /// Whether a queued rename may replace another file with this one: it is durable, or the rest of its write-back
     /// needs only the masters. Waits until the chunkservers have its queued content.
-    pub(super) fn secure_content(&self, id: InodeId) -> Result<bool> {
+    pub(crate) fn secure_content(&self, id: InodeId) -> Result<bool> {
         self.masters.reach(Goal::Stored(id))?;
-        let Some(inode) = self.loaded_inode(id) else {
-            return Ok(lock(&self.kept_losses).damage(id).is_none());
+        let Some(inode) = self.inodes.get(id) else {
+            return Ok(self.inodes.kept_losses().damage(id).is_none());
         };
         let (is_queued, is_secured) =
             self.masters.op_queue().read(|queue| (queue.is_queued(id), queue.has_secured(id)));
-        let file = &inode.enter(self).file;
+        let file = &inode.lock().file;
         let is_covered = is_secured && (is_queued || !file.has_untaken_data());
         Ok(file.damage().is_none() && (is_covered || file.is_durable()))
     }
 
     /// Takes a content from its file, unless there is none or it needs the ordinary write path.
     fn take_content(&self, id: InodeId) -> Option<SmallFile> {
-        let Some(inode) = self.loaded_inode(id) else {
+        let Some(inode) = self.inodes.get(id) else {
             self.finish_content(id);
             return None;
         };
-        match self.begin_content(&inode) {
-            Some(file) if !inode.enter(self).file.has_untaken_data() => return Some(file),
+        match self.small_files.begin_content(&inode) {
+            Some(file) if !inode.lock().file.has_untaken_data() => return Some(file),
             // A later rename must not follow a part of the content.
             Some(file) => self.end(file, SmallOutcome::Withdrawn, self.meta_cache.stamp()),
             None => self.finish_or_fall_back(&inode),
@@ -134,7 +87,7 @@ impl Client {
     }
 
     fn finish_or_fall_back(&self, inode: &Inode) {
-        let mut core = inode.enter(self);
+        let mut core = inode.lock();
         core.attrs.publish();
         let is_saved = core.file.is_durable() && core.attrs.is_sent();
         drop(core);
@@ -146,9 +99,9 @@ impl Client {
 
     /// Ends the write-back of a closed file, whose content is durable or lost.
     pub(super) fn finish_content(&self, id: InodeId) {
-        let evicted = || (lock(&self.kept_losses).damage(id).is_some(), false);
-        let (is_lost, is_unreported) = self.loaded_inode(id).map_or_else(evicted, |inode| {
-            let core = inode.enter(self);
+        let evicted = || (self.inodes.kept_losses().damage(id).is_some(), false);
+        let (is_lost, is_unreported) = self.inodes.get(id).map_or_else(evicted, |inode| {
+            let core = inode.lock();
             (core.file.damage().is_some(), core.file.has_unreported_losses())
         });
         if is_unreported {
@@ -162,7 +115,54 @@ impl Client {
 
     /// Runs `job` on a thread for closed files, or on this one if they have ended.
     fn in_saver(self: &Arc<Self>, job: impl FnOnce(&Arc<Self>) + Send + 'static) {
-        let client = Arc::clone(self);
-        self.dirty_files.savers.submit_or_run(move || job(&client));
+        let this = Arc::clone(self);
+        self.dirty_files.savers.submit_or_run(move || job(&this));
+    }
+}
+
+impl ContentHost for ClosedFiles {
+    fn store(self: Arc<Self>, inodes: Vec<InodeId>) {
+        let files = inodes.into_iter().filter_map(|id| self.take_content(id));
+        let (ready, mut packed): (Vec<_>, Vec<_>) = files.partition(SmallFile::is_ready);
+        self.masters.op_queue().stored(ready);
+        if packed.is_empty() {
+            return;
+        }
+        self.in_saver(move |this| {
+            this.small_files.store_contents(&mut packed.iter_mut().collect::<Vec<_>>());
+            let (ready, failed): (Vec<_>, Vec<_>) = packed.into_iter().partition(SmallFile::is_ready);
+            this.masters.op_queue().stored(ready);
+            for file in failed {
+                this.end(file, SmallOutcome::Withdrawn, this.meta_cache.stamp());
+            }
+        });
+    }
+
+    fn fall_back(self: Arc<Self>, inodes: Vec<InodeId>) {
+        for id in inodes {
+            self.in_saver(move |this| {
+                let Some(inode) = this.inodes.get(id) else { return this.finish_content(id) };
+                // A queued rename may be about to replace another file with it, so it is synced.
+                let flushed = this.executor.flush_with(&inode, true, WaitLimit::Slice);
+                if flushed.is_ok() || inode.lock().file.is_durable() {
+                    return this.finish_content(id);
+                }
+                this.masters.op_queue().report(|queue, _| queue.stalled(id));
+                this.dirty_files.shared.stall(id);
+                this.write_back.retry(id);
+            });
+        }
+    }
+
+    fn refresh(&self, file: &mut SmallFile) -> bool {
+        let inode = self.inodes.get(file.inode).filter(|inode| !file.is_fenced(inode));
+        inode.map(|inode| self.small_files.refresh_content(&inode, file)).is_some()
+    }
+
+    fn end(&self, file: SmallFile, outcome: SmallOutcome, begun: RequestStamp) {
+        let id = file.inode;
+        let Some(inode) = self.inodes.get(id) else { return self.finish_content(id) };
+        self.small_files.end_content(&inode, file, outcome, begun);
+        self.finish_or_fall_back(&inode);
     }
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Client;
-use super::executor::WaitLimit;
-use super::inode::Inode;
+use super::Writer;
 use crate::file::Flush;
+use crate::fs::executor::WaitLimit;
+use crate::fs::inode::Inode;
 use crate::runtime::budget::Permit;
 use crate::{ClientError, Result, interrupt};
 
@@ -16,11 +16,11 @@ const BUFFER_WAIT: Duration = Duration::from_millis(100);
 /// How long it waits for the data that other files are sending, before extents that may still grow are sent too.
 const STREAM_WAIT: Duration = Duration::from_secs(5);
 
-impl Client {
+impl Writer {
     /// Reserves space for a write. After waiting in vain, it flushes this file's dirty data, and has that of the others
     /// flushed. It never waits for another file's servers.
     pub(super) fn reserve_buffer(self: &Arc<Self>, inode: &Arc<Inode>, bytes: usize) -> Result<Permit> {
-        let (start, group) = (self.clock.monotonic(), (self.cell(), inode.enter(self).file.class()));
+        let (start, group) = (self.clock.monotonic(), (self.masters.cell().id, inode.lock().file.class()));
         let mut is_first = true;
         loop {
             if let Some(permit) = inode.account.acquire(group, bytes, BUFFER_WAIT) {
@@ -29,39 +29,39 @@ impl Client {
             interrupt::check()?;
             let waited = self.clock.monotonic().saturating_sub(start);
             // A flush ends only when nothing is in flight, which leaves a long link idle.
-            if waited < self.masters.timers().buffer_drain() && inode.enter(self).file.is_streaming() {
+            if waited < self.masters.timers().buffer_drain() && inode.lock().file.is_streaming() {
                 continue;
             }
-            if !is_first && waited > 2 * self.time_limit() {
+            if !is_first && waited > 2 * self.masters.time_limit() {
                 let after_ms = u64::try_from(waited.as_millis()).unwrap_or(u64::MAX);
                 let last = "the write buffer stays full".to_owned();
                 return Err(ClientError::GaveUp { what: "write", after_ms, last });
             }
             // The growing extents of many files can add up to too much.
-            let is_streaming = |other: &Arc<Inode>| other.enter(self).file.is_streaming();
+            let is_streaming = |other: &Arc<Inode>| other.lock().file.is_streaming();
             let growing = std::mem::take(&mut is_first)
-                || waited < STREAM_WAIT && self.loaded_inodes().iter().any(is_streaming);
+                || waited < STREAM_WAIT && self.inodes.all().iter().any(is_streaming);
             // The next sync reports any failure to send.
             self.send_all(inode, growing);
             if let Some(permit) = inode.account.acquire(group, bytes, Duration::ZERO) {
                 return Ok(permit);
             }
-            if !inode.enter(self).file.is_stalled() {
+            if !inode.lock().file.is_stalled() {
                 self.drain_healthy_files(growing);
             }
         }
     }
 
     fn drain_healthy_files(self: &Arc<Self>, growing: bool) {
-        for inode in self.loaded_inodes() {
+        for inode in self.inodes.all() {
             let can_drain = {
-                let core = inode.enter(self);
+                let core = inode.lock();
                 core.file.buffered() > 0 && !core.file.is_stalled()
             };
             if can_drain && !inode.is_draining.swap(true, Ordering::AcqRel) {
-                let (client, drained) = (Arc::clone(self), Arc::clone(&inode));
+                let (this, drained) = (Arc::clone(self), Arc::clone(&inode));
                 let drain = move || {
-                    client.send_all(&drained, growing);
+                    this.send_all(&drained, growing);
                     drained.is_draining.store(false, Ordering::Release);
                 };
                 if !self.flushers.try_submit(drain) {
@@ -75,10 +75,10 @@ impl Client {
     fn send_all(&self, inode: &Inode, growing: bool) {
         let now = self.clock.monotonic();
         let send = match growing {
-            true => Flush::only_send(&inode.enter(self).file, now),
-            false => Flush::new(&inode.enter(self).file, false, now),
+            true => Flush::only_send(&inode.lock().file, now),
+            false => Flush::new(&inode.lock().file, false, now),
         };
-        if let Err(error) = self.run_with(inode, send, WaitLimit::Slice) {
+        if let Err(error) = self.executor.run_with(inode, send, WaitLimit::Slice) {
             tracing::debug!(inode = %inode.id, %error, "failed to flush dirty data to free buffer space");
         }
     }

@@ -2,19 +2,19 @@
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 
 use bytes::Bytes;
 use mooseng_types::{CHUNK_SIZE, FILE_SIZE_MAX, FsError};
+use parking_lot::Mutex;
 
-use super::Client;
-use super::inode::{InodeGuard, OpenFile};
+use super::Ranges;
 use crate::file::Syscall;
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::file::write::copy::{BeginCopy, CopyJob};
+use crate::fs::inode::{InodeGuard, OpenFile};
 use crate::runtime::chunkserver::copy::CopyOutcome;
-use crate::{Result, interrupt, lock};
+use crate::{Result, interrupt};
 
 /// Threads that help the callers of all copies in this process. Without one, a caller copies piece by piece.
 const HELPERS_MAX: usize = 128;
@@ -23,29 +23,25 @@ static HELPERS: AtomicUsize = AtomicUsize::new(0);
 /// Where a copy has ended early, and why: `Ok` at the end of the source.
 type Stop = (u64, Result<()>);
 
-impl Client {
-    /// Copies `length` bytes between two files, each given with an offset, or between disjoint ranges of one. The result
-    /// is dirty data of `target`, as after [`Client::write`].
-    ///
-    /// Returns the number of bytes copied, which is lower at the end of the source, and if an error follows some
-    /// progress. Later parts of the range may then have been copied too.
-    pub fn copy_range(
-        self: &Arc<Self>,
+impl Ranges {
+    /// Implements [`Client::copy_range`](crate::Client::copy_range).
+    pub(crate) fn copy_range(
+        &self,
         (source, from): (&OpenFile, u64),
         (target, to): (&OpenFile, u64),
         length: u64,
     ) -> Result<u64> {
-        let _change = self.writable()?;
+        let _change = self.admission.writable()?;
         source.inode.was_read.store(true, Ordering::Relaxed);
-        self.revalidate(&source.inode);
+        self.attrs.revalidate(&source.inode);
         interrupt::check()?;
-        let length = length.min(source.inode.enter(self).file.size().saturating_sub(from));
+        let length = length.min(source.inode.lock().file.size().saturating_sub(from));
         let end = to.checked_add(length).filter(|end| *end <= FILE_SIZE_MAX).ok_or(FsError::FileTooLarge)?;
         if source.inode() == target.inode() && from.abs_diff(to) < length {
             return Err(FsError::Invalid.into());
         }
-        self.check_growth(target, Some(to), length)?;
-        match (Transfer { client: self, source, target, shift: from.wrapping_sub(to) }).copy(to..end) {
+        self.writer.check_growth(target, Some(to), length)?;
+        match (Transfer { ranges: self, source, target, shift: from.wrapping_sub(to) }).copy(to..end) {
             Ok(()) => Ok(length),
             Err((at, Err(error))) if at == to => Err(error),
             Err((at, _)) => Ok(at - to),
@@ -55,7 +51,7 @@ impl Client {
 
 /// One call. Offsets are those of the target.
 struct Transfer<'a> {
-    client: &'a Arc<Client>,
+    ranges: &'a Ranges,
     source: &'a OpenFile,
     target: &'a OpenFile,
     /// Added to an offset, modulo 2^64, it gives the offset in the source.
@@ -73,14 +69,14 @@ struct Segment {
 
 impl Segment {
     fn take_piece(&self) -> Option<Range<u64>> {
-        let (rest, stop) = &mut *lock(&self.state);
+        let (rest, stop) = &mut *self.state.lock();
         let piece = rest.start..rest.end.min((rest.start + 1).next_multiple_of(PIECE_SIZE));
         rest.start = piece.end;
         Some(piece).filter(|piece| !piece.is_empty() && stop.is_none())
     }
 
     fn stop(&self, at: u64, result: Result<()>) {
-        let (_, stop) = &mut *lock(&self.state);
+        let (_, stop) = &mut *self.state.lock();
         if stop.as_ref().is_none_or(|(other, _)| at < *other) {
             *stop = Some((at, result));
         }
@@ -108,35 +104,35 @@ impl Transfer<'_> {
         let in_target = |found: Option<u64>| {
             found.map_or(range.end, |at| range.end.min(range.start + at.saturating_sub(from)))
         };
-        let start = in_target(self.client.seek_data(self.source, from)?);
+        let start = in_target(self.ranges.reader.seek_data(self.source, from)?);
         if start > range.start {
             self.make_hole(range.start..start, start == range.end)?;
         }
         if start == range.end {
             return Ok(start..start);
         }
-        let end = in_target(self.client.seek_hole(self.source, start.wrapping_add(self.shift))?);
+        let end = in_target(self.ranges.reader.seek_hole(self.source, start.wrapping_add(self.shift))?);
         // Another program may have punched the data meanwhile, and the copy must still advance.
         Ok(start..end.max(start + 1))
     }
 
     /// Makes a range of the target read as zeros without storing any. After the last one, no data extends the file.
     fn make_hole(&self, hole: Range<u64>, is_last: bool) -> Result<()> {
-        let (client, target) = (self.client, self.target);
-        client.revalidate(&target.inode);
-        if client.seek_data(target, hole.start)?.is_some_and(|data| data < hole.end) {
-            return client.punch_hole(target, hole.start, hole.end - hole.start, !is_last);
+        let (ranges, target) = (self.ranges, self.target);
+        ranges.attrs.revalidate(&target.inode);
+        if ranges.reader.seek_data(target, hole.start)?.is_some_and(|data| data < hole.end) {
+            return ranges.punch_hole(target, hole.start, hole.end - hole.start, !is_last);
         }
-        if is_last { client.fallocate(target, hole.end - 1, 1) } else { Ok(()) }
+        if is_last { ranges.fallocate(target, hole.end - 1, 1) } else { Ok(()) }
     }
 
     fn copy_segment(&self, range: Range<u64>) -> std::result::Result<(), Stop> {
-        let (client, pieces) = (self.client, ((range.end - range.start) / PIECE_SIZE) as usize);
+        let (ranges, pieces) = (self.ranges, ((range.end - range.start) / PIECE_SIZE) as usize);
         let (starts_chunk, ends_chunk) =
             (range.start.is_multiple_of(CHUNK_SIZE), range.end.is_multiple_of(CHUNK_SIZE));
         let segment =
             Segment { state: Mutex::new((range, None)), starts_chunk, has_failed: AtomicBool::new(false) };
-        let wanted = pieces.min(client.masters.timers().pieces_in_flight()).saturating_sub(1);
+        let wanted = pieces.min(ranges.masters.timers().pieces_in_flight()).saturating_sub(1);
         let helpers = wanted.min(HELPERS_MAX.saturating_sub(HELPERS.fetch_add(wanted, Ordering::Relaxed)));
         let token = interrupt::current();
         thread::scope(|scope| {
@@ -151,9 +147,9 @@ impl Transfer<'_> {
         HELPERS.fetch_sub(wanted, Ordering::Relaxed);
         if ends_chunk {
             // This commits a complete erasure-coded chunk.
-            client.flush_in_background(&self.target.inode);
+            ranges.executor.flush_in_background(&self.target.inode);
         }
-        lock(&segment.state).1.take().map_or(Ok(()), Err)
+        segment.state.lock().1.take().map_or(Ok(()), Err)
     }
 
     fn copy_pieces(&self, segment: &Segment) {
@@ -177,39 +173,41 @@ impl Transfer<'_> {
             return Ok(piece.end);
         }
         let data = self.read(piece.clone())?;
-        self.client.write(self.target, piece.start, &data)?;
+        self.ranges.writer.write(self.target, piece.start, &data)?;
         Ok(piece.start + data.len() as u64)
     }
 
     fn read(&self, range: Range<u64>) -> Result<Bytes> {
         let offset = range.start.wrapping_add(self.shift);
-        self.client.read_uncached(&self.source.inode, offset, range.end - range.start)
+        self.ranges.reader.read_uncached(&self.source.inode, offset, range.end - range.start)
     }
 
     /// Returns `false` if the piece is unchanged, and the client must copy it.
     fn copy_on_servers(&self, segment: &Segment, offset: u64) -> Result<bool> {
-        let (client, inode) = (self.client, &self.target.inode);
-        let spans =
-            client.plan_read(&self.source.inode, offset.wrapping_add(self.shift), PIECE_SIZE)?.copy_spans();
+        let (ranges, inode) = (self.ranges, &self.target.inode);
+        let spans = ranges
+            .reader
+            .plan_read(&self.source.inode, offset.wrapping_add(self.shift), PIECE_SIZE)?
+            .copy_spans();
         let begin = {
-            let mut core = inode.enter(client);
+            let mut core = inode.lock();
             self.target.report_error(&mut core, Syscall::Write)?;
-            core.last_used = client.clock.monotonic();
+            core.last_used = ranges.clock.monotonic();
             BeginCopy::new(&core.file, offset, segment.starts_chunk, core.last_used)
         };
         // The lease is also taken for a piece that the client copies: the first to arrive decides on erasure coding.
-        let Some(job) = client.run(inode, begin)? else { return Ok(false) };
+        let Some(job) = ranges.executor.run(inode, begin)? else { return Ok(false) };
         // The file's locks may have been revoked during the wait; the client's write then fails.
         let spans = spans.filter(|_| self.target.check_fence().is_ok());
-        let outcome = spans.map(|spans| interrupt::masked(|| client.chunks.copy(&job.write, &spans)));
+        let outcome = spans.map(|spans| interrupt::masked(|| ranges.chunks.copy(&job.write, &spans)));
         segment.has_failed.fetch_or(outcome.is_some_and(|it| it != CopyOutcome::Copied), Ordering::Relaxed);
-        let mut core = inode.enter(client);
+        let mut core = inode.lock();
         let unfinished = match outcome {
             None | Some(CopyOutcome::Untouched) => {
                 core.file.cancel_copy(job);
                 return Ok(false);
             }
-            Some(CopyOutcome::Copied) => core.file.copied(job, client.clock.wall(), client.clock.monotonic()),
+            Some(CopyOutcome::Copied) => core.file.copied(job, ranges.clock.wall(), ranges.clock.monotonic()),
             Some(CopyOutcome::Unknown) => Some(job),
         };
         self.written(core);
@@ -219,9 +217,9 @@ impl Transfer<'_> {
 
     /// Writes a piece that only some copies may have. Like a write in flight, this outlasts an interrupt.
     fn redo(&self, job: CopyJob) -> Result<()> {
-        let (client, offset) = (self.client, job.write.piece.offset);
+        let (ranges, offset) = (self.ranges, job.write.piece.offset);
         let data = interrupt::masked(|| self.read(offset..offset + PIECE_SIZE));
-        let mut core = self.target.inode.enter(client);
+        let mut core = self.target.inode.lock();
         let mut data = match data {
             Ok(data) => Vec::from(data),
             Err(error) => {
@@ -231,20 +229,20 @@ impl Transfer<'_> {
         };
         // The source may have been truncated meanwhile.
         data.resize(PIECE_SIZE as usize, 0);
-        core.file.redo_copy(job, data.into(), client.clock.wall(), client.clock.monotonic())?;
+        core.file.redo_copy(job, data.into(), ranges.clock.wall(), ranges.clock.monotonic())?;
         self.written(core);
-        client.flush_in_background(&self.target.inode);
+        ranges.executor.flush_in_background(&self.target.inode);
         Ok(())
     }
 
     /// Records a change of the target. It may have nothing in the write buffer, which would schedule its write-back.
     fn written(&self, mut core: InodeGuard<'_>) {
-        let now = self.client.clock.monotonic();
+        let now = self.ranges.clock.monotonic();
         self.target.writes();
         core.attrs.written();
         core.last_used = now;
         if !std::mem::replace(&mut core.is_scheduled, true) {
-            self.client.write_back.dirtied(self.target.inode(), core.file.dirty_since().unwrap_or(now));
+            self.ranges.write_back.dirtied(self.target.inode(), core.file.dirty_since().unwrap_or(now));
         }
     }
 }

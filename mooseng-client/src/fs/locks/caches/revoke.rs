@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use mooseng_types::InodeId;
 
-use super::IsDeferred;
+use super::LockCaches;
 use crate::Result;
-use crate::fs::Client;
+use crate::fs::locks::IsDeferred;
 use crate::locks::{Locks, Tenure};
 
 /// The pause before a failed acknowledgement is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-impl Client {
+impl LockCaches {
     /// Enables locks. Returns the body of the thread that handles revocations until the client is closed.
     pub(crate) fn start_locks(self: &Arc<Self>, is_deferred: IsDeferred) -> impl FnOnce() + Send + use<> {
         let (weak, masters) = (Arc::downgrade(self), Arc::clone(&self.masters));
@@ -21,15 +21,15 @@ impl Client {
         masters.revocations.serve(true);
         let mut sessions_lost = masters.sessions_lost();
         move || {
-            while let Some((heard, client)) = masters.revocations.next().zip(weak.upgrade()) {
-                match client.handle_revocations(&mut sessions_lost) {
+            while let Some((heard, this)) = masters.revocations.next().zip(weak.upgrade()) {
+                match this.handle_revocations(&mut sessions_lost) {
                     Ok(()) => {
                         masters.revocations.handled(heard);
-                        client.locks.tick();
+                        this.locks.tick();
                     }
                     Err(error) => {
                         tracing::debug!(%error, "failed to acknowledge a revocation of locks; retrying");
-                        client.clock.sleep(RETRY_PAUSE);
+                        this.clock.sleep(RETRY_PAUSE);
                     }
                 }
             }
@@ -44,8 +44,8 @@ impl Client {
         }
         for id in self.locks.update(|state, now| state.locks.follow(tenure(), now)) {
             tracing::warn!(inode = %id, "another cell has taken over; programs that had locked this file must close it");
-            let Some(inode) = self.loaded_inode(id) else { continue };
-            let core = inode.enter(self);
+            let Some(inode) = self.inodes.get(id) else { continue };
+            let core = inode.lock();
             // A deposed primary still accepts dirty data, and keeps it in `lost+found`.
             if core.file.is_clean() {
                 inode.fence_handles();
@@ -74,8 +74,8 @@ impl Client {
         let (programs, revoked) = self.locks.update(|state, now| {
             (state.locks.dependents(id, |changes| queue.is_sent(changes)), state.locks.revoke(id, now))
         });
-        let has_lost_data = self.loaded_inode(id).is_some_and(|inode| {
-            let mut core = inode.enter(self);
+        let has_lost_data = self.inodes.get(id).is_some_and(|inode| {
+            let mut core = inode.lock();
             let is_affected = revoked.was_locked || !core.file.is_clean();
             if is_affected {
                 inode.fence_handles();

@@ -1,22 +1,33 @@
 //! The read path: executes a read plan against the chunkservers, through the read-ahead cache while the file is clean.
 
+mod seek;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use mooseng_env::Clock;
 use mooseng_types::geometry::ChunkExtent;
 use smallvec::SmallVec;
 
-use super::Client;
+use super::attr_reader::AttrReader;
+use super::executor::Executor;
 use super::inode::{Inode, OpenFile};
+use super::inode_table::InodeTable;
+use super::services::Base;
+use crate::config::ClientConfig;
 use crate::file::read::ahead::Timing;
 use crate::file::write::buffer::{self, PIECE_SIZE};
 use crate::file::{Plan, RangeRead, RangeStep, ReadStep, Source, Span};
 use crate::interrupt::{self, POLL_INTERVAL};
+use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::chunkserver::read::{PendingReads, READ_TIMEOUT};
-use crate::runtime::data_cache::PieceKey;
-use crate::{ClientError, Result, Unreadable, lock};
+use crate::runtime::data_cache::{DataCache, FetchTime, PieceKey};
+use crate::runtime::master::MasterClient;
+use crate::runtime::meta_cache::SharedCache;
+use crate::runtime::workers::Workers;
+use crate::{Result, Unreadable};
 
 /// Data for reads of holes and of ranges beyond the end of a copy.
 static ZEROS: [u8; PIECE_SIZE as usize] = [0; PIECE_SIZE as usize];
@@ -34,16 +45,48 @@ enum Mode {
     Ahead,
 }
 
-impl Client {
-    /// Reads up to `length` bytes at `offset`; fewer only at the end of the file.
-    pub fn read(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
+/// Reads file data, and finds its holes.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    cache: Arc<DataCache>,
+    fetch_time: FetchTime,
+    config: Arc<ClientConfig>,
+    clock: Arc<dyn Clock>,
+    masters: Arc<MasterClient>,
+    chunks: Arc<ChunkClient>,
+    meta_cache: Arc<SharedCache>,
+    fetchers: Arc<Workers>,
+    inodes: Arc<InodeTable>,
+    attrs: Arc<AttrReader>,
+    executor: Arc<Executor>,
+}
+
+impl Reader {
+    pub(super) fn new(base: &Base<'_>, attrs: &Arc<AttrReader>, executor: &Arc<Executor>) -> Arc<Self> {
+        Arc::new(Self {
+            cache: Arc::clone(&base.shared.cache),
+            fetch_time: FetchTime::default(),
+            config: Arc::clone(&base.services.config),
+            clock: Arc::clone(&base.services.clock),
+            masters: Arc::clone(&base.services.masters),
+            chunks: Arc::clone(&base.services.chunks),
+            meta_cache: Arc::clone(&base.services.meta_cache),
+            fetchers: Arc::clone(&base.services.queues.fetchers),
+            inodes: Arc::clone(&base.inodes),
+            attrs: Arc::clone(attrs),
+            executor: Arc::clone(executor),
+        })
+    }
+
+    /// Implements [`Client::read`](crate::Client::read).
+    pub(crate) fn read(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
         let inode = &file.inode;
         inode.was_read.store(true, Ordering::Relaxed);
-        self.revalidate(inode);
+        self.attrs.revalidate(inode);
         // An interrupted revalidation must not count as a completed one.
         interrupt::check()?;
         let (size, key) = {
-            let core = inode.enter(self);
+            let core = inode.lock();
             (core.file.size(), core.file.cache_key())
         };
         if offset >= size || length == 0 {
@@ -54,26 +97,6 @@ impl Client {
             Some(key) => self.read_through_cache(file, key, (offset, length), size),
             None => self.read_range(inode, offset, length, Mode::Demand),
         }
-    }
-
-    /// Revalidates the file if the masters have reported a change by another client. Without a read lease, later
-    /// changes would not be reported, so every read revalidates. While no master replies, the cached state remains in
-    /// use.
-    ///
-    /// Returns `false` if no master replied.
-    pub(crate) fn revalidate(&self, inode: &Inode) -> bool {
-        let changes = self.opens().changes(inode.id);
-        let Some(changes) = changes else { return true };
-        let result = self.getattr(inode.id);
-        match &result {
-            Ok(_) if self.meta_cache.is_leased(inode.id) => self.opens().revalidated(inode.id, changes),
-            Ok(_) => {}
-            Err(error) => {
-                tracing::debug!(inode = %inode.id, %error, "revalidation failed; reading with the cached state")
-            }
-        }
-        self.opens().gets_pages(inode.id);
-        matches!(result, Ok(_) | Err(ClientError::Refused(_)))
     }
 
     /// Reads from the read-ahead cache and prefetches further pieces.
@@ -88,7 +111,7 @@ impl Client {
         let key = |number| PieceKey { inode: inode.id, state: content, number };
         if self.config.read_ahead_bytes > 0 {
             let timing = Timing { now: self.clock.monotonic(), fetch: self.fetch_time.get() };
-            let ahead = lock(&file.read_ahead).on_read(offset, length, size, timing);
+            let ahead = file.read_ahead.lock().on_read(offset, length, size, timing);
             for number in ahead {
                 self.prefetch(inode, key(number), size);
             }
@@ -126,7 +149,7 @@ impl Client {
 
     fn prefetch(self: &Arc<Self>, inode: &Arc<Inode>, key: PieceKey, size: u64) {
         let Some(loading) = self.cache.claim(key) else { return };
-        let (client, inode) = (Arc::clone(self), Arc::clone(inode));
+        let (this, inode) = (Arc::clone(self), Arc::clone(inode));
         let start = key.number * PIECE_SIZE;
         let length = PIECE_SIZE.min(size.saturating_sub(start));
         // If the queue is full, the claim is dropped with the job and readers fetch the piece themselves.
@@ -134,12 +157,12 @@ impl Client {
             if !loading.start() {
                 return;
             }
-            let begun = client.clock.monotonic();
-            let read = client.read_range(&inode, start, length, Mode::Ahead);
+            let begun = this.clock.monotonic();
+            let read = this.read_range(&inode, start, length, Mode::Ahead);
             // Data read while the content changed matches no version of it.
-            let still = inode.enter(&client).file.cache_key() == Some(key.state);
+            let still = inode.lock().file.cache_key() == Some(key.state);
             if let (Ok(data), true) = (read, still) {
-                client.fetch_time.note(client.clock.monotonic().saturating_sub(begun));
+                this.fetch_time.note(this.clock.monotonic().saturating_sub(begun));
                 loading.complete(data);
             }
         });
@@ -190,7 +213,7 @@ impl Client {
         if mode == Mode::Ahead {
             return interrupt::within(READ_AHEAD_TIMEOUT, || self.plan(inode, offset, length, Mode::Demand));
         }
-        let mut core = inode.enter(self);
+        let mut core = inode.lock();
         loop {
             let now = self.clock.monotonic();
             match core.file.read(offset, length, now) {
@@ -203,7 +226,7 @@ impl Client {
                 ReadStep::Do(action) => {
                     drop(core);
                     let outcome;
-                    (core, outcome) = self.run_action(inode, action);
+                    (core, outcome) = self.executor.run_action(inode, action);
                     outcome?;
                 }
             }
@@ -221,7 +244,7 @@ impl Client {
         mode: Mode,
     ) -> Result<Option<Bytes>> {
         let (time_limit, timeout) = match mode {
-            Mode::Demand => (self.time_limit(), READ_TIMEOUT),
+            Mode::Demand => (self.masters.time_limit(), READ_TIMEOUT),
             Mode::Ahead => (Duration::ZERO, READ_AHEAD_TIMEOUT),
         };
         let mut read = RangeRead::new(range.offset, range.length, self.clock.monotonic(), time_limit);
@@ -242,7 +265,7 @@ impl Client {
                 RangeStep::Again(pause) => {
                     reads = PendingReads::new(&self.chunks, timeout);
                     let lost = read.lost();
-                    inode.enter(self).file.unreadable(range.index, &source, lost, self.clock.monotonic());
+                    inode.lock().file.unreadable(range.index, &source, lost, self.clock.monotonic());
                     self.back_off(pause)?;
                     let plan = self.plan(inode, range.index.start() + range.offset, range.length, mode)?;
                     let Some(new) = plan.source_of(range.length) else { return Ok(None) };

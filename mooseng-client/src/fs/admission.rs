@@ -1,21 +1,57 @@
-//! What the role of a client's cell means for its operations: refused or held changes, the flush before a switch, and the
-//! age of a mirror.
+//! What the role of a client's cell means for its operations: refused or held changes, and the age of a mirror.
+
+pub(super) mod export;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_types::{CellId, FsError};
+use mooseng_env::Clock;
+use mooseng_types::{CellId, FsError, InodeId};
 
-use super::Client;
+use self::export::{Confined, root_in};
+use super::Resources;
+use super::services::Services;
 use crate::cell_map::roles::Access;
+use crate::config::ClientConfig;
 use crate::interrupt::{self, POLL_INTERVAL};
-use crate::runtime::write_gate::{Admitted, Flushed};
+use crate::runtime::master::MasterClient;
+use crate::runtime::meta_cache::SharedCache;
+use crate::runtime::workers::Workers;
+use crate::runtime::write_gate::Admitted;
 use crate::{ClientError, Result};
 
 /// How often a waiting call asks a mirror to catch up.
 const PROMPT_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Client {
+/// Decides whether a change may be made, and whether it may be buffered.
+#[derive(Debug)]
+pub(crate) struct Admission {
+    confined: Option<Confined>,
+    /// The directory that callers mean by [`InodeId::ROOT`].
+    root: InodeId,
+    config: Arc<ClientConfig>,
+    clock: Arc<dyn Clock>,
+    masters: Arc<MasterClient>,
+    meta_cache: Arc<SharedCache>,
+    cleaners: Arc<Workers>,
+}
+
+impl Admission {
+    pub(super) fn new(shared: &Resources, services: &Services) -> Arc<Self> {
+        Arc::new(Self {
+            confined: Confined::of(shared),
+            root: shared
+                .export
+                .get()
+                .map_or(InodeId::ROOT, |it| root_in(&it.export(), services.masters.cell().id)),
+            config: Arc::clone(&services.config),
+            clock: Arc::clone(&services.clock),
+            masters: Arc::clone(&services.masters),
+            meta_cache: Arc::clone(&services.meta_cache),
+            cleaners: Arc::clone(&services.queues.cleaners),
+        })
+    }
+
     /// Admits a change, which lasts until the result is dropped. Fails if the client or its cell is read-only, and waits
     /// while the primary is being switched.
     pub(crate) fn writable(&self) -> Result<Admitted<'_>> {
@@ -41,7 +77,7 @@ impl Client {
         }
     }
 
-    /// Like [`Client::writable`], but leaves the decision to a mirror's leader, which permits removals in `lost+found`.
+    /// Like `writable`, but leaves the decision to a mirror's leader, which permits removals in `lost+found`.
     /// It then returns `None`, and the removal must not be queued: a former primary's delegations outlast its role.
     pub(super) fn removable(&self) -> Result<Option<Admitted<'_>>> {
         match self.writable() {
@@ -66,7 +102,7 @@ impl Client {
         interrupt::check()?;
         self.masters.cell().check()?;
         let waited = self.clock.monotonic().saturating_sub(since);
-        if waited < self.time_limit() {
+        if waited < self.masters.time_limit() {
             return Ok(());
         }
         Err(ClientError::GaveUp { what, after_ms: waited.as_millis() as u64, last: why.to_owned() })
@@ -89,26 +125,8 @@ impl Client {
         Ok(())
     }
 
-    /// Saves everything before the cell becomes a mirror, and has the outcome acknowledged. `write_back_pages` runs while
-    /// changes are still admitted, because the kernel may lock a page for a held write.
-    pub(crate) fn flush_for_switch(self: &Arc<Self>, attempt: u64, write_back_pages: impl FnOnce()) {
-        let gate = &self.masters.cell().gate;
-        tracing::info!(
-            cell = self.cell().raw(),
-            "the cell is about to stop accepting changes; flushing and holding changes"
-        );
-        write_back_pages();
-        let Ok(Some(alone)) = gate.drain(attempt) else { return gate.end_flush(None) };
-        let saved = self.save_all().inspect_err(|error| {
-            tracing::error!(cell = self.cell().raw(), %error, "failed to flush before the switch");
-        });
-        self.save_rescued();
-        drop(alone);
-        gate.end_flush(Some(Flushed { attempt, error: saved.err().map(|error| error.to_string()) }));
-    }
-
     /// Whether the cell accepts changes at present.
     pub(super) fn is_primary(&self) -> bool {
-        self.cell() == CellId::ROOT || self.masters.cell().gate.access() == Access::Writable
+        self.masters.cell().id == CellId::ROOT || self.masters.cell().gate.access() == Access::Writable
     }
 }

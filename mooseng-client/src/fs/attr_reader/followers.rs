@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use mooseng_types::{Attr, FileName, FsError, InodeId};
 
-use super::Client;
+use super::AttrReader;
 use crate::Result;
 use crate::cache::{LookupResult, RequestStamp};
 use crate::runtime::master::{FollowerAnswer, FollowerRead};
@@ -20,7 +20,7 @@ pub(crate) struct Answered<T> {
     pub(crate) until: Duration,
 }
 
-impl Client {
+impl AttrReader {
     /// Looks up a name. Also returns how long the kernel may cache the result.
     pub(crate) fn follower_lookup(
         &self,
@@ -44,7 +44,7 @@ impl Client {
 
     /// Returns an object's attributes, and how long the kernel may cache them.
     pub(crate) fn follower_getattr(&self, inode: InodeId) -> Result<Option<(Attr, Duration)>> {
-        if !self.masters.has_weak_level() || self.cached_attr(inode).is_some() {
+        if !self.masters.has_weak_level() || self.inodes.cached_attr(inode).is_some() {
             return Ok(None);
         }
         let requested_at = self.meta_cache.stamp();
@@ -53,8 +53,8 @@ impl Client {
         Ok(found.and_then(|found| self.unless_newer_here(found.value, found.until, requested_at)))
     }
 
-    /// Runs a follower read of an object. Attributes in the result must pass through [`Client::newest`].
-    pub(super) fn ask_follower<T>(
+    /// Runs a follower read of an object. Attributes in the result must pass through `newest`.
+    pub(crate) fn ask_follower<T>(
         &self,
         inode: InodeId,
         read: impl FnOnce() -> FollowerRead<T>,
@@ -72,12 +72,15 @@ impl Client {
 
     /// Returns this client's own view of an object if it has one, and otherwise the attributes from a follower.
     pub(crate) fn newest(&self, attr: Attr) -> Attr {
-        self.loaded_attr(attr.inode).or_else(|| Some(self.cached_attr(attr.inode)?.0)).unwrap_or(attr)
+        self.inodes
+            .loaded_attr(attr.inode)
+            .or_else(|| Some(self.inodes.cached_attr(attr.inode)?.0))
+            .unwrap_or(attr)
     }
 
     /// Whether a follower may answer for an object: the level allows it, and this client buffers no changes of it.
     fn may_ask_follower(&self, inode: InodeId) -> bool {
-        self.masters.has_weak_level() && self.loaded_inode(inode).is_none() && {
+        self.masters.has_weak_level() && self.inodes.get(inode).is_none() && {
             let now = self.meta_cache.now();
             !self.meta_cache.enter().is_delegated(inode, now)
         }
@@ -101,7 +104,7 @@ impl Client {
         until: Duration,
         requested_at: RequestStamp,
     ) -> Option<(Attr, Duration)> {
-        let is_stale = self.loaded_inode(attr.inode).is_some()
+        let is_stale = self.inodes.get(attr.inode).is_some()
             || self.meta_cache.is_any_changed_since(&[attr.inode], requested_at);
         (!is_stale).then(|| (self.newest(attr), until.saturating_sub(self.meta_cache.now())))
     }

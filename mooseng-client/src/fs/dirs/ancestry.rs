@@ -3,13 +3,13 @@
 use mooseng_protocol::limits::LISTING_MAX;
 use mooseng_types::{Attr, FileKind, FsError, InodeId};
 
-use super::Client;
+use super::Directories;
 use crate::{Result, interrupt};
 
 /// Directories visited on the way up. Concurrent renames could otherwise prolong the walk for ever.
 const DEPTH_MAX: usize = 1 << 16;
 
-impl Client {
+impl Directories {
     /// Returns a directory's parent; the root is its own parent.
     pub(crate) fn parent_of(&self, directory: InodeId) -> Result<InodeId> {
         Ok(self.masters.readdir(directory, 0, 1, false)?.parent)

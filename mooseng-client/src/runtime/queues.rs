@@ -1,0 +1,68 @@
+//! The queues and thread pools of one client's background work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_env::Clock;
+
+use super::deferred_commits::SharedCommits;
+use super::dirty_files::DirtyFileQueue;
+use super::flusher::WriteBackQueue;
+use super::master::MasterClient;
+use super::reservations::SharedReservations;
+use super::workers::Workers;
+use super::write_recalls::WriteRecallPool;
+use crate::config::ClientOptions;
+
+/// Full pieces that wait for a flusher; the write buffer bounds them too.
+const FLUSHES_QUEUED: usize = 256;
+/// Pieces that wait to be read ahead.
+const FETCHES_QUEUED: usize = 64;
+/// Idle files cleaned up concurrently. Recalls are separate, because another client waits for them.
+const CLEANERS: usize = 4;
+/// Idle files queued for cleanup; the rest are found again at the next tick.
+const CLEANUPS_QUEUED: usize = 1024;
+/// Concurrent control connection attempts, so that an unresponsive minority of masters causes no delay.
+const CONNECTORS: usize = 3;
+/// Queued connection attempts; the rest are found again at the next check.
+const CONNECTS_QUEUED: usize = 16;
+
+/// The queues. Their jobs come from the layer above.
+#[derive(Debug)]
+pub(crate) struct Queues {
+    pub(crate) flushers: Arc<Workers>,
+    pub(crate) fetchers: Arc<Workers>,
+    pub(crate) cleaners: Arc<Workers>,
+    pub(crate) dirty_files: Arc<DirtyFileQueue>,
+    pub(crate) deferred_commits: Arc<SharedCommits>,
+    pub(crate) write_back: Arc<WriteBackQueue>,
+    pub(crate) reservations: Arc<SharedReservations>,
+    pub(crate) write_recalls: WriteRecallPool,
+    pub(crate) connectors: Workers,
+}
+
+impl Queues {
+    pub(crate) fn new(options: &ClientOptions, masters: &Arc<MasterClient>, clock: &Arc<dyn Clock>) -> Self {
+        let pieces = masters.timers().pieces_in_flight();
+        let dirty_expire = Duration::from_millis(options.dirty_expire_ms);
+        Self {
+            flushers: Arc::new(Workers::new("flush", pieces, FLUSHES_QUEUED)),
+            fetchers: Arc::new(Workers::new("fetch", pieces, FETCHES_QUEUED)),
+            cleaners: Arc::new(Workers::new("clean", CLEANERS, CLEANUPS_QUEUED)),
+            dirty_files: Arc::new(DirtyFileQueue::new(options.config.close_delay(), Arc::clone(clock))),
+            deferred_commits: SharedCommits::new(Arc::clone(clock)),
+            write_back: Arc::new(WriteBackQueue::new(dirty_expire, Arc::clone(clock))),
+            reservations: SharedReservations::new(Arc::clone(masters)),
+            write_recalls: WriteRecallPool::new(Arc::clone(clock)),
+            connectors: Workers::new("connect", CONNECTORS, CONNECTS_QUEUED),
+        }
+    }
+
+    /// Adds threads to the pools that stalled files have occupied. To be called about once a second.
+    pub(crate) fn relieve(&self, has_stalls: bool) {
+        let pools = [&*self.flushers, &self.cleaners, &self.dirty_files.savers, &self.reservations.workers];
+        pools.into_iter().for_each(|pool| pool.relieve(has_stalls));
+        self.write_recalls.relieve(has_stalls);
+        self.write_back.relieve(has_stalls);
+    }
+}
