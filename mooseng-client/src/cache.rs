@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use ahash::HashMap;
 use bytes::Bytes;
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attributes, InodeId};
 
 use self::changes::Changes;
 pub use self::changes::RequestStamp;
@@ -72,7 +72,7 @@ struct Object {
     kernel_leased_at: Duration,
     /// The same for the attributes of a directory.
     attrs_kernel_leased_at: Duration,
-    attr: Option<CacheEntry<Attr>>,
+    attr: Option<CacheEntry<Attributes>>,
     acls: Option<Box<acls::Acls>>,
     directory: Option<Box<Directory>>,
 }
@@ -241,14 +241,20 @@ impl MetaCache {
     }
 
     /// Caches an object's attributes from a reply to a request made at `requested_at`.
-    pub fn insert_attr(&mut self, reply: &AttrReply, requested_at: RequestStamp, stamp: u64, now: Duration) {
+    pub(crate) fn insert_attributes(
+        &mut self,
+        reply: &AttrReply<Attributes>,
+        requested_at: RequestStamp,
+        stamp: u64,
+        now: Duration,
+    ) {
         self.evict_if_full();
         if !self.changes.is_since(reply.attr.inode, requested_at, now) {
             self.put(reply, requested_at, stamp, now);
         }
     }
 
-    fn put(&mut self, reply: &AttrReply, requested_at: RequestStamp, stamp: u64, now: Duration) {
+    fn put(&mut self, reply: &AttrReply<Attributes>, requested_at: RequestStamp, stamp: u64, now: Duration) {
         let leased = reply.leased && self.may_lease(requested_at);
         let until = if leased { Until::LEASE } else { Until::at(requested_at.at + self.cache_ttl) };
         if until.time() <= now {
@@ -282,7 +288,7 @@ impl MetaCache {
         if !self.changes.is_since(directory, requested_at, now)
             && let Some(until) = self.until_of_names(directory, leased, requested_at, stamp, now)
         {
-            self.put_name(directory, name, target, (requested_at.stamp, until));
+            self.put_name(directory, name, target, requested_at.stamp, until);
         }
     }
 
@@ -290,7 +296,7 @@ impl MetaCache {
     fn insert_names(
         &mut self,
         directory: InodeId,
-        page: &DirPage,
+        page: &DirPage<Attributes>,
         requested_at: RequestStamp,
         stamp: u64,
         now: Duration,
@@ -332,13 +338,7 @@ impl MetaCache {
     }
 
     /// Caches a dentry. Negative ones are cached only under a read lease, because they rarely stay true for long.
-    fn put_name(
-        &mut self,
-        directory: InodeId,
-        name: Bytes,
-        target: Target,
-        (requested_at, until): (u64, Until),
-    ) {
+    fn put_name(&mut self, directory: InodeId, name: Bytes, target: Target, requested_at: u64, until: Until) {
         let Some(object) = self.objects.get_mut(&directory) else { return };
         let directory = object.directory.get_or_insert_default();
         let (value, until) = match target {
@@ -360,11 +360,11 @@ impl MetaCache {
     }
 
     /// Caches the page of a directory that follows `cookie`, with its attributes.
-    pub fn listed(
+    pub(crate) fn insert_listing(
         &mut self,
         directory: InodeId,
         cookie: u64,
-        page: &DirPage,
+        page: &DirPage<Attributes>,
         requested_at: RequestStamp,
         stamp: u64,
         now: Duration,
@@ -374,7 +374,7 @@ impl MetaCache {
         }
         for entry in &page.entries {
             if let Some(attr) = entry.attr {
-                self.insert_attr(
+                self.insert_attributes(
                     &AttrReply { attr, leased: entry.leased, delegated: false },
                     requested_at,
                     stamp,

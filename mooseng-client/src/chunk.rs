@@ -78,7 +78,7 @@ impl Grant {
 
 /// A write lease as granted by the masters.
 #[derive(Debug, Clone)]
-pub struct Granted {
+pub struct Granted<A = Attr> {
     /// The data needed for requests.
     pub grant: Grant,
     /// If below the chunk size, every copy must be truncated to this length before any write.
@@ -88,7 +88,7 @@ pub struct Granted {
     /// No copy exists yet.
     pub fresh: bool,
     /// The file's attributes as of the grant.
-    pub attr: Option<Attr>,
+    pub attr: Option<A>,
     /// Set if the chunk is a patch.
     pub below: Option<PatchBase>,
 }
@@ -125,9 +125,9 @@ pub struct Located {
 
 /// The result of opening or locating a file.
 #[derive(Debug, Clone)]
-pub struct Opened {
+pub struct Opened<A = Attr> {
     /// Its attributes.
-    pub attr: Attr,
+    pub attr: A,
     /// The content of an inline file.
     pub inline: Option<Bytes>,
 }

@@ -4,6 +4,7 @@
 //! without a key. Pass the result of [`ClientConfig::read_key`](crate::ClientConfig::read_key).
 
 pub(crate) mod aliases;
+pub(crate) mod attr;
 mod methods;
 #[doc(hidden)]
 pub mod session;
@@ -21,6 +22,6 @@ impl OpenFile {
     #[deprecated(note = "compare the `content_version` of the file's attributes")]
     #[must_use]
     pub fn is_unchanged(&self) -> bool {
-        matches!(self.as_opened(), Some((_, Pages::Right)))
+        matches!(self.at_open(), Some((_, Pages::Right)))
     }
 }

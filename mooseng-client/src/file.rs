@@ -6,7 +6,7 @@
 //! ```text
 //! loop {
 //!     match operation.next(&mut file, now) {
-//!         Step::Do(action) => { let event = runtime.execute(action); file.apply(event, now)?; }
+//!         Step::Do(action) => { let event = runtime.execute(action); file.apply_event(event, now)?; }
 //!         Step::Wait(until) => /* another operation is working on this file */,
 //!         Step::Done(result) => return result,
 //!     }
@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::BufferPool;
-use mooseng_types::{Attr, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, TimeNs};
+use mooseng_types::{Attributes, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, TimeNs};
 
 pub use self::action::{
     Action, CommitJob, Event, InlineJob, LeaseKey, LocateJob, ReleaseJob, SyncJob, WriteJob,
@@ -142,7 +142,7 @@ pub struct File {
     /// A resize is in progress; no new work starts.
     resizing: bool,
     /// Attributes received during a local change that may explain them, with their request and reply stamps.
-    deferred_reply: Option<(Attr, u64, u64)>,
+    deferred_reply: Option<(Attributes, u64, u64)>,
     appends: u64,
     /// Offsets that the masters assigned to appends, until their callers collect them.
     placed: BTreeMap<u64, u64>,

@@ -61,7 +61,7 @@ pub enum XattrMode {
 
 /// An entry of a directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DirEntry {
+pub struct DirEntry<A = Attr> {
     /// The inode that the entry refers to.
     pub inode: InodeId,
     /// Its name.
@@ -71,22 +71,38 @@ pub struct DirEntry {
     /// The cookie for continuing after this entry; greater than 2.
     pub cookie: u64,
     /// Its attributes, if they were asked for.
-    pub attr: Option<Attr>,
+    pub attr: Option<A>,
     /// Whether the attributes are under a read lease.
     pub leased: bool,
 }
 
 /// Some entries of a directory, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DirPage {
+pub struct DirPage<A = Attr> {
     /// The entries, without `.` and `..`.
-    pub entries: Vec<DirEntry>,
+    pub entries: Vec<DirEntry<A>>,
     /// Whether this is the last page.
     pub end: bool,
     /// The inode of `..`.
     pub parent: InodeId,
     /// Whether the directory's entries are under a read lease.
     pub leased: bool,
+}
+
+impl<A> DirPage<A> {
+    /// Converts the attributes of all entries.
+    pub(crate) fn map<B>(self, convert: impl Fn(A) -> B) -> DirPage<B> {
+        let entry = |DirEntry { inode, name, kind, cookie, attr, leased }: DirEntry<A>| DirEntry {
+            inode,
+            name,
+            kind,
+            cookie,
+            attr: attr.map(&convert),
+            leased,
+        };
+        let Self { entries, end, parent, leased } = self;
+        DirPage { entries: entries.into_iter().map(entry).collect(), end, parent, leased }
+    }
 }
 
 /// Totals of the file system.

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_types::{Acl, AclKind, Attr, InodeId};
+use mooseng_types::{Acl, AclKind, Attributes, InodeId};
 
 use super::{MetaCache, RequestStamp};
 
@@ -21,7 +21,8 @@ impl MetaCache {
     /// Caches an ACL from the leader's reply to a request made at `requested_at`.
     pub(crate) fn insert_acl(
         &mut self,
-        (inode, kind): (InodeId, AclKind),
+        inode: InodeId,
+        kind: AclKind,
         acl: Arc<Acl>,
         requested_at: RequestStamp,
         now: Duration,
@@ -38,15 +39,16 @@ impl MetaCache {
     /// directory has a default ACL that is not cached.
     pub(super) fn inherited(
         &self,
-        directory: &Attr,
-        (new, umasked): (Attr, u16),
+        directory: &Attributes,
+        new: Attributes,
+        umasked: u16,
         now: Duration,
-    ) -> Option<(Attr, Option<Box<Acls>>)> {
+    ) -> Option<(Attributes, Option<Box<Acls>>)> {
         if !directory.flags().has(AclKind::Default.flag()) {
             return Some((new, None));
         }
         let acl = self.acl(directory.inode, AclKind::Default, now)?;
-        let attr = acl.inherited_by(Attr { mode: new.mode | umasked, ..new });
+        let attr = acl.passed_to(new.with(|it| it.mode = new.mode | umasked));
         let acls = AclKind::ALL.map(|kind| attr.flags().has(kind.flag()).then(|| Arc::clone(&acl)));
         Some((attr, Some(Box::new(acls))))
     }

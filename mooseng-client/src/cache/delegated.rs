@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FileKind, FileName, InodeFlags, InodeId, NewObject, SetAttr, TimeNs};
+use mooseng_types::{Attributes, FileKind, FileName, InodeFlags, InodeId, NewObject, SetAttr, TimeNs};
 
 use super::{
     AttrReply, CacheEntry, CachedAttr, Listed, LookupResult, MetaCache, RequestStamp, Target, Until,
@@ -40,30 +40,30 @@ pub struct OpTime {
 impl OpTime {
     /// Returns the timestamp for a change of these objects, never earlier than their last change. That is their
     /// `ctime`: a program may have set `mtime` to any time in the future.
-    fn timestamp(&self, attrs: &[Attr]) -> TimeNs {
+    fn timestamp(&self, attrs: &[Attributes]) -> TimeNs {
         attrs.iter().fold(self.wall, |timestamp, attr| timestamp.max(attr.ctime))
     }
 }
 
 /// Whether a directory is a junction or about to become one, and so accepts no entries. Other pinned directories are
 /// never empty.
-fn is_junction(attr: &Attr) -> bool {
+fn is_junction(attr: &Attributes) -> bool {
     attr.flags().has(InodeFlags::JUNCTION) || (attr.flags().has(InodeFlags::PINNED) && attr.size == 0)
 }
 
 impl MetaCache {
     /// Returns the attributes of a directory whose entries this client may buffer.
-    fn delegated_dir(&self, directory: InodeId, when: OpTime) -> Option<Attr> {
+    fn delegated_dir(&self, directory: InodeId, when: OpTime) -> Option<Attributes> {
         self.delegated_attr(directory, Buffered::Content, when)
             .filter(|attr| attr.kind == FileKind::Directory)
     }
 
     /// Returns the attributes of a file whose attributes this client may buffer.
-    fn delegated_file(&self, file: InodeId, when: OpTime) -> Option<Attr> {
+    fn delegated_file(&self, file: InodeId, when: OpTime) -> Option<Attributes> {
         self.delegated_attr(file, Buffered::Attributes, when).filter(|attr| attr.kind == FileKind::File)
     }
 
-    fn delegated_attr(&self, inode: InodeId, right: Buffered, when: OpTime) -> Option<Attr> {
+    fn delegated_attr(&self, inode: InodeId, right: Buffered, when: OpTime) -> Option<Attributes> {
         let object =
             self.objects.get(&inode).filter(|object| object.lease.may_buffer(right, when.asked.at))?;
         let cached =
@@ -76,8 +76,9 @@ impl MetaCache {
 
     /// Whether the masters may delegate this file's attributes or this directory's names, as far as is known.
     pub(crate) fn wants_delegation(&mut self, inode: InodeId, now: Duration) -> bool {
-        let known =
-            self.attr(inode, now).filter(|known| known.is_leased() && now >= self.next_delegation_request);
+        let known = self
+            .attributes(inode, now)
+            .filter(|known| known.is_leased() && now >= self.next_delegation_request);
         match known.map(|known| known.attr.kind) {
             Some(FileKind::File) => true,
             Some(FileKind::Directory) => !self.is_delegated(inode, now),
@@ -86,14 +87,14 @@ impl MetaCache {
     }
 
     /// Applies the reply to a delegation request.
-    pub fn apply_delegation(
+    pub(crate) fn insert_delegation(
         &mut self,
-        reply: &AttrReply,
+        reply: &AttrReply<Attributes>,
         requested_at: RequestStamp,
         stamp: u64,
         now: Duration,
     ) {
-        self.insert_attr(reply, requested_at, stamp, now);
+        self.insert_attributes(reply, requested_at, stamp, now);
         if !reply.delegated {
             self.next_delegation_request = now + REQUEST_BACKOFF;
         } else if reply.leased
@@ -112,8 +113,8 @@ impl MetaCache {
         place: (InodeId, &FileName),
         is_directory: bool,
         now: Duration,
-    ) -> Option<Attr> {
-        let LookupResult::Found(known) = self.lookup(place.0, place.1.as_bytes(), now) else { return None };
+    ) -> Option<Attributes> {
+        let LookupResult::Found(known) = self.resolve(place.0, place.1.as_bytes(), now) else { return None };
         let CachedAttr { attr, .. } = known;
         let is_right = known.is_leased()
             && !attr.flags().has(InodeFlags::RESTRICTIONS | InodeFlags::PINNED)
@@ -123,7 +124,7 @@ impl MetaCache {
     }
 
     /// Caches an object's attributes after a delegated operation.
-    fn put_changed(&mut self, attr: Attr, requested_at: RequestStamp) {
+    fn put_changed(&mut self, attr: Attributes, requested_at: RequestStamp) {
         self.changes.note(attr.inode, requested_at.stamp, requested_at.at);
         if let Some(object) = self.objects.get_mut(&attr.inode) {
             object.attr =
@@ -134,7 +135,7 @@ impl MetaCache {
     /// Caches a directory's attributes and changed entry after a delegated operation.
     fn put_local_name(
         &mut self,
-        directory: Attr,
+        directory: Attributes,
         name: &FileName,
         target: Target,
         requested_at: RequestStamp,
@@ -147,39 +148,32 @@ impl MetaCache {
             self.entry_count -= usize::from(known.names.remove(name.as_bytes()).is_some());
         } else {
             let name = Bytes::copy_from_slice(name.as_bytes());
-            self.put_name(directory.inode, name, target, (requested_at.stamp + 1, Until::LEASE));
+            self.put_name(directory.inode, name, target, requested_at.stamp + 1, Until::LEASE);
         }
     }
 
     /// Creates an object with this inode number, if the directory is delegated and the name is free. Returns the
     /// attributes that the masters will give it.
-    pub fn make(
-        &mut self,
-        place: (InodeId, &FileName),
-        new: &NewObject,
-        inode: InodeId,
-        when: OpTime,
-    ) -> Option<Attr> {
-        self.make_masked(place, (new, 0), inode, when)
-    }
-
-    /// Like `make`. A umask has removed the bits `umasked` from the mode; a default ACL takes its place.
+    /// A umask has removed the bits `umasked` from the mode; a default ACL takes its place.
     pub(crate) fn make_masked(
         &mut self,
-        (parent, name): (InodeId, &FileName),
-        (new, umasked): (&NewObject, u16),
+        parent: InodeId,
+        name: &FileName,
+        new: &NewObject,
+        umasked: u16,
         inode: InodeId,
         when: OpTime,
-    ) -> Option<Attr> {
+    ) -> Option<Attributes> {
         let parent_attr =
             self.delegated_dir(parent, when).filter(|parent_attr| parent_attr.nlink < u32::MAX)?;
-        if self.lookup(parent, name.as_bytes(), when.asked.at) != LookupResult::Absent {
+        if self.resolve(parent, name.as_bytes(), when.asked.at) != LookupResult::Absent {
             return None;
         }
         let timestamp = when.timestamp(&[parent_attr]);
-        let attr =
-            new.attr(inode, (parent_attr.mode, parent_attr.gid), timestamp).with_class(parent_attr.class()?);
-        let (attr, acls) = self.inherited(&parent_attr, (attr, umasked), when.asked.at)?;
+        let attr = new
+            .attributes(inode, parent_attr.mode, parent_attr.gid, timestamp)
+            .with_class(parent_attr.class()?);
+        let (attr, acls) = self.inherited(&parent_attr, attr, umasked, when.asked.at)?;
         self.evict_if_full();
         self.put_local_name(parent_attr.with_entry(new.kind, timestamp), name, Target::To(inode), when.asked);
         let object = self.object(inode);
@@ -218,7 +212,7 @@ impl MetaCache {
             Target::Nowhere,
             when.asked,
         );
-        self.put_changed(Attr { nlink: 0, ctime: timestamp, ..gone }, when.asked);
+        self.put_changed(gone.with(|it| (it.nlink, it.ctime) = (0, timestamp)), when.asked);
         Some(AppliedOp { inode: gone.inode, replaced: None, made: timestamp })
     }
 
@@ -233,7 +227,7 @@ impl MetaCache {
         let now = when.asked.at;
         let (old, new) = (self.delegated_dir(from.0, when)?, self.delegated_dir(to.0, when)?);
         let moved = self.removable_entry(from, false, now)?;
-        let replaced = match self.lookup(to.0, to.1.as_bytes(), now) {
+        let replaced = match self.resolve(to.0, to.1.as_bytes(), now) {
             LookupResult::Absent => None,
             _ if may_replace => Some(self.removable_entry(to, false, now)?),
             LookupResult::Found(_) | LookupResult::Unknown => return None,
@@ -247,9 +241,9 @@ impl MetaCache {
         let new = if replaced.is_some() { new.without_entry(moved.kind, timestamp) } else { new };
         self.put_local_name(new.with_entry(moved.kind, timestamp), to.1, Target::To(moved.inode), when.asked);
         if let Some(replaced) = replaced {
-            self.put_changed(Attr { nlink: 0, ctime: timestamp, ..replaced }, when.asked);
+            self.put_changed(replaced.with(|it| (it.nlink, it.ctime) = (0, timestamp)), when.asked);
         }
-        self.put_changed(Attr { ctime: timestamp, ..moved }, when.asked);
+        self.put_changed(moved.with(|it| it.ctime = timestamp), when.asked);
         Some(AppliedOp {
             inode: moved.inode,
             replaced: replaced.map(|replaced| replaced.inode),
@@ -258,17 +252,17 @@ impl MetaCache {
     }
 
     /// Changes attributes of a delegated directory or file. Returns them, and whether the change revokes access rights.
-    pub fn set_attributes(
+    pub(crate) fn change_attributes(
         &mut self,
         object: InodeId,
         change: &SetAttr,
         when: OpTime,
-    ) -> Option<(Attr, bool)> {
+    ) -> Option<(Attributes, bool)> {
         let known = self.delegated_dir(object, when).or_else(|| self.delegated_file(object, when))?;
         if change.size.is_some() {
             return None;
         }
-        let attr = change.applied_to(known, when.timestamp(&[known]));
+        let attr = known.with_change(change, when.timestamp(&[known]));
         self.put_changed(attr, when.asked);
         Some((attr, change.reduces_access(&known)))
     }

@@ -7,9 +7,9 @@ use mooseng_types::{Attr, InodeId};
 
 /// The post-operation attributes of a namespace change.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PostOpAttrs {
+pub struct PostOpAttrs<A = Attr> {
     /// The directories.
-    pub attrs: Vec<Attr>,
+    pub attrs: Vec<A>,
     /// The other changed objects. Empty if the masters are of an earlier release.
     pub others: Vec<InodeId>,
     /// Whether the directory is delegated to this client (see [`MetaCache::make`](super::MetaCache::make)).
@@ -32,9 +32,9 @@ pub enum Target {
 
 /// The masters' reply about an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AttrReply {
+pub struct AttrReply<A = Attr> {
     /// Its attributes.
-    pub attr: Attr,
+    pub attr: A,
     /// Whether it is under a read lease.
     pub leased: bool,
     /// Whether the new object is delegated. For a file, this client may defer write-back until a recall (see
@@ -44,16 +44,16 @@ pub struct AttrReply {
 
 /// The cached state of an object.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct CachedAttr {
+pub struct CachedAttr<A = Attr> {
     /// Its attributes.
-    pub attr: Attr,
+    pub attr: A,
     /// The client's stamp of the request.
     pub asked: u64,
     /// The remaining validity; [`Duration::MAX`] under a read lease.
     pub left: Duration,
 }
 
-impl CachedAttr {
+impl<A> CachedAttr<A> {
     /// Whether the object is under a read lease.
     #[must_use]
     pub fn is_leased(&self) -> bool {
@@ -63,9 +63,9 @@ impl CachedAttr {
 
 /// The result of a lookup in the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LookupResult {
+pub enum LookupResult<A = Attr> {
     /// The name refers to this object.
-    Found(CachedAttr),
+    Found(CachedAttr<A>),
     /// There is no such name.
     Absent,
     /// The masters have to be asked.

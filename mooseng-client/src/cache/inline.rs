@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ahash::HashMap;
 use mooseng_protocol::limits::CONTENTS_MAX;
-use mooseng_types::{Attr, CHUNK_SIZE, InodeId};
+use mooseng_types::{Attributes, CHUNK_SIZE, InodeId};
 
 use crate::chunk::{Located, Opened};
 
@@ -19,7 +19,7 @@ const KEPT_MAX: usize = 4096;
 const KEPT_FOR: Duration = Duration::from_secs(2);
 
 /// A file's attributes and inline content, or where its only chunk is.
-pub(crate) type Content = (Opened, Vec<Located>);
+pub(crate) type Content = (Opened<Attributes>, Vec<Located>);
 
 /// Prefetched contents that have not been read yet.
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ impl Contents {
 
     /// Takes the content for a read of a file with these attributes. It is returned only once: a second request means
     /// that its chunk has moved.
-    pub(crate) fn take(&mut self, attr: &Attr, now: Duration) -> Option<Content> {
+    pub(crate) fn take(&mut self, attr: &Attributes, now: Duration) -> Option<Content> {
         if attr.size <= CHUNK_SIZE {
             self.earned = (self.earned + CREDITS_PER_READ).min(CONTENTS_MAX);
         }
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn prefetch_needs_readers_and_serves_unchanged_file_once() {
         let new = NewObject { kind: FileKind::File, mode: 0o644, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
-        let attr = Attr { size: 3, ..new.attr(InodeId::from_raw(7), (0, 0), TimeNs::default()) };
+        let attr = new.attributes(InodeId::from_raw(7), 0, 0, TimeNs::default()).with(|it| it.size = 3);
         let content = || (Opened { attr, inline: Some("one".into()) }, Vec::new());
         let (mut contents, now) = (Contents::default(), Duration::ZERO);
         assert_eq!(contents.wanted(), 0);
@@ -76,7 +76,7 @@ mod tests {
         contents.keep(content(), now);
         assert_eq!(contents.wanted(), CREDITS_PER_READ - 1);
         assert!(contents.take(&attr, now).is_some() && contents.take(&attr, now).is_none());
-        for (visible, when) in [(Attr { content_version: 1, ..attr }, now), (attr, KEPT_FOR)] {
+        for (visible, when) in [(attr.with(|it| it.content_version = 1), now), (attr, KEPT_FOR)] {
             contents.keep(content(), now);
             assert!(contents.take(&visible, when).is_none());
         }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{Attr, FileKind, InodeId, TimeNs};
+use mooseng_types::{Attributes, FileKind, InodeId, TimeNs};
 
 use super::{CacheEntry, ENTRIES_MAX, LookupResult, MetaCache, Object, RequestStamp, Until};
 
@@ -59,9 +59,9 @@ impl EndedLease {
 impl MetaCache {
     /// Grants kernel leases for these attributes and the name that leads to them, as far as they match what is cached
     /// under a read lease.
-    pub fn kernel_lease(
+    pub(crate) fn lease_to_kernel(
         &mut self,
-        attr: &Attr,
+        attr: &Attributes,
         name: Option<(InodeId, &[u8])>,
         now: Duration,
     ) -> KernelLease {
@@ -82,8 +82,9 @@ impl MetaCache {
         }
         let attributes_briefly = !attributes
             && self.grant_kernel_lease(attr.inode, now, |object| {
-                let is_no_newer =
-                    |known: Attr| known.ctime <= attr.ctime && known.content_version <= attr.content_version;
+                let is_no_newer = |known: Attributes| {
+                    known.ctime <= attr.ctime && known.content_version <= attr.content_version
+                };
                 object.attr.is_some_and(|cached| cached.until == Until::LEASE && is_no_newer(cached.value))
             });
         let name = name.is_some_and(|(directory, name)| {
@@ -127,7 +128,7 @@ impl MetaCache {
         if !self.are_leased(now)
             || self.ended_entries >= ENTRIES_MAX
             || self.entry_count >= ENTRIES_MAX
-            || self.lookup(directory, name, now) != LookupResult::Absent
+            || self.resolve(directory, name, now) != LookupResult::Absent
             || !self.grant_kernel_lease(directory, now, is_quiet)
         {
             return false;

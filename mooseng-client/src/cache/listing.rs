@@ -1,7 +1,7 @@
 //! The names of a directory in the order in which the masters list them. Pure.
 
 use bytes::{Bytes, BytesMut};
-use mooseng_types::{FileKind, InodeId};
+use mooseng_types::{Attributes, FileKind, InodeId};
 
 use crate::types::{DirEntry, DirPage};
 
@@ -27,13 +27,13 @@ pub(crate) struct Listing {
 
 impl Listing {
     /// Starts a listing with its first page.
-    pub(crate) fn begin(page: &DirPage) -> Option<Self> {
+    pub(crate) fn begin(page: &DirPage<Attributes>) -> Option<Self> {
         Self { parent: page.parent, entries: Vec::new(), is_complete: false }.resume(0, page)
     }
 
     /// Appends the page that follows `cookie`. Returns `None` if it does not continue this listing or exceeds the
     /// limit.
-    pub(crate) fn resume(mut self, cookie: u64, page: &DirPage) -> Option<Self> {
+    pub(crate) fn resume(mut self, cookie: u64, page: &DirPage<Attributes>) -> Option<Self> {
         let end = self.entries.last().map_or(0, |last| last.cookie);
         if self.is_complete || cookie != end || self.entries.len() + page.entries.len() > NAMES_MAX {
             return None;
@@ -54,7 +54,7 @@ impl Listing {
 
     /// Returns about `entries_max` entries after `cookie`, if the listing is complete. Entries that share a cookie are
     /// never split.
-    pub(crate) fn page(&self, cookie: u64, entries_max: usize) -> Option<DirPage> {
+    pub(crate) fn page(&self, cookie: u64, entries_max: usize) -> Option<DirPage<Attributes>> {
         if !self.is_complete {
             return None;
         }
@@ -77,7 +77,7 @@ impl Listing {
 mod tests {
     use super::*;
 
-    fn page(cookies: &[u64], end: bool) -> DirPage {
+    fn page(cookies: &[u64], end: bool) -> DirPage<Attributes> {
         let entry = |cookie: &u64| DirEntry {
             inode: InodeId::from_raw(100 + cookie),
             name: format!("name {cookie}").into(),

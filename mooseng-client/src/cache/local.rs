@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attributes, InodeId};
 
 use super::{AttrReply, CacheEntry, Dentry, MetaCache, PostOpAttrs, RequestStamp, Until};
 use crate::lease::Buffered;
@@ -14,14 +14,20 @@ fn after(stamp: u64, now: Duration) -> RequestStamp {
 
 impl MetaCache {
     /// Caches a file's attributes after the masters have stored this client's writes.
-    pub fn saved(&mut self, attr: Attr, begun: RequestStamp, stamp: u64, now: Duration) {
+    pub(crate) fn record_saved(&mut self, attr: Attributes, begun: RequestStamp, stamp: u64, now: Duration) {
         // A change by another client would have invalidated the lease.
         let leased = self.objects.get(&attr.inode).is_some_and(|object| object.lease.may_cache());
-        self.changed(attr.inode, Some(&AttrReply { attr, leased, delegated: false }), begun, stamp, now);
+        self.record_change(
+            attr.inode,
+            Some(&AttrReply { attr, leased, delegated: false }),
+            begun,
+            stamp,
+            now,
+        );
     }
 
     /// Caches the reply to a local change recorded with this stamp; it is valid from then on.
-    fn put_local(&mut self, reply: &AttrReply, begun: RequestStamp, stamp: u64, now: Duration) {
+    fn put_local(&mut self, reply: &AttrReply<Attributes>, begun: RequestStamp, stamp: u64, now: Duration) {
         let leased = reply.leased && self.may_lease(begun);
         self.put(&AttrReply { leased, ..*reply }, after(stamp, now), stamp, now);
         if leased && reply.delegated {
@@ -32,10 +38,10 @@ impl MetaCache {
     }
 
     /// Records a local change of an object, and caches the new attributes if the reply has them.
-    pub fn changed(
+    pub(crate) fn record_change(
         &mut self,
         inode: InodeId,
-        reply: Option<&AttrReply>,
+        reply: Option<&AttrReply<Attributes>>,
         begun: RequestStamp,
         stamp: u64,
         now: Duration,
@@ -53,11 +59,11 @@ impl MetaCache {
     }
 
     /// Records a local change of these names, with the directories' post-operation attributes and any created object.
-    pub fn names_changed(
+    pub(crate) fn record_names(
         &mut self,
         names: Vec<Dentry>,
-        post_op: &PostOpAttrs,
-        created: Option<&AttrReply>,
+        post_op: &PostOpAttrs<Attributes>,
+        created: Option<&AttrReply<Attributes>>,
         begun: RequestStamp,
         stamp: u64,
         now: Duration,
@@ -87,7 +93,7 @@ impl MetaCache {
             }
             object.attr = Some(CacheEntry { value: *attr, requested_at: requested_at.stamp, until });
             for (_, name, target) in names.iter().filter(|(directory, ..)| *directory == attr.inode) {
-                self.put_name(attr.inode, name.clone(), *target, (requested_at.stamp, until));
+                self.put_name(attr.inode, name.clone(), *target, requested_at.stamp, until);
             }
         }
         if let Some(reply) = created {
@@ -96,16 +102,22 @@ impl MetaCache {
     }
 
     /// Caches the final attributes of a directory that this client has removed.
-    pub fn removed(&mut self, directory: Attr, stamp: u64) {
+    pub(crate) fn record_removal(&mut self, directory: Attributes, stamp: u64) {
         self.evict_if_full();
-        let gone = Attr { nlink: 0, size: 0, ..directory };
+        let gone = directory.with(|it| (it.nlink, it.size) = (0, 0));
         self.object(gone.inode).attr =
             Some(CacheEntry { value: gone, requested_at: stamp, until: Until::LEASE });
     }
 
     /// Handles the eviction of a file with these last attributes. This cache does not see local writes, so a differing
     /// entry is invalidated.
-    pub fn evict(&mut self, inode: InodeId, attr: Option<Attr>, stamp: u64, now: Duration) {
+    pub(crate) fn record_eviction(
+        &mut self,
+        inode: InodeId,
+        attr: Option<Attributes>,
+        stamp: u64,
+        now: Duration,
+    ) {
         let known = self.objects.get(&inode).and_then(|object| object.attr);
         if known.map(|known| known.value) != attr {
             self.invalidate(inode, stamp, now);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::InodeId;
+use mooseng_types::{Attributes, InodeId};
 
 use super::{CacheEntry, CachedAttr, Listed, LookupResult, MetaCache, Until};
 use crate::lease::{Buffered, DelegationId};
@@ -18,7 +18,7 @@ impl MetaCache {
     }
 
     /// An object's attributes.
-    pub fn attr(&mut self, inode: InodeId, now: Duration) -> Option<CachedAttr> {
+    pub(crate) fn attributes(&mut self, inode: InodeId, now: Duration) -> Option<CachedAttr<Attributes>> {
         self.used = true;
         let cached = self.objects.get(&inode)?.attr?;
         Some(CachedAttr {
@@ -29,7 +29,12 @@ impl MetaCache {
     }
 
     /// Looks up a name.
-    pub fn lookup(&mut self, directory: InodeId, name: &[u8], now: Duration) -> LookupResult {
+    pub(crate) fn resolve(
+        &mut self,
+        directory: InodeId,
+        name: &[u8],
+        now: Duration,
+    ) -> LookupResult<Attributes> {
         self.used = true;
         let known = self.objects.get(&directory).and_then(|object| object.directory.as_ref());
         let Some(known) = known else { return LookupResult::Unknown };
@@ -44,7 +49,7 @@ impl MetaCache {
         match (self.remaining(&cached, now), cached.value) {
             (None, _) => LookupResult::Unknown,
             (Some(_), None) => LookupResult::Absent,
-            (Some(remaining), Some(inode)) => match self.attr(inode, now) {
+            (Some(remaining), Some(inode)) => match self.attributes(inode, now) {
                 Some(known) => LookupResult::Found(CachedAttr { left: remaining.min(known.left), ..known }),
                 None => LookupResult::Unknown,
             },
@@ -53,21 +58,21 @@ impl MetaCache {
 
     /// Returns the entries of a directory after `cookie`, as the masters would list them now. With `plus` they have
     /// attributes, whose request stamps are returned too.
-    pub fn list(
+    pub(crate) fn listing(
         &mut self,
         directory: InodeId,
         cookie: u64,
         entries_max: usize,
         plus: bool,
         now: Duration,
-    ) -> Option<(DirPage, Vec<u64>)> {
+    ) -> Option<(DirPage<Attributes>, Vec<u64>)> {
         self.used = true;
         let object =
             self.objects.get(&directory).filter(|object| object.lease.may_cache() && now < self.until)?;
         let mut page = object.directory.as_ref()?.in_order.as_ref()?.page(cookie, entries_max)?;
         let mut stamps = Vec::new();
         for entry in page.entries.iter_mut().filter(|_| plus) {
-            let known = self.attr(entry.inode, now).filter(CachedAttr::is_leased)?;
+            let known = self.attributes(entry.inode, now).filter(CachedAttr::is_leased)?;
             stamps.push(known.asked);
             entry.attr = Some(known.attr);
         }
@@ -81,11 +86,11 @@ impl MetaCache {
 
     /// How many names a directory has, if that is known.
     pub fn names_in(&mut self, directory: InodeId, now: Duration) -> Option<u64> {
-        Some(self.attr(directory, now)?.attr.size)
+        Some(self.attributes(directory, now)?.attr.size)
     }
 
     /// Whether this is still the cached state of the object.
-    pub fn is_current(&self, known: &CachedAttr) -> bool {
+    pub(crate) fn is_latest(&self, known: &CachedAttr<Attributes>) -> bool {
         let cached = self.objects.get(&known.attr.inode).and_then(|object| object.attr);
         cached.is_some_and(|cached| cached.requested_at == known.asked)
     }

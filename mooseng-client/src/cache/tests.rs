@@ -3,7 +3,7 @@
 mod delegated;
 mod kernel;
 
-use mooseng_types::{FileKind, TimeNs};
+use mooseng_types::{Attr, FileKind, TimeNs};
 
 use super::*;
 use crate::types::DirEntry;

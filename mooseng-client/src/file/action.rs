@@ -156,9 +156,9 @@ pub struct LocateJob {
 /// The result of an action, with the masters' reply and the time of the request (see
 /// [`File::apply_attr`](super::File::apply_attr)).
 #[derive(Debug)]
-pub enum Event {
+pub enum Event<A = Attr> {
     /// The result of [`Action::Grant`].
-    Granted(LeaseKey, Result<Granted, ClientError>),
+    Granted(LeaseKey, Result<Granted<A>, ClientError>),
     /// The result of [`Action::Prepare`].
     Prepared(LeaseKey, Arc<Grant>, Result<(), Fault>),
     /// The result of [`Action::Write`].
@@ -166,13 +166,13 @@ pub enum Event {
     /// The result of [`Action::Adopt`] and [`Action::Sync`].
     Synced(SyncJob, Result<(), Fault>),
     /// The result of [`Action::WriteInline`].
-    WroteInline(InlineJob, Result<Attr, ClientError>),
+    WroteInline(InlineJob, Result<A, ClientError>),
     /// The result of [`Action::Commit`].
-    Committed(CommitJob, Result<Attr, ClientError>),
+    Committed(CommitJob, Result<A, ClientError>),
     /// The result of [`Action::ReleaseLeases`].
     Released(ReleaseJob, Result<(), ClientError>),
     /// The result of [`Action::Locate`].
-    Located(LocateJob, Result<(Opened, Vec<Located>), ClientError>),
+    Located(LocateJob, Result<(Opened<A>, Vec<Located>), ClientError>),
     /// The result of [`Action::SetSize`].
-    SizeSet(Result<Attr, ClientError>),
+    SizeSet(Result<A, ClientError>),
 }

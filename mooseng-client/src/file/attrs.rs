@@ -1,6 +1,6 @@
 //! The attributes of a file: merges those from the masters with local changes. Pure.
 
-use mooseng_types::Attr;
+use mooseng_types::Attributes;
 
 use super::File;
 use super::content::Pages;
@@ -8,12 +8,12 @@ use crate::chunk::Opened;
 
 impl File {
     /// Applies attributes requested at `request_stamp`, which may be older than the cached ones.
-    pub fn apply_attr(&mut self, attr: Attr, request_stamp: u64, reply_stamp: u64) {
+    pub(crate) fn apply_attributes(&mut self, attr: Attributes, request_stamp: u64, reply_stamp: u64) {
         self.take_attr(attr, request_stamp, reply_stamp, false);
     }
 
     /// Like `apply_attr`, with the content that an open or a locate returned.
-    pub fn apply_opened(&mut self, opened: Opened, request_stamp: u64, reply_stamp: u64) {
+    pub(crate) fn apply_content(&mut self, opened: Opened<Attributes>, request_stamp: u64, reply_stamp: u64) {
         let counts = self.take_attr(opened.attr, request_stamp, reply_stamp, false);
         if let Some(content) = opened.inline
             && counts
@@ -27,7 +27,7 @@ impl File {
 
     pub(super) fn take_attr(
         &mut self,
-        attr: Attr,
+        attr: Attributes,
         request_stamp: u64,
         reply_stamp: u64,
         is_local: bool,
@@ -54,11 +54,11 @@ impl File {
     /// Returns the attributes that local programs see: the newest known ones plus uncommitted writes. `None` if none
     /// are known.
     #[must_use]
-    pub fn visible(&self) -> Option<Attr> {
+    pub(crate) fn attributes(&self) -> Option<Attributes> {
         let mut attr = self.content.attr()?;
         if !self.is_clean() {
             let size = attr.size.max(self.size);
-            attr = Attr { size, ..attr }.with_allocated(self.allocated_with_dirty(&attr, size));
+            attr = attr.with(|it| it.size = size).with_allocated(self.allocated_with_dirty(&attr, size));
             if let Some(mtime) = self.mtime {
                 attr.mtime = mtime;
                 attr.ctime = attr.ctime.max(mtime);

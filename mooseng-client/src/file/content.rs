@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use mooseng_types::{Attr, ChunkIndex, INLINE_MAX};
+use mooseng_types::{Attributes, ChunkIndex, INLINE_MAX};
 
 use crate::chunk::Located;
 
@@ -48,7 +48,7 @@ pub(crate) enum Location {
 /// The cached state of the content.
 #[derive(Debug)]
 pub(crate) struct Content {
-    attr: Option<Attr>,
+    attr: Option<Attributes>,
     /// The client's stamp of the reply that carried the attributes.
     reply_stamp: u64,
     layout: Layout,
@@ -79,7 +79,7 @@ impl Content {
         }
     }
 
-    pub(crate) fn attr(&self) -> Option<Attr> {
+    pub(crate) fn attr(&self) -> Option<Attributes> {
         self.attr
     }
 
@@ -89,8 +89,8 @@ impl Content {
     }
 
     /// Whether, according to the attributes `now`, no other client has changed the file since the count was `others`.
-    pub(crate) fn is_unchanged_since(&self, others: u64, now: Option<&Attr>) -> bool {
-        let version = |attr: &Attr| attr.content_version;
+    pub(crate) fn is_unchanged_since(&self, others: u64, now: Option<&Attributes>) -> bool {
+        let version = |attr: &Attributes| attr.content_version;
         self.others == others && now.is_some() && now.map(version) == self.attr.as_ref().map(version)
     }
 
@@ -161,7 +161,7 @@ impl Content {
     }
 
     /// Takes the mode and owner from attributes whose content version is not accepted yet.
-    pub(crate) fn apply_permissions(&mut self, attr: &Attr) {
+    pub(crate) fn apply_permissions(&mut self, attr: &Attributes) {
         if let Some(known) = &mut self.attr {
             (known.mode, known.uid, known.gid) = (attr.mode, attr.uid, attr.gid);
         }
@@ -171,7 +171,7 @@ impl Content {
     /// they were accepted.
     pub(crate) fn apply_attr(
         &mut self,
-        attr: Attr,
+        attr: Attributes,
         request_stamp: u64,
         reply_stamp: u64,
         is_local: bool,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{Attr, ByteRanges, ChunkCause, FsError};
+use mooseng_types::{Attributes, ByteRanges, ChunkCause, FsError};
 
 use super::content::Layout;
 use super::write::buffer::Piece;
@@ -52,7 +52,7 @@ fn loss_of(error: &ClientError) -> Loss {
 impl File {
     /// Applies the result of an action. A returned error belongs to the operation that ran the action, and ends it;
     /// other errors are recorded for programs (see [`File::report_error`]).
-    pub fn apply(&mut self, event: Event, at: EventTime) -> Result<(), ClientError> {
+    pub(crate) fn apply_event(&mut self, event: Event<Attributes>, at: EventTime) -> Result<(), ClientError> {
         self.wakeup = true;
         match event {
             Event::Granted(key, result) => self.granted(key, result, at),
@@ -109,7 +109,7 @@ impl File {
     fn granted(
         &mut self,
         key: LeaseKey,
-        result: Result<Granted, ClientError>,
+        result: Result<Granted<Attributes>, ClientError>,
         at: EventTime,
     ) -> Result<(), ClientError> {
         if self.lease(key).is_none() {
@@ -265,7 +265,7 @@ impl File {
     fn wrote_inline(
         &mut self,
         job: &InlineJob,
-        result: Result<Attr, ClientError>,
+        result: Result<Attributes, ClientError>,
         at: EventTime,
     ) -> Result<(), ClientError> {
         (self.changing, self.writing_inline) = (false, false);
@@ -314,7 +314,7 @@ impl File {
     fn committed(
         &mut self,
         job: &CommitJob,
-        result: Result<Attr, ClientError>,
+        result: Result<Attributes, ClientError>,
         at: EventTime,
     ) -> Result<(), ClientError> {
         self.changing = false;
@@ -415,7 +415,7 @@ impl File {
     fn located(
         &mut self,
         job: &LocateJob,
-        result: Result<(Opened, Vec<Located>), ClientError>,
+        result: Result<(Opened<Attributes>, Vec<Located>), ClientError>,
         at: EventTime,
     ) -> Result<(), ClientError> {
         let (opened, chunks) = result?;
@@ -424,12 +424,16 @@ impl File {
             return Ok(());
         }
         let inline = opened.inline.clone();
-        self.apply_opened(opened, at.request_stamp(), at.reply_stamp());
+        self.apply_content(opened, at.request_stamp(), at.reply_stamp());
         self.content.locate(job.first, job.count, chunks, inline);
         Ok(())
     }
 
-    fn size_set(&mut self, result: Result<Attr, ClientError>, at: EventTime) -> Result<(), ClientError> {
+    fn size_set(
+        &mut self,
+        result: Result<Attributes, ClientError>,
+        at: EventTime,
+    ) -> Result<(), ClientError> {
         (self.changing, self.resizing) = (false, false);
         let attr = result?;
         self.content.invalidate_locations();

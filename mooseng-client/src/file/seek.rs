@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use mooseng_types::{Attr, BLOCK_SIZE};
+use mooseng_types::{Attributes, BLOCK_SIZE};
 
 use super::File;
 
@@ -11,7 +11,7 @@ use super::File;
 #[derive(Debug, Clone)]
 pub struct DataMap {
     /// The attributes at that time.
-    pub(crate) attr: Attr,
+    pub(crate) attr: Attributes,
     pub(crate) section: Range<u64>,
     /// Ascending.
     pub(crate) data: Vec<Range<u64>>,
@@ -34,7 +34,7 @@ fn first_after(ranges: &[Range<u64>], offset: u64) -> Option<&Range<u64>> {
 impl DataMap {
     /// Returns the file's attributes at the time of the map.
     #[must_use]
-    pub fn attr(&self) -> Attr {
+    pub(crate) fn attributes(&self) -> Attributes {
         self.attr
     }
 
@@ -92,7 +92,7 @@ impl File {
             return Some(Arc::new(DataMap { attr, section: 0..u64::MAX, data, is_inline: false }));
         }
         // The end of a dead writer's lease turns holes into data under the same content version.
-        let state = |attr: &Attr| (attr.content_version, attr.allocated());
+        let state = |attr: &Attributes| (attr.content_version, attr.allocated());
         self.data_map.clone().filter(|map| state(&map.attr) == state(&attr) && map.section.contains(&offset))
     }
 
@@ -111,7 +111,7 @@ impl File {
 
     /// Estimates the allocated bytes of a dirty file of `size` bytes, or returns `None` if it has no holes. Data that
     /// overwrites other data counts twice.
-    pub(super) fn allocated_with_dirty(&self, committed: &Attr, size: u64) -> Option<u64> {
+    pub(super) fn allocated_with_dirty(&self, committed: &Attributes, size: u64) -> Option<u64> {
         let sent = self.leases.values().flat_map(|lease| lease.blocks.unreported());
         let sent: u64 = sent.map(|blocks| u64::from(blocks.end - blocks.start)).sum();
         let buffered = (self.buffer.bytes() as u64).next_multiple_of(BLOCK_SIZE);

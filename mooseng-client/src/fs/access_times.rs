@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use mooseng_env::Clock;
 use mooseng_protocol::limits::LARGE_BATCH_MAX;
-use mooseng_types::{Attr, FsError, InodeId, TimeNs};
+use mooseng_types::{Attributes, FsError, InodeId, TimeNs};
 use parking_lot::Mutex;
 
 use super::admission::Admission;
@@ -74,7 +74,7 @@ impl AccessTimeWriter {
     }
 
     /// Returns an object's access time, including reads that the masters do not know yet.
-    pub(crate) fn access_time(&self, attr: &Attr) -> TimeNs {
+    pub(crate) fn access_time(&self, attr: &Attributes) -> TimeNs {
         self.relatime.as_ref().map_or(attr.atime, |relatime| relatime.times.lock().visible(attr))
     }
 

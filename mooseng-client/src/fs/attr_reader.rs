@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Acl, AclKind, Attr, FsError, InodeFlags, InodeId};
+use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags, InodeId};
 
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
@@ -44,7 +44,7 @@ impl AttrReader {
     }
 
     /// Fetches an object's attributes from the leader, and adds this client's uncommitted writes.
-    pub(crate) fn fetch_attr(&self, inode: InodeId) -> Result<Attr> {
+    pub(crate) fn fetch_attr(&self, inode: InodeId) -> Result<Attributes> {
         let requested_at = self.meta_cache.stamp();
         let reply = self.masters.get_attr(inode)?;
         self.meta_cache.insert_attr(&reply, requested_at);
@@ -52,12 +52,12 @@ impl AttrReader {
     }
 
     /// Implements [`Client::getattr_cached`](crate::Client::getattr_cached).
-    pub(crate) fn getattr_cached(&self, inode: InodeId) -> Result<(Attr, Duration)> {
+    pub(crate) fn getattr_cached(&self, inode: InodeId) -> Result<(Attributes, Duration)> {
         self.follower_getattr(inode)?.map_or_else(|| self.getattr_current(inode), Ok)
     }
 
     /// Like `getattr_cached`, but never from a follower.
-    pub(crate) fn getattr_current(&self, inode: InodeId) -> Result<(Attr, Duration)> {
+    pub(crate) fn getattr_current(&self, inode: InodeId) -> Result<(Attributes, Duration)> {
         match self.inodes.cached_attr(inode) {
             Some(loaded) => Ok(loaded),
             None => Ok((self.fetch_attr(inode)?, Duration::MAX)),
@@ -81,7 +81,7 @@ impl AttrReader {
     fn has_no_xattrs(&self, inode: InodeId, acls: InodeFlags) -> bool {
         self.meta_cache
             .attr(inode, |attr, _| attr)
-            .is_some_and(|(attr, _)| attr.bare && !attr.flags().has(acls))
+            .is_some_and(|(attr, _)| attr.no_xattrs && !attr.flags().has(acls))
     }
 
     /// Implements [`Client::listxattr`](crate::Client::listxattr).
@@ -118,14 +118,14 @@ impl AttrReader {
     }
 
     /// Returns an open file's attributes. Asks the masters only after another client has changed the file.
-    pub(crate) fn file_attr(&self, file: &OpenFile) -> Result<Attr> {
+    pub(crate) fn file_attr(&self, file: &OpenFile) -> Result<Attributes> {
         self.revalidate(&file.inode);
         let known = file.inode.lock().visible();
         known.map_or_else(|| self.fetch_attr(file.inode()), Ok)
     }
 
     /// Returns an object's current attributes, if no request is needed.
-    pub(crate) fn known_attr(&self, inode: InodeId) -> Option<Attr> {
+    pub(crate) fn known_attr(&self, inode: InodeId) -> Option<Attributes> {
         self.inodes.cached_attr(inode).map(|(attr, _)| attr).or_else(|| {
             let is_unchanged = {
                 let opens = self.inodes.opens();
@@ -136,12 +136,12 @@ impl AttrReader {
     }
 
     /// Returns an object's current attributes.
-    pub(crate) fn current_attr(&self, inode: InodeId) -> Result<Attr> {
+    pub(crate) fn current_attr(&self, inode: InodeId) -> Result<Attributes> {
         self.known_attr(inode).map_or_else(|| self.fetch_attr(inode), Ok)
     }
 
     /// Returns an ACL of the object with these attributes.
-    pub(crate) fn acl(&self, attr: &Attr, kind: AclKind) -> Result<Option<Acl>> {
+    pub(crate) fn acl(&self, attr: &Attributes, kind: AclKind) -> Result<Option<Acl>> {
         if !attr.flags().has(kind.flag()) {
             return Ok(None);
         }
@@ -169,7 +169,7 @@ impl AttrReader {
         let requested_at = self.meta_cache.stamp();
         let acl = Acl::parse(&self.masters.get_xattr(inode, name)?)?.map(Arc::new);
         if let Some(acl) = acl.clone() {
-            self.meta_cache.enter().insert_acl((inode, kind), acl, requested_at, self.meta_cache.now());
+            self.meta_cache.enter().insert_acl(inode, kind, acl, requested_at, self.meta_cache.now());
         }
         Ok(acl)
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mooseng_types::{Attr, FsError, InodeId, SetAttr};
+use mooseng_types::{Attributes, FsError, InodeId, SetAttr};
 
 use super::admission::Admission;
 use super::executor::WAIT_MAX;
@@ -58,7 +58,7 @@ impl AttrSender {
         loaded.wake();
         match sent {
             Ok((attr, requested_at)) => {
-                core.file.apply_attr(attr, requested_at, self.meta_cache.next_stamp())
+                core.file.apply_attributes(attr, requested_at, self.meta_cache.next_stamp())
             }
             // The file was removed meanwhile.
             Err(error) if error.is(FsError::NotFound) => {}
@@ -79,7 +79,7 @@ impl AttrSender {
     }
 
     /// Changes attributes. Returns the new attributes and the stamp of the request.
-    pub(super) fn set_attributes(&self, inode: InodeId, change: SetAttr) -> Result<(Attr, u64)> {
+    pub(super) fn set_attributes(&self, inode: InodeId, change: SetAttr) -> Result<(Attributes, u64)> {
         if let Some(changed) = self.set_delegated_attributes(inode, change)? {
             return Ok(changed);
         }
@@ -103,7 +103,7 @@ impl AttrSender {
 
     /// Changes attributes locally if the object is delegated. Files in use are excluded, because their writes in flight
     /// could not be distinguished from another client's change.
-    fn set_delegated_attributes(&self, inode: InodeId, change: SetAttr) -> Result<Option<(Attr, u64)>> {
+    fn set_delegated_attributes(&self, inode: InodeId, change: SetAttr) -> Result<Option<(Attributes, u64)>> {
         if change.size.is_some() || self.inodes.get(inode).is_some() || !self.admission.may_defer_changes() {
             return Ok(None);
         }

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use mooseng_env::Clock;
-use mooseng_types::{Acl, AclKind, Attr, FsError, InodeFlags, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX};
+use mooseng_types::{
+    Acl, AclKind, Attributes, FsError, InodeFlags, InodeId, SetAttr, SetTime, XATTR_VALUE_MAX,
+};
 
 use super::access_times::AccessTimeWriter;
 use super::admission::Admission;
@@ -69,7 +71,7 @@ impl AttrWriter {
     }
 
     /// Implements [`Client::setattr`](crate::Client::setattr).
-    pub(crate) fn setattr(&self, inode: InodeId, change: SetAttr) -> Result<Attr> {
+    pub(crate) fn setattr(&self, inode: InodeId, change: SetAttr) -> Result<Attributes> {
         if change.atime.is_some() {
             self.access_times.cancel_read(inode);
         }
@@ -129,7 +131,7 @@ impl AttrWriter {
     fn waits_for_content(&self, loaded: &Arc<Inode>, change: SetAttr) -> Result<bool> {
         let is_queued = self.dirty_files.is_ordered(loaded.id);
         let mut core = loaded.lock();
-        let may_wait = core.file.visible().is_some_and(|reply| match is_queued {
+        let may_wait = core.file.attributes().is_some_and(|reply| match is_queued {
             true => core.attrs.may_defer_while_queued(&change, &reply),
             false => core.attrs.may_defer(&change, &reply),
         });
@@ -177,7 +179,8 @@ impl AttrWriter {
     /// `may_set_gid` for the object's group.
     pub(crate) fn set_acl(
         &self,
-        (inode, kind): (InodeId, AclKind),
+        inode: InodeId,
+        kind: AclKind,
         value: &[u8],
         may_set_gid: impl FnOnce(u32) -> bool,
     ) -> Result<()> {
@@ -200,7 +203,7 @@ impl AttrWriter {
         if let Some(loaded) = self.inodes.get(inode).filter(|loaded| !loaded.lock().attrs.is_sent()) {
             self.executor.flush_and_commit(&loaded, false)?;
         }
-        self.change_at_masters(inode, || self.masters.set_acl((inode, kind), acl.as_ref(), clears_set_gid))
+        self.change_at_masters(inode, || self.masters.set_acl(inode, kind, acl.as_ref(), clears_set_gid))
     }
 
     /// Replaces an object's immutable and append-only flags, after storing what has been written to it.
@@ -214,7 +217,11 @@ impl AttrWriter {
         self.change_at_masters(inode, || self.masters.set_flags(inode, flags))
     }
 
-    fn change_at_masters(&self, inode: InodeId, change: impl FnOnce() -> Result<AttrReply>) -> Result<()> {
+    fn change_at_masters(
+        &self,
+        inode: InodeId,
+        change: impl FnOnce() -> Result<AttrReply<Attributes>>,
+    ) -> Result<()> {
         let begun = self.meta_cache.stamp();
         let changed = change();
         self.meta_cache.changed(inode, changed.as_ref().ok(), begun);

@@ -6,7 +6,7 @@ pub(super) mod lookup;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_types::InodeId;
+use mooseng_types::{Attributes, InodeId};
 use parking_lot::Mutex;
 
 use super::attr_reader::AttrReader;
@@ -24,7 +24,7 @@ use crate::types::DirPage;
 /// A page of a directory listing that is not cached yet.
 #[derive(Debug)]
 pub(crate) struct FetchedPage {
-    page: DirPage,
+    page: DirPage<Attributes>,
     requested_at: RequestStamp,
     origin: Origin,
 }
@@ -87,13 +87,19 @@ impl Directories {
         cookie: u64,
         entries_max: u32,
         plus: bool,
-    ) -> Result<DirPage> {
+    ) -> Result<DirPage<Attributes>> {
         let fetched = self.fetch_page(inode, cookie, entries_max, plus)?;
         Ok(self.insert_page(inode, fetched).0)
     }
 
     /// Like `readdir`, but never from a follower.
-    fn readdir_current(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<DirPage> {
+    fn readdir_current(
+        &self,
+        inode: InodeId,
+        cookie: u64,
+        entries_max: u32,
+        plus: bool,
+    ) -> Result<DirPage<Attributes>> {
         let fetched = self.fetch_from_leader(inode, cookie, entries_max, plus)?;
         Ok(self.insert_page(inode, fetched).0)
     }
@@ -132,7 +138,8 @@ impl Directories {
         plus: bool,
     ) -> Result<FetchedPage> {
         let requested_at = self.meta_cache.stamp();
-        let known = self.meta_cache.enter().list(inode, cookie, entries_max as usize, plus, requested_at.at);
+        let known =
+            self.meta_cache.enter().listing(inode, cookie, entries_max as usize, plus, requested_at.at);
         let Some((mut page, stamps)) = known else {
             return self.fetch_page(inode, cookie, entries_max, plus);
         };
@@ -144,13 +151,17 @@ impl Directories {
     }
 
     /// Caches a page and returns it with its request time. Pages of a listing must be passed in order.
-    pub(crate) fn insert_page(&self, inode: InodeId, fetched: FetchedPage) -> (DirPage, RequestStamp) {
+    pub(crate) fn insert_page(
+        &self,
+        inode: InodeId,
+        fetched: FetchedPage,
+    ) -> (DirPage<Attributes>, RequestStamp) {
         let FetchedPage { mut page, requested_at, origin } = fetched;
         match origin {
             Origin::Cache => {}
             Origin::Leader(cookie) => {
                 let now = self.meta_cache.stamp();
-                self.meta_cache.enter().listed(inode, cookie, &page, requested_at, now.stamp, now.at);
+                self.meta_cache.enter().insert_listing(inode, cookie, &page, requested_at, now.stamp, now.at);
                 for entry in &mut page.entries {
                     entry.attr = entry.attr.map(|attr| self.inodes.visible(attr, requested_at.stamp));
                 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use mooseng_env::Clock;
 use mooseng_protocol::recall::Recalled;
-use mooseng_types::{Attr, ChunkIndex, FsError, InodeId};
+use mooseng_types::{Attributes, ChunkIndex, FsError, InodeId};
 
 use super::attr_sender::AttrSender;
 use super::inode::{Inode, InodeGuard};
@@ -159,12 +159,12 @@ impl Executor {
         };
         let mut core = inode.lock();
         let at = EventTime::new(self.clock.monotonic(), requested_at, self.meta_cache.next_stamp());
-        let outcome = core.file.apply(event, at);
+        let outcome = core.file.apply_event(event, at);
         (core, outcome)
     }
 
     /// Performs an action. Blocks on servers and holds no lock.
-    pub(crate) fn execute(&self, inode: InodeId, action: Action) -> Event {
+    pub(crate) fn execute(&self, inode: InodeId, action: Action) -> Event<Attributes> {
         match action {
             Action::Grant(key, params) => {
                 let report = self.inodes.get(inode).map(|it| it.lock().file.chain_report(key));
@@ -223,7 +223,7 @@ impl Executor {
     }
 
     /// Writes inline, together with any attributes that wait for the content.
-    fn write_inline(&self, inode: InodeId, job: InlineJob) -> Event {
+    fn write_inline(&self, inode: InodeId, job: InlineJob) -> Event<Attributes> {
         let Some(loaded) = self.inodes.get(inode) else {
             let done = self.masters.write_inline(inode, &job, None, || None);
             return Event::WroteInline(job, done);
@@ -258,13 +258,13 @@ impl Executor {
     }
 
     /// Commits data that the chunkservers have. The new content must never be visible with the old attributes.
-    fn commit(&self, inode: InodeId, job: &CommitJob) -> Result<Attr> {
+    fn commit(&self, inode: InodeId, job: &CommitJob) -> Result<Attributes> {
         let Some(loaded) = self.inodes.get(inode) else {
             return self.masters.commit_write(inode, job);
         };
         let together = {
             let mut core = loaded.lock();
-            let is_new = core.file.visible().is_some_and(|attr| attr.content_version == 0);
+            let is_new = core.file.attributes().is_some_and(|attr| attr.content_version == 0);
             let may = is_new && !core.attrs.is_sending() && self.masters.supports_deferred_changes();
             core.visible().filter(|_| may).map(|visible| (visible.ctime, core.attrs.begin()))
         };
@@ -285,7 +285,7 @@ impl Executor {
         done
     }
 
-    fn execute_sync(&self, job: SyncJob) -> Event {
+    fn execute_sync(&self, job: SyncJob) -> Event<Attributes> {
         let done = self.chunks.sync(&job.grant);
         Event::Synced(job, done)
     }

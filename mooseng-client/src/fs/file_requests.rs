@@ -35,7 +35,8 @@ impl FileRequests {
     pub(crate) fn ask_about(
         &self,
         inode: InodeId,
-        (uid, groups): (Option<u32>, impl FnOnce() -> Vec<u32>),
+        uid: Option<u32>,
+        groups: impl FnOnce() -> Vec<u32>,
         request: &FileRequest,
     ) -> Result<Vec<u8>> {
         let is_query =

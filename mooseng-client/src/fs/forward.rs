@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_types::{Acl, AclKind, Attr, FileName, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{Acl, AclKind, Attr, Attributes, FileName, InodeFlags, InodeId, TimeNs};
 use parking_lot::MutexGuard;
 
 use super::inode::{Inode, InodeGuard, OpenFile};
@@ -23,19 +23,19 @@ impl Client {
         parent: InodeId,
         name: &FileName,
     ) -> Result<Option<(Attr, Duration)>> {
-        self.attrs.follower_lookup(parent, name)
+        self.attrs.follower_lookup(parent, name).map(|found| found.map(packed))
     }
 
     pub(crate) fn follower_getattr(&self, inode: InodeId) -> Result<Option<(Attr, Duration)>> {
-        self.attrs.follower_getattr(inode)
+        self.attrs.follower_getattr(inode).map(|found| found.map(packed))
     }
 
     pub(crate) fn newest(&self, attr: Attr) -> Attr {
-        self.attrs.newest(attr)
+        self.attrs.newest(attr.into()).into()
     }
 
     pub(crate) fn lookup_and_retain(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
-        self.handles.lookup_and_retain(parent, name)
+        self.handles.lookup_and_retain(parent, name).map(Into::into)
     }
 
     pub(crate) fn ask_about(
@@ -44,7 +44,7 @@ impl Client {
         (uid, groups): (Option<u32>, impl FnOnce() -> Vec<u32>),
         request: &FileRequest,
     ) -> Result<Vec<u8>> {
-        self.file_requests.ask_about(inode, (uid, groups), request)
+        self.file_requests.ask_about(inode, uid, groups, request)
     }
 
     pub(crate) fn apply_to(&self, inode: InodeId, uid: Option<u32>, request: &FileRequest) -> Result<()> {
@@ -65,7 +65,7 @@ impl Client {
     }
 
     pub(crate) fn access_time(&self, attr: &Attr) -> TimeNs {
-        self.access_times.access_time(attr)
+        self.access_times.access_time(&(*attr).into())
     }
 
     pub(crate) fn create_masked(
@@ -76,7 +76,7 @@ impl Client {
         exclusive: bool,
         umask: u16,
     ) -> Result<(Attr, Arc<OpenFile>)> {
-        self.handles.create(parent, name, node, exclusive, umask)
+        self.handles.create(parent, name, node, exclusive, umask).map(packed)
     }
 
     pub(crate) fn write_accepted(self: &Arc<Self>, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
@@ -104,11 +104,11 @@ impl Client {
     }
 
     pub(crate) fn loaded_attr(&self, inode: InodeId) -> Option<Attr> {
-        self.inodes.loaded_attr(inode)
+        self.inodes.loaded_attr(inode).map(Into::into)
     }
 
     pub(crate) fn still_visible(&self, earlier: Attr) -> Attr {
-        self.inodes.still_visible(earlier)
+        self.inodes.still_visible(earlier.into()).into()
     }
 
     pub(crate) fn trust_permission_checks(&self) {
@@ -120,11 +120,11 @@ impl Client {
     }
 
     pub(crate) fn is_within(&self, object: &Attr, root: InodeId) -> Result<bool> {
-        self.dirs.is_within(object, root)
+        self.dirs.is_within(&(*object).into(), root)
     }
 
     pub(crate) fn lookup_current(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
-        self.dirs.lookup_current(parent, name)
+        self.dirs.lookup_current(parent, name).map(packed)
     }
 
     pub(crate) fn make_masked(
@@ -134,7 +134,7 @@ impl Client {
         node: &NewNode,
         umask: u16,
     ) -> Result<Attr> {
-        self.names.make(parent, name, node, umask)
+        self.names.make(parent, name, node, umask).map(Into::into)
     }
 
     pub(crate) fn unlink_as(
@@ -170,11 +170,11 @@ impl Client {
     }
 
     pub(crate) fn getattr_current(&self, inode: InodeId) -> Result<(Attr, Duration)> {
-        self.attrs.getattr_current(inode)
+        self.attrs.getattr_current(inode).map(packed)
     }
 
     pub(crate) fn cached_attr(&self, inode: InodeId) -> Option<(Attr, Duration)> {
-        self.inodes.cached_attr(inode)
+        self.inodes.cached_attr(inode).map(packed)
     }
 
     pub(crate) fn drop_capabilities(&self, file: &Inode) -> Result<()> {
@@ -187,7 +187,7 @@ impl Client {
         (node, umask): (&NewNode, u16),
         is_linkable: bool,
     ) -> Result<(Attr, Arc<OpenFile>)> {
-        self.handles.create_unnamed(parent, (node, umask), is_linkable)
+        self.handles.create_unnamed(parent, node, umask, is_linkable).map(packed)
     }
 
     pub(crate) fn revalidate(&self, inode: &Inode) -> bool {
@@ -195,19 +195,19 @@ impl Client {
     }
 
     pub(crate) fn file_attr(&self, file: &OpenFile) -> Result<Attr> {
-        self.attrs.file_attr(file)
+        self.attrs.file_attr(file).map(Into::into)
     }
 
     pub(crate) fn known_attr(&self, inode: InodeId) -> Option<Attr> {
-        self.attrs.known_attr(inode)
+        self.attrs.known_attr(inode).map(Into::into)
     }
 
     pub(crate) fn current_attr(&self, inode: InodeId) -> Result<Attr> {
-        self.attrs.current_attr(inode)
+        self.attrs.current_attr(inode).map(Into::into)
     }
 
     pub(crate) fn acl(&self, attr: &Attr, kind: AclKind) -> Result<Option<Acl>> {
-        self.attrs.acl(attr, kind)
+        self.attrs.acl(&(*attr).into(), kind)
     }
 
     pub(crate) fn set_acl(
@@ -216,7 +216,7 @@ impl Client {
         value: &[u8],
         may_set_gid: impl FnOnce(u32) -> bool,
     ) -> Result<()> {
-        self.attr_writer.set_acl((inode, kind), value, may_set_gid)
+        self.attr_writer.set_acl(inode, kind, value, may_set_gid)
     }
 
     pub(crate) fn set_flags(self: &Arc<Self>, inode: InodeId, flags: InodeFlags) -> Result<()> {
@@ -234,7 +234,8 @@ impl Client {
     }
 
     pub(crate) fn insert_page(&self, inode: InodeId, fetched: FetchedPage) -> (DirPage, RequestStamp) {
-        self.dirs.insert_page(inode, fetched)
+        let (page, stamp) = self.dirs.insert_page(inode, fetched);
+        (page.map(Into::into), stamp)
     }
 
     pub(crate) fn writable(&self) -> Result<Admitted<'_>> {
@@ -258,8 +259,18 @@ impl Client {
     }
 }
 
+impl OpenFile {
+    pub(crate) fn as_opened(&self) -> Option<(Attr, crate::file::Pages)> {
+        self.at_open().map(packed)
+    }
+}
+
 impl Inode {
     pub(crate) fn enter(&self, _: &Client) -> InodeGuard<'_> {
         self.lock()
     }
+}
+
+fn packed<T>((attr, other): (Attributes, T)) -> (Attr, T) {
+    (attr.into(), other)
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use mooseng_env::Clock;
-use mooseng_types::{Attr, FileKind, FileName, FsError, InodeFlags, InodeId};
+use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeFlags, InodeId};
 use parking_lot::Mutex;
 
 use super::admission::Admission;
@@ -85,7 +85,7 @@ impl Handles {
         node: &NewNode,
         exclusive: bool,
         umask: u16,
-    ) -> Result<(Attr, Arc<OpenFile>)> {
+    ) -> Result<(Attributes, Arc<OpenFile>)> {
         let _change = self.admission.writable()?;
         let (node, umasked) = self.admission.new_node(node, umask);
         let mut tries = 0;
@@ -94,7 +94,7 @@ impl Handles {
             let requested_at = self.meta_cache.next_stamp();
             let created = self
                 .names
-                .make_delegated((parent, name), (&node, umasked), Some(number))
+                .make_delegated(parent, name, &node, umasked, Some(number))
                 .transpose()
                 .unwrap_or_else(|| {
                     self.names.change_name(parent, name, || {
@@ -117,10 +117,10 @@ impl Handles {
         }
     }
 
-    fn opened_by_create(&self, attr: Attr, requested_at: u64) -> Arc<OpenFile> {
+    fn opened_by_create(&self, attr: Attributes, requested_at: u64) -> Arc<OpenFile> {
         let inode = self.inodes.load(attr.inode);
         let mut core = inode.lock();
-        core.file.apply_attr(attr, requested_at, self.meta_cache.next_stamp());
+        core.file.apply_attributes(attr, requested_at, self.meta_cache.next_stamp());
         core.file.opened(None);
         core.attrs = DeferredAttrs::created();
         if self.masters.supports_deferred_changes() {
@@ -152,13 +152,13 @@ impl Handles {
         if !self.inodes.opens().begin_local(inode) {
             return None;
         }
-        let known = self.meta_cache.enter().attr(inode, self.meta_cache.now());
+        let known = self.meta_cache.enter().attributes(inode, self.meta_cache.now());
         let known = known
             .filter(|known| known.is_leased() && known.attr.kind == FileKind::File && known.attr.nlink > 0);
         let held = known.is_some().then(|| self.inodes.load(inode));
         self.inodes.opens().end_local(inode, known.is_some());
         let (known, held) = known.zip(held)?;
-        held.lock().file.apply_attr(known.attr, known.asked, self.meta_cache.next_stamp());
+        held.lock().file.apply_attributes(known.attr, known.asked, self.meta_cache.next_stamp());
         Some(self.opened(held, known.attr))
     }
 
@@ -175,18 +175,18 @@ impl Handles {
             self.inodes.opens().closed(inode);
             return Err(FsError::Stale.into());
         }
-        held.lock().file.apply_opened(opened, requested_at, self.meta_cache.next_stamp());
+        held.lock().file.apply_content(opened, requested_at, self.meta_cache.next_stamp());
         self.opened(held, attr)
     }
 
     /// Creates a new handle for a file with these attributes.
-    fn opened(&self, held: Arc<Inode>, attr: Attr) -> Result<Arc<OpenFile>> {
+    fn opened(&self, held: Arc<Inode>, attr: Attributes) -> Result<Arc<OpenFile>> {
         let await_change = AwaitChange::new(&held.lock().file, self.clock.monotonic());
         if let Err(error) = self.executor.run(&held, await_change) {
             self.inodes.opens().closed(held.id);
             return Err(error);
         }
-        held.may_be_capable.fetch_or(!attr.bare, Ordering::AcqRel);
+        held.may_be_capable.fetch_or(!attr.no_xattrs, Ordering::AcqRel);
         let mut core = held.lock();
         // Opening a changed file drops its pages at once.
         core.file.take_foreign_change();

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Condvar};
-use mooseng_types::{Attr, FsError, InodeId};
+use mooseng_types::{Attributes, FsError, InodeId};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::services::Services;
@@ -139,8 +139,8 @@ impl Inode {
 
 impl Core {
     /// Returns the attributes as local programs see them, or `None` if unknown.
-    pub(crate) fn visible(&self) -> Option<Attr> {
-        Some(self.attrs.visible(self.file.visible()?))
+    pub(crate) fn visible(&self) -> Option<Attributes> {
+        Some(self.attrs.visible(self.file.attributes()?))
     }
 
     /// Whether the file can be evicted without losing anything.
@@ -161,7 +161,7 @@ impl Core {
         }
         let pieces = self.file.take_rescued();
         if !pieces.is_empty()
-            && let Some(attr) = self.file.visible()
+            && let Some(attr) = self.file.attributes()
         {
             context.write_back.rescue(Rescue { attr, pieces });
             context.stale_pages.note(attr.inode);
@@ -225,7 +225,7 @@ pub struct OpenFile {
     pub(crate) read_ahead: Mutex<ReadAhead>,
     cursor: Mutex<ErrorCursor>,
     /// The attributes at open time, and which pages of the file the kernel may have. `None` for a newly created file.
-    as_opened: Option<(Attr, Pages)>,
+    at_open: Option<(Attributes, Pages)>,
     /// Whether this handle has writes that no flush or sync of it has covered.
     wrote: AtomicBool,
     is_released: AtomicBool,
@@ -238,7 +238,11 @@ pub struct OpenFile {
 }
 
 impl OpenFile {
-    pub(crate) fn new(inode: Arc<Inode>, cursor: ErrorCursor, as_opened: Option<(Attr, Pages)>) -> Arc<Self> {
+    pub(crate) fn new(
+        inode: Arc<Inode>,
+        cursor: ErrorCursor,
+        at_open: Option<(Attributes, Pages)>,
+    ) -> Arc<Self> {
         let (cursor, wrote) = (Mutex::new(cursor), AtomicBool::new(false));
         let (fences, skips_flush) = (inode.fences(), AtomicBool::new(false));
         let bypasses_pages = AtomicBool::new(false);
@@ -249,7 +253,7 @@ impl OpenFile {
             bypasses_pages,
             read_ahead: Mutex::default(),
             cursor,
-            as_opened,
+            at_open,
             wrote,
             is_released: AtomicBool::new(false),
         })
@@ -262,8 +266,8 @@ impl OpenFile {
     }
 
     /// Returns the attributes at open time and which pages the kernel may have; `None` for a newly created file.
-    pub(crate) fn as_opened(&self) -> Option<(Attr, Pages)> {
-        self.as_opened
+    pub(crate) fn at_open(&self) -> Option<(Attributes, Pages)> {
+        self.at_open
     }
 
     /// Returns whether this is the first release of the handle.

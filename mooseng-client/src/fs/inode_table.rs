@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::{BufferPool, Clock};
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attributes, InodeId};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::Resources;
@@ -193,7 +193,7 @@ impl InodeTable {
     }
 
     /// Returns a loaded file's attributes as local programs see them.
-    pub(crate) fn loaded_attr(&self, inode: InodeId) -> Option<Attr> {
+    pub(crate) fn loaded_attr(&self, inode: InodeId) -> Option<Attributes> {
         self.get(inode)?.lock().visible()
     }
 
@@ -202,10 +202,10 @@ impl InodeTable {
     ///
     /// The file records `attr` as committed, so it must not include local writes. Use `still_visible` to update
     /// an earlier result.
-    pub(crate) fn visible(&self, attr: Attr, requested_at: u64) -> Attr {
+    pub(crate) fn visible(&self, attr: Attributes, requested_at: u64) -> Attributes {
         let Some(inode) = self.get(attr.inode) else { return attr };
         let mut core = inode.lock();
-        core.file.apply_attr(attr, requested_at, self.meta_cache.next_stamp());
+        core.file.apply_attributes(attr, requested_at, self.meta_cache.next_stamp());
         let (is_changed, visible) = (core.file.take_foreign_change(), core.visible());
         drop(core);
         // Invalidate only when needed: the kernel then ignores attributes in flight, and ends a read at the old length.
@@ -216,7 +216,7 @@ impl InodeTable {
     }
 
     /// Updates an earlier result of `visible` with later local writes.
-    pub(crate) fn still_visible(&self, earlier: Attr) -> Attr {
+    pub(crate) fn still_visible(&self, earlier: Attributes) -> Attributes {
         let Some(inode) = self.get(earlier.inode) else { return earlier };
         // The cache is newer than a file whose open overlapped the earlier request.
         let cached = self.cached_attr(earlier.inode).map(|(attr, _)| attr);
@@ -224,7 +224,7 @@ impl InodeTable {
     }
 
     /// Returns cached attributes, if no request is needed.
-    pub(crate) fn cached_attr(&self, inode: InodeId) -> Option<(Attr, Duration)> {
+    pub(crate) fn cached_attr(&self, inode: InodeId) -> Option<(Attributes, Duration)> {
         self.meta_cache.attr(inode, |attr, requested_at| self.visible(attr, requested_at))
     }
 }

@@ -5,7 +5,7 @@ mod replace;
 use std::sync::Arc;
 
 use mooseng_types::permission::Actor;
-use mooseng_types::{Accessor, AclKind, Attr, FileKind, FileName, FsError, InodeFlags, InodeId};
+use mooseng_types::{Accessor, AclKind, Attributes, FileKind, FileName, FsError, InodeFlags, InodeId};
 
 use super::admission::Admission;
 use super::attr_reader::AttrReader;
@@ -28,9 +28,9 @@ pub(super) struct Changed {
     /// The changed dentries.
     pub(super) names: Vec<Dentry>,
     /// Post-operation attributes; `None` if the masters do not send them.
-    pub(super) post_op: Option<PostOpAttrs>,
+    pub(super) post_op: Option<PostOpAttrs<Attributes>>,
     /// The object that was created or linked.
-    pub(super) created: Option<AttrReply>,
+    pub(super) created: Option<AttrReply<Attributes>>,
 }
 
 /// Creates, links, removes and renames names.
@@ -74,7 +74,7 @@ impl Names {
         &self,
         directories: [InodeId; 2],
         change: impl FnOnce() -> Result<Changed>,
-    ) -> Result<Option<Attr>> {
+    ) -> Result<Option<Attributes>> {
         let begun = self.meta_cache.stamp();
         match change() {
             Ok(Changed { names, post_op, created }) => {
@@ -98,8 +98,8 @@ impl Names {
         &self,
         parent: InodeId,
         name: &FileName,
-        change: impl FnOnce() -> Result<(AttrReply, Option<PostOpAttrs>)>,
-    ) -> Result<Attr> {
+        change: impl FnOnce() -> Result<(AttrReply<Attributes>, Option<PostOpAttrs<Attributes>>)>,
+    ) -> Result<Attributes> {
         let created = self.change_names([parent; 2], || {
             let (reply, post_op) = change()?;
             let names = vec![(parent, bytes(name), Target::To(reply.attr.inode))];
@@ -109,10 +109,16 @@ impl Names {
     }
 
     /// Creates an object without opening it. Applies `umask` unless the directory has a default ACL.
-    pub(crate) fn make(&self, parent: InodeId, name: &FileName, node: &NewNode, umask: u16) -> Result<Attr> {
+    pub(crate) fn make(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        umask: u16,
+    ) -> Result<Attributes> {
         let _change = self.admission.writable()?;
         let (node, umasked) = self.admission.new_node(node, umask);
-        if let Some(created) = self.make_delegated((parent, name), (&node, umasked), None)? {
+        if let Some(created) = self.make_delegated(parent, name, &node, umasked, None)? {
             return Ok(created);
         }
         let created =
@@ -124,7 +130,7 @@ impl Names {
     }
 
     /// Implements [`Client::link`](crate::Client::link).
-    pub(crate) fn link(&self, inode: InodeId, parent: InodeId, name: &FileName) -> Result<Attr> {
+    pub(crate) fn link(&self, inode: InodeId, parent: InodeId, name: &FileName) -> Result<Attributes> {
         let _change = self.admission.writable()?;
         self.closed_files.flush_closed(None)?;
         self.complete_unnamed(inode)?;
@@ -140,7 +146,7 @@ impl Names {
         if !is_ordered {
             self.closed_files.flush_closed(target)?;
         }
-        self.remove((parent, name), false, remover, change, || {
+        self.remove(parent, name, false, remover, change, || {
             if is_ordered {
                 self.closed_files.flush_closed(target)?;
             }
@@ -151,22 +157,23 @@ impl Names {
     /// Removes an empty directory, with the check of `unlink`.
     pub(crate) fn rmdir(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
         let change = self.admission.removable()?;
-        self.remove((parent, name), true, remover, change, || self.masters.rmdir(parent, name, remover))
+        self.remove(parent, name, true, remover, change, || self.masters.rmdir(parent, name, remover))
     }
 
     fn remove(
         &self,
-        (parent, name): (InodeId, &FileName),
+        parent: InodeId,
+        name: &FileName,
         is_directory: bool,
         remover: Option<u32>,
         change: Option<Admitted<'_>>,
-        remove: impl FnOnce() -> Result<Option<PostOpAttrs>>,
+        remove: impl FnOnce() -> Result<Option<PostOpAttrs<Attributes>>>,
     ) -> Result<()> {
         let (names, of) = (vec![(parent, bytes(name), Target::Nowhere)], self.cached_target(parent, name));
         let _removal = self.begin_removal(of)?;
         let remove_here = || {
             self.are_cached_as_visible([of; 2])
-                && self.may_remove_cached((parent, name), remover)
+                && self.may_remove_cached(parent, name, remover)
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
         };
         let may_queue = change.is_some() && self.admission.may_defer_changes();
@@ -186,21 +193,21 @@ impl Names {
     }
 
     /// Whether the cache shows that the sticky bit does not protect a name from `remover`.
-    fn may_remove_cached(&self, (parent, name): (InodeId, &FileName), remover: Option<u32>) -> bool {
+    fn may_remove_cached(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> bool {
         let Some(uid) = remover else { return true };
         let (mut cache, now) = (self.meta_cache.enter(), self.meta_cache.now());
-        let object = match cache.lookup(parent, name.as_bytes(), now) {
+        let object = match cache.resolve(parent, name.as_bytes(), now) {
             LookupResult::Found(cached) => cached.attr,
             LookupResult::Absent => return true,
             LookupResult::Unknown => return false,
         };
         let actor = Actor::One(Accessor { uid, groups: &[] });
-        cache.attr(parent, now).is_some_and(|it| actor.check_sticky(&it.attr, &object).is_ok())
+        cache.attributes(parent, now).is_some_and(|it| actor.check_sticky(&it.attr, &object).is_ok())
     }
 
     /// Returns the inode that a name refers to in the cache.
     fn cached_target(&self, directory: InodeId, name: &FileName) -> Option<InodeId> {
-        match self.meta_cache.enter().lookup(directory, name.as_bytes(), self.meta_cache.now()) {
+        match self.meta_cache.enter().resolve(directory, name.as_bytes(), self.meta_cache.now()) {
             LookupResult::Found(cached) => Some(cached.attr.inode),
             LookupResult::Absent | LookupResult::Unknown => None,
         }
@@ -211,7 +218,7 @@ impl Names {
     fn are_cached_as_visible(&self, inodes: [Option<InodeId>; 2]) -> bool {
         inodes.into_iter().flatten().all(|inode| {
             let visible = self.inodes.loaded_attr(inode);
-            let cached = self.meta_cache.enter().attr(inode, self.meta_cache.now());
+            let cached = self.meta_cache.enter().attributes(inode, self.meta_cache.now());
             visible.is_none_or(|visible| {
                 cached.is_some_and(|cached| cached.attr.content_version == visible.content_version)
             })
@@ -259,7 +266,7 @@ impl Names {
         let targets = || [from, to].map(|(directory, name)| self.cached_target(directory, name));
         let queue = |objects, may_replace| {
             self.are_cached_as_visible(objects)
-                && [from, to].into_iter().all(|name| self.may_remove_cached(name, remover))
+                && [from, to].into_iter().all(|(parent, name)| self.may_remove_cached(parent, name, remover))
                 && self.masters.op_queue().rename(from, to, may_replace).is_some()
         };
         // A program that renames a finished file into place relies on its content, and the old file is gone.
@@ -313,20 +320,22 @@ impl Names {
     /// missing.
     pub(super) fn make_delegated(
         &self,
-        (parent, name): (InodeId, &FileName),
-        node: (&NewNode, u16),
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        umasked: u16,
         open: Option<u64>,
-    ) -> Result<Option<Attr>> {
+    ) -> Result<Option<Attributes>> {
         if self.masters.cell().may_reserve(name) || !self.admission.may_defer_changes() {
             return Ok(None);
         }
-        let make = || self.masters.op_queue().make(parent, name, node, open);
+        let make = || self.masters.op_queue().make(parent, name, node, umasked, open);
         if let Some(created) = make() {
             return Ok(Some(created));
         }
         let lacks_acl = {
             let (mut cache, now) = (self.meta_cache.enter(), self.meta_cache.now());
-            cache.attr(parent, now).is_some_and(|known| known.attr.flags().has(InodeFlags::DEFAULT_ACL))
+            cache.attributes(parent, now).is_some_and(|known| known.attr.flags().has(InodeFlags::DEFAULT_ACL))
                 && cache.is_delegated(parent, now)
                 && cache.acl(parent, AclKind::Default, now).is_none()
         };

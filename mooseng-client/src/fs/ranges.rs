@@ -179,7 +179,7 @@ impl Ranges {
         let result = interrupt::masked(|| self.masters.fallocate(inode.id, &range, keep_size, punch))
             .map_err(unsupported);
         let at = EventTime::new(self.clock.monotonic(), requested_at, self.meta_cache.next_stamp());
-        let outcome = inode.lock().file.fallocated(result, if punch { range } else { 0..0 }, at);
+        let outcome = inode.lock().file.apply_fallocate(result, if punch { range } else { 0..0 }, at);
         self.meta_cache.invalidate([inode.id]);
         outcome
     }

@@ -94,7 +94,7 @@ impl Reader {
         }
         let length = length.min(size - offset);
         match key {
-            Some(key) => self.read_through_cache(file, key, (offset, length), size),
+            Some(key) => self.read_through_cache(file, key, offset, length, size),
             None => self.read_range(inode, offset, length, Mode::Demand),
         }
     }
@@ -104,10 +104,11 @@ impl Reader {
         self: &Arc<Self>,
         file: &OpenFile,
         content: u64,
-        range: (u64, u64),
+        offset: u64,
+        length: u64,
         size: u64,
     ) -> Result<Bytes> {
-        let (inode, (offset, length)) = (&file.inode, range);
+        let inode = &file.inode;
         let key = |number| PieceKey { inode: inode.id, state: content, number };
         if self.config.read_ahead_bytes > 0 {
             let timing = Timing { now: self.clock.monotonic(), fetch: self.fetch_time.get() };

@@ -6,7 +6,7 @@ use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
 use mooseng_env::Clock;
-use mooseng_types::{ChunkId, FsError};
+use mooseng_types::{Attributes, ChunkId, FsError};
 
 use super::inode::{Core, Inode};
 use super::services::Base;
@@ -160,7 +160,7 @@ impl SmallFiles {
         &self,
         inode: &Inode,
         file: SmallFile,
-        outcome: SmallOutcome,
+        outcome: SmallOutcome<Attributes>,
         begun: RequestStamp,
     ) -> bool {
         if let SmallOutcome::Saved(attr) = &outcome {
@@ -176,15 +176,15 @@ impl SmallFiles {
                 if matches!(&outcome, SmallOutcome::Failed(error) if error.is(FsError::LeaseLost)) {
                     stored.iter().for_each(HeldSlot::retire);
                 }
-                core.file.end_packed(job, outcome, at);
+                core.file.finish_packed(job, outcome, at);
             }
             (SmallContent::Inline(job), SmallOutcome::Withdrawn) => core.file.withdraw_inline(job),
             // A data loss is recorded for programs that open the file later.
             (SmallContent::Inline(job), SmallOutcome::Saved(attr)) => {
-                drop(core.file.apply(Event::WroteInline(job, Ok(attr)), at));
+                drop(core.file.apply_event(Event::WroteInline(job, Ok(attr)), at));
             }
             (SmallContent::Inline(job), SmallOutcome::Failed(error)) => {
-                drop(core.file.apply(Event::WroteInline(job, Err(error)), at));
+                drop(core.file.apply_event(Event::WroteInline(job, Err(error)), at));
             }
         }
         let is_done = core.file.is_clean();

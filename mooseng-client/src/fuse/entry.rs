@@ -207,7 +207,8 @@ impl FuseFs {
         if name.is_some_and(|(directory, _)| !self.may_cache_names(directory)) {
             return (self.timeouts(attr, None, ttl).0, Duration::ZERO);
         }
-        let kernel_lease = if ttl.is_zero() { KernelLease::default() } else { self.kernel_lease(attr, name) };
+        let kernel_lease =
+            if ttl.is_zero() { KernelLease::default() } else { self.kernel_lease(&(*attr).into(), name) };
         let choose = |is_kernel_leased, timeout: Duration| {
             if is_kernel_leased { KERNEL_LEASE_TTL } else { timeout.min(ttl) }
         };
@@ -224,7 +225,7 @@ impl FuseFs {
         if self.features.kernel_leases && !self.may_have_stale_name(attr) {
             // With a cached name, a thread's later call would pass for its retry.
             let name = name.filter(|_| !self.stale_retries.accepts(attr.inode, self.now()));
-            self.client.meta_cache.kernel_lease(attr, name)
+            self.client.meta_cache.kernel_lease(&(*attr).into(), name)
         } else {
             KernelLease::default()
         }

@@ -146,7 +146,7 @@ impl FuseFs {
     /// dirtied before the flag was set, so they go to `lost+found`.
     pub(super) fn write_back(&self, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
         let is_restricted = |attr: &Attr| attr.flags().has(InodeFlags::RESTRICTIONS);
-        let known = file.inode.enter(&self.client).visible();
+        let known = file.inode.enter(&self.client).visible().map(Attr::from);
         // Another client may have cleared the flag.
         let current = known.filter(is_restricted).map(|_| self.client.file_attr(file)).transpose()?;
         let Some(attr) = current.filter(is_restricted) else {
@@ -160,7 +160,7 @@ impl FuseFs {
             return self.client.write_accepted(file, offset + existing.len() as u64, added);
         }
         let pieces = vec![Piece::loose(offset, Bytes::copy_from_slice(data))];
-        self.client.queues.write_back.rescue(Rescue { attr, pieces });
+        self.client.queues.write_back.rescue(Rescue { attr: attr.into(), pieces });
         self.client.stale_pages.note(attr.inode);
         Err(FsError::NotPermitted.into())
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::Clock;
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attributes, InodeId};
 
 use super::thread_pool::{JobQueue, ThreadPool};
 use crate::file::Piece;
@@ -30,7 +30,7 @@ const LOG_EVERY: Duration = Duration::from_secs(30);
 #[derive(Debug)]
 pub(crate) struct Rescue {
     /// The file.
-    pub(crate) attr: Attr,
+    pub(crate) attr: Attributes,
     pub(crate) pieces: Vec<Piece>,
 }
 

@@ -15,7 +15,8 @@ use bytes::Bytes;
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::{checksum, pb};
 use mooseng_types::{
-    Attr, BLOCK_SIZE, ChunkId, ChunkIndex, ChunkVersion, Code, FsError, InodeId, ReplicaId, ServerId, TimeNs,
+    Attributes, BLOCK_SIZE, ChunkId, ChunkIndex, ChunkVersion, Code, FsError, InodeId, ReplicaId, ServerId,
+    TimeNs,
 };
 
 use crate::chunk::{ChunkRef, Commit, Grant, Granted, GrantedShards, Located, Opened, PatchBase, Placement};
@@ -24,6 +25,7 @@ use crate::file::{ChainReport, GrantParams, InlineJob, LocateJob, ReadRequest, S
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]
 pub use crate::compat::aliases::{WriteHow, sync_part, write_part};
+pub use crate::compat::attr::{granted, located, opened};
 
 /// The shard index that denotes a full copy.
 const WHOLE: u32 = 0;
@@ -75,7 +77,7 @@ pub(crate) fn check_space(reply: &pb::GrantWriteReply, report: &ChainReport) -> 
 }
 
 /// Parses the lease in a reply.
-pub fn granted(reply: pb::GrantWriteReply) -> Result<Granted, BadMessage> {
+pub(crate) fn parse_grant(reply: pb::GrantWriteReply) -> Result<Granted<Attributes>, BadMessage> {
     let chunk = ChunkRef {
         chunk: ChunkId::from_raw(reply.chunk),
         version: ChunkVersion::from_raw(reply.version),
@@ -92,7 +94,7 @@ pub fn granted(reply: pb::GrantWriteReply) -> Result<Granted, BadMessage> {
         valid_length: reply.valid_length.into(),
         inline: reply.inline,
         fresh: reply.fresh,
-        attr: reply.attr.map(Attr::try_from).transpose()?,
+        attr: reply.attr.map(Attributes::try_from).transpose()?,
         below: reply.below.map(patch_base).transpose()?,
     })
 }
@@ -180,8 +182,8 @@ fn code(data_parts: u32, servers: usize) -> Result<Option<Code>, BadMessage> {
 }
 
 /// Parses the file state and chunk locations in a reply.
-pub fn located(reply: pb::LocateReply) -> Result<(Opened, Vec<Located>), BadMessage> {
-    let opened = Opened { attr: convert::attr(reply.attr)?, inline: reply.inline };
+pub(crate) fn parse_locate(reply: pb::LocateReply) -> Result<(Opened<Attributes>, Vec<Located>), BadMessage> {
+    let opened = Opened { attr: convert::attributes(reply.attr)?, inline: reply.inline };
     Ok((opened, reply.chunks.into_iter().map(location).collect::<Result<_, BadMessage>>()?))
 }
 
@@ -203,8 +205,8 @@ fn location(chunk: pb::ChunkLocation) -> Result<Located, BadMessage> {
 }
 
 /// Parses the reply to an open.
-pub fn opened(reply: pb::OpenReply) -> Result<Opened, BadMessage> {
-    Ok(Opened { attr: convert::attr(reply.attr)?, inline: reply.inline })
+pub(crate) fn parse_open(reply: pb::OpenReply) -> Result<Opened<Attributes>, BadMessage> {
+    Ok(Opened { attr: convert::attributes(reply.attr)?, inline: reply.inline })
 }
 
 /// Writes `data` at `offset` of a chunk.

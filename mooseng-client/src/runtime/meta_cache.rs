@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Condvar};
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attributes, InodeId};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::kernel_leases::KernelLeases;
@@ -97,9 +97,9 @@ impl SharedCache {
     }
 
     /// Records that the kernel is receiving these attributes and, optionally, their name.
-    pub(crate) fn kernel_lease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> KernelLease {
+    pub(crate) fn kernel_lease(&self, attr: &Attributes, name: Option<(InodeId, &[u8])>) -> KernelLease {
         let now = self.now();
-        self.enter().kernel_lease(attr, name, now)
+        self.enter().lease_to_kernel(attr, name, now)
     }
 
     /// Records a local change to a directory's names. Returns whether the kernel may be about to cache older
@@ -199,7 +199,7 @@ impl SharedCache {
     /// Whether the masters will send an invalidation when another client changes this object.
     pub(crate) fn is_leased(&self, inode: InodeId) -> bool {
         let now = self.now();
-        self.enter().attr(inode, now).is_some_and(|known| known.is_leased())
+        self.enter().attributes(inode, now).is_some_and(|known| known.is_leased())
     }
 
     /// Whether the session should be renewed now.
@@ -230,45 +230,45 @@ impl SharedCache {
     }
 
     /// Caches attributes received from the masters.
-    pub(crate) fn insert_attr(&self, reply: &AttrReply, requested_at: RequestStamp) {
+    pub(crate) fn insert_attr(&self, reply: &AttrReply<Attributes>, requested_at: RequestStamp) {
         let now = self.stamp();
-        self.enter().insert_attr(reply, requested_at, now.stamp, now.at);
+        self.enter().insert_attributes(reply, requested_at, now.stamp, now.at);
     }
 
     /// Records whether the masters have delegated a file or directory to this client.
-    pub(crate) fn apply_delegation(&self, reply: &AttrReply, requested_at: RequestStamp) {
+    pub(crate) fn apply_delegation(&self, reply: &AttrReply<Attributes>, requested_at: RequestStamp) {
         let now = self.stamp();
-        self.enter().apply_delegation(reply, requested_at, now.stamp, now.at);
+        self.enter().insert_delegation(reply, requested_at, now.stamp, now.at);
     }
 
     /// Records a local change to an object, with its new attributes if the reply has them.
-    pub(crate) fn changed(&self, inode: InodeId, reply: Option<&AttrReply>, begun: RequestStamp) {
+    pub(crate) fn changed(&self, inode: InodeId, reply: Option<&AttrReply<Attributes>>, begun: RequestStamp) {
         let now = self.stamp();
-        self.enter().changed(inode, reply, begun, now.stamp, now.at);
+        self.enter().record_change(inode, reply, begun, now.stamp, now.at);
     }
 
     /// Records a file's attributes after the masters have committed this client's writes.
-    pub(crate) fn saved(&self, attr: Attr, begun: RequestStamp) {
+    pub(crate) fn saved(&self, attr: Attributes, begun: RequestStamp) {
         let now = self.stamp();
-        self.enter().saved(attr, begun, now.stamp, now.at);
+        self.enter().record_saved(attr, begun, now.stamp, now.at);
     }
 
     /// Records a local change of names, which may have created an object.
     pub(crate) fn names_changed(
         &self,
         names: Vec<Dentry>,
-        post_op: &PostOpAttrs,
-        created: Option<&AttrReply>,
+        post_op: &PostOpAttrs<Attributes>,
+        created: Option<&AttrReply<Attributes>>,
         begun: RequestStamp,
     ) {
         let now = self.stamp();
-        self.enter().names_changed(names, post_op, created, begun, now.stamp, now.at);
+        self.enter().record_names(names, post_op, created, begun, now.stamp, now.at);
     }
 
     /// Records the local removal of a directory, with its last attributes.
-    pub(crate) fn removed(&self, directory: Attr) {
+    pub(crate) fn removed(&self, directory: Attributes) {
         let stamp = self.next_stamp();
-        self.enter().removed(directory, stamp);
+        self.enter().record_removal(directory, stamp);
     }
 
     /// Invalidates these objects.
@@ -279,9 +279,9 @@ impl SharedCache {
     }
 
     /// Records a file's last attributes when its local state is dropped.
-    pub(crate) fn evict(&self, inode: InodeId, attr: Option<Attr>) {
+    pub(crate) fn evict(&self, inode: InodeId, attr: Option<Attributes>) {
         let now = self.stamp();
-        self.enter().evict(inode, attr, now.stamp, now.at);
+        self.enter().record_eviction(inode, attr, now.stamp, now.at);
     }
 
     /// Whether this client has changed any of these since `requested_at`.
@@ -294,11 +294,11 @@ impl SharedCache {
     pub(crate) fn attr(
         &self,
         inode: InodeId,
-        adjust: impl FnOnce(Attr, u64) -> Attr,
-    ) -> Option<(Attr, Duration)> {
-        let known = self.enter().attr(inode, self.now())?;
+        adjust: impl FnOnce(Attributes, u64) -> Attributes,
+    ) -> Option<(Attributes, Duration)> {
+        let known = self.enter().attributes(inode, self.now())?;
         let visible = adjust(known.attr, known.asked);
         // The file's newer local state may have been dropped meanwhile.
-        self.enter().is_current(&known).then_some((visible, known.left))
+        self.enter().is_latest(&known).then_some((visible, known.left))
     }
 }

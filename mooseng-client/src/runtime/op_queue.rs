@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Condvar};
-use mooseng_types::{Attr, FileKind, FileName, InodeId, NewObject, SetAttr};
+use mooseng_types::{Attributes, FileKind, FileName, InodeId, NewObject, SetAttr};
 use parking_lot::Mutex;
 
 use super::Ack;
@@ -115,9 +115,10 @@ impl SharedOpQueue {
         &self,
         parent: InodeId,
         name: &FileName,
-        (node, umasked): (&NewNode, u16),
+        node: &NewNode,
+        umasked: u16,
         open: Option<u64>,
-    ) -> Option<Attr> {
+    ) -> Option<Attributes> {
         if node.target.len() > TARGET_MAX {
             return None;
         }
@@ -131,7 +132,7 @@ impl SharedOpQueue {
         };
         self.change(|cache, changes, when| {
             let inode = changes.next_inode(when.asked.at)?;
-            let attr = cache.make_masked((parent, name), (&new, umasked), inode, when)?;
+            let attr = cache.make_masked(parent, name, &new, umasked, inode, when)?;
             // The masters apply the default ACL again, to the permissions that it has yielded here.
             let node = NewNode { mode: node.mode & !0o777 | attr.mode & 0o777, ..node.clone() };
             let kind = OpKind::Make { place: (parent, name.clone()), node, open };
@@ -166,14 +167,14 @@ impl SharedOpQueue {
 
     /// Sets attributes of a delegated directory or file locally. Returns the new attributes and the client's stamp of
     /// the change.
-    pub(crate) fn set(&self, inode: InodeId, change: SetAttr) -> Option<(Attr, u64)> {
+    pub(crate) fn set(&self, inode: InodeId, change: SetAttr) -> Option<(Attributes, u64)> {
         self.change(|cache, changes, when| {
             let is_file =
-                cache.attr(inode, when.asked.at).is_some_and(|known| known.attr.kind == FileKind::File);
+                cache.attributes(inode, when.asked.at).is_some_and(|known| known.attr.kind == FileKind::File);
             if is_file && !changes.may_set_file(when.asked.at) {
                 return None;
             }
-            let (attr, takes_rights_away) = cache.set_attributes(inode, &change, when)?;
+            let (attr, takes_rights_away) = cache.change_attributes(inode, &change, when)?;
             let op = DelegatedOp { inode, made: attr.ctime, what: OpKind::Set { change, takes_rights_away } };
             Some((op, (attr, when.asked.stamp)))
         })

@@ -48,7 +48,8 @@ impl RecallHandler {
         meta_cache: Arc<SharedCache>,
         opens: Arc<Mutex<OpenFiles>>,
         dirty_files: Arc<DirtyFileQueue>,
-        (commits, on_commit_due): (Arc<SharedCommits>, Wake),
+        commits: Arc<SharedCommits>,
+        on_commit_due: Wake,
         masters: &Arc<MasterClient>,
         channel: AckChannel,
     ) -> Self {

@@ -2,7 +2,7 @@
 
 use mooseng_protocol::pb::batch_change::Change;
 use mooseng_protocol::{convert, pb};
-use mooseng_types::{Attr, ClassId, FsError, InodeId, SetAttr, SetTime, TimeNs};
+use mooseng_types::{Attributes, ClassId, FsError, InodeId, SetAttr, SetTime, TimeNs};
 
 use super::messages;
 use super::reservations::HeldSlot;
@@ -30,7 +30,7 @@ pub(crate) struct SmallFile {
     pub(crate) inode: InodeId,
     pub(crate) content: SmallContent,
     /// The attributes that programs see.
-    pub(crate) visible: Attr,
+    pub(crate) visible: Attributes,
     /// Further attribute changes not yet sent to the masters.
     pub(crate) change: Option<SetAttr>,
     /// How often the file's handles had been fenced when the content was taken.
@@ -84,7 +84,10 @@ impl SmallFile {
     }
 
     /// Takes the answers to its entries. `None` if the batch ended before them.
-    pub(crate) fn result(&self, answers: &mut impl Iterator<Item = pb::BatchAnswer>) -> Option<Result<Attr>> {
+    pub(crate) fn result(
+        &self,
+        answers: &mut impl Iterator<Item = pb::BatchAnswer>,
+    ) -> Option<Result<Attributes>> {
         let written = answers.next()?;
         let set = self.attributes().and_then(|_| answers.next());
         Some(combined_result(self.inode, written, set))
@@ -96,7 +99,7 @@ pub(super) fn combined_result(
     inode: InodeId,
     written: pb::BatchAnswer,
     set: Option<pb::BatchAnswer>,
-) -> Result<Attr> {
+) -> Result<Attributes> {
     if written.refusal > 0 {
         return Err(FsError::from_code(written.refusal).into());
     }
@@ -104,5 +107,5 @@ pub(super) fn combined_result(
         tracing::warn!(%inode, refusal = %FsError::from_code(refused.refusal), "the masters refused the attributes of a new file; dropping them");
     }
     let last = set.filter(|set| set.refusal == 0).unwrap_or(written);
-    Ok(convert::attr(last.attr)?)
+    Ok(convert::attributes(last.attr)?)
 }

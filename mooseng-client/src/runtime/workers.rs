@@ -91,10 +91,10 @@ impl Drop for Workers {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Arc;
 
     use super::*;
-    use crate::lock;
+    use parking_lot::Mutex;
 
     #[test]
     fn close_drains_queue_and_rejects_later_jobs() {

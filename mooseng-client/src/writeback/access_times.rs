@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_types::{Attr, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{Attributes, InodeFlags, InodeId, TimeNs};
 
 /// How long reads are collected before they are sent together.
 const DELAY: Duration = Duration::from_secs(5);
@@ -30,13 +30,13 @@ pub(crate) struct AccessTimes {
 
 impl AccessTimes {
     /// Returns the access time that local programs see.
-    pub(crate) fn visible(&self, stored: &Attr) -> TimeNs {
+    pub(crate) fn visible(&self, stored: &Attributes) -> TimeNs {
         let pending = self.pending.get(&stored.inode).filter(|access| access.previous == stored.atime);
         pending.map_or(stored.atime, |access| access.atime)
     }
 
     /// Handles a read at the wall-clock time `wall`. Returns whether the access time changed.
-    pub(crate) fn read(&mut self, stored: &Attr, wall: TimeNs, now: Duration) -> bool {
+    pub(crate) fn read(&mut self, stored: &Attributes, wall: TimeNs, now: Duration) -> bool {
         let atime = self.visible(stored);
         let is_outdated = atime <= stored.mtime.max(stored.ctime) || atime.plus_ms(DAY_MS) <= wall;
         let has_room = self.pending.len() < PENDING_MAX || self.pending.contains_key(&stored.inode);
@@ -90,9 +90,9 @@ mod tests {
         TimeNs::default().plus_ms(ms)
     }
 
-    fn file() -> Attr {
+    fn file() -> Attributes {
         let new = NewObject { kind: FileKind::File, mode: 0o644, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
-        new.attr(FILE, (0, 0), time(1))
+        new.attributes(FILE, 0, 0, time(1))
     }
 
     #[test]
@@ -101,9 +101,13 @@ mod tests {
         assert!(!times.read(&file().with_flags(InodeFlags::IMMUTABLE), time(2), NOW));
         assert_eq!([2, 3].map(|ms| times.read(&file(), time(ms), NOW)), [true, false]);
         assert_eq!(times.visible(&file()), time(2));
-        assert!(times.read(&Attr { ctime: time(4), ..file() }, time(5), NOW));
+        assert!(times.read(&file().with(|it| it.ctime = time(4)), time(5), NOW));
         assert_eq!([4, 5].map(|ms| times.read(&file(), time(DAY_MS + ms), NOW)), [false, true]);
-        assert_eq!(times.visible(&Attr { atime: time(9), ..file() }), time(9), "another client has set it");
+        assert_eq!(
+            times.visible(&file().with(|it| it.atime = time(9))),
+            time(9),
+            "another client has set it"
+        );
     }
 
     #[test]
@@ -112,7 +116,7 @@ mod tests {
         times.read(&file(), time(2), NOW);
         assert_eq!([NOW, NOW + DELAY, NOW + DELAY].map(|now| times.take_due(now)), [false, true, false]);
         let sent = times.batch(FILE, 9)[0].1;
-        times.read(&Attr { mtime: time(3), ..file() }, time(4), NOW + DELAY);
+        times.read(&file().with(|it| it.mtime = time(3)), time(4), NOW + DELAY);
         times.stored(FILE, sent);
         assert!(times.take_due(NOW + 2 * DELAY));
         let later = Access { previous: time(2), atime: time(4) };

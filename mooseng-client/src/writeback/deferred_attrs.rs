@@ -4,7 +4,7 @@
 //! Other clients see a new file as it was created, without its data or these attributes, until it is first closed or
 //! synced.
 
-use mooseng_types::{Attr, SetAttr, SetTime, TimeNs};
+use mooseng_types::{Attributes, SetAttr, SetTime, TimeNs};
 
 /// A file's attribute changes that have not reached the masters.
 #[derive(Debug, Default)]
@@ -26,14 +26,14 @@ impl DeferredAttrs {
 
     /// Whether this change may be deferred. `stored` is the masters' state of the file; a change that revokes access
     /// under it must not wait.
-    pub(crate) fn may_defer(&self, change: &SetAttr, stored: &Attr) -> bool {
+    pub(crate) fn may_defer(&self, change: &SetAttr, stored: &Attributes) -> bool {
         self.is_new && change.size.is_none() && !change.reduces_access(stored)
     }
 
     /// Like `may_defer`, for a closed file whose content is queued. Its owner may also lose write permission, because
     /// other clients wait for the file.
-    pub(crate) fn may_defer_while_queued(&self, change: &SetAttr, stored: &Attr) -> bool {
-        self.may_defer(change, &Attr { mode: stored.mode & !0o200, ..*stored })
+    pub(crate) fn may_defer_while_queued(&self, change: &SetAttr, stored: &Attributes) -> bool {
+        self.may_defer(change, &stored.with(|it| it.mode = stored.mode & !0o200))
     }
 
     /// Adds a change. A time of "now" is resolved immediately.
@@ -80,12 +80,12 @@ impl DeferredAttrs {
     }
 
     /// Applies the pending changes to the masters' attributes, for local programs.
-    pub(crate) fn visible(&self, attr: Attr) -> Attr {
+    pub(crate) fn visible(&self, attr: Attributes) -> Attributes {
         if self.is_sent() {
             return attr;
         }
         let change = merged(self.sending.unwrap_or_default(), self.waiting);
-        Attr { ctime: attr.ctime.max(self.ctime), ..change.applied_to(attr, self.ctime) }
+        attr.with_change(&change, self.ctime).with(|it| it.ctime = attr.ctime.max(self.ctime))
     }
 }
 
@@ -118,8 +118,8 @@ mod tests {
         TimeNs::from_raw(raw)
     }
 
-    fn attr() -> Attr {
-        Attr {
+    fn attr() -> Attributes {
+        mooseng_types::Attr {
             inode: InodeId::from_raw(7),
             generation: 1,
             kind: FileKind::File,
@@ -136,11 +136,12 @@ mod tests {
             content_version: 0,
             bare: false,
         }
+        .into()
     }
 
     #[test]
     fn queued_file_defers_only_the_loss_of_its_owners_write_permission() {
-        let (file, shared) = (DeferredAttrs::created(), Attr { mode: 0o664, ..attr() });
+        let (file, shared) = (DeferredAttrs::created(), attr().with(|it| it.mode = 0o664));
         assert!(file.may_defer_while_queued(&mode(0o444), &attr()) && !file.may_defer(&mode(0o444), &attr()));
         assert!(!file.may_defer_while_queued(&mode(0o044), &attr()));
         assert!(!file.may_defer_while_queued(&mode(0o444), &shared));
@@ -192,13 +193,13 @@ mod tests {
     #[test]
     fn change_that_revokes_access_is_not_deferred() {
         let file = DeferredAttrs::created();
-        let open_to_group = Attr { mode: 0o640, ..attr() };
+        let open_to_group = attr().with(|it| it.mode = 0o640);
         let group = SetAttr { gid: Some(5), ..SetAttr::default() };
         let owner = SetAttr { uid: Some(5), ..SetAttr::default() };
         assert!(
             file.may_defer(&mode(0o755), &open_to_group) && !file.may_defer(&mode(0o600), &open_to_group)
         );
         assert!(file.may_defer(&group, &attr()) && !file.may_defer(&group, &open_to_group));
-        assert!(file.may_defer(&owner, &attr()) && !file.may_defer(&owner, &Attr { uid: 7, ..attr() }));
+        assert!(file.may_defer(&owner, &attr()) && !file.may_defer(&owner, &attr().with(|it| it.uid = 7)));
     }
 }

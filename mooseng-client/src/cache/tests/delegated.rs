@@ -193,11 +193,11 @@ fn create_inherits_only_a_cached_default_acl() {
     let acl = std::sync::Arc::new(Acl::parse(ACL).unwrap().unwrap());
     let before_change = test.stamp();
     change(&mut test, InodeFlags::DEFAULT_ACL);
-    test.cache.insert_acl((dir, AclKind::Default), acl.clone(), before_change, test.now);
+    test.cache.insert_acl(dir, AclKind::Default, acl.clone(), before_change, test.now);
     assert_eq!(make(&mut test, "f", HOUR_NS), None, "that reply may have shown an older ACL");
 
     let requested_at = test.stamp();
-    test.cache.insert_acl((dir, AclKind::Default), acl.clone(), requested_at, test.now);
+    test.cache.insert_acl(dir, AclKind::Default, acl.clone(), requested_at, test.now);
     let file = make(&mut test, "f", HOUR_NS).unwrap();
     assert_eq!((file.mode, test.cache.acl(file.inode, AclKind::Access, test.now)), (0o640, Some(acl)));
 

@@ -127,7 +127,8 @@ fn cached_inline_data_follows_a_punch() {
 #[test]
 fn search_joins_committed_and_dirty_data() {
     let attr = Cluster::new(1).attr();
-    let map = DataMap { attr, section: 0..100, data: vec![10..20, 30..40, 90..100], is_inline: false };
+    let map =
+        DataMap { attr: attr.into(), section: 0..100, data: vec![10..20, 30..40, 90..100], is_inline: false };
     let seek = |offset, whence| map.seek(&[20..30, 50..60, 200..300], offset, whence);
     assert_eq!([0, 25, 40, 60].map(|offset| seek(offset, Whence::Data)), [10, 25, 50, 90]);
     assert_eq!([0, 10, 55, 95].map(|offset| seek(offset, Whence::Hole)), [0, 40, 60, 100]);

@@ -51,7 +51,7 @@ impl Append {
     /// Acquires the leases of all chunks that the data will occupy. The first excludes other appenders; without the
     /// second, that chunk's content is unknown. A grant reports the current length; if it changed, other chunks may be
     /// needed.
-    fn acquire_leases(file: &mut File, (from, to): (u64, u64), now: Duration) -> Progress {
+    fn acquire_leases(file: &mut File, from: u64, to: u64, now: Duration) -> Progress {
         for index in chunk_extents(from, to - from).map(|extent| extent.index) {
             if let Some(lease) = file.leases.get_mut(&index).filter(|lease| lease.grant.is_some()) {
                 lease.appending_since.get_or_insert(now);
@@ -108,7 +108,7 @@ impl Operation for Append {
         {
             return Step::Done(Err(Loss::Unwritable(cause).into()));
         }
-        match Self::acquire_leases(file, (end - length, end), now) {
+        match Self::acquire_leases(file, end - length, end, now) {
             Progress::Ready if !self.has_located => {
                 self.has_located = true;
                 Step::Do(Action::Locate(file.locate_job(ChunkIndex::from_raw(0))))

@@ -15,10 +15,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::limits::FAILED_MAX;
-use mooseng_types::{ByteRanges, CHUNK_SIZE, ChunkCause, ChunkId, ChunkVersion, Code, ServerId};
+use mooseng_types::{Attributes, ByteRanges, CHUNK_SIZE, ChunkCause, ChunkId, ChunkVersion, Code, ServerId};
 
-pub(crate) use self::faults::Verdict;
-pub use self::space::ChainReport;
 use self::space::Shortage;
 use super::block_log::BlockLog;
 use super::failures::FailureHistory;
@@ -26,6 +24,9 @@ use crate::chunk::{Grant, Granted, Placement};
 use crate::file::erasure::patch::Patch;
 use crate::file::erasure::pieces::{Pieces, Writable};
 use crate::rpc::Timers;
+
+pub(crate) use self::faults::Verdict;
+pub use self::space::ChainReport;
 
 /// How long a new chunk is kept away from a server that failed it, across regions.
 const AVOIDED_FOR: Duration = Duration::from_secs(10);
@@ -275,7 +276,7 @@ impl WriteLease {
     }
 
     /// Applies a grant from the masters.
-    pub(crate) fn granted(&mut self, granted: Granted) -> GrantEffect {
+    pub(crate) fn granted(&mut self, granted: Granted<Attributes>) -> GrantEffect {
         let Granted { mut grant, valid_length, inline, fresh, below, .. } = granted;
         let continues = self.grant.as_ref().is_some_and(|last| {
             let (last, new) = (&last.chunk, &grant.chunk);

@@ -5,7 +5,7 @@
 //! therefore writes it, and that flush detects conflicts and reports errors.
 
 use mooseng_protocol::limits::PACKED_BYTES_MAX;
-use mooseng_types::{Attr, ChunkIndex, ClassId, INLINE_MAX};
+use mooseng_types::{Attr, Attributes, ChunkIndex, ClassId, INLINE_MAX};
 
 use super::buffer::Take;
 use crate::ClientError;
@@ -29,9 +29,9 @@ pub struct PackedJob {
 
 /// How the write-back of a small file's content has ended.
 #[derive(Debug, Clone)]
-pub enum SmallOutcome {
+pub enum SmallOutcome<A = Attr> {
     /// The masters have committed it, and replied with these attributes.
-    Saved(Attr),
+    Saved(A),
     /// The masters have refused it, or have not replied.
     Failed(ClientError),
     /// The masters have not applied it and never will.
@@ -73,7 +73,7 @@ impl File {
     }
 
     /// Applies the outcome of a packed write. Unless it was saved, the data is dirty again.
-    pub fn end_packed(&mut self, job: PackedJob, outcome: SmallOutcome, at: EventTime) {
+    pub(crate) fn finish_packed(&mut self, job: PackedJob, outcome: SmallOutcome<Attributes>, at: EventTime) {
         match outcome {
             SmallOutcome::Saved(attr) => {
                 self.buffer.finish(&job.piece);

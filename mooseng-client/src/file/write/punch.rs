@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, TimeNs};
+use mooseng_types::{Attributes, TimeNs};
 
 use super::buffer::PIECE_SIZE;
 use super::flush::gave_up;
@@ -129,9 +129,9 @@ impl Operation for Punch {
 
 impl File {
     /// Applies the masters' reply to the request that followed [`PauseWrites`], which made `hole` a hole.
-    pub fn fallocated(
+    pub(crate) fn apply_fallocate(
         &mut self,
-        result: Result<Attr, ClientError>,
+        result: Result<Attributes, ClientError>,
         hole: Range<u64>,
         at: EventTime,
     ) -> Result<(), ClientError> {

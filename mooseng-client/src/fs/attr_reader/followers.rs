@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{Attr, FileName, FsError, InodeId};
+use mooseng_types::{Attributes, FileName, FsError, InodeId};
 
 use super::AttrReader;
 use crate::Result;
@@ -26,12 +26,13 @@ impl AttrReader {
         &self,
         parent: InodeId,
         name: &FileName,
-    ) -> Result<Option<(Attr, Duration)>> {
+    ) -> Result<Option<(Attributes, Duration)>> {
         if !self.may_ask_follower(parent) {
             return Ok(None);
         }
         let requested_at = self.meta_cache.stamp();
-        if self.meta_cache.enter().lookup(parent, name.as_bytes(), requested_at.at) != LookupResult::Unknown {
+        if self.meta_cache.enter().resolve(parent, name.as_bytes(), requested_at.at) != LookupResult::Unknown
+        {
             return Ok(None);
         }
         match self.accept(parent, self.masters.follower_lookup(parent, name)?, requested_at) {
@@ -43,7 +44,7 @@ impl AttrReader {
     }
 
     /// Returns an object's attributes, and how long the kernel may cache them.
-    pub(crate) fn follower_getattr(&self, inode: InodeId) -> Result<Option<(Attr, Duration)>> {
+    pub(crate) fn follower_getattr(&self, inode: InodeId) -> Result<Option<(Attributes, Duration)>> {
         if !self.masters.has_weak_level() || self.inodes.cached_attr(inode).is_some() {
             return Ok(None);
         }
@@ -71,7 +72,7 @@ impl AttrReader {
     }
 
     /// Returns this client's own view of an object if it has one, and otherwise the attributes from a follower.
-    pub(crate) fn newest(&self, attr: Attr) -> Attr {
+    pub(crate) fn newest(&self, attr: Attributes) -> Attributes {
         self.inodes
             .loaded_attr(attr.inode)
             .or_else(|| Some(self.inodes.cached_attr(attr.inode)?.0))
@@ -100,10 +101,10 @@ impl AttrReader {
     /// Returns the attributes to report and their remaining lifetime; `None` if only the leader can tell.
     fn unless_newer_here(
         &self,
-        attr: Attr,
+        attr: Attributes,
         until: Duration,
         requested_at: RequestStamp,
-    ) -> Option<(Attr, Duration)> {
+    ) -> Option<(Attributes, Duration)> {
         let is_stale = self.inodes.get(attr.inode).is_some()
             || self.meta_cache.is_any_changed_since(&[attr.inode], requested_at);
         (!is_stale).then(|| (self.newest(attr), until.saturating_sub(self.meta_cache.now())))

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, Export, FileName, InodeId, SetAttr};
+use mooseng_types::{Attr, Attributes, Export, FileName, InodeId, SetAttr};
 
 use crate::Result;
 use crate::fs::Client;
@@ -27,11 +27,8 @@ impl Client {
 
     /// Up to `entries_max` entries of a directory after `cookie` (0: from the start); with attributes if `plus`.
     pub fn readdir(&self, inode: InodeId, cookie: u64, entries_max: u32, plus: bool) -> Result<DirPage> {
-        let mut page = self.call(|| self.dirs.readdir(self.rooted(inode), cookie, entries_max, plus))?;
-        for entry in &mut page.entries {
-            entry.attr = entry.attr.map(|attr| self.exported(attr));
-        }
-        Ok(page)
+        let page = self.call(|| self.dirs.readdir(self.rooted(inode), cookie, entries_max, plus))?;
+        Ok(page.map(|attr| self.exported(attr)))
     }
 
     /// Creates a directory, link, device, pipe, socket, or a regular file without opening it.
@@ -253,8 +250,8 @@ impl Client {
     }
 
     /// Returns attributes as a public method returns them.
-    fn exported(&self, attr: Attr) -> Attr {
-        if self.reports_extra.load(Ordering::Relaxed) { attr } else { attr.without_extra() }
+    fn exported(&self, attr: Attributes) -> Attr {
+        Attr::from(if self.reports_extra.load(Ordering::Relaxed) { attr } else { attr.without_extra() })
     }
 
     fn rooted(&self, inode: InodeId) -> InodeId {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mooseng_types::InodeId;
+use mooseng_types::{Attributes, InodeId};
 
 use super::ClosedFiles;
 use crate::Result;
@@ -159,7 +159,7 @@ impl ContentHost for ClosedFiles {
         inode.map(|inode| self.small_files.refresh_content(&inode, file)).is_some()
     }
 
-    fn end(&self, file: SmallFile, outcome: SmallOutcome, begun: RequestStamp) {
+    fn end(&self, file: SmallFile, outcome: SmallOutcome<Attributes>, begun: RequestStamp) {
         let id = file.inode;
         let Some(inode) = self.inodes.get(id) else { return self.finish_content(id) };
         self.small_files.end_content(&inode, file, outcome, begun);

@@ -1,7 +1,7 @@
 //! Locates an object that is known only by its number, as a file handle gives it.
 
 use mooseng_protocol::limits::LISTING_MAX;
-use mooseng_types::{Attr, FileKind, FsError, InodeId};
+use mooseng_types::{Attributes, FileKind, FsError, InodeId};
 
 use super::Directories;
 use crate::{Result, interrupt};
@@ -16,7 +16,7 @@ impl Directories {
     }
 
     /// Whether an object is `root` or has a name below it.
-    pub(crate) fn is_within(&self, object: &Attr, root: InodeId) -> Result<bool> {
+    pub(crate) fn is_within(&self, object: &Attributes, root: InodeId) -> Result<bool> {
         if root == InodeId::ROOT {
             return Ok(true);
         }

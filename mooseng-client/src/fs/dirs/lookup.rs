@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_types::{Attr, FileName, FsError, InodeId};
+use mooseng_types::{Attributes, FileName, FsError, InodeId};
 
 use super::Directories;
 use crate::cache::prefetch::Wanted;
@@ -15,7 +15,7 @@ const SERIES_WINDOW: Duration = Duration::from_secs(1);
 
 impl Directories {
     /// Implements [`Client::lookup`](crate::Client::lookup).
-    pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
+    pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<Attributes> {
         let requested_at = self.meta_cache.stamp();
         let found = self.masters.lookup(parent, name);
         let now = self.meta_cache.stamp();
@@ -39,12 +39,12 @@ impl Directories {
     }
 
     /// Implements [`Client::lookup_cached`](crate::Client::lookup_cached).
-    pub(crate) fn lookup_cached(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
+    pub(crate) fn lookup_cached(&self, parent: InodeId, name: &FileName) -> Result<(Attributes, Duration)> {
         self.attrs.follower_lookup(parent, name)?.map_or_else(|| self.lookup_current(parent, name), Ok)
     }
 
     /// Like `lookup_cached`, but never from a follower.
-    pub(crate) fn lookup_current(&self, parent: InodeId, name: &FileName) -> Result<(Attr, Duration)> {
+    pub(crate) fn lookup_current(&self, parent: InodeId, name: &FileName) -> Result<(Attributes, Duration)> {
         if let Some(cached) = self.cached_lookup(parent, name) {
             self.dir_prefetch.lock().hit(parent);
             return cached;
@@ -87,8 +87,8 @@ impl Directories {
         self.dir_prefetch.lock().wanted(parent, names, now)
     }
 
-    fn cached_lookup(&self, parent: InodeId, name: &FileName) -> Option<Result<(Attr, Duration)>> {
-        let lookup = self.meta_cache.enter().lookup(parent, name.as_bytes(), self.meta_cache.now());
+    fn cached_lookup(&self, parent: InodeId, name: &FileName) -> Option<Result<(Attributes, Duration)>> {
+        let lookup = self.meta_cache.enter().resolve(parent, name.as_bytes(), self.meta_cache.now());
         match lookup {
             LookupResult::Found(cached) => {
                 // Files that are open here may have been written to.

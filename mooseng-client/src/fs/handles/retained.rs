@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
+use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeId};
 
 use super::Handles;
 use crate::Result;
@@ -17,7 +17,7 @@ const TRIES: u32 = 8;
 
 impl Handles {
     /// Like [`Client::lookup`](crate::Client::lookup). Anything but a directory that it finds remains usable without its last name.
-    pub(crate) fn lookup_and_retain(&self, parent: InodeId, name: &FileName) -> Result<Attr> {
+    pub(crate) fn lookup_and_retain(&self, parent: InodeId, name: &FileName) -> Result<Attributes> {
         let mut attr = self.dirs.lookup(parent, name)?;
         for _ in 0..TRIES {
             match (attr.kind != FileKind::Directory).then(|| self.retain(attr.inode)) {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use mooseng_types::{Attr, FsError, InodeId};
+use mooseng_types::{Attributes, FsError, InodeId};
 
 use super::Handles;
 use crate::Result;
@@ -17,9 +17,10 @@ impl Handles {
     pub(crate) fn create_unnamed(
         &self,
         parent: InodeId,
-        (node, umask): (&NewNode, u16),
+        node: &NewNode,
+        umask: u16,
         is_linkable: bool,
-    ) -> Result<(Attr, Arc<OpenFile>)> {
+    ) -> Result<(Attributes, Arc<OpenFile>)> {
         let _change = self.admission.writable()?;
         let (node, umasked) = self.admission.new_node(node, umask);
         for _ in 0..CREATE_TRIES {
@@ -28,7 +29,7 @@ impl Handles {
                 (opens.lists(), opens.begin_create())
             };
             let requested_at = self.meta_cache.stamp();
-            let created = self.masters.create_unnamed(parent, (&node, umasked), is_linkable, number);
+            let created = self.masters.create_unnamed(parent, &node, umasked, is_linkable, number);
             let mut opens = self.inodes.opens();
             opens.end_create(number, created.as_ref().ok().map(|created| created.attr.inode));
             let created = created?;

@@ -145,19 +145,20 @@ impl Control {
             (Arc::clone(&client.meta_cache), Arc::clone(&client.queues.dirty_files));
         let due = events.clone();
         let on_commit_due: Wake = Arc::new(move || due.push(Event::CommitDue));
-        let commits = (Arc::clone(&client.queues.deferred_commits), on_commit_due);
+        let commits = Arc::clone(&client.queues.deferred_commits);
         let recalls = RecallHandler::new(
             meta_cache,
             client.inodes.shared_opens(),
             dirty_files,
             commits,
+            on_commit_due,
             &masters,
             channel.clone(),
         );
         let write_recalls = client.queues.write_recalls.handler(channel.clone());
         let locks = Arc::clone(&client.locks);
         self.connecting = client.queues.connectors.try_submit(move || {
-            let mux = connect(&address, &masters, &events, (recalls, write_recalls, locks), &channel);
+            let mux = connect(&address, &masters, &events, recalls, write_recalls, locks, &channel);
             events.must_push(Event::Connected(address, mux));
         });
     }
@@ -167,7 +168,9 @@ fn connect(
     address: &str,
     masters: &Arc<MasterClient>,
     events: &Events,
-    (recalls, mut write_recalls, locks): (RecallHandler, WriteRecallHandler, Arc<LockService>),
+    recalls: RecallHandler,
+    mut write_recalls: WriteRecallHandler,
+    locks: Arc<LockService>,
     channel: &AckChannel,
 ) -> Attempted {
     let (events, watch) = (events.clone(), Arc::clone(masters.watch()));

@@ -1,6 +1,6 @@
 //! Secures the content of a file before it replaces another, or gets its first name.
 
-use mooseng_types::{Attr, FileName, FsError, InodeFlags, InodeId};
+use mooseng_types::{Attributes, FileName, FsError, InodeFlags, InodeId};
 
 use super::Names;
 use crate::Result;
@@ -9,7 +9,7 @@ use crate::types::RenameMode;
 impl Names {
     /// Before an unnamed file gets its name, commits its content and attributes, and fails if it has lost data.
     pub(super) fn complete_unnamed(&self, inode: InodeId) -> Result<()> {
-        let is_unnamed = |attr: Attr| attr.flags().has(InodeFlags::LINKABLE);
+        let is_unnamed = |attr: Attributes| attr.flags().has(InodeFlags::LINKABLE);
         let loaded = self.inodes.get(inode).filter(|file| file.lock().visible().is_some_and(is_unnamed));
         let Some(file) = loaded else { return Ok(()) };
         file.lock().attrs.publish();

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mooseng_protocol::pb;
-use mooseng_types::{Acl, AclKind, FsError, InodeFlags, InodeId};
+use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags, InodeId};
 
 use super::MasterClient;
 use super::names::attr_reply;
@@ -10,7 +10,7 @@ use crate::cache::AttrReply;
 use crate::{ClientError, Result};
 
 /// Converts the reply to a request that masters of an earlier release do not know.
-fn changed(reply: Result<pb::AttrReply>) -> Result<AttrReply> {
+fn changed(reply: Result<pb::AttrReply>) -> Result<AttrReply<Attributes>> {
     match reply {
         Ok(reply) => Ok(attr_reply(&reply)?),
         Err(ClientError::Rejected { .. }) => Err(FsError::NotSupported.into()),
@@ -21,10 +21,11 @@ fn changed(reply: Result<pb::AttrReply>) -> Result<AttrReply> {
 impl MasterClient {
     pub(crate) fn set_acl(
         &self,
-        (inode, kind): (InodeId, AclKind),
+        inode: InodeId,
+        kind: AclKind,
         acl: Option<&Acl>,
         clear_set_gid: bool,
-    ) -> Result<AttrReply> {
+    ) -> Result<AttrReply<Attributes>> {
         let value = Bytes::from(acl.map(Acl::encode).unwrap_or_default());
         changed(self.mutate("set an ACL", |meta| pb::SetAclRequest {
             meta: Some(meta),
@@ -35,7 +36,7 @@ impl MasterClient {
         }))
     }
 
-    pub(crate) fn set_flags(&self, inode: InodeId, flags: InodeFlags) -> Result<AttrReply> {
+    pub(crate) fn set_flags(&self, inode: InodeId, flags: InodeFlags) -> Result<AttrReply<Attributes>> {
         changed(self.mutate("set flags", |meta| pb::SetFlagsRequest {
             meta: Some(meta),
             inode: inode.raw(),

@@ -131,7 +131,7 @@ impl MasterClient {
                 Err(error) => error,
             };
             let had_stalled = retry.has_stalled();
-            let next = self.watch.failed(&mut retry, &view, &error, reused, (now, self.entropy.next_u64()));
+            let next = self.watch.failed(&mut retry, &view, &error, reused, now, self.entropy.next_u64());
             if retry.has_stalled() && !had_stalled {
                 tracing::warn!(what, %error, cell = self.cell().id.raw(), "waiting for the masters");
             }
@@ -242,7 +242,7 @@ impl MasterClient {
     pub(crate) fn close_idle_connections(&self, now: Duration) {
         let timers = self.timers();
         let kept = if timers.is_wan() { WARM_CONNECTIONS } else { 1 };
-        self.pool.expire(now, timers.idle_connection(), (&self.watch.view().leader, kept));
+        self.pool.expire(now, timers.idle_connection(), &self.watch.view().leader, kept);
     }
 
     /// Opens connections to the leader, so that no program waits for their handshakes.

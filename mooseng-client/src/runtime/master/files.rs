@@ -5,7 +5,7 @@ use std::ops::Range;
 use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change;
-use mooseng_types::{Attr, ChunkIndex, InodeId, SetAttr, TimeNs};
+use mooseng_types::{Attributes, ChunkIndex, InodeId, SetAttr, TimeNs};
 
 use super::{Limits, MasterClient};
 use crate::Result;
@@ -17,13 +17,13 @@ use crate::runtime::small_file::{SmallFile, combined_result};
 use crate::writeback::OpQueue;
 
 impl MasterClient {
-    pub(crate) fn open(&self, inode: InodeId, number: u64) -> Result<Opened> {
+    pub(crate) fn open(&self, inode: InodeId, number: u64) -> Result<Opened<Attributes>> {
         let reply = self.query_about(inode, "open", |session| pb::OpenRequest {
             session,
             inode: inode.raw(),
             number,
         })?;
-        Ok(messages::opened(reply)?)
+        Ok(messages::parse_open(reply)?)
     }
 
     pub(crate) fn release(&self, inodes: &[InodeId], number: u64) -> Result<()> {
@@ -35,9 +35,13 @@ impl MasterClient {
         Ok(())
     }
 
-    pub(crate) fn locate(&self, inode: InodeId, job: &LocateJob) -> Result<(Opened, Vec<Located>)> {
+    pub(crate) fn locate(
+        &self,
+        inode: InodeId,
+        job: &LocateJob,
+    ) -> Result<(Opened<Attributes>, Vec<Located>)> {
         let reply = self.query("locate", |session| messages::locate(session, inode, job))?;
-        Ok(messages::located(reply)?)
+        Ok(messages::parse_locate(reply)?)
     }
 
     pub(crate) fn grant_write(
@@ -46,7 +50,7 @@ impl MasterClient {
         index: ChunkIndex,
         params: &GrantParams,
         report: &ChainReport,
-    ) -> Result<Granted> {
+    ) -> Result<Granted<Attributes>> {
         self.flush_ops()?;
         // If no written data is at risk, the file's core does the waiting, which frees the thread between attempts.
         let timers = self.timers();
@@ -61,13 +65,13 @@ impl MasterClient {
         let request = |meta| messages::with_chain_report(messages::grant(meta, inode, index, params), report);
         let reply = self.numbered_within(limit, Kind::Bound, "grant a write lease", request)?;
         messages::check_space(&reply, report)?;
-        Ok(messages::granted(reply)?)
+        Ok(messages::parse_grant(reply)?)
     }
 
-    pub(crate) fn commit_write(&self, inode: InodeId, commit: &CommitJob) -> Result<Attr> {
+    pub(crate) fn commit_write(&self, inode: InodeId, commit: &CommitJob) -> Result<Attributes> {
         let reply =
             self.mutate_bound("commit a write", |meta| messages::sparse::commit(meta, inode, commit))?;
-        Ok(convert::attr(reply.attr)?)
+        Ok(convert::attributes(reply.attr)?)
     }
 
     /// Writes to an inline file and optionally changes its attributes. `expected` is the content version that the write
@@ -78,12 +82,12 @@ impl MasterClient {
         job: &InlineJob,
         change: Option<SetAttr>,
         expected: impl Fn() -> Option<u64>,
-    ) -> Result<Attr> {
+    ) -> Result<Attributes> {
         let what = "write a small file";
         let request = |meta| messages::guarded_write_inline(meta, inode, job, expected(), self.clock.wall());
         let Some(change) = change else {
             let reply = self.mutate_bound(what, request)?;
-            return Ok(convert::attr(reply.attr)?);
+            return Ok(convert::attributes(reply.attr)?);
         };
         let changes = |meta| {
             let write = Change::WriteInline(request(meta));
@@ -102,7 +106,7 @@ impl MasterClient {
     pub(crate) fn save_small<'a>(
         &self,
         files: impl Iterator<Item = &'a SmallFile> + Clone,
-    ) -> Result<Vec<Result<Attr>>> {
+    ) -> Result<Vec<Result<Attributes>>> {
         // A retry under another session is safe: it is refused if another client has written meanwhile.
         let reply = self.mutate("save small files", |meta| pb::BatchRequest {
             meta: Some(meta),
@@ -120,7 +124,7 @@ impl MasterClient {
         commit: &CommitJob,
         timestamp: TimeNs,
         change: Option<SetAttr>,
-    ) -> Result<Attr> {
+    ) -> Result<Attributes> {
         let late = |change| pb::BatchChange {
             change: Some(change),
             made_ns: Some(timestamp.raw()),
@@ -152,7 +156,7 @@ impl MasterClient {
         range: &Range<u64>,
         keep_size: bool,
         punch: bool,
-    ) -> Result<Attr> {
+    ) -> Result<Attributes> {
         let (inode, offset, length) = (inode.raw(), range.start, range.end - range.start);
         let reply = self.mutate("fallocate", |meta| pb::FallocateRequest {
             meta: Some(meta),
@@ -162,7 +166,7 @@ impl MasterClient {
             keep_size,
             punch,
         })?;
-        Ok(convert::attr(reply.attr)?)
+        Ok(convert::attributes(reply.attr)?)
     }
 
     pub(crate) fn map_data(&self, inode: InodeId, offset: u64) -> Result<DataMap> {

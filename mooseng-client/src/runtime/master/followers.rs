@@ -9,7 +9,7 @@ use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb::follower_read_request::Query;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::{convert, pb};
-use mooseng_types::{Attr, Consistency, FileName, FormatVersion, FsError, InodeId};
+use mooseng_types::{Attributes, Consistency, FileName, FormatVersion, FsError, InodeId};
 use prost::Message;
 
 use super::MasterClient;
@@ -30,15 +30,15 @@ pub(crate) struct FollowerAnswer<T> {
 pub(crate) type FollowerRead<T> = Result<Option<FollowerAnswer<T>>>;
 
 impl MasterClient {
-    pub(crate) fn follower_lookup(&self, parent: InodeId, name: &FileName) -> FollowerRead<Attr> {
+    pub(crate) fn follower_lookup(&self, parent: InodeId, name: &FileName) -> FollowerRead<Attributes> {
         let name = Bytes::copy_from_slice(name.as_bytes());
         let query = Query::Lookup(pb::LookupRequest { parent: parent.raw(), name, ..Default::default() });
-        self.follower_read(&query, |reply: pb::AttrReply| convert::attr(reply.attr))
+        self.follower_read(&query, |reply: pb::AttrReply| convert::attributes(reply.attr))
     }
 
-    pub(crate) fn follower_get_attr(&self, inode: InodeId) -> FollowerRead<Attr> {
+    pub(crate) fn follower_get_attr(&self, inode: InodeId) -> FollowerRead<Attributes> {
         let query = Query::GetAttr(pb::GetAttrRequest { inode: inode.raw(), ..Default::default() });
-        self.follower_read(&query, |reply: pb::AttrReply| convert::attr(reply.attr))
+        self.follower_read(&query, |reply: pb::AttrReply| convert::attributes(reply.attr))
     }
 
     pub(crate) fn follower_readdir(
@@ -47,7 +47,7 @@ impl MasterClient {
         cookie: u64,
         entries_max: u32,
         plus: bool,
-    ) -> FollowerRead<DirPage> {
+    ) -> FollowerRead<DirPage<Attributes>> {
         let request =
             pb::ReaddirRequest { inode: inode.raw(), cookie, entries_max, plus, ..Default::default() };
         self.follower_read(&Query::Readdir(request), dir_page)

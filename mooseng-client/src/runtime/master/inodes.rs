@@ -1,7 +1,7 @@
 //! The requests for unnamed files, whiteouts, access times, parents and rounds.
 
 use mooseng_protocol::pb;
-use mooseng_types::{FileName, FsError, InodeId};
+use mooseng_types::{Attributes, FileName, FsError, InodeId};
 
 use super::MasterClient;
 use super::names::attr_reply;
@@ -29,10 +29,11 @@ impl MasterClient {
     pub(crate) fn create_unnamed(
         &self,
         parent: InodeId,
-        (node, umasked): (&NewNode, u16),
+        node: &NewNode,
+        umasked: u16,
         linkable: bool,
         open_number: u64,
-    ) -> Result<AttrReply> {
+    ) -> Result<AttrReply<Attributes>> {
         let reply = self.mutate("create an unnamed file", |meta| pb::CreateUnnamedRequest {
             meta: Some(meta),
             parent: parent.raw(),
@@ -54,7 +55,7 @@ impl MasterClient {
         mode: RenameMode,
         owner: Caller,
         remover: Option<u32>,
-    ) -> Result<Option<PostOpAttrs>> {
+    ) -> Result<Option<PostOpAttrs<Attributes>>> {
         let [from, to] = [from, to].map(|(directory, name)| (directory, name.clone()));
         let reply = self.mutate("rename", |meta| pb::WhiteoutRequest {
             meta: Some(meta),

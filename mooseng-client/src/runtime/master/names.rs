@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::{convert, pb};
-use mooseng_types::{Attr, FileKind, FileName, InodeId, SetAttr};
+use mooseng_types::{Attributes, FileKind, FileName, InodeId, SetAttr};
 
 use super::MasterClient;
 use crate::Result;
@@ -22,7 +22,7 @@ fn bytes(name: &[u8]) -> Bytes {
 impl MasterClient {
     /// Looks up a name. Also returns whether the directory is leased, so that the masters will report changes to its
     /// entries.
-    pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(AttrReply, bool)> {
+    pub(crate) fn lookup(&self, parent: InodeId, name: &FileName) -> Result<(AttrReply<Attributes>, bool)> {
         let outdated = self.flush_ops_in(parent)?;
         let (parent, name) = (parent.raw(), bytes(name.as_bytes()));
         let content = self.contents.lock().wanted() > 0;
@@ -37,12 +37,12 @@ impl MasterClient {
 
     fn keep_contents(&self, contents: impl IntoIterator<Item = pb::LocateReply>) -> Result<()> {
         for content in contents {
-            self.contents.lock().keep(messages::located(content)?, self.clock.monotonic());
+            self.contents.lock().keep(messages::parse_locate(content)?, self.clock.monotonic());
         }
         Ok(())
     }
 
-    pub(crate) fn get_attr(&self, inode: InodeId) -> Result<AttrReply> {
+    pub(crate) fn get_attr(&self, inode: InodeId) -> Result<AttrReply<Attributes>> {
         let reply = self.query_about(inode, "getattr", |session| pb::GetAttrRequest {
             inode: inode.raw(),
             session,
@@ -53,12 +53,12 @@ impl MasterClient {
 
     /// Gets the attributes of a file or directory and requests a delegation for it. Does not flush delegated operations
     /// first.
-    pub(crate) fn get_attr_delegated(&self, object: InodeId) -> Result<AttrReply> {
+    pub(crate) fn get_attr_delegated(&self, object: InodeId) -> Result<AttrReply<Attributes>> {
         let request = |session| pb::GetAttrRequest { inode: object.raw(), session, delegate: true };
         Ok(attr_reply(&self.query_now("getattr", request)?)?)
     }
 
-    pub(crate) fn set_attr(&self, inode: InodeId, change: SetAttr) -> Result<AttrReply> {
+    pub(crate) fn set_attr(&self, inode: InodeId, change: SetAttr) -> Result<AttrReply<Attributes>> {
         let set = || self.mutate("setattr", |meta| pb::SetAttrRequest::new(meta, inode, change));
         let reply = Self::passing(Needs::Object(inode), set)?;
         Ok(attr_reply(&reply)?)
@@ -71,7 +71,7 @@ impl MasterClient {
         node: &NewNode,
         open: Option<u64>,
         umasked: u16,
-    ) -> Result<(AttrReply, Option<PostOpAttrs>)> {
+    ) -> Result<(AttrReply<Attributes>, Option<PostOpAttrs<Attributes>>)> {
         let request = create(parent, name, node, open, self.op_queue.is_on());
         let request = pb::CreateRequest { umasked: umasked.into(), ..request };
         let create =
@@ -95,7 +95,7 @@ impl MasterClient {
         inode: InodeId,
         parent: InodeId,
         name: &FileName,
-    ) -> Result<(AttrReply, Option<PostOpAttrs>)> {
+    ) -> Result<(AttrReply<Attributes>, Option<PostOpAttrs<Attributes>>)> {
         let reply = self.mutate("link", |meta| pb::LinkRequest {
             meta: Some(meta),
             inode: inode.raw(),
@@ -110,7 +110,7 @@ impl MasterClient {
         parent: InodeId,
         name: &FileName,
         remover: Option<u32>,
-    ) -> Result<Option<PostOpAttrs>> {
+    ) -> Result<Option<PostOpAttrs<Attributes>>> {
         let (place, delegate_names) = ((parent, name.clone()), self.op_queue.is_on());
         self.post_op_attrs(self.mutate("unlink", |meta| pb::UnlinkRequest {
             remover,
@@ -123,7 +123,7 @@ impl MasterClient {
         parent: InodeId,
         name: &FileName,
         remover: Option<u32>,
-    ) -> Result<Option<PostOpAttrs>> {
+    ) -> Result<Option<PostOpAttrs<Attributes>>> {
         let (place, delegate_names) = ((parent, name.clone()), self.op_queue.is_on());
         self.post_op_attrs(self.mutate("rmdir", |meta| pb::RmdirRequest {
             remover,
@@ -137,7 +137,7 @@ impl MasterClient {
         to: (InodeId, &FileName),
         mode: RenameMode,
         remover: Option<u32>,
-    ) -> Result<Option<PostOpAttrs>> {
+    ) -> Result<Option<PostOpAttrs<Attributes>>> {
         let [from, to] = [from, to].map(|(directory, name)| (directory, name.clone()));
         let delegate_names = self.op_queue.is_on();
         self.post_op_attrs(self.mutate("rename", |meta| pb::RenameRequest {
@@ -146,7 +146,7 @@ impl MasterClient {
         })?)
     }
 
-    pub(super) fn post_op_attrs(&self, reply: pb::NamesReply) -> Result<Option<PostOpAttrs>> {
+    pub(super) fn post_op_attrs(&self, reply: pb::NamesReply) -> Result<Option<PostOpAttrs<Attributes>>> {
         if reply.names_delegated {
             self.op_queue.permitted();
         }
@@ -160,7 +160,7 @@ impl MasterClient {
         cookie: u64,
         entries_max: u32,
         plus: bool,
-    ) -> Result<DirPage> {
+    ) -> Result<DirPage<Attributes>> {
         let inode = inode.raw();
         let contents_max = self.contents.lock().wanted();
         let mut reply = self.query("readdir", |session| pb::ReaddirRequest {
@@ -222,30 +222,32 @@ impl MasterClient {
     }
 }
 
-pub(super) fn attr_reply(reply: &pb::AttrReply) -> std::result::Result<AttrReply, BadMessage> {
-    Ok(AttrReply { attr: convert::attr(reply.attr)?, leased: reply.leased, delegated: reply.delegated })
+pub(super) fn attr_reply(reply: &pb::AttrReply) -> std::result::Result<AttrReply<Attributes>, BadMessage> {
+    Ok(AttrReply { attr: convert::attributes(reply.attr)?, leased: reply.leased, delegated: reply.delegated })
 }
 
 /// Returns the post-operation attributes of the directories. Masters of an earlier release do not send them.
-fn post_op(directories: Option<pb::Directories>) -> std::result::Result<Option<PostOpAttrs>, BadMessage> {
+fn post_op(
+    directories: Option<pb::Directories>,
+) -> std::result::Result<Option<PostOpAttrs<Attributes>>, BadMessage> {
     let Some(pb::Directories { attrs, others, .. }) = directories else { return Ok(None) };
-    let attrs = attrs.into_iter().map(Attr::try_from).collect::<std::result::Result<_, _>>()?;
+    let attrs = attrs.into_iter().map(Attributes::try_from).collect::<std::result::Result<_, _>>()?;
     let others = others.into_iter().map(InodeId::from_raw).collect();
     Ok(Some(PostOpAttrs { attrs, others, delegated: false }))
 }
 
 /// Converts a page of a listing.
-pub(super) fn dir_page(reply: pb::ReaddirReply) -> std::result::Result<DirPage, BadMessage> {
+pub(super) fn dir_page(reply: pb::ReaddirReply) -> std::result::Result<DirPage<Attributes>, BadMessage> {
     let entries = reply.entries.into_iter().map(dir_entry).collect::<std::result::Result<_, _>>()?;
     Ok(DirPage { entries, end: reply.end, parent: InodeId::from_raw(reply.parent), leased: reply.leased })
 }
 
-fn dir_entry(entry: pb::DirEntry) -> std::result::Result<DirEntry, BadMessage> {
+fn dir_entry(entry: pb::DirEntry) -> std::result::Result<DirEntry<Attributes>, BadMessage> {
     Ok(DirEntry {
         inode: InodeId::from_raw(entry.inode),
         kind: convert::kind(entry.kind)?,
         cookie: entry.cookie,
-        attr: entry.attr.map(Attr::try_from).transpose()?,
+        attr: entry.attr.map(Attributes::try_from).transpose()?,
         leased: entry.leased,
         name: entry.name,
     })

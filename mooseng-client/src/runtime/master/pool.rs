@@ -178,7 +178,7 @@ impl<C> Pool<C> {
     }
 
     /// Drops the connections that have been idle for `timeout`, except the `kept` newest ones to the `leader`.
-    pub(super) fn expire(&self, now: Duration, timeout: Duration, (leader, kept): (&str, usize)) {
+    pub(super) fn expire(&self, now: Duration, timeout: Duration, leader: &str, kept: usize) {
         let mut state = self.state.lock();
         state.refused.take_if(|(_, until)| now >= *until + timeout);
         let mut newer = state.idle.iter().filter(|it| *it.address == *leader).count();
@@ -287,12 +287,12 @@ mod tests {
             assert_eq!(idle().len(), 10);
             assert!(matches!(acquire(&pool, 9, || false), Ok(Acquired::Idle(9) | Acquired::Rested(9))));
             pool.put("m".into(), 9);
-            pool.expire(Duration::from_secs(second), TIMEOUT, ("m", 0));
+            pool.expire(Duration::from_secs(second), TIMEOUT, "m", 0);
         }
         assert_eq!(idle(), [9]);
-        pool.expire(9 * TIMEOUT, TIMEOUT, ("m", 1));
+        pool.expire(9 * TIMEOUT, TIMEOUT, "m", 1);
         assert_eq!(idle(), [9]);
-        pool.expire(9 * TIMEOUT, TIMEOUT, ("other", 1));
+        pool.expire(9 * TIMEOUT, TIMEOUT, "other", 1);
         assert!(idle().is_empty());
     }
 }

@@ -145,9 +145,10 @@ impl Watch {
         view: &LeaderView,
         error: &CallError,
         reused: bool,
-        at: (Duration, u64),
+        now: Duration,
+        random: u64,
     ) -> Next {
-        let (next, new_leader) = retry.failed(&mut self.hint.lock(), view, error, reused, at.0, at.1);
+        let (next, new_leader) = retry.failed(&mut self.hint.lock(), view, error, reused, now, random);
         if let Some(leader) = new_leader {
             self.notify_waiters(true, &leader);
         }

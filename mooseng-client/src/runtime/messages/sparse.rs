@@ -32,5 +32,5 @@ pub fn data_map(reply: pb::MapDataReply, offset: u64) -> Result<DataMap, BadMess
     if !section.contains(&offset) || !data.iter().flat_map(|range| [range.start, range.end]).is_sorted() {
         return Err(BadMessage { field: "data" });
     }
-    Ok(DataMap { attr: convert::attr(reply.attr)?, section, data, is_inline: reply.inline })
+    Ok(DataMap { attr: convert::attributes(reply.attr)?, section, data, is_inline: reply.inline })
 }

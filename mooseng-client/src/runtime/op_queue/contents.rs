@@ -3,7 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use mooseng_types::{Attr, InodeId};
+use mooseng_types::{Attributes, InodeId};
 
 use super::SharedOpQueue;
 use crate::cache::RequestStamp;
@@ -22,7 +22,7 @@ pub(crate) trait ContentHost: Send + Sync {
     /// Updates a content just before it is sent. Returns `false` if it is fenced.
     fn refresh(&self, file: &mut SmallFile) -> bool;
     /// Applies the outcome of a content to its file, and reports to the queue what remains.
-    fn end(&self, file: SmallFile, outcome: SmallOutcome, begun: RequestStamp);
+    fn end(&self, file: SmallFile, outcome: SmallOutcome<Attributes>, begun: RequestStamp);
 }
 
 impl SharedOpQueue {
@@ -101,8 +101,8 @@ impl SharedOpQueue {
     }
 
     /// As [`OpQueue::amended`].
-    pub(crate) fn amended(&self, attr: Attr) -> Attr {
-        self.read(|queue| queue.amended(attr))
+    pub(crate) fn amended(&self, attr: Attributes) -> Attributes {
+        self.read(|queue| queue.amend(attr))
     }
 
     /// As [`OpQueue::stop_awaiting_blocked`].

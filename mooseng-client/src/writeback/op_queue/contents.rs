@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use mooseng_types::{Attr, InodeId, TimeNs};
+use mooseng_types::{Attributes, InodeId, TimeNs};
 
 use super::{OpQueue, SYNCHRONOUS_FOR};
 use crate::writeback::op::{DelegatedOp, OpKind};
@@ -282,10 +282,10 @@ impl<T> OpQueue<T> {
 
     /// Adds the renames and removals that follow a content to the attributes in the masters' answer to it.
     #[must_use]
-    pub fn amended(&self, attr: Attr) -> Attr {
+    pub(crate) fn amend(&self, attr: Attributes) -> Attributes {
         let Some(content) = self.contents.get(attr.inode) else { return attr };
         let ctime = content.renamed.map_or(attr.ctime, |renamed| renamed.max(attr.ctime));
-        Attr { ctime, nlink: if content.is_removed { 0 } else { attr.nlink }, ..attr }
+        attr.with(|it| (it.ctime, it.nlink) = (ctime, if content.is_removed { 0 } else { attr.nlink }))
     }
 
     /// Whether a change of a file's attributes may be queued. Not behind an operation that waits for a content: unlike
