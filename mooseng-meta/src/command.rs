@@ -190,6 +190,27 @@ impl Command {
         if t.is_shared() { self.run_captured(t, stamp) } else { self.dispatch(t, stamp) }
     }
 
+    pub(crate) fn is_refusable_growth(&self, t: &Tables) -> bool {
+        match self {
+            Self::Name(command) => command.is_refusable_growth(t),
+            Self::Attr(command) => command.is_refusable_growth(),
+            Self::Lock(command) => command.change().is_some_and(|change| change.is_refusable_growth(t)),
+            Self::Batch(batch) => {
+                let is_accepted =
+                    |it: &Self| it.is_delegated() || matches!(it, Self::Late(_) | Self::Content(_));
+                !batch.changes().iter().any(is_accepted)
+                    && batch.changes().iter().any(|it| it.is_refusable_growth(t))
+            }
+            Self::Content(_)
+            | Self::Repair(_)
+            | Self::Cluster(_)
+            | Self::Class(_)
+            | Self::Trash(_)
+            | Self::Late(_)
+            | Self::Own(_) => false,
+        }
+    }
+
     fn dispatch(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
             Self::Name(command) => command.run(t, stamp),

@@ -268,6 +268,14 @@ impl MetaState {
         response
     }
 
+    /// Whether a command adds rows, and a program still waits for its result. Contents and delegated operations have been
+    /// accepted by a mount, and so has what it saves in `lost+found`. Mounts refuse further contents themselves.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_refusable_growth(&self, command: &Command) -> bool {
+        command.is_refusable_growth(&self.tables)
+    }
+
     /// Skips an entry without a command, such as a new leader's empty entry.
     pub fn skip(&mut self, index: u64) {
         self.advance(index);

@@ -1,13 +1,16 @@
 //! Commands on attributes and extended attributes.
 
 use bytes::Bytes;
+use mooseng_types::permission::CAPABILITIES;
 use mooseng_types::{
     Acl, AclKind, FormatVersion, FsError, InodeFlags, InodeId, SessionId, SetAttr, SetTime, TimeNs,
 };
 
+use super::admit::{Admission, unchanged};
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::lease_conflict::LeaseConflict;
+use crate::op::view::View;
 use crate::op::xattr::XattrMode;
 use crate::op::{acl, attr, restriction, xattr};
 use crate::reply::Reply;
@@ -158,6 +161,55 @@ impl AttrCommand {
                 Ok(attr::set_access_time(t, *inode, *previous, *atime))
             }
             Self::SetFlags { inode, flags } => restriction::set(t, stamp, *inode, *flags),
+        }
+    }
+
+    /// Checks the command for a confined session.
+    pub(super) fn admit(&self, view: &View<'_>) -> Result<Admission, FsError> {
+        match self {
+            Self::SetAccessTime { inode, .. } => {
+                let is_skipped = view.check_writable().and_then(|()| view.check_read(*inode)).is_err();
+                Ok(Admission { is_skipped, ..Admission::default() })
+            }
+            _ if view.confinement.read_only => Err(FsError::ReadOnly),
+            Self::SetAttr { inode, change, session } => {
+                let row = view.need(*inode)?;
+                let checked =
+                    view.apply_rule(*inode, &row, |actor, attr, acl| actor.check_set_attr(attr, acl, change));
+                let Some(change) = checked.transpose()? else { return unchanged(Ok(())) };
+                let before = change.size.map_or_else(Vec::new, |_| view.dropping_privileges(*inode));
+                // A mode that comes with a truncation must not bring the dropped bits back.
+                let foreign = view.apply_rule(*inode, &row, |actor, attr, _| actor.foreign_set_id_bits(attr));
+                let dropped = foreign.filter(|_| change.size.is_some()).unwrap_or(0);
+                let change = SetAttr { mode: change.mode.map(|mode| mode & !dropped), ..change };
+                let command = Self::SetAttr { inode: *inode, change, session: *session };
+                Ok(Admission { before, ..Admission::replacing(Some(command)) })
+            }
+            // A writer's kernel removes the capabilities before it writes.
+            Self::RemoveXattr { inode, name } if name == CAPABILITIES => unchanged(view.check_write(*inode)),
+            Self::SetXattr { inode, name, .. } | Self::RemoveXattr { inode, name } => {
+                view.check_rule(*inode, |actor, attr, acl| actor.check_set_xattr(attr, acl, name))?;
+                Ok(view.setting_acl(*inode, AclKind::of_attribute(name)))
+            }
+            Self::SetAcl { inode, kind, value, .. } => {
+                view.check_owner(*inode)?;
+                Ok(view.setting_acl(*inode, Some(*kind).filter(|_| !value.is_empty())))
+            }
+            Self::SetFlags { inode, flags } => unchanged(view.check_rule(*inode, |actor, attr, _| {
+                let is_unchanged = flags.restrictions() == attr.flags().restrictions();
+                (is_unchanged && actor.has_uid(attr.uid)).then_some(()).ok_or(FsError::NotPermitted)
+            })),
+        }
+    }
+
+    pub(super) fn is_refusable_growth(&self) -> bool {
+        match self {
+            Self::SetXattr { .. } => true,
+            Self::SetAttr { .. }
+            | Self::RemoveXattr { .. }
+            | Self::SetAcl { .. }
+            | Self::SetAccessTime { .. }
+            | Self::SetFlags { .. } => false,
         }
     }
 

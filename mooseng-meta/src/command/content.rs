@@ -7,12 +7,14 @@ use mooseng_types::{
     SessionId, TimeNs,
 };
 
+use super::admit::{Admission, unchanged};
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::Layout;
 use crate::lease_conflict::LeaseConflict;
 use crate::op::commit::CommittedChunk;
 use crate::op::fallocate::Fallocate;
+use crate::op::view::View;
 use crate::op::{chunk_reservation, commit, grant, inline, lease};
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -227,6 +229,31 @@ impl ContentCommand {
             }
             Self::Fallocate(it) => it.run(t, stamp),
         }
+    }
+
+    /// Checks the command for a confined session.
+    pub(super) fn admit(&self, view: &View<'_>) -> Result<Admission, FsError> {
+        let inode = match self {
+            // The data is on the chunkservers already, under a lease that was granted when the session could write.
+            Self::CommitWrite { inode, chunks, .. }
+                if view.holds_lease(*inode, chunks.iter().map(|it| it.index)) =>
+            {
+                return Ok(Admission { before: view.dropping_privileges(*inode), ..Admission::default() });
+            }
+            Self::ReleaseLease { inode, indexes, .. } => {
+                let is_held = view.holds_lease(*inode, indexes.iter().copied());
+                return unchanged(if is_held { Ok(()) } else { view.need(*inode).map(drop) });
+            }
+            Self::GrantWrite { inode, .. }
+            | Self::GrantParts { inode, .. }
+            | Self::JoinChain { inode, .. }
+            | Self::CommitWrite { inode, .. }
+            | Self::CommitPacked { inode, .. }
+            | Self::WriteInline { inode, .. } => *inode,
+            Self::Fallocate(it) => it.inode,
+        };
+        view.check_write(inode)?;
+        Ok(Admission { before: view.dropping_privileges(inode), ..Admission::default() })
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {

@@ -1,13 +1,14 @@
 //! Commands that change directory entries.
 
 use bytes::Bytes;
-use mooseng_types::permission::Actor;
+use mooseng_types::permission::{Actor, SET_GID};
 use mooseng_types::{Accessor, FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::conflict::Resolution;
 use crate::op::rename::RenameMode;
+use crate::op::view::View;
 use crate::op::{conflict, create, lost_found, rename, reserve, unlink, unnamed};
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -275,6 +276,85 @@ impl NameCommand {
                 self.each_name(&mut |parent, name| verdict = verdict.and(check(parent, name)));
                 verdict
             }
+        }
+    }
+
+    /// Checks the command for a confined session. Returns it with squashed ids, if it creates an object under squash.
+    pub(super) fn admit(&self, view: &View<'_>) -> Result<Option<Self>, FsError> {
+        view.check_writable()?;
+        match self {
+            Self::Create { parent, kind, rdev, .. } => {
+                view.check_directory(*parent)?;
+                view.confinement.actor().map_or(Ok(()), |actor| actor.check_kind(*kind, *rdev))?;
+            }
+            Self::CreateUnnamed { parent, .. } => view.check_entries(*parent)?,
+            Self::Link { inode, new_parent, .. } => {
+                // A file whose remaining names are outside does not come back.
+                if view.need(*inode)?.nlink > 0 {
+                    View::new(view.t, view.confinement, None).need(*inode)?;
+                }
+                view.check_entries(*new_parent)?;
+                view.check_rule(*inode, |actor, attr, acl| actor.check_link(attr, acl))?;
+            }
+            Self::Unlink { parent, name } | Self::Rmdir { parent, name } => {
+                view.check_removal(*parent, name, false)?;
+            }
+            Self::Rename { parent, name, new_parent, new_name, mode } => {
+                let moves = parent != new_parent;
+                view.check_removal(*parent, name, moves)?;
+                view.check_removal(*new_parent, new_name, moves && *mode == RenameMode::Exchange)?;
+            }
+            Self::Whiteout { parent, name, new_parent, new_name, .. } => {
+                view.check_removal(*parent, name, parent != new_parent)?;
+                view.check_removal(*new_parent, new_name, false)?;
+            }
+            Self::RemoveAs { uid, change } => {
+                return Ok(change.admit(view)?.map(|it| Self::RemoveAs { uid: *uid, change: it.into() }));
+            }
+            Self::Resolve(_) => return Err(FsError::NotPermitted),
+        }
+        Ok(self.squashed(view))
+    }
+
+    fn squashed(&self, view: &View<'_>) -> Option<Self> {
+        let actor = view.confinement.actor()?;
+        let mut command = self.clone();
+        let (parent, uid, gid, mode) = match &mut command {
+            Self::Create { parent, uid, gid, kind: FileKind::Directory, .. }
+            | Self::Whiteout { parent, uid, gid, .. } => (*parent, uid, gid, None),
+            Self::Create { parent, uid, gid, mode, .. }
+            | Self::CreateUnnamed { parent, uid, gid, mode, .. } => (*parent, uid, gid, Some(mode)),
+            Self::Link { .. }
+            | Self::Unlink { .. }
+            | Self::Rmdir { .. }
+            | Self::Rename { .. }
+            | Self::RemoveAs { .. }
+            | Self::Resolve(_) => return None,
+        };
+        *uid = if actor.has_uid(*uid) { *uid } else { view.confinement.anon_uid };
+        *gid = if actor.has_gid(*gid) { *gid } else { view.confinement.anon_gid };
+        // A directory may pass on a foreign group, and so may `lost+found`, which has no row under its alias.
+        let has_own_group =
+            view.t.inode(parent).is_some_and(|dir| dir.mode & SET_GID == 0 || actor.has_gid(dir.gid));
+        if let Some(mode) = mode.filter(|_| !has_own_group) {
+            *mode &= !SET_GID;
+        }
+        Some(command)
+    }
+
+    pub(super) fn is_refusable_growth(&self, t: &Tables) -> bool {
+        match self {
+            // An existing name gives `EEXIST`, on which `mkdir -p` and `O_CREAT` rely.
+            Self::Create { parent, name, .. } | Self::Link { new_parent: parent, new_name: name, .. } => {
+                *parent != InodeId::LOST_AND_FOUND && t.dentry(*parent, name).is_none()
+            }
+            Self::CreateUnnamed { .. } => true,
+            Self::Unlink { .. }
+            | Self::Rmdir { .. }
+            | Self::Rename { .. }
+            | Self::Whiteout { .. }
+            | Self::RemoveAs { .. }
+            | Self::Resolve(_) => false,
         }
     }
 
