@@ -2,6 +2,7 @@
 
 use mooseng_types::{FileName, InodeId, SessionId, TimeNs};
 
+use crate::chunk::ChunkRow;
 use crate::confinement::Confinement;
 use crate::inode::InodeRow;
 
@@ -24,6 +25,14 @@ pub(crate) enum Journal {
     Names(Vec<ChangedName>),
     /// A command on objects, with their previous rows.
     Objects(Vec<(InodeId, InodeRow)>),
+}
+
+/// A chunk as it was before the running command changed it.
+#[derive(Debug)]
+pub(crate) struct PriorChunk {
+    pub(crate) row: ChunkRow,
+    /// Whether a snapshot needed its bytes.
+    pub(crate) is_pinned: bool,
 }
 
 /// What the changes of a log entry take from it.

@@ -9,6 +9,7 @@ mod cells;
 mod exports;
 mod probe;
 mod security;
+pub(crate) mod step;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use mooseng_types::format_version::SUPPORTED;
 use mooseng_types::{CellId, FormatVersion, FsError, InodeId, SessionId, TimeNs, UNACKED_MAX};
 
+use self::step::Step;
 use crate::cells::{CellMap, CellState};
 use crate::clock::LogClock;
 use crate::codec::CodecError;
@@ -167,6 +169,7 @@ impl MetaState {
                 confined: ConfinedSessions::default(),
                 exports: BTreeMap::new(),
                 journal: Journal::Off,
+                prior_chunks: None,
                 context: EntryContext::default(),
                 moved_paths_max: crate::shared::MOVED_PATHS_MAX,
                 clock: LogClock::default(),
@@ -207,6 +210,7 @@ impl MetaState {
                 .map_err(|(key, source)| FormatError::Damaged { key, source })?,
             exports: exports::load(&rows)?,
             journal: Journal::Off,
+            prior_chunks: None,
             context: EntryContext::default(),
             moved_paths_max: crate::shared::MOVED_PATHS_MAX,
             timeline: stored(&rows, &key::TIMELINE)?.unwrap_or_default(),
@@ -386,7 +390,12 @@ impl MetaState {
     }
 
     fn run(&mut self, entry: &Entry) -> Reply {
-        entry.command.run(&mut self.tables, entry.stamp).unwrap_or_else(Reply::Refused)
+        let step = cfg!(debug_assertions).then(|| Step::begin(&mut self.tables));
+        let result = entry.command.run(&mut self.tables, entry.stamp);
+        if let Some(step) = step {
+            assert_eq!(step.validate(&mut self.tables, result.is_err()), Ok(()), "after {entry:?}");
+        }
+        result.unwrap_or_else(Reply::Refused)
     }
 
     /// Returns a request's stored reply, or runs the request and stores its reply.

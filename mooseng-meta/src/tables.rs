@@ -17,7 +17,7 @@ use crate::confinement::{self, ConfinedSessions};
 use crate::counters::Counters;
 use crate::inheritance::Home;
 use crate::inode::{Dentry, InodeRow};
-use crate::journal::{ChangedName, EntryContext, Journal};
+use crate::journal::{ChangedName, EntryContext, Journal, PriorChunk};
 use crate::key;
 use crate::layout::Layout;
 use crate::locks::Locks;
@@ -75,6 +75,8 @@ pub(crate) struct Tables {
     pub(crate) touched: ChangeSet,
     /// The changes of the running command, in a shared cell.
     pub(crate) journal: Journal,
+    /// The chunks that the running command has changed; `None` for a new one. Kept only while commands are validated.
+    pub(crate) prior_chunks: Option<BTreeMap<ChunkId, Option<PriorChunk>>>,
     /// Describes the entry that is being applied.
     pub(crate) context: EntryContext,
     /// [`MOVED_PATHS_MAX`](crate::shared::MOVED_PATHS_MAX), except in tests.
@@ -193,8 +195,18 @@ impl Tables {
         self.rows.decoded(&key::chunk(chunk), Row::chunk)
     }
 
-    pub(crate) fn put_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {
+    /// Must be called before every change or deletion of a chunk row.
+    fn note_chunk_change(&mut self, chunk: ChunkId) {
         self.touched.chunks.push(chunk);
+        if self.prior_chunks.as_ref().is_some_and(|noted| !noted.contains_key(&chunk)) {
+            let is_pinned = |row: &ChunkRow| !row.is_detached() && !self.pins_on(chunk, row).is_empty();
+            let prior = self.chunk(chunk).map(|row| PriorChunk { is_pinned: is_pinned(&row), row });
+            self.prior_chunks.get_or_insert_default().insert(chunk, prior);
+        }
+    }
+
+    pub(crate) fn put_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {
+        self.note_chunk_change(chunk);
         self.note_extent_change(chunk, row);
         self.update_replica_index(chunk, Some(&row.layout));
         self.rows.put(&key::chunk(chunk), row.encode(self.format_version).into());
@@ -312,7 +324,7 @@ impl Tables {
 
     pub(crate) fn kill_row(&mut self, chunk: ChunkId, mut row: ChunkRow) {
         self.set_lease(chunk, &mut row, None);
-        self.touched.chunks.push(chunk);
+        self.note_chunk_change(chunk);
         self.update_replica_index(chunk, None);
         self.drop_content_tag(chunk);
         self.forget_import(chunk);

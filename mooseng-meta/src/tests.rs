@@ -17,6 +17,7 @@ mod format_version;
 mod inherit;
 mod inode;
 mod install;
+mod invariants;
 mod join_token;
 mod lapse;
 mod lease;

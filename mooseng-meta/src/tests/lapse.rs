@@ -16,7 +16,7 @@ fn world() -> World {
 }
 
 /// A second session, with the lease of a new file's first chunk, that has lapsed.
-fn lapsed_writer(world: &mut World) -> (InodeId, crate::Grant) {
+fn lapsed_writer(world: &mut World) -> (InodeId, crate::WriteGrant) {
     world.session = world.open(9);
     let file = world.make(InodeId::ROOT, "f", FileKind::File);
     let grant = world.grant(file, 0);

@@ -22,7 +22,7 @@ fn world() -> (World, InodeId, SessionId) {
     (world, file, other)
 }
 
-fn byte(session: SessionId, at: u64) -> Lock {
+pub(super) fn byte(session: SessionId, at: u64) -> Lock {
     let owner = LockOwner { session, kind: LockKind::Posix, id: 7 };
     Lock { owner, mode: LockMode::Exclusive, range: LockRange::new(at, at).unwrap(), pid: 42 }
 }

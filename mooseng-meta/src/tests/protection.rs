@@ -10,12 +10,12 @@ use crate::reply::{Reply, WriteGrant};
 use crate::server::ServerPlace;
 use crate::testing::World;
 
-fn ids(raw: &[u32]) -> Vec<ServerId> {
+pub(super) fn ids(raw: &[u32]) -> Vec<ServerId> {
     raw.iter().copied().map(ServerId::from_raw).collect()
 }
 
 /// Returns a protected cluster and a file. Servers 1 and 2 are in region a, 3 and 4 in b, 5 in c, and 6 in none.
-fn stretched() -> (World, InodeId) {
+pub(super) fn stretched() -> (World, InodeId) {
     let mut world = World::new();
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::REGIONS });
     for (number, region) in (1..).zip(["a", "a", "b", "b", "c", ""]) {
@@ -35,7 +35,7 @@ fn enter(world: &mut World, state: RegionState) {
     world.done(RegionCommand::SetState { generation: world.state.regions().generation, state });
 }
 
-fn grant(world: &World, inode: InodeId, candidates: &[u32], failed: &[u32]) -> ContentCommand {
+pub(super) fn grant(world: &World, inode: InodeId, candidates: &[u32], failed: &[u32]) -> ContentCommand {
     ContentCommand::GrantWrite {
         session: world.session,
         inode,

@@ -1,0 +1,151 @@
+//! `Step`: the invariants that every command keeps, whatever it contains. Debug builds assert them.
+//!
+//! Only the rows that the command changed are read. [`mod@crate::check`] examines all rows, but sees no transitions.
+
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{ChunkId, FormatVersion, InodeId, invariant};
+
+use crate::chunk::{ChunkRow, FULL_LENGTH};
+use crate::codec::v1::row::Number;
+use crate::counters::Counters;
+use crate::digest::RollingHash;
+use crate::journal::PriorChunk;
+use crate::key;
+use crate::op::lost_found;
+use crate::tables::Tables;
+
+/// Sessions and locks that are validated per entry, on average. If there are more, some entries are left out.
+const ITEMS_PER_ENTRY: usize = 32;
+
+/// The state before a command.
+pub(crate) struct Step {
+    digest: RollingHash,
+    counters: Counters,
+    format_version: FormatVersion,
+    touched_inodes: usize,
+}
+
+impl Step {
+    pub(crate) fn begin(t: &mut Tables) -> Self {
+        t.prior_chunks = Some(Default::default());
+        Self {
+            digest: t.rows.digest,
+            counters: t.counters,
+            format_version: t.format_version,
+            touched_inodes: t.touched.inodes.len(),
+        }
+    }
+
+    /// Checks the changes since [`Step::begin`].
+    pub(crate) fn validate(self, t: &mut Tables, is_refused: bool) -> Result<(), Violation> {
+        let chunks = t.prior_chunks.take().unwrap_or_default();
+        let inodes = &t.touched.inodes[self.touched_inodes..];
+        if is_refused && !has_preparation(t, inodes) {
+            invariant!(
+                (t.rows.digest, t.counters) == (self.digest, self.counters),
+                "a refused command changed the state"
+            );
+        }
+        let next = |it: &Counters| [it.next_inode, it.next_chunk, it.next_session, it.next_server.into()];
+        let mut ids = next(&self.counters).into_iter().zip(next(&t.counters));
+        invariant!(ids.all(|(old, new)| old <= new), "ids would be issued again");
+        invariant!(self.format_version <= t.format_version, "the format version fell");
+        for inode in inodes {
+            invariant!(inode.cell() == t.cell, "{inode} belongs to another cell");
+        }
+        for (chunk, prior) in chunks {
+            let row = t.chunk(chunk);
+            row.iter().try_for_each(|row| validate_chunk(t, chunk, row))?;
+            match (prior, row) {
+                (Some(prior), Some(row)) => validate_change(t, chunk, &prior, &row)?,
+                (Some(PriorChunk { row, .. }), None) => {
+                    let placed = t.row(&key::file_chunk(row.inode, row.index)).map(Number::chunk);
+                    invariant!(placed != Some(chunk), "{chunk} is deleted while its file has it");
+                }
+                (None, Some(row)) if row.lease.is_some() => validate_regions(t, chunk, &row)?,
+                (None, _) => {}
+            }
+        }
+        let interval = 1 + (t.windows.len() + t.locks.files.len() + t.locks.total().locks) / ITEMS_PER_ENTRY;
+        if t.context.index.is_multiple_of(interval as u64) { t.validate() } else { Ok(()) }
+    }
+}
+
+/// Whether a command may have created `lost+found`, or dropped a file's privileges, before it was refused.
+fn has_preparation(t: &Tables, changed: &[InodeId]) -> bool {
+    let is_saving =
+        !changed.is_empty() && matches!(lost_found::find(t), Ok(Some(it)) if changed.contains(&it));
+    is_saving || t.context.confined.is_some_and(|(_, confinement)| confinement.actor().is_some())
+}
+
+fn validate_chunk(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Violation> {
+    invariant!(
+        chunk.cell() == t.cell && chunk.count() < t.counters.next_chunk,
+        "{chunk} was not issued here"
+    );
+    invariant!(row.committed <= row.granted, "{chunk} has committed a version that was not granted");
+    invariant!(row.layout.replicas(chunk).next().is_some(), "{chunk} is on no server");
+    invariant!(row.valid_length <= FULL_LENGTH, "{chunk} is longer than a chunk");
+    if let Some(session) = row.lease {
+        let is_listed = t.windows.contains_key(&session) && t.rows.contains(&key::lease(session, chunk));
+        invariant!(is_listed, "the lease of {chunk} would not end with {session}");
+        invariant!(
+            row.layout.code().is_none() || row.is_uncommitted(),
+            "committed shards of {chunk} are leased"
+        );
+    }
+    Ok(())
+}
+
+fn validate_change(t: &Tables, chunk: ChunkId, prior: &PriorChunk, new: &ChunkRow) -> Result<(), Violation> {
+    let old = &prior.row;
+    invariant!(old.committed <= new.committed && old.granted <= new.granted, "a version of {chunk} fell");
+    if new.lease.is_some() && new.granted == old.granted {
+        invariant!(new.lease == old.lease, "a new lease of {chunk} has an old version");
+        // Earlier format versions let repair remove a copy under a lease.
+        let is_chain = new.layout.code().is_none() && t.format_version >= FormatVersion::RESILIENCE;
+        invariant!(!is_chain || new.layout == old.layout, "the chain of {chunk} changed under one version");
+    } else if new.lease.is_some() {
+        invariant!(!prior.is_pinned, "{chunk} is granted while a snapshot pins it");
+    }
+    invariant!(
+        new.layout.code() == old.layout.code() || new.committed > old.committed,
+        "the code of {chunk} changed under one version"
+    );
+    // A detached chunk is committed on the servers that have it, and repair adds the rest.
+    if new.layout != old.layout && !old.is_detached() && t.survives(&old.layout) {
+        validate_regions(t, chunk, new)?;
+    }
+    Ok(())
+}
+
+fn validate_regions(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Result<(), Violation> {
+    invariant!(!t.is_protected() || t.survives(&row.layout), "{chunk} depends on one region");
+    Ok(())
+}
+
+/// The sessions and locks, which are in memory.
+impl Validate for Tables {
+    fn validate(&self) -> Result<(), Violation> {
+        for session in self.windows.keys() {
+            invariant!(session.cell() == self.cell, "{session} belongs to another cell");
+        }
+        let holders = self.locks.lock_counts.keys().chain(&self.locks.revoked).map(|(session, _)| session);
+        for session in holders.chain(self.locks.fences.keys()).chain(self.lapsed.keys()) {
+            invariant!(self.windows.contains_key(session), "{session} has ended, but left state behind");
+        }
+        for (inode, file) in &self.locks.files {
+            invariant!(
+                file.delegate.is_none() || file.table.is_empty(),
+                "{inode} is delegated, but has locks"
+            );
+            // A client may return conflicting locks of its own, which harm no other client.
+            let is_exclusive = file.holders().len() < 2
+                || file.table.iter().all(|lock| {
+                    file.table.conflicts(&lock).all(|other| other.owner.session == lock.owner.session)
+                });
+            invariant!(is_exclusive, "{inode} has conflicting locks");
+        }
+        Ok(())
+    }
+}
