@@ -63,6 +63,12 @@ pub struct PinnedDirectory {
     pub access_acl: Bytes,
 }
 
+impl PinnedDirectory {
+    pub(crate) fn attributes(&self) -> mooseng_types::Attributes {
+        self.attr.into()
+    }
+}
+
 /// One master's copy of the map. The default is the map of a cluster without cells.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CellMap {

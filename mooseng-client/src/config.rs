@@ -1,6 +1,7 @@
 //! Settings for a mount or a program that uses the library.
 
 mod certificate;
+pub(crate) mod discovery;
 mod flags;
 mod options;
 

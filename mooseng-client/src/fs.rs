@@ -12,7 +12,6 @@ mod data_sync;
 mod dirs;
 mod executor;
 mod file_requests;
-mod forward;
 mod handles;
 pub(crate) mod inode;
 mod inode_table;

@@ -22,25 +22,24 @@ mod killable;
 mod listings;
 mod locks;
 mod lost_root;
-mod permissions;
 mod pinned;
-mod privileges;
-mod races;
 mod reply;
 mod roles;
 mod root;
 mod router;
 mod short_read;
 mod sparse;
+mod squash;
 mod stale;
-mod unreported;
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fuser::INodeNo;
+use mooseng_env::Clock;
 use mooseng_types::InodeId;
+use parking_lot::Mutex;
 
 pub(crate) use self::adapter::Adapter;
 use self::bypass::Bypass;
@@ -56,16 +55,17 @@ use self::junctions::Junctions;
 use self::listings::Listings;
 use self::locks::LockUsers;
 use self::reply::Reply;
-pub(crate) use self::root::Root;
 pub(crate) use self::router::Router;
 use self::stale::StaleRetries;
-pub(crate) use self::unreported::{Scope, Unreported};
 use crate::fs::Client;
 use crate::fs::inode::OpenFile;
+use crate::posix::{CellFs, Duties, FrontEnd, Ids, Root};
+pub(crate) use crate::posix::{Scope, Unreported};
 
 /// The state that the requests for one cell share.
 #[derive(Debug)]
 struct FuseFs {
+    posix: CellFs,
     client: Arc<Client>,
     /// The root of the mount, which may be in another cell.
     root: Root,
@@ -80,7 +80,7 @@ struct FuseFs {
     attr_timeout: Duration,
     entry_timeout: Duration,
     kernel: Arc<Kernel>,
-    stale_retries: StaleRetries,
+    stale_retries: Arc<StaleRetries>,
     dispatcher: Arc<Dispatcher>,
     unreported: Arc<Unreported>,
     features: Features,
@@ -90,8 +90,19 @@ struct FuseFs {
 
 impl FuseFs {
     fn new(client: Arc<Client>, router: &Router) -> Self {
-        client.trust_permission_checks();
+        let Features { checks_acls: has_acls, drops_privileges, kernel_checks, .. } = router.features();
+        let stale_retries = Arc::<StaleRetries>::default();
+        let caches = KernelCaches {
+            kernel: Arc::clone(&router.kernel),
+            stale_retries: Arc::clone(&stale_retries),
+            clock: Arc::clone(router.namespace.clock()),
+        };
         Self {
+            posix: CellFs::new(
+                Arc::clone(&client),
+                Duties { has_acls, drops_privileges, kernel_checks },
+                caches,
+            ),
             root: router.root_for(client.cell()),
             has_answered: AtomicBool::new(false),
             junctions: Arc::clone(&router.junctions),
@@ -105,7 +116,7 @@ impl FuseFs {
             attr_timeout: Duration::from_millis(client.config().attr_timeout_ms),
             entry_timeout: Duration::from_millis(client.config().entry_timeout_ms),
             kernel: Arc::clone(&router.kernel),
-            stale_retries: StaleRetries::default(),
+            stale_retries,
             dispatcher: Arc::clone(&router.dispatcher),
             unreported: router.unreported(),
             features: router.features(),
@@ -120,10 +131,9 @@ impl FuseFs {
 
     /// Runs the handler of a request that changes names, attributes or data.
     fn change<R: Reply>(&self, request: &Request, call: &Call<'_, R>, handler: impl FnOnce(&Self)) {
-        self.under_fence(request, |allowed| match allowed {
-            Ok(()) => handler(self),
-            Err(error) => call.fail(error),
-        });
+        if let Err(error) = self.posix.under_fence(self.program(request), || handler(self)) {
+            call.fail(error);
+        }
         if call.is_abandoned() {
             // The kernel considers the change failed, and the masters send no invalidation for a client's own change.
             self.client.meta_cache.enter().new_epoch();
@@ -132,5 +142,41 @@ impl FuseFs {
                 self.client.stale_pages.note(object);
             }
         }
+    }
+}
+
+impl AsRef<CellFs> for FuseFs {
+    fn as_ref(&self) -> &CellFs {
+        &self.posix
+    }
+}
+
+/// The kernel, as the POSIX rules see it.
+#[derive(Debug)]
+struct KernelCaches {
+    kernel: Arc<Kernel>,
+    stale_retries: Arc<StaleRetries>,
+    clock: Arc<dyn Clock>,
+}
+
+impl FrontEnd for KernelCaches {
+    fn may_be_sticky(&self, directory: InodeId) -> Option<bool> {
+        Some(self.kernel.may_be_sticky(directory))
+    }
+
+    fn has_seen(&self, object: InodeId) -> bool {
+        self.kernel.has_seen(object)
+    }
+
+    fn changed(&self, object: InodeId) {
+        self.kernel.invalidate_own_change(object);
+    }
+
+    fn write_back(&self, file: InodeId) {
+        self.kernel.invalidate_content(file);
+    }
+
+    fn expect_retry(&self, ids: Ids<'_>) {
+        self.stale_retries.note(ids.thread, self.clock.monotonic());
     }
 }

@@ -1,6 +1,6 @@
-//! Cancels the blocking call that a thread is running, after a signal has interrupted the calling program.
+//! Cancels the blocking call that a thread is running, after a signal or at a deadline.
 //!
-//! The FUSE layer runs each request under an [`Interrupt`]. Every retry loop and every unbounded wait calls [`check`] at
+//! A front end runs such a call under an [`Interrupt`]. Every retry loop and every unbounded wait calls [`check`] at
 //! least once per [`POLL_INTERVAL`]. Background threads run without a token and are never interrupted, except in steps
 //! that they bound with [`within`].
 
@@ -29,6 +29,15 @@ impl Interrupt {
         self.0.store(true, Ordering::Release);
     }
 
+    pub(crate) fn is_raised(&self) -> bool {
+        self.0.load(Ordering::Acquire)
+    }
+
+    /// Whether both are the token of the same call.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     /// Runs `call` on this thread under the token.
     pub(crate) fn run<T>(&self, call: impl FnOnce() -> T) -> T {
         with_token(Some(self.clone()), call)
@@ -42,7 +51,17 @@ pub(crate) fn within<T>(timeout: Duration, work: impl FnOnce() -> T) -> T {
 
 /// Returns the token of this thread's call, for threads that help with it.
 pub(crate) fn current() -> Interrupt {
-    CURRENT.with_borrow(Clone::clone).unwrap_or_default()
+    token().unwrap_or_default()
+}
+
+/// Returns the token of this thread's call, if it can be interrupted.
+pub(crate) fn token() -> Option<Interrupt> {
+    CURRENT.with_borrow(Clone::clone)
+}
+
+/// Runs work that goes on when its caller stops waiting.
+pub(crate) fn detached<T>(work: impl FnOnce() -> T) -> T {
+    with_token(None, work)
 }
 
 /// Runs a step that must not stop halfway.

@@ -1,8 +1,11 @@
 //! The MooseNG client: a file system library, and its FUSE mount.
 //!
-//! [`Client`] is the file system without FUSE: tests and gateways use it as the mount does. It serves one cell;
-//! [`Namespace`] serves all cells of a cluster and crosses the junctions between them. Each layer imports only
-//! from those above it in this table. The pure modules have no I/O, threads or clocks; the simulator drives them too.
+//! Programs use [`FileSystem`], which has paths, credentials and owned files. Below it, [`Client`] serves one cell by
+//! inode numbers, and [`Namespace`] has a client for each cell. Without the default features the crate needs no FUSE,
+//! command-line parser or allocator.
+//!
+//! Each layer imports only from those above it in this table. The pure modules have no I/O, threads or clocks; the
+//! simulator drives them too.
 //!
 //! | module | content |
 //! |---|---|
@@ -16,7 +19,13 @@
 //! | `runtime` | connections, threads and queues |
 //! | `fs` | [`Client`] and its operations |
 //! | `namespace` | [`Namespace`]: one client per cell, and the cell map |
-//! | `fuse`, `mount` | the kernel interface and the mount daemon |
+//! | `posix` | permissions, the other POSIX rules and the routing between cells, for both front ends |
+//! | [`filesystem`] | the front end for programs |
+//! | `fuse`, `mount` | the front end for the kernel, and the mount daemon |
+#![cfg_attr(
+    not(feature = "fuse"),
+    expect(dead_code, reason = "the lower layers also serve the kernel's caches")
+)]
 
 pub mod cache;
 pub mod cell_map;
@@ -26,20 +35,22 @@ mod config;
 mod error;
 pub mod file;
 mod file_request;
+pub mod filesystem;
 mod fs;
+#[cfg(feature = "fuse")]
 mod fuse;
 mod interrupt;
 pub mod lease;
 pub mod locks;
+#[cfg(feature = "fuse")]
 mod mount;
 mod namespace;
+mod posix;
 mod program;
 pub mod rpc;
 mod runtime;
 mod types;
 pub mod writeback;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[expect(deprecated, reason = "exported for programs that still use it")]
 pub use compat::ConfigError;
@@ -48,10 +59,13 @@ pub use compat::session;
 pub use config::{ClientConfig, ClientOptions, FsyncMode};
 pub use error::{ClientError, Loss, Unreadable};
 pub use file_request::{FileRequest, FileRequestError};
+pub use filesystem::FileSystem;
 pub use fs::Client;
 pub use fs::inode::OpenFile;
+#[cfg(feature = "fuse")]
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 #[doc(hidden)]
+#[cfg(feature = "fuse")]
 pub use mount::{MOUNTED, UnmountMode, command, mount_source, unmount_unsynced};
 pub use namespace::Namespace;
 pub use runtime::messages;
@@ -59,8 +73,3 @@ pub use types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMo
 
 /// The result of a file system operation.
 pub type Result<T> = std::result::Result<T, ClientError>;
-
-/// Takes a lock, ignoring poisoning: a panic in any thread ends the process.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

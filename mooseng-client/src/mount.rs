@@ -15,8 +15,8 @@ use std::io::{self, Write as _};
 use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
@@ -25,6 +25,7 @@ use fuser::{MountOption, Session, SessionACL};
 use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::{Clock as _, SystemClock, Threads, config, daemon};
 use mooseng_protocol::principal::PrincipalKey;
+use parking_lot::Mutex;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::args::{Args, Settings};
@@ -36,8 +37,9 @@ use self::source::Source;
 use self::stop::{Event, Mount};
 use crate::config::{ClientConfig, ClientOptions, MountFlag};
 use crate::error::ClientError;
-use crate::fuse::{Adapter, Root, Router};
+use crate::fuse::{Adapter, Router};
 use crate::namespace::Namespace;
+use crate::posix::Root;
 
 /// The pause between two attempts to reach the leader.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
@@ -119,7 +121,7 @@ fn serve(settings: Settings, key: Option<&PrincipalKey>) -> anyhow::Result<()> {
     let threads = Threads::default();
     let started = source.resolve(&namespace).and_then(|root| {
         let signals = watch_signals(&threads, events.clone())?;
-        Ok((signals, start_session(&namespace, (&source, Root(root)), &threads, events.clone())?))
+        Ok((signals, start_session(&namespace, &source, Root(root), &threads, events.clone())?))
     });
     let (signals, mount) = started.inspect_err(|_| drop(namespace.close()))?;
     let detached = if detach { background::detach() } else { Ok(()) };
@@ -132,7 +134,7 @@ fn serve(settings: Settings, key: Option<&PrincipalKey>) -> anyhow::Result<()> {
     let config = namespace.config();
     tracing::info!(source = source.name(&config.masters), mount_point = %config.mount_point.display(), "mounted");
     daemon::notify("READY=1");
-    let outcome = mount.wait_and_stop(&threads, (events, &received), stop_timeout);
+    let outcome = mount.wait_and_stop(&threads, events, &received, stop_timeout);
     signals.close();
     outcome
 }
@@ -188,7 +190,8 @@ fn watch_signals(
 
 fn start_session(
     namespace: &Arc<Namespace>,
-    (source, mounted): (&Source, Root),
+    source: &Source,
+    mounted: Root,
     threads: &Threads,
     events: SyncSender<Event>,
 ) -> anyhow::Result<Mount> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use mooseng_env::{Clock, SystemClock, SystemEntropy, Threads};
 use mooseng_protocol::principal::PrincipalKey;
-use mooseng_types::{Attr, CellId, FileName, FsError, InodeFlags, InodeId};
+use mooseng_types::{Attr, Attributes, CellId, FileName, FsError, InodeFlags, InodeId};
 
 use self::clients::Clients;
 use self::roles::Roles;
@@ -150,6 +150,10 @@ impl Namespace {
 
     /// Returns the cell behind a directory if it is a junction. Fails with `ESTALE` if no master knows the junction.
     pub fn cross(&self, attr: &Attr) -> Result<Option<CellId>> {
+        self.cell_behind(&(*attr).into())
+    }
+
+    pub(crate) fn cell_behind(&self, attr: &Attributes) -> Result<Option<CellId>> {
         if !attr.flags().has(InodeFlags::JUNCTION) {
             if attr.flags().has(InodeFlags::PINNED) && self.map().directory(attr.inode).is_none() {
                 self.watcher.wake();

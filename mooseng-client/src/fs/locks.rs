@@ -85,7 +85,8 @@ impl LockService {
     /// Starts a call. `id` must differ from that of every call in progress.
     pub(crate) fn call(
         self: &Arc<Self>,
-        (id, program): (u64, Program),
+        id: u64,
+        program: Program,
         inode: InodeId,
         kind: CallKind,
         wanted: Lock,

@@ -23,7 +23,6 @@ use mooseng_env::disk::page_size;
 use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::{CellId, FileKind, NAME_MAX, SetAttr};
 
-use super::caller::Ids;
 use super::calls::{self, Call, Kind};
 use super::convert::{self, file_name, kind_of_mode, set_time};
 use super::copy::CopyRange;
@@ -31,11 +30,11 @@ use super::files::Write;
 use super::flags::Ioctl;
 use super::junctions::is_cell_root;
 use super::locks::{self, LockRequest};
-use super::privileges::Cause;
 use super::reply::Sent;
-use super::unreported::Scope;
 use super::{FuseFs, Router, pinned, short_read};
 use crate::Result;
+use crate::posix::Scope;
+use crate::posix::{OpenMode, check_same_cell};
 use crate::types::{Caller, NewNode, RenameMode};
 
 /// The block size that `statfs(2)` reports.
@@ -56,7 +55,7 @@ impl Adapter {
 
     /// Returns the cell of an open file; `None` if it has been removed.
     fn cell_of_open(&self, file: INodeNo) -> Option<Arc<FuseFs>> {
-        self.0.open_cell(self.cell(file))
+        self.0.cells.get(self.cell(file))
     }
 
     fn on(&self, req: &Request, kind: Kind, object: INodeNo) -> calls::Request {
@@ -104,10 +103,12 @@ impl Filesystem for Adapter {
     fn lookup(&self, req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let ids = self.0.ids(req);
         self.0.query(
-            (self.on(req, Kind::Query, parent), reply, [name.as_bytes()]),
+            self.on(req, Kind::Query, parent),
+            reply,
+            [name.as_bytes()],
             move |fs, call, [name]| fs.lookup(parent, name, ids, call),
             move |router, map, directory, [name]| {
-                router.pinned_lookup(map, (parent, directory), name).filter(|_| ids.may_search(directory))
+                router.pinned_lookup(map, parent, directory, name).filter(|_| ids.may_search(directory))
             },
             Router::send_pinned_entry,
         );
@@ -116,7 +117,9 @@ impl Filesystem for Adapter {
     fn getattr(&self, req: &Request, ino: INodeNo, _fh: Option<FileHandle>, reply: ReplyAttr) {
         let thread = req.pid();
         self.0.query(
-            (self.on(req, Kind::Query, ino), reply, []),
+            self.on(req, Kind::Query, ino),
+            reply,
+            [],
             move |fs, call, []| fs.getattr(fs.id(ino), thread, call),
             pinned::attr,
             Router::send_pinned_attr,
@@ -138,7 +141,9 @@ impl Filesystem for Adapter {
         }
         let thread = req.pid();
         self.0.query(
-            (self.on(req, Kind::Query, ino), reply, []),
+            self.on(req, Kind::Query, ino),
+            reply,
+            [],
             move |fs, call, []| fs.statx(fs.id(ino), thread, call),
             pinned::attr,
             Router::send_pinned_statx,
@@ -170,38 +175,21 @@ impl Filesystem for Adapter {
             return self.reject(reply, convert::errno(&error));
         }
         let mode = mode.map(|mode| (mode & 0o7777) as u16);
-        let mut change =
-            SetAttr { mode, uid, gid, size, atime: atime.map(set_time), mtime: mtime.map(set_time) };
+        let change = SetAttr { mode, uid, gid, size, atime: atime.map(set_time), mtime: mtime.map(set_time) };
         let ids = self.0.ids(req);
-        let cause = match change {
-            SetAttr { mode: Some(_), .. } => None,
-            _ if uid.is_some() || gid.is_some() => Some(Cause::Chown),
-            _ if kill_suid_gid || size.is_some() && ids.is_mapped => Some(Cause::UnprivilegedWrite),
-            _ => (change == SetAttr::default()).then_some(Cause::EmptyChange),
-        };
         // A kernel that caches writes also writes back their time.
         let sets_only_mtime =
             mtime.is_some() && change == SetAttr { mtime: change.mtime, ..SetAttr::default() };
         let is_write_back = self.0.features().writes_back && sets_only_mtime;
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
-            let permitted = match is_write_back {
-                true => Ok(()),
-                false => fs.check_change(ids, fs.id(ino), &mut change, fh.is_some()),
-            };
-            let reduced =
-                permitted.and_then(|()| fs.check_setattr(fs.id(ino), &mut change, is_write_back)).and_then(
-                    |()| cause.map_or(Ok(change.mode), |cause| fs.reduced_mode(fs.id(ino), cause, ids)),
-                );
-            let result = reduced.and_then(|mode| {
-                change.mode = mode;
-                // An empty change still asks for the attributes.
-                if change == SetAttr::default() {
-                    fs.client.getattr(fs.id(ino))
-                } else {
-                    fs.client.setattr(fs.id(ino), change)
+            let inode = fs.id(ino);
+            let result = match is_write_back {
+                true => fs.write_back_time(inode, change),
+                false => {
+                    fs.posix.set_attr(ids, inode, fs.as_asked(inode, change), fh.is_some(), kill_suid_gid)
                 }
-            });
+            };
             let sets_permissions = mode.is_some() || uid.is_some() || gid.is_some();
             if sets_permissions && result.as_ref().is_ok_and(|attr| attr.kind == FileKind::Directory) {
                 fs.revoke_names(fs.id(ino));
@@ -216,7 +204,7 @@ impl Filesystem for Adapter {
     fn readlink(&self, req: &Request, ino: INodeNo, reply: ReplyData) {
         let thread = req.pid();
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            fs.client.record_read(fs.id(ino));
+            fs.client.access_times.record_read(fs.id(ino));
             let target = fs.stale_if_gone(thread, fs.client.readlink(fs.id(ino)));
             call.finish(target, |reply, target| reply.data(&target));
         });
@@ -261,12 +249,7 @@ impl Filesystem for Adapter {
             reply,
             [name.as_bytes()],
             move |fs, call, [name]| {
-                let removed = file_name(name).and_then(|name| {
-                    fs.check_remove(ids, (fs.id(parent), &name))?;
-                    fs.remove_checked(ids, &[(fs.id(parent), &name)], |remover| {
-                        fs.client.unlink_as(fs.id(parent), &name, remover)
-                    })
-                });
+                let removed = file_name(name).and_then(|name| fs.posix.unlink(ids, (fs.id(parent), &name)));
                 fs.names_changed(parent);
                 empty(removed, call);
             },
@@ -280,12 +263,7 @@ impl Filesystem for Adapter {
             reply,
             [name.as_bytes()],
             move |fs, call, [name]| {
-                let removed = file_name(name).and_then(|name| {
-                    fs.check_remove(ids, (fs.id(parent), &name))?;
-                    fs.remove_checked(ids, &[(fs.id(parent), &name)], |remover| {
-                        fs.client.rmdir_as(fs.id(parent), &name, remover)
-                    })
-                });
+                let removed = file_name(name).and_then(|name| fs.posix.rmdir(ids, (fs.id(parent), &name)));
                 fs.names_changed(parent);
                 empty(removed, call);
             },
@@ -324,15 +302,15 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let ids = self.0.ids(req);
-        let whiteout = owner.map(|owner| ids.owner(Caller { uid: owner.uid, gid: owner.gid }));
+        let whiteout = owner.map(|owner| Caller { uid: owner.uid, gid: owner.gid });
         let mode = match flags - RenameFlags::RENAME_WHITEOUT {
             none if none.is_empty() => RenameMode::Replace,
             RenameFlags::RENAME_NOREPLACE => RenameMode::NoReplace,
             RenameFlags::RENAME_EXCHANGE => RenameMode::Exchange,
             _ => return self.reject(reply, Errno::EINVAL),
         };
-        if self.cell(parent) != self.cell(newparent) {
-            return self.reject(reply, Errno::EXDEV);
+        if let Err(error) = check_same_cell(self.cell(parent), self.cell(newparent)) {
+            return self.reject(reply, convert::errno(&error));
         }
         let request = self.between(req, Kind::Change, [parent, newparent]);
         self.0.serve(
@@ -342,13 +320,7 @@ impl Filesystem for Adapter {
             move |fs, call, [name, newname]| {
                 let result = file_name(name).and_then(|name| {
                     let to = (fs.id(newparent), &file_name(newname)?);
-                    let from = (fs.id(parent), &name);
-                    fs.check_rename(ids, [from, to], mode)?;
-                    fs.rename_checked(ids, to, mode, |mode| {
-                        fs.remove_checked(ids, &[from, to], |remover| {
-                            fs.client.rename_with(from, to, mode, whiteout, remover)
-                        })
-                    })
+                    fs.posix.rename(ids, (fs.id(parent), &name), to, mode, whiteout)
                 });
                 fs.names_changed(parent);
                 fs.names_changed(newparent);
@@ -364,15 +336,13 @@ impl Filesystem for Adapter {
     }
 
     fn link(&self, req: &Request, ino: INodeNo, newparent: INodeNo, newname: &OsStr, reply: ReplyEntry) {
-        if self.cell(ino) != self.cell(newparent) {
-            return self.reject(reply, Errno::EXDEV);
+        if let Err(error) = check_same_cell(self.cell(ino), self.cell(newparent)) {
+            return self.reject(reply, convert::errno(&error));
         }
         let (request, ids) = (self.between(req, Kind::Change, [ino, newparent]), self.0.ids(req));
         self.0.serve(request, reply, [newname.as_bytes()], move |fs, call, [newname]| {
-            let result = file_name(newname).and_then(|name| {
-                fs.check_link(ids, fs.id(ino), fs.id(newparent))?;
-                fs.client.link(fs.id(ino), fs.id(newparent), &name)
-            });
+            let result =
+                file_name(newname).and_then(|name| fs.posix.link(ids, fs.id(ino), (fs.id(newparent), &name)));
             fs.entry(newparent, newname, result, call);
         });
     }
@@ -401,16 +371,16 @@ impl Filesystem for Adapter {
         owner: Owner,
         reply: ReplyCreate,
     ) {
-        let (real, ids) = (Ids::of(req), self.0.ids(req));
+        let ids = self.0.ids(req);
         self.0.serve(
             self.on(req, Kind::Change, parent),
             reply,
             [name.as_bytes()],
             move |fs, call, [name]| {
-                let created =
-                    fs.check_create(ids, fs.id(parent), node(owner, FileKind::File, mode)).and_then(|node| {
-                        fs.create_file(parent, name, (&node, umask as u16), OpenFlags(flags), [real, ids])
-                    });
+                let node = node(owner, FileKind::File, mode);
+                let created = file_name(name).and_then(|name| {
+                    fs.create_file(ids, (fs.id(parent), &name), node, umask as u16, OpenFlags(flags))
+                });
                 fs.names_changed(parent);
                 let late = call.deliver(created, |reply, (attr, handle, how)| {
                     // The kernel takes one timeout for both.
@@ -445,10 +415,9 @@ impl Filesystem for Adapter {
     ) {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, parent), reply, [], move |fs, call, []| {
-            match fs.check_create(ids, fs.id(parent), node(owner, FileKind::File, mode)) {
-                Ok(node) => fs.create_unnamed(parent, (&node, umask as u16), OpenFlags(flags), call),
-                Err(error) => call.fail(error),
-            }
+            let node = node(owner, FileKind::File, mode);
+            let created = fs.posix.create_unnamed(ids, fs.id(parent), node, umask as u16, OpenMode(flags));
+            fs.reply_unnamed(created, OpenFlags(flags), call);
         });
     }
 
@@ -620,7 +589,7 @@ impl Filesystem for Adapter {
     ) {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
-            empty(fs.fallocate(fh, (offset, length), mode, ids), call);
+            empty(fs.fallocate(fh, offset, length, mode, ids), call);
         });
     }
 
@@ -654,9 +623,9 @@ impl Filesystem for Adapter {
         _flags: fuser::CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        if self.cell(ino_in) != self.cell(ino_out) {
+        if let Err(error) = check_same_cell(self.cell(ino_in), self.cell(ino_out)) {
             // The kernel then copies the range itself.
-            return self.reject(reply, Errno::EXDEV);
+            return self.reject(reply, convert::errno(&error));
         }
         let copy =
             CopyRange { from: (fh_in, offset_in), to: (fh_out, offset_out), length, ids: self.0.ids(req) };
@@ -669,7 +638,7 @@ impl Filesystem for Adapter {
     fn access(&self, req: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let (ids, wanted) = (self.0.ids(req), mask.bits() as u16 & (READ | WRITE | SEARCH));
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            empty(fs.stale_if_gone(ids.thread, fs.check_access(ids, fs.id(ino), wanted)), call);
+            empty(fs.stale_if_gone(ids.thread, fs.posix.check_access(ids, fs.id(ino), wanted)), call);
         });
     }
 

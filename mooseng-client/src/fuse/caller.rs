@@ -1,18 +1,11 @@
 //! Facts about a calling thread that FUSE does not carry, read from `/proc` (`proc(5)`). Only rare requests need them.
 
-use std::fs;
 use std::time::Duration;
 
 use mooseng_env::{Clock, waits};
-use mooseng_types::{Export, Squash};
 
-use crate::types::Caller;
+use crate::posix::procfs::{mask, read, status};
 
-const CAP_DAC_OVERRIDE: u32 = 1;
-const CAP_FOWNER: u32 = 3;
-const CAP_FSETID: u32 = 4;
-const CAP_LINUX_IMMUTABLE: u32 = 9;
-const CAP_SYS_ADMIN: u32 = 21;
 /// The task flags `PF_EXITING` and `PF_SIGNALED`.
 const EXITING_BY_SIGNAL: u64 = 0x404;
 const IGNORED_BY_DEFAULT: u64 =
@@ -23,116 +16,8 @@ const STOPPING: u64 = bit(libc::SIGSTOP) | bit(libc::SIGTSTP) | bit(libc::SIGTTI
 const BLOCK_PAUSES_MAX: u32 = 200;
 const BLOCK_PAUSE: Duration = Duration::from_millis(1);
 
-/// The ids that come with a request, after squash.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Ids {
-    pub(super) thread: u32,
-    pub(super) uid: Option<u32>,
-    pub(super) gid: Option<u32>,
-    /// Under any squash the caller has no capabilities.
-    pub(super) squash: Squash,
-    /// Whether the anonymous identity has replaced one of the ids.
-    pub(super) is_mapped: bool,
-    /// Whether it has replaced the uid.
-    pub(super) is_user_mapped: bool,
-    anon_gid: u32,
-}
-
-/// What a caller may do with the set-user-ID and set-group-ID bits, inode flags and trusted attributes.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Credentials {
-    pub(super) groups: Vec<u32>,
-    /// `CAP_FSETID`.
-    pub(super) keeps_set_id: bool,
-    /// `CAP_FOWNER`.
-    pub(super) acts_as_owner: bool,
-    /// `CAP_LINUX_IMMUTABLE`.
-    pub(super) sets_flags: bool,
-    /// `CAP_SYS_ADMIN`.
-    pub(super) sees_trusted: bool,
-}
-
-/// Whether a caller is exempt from permissions and the sticky bit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Privilege {
-    None,
-    Full,
-    /// It has some capabilities, has them in another user namespace, or is hidden.
-    Unknown,
-}
-
-impl Ids {
-    pub(super) fn of(request: &fuser::Request) -> Self {
-        Self::new(request.pid(), request.uid(), request.gid())
-    }
-
-    pub(super) fn new(thread: u32, uid: Option<u32>, gid: Option<u32>) -> Self {
-        Self { thread, uid, gid, squash: Squash::None, is_mapped: false, is_user_mapped: false, anon_gid: 0 }
-    }
-
-    /// Applies an export's squash, or all squash if `squashes_all`.
-    pub(super) fn squashed(self, export: &Export, squashes_all: bool) -> Self {
-        let squash = if squashes_all { Squash::All } else { export.squash };
-        if squash == Squash::None {
-            return self;
-        }
-        let uid =
-            Some(self.uid.filter(|_| !squashes_all).map_or(export.anon_uid, |uid| export.squash_uid(uid)));
-        let gid =
-            Some(self.gid.filter(|_| !squashes_all).map_or(export.anon_gid, |gid| export.squash_gid(gid)));
-        let is_user_mapped = squash == Squash::All || uid != self.uid;
-        let is_mapped = is_user_mapped || gid != self.gid;
-        Self { thread: self.thread, uid, gid, squash, is_mapped, is_user_mapped, anon_gid: export.anon_gid }
-    }
-
-    /// Returns the owner of a new object, for which the kernel has named `owner`.
-    pub(super) fn owner(self, owner: Caller) -> Caller {
-        self.uid.zip(self.gid).filter(|_| self.is_mapped).map_or(owner, |(uid, gid)| Caller { uid, gid })
-    }
-
-    /// Whether the caller's supplementary groups and capabilities are unknown, as for one in another pid namespace.
-    pub(super) fn is_hidden(self) -> bool {
-        self.squash != Squash::All && status(self.thread).is_empty()
-    }
-
-    /// Returns the caller's groups.
-    pub(super) fn groups(self) -> Vec<u32> {
-        if self.squash == Squash::All { vec![self.anon_gid] } else { self.credentials().groups }
-    }
-
-    pub(super) fn privilege(self) -> Privilege {
-        let full = 1 << CAP_DAC_OVERRIDE | 1 << CAP_FOWNER;
-        match mask(&status(self.thread), "CapEff:") {
-            Some(0) => Privilege::None,
-            Some(mask) if mask & full == full && self.shares_user_namespace() => Privilege::Full,
-            _ => Privilege::Unknown,
-        }
-    }
-
-    /// Capabilities in another user namespace do not count here.
-    fn shares_user_namespace(self) -> bool {
-        let namespace = |of: &str| fs::read_link(format!("/proc/{of}/ns/user")).ok();
-        namespace(&self.thread.to_string()) == namespace("self")
-    }
-
-    /// Without `/proc`, root has all capabilities and a caller has only its primary group.
-    pub(super) fn credentials(self) -> Credentials {
-        let status = if self.squash == Squash::All { String::new() } else { status(self.thread) };
-        let is_root = self.uid == Some(0);
-        let is_local = is_root || self.squash == Squash::None && self.shares_user_namespace();
-        let capabilities = mask(&status, "CapEff:").filter(|_| is_local);
-        let has = |capability: u32| capabilities.map_or(is_root, |mask| mask >> capability & 1 == 1);
-        let groups = field(&status, "Groups:").unwrap_or_default().split_whitespace();
-        let squash = |gid| if gid == 0 && self.squash != Squash::None { self.anon_gid } else { gid };
-        Credentials {
-            groups: groups.filter_map(|group| group.parse().ok()).map(squash).chain(self.gid).collect(),
-            keeps_set_id: has(CAP_FSETID),
-            acts_as_owner: has(CAP_FOWNER),
-            sets_flags: has(CAP_LINUX_IMMUTABLE),
-            sees_trusted: has(CAP_SYS_ADMIN),
-        }
-    }
-}
+/// The ids that come with a request.
+pub(super) type Ids = crate::posix::Ids<'static>;
 
 /// Whether a signal is ending the thread, or will when its call returns. False if `/proc` does not tell.
 pub(super) fn is_killed(thread: u32) -> bool {
@@ -216,64 +101,9 @@ pub(super) fn command_line(thread: u32) -> String {
     read(thread, "cmdline")
 }
 
-fn status(thread: u32) -> String {
-    read(thread, "status")
-}
-
-fn read(thread: u32, file: &str) -> String {
-    // A thread's name need not be UTF-8.
-    String::from_utf8_lossy(&fs::read(format!("/proc/{thread}/task/{thread}/{file}")).unwrap_or_default())
-        .into_owned()
-}
-
-fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
-    status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
-}
-
-fn mask(status: &str, name: &str) -> Option<u64> {
-    u64::from_str_radix(field(status, name)?, 16).ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn unknown_thread_falls_back_to_request_ids() {
-        let of = |uid| Ids::new(0, Some(uid), Some(5)).credentials();
-        assert_eq!(
-            of(0),
-            Credentials {
-                groups: vec![5],
-                keeps_set_id: true,
-                acts_as_owner: true,
-                sets_flags: true,
-                sees_trusted: true
-            }
-        );
-        assert_eq!(
-            of(1),
-            Credentials {
-                groups: vec![5],
-                keeps_set_id: false,
-                acts_as_owner: false,
-                sets_flags: false,
-                sees_trusted: false
-            }
-        );
-        assert!(!is_killed(0) && !is_faulting(0));
-    }
-
-    #[test]
-    fn squash_maps_ids_and_removes_capabilities() {
-        let export =
-            Export { anon_uid: 7, anon_gid: 8, ..Export::new("a", b"/", mooseng_types::InodeId::ROOT) };
-        let ids = |id, all| Ids::new(std::process::id(), Some(id), Some(id)).squashed(&export, all);
-        assert_eq!([ids(0, false).uid, ids(5, false).uid, ids(5, true).uid], [7, 5, 7].map(Some));
-        let root = ids(0, false).credentials();
-        assert!(!root.acts_as_owner && !root.sets_flags && !root.groups.contains(&0), "{root:?}");
-        assert_eq!(ids(5, true).credentials().groups, [8]);
-    }
 
     #[test]
     fn only_a_signal_with_an_effect_counts() {
@@ -286,7 +116,7 @@ mod tests {
         assert!(counts(term, 0, 0, 0) && counts(child, 0, 0, child) && counts(bit(libc::SIGTSTP), 0, 0, 0));
         assert!(!counts(0, 0, 0, child) && !counts(child, 0, 0, 0));
         assert!(!counts(term, term, 0, 0) && !counts(term, 0, term, 0));
-        assert!(is_signalled(0));
+        assert!(is_signalled(0) && !is_killed(0) && !is_faulting(0));
     }
 
     #[test]

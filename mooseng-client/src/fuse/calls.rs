@@ -10,13 +10,14 @@ mod table;
 
 use std::cell::Cell;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError};
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use fuser::Errno;
-use mooseng_env::{Clock, Signal};
+use mooseng_env::{Clock, Condvar};
 use mooseng_types::metrics::Histogram;
 use mooseng_types::{CellId, InodeId};
+use parking_lot::Mutex;
 
 use self::queue::Queue;
 use self::table::{Condition, Key, Place, Table};
@@ -26,7 +27,7 @@ use super::convert::errno;
 use super::reply::{AnyReply, Reply};
 use crate::interrupt::{self, Interrupt, POLL_INTERVAL};
 use crate::runtime::thread_pool::{JobQueue, ThreadPool};
-use crate::{ClientError, Result, lock};
+use crate::{ClientError, Result};
 
 /// The monitor's period while an interrupt is pending.
 const BUSY_TICK: Duration = Duration::from_millis(20);
@@ -42,9 +43,9 @@ type Job = Box<dyn FnOnce() + Send>;
 pub(crate) struct Calls {
     state: Mutex<State>,
     /// Signalled when a request ends.
-    ended: Signal,
+    ended: Condvar,
     /// Signalled when an interrupt arrives or the mount stops.
-    interrupted: Signal,
+    interrupted: Condvar,
     workers: ThreadPool<Queue<(Key, Job)>>,
     /// In the order of [`CLASSES`].
     latencies: [Histogram; CLASSES.len()],
@@ -108,8 +109,8 @@ impl Calls {
         });
         Arc::new(Self {
             state: Mutex::new(state),
-            ended: Signal::default(),
-            interrupted: Signal::default(),
+            ended: Condvar::default(),
+            interrupted: Condvar::default(),
             workers,
             latencies: Default::default(),
             clock,
@@ -120,7 +121,7 @@ impl Calls {
     /// because it is stopping or locked out.
     pub(super) fn admit(&self, request: Request, reply: AnyReply, bytes: usize) -> Option<Ticket> {
         let mut now = self.clock.monotonic();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let phase = state.table.phase();
         if !phase.serves(&request.kind) {
             drop(state);
@@ -147,7 +148,9 @@ impl Calls {
                         needs_worker: place != Place::Reader,
                     });
                 }
-                Err(until) => state = wait(&self.ended, state, until.saturating_sub(now)),
+                Err(until) => {
+                    self.ended.wait_for(&mut state, until.saturating_sub(now));
+                }
             }
             now = self.clock.monotonic();
         }
@@ -164,7 +167,7 @@ impl Calls {
                 handler(&Call { calls: self, key, is_abandoned, is_tentative, reply: PhantomData });
             }
         });
-        let unsent = lock(&self.state).table.remove(key);
+        let unsent = self.state.lock().table.remove(key);
         self.ended.notify_all();
         if let Some(reply) = unsent {
             reply.error(self.cancellation());
@@ -179,7 +182,7 @@ impl Calls {
 
     /// Returns the shutdown phase.
     pub(crate) fn phase(&self) -> Phase {
-        lock(&self.state).table.phase()
+        self.state.lock().table.phase()
     }
 
     /// Runs `job` on a worker; the job must call [`Calls::run`].
@@ -191,7 +194,7 @@ impl Calls {
 
     /// Records an interrupt from the kernel. Returns `false` if that request is not recorded yet.
     pub(super) fn interrupt(&self, id: u64) -> bool {
-        let is_known = lock(&self.state).table.interrupt(id);
+        let is_known = self.state.lock().table.interrupt(id);
         self.interrupted.notify_one();
         is_known
     }
@@ -203,12 +206,14 @@ impl Calls {
     pub(crate) fn monitor(self: &Arc<Self>, intr: bool, on_tick: impl Fn()) {
         let warning = Once::new();
         loop {
-            let state = lock(&self.state);
+            let mut state = self.state.lock();
             if state.table.phase() == Phase::Stopped {
                 return;
             }
             let tick = if state.table.has_interrupts() { BUSY_TICK } else { IDLE_TICK };
-            let due = wait(&self.interrupted, state, tick).table.due(self.clock.monotonic());
+            self.interrupted.wait_for(&mut state, tick);
+            let due = state.table.due(self.clock.monotonic());
+            drop(state);
             for (key, thread, condition) in due {
                 if thread == 0 && !intr && condition == Condition::Signalled {
                     warning.call_once(|| tracing::warn!(
@@ -216,14 +221,14 @@ impl Calls {
                          run the mount in the host's pid namespace, or with the option intr"
                     ));
                 }
-                let is_signalled = || intr && caller::is_signalled(thread) || lock(&self.state).is_locked_out;
+                let is_signalled = || intr && caller::is_signalled(thread) || self.state.lock().is_locked_out;
                 let holds = match condition {
                     Condition::Always => true,
                     Condition::Signalled => is_signalled(),
                     Condition::Killed => false,
                     Condition::KilledOrNotFaulting => is_signalled() && !caller::is_faulting(thread),
                 } || caller::is_killed(thread);
-                let reply = holds.then(|| lock(&self.state).table.cancel(key, self.clock.monotonic()));
+                let reply = holds.then(|| self.state.lock().table.cancel(key, self.clock.monotonic()));
                 if let Some(reply) = reply.flatten() {
                     self.abandoned(key, reply, self.cancellation());
                 }
@@ -236,7 +241,7 @@ impl Calls {
 
     /// While `is_locked_out`, refuses new requests and interrupts those that programs wait for. Call it on each tick.
     pub(super) fn set_locked_out(&self, is_locked_out: bool) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_locked_out = is_locked_out;
         if is_locked_out {
             state.table.interrupt_programs();
@@ -245,7 +250,7 @@ impl Calls {
 
     /// Returns the error of a cancelled request. Programs would repeat a call after `EINTR`.
     fn cancellation(&self) -> Errno {
-        if lock(&self.state).is_locked_out { Errno::EACCES } else { Errno::EINTR }
+        if self.state.lock().is_locked_out { Errno::EACCES } else { Errno::EINTR }
     }
 
     /// Answers an abandoned request. One that is still queued never runs.
@@ -255,7 +260,7 @@ impl Calls {
         // Another job may have become ready in its place.
         jobs.wake();
         if job.is_some() {
-            lock(&self.state).table.remove(key);
+            self.state.lock().table.remove(key);
         }
         self.ended.notify_all();
         reply.error(error);
@@ -263,37 +268,37 @@ impl Calls {
 
     /// Enters a later phase of stopping, and ends the requests that it does not serve.
     pub(crate) fn enter(&self, phase: Phase) {
-        let over = lock(&self.state).table.enter(phase, self.clock.monotonic());
+        let over = self.state.lock().table.enter(phase, self.clock.monotonic());
         self.interrupted.notify_one();
         over.into_iter().for_each(|(key, reply)| self.abandoned(key, reply, Errno::ENOTCONN));
     }
 
     /// How many requests have been received, and how many of them are in progress.
     pub(crate) fn counts(&self) -> (u64, usize) {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         (state.table.received(), state.table.in_progress())
     }
 
     /// Like [`Calls::counts`], without the requests for other cells that take no place in the background queue.
     pub(super) fn counts_for(&self, cell: CellId) -> (u64, usize) {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         (state.table.received(), state.table.in_progress_for(cell))
     }
 
     /// Waits for the reads that have locked pages of this file. Returns `false` if one of them is stalled.
     pub(super) fn await_reads(&self, inode: InodeId) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let received = state.table.received();
         while let Some(stalls_at) = state.table.read_stalls_at(inode, received) {
             let Some(remaining) = stalls_at.checked_sub(self.clock.monotonic()) else { return false };
-            state = wait(&self.ended, state, remaining);
+            self.ended.wait_for(&mut state, remaining);
         }
         true
     }
 
     /// How many write-back requests have been received.
     pub(crate) fn write_backs(&self) -> u64 {
-        lock(&self.state).table.write_backs()
+        self.state.lock().table.write_backs()
     }
 
     /// Waits for the write-back requests that have been received so far.
@@ -308,10 +313,10 @@ impl Calls {
     }
 
     fn wait_while(&self, condition: impl Fn(&Table<AnyReply>) -> bool) -> Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         while condition(&state.table) {
             interrupt::check()?;
-            state = wait(&self.ended, state, POLL_INTERVAL);
+            self.ended.wait_for(&mut state, POLL_INTERVAL);
         }
         Ok(())
     }
@@ -331,14 +336,10 @@ fn class_of(kind: &Kind, reply: &AnyReply) -> usize {
     }
 }
 
-fn wait<'a>(signal: &Signal, state: MutexGuard<'a, State>, time: Duration) -> MutexGuard<'a, State> {
-    signal.wait_timeout(state, time).unwrap_or_else(PoisonError::into_inner).0
-}
-
 impl<R: Reply> Call<'_, R> {
     /// Takes the reply, which must then be sent without waiting. `None` if the request is abandoned.
     pub(super) fn take(&self) -> Option<R> {
-        let reply = lock(&self.calls.state).table.take_reply(self.key).and_then(R::from_any);
+        let reply = self.calls.state.lock().table.take_reply(self.key).and_then(R::from_any);
         self.is_abandoned.set(reply.is_none());
         reply
     }
@@ -377,7 +378,7 @@ impl<R: Reply> Call<'_, R> {
 
     /// Adds to the reply; `None` if the request is abandoned. After `commit` the handler must not wait any more.
     pub(super) fn fill<T>(&self, commit: bool, add: impl FnOnce(&mut R) -> T) -> Option<T> {
-        lock(&self.calls.state).table.reply_mut(self.key, commit).and_then(R::from_any_mut).map(add)
+        self.calls.state.lock().table.reply_mut(self.key, commit).and_then(R::from_any_mut).map(add)
     }
 
     /// Whether the handler has found that the kernel will not get its result.

@@ -6,8 +6,8 @@
 use mooseng_types::{CellId, InodeId};
 
 use super::Router;
-use super::unreported::Scope;
 use crate::Result;
+use crate::posix::Scope;
 
 /// Reading it returns a [`Status`].
 pub(crate) const STATUS: &str = "system.mooseng.status";
@@ -53,7 +53,7 @@ impl Router {
     pub(super) fn status(&self, cell: Option<CellId>) -> String {
         let (received, in_progress) =
             cell.map_or_else(|| self.calls.counts(), |cell| self.calls.counts_for(cell));
-        let open_files = self.open_cells().iter().map(|fs| fs.files.count() as u64).sum();
+        let open_files = self.cells.all().iter().map(|fs| fs.files.count() as u64).sum();
         Status { received, in_progress: in_progress as u64, open_files }.encode()
     }
 

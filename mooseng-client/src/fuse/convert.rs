@@ -1,11 +1,10 @@
 //! Conversions between fuser's types and ours.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 use fuser::{Errno, FileAttr, FileType, Generation, INodeNo, TimeOrNow};
-use mooseng_types::{Attr, FileKind, FileName, FsError, SetTime, TimeNs};
+use mooseng_types::{Attributes, FileKind, FileName, FsError, SetTime};
 
 use super::junctions::is_cell_root;
+use crate::posix::time::{system_time, time_ns};
 use crate::{ClientError, Result};
 
 /// The preferred I/O size (`st_blksize`), in bytes.
@@ -46,7 +45,7 @@ pub(super) fn kind_of_mode(mode: u32) -> Result<FileKind> {
     Ok(FileKind::of_mode(mode).ok_or(FsError::Invalid)?)
 }
 
-pub(super) fn file_attr(attr: &Attr) -> FileAttr {
+pub(super) fn file_attr(attr: &Attributes) -> FileAttr {
     FileAttr {
         ino: INodeNo(attr.inode.raw()),
         size: attr.size,
@@ -68,8 +67,8 @@ pub(super) fn file_attr(attr: &Attr) -> FileAttr {
 
 /// Returns the generation for the kernel, which treats an inode whose generation changes as another object. That of
 /// a cell's root must be known without the cell, and cell ids are never reused.
-pub(super) fn generation(attr: &Attr) -> Generation {
-    Generation(if is_cell_root(attr.inode) { 0 } else { attr.without_extra().generation })
+pub(super) fn generation(attr: &Attributes) -> Generation {
+    Generation(if is_cell_root(attr.inode) { 0 } else { attr.generation })
 }
 
 pub(super) fn set_time(time: TimeOrNow) -> SetTime {
@@ -79,21 +78,10 @@ pub(super) fn set_time(time: TimeOrNow) -> SetTime {
     }
 }
 
-pub(super) fn system_time(time: TimeNs) -> SystemTime {
-    let ns = Duration::from_nanos(time.raw().unsigned_abs());
-    if time.raw() >= 0 { UNIX_EPOCH + ns } else { UNIX_EPOCH - ns }
-}
-
-/// Times beyond the span of [`TimeNs`] are clamped to its ends.
-fn time_ns(time: SystemTime) -> TimeNs {
-    TimeNs::from_raw(match time.duration_since(UNIX_EPOCH) {
-        Ok(after) => i64::try_from(after.as_nanos()).unwrap_or(i64::MAX),
-        Err(before) => i64::try_from(before.duration().as_nanos()).map_or(i64::MIN, |ns| -ns),
-    })
-}
-
 #[cfg(test)]
 mod tests {
+    use mooseng_types::TimeNs;
+
     use super::*;
 
     #[test]

@@ -6,11 +6,11 @@ use mooseng_types::FsError;
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
-use super::privileges::Cause;
 use crate::Result;
 use crate::file::Pages;
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::fs::inode::OpenFile;
+use crate::posix::Cause;
 use crate::runtime::kernel_leases::KernelCache as _;
 
 /// The reply counts bytes in 32 bits, and the system call ends below 2 GiB anyway.
@@ -36,17 +36,15 @@ impl FuseFs {
         if self.suits_kernel(&source, from.1, length) {
             return Err(FsError::NotSupported.into());
         }
-        self.check_write(&target, Some(to.1))?;
         // As for `fallocate`, the kernel does not say whether the caller may keep the bits.
-        self.clear_set_id(target.inode(), Cause::Allocate, ids)?;
-        self.client.drop_capabilities(&target.inode)?;
+        self.posix.admit_write(ids, &target, Some(to.1), Some(Cause::Allocate))?;
         let copied = self.client.copy_range((&source, from.1), (&target, to.1), length);
         if copied.as_ref().ok() != Some(&length) {
             // The kernel invalidates only the range that the reply reports.
             self.kernel.invalidate_attributes(target.inode());
             self.client.stale_pages.note(target.inode());
         }
-        if copied.is_ok() && self.client.record_read(source.inode()) {
+        if copied.is_ok() && self.client.access_times.record_read(source.inode()) {
             self.kernel.invalidate_own_change(source.inode());
         }
         copied
@@ -54,13 +52,13 @@ impl FuseFs {
 
     /// Whether the kernel knows the source better than the client does.
     fn suits_kernel(&self, source: &OpenFile, offset: u64, length: u64) -> bool {
-        let core = source.inode.enter(&self.client);
+        let core = source.inode.lock();
         // A kernel that caches writes has sent only this range, and may know of data after it.
         if self.features.writes_back && offset.saturating_add(length) > core.file.size() {
             return true;
         }
         // A small file in the page cache is copied without a read from a chunkserver, but would lose its holes.
-        let may_be_cached = source.as_opened().is_none_or(|(_, pages)| pages == Pages::Right);
+        let may_be_cached = source.at_open().is_none_or(|(_, pages)| pages == Pages::Right);
         let is_dense =
             core.visible().is_some_and(|attr| attr.allocated().is_none_or(|bytes| bytes >= attr.size));
         length < PIECE_SIZE && may_be_cached && is_dense && !core.file.is_in_memory(offset, length)

@@ -10,16 +10,17 @@ use std::time::Duration;
 use fuser::{FileHandle, INodeNo};
 use mooseng_env::waits;
 use mooseng_types::permission::READ;
-use mooseng_types::{Attr, FileKind, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{Attributes, FileKind, InodeFlags, InodeId};
 
 use super::FuseFs;
 use super::caller::Ids;
 use super::entry::{KERNEL_LEASE_TTL, SHORT_TTL};
 use super::junctions::is_cell_root;
+use crate::Result;
 use crate::cache::{KernelLease, RequestStamp};
 use crate::fs::{Client, FetchedPage};
+use crate::posix::blank_directory;
 use crate::types::DirPage;
-use crate::{Result, lock};
 
 /// Entries per page.
 const PAGE: u32 = 1024;
@@ -40,7 +41,7 @@ pub(super) struct Listed<'a> {
     pub(super) cookie: u64,
     pub(super) kind: FileKind,
     pub(super) name: &'a [u8],
-    pub(super) attr: Option<Attr>,
+    pub(super) attr: Option<Attributes>,
     /// How long the name and the attributes may be cached.
     pub(super) ttl: Duration,
 }
@@ -74,7 +75,7 @@ type FetchResult = Result<(FetchedPage, RequestStamp)>;
 
 #[derive(Debug)]
 struct Page {
-    page: DirPage,
+    page: DirPage<Attributes>,
     plus: bool,
     requested_at: RequestStamp,
     listed: RequestStamp,
@@ -125,16 +126,16 @@ impl FuseFs {
         let (thread, directory, handle) = (at.0.thread, self.id(at.1), at.2);
         if at.1 == INodeNo::ROOT {
             // Anyone may open the mount's root.
-            self.check_access(at.0, directory, READ)?;
+            self.posix.check_access(at.0, directory, READ)?;
         }
         if offset == 0 {
-            self.client.record_read(directory);
+            self.client.access_times.record_read(directory);
         }
         if !self.features.kernel_leases {
-            return self.list_from(&mut lock(&*self.dirs.get(handle)?), offset, plus, add);
+            return self.list_from(&mut self.dirs.get(handle)?.lock(), offset, plus, add);
         }
         let dir = self.listings.get(thread, directory);
-        let mut dir = lock(&dir);
+        let mut dir = dir.lock();
         let mut has_more = false;
         let listed = self.list_from(&mut dir, offset, plus, |entry| {
             has_more = true;
@@ -196,8 +197,8 @@ impl FuseFs {
             let entry = &page.page.entries[position];
             // The page already includes local writes, but more may have followed it.
             let attr = entry.attr.map(|attr| match page.follower_until {
-                Some(_) => self.client.newest(attr),
-                None => self.client.still_visible(attr),
+                Some(_) => self.client.attrs.newest(attr),
+                None => self.client.inodes.still_visible(attr),
             });
             let ttl = attr.map_or(ttl, |attr| {
                 if !may_cache {
@@ -240,8 +241,8 @@ impl FuseFs {
 
     /// Returns the timeout for an entry from a follower. The attributes of an open file are this client's own, and their
     /// age is unknown.
-    fn unless_open(&self, attr: &Attr, ttl: Duration) -> Duration {
-        if self.client.loaded_inode(attr.inode).is_some() { Duration::ZERO } else { ttl }
+    fn unless_open(&self, attr: &Attributes, ttl: Duration) -> Duration {
+        if self.client.inodes.get(attr.inode).is_some() { Duration::ZERO } else { ttl }
     }
 
     /// Returns the page that continues after `offset` and the position in it, fetching one if needed.
@@ -269,7 +270,7 @@ impl FuseFs {
                     }
                 };
                 let follower_until = fetched.follower_until();
-                let (page, requested_at) = self.client.insert_page(dir.inode, fetched);
+                let (page, requested_at) = self.client.dirs.insert_page(dir.inode, fetched);
                 (
                     Page {
                         page,
@@ -327,7 +328,7 @@ fn fetch_page(client: &Client, directory: InodeId, cookie: u64, plus: bool, entr
         (true, 0) => FIRST_PAGE,
         (true, _) => entries_max.min(FULL_PAGE),
     };
-    Ok((client.page_cached(directory, cookie, entries_max, plus)?, listed))
+    Ok((client.dirs.page_cached(directory, cookie, entries_max, plus)?, listed))
 }
 
 /// Prefetches that page and the following ones in sequence.
@@ -351,30 +352,9 @@ fn prefetch_pages(client: &Arc<Client>, directory: InodeId, cookie: u64, plus: b
 /// Builds the entry for `.` or `..`. With attributes, the kernel expects no node for these two (number 0) and uses only
 /// the attributes.
 fn dot(inode: InodeId, cookie: u64, name: &[u8], plus: bool) -> Listed<'_> {
-    let attr = plus.then(|| bare_directory(inode));
+    let attr = plus.then(|| blank_directory(inode));
     let ino = INodeNo(if plus { 0 } else { inode.raw() });
     Listed { ino, cookie, kind: FileKind::Directory, name, attr, ttl: Duration::ZERO }
-}
-
-/// Returns dummy directory attributes in which only the inode number matters.
-pub(super) fn bare_directory(inode: InodeId) -> Attr {
-    Attr {
-        inode,
-        generation: 0,
-        kind: FileKind::Directory,
-        mode: 0o755,
-        uid: 0,
-        gid: 0,
-        nlink: 2,
-        rdev: 0,
-        size: 0,
-        atime: TimeNs::default(),
-        mtime: TimeNs::default(),
-        ctime: TimeNs::default(),
-        btime: TimeNs::default(),
-        content_version: 0,
-        bare: false,
-    }
 }
 
 #[cfg(test)]

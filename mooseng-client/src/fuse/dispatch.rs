@@ -11,15 +11,15 @@ use std::cell::RefCell;
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::thread::{Thread, ThreadId};
 use std::time::{Duration, Instant};
 
 use mooseng_env::waits;
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use self::polling::Polling;
-use crate::lock;
 use crate::runtime::heap::IdleTrim;
 
 /// The queue is checked after this many requests. The number is odd because sequential requests come in pairs: the
@@ -159,7 +159,7 @@ impl Dispatcher {
         let begun = self.begun.fetch_add(1, Ordering::Relaxed);
         if TURN.with_borrow(Option::is_none) {
             waits::before_each(before_wait);
-            lock(&self.roster).join();
+            self.roster.lock().join();
             self.begin_turn();
         }
         let was_alone = begun.is_multiple_of(CHECK_EVERY) && !self.check_queue();
@@ -169,7 +169,7 @@ impl Dispatcher {
     /// Wakes a helper if requests are queued, and returns whether they are.
     fn check_queue(&self) -> bool {
         let queued = self.has_queued();
-        let helper = lock(&self.roster).check_queue(queued);
+        let helper = self.roster.lock().check_queue(queued);
         helper.iter().for_each(Thread::unpark);
         queued
     }
@@ -188,17 +188,17 @@ impl Dispatcher {
     }
 
     fn begin_turn(self: &Arc<Self>) {
-        let generation = lock(&self.roster).generation;
+        let generation = self.roster.lock().generation;
         TURN.set(Some(Turn { dispatcher: Arc::clone(self), generation }));
     }
 
     /// Called after a reply. Returns when this thread may read the next request.
     fn end_request(self: &Arc<Self>, was_alone: bool) {
         let me = std::thread::current();
-        let turn = TURN.take().filter(|turn| lock(&self.roster).generation == turn.generation);
+        let turn = TURN.take().filter(|turn| self.roster.lock().generation == turn.generation);
         let parks = match &turn {
-            Some(_) => was_alone && lock(&self.roster).park(me),
-            None => !lock(&self.roster).resume(me),
+            Some(_) => was_alone && self.roster.lock().park(me),
+            None => !self.roster.lock().resume(me),
         };
         if turn.is_some() && !parks {
             TURN.set(turn);
@@ -213,15 +213,15 @@ impl Dispatcher {
 
     /// Polls briefly if this is the only reader and the next request is likely to arrive in time.
     fn poll_for_next(&self) {
-        if lock(&self.roster).active > 1 {
+        if self.roster.lock().active > 1 {
             return;
         }
-        let Some(limit) = lock(&self.polling).begin() else { return };
+        let Some(limit) = self.polling.lock().begin() else { return };
         let begun = Instant::now();
         while !self.has_queued() && begun.elapsed() < limit {
             std::hint::spin_loop();
         }
-        lock(&self.polling).end(begun.elapsed() < limit);
+        self.polling.lock().end(begun.elapsed() < limit);
     }
 
     /// Parks until another thread passes on a turn. The thread parked longest is the watchdog for the active ones.
@@ -248,12 +248,12 @@ impl Dispatcher {
 
     /// Returns how many threads have been parked longer than this one; `None` if it is not parked.
     fn place(&self, thread: ThreadId) -> Option<usize> {
-        lock(&self.roster).parked.iter().position(|parked| parked.id() == thread)
+        self.roster.lock().parked.iter().position(|parked| parked.id() == thread)
     }
 
     /// Takes over from active threads that are blocked without having announced it.
     fn take_turn(&self, me: ThreadId) {
-        let mut roster = lock(&self.roster);
+        let mut roster = self.roster.lock();
         if roster.parked.first().is_some_and(|first| first.id() == me) {
             roster.replace();
             // The next parked thread becomes the watchdog.
@@ -273,7 +273,7 @@ fn before_wait(source: Option<BorrowedFd<'_>>) {
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let mut roster = lock(&self.dispatcher.roster);
+        let mut roster = self.dispatcher.roster.lock();
         if roster.generation == self.generation {
             roster.leave().iter().for_each(Thread::unpark);
         }
@@ -388,7 +388,7 @@ mod tests {
                     if other == WAITS {
                         waits::begin();
                     }
-                    lock(wait).recv().unwrap();
+                    wait.lock().recv().unwrap();
                 }
             }
             result.send((request[0], std::thread::current().id())).unwrap();

@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
 use mooseng_types::permission::SEARCH;
-use mooseng_types::{Attr, FileKind, FsError, InodeFlags, InodeId};
+use mooseng_types::{Attributes, FileKind, FsError, InodeFlags, InodeId};
 
+use super::FuseFs;
 use super::caller::{self, Ids};
 use super::calls::Call;
-use super::convert::{file_attr, file_name, generation, system_time};
+use super::convert::{file_attr, file_name, generation};
 use super::pinned::reply_cell_root;
 use super::stale::RetryPath;
-use super::{FuseFs, dir};
 use crate::cache::KernelLease;
+use crate::posix::blank_directory;
+use crate::posix::time::system_time;
 use crate::{Result, interrupt};
 
 /// The minimum timeout of attributes that come with a name, whatever is configured: one kernel clock tick. A program
@@ -32,10 +34,10 @@ pub(super) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
 
 impl FuseFs {
     /// Records and converts attributes sent to the kernel.
-    pub(super) fn record_attr(&self, attr: &Attr) -> fuser::FileAttr {
+    pub(super) fn record_attr(&self, attr: &Attributes) -> fuser::FileAttr {
         self.kernel.record_attr(attr, self.client.clock.monotonic());
         self.junctions.record_attr(attr);
-        let atime = system_time(self.client.access_time(attr));
+        let atime = system_time(self.client.access_times.access_time(attr));
         fuser::FileAttr { blocks: self.blocks(attr), atime, ..file_attr(attr) }
     }
 
@@ -48,14 +50,16 @@ impl FuseFs {
         if matches!(name, b"." | b"..") {
             return self.lookup_handle(parent, name == b"..", call);
         }
-        if let Err(error) = self.check_access(ids, self.id(parent), SEARCH) {
+        if let Err(error) = self.posix.check_access(ids, self.id(parent), SEARCH) {
             return call.fail(error);
         }
         let thread = ids.thread;
         let is_retry = self.stale_retries.has(thread, self.now());
         let from_follower = match is_retry || !self.client.masters.has_weak_level() {
             true => Ok(None),
-            false => file_name(name).and_then(|name| self.client.follower_lookup(self.id(parent), &name)),
+            false => {
+                file_name(name).and_then(|name| self.client.attrs.follower_lookup(self.id(parent), &name))
+            }
         };
         if let Some(found) = from_follower.transpose() {
             if self.cross(&found, call) {
@@ -69,12 +73,12 @@ impl FuseFs {
         }
         let found = file_name(name).and_then(|name| {
             if !is_retry {
-                return self.client.lookup_current(self.id(parent), &name);
+                return self.client.dirs.lookup_current(self.id(parent), &name);
             }
             // Prefetched entries may be stale too.
             let attr = match self.stale_retries.may_precede_use(thread) {
-                true => self.client.lookup_and_retain(self.id(parent), &name),
-                false => self.client.lookup(self.id(parent), &name),
+                true => self.client.handles.lookup_and_retain(self.id(parent), &name),
+                false => self.client.dirs.lookup(self.id(parent), &name),
             }?;
             self.stale_retries.found(thread, attr, self.now());
             Ok((attr, Duration::ZERO))
@@ -91,7 +95,7 @@ impl FuseFs {
     }
 
     /// Replies to a lookup that has found a junction. Returns `false` for any other result.
-    fn cross(&self, found: &Result<(Attr, Duration)>, call: &Call<'_, ReplyEntry>) -> bool {
+    fn cross(&self, found: &Result<(Attributes, Duration)>, call: &Call<'_, ReplyEntry>) -> bool {
         let root = found.as_ref().ok().and_then(|(attr, _)| self.junctions.cross(attr).transpose());
         root.map(|root| call.finish(root, |reply, attr| reply_cell_root(reply, &attr))).is_some()
     }
@@ -114,8 +118,11 @@ impl FuseFs {
     ///
     /// `umount(8)` examines the mount point first, and uses the mount table if that fails. In an outage it therefore
     /// gets an error. Old attributes would not do: the kernel would check other programs' permissions against them.
-    fn stat(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
-        if inode == self.root.0 && self.client.cached_attr(inode).is_none() && caller::is_umount(thread) {
+    fn stat(&self, inode: InodeId, thread: u32) -> Result<(Attributes, Duration)> {
+        if inode == self.root.0
+            && self.client.inodes.cached_attr(inode).is_none()
+            && caller::is_umount(thread)
+        {
             let result = interrupt::within(UMOUNT_PATIENCE, || self.await_stat(inode, thread));
             // The system call itself asks only on its way to a mount further down, and must not fail.
             if result.is_ok() || caller::is_outside_unmount(thread) {
@@ -125,8 +132,8 @@ impl FuseFs {
         self.await_stat(inode, thread)
     }
 
-    fn await_stat(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
-        let (attr, ttl) = self.client.follower_getattr(inode).transpose().unwrap_or_else(|| {
+    fn await_stat(&self, inode: InodeId, thread: u32) -> Result<(Attributes, Duration)> {
+        let (attr, ttl) = self.client.attrs.follower_getattr(inode).transpose().unwrap_or_else(|| {
             let (attr, ttl) = self.attributes(inode, thread)?;
             Ok((attr, self.timeouts(&attr, None, ttl).0))
         })?;
@@ -137,21 +144,20 @@ impl FuseFs {
 
     /// Returns an object's attributes and their timeout. If another client may have replaced the name that the kernel
     /// used, `ESTALE` makes it look the name up again.
-    fn attributes(&self, inode: InodeId, thread: u32) -> Result<(Attr, Duration)> {
-        let cached = self.client.cached_attr(inode);
-        let result = cached.map_or_else(|| self.client.getattr(inode).map(|attr| (attr, Duration::MAX)), Ok);
+    fn attributes(&self, inode: InodeId, thread: u32) -> Result<(Attributes, Duration)> {
+        let cached = self.client.inodes.cached_attr(inode);
+        let result =
+            cached.map_or_else(|| self.client.attrs.fetch_attr(inode).map(|attr| (attr, Duration::MAX)), Ok);
         if inode == self.root.0 && result.as_ref().is_err_and(|error| error.is(FsError::NotFound)) {
             // Another client has removed the mounted subdirectory. Syncing and unmounting still need to open it.
-            return Ok((Attr { nlink: 0, ..dir::bare_directory(inode) }, Duration::ZERO));
+            return Ok((blank_directory(inode).with(|it| it.nlink = 0), Duration::ZERO));
         }
         let is_gone = match &result {
             Ok((attr, _)) if self.has_used_stale_name(attr, thread) => true,
             Ok(_) if cached.is_some() => false,
             // A program may stat an open directory that was removed, and the client does not track such opens.
             Ok((attr, _)) => {
-                attr.nlink == 0
-                    && attr.kind != FileKind::Directory
-                    && self.client.loaded_inode(inode).is_none()
+                attr.nlink == 0 && attr.kind != FileKind::Directory && self.client.inodes.get(inode).is_none()
             }
             Err(error) => error.is(FsError::NotFound),
         };
@@ -170,15 +176,16 @@ impl FuseFs {
     }
 
     /// Whether the object has no links, but may still have a dentry in the kernel.
-    fn may_have_stale_name(&self, attr: &Attr) -> bool {
+    fn may_have_stale_name(&self, attr: &Attributes) -> bool {
         let cache = &self.client.meta_cache;
         attr.nlink == 0 && cache.kernel_leases().is_some_and(|leases| leases.may_have_stale_names(cache))
     }
 
     /// Whether the thread must be assumed to have come through such a dentry. `stat` and `fstat` send the same request,
     /// but the kernel retries only the former after `ESTALE`.
-    fn has_used_stale_name(&self, attr: &Attr, thread: u32) -> bool {
-        let is_closed_file = || attr.kind == FileKind::File && !self.client.opens().is_open(attr.inode);
+    fn has_used_stale_name(&self, attr: &Attributes, thread: u32) -> bool {
+        let is_closed_file =
+            || attr.kind == FileKind::File && !self.client.inodes.opens().is_open(attr.inode);
         self.may_have_stale_name(attr)
             && caller::stats_path(thread, &*self.client.clock).unwrap_or_else(is_closed_file)
     }
@@ -197,7 +204,7 @@ impl FuseFs {
     /// validity without a lease.
     pub(super) fn timeouts(
         &self,
-        attr: &Attr,
+        attr: &Attributes,
         name: Option<(InodeId, &[u8])>,
         ttl: Duration,
     ) -> (Duration, Duration) {
@@ -207,8 +214,7 @@ impl FuseFs {
         if name.is_some_and(|(directory, _)| !self.may_cache_names(directory)) {
             return (self.timeouts(attr, None, ttl).0, Duration::ZERO);
         }
-        let kernel_lease =
-            if ttl.is_zero() { KernelLease::default() } else { self.kernel_lease(&(*attr).into(), name) };
+        let kernel_lease = if ttl.is_zero() { KernelLease::default() } else { self.kernel_lease(attr, name) };
         let choose = |is_kernel_leased, timeout: Duration| {
             if is_kernel_leased { KERNEL_LEASE_TTL } else { timeout.min(ttl) }
         };
@@ -220,12 +226,12 @@ impl FuseFs {
         (attr_ttl.max(at_least), choose(kernel_lease.name, self.entry_timeout))
     }
 
-    pub(super) fn kernel_lease(&self, attr: &Attr, name: Option<(InodeId, &[u8])>) -> KernelLease {
+    pub(super) fn kernel_lease(&self, attr: &Attributes, name: Option<(InodeId, &[u8])>) -> KernelLease {
         // With cached attributes, a `stat` through a stale name would cause no request.
         if self.features.kernel_leases && !self.may_have_stale_name(attr) {
             // With a cached name, a thread's later call would pass for its retry.
             let name = name.filter(|_| !self.stale_retries.accepts(attr.inode, self.now()));
-            self.client.meta_cache.kernel_lease(&(*attr).into(), name)
+            self.client.meta_cache.kernel_lease(attr, name)
         } else {
             KernelLease::default()
         }
@@ -243,7 +249,7 @@ impl FuseFs {
         &self,
         parent: INodeNo,
         name: &[u8],
-        result: Result<Attr>,
+        result: Result<Attributes>,
         call: &Call<'_, ReplyEntry>,
     ) {
         self.names_changed(parent);
@@ -259,7 +265,7 @@ impl FuseFs {
             return reply.error(Errno::ENOENT);
         }
         // Inode number 0 denotes a negative entry.
-        let nothing = file_attr(&dir::bare_directory(InodeId::from_raw(0)));
+        let nothing = file_attr(&blank_directory(InodeId::from_raw(0)));
         reply.entry_with_ttls(&Duration::ZERO, &KERNEL_LEASE_TTL, &nothing, Generation(0));
     }
 
@@ -268,7 +274,7 @@ impl FuseFs {
         &self,
         parent: INodeNo,
         name: &[u8],
-        result: Result<(Attr, Duration)>,
+        result: Result<(Attributes, Duration)>,
         call: &Call<'_, ReplyEntry>,
     ) {
         call.finish(result, |reply, (attr, ttl)| {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use fuser::{FileAttr, Generation, INodeNo, ReplyEntry};
-use mooseng_types::{Attr, FsError};
+use mooseng_types::{Attributes, FsError};
 
 use super::calls::Call;
 use super::convert::generation;
@@ -13,7 +13,7 @@ use super::{FuseFs, Root};
 use crate::Result;
 
 /// Replies to a lookup of `.` or `..`. The attributes get no time in the kernel's cache, so they need no kernel lease.
-pub(super) fn reply_handle(reply: ReplyEntry, root: Root, attr: &Attr, converted: FileAttr) {
+pub(super) fn reply_handle(reply: ReplyEntry, root: Root, attr: &Attributes, converted: FileAttr) {
     match attr.inode == root.0 {
         // fuser takes the node id from `ino`. The next `stat` fetches the real number.
         true => reply.entry(&Duration::ZERO, &FileAttr { ino: INodeNo::ROOT, ..converted }, Generation(0)),
@@ -32,7 +32,7 @@ impl FuseFs {
 
     /// Returns the object with this node id, if it has a name in this mount. The masters may still have a deleted one,
     /// in the trash or because it is open elsewhere.
-    fn object(&self, node: INodeNo) -> Result<Attr> {
+    fn object(&self, node: INodeNo) -> Result<Attributes> {
         let inode = self.id(node);
         let is_other_cell = inode.cell() != self.root.0.cell();
         // The kernel must not learn a second id of its root.
@@ -41,22 +41,23 @@ impl FuseFs {
         {
             return Err(FsError::Stale.into());
         }
-        let (attr, _) = self.client.getattr_current(inode)?;
+        let (attr, _) = self.client.attrs.getattr_current(inode)?;
         self.junctions.check_uncovered(&attr)?;
         let has_whole_cell = is_other_cell || is_cell_root(self.root.0);
-        if attr.nlink > 0 && (has_whole_cell || self.client.is_within(&attr, self.root.0)?) {
+        if attr.nlink > 0 && (has_whole_cell || self.client.dirs.is_within(&attr, self.root.0)?) {
             Ok(attr)
         } else {
             Err(FsError::Stale.into())
         }
     }
 
-    fn parent(&self, node: INodeNo) -> Result<Attr> {
+    fn parent(&self, node: INodeNo) -> Result<Attributes> {
         let directory = self.id(node);
         if directory != self.root.0 && is_cell_root(directory) {
             return Ok(self.junctions.parent_of(directory.cell()).ok_or(FsError::Stale)?);
         }
-        let parent = if directory == self.root.0 { directory } else { self.client.parent_of(directory)? };
+        let parent =
+            if directory == self.root.0 { directory } else { self.client.dirs.parent_of(directory)? };
         self.object(if parent == self.root.0 { INodeNo::ROOT } else { INodeNo(parent.raw()) })
     }
 }

@@ -7,21 +7,20 @@ use std::time::Duration;
 use fuser::{
     FileHandle, FopenFlags, INodeNo, OpenAccMode, OpenFlags, ReplyCreate, ReplyEmpty, ReplyWrite, WriteFlags,
 };
-use mooseng_types::{Attr, FsError, InodeFlags, InodeId};
+use mooseng_types::{Attributes, FsError, InodeFlags, InodeId};
 
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
-use super::convert::{file_name, generation};
-use super::flags::check_open;
-use super::privileges::Cause;
+use super::convert::generation;
 use super::stale::RetryPath;
-use super::unreported::Scope;
 use crate::file::Pages;
 use crate::fs::inode::OpenFile;
+use crate::posix::Scope;
+use crate::posix::{Cause, Name, OpenMode};
 use crate::runtime::kernel_leases::KernelCache as _;
 use crate::types::NewNode;
-use crate::{Result, interrupt, lock};
+use crate::{Result, interrupt};
 
 /// How long an open waits for old pages to be dropped. That can take as long as another file's stalled write.
 const PAGES_WAIT: Duration = Duration::from_secs(1);
@@ -59,12 +58,11 @@ impl FuseFs {
         ids: Ids,
     ) -> Result<(FileHandle, FopenFlags)> {
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
-        let _change = (!only_reads).then(|| self.client.writable()).transpose()?;
-        self.check_open_mode(ids, self.id(ino), flags)?;
-        let file = self.open_current(ino, only_reads, ids.thread)?;
-        self.admit_open(&file, flags)?;
+        let _change = (!only_reads).then(|| self.client.admission.writable()).transpose()?;
+        let open = || self.open_current(ino, only_reads, ids.thread);
+        let file = self.posix.open(ids, self.id(ino), OpenMode(flags.0), open)?;
         let mut open_flags = self.cache_flags(self.id(ino), flags);
-        if let Some((attr, pages)) = file.as_opened() {
+        if let Some((attr, pages)) = file.at_open() {
             if pages != Pages::Right && !self.features.writes_back && self.kernel.has_shorter(&attr) {
                 self.refresh_length(&file);
             }
@@ -103,23 +101,21 @@ impl FuseFs {
         let await_pages =
             || self.client.stale_pages.await_dropped(&[inode], PAGES_WAIT) && !self.kernel.is_deferred(inode);
         mooseng_env::waits::begin();
-        kernel.refresh_file(inode, || file.inode.enter(&self.client).file.size(), await_pages);
+        kernel.refresh_file(inode, || file.inode.lock().file.size(), await_pages);
     }
 
     /// Handles a read through a handle with these flags. Returns whether the access time changed.
     pub(super) fn record_read(&self, ino: INodeNo, flags: OpenFlags) -> bool {
-        flags.0 & libc::O_NOATIME == 0 && self.client.record_read(self.id(ino))
+        flags.0 & libc::O_NOATIME == 0 && self.client.access_times.record_read(self.id(ino))
     }
 
-    /// Implements `O_TMPFILE`.
-    pub(super) fn create_unnamed(
+    /// Replies to an open with `O_TMPFILE`.
+    pub(super) fn reply_unnamed(
         &self,
-        parent: INodeNo,
-        node: (&NewNode, u16),
+        created: Result<(Attributes, Arc<OpenFile>)>,
         flags: OpenFlags,
         call: &Call<'_, ReplyCreate>,
     ) {
-        let created = self.client.create_unnamed(self.id(parent), node, flags.0 & libc::O_EXCL == 0);
         let opened = created.map(|(attr, file)| {
             let (handle, how) = self.add_handle(file, self.cache_flags(attr.inode, flags));
             (attr, handle, how)
@@ -131,19 +127,6 @@ impl FuseFs {
         if let Some(Ok((attr, handle, _))) = late {
             self.undo_open(attr.inode, handle, flags);
         }
-    }
-
-    /// Closes a file again if its flags forbid the open.
-    fn admit_open(&self, file: &OpenFile, flags: OpenFlags) -> Result<()> {
-        file.as_opened()
-            .map_or(Ok(()), |(attr, _)| check_open(&attr, flags))
-            .inspect_err(|_| self.close_refused(file))
-    }
-
-    fn close_refused(&self, file: &OpenFile) {
-        // The reply would have been the one to invalidate old pages.
-        self.client.stale_pages.note(file.inode());
-        interrupt::masked(|| self.client.release(file));
     }
 
     /// Appends. If the end is not where the kernel expected, its cached length and pages are invalidated.
@@ -158,21 +141,13 @@ impl FuseFs {
 
     pub(super) fn create_file(
         &self,
-        parent: INodeNo,
-        name: &[u8],
-        (node, umask): (&NewNode, u16),
+        ids: Ids,
+        name: Name<'_>,
+        node: NewNode,
+        umask: u16,
         flags: OpenFlags,
-        ids: [Ids; 2],
-    ) -> Result<(Attr, FileHandle, FopenFlags)> {
-        let exclusive = flags.0 & libc::O_EXCL != 0;
-        let (mut attr, file) =
-            self.client.create_masked(self.id(parent), &file_name(name)?, node, exclusive, umask)?;
-        if let Some((existing, _)) = file.as_opened() {
-            self.admit_open(&file, flags)?;
-            attr = self
-                .open_existing(self.id(parent), (&file, existing), flags, ids)
-                .inspect_err(|_| self.close_refused(&file))?;
-        }
+    ) -> Result<(Attributes, FileHandle, FopenFlags)> {
+        let (attr, file) = self.posix.create(ids, name, node, umask, OpenMode(flags.0))?;
         let (handle, how) = self.add_handle(file, self.cache_flags(attr.inode, flags));
         Ok((attr, handle, how))
     }
@@ -199,7 +174,7 @@ impl FuseFs {
             return FopenFlags::empty();
         }
         let may_bypass = self.features.direct_maps && !self.client.config().cache_writes;
-        let bypasses = may_bypass && lock(&self.bypass).open(inode, flags.acc_mode());
+        let bypasses = may_bypass && self.bypass.lock().open(inode, flags.acc_mode());
         if bypasses || flags.0 & libc::O_APPEND != 0 {
             FopenFlags::FOPEN_DIRECT_IO
         } else {
@@ -212,25 +187,24 @@ impl FuseFs {
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
         let written = self.files.get(write.handle).and_then(|file| {
             // The kernel has copied the data into its pages already, and keeps them after an error.
-            let _change =
-                self.client.writable().inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
-            if !is_write_back {
-                self.check_write(&file, (!appends).then_some(write.offset))
-                    .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
-            }
-            if write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID)
-                || write.ids.is_mapped && !is_write_back
-            {
-                self.clear_set_id(file.inode(), Cause::UnprivilegedWrite, write.ids)?;
-            }
+            let _change = self
+                .client
+                .admission
+                .writable()
+                .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
             if is_write_back {
                 // A kernel that writes back sets the time afterwards, which commits.
-                if !self.features.writes_back && self.client.written_by_mapping(file.inode()) {
+                if !self.features.writes_back && self.client.handles.written_by_mapping(file.inode()) {
                     self.kernel.invalidate_own_change(file.inode());
                 }
                 return self.write_back(&file, write.offset, data);
             }
-            self.client.drop_capabilities(&file.inode)?;
+            let is_unprivileged =
+                write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) || write.ids.is_mapped;
+            let cause = is_unprivileged.then_some(Cause::UnprivilegedWrite);
+            self.posix
+                .admit_write(write.ids, &file, (!appends).then_some(write.offset), cause)
+                .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
             if appends {
                 if self.unreported.take_append(write.handle.0, data) {
                     self.kernel.invalidate_attributes(file.inode());
@@ -241,8 +215,8 @@ impl FuseFs {
                 return self.sync_written(&file, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
-            if !lock(&self.bypass).is_bypassed(file.inode()) {
-                self.client.revalidate(&file.inode);
+            if !self.bypass.lock().is_bypassed(file.inode()) {
+                self.client.attrs.revalidate(&file.inode);
             }
             interrupt::check()?;
             self.client
@@ -279,7 +253,7 @@ impl FuseFs {
 
     pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
         if let Some(file) = self.files.remove(handle) {
-            lock(&self.bypass).close(file.inode(), flags.acc_mode());
+            self.bypass.lock().close(file.inode(), flags.acc_mode());
             self.remove_page_writer(file.inode(), flags.acc_mode());
             self.unreported.release(handle.0);
             // A cancelled request also releases its handle.

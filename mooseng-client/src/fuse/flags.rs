@@ -1,11 +1,8 @@
-//! The immutable and append-only flags: the ioctls of `chattr(1)` and `lsattr(1)`, and the checks of requests.
-//!
-//! The kernel does not enforce these flags for FUSE. The masters do, but would refuse buffered changes only after the
-//! program has seen them succeed.
+//! The immutable and append-only flags: the ioctls of `chattr(1)` and `lsattr(1)`, and the kernel's write-back.
 
 use bytes::Bytes;
-use fuser::{Errno, OpenAccMode, OpenFlags};
-use mooseng_types::{Attr, FsError, InodeFlags, InodeId, SetAttr, SetTime};
+use fuser::Errno;
+use mooseng_types::{Attributes, FsError, InodeFlags, InodeId, SetAttr, SetTime};
 
 use super::FuseFs;
 use super::caller::Ids;
@@ -81,86 +78,52 @@ impl Ioctl {
     }
 }
 
-/// Checks an open of a file with these attributes. `O_TRUNC` arrives as a separate request.
-pub(super) fn check_open(attr: &Attr, flags: OpenFlags) -> Result<()> {
-    match flags.acc_mode() {
-        OpenAccMode::O_RDONLY => Ok(()),
-        _ if flags.0 & libc::O_APPEND != 0 => Ok(attr.flags().check_mutable()?),
-        _ => Ok(attr.flags().check_unrestricted()?),
-    }
-}
-
 impl FuseFs {
     /// Serves an ioctl and returns its output.
     pub(super) fn ioctl(&self, inode: InodeId, ioctl: Ioctl, ids: Ids) -> Result<Vec<u8>> {
-        let attr = self.client.current_attr(inode)?;
-        let flags = match ioctl {
-            Ioctl::Get(form) => return Ok(form.encode(attr.flags())),
-            Ioctl::Set(flags) if flags == attr.flags().restrictions() => return Ok(Vec::new()),
-            Ioctl::Set(flags) => flags,
-        };
-        // Kernels before Linux 5.13 check nothing, and later ones compare with flags that may have changed since.
-        let caller = ids.credentials();
-        if !caller.sets_flags || (ids.uid != Some(attr.uid) && !caller.acts_as_owner) {
-            return Err(FsError::NotPermitted.into());
+        match ioctl {
+            Ioctl::Get(form) => Ok(form.encode(self.client.attrs.current_attr(inode)?.flags())),
+            Ioctl::Set(flags) => self.posix.set_flags(ids, inode, flags).map(|()| Vec::new()),
         }
-        if self.client.loaded_inode(inode).is_some() {
-            // This makes the kernel write back its dirty pages.
-            self.kernel.invalidate_content(inode);
-        }
-        self.client.set_flags(inode, flags)?;
-        self.kernel.invalidate_own_change(inode);
-        Ok(Vec::new())
     }
 
-    /// Checks a change of attributes against the flags, if they are known. A kernel that caches writes also writes back
-    /// their time, possibly after a flag was set; that change is dropped.
-    pub(super) fn check_setattr(
-        &self,
-        inode: InodeId,
-        change: &mut SetAttr,
-        is_write_back: bool,
-    ) -> Result<()> {
-        let flags = self.client.known_attr(inode).map_or(InodeFlags::NONE, |attr| attr.flags());
-        if is_write_back && flags.has(InodeFlags::RESTRICTIONS) {
-            *change = SetAttr::default();
-            return Ok(());
+    /// Sets the time of the writes that the kernel has cached, unless a flag was set since.
+    pub(super) fn write_back_time(&self, inode: InodeId, change: SetAttr) -> Result<Attributes> {
+        match self.posix.known_flags(inode).has(InodeFlags::RESTRICTIONS) {
+            true => self.client.attrs.fetch_attr(inode),
+            false => self.client.attr_writer.setattr(inode, change),
         }
-        let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..SetAttr::default() };
-        // Such a kernel also replaces "now" by its own time for the modification time.
-        let is_touch = change.atime == touch.atime && change.mtime.is_some();
-        if self.features.writes_back && is_touch && flags.has(InodeFlags::APPEND) {
-            change.mtime = touch.mtime;
-        }
-        let only_adds = *change == touch || *change == SetAttr::default();
-        Ok(if only_adds { flags.check_mutable() } else { flags.check_unrestricted() }?)
     }
 
-    /// Checks a program's write at `offset`, or with `None` at the end of the file.
-    pub(super) fn check_write(&self, file: &OpenFile, offset: Option<u64>) -> Result<()> {
-        let attr = self.client.file_attr(file)?;
-        Ok(attr.flags().check_write(offset.unwrap_or(attr.size), attr.size)?)
+    /// Returns the change that the program has asked for. A kernel that caches writes replaces "now" by its own time,
+    /// which an append-only file would refuse.
+    pub(super) fn as_asked(&self, inode: InodeId, change: SetAttr) -> SetAttr {
+        let is_touch = change.atime == Some(SetTime::Now) && change.mtime.is_some();
+        match self.features.writes_back && is_touch && self.posix.known_flags(inode).has(InodeFlags::APPEND) {
+            true => SetAttr { mtime: change.atime, ..change },
+            false => change,
+        }
     }
 
     /// Writes pages back. To a restricted file they may only add, and repeat what it has. Other pages may have been
     /// dirtied before the flag was set, so they go to `lost+found`.
     pub(super) fn write_back(&self, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
-        let is_restricted = |attr: &Attr| attr.flags().has(InodeFlags::RESTRICTIONS);
-        let known = file.inode.enter(&self.client).visible().map(Attr::from);
+        let is_restricted = |attr: &Attributes| attr.flags().has(InodeFlags::RESTRICTIONS);
+        let known = file.inode.lock().visible();
         // Another client may have cleared the flag.
-        let current = known.filter(is_restricted).map(|_| self.client.file_attr(file)).transpose()?;
+        let current = known.filter(is_restricted).map(|_| self.client.attrs.file_attr(file)).transpose()?;
         let Some(attr) = current.filter(is_restricted) else {
-            return self.client.write_accepted(file, offset, data);
+            return self.client.writer.write_accepted(file, offset, data);
         };
         let (existing, added) =
             data.split_at(attr.size.saturating_sub(offset).min(data.len() as u64) as usize);
         if (added.is_empty() || attr.flags().check_mutable().is_ok())
             && self.client.read(file, offset, existing.len() as u64)?[..] == *existing
         {
-            return self.client.write_accepted(file, offset + existing.len() as u64, added);
+            return self.client.writer.write_accepted(file, offset + existing.len() as u64, added);
         }
         let pieces = vec![Piece::loose(offset, Bytes::copy_from_slice(data))];
-        self.client.queues.write_back.rescue(Rescue { attr: attr.into(), pieces });
+        self.client.queues.write_back.rescue(Rescue { attr, pieces });
         self.client.stale_pages.note(attr.inode);
         Err(FsError::NotPermitted.into())
     }

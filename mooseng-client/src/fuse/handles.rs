@@ -1,11 +1,12 @@
 //! The table of open file and directory handles.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use fuser::FileHandle;
 use mooseng_types::{CellId, FsError};
+use parking_lot::RwLock;
 
 use crate::{ClientError, Result};
 
@@ -26,7 +27,7 @@ impl<T> Handles<T> {
 
     pub(super) fn add(&self, thing: Arc<T>) -> FileHandle {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.open.write().unwrap_or_else(PoisonError::into_inner).insert(number, thing);
+        self.open.write().insert(number, thing);
         FileHandle(number)
     }
 
@@ -35,15 +36,15 @@ impl<T> Handles<T> {
     }
 
     pub(super) fn get_unchecked(&self, handle: FileHandle) -> Result<Arc<T>> {
-        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.read();
         open.get(&handle.0).cloned().ok_or(ClientError::Refused(FsError::Stale))
     }
 
     pub(super) fn count(&self) -> usize {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).len()
+        self.open.read().len()
     }
 
     pub(super) fn remove(&self, handle: FileHandle) -> Option<Arc<T>> {
-        self.open.write().unwrap_or_else(PoisonError::into_inner).remove(&handle.0)
+        self.open.write().remove(&handle.0)
     }
 }

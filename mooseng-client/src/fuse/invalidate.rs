@@ -14,17 +14,17 @@ pub(crate) mod pages;
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use mooseng_env::{Clock, waits};
-use mooseng_types::{Attr, InodeFlags, InodeId};
+use mooseng_types::{Attributes, InodeFlags, InodeId};
+use parking_lot::Mutex;
 
 use self::notify::InvalidationScope;
-use super::permissions::STICKY;
-use super::root::Root;
+use super::Root;
 use crate::file::Pages;
-use crate::lock;
+use crate::posix::STICKY;
 use crate::runtime::kernel_leases::KernelCache;
 
 const SHARDS: usize = 16;
@@ -86,8 +86,8 @@ impl Kernel {
     }
 
     /// Records attributes sent to the kernel.
-    pub(super) fn record_attr(&self, attr: &Attr, now: Duration) {
-        let mut shard = lock(self.shard(attr.inode));
+    pub(super) fn record_attr(&self, attr: &Attributes, now: Duration) {
+        let mut shard = self.shard(attr.inode).lock();
         if shard.sent.len() >= TRACKED_MAX {
             shard.sent.clear();
             shard.unknown_until = now + self.timeout;
@@ -108,41 +108,41 @@ impl Kernel {
     /// Whether the kernel has just received attributes that show no ACL.
     pub(super) fn knows_of_no_acl(&self, inode: InodeId, now: Duration) -> bool {
         let is_without = |sent: &SentAttr| !sent.has_acl && !sent.is_distrusted && now <= sent.until;
-        lock(self.shard(inode)).sent.get(&inode).is_some_and(is_without)
+        self.shard(inode).lock().sent.get(&inode).is_some_and(is_without)
     }
 
     /// Whether the last attributes sent to the kernel showed an ACL.
     pub(super) fn had_acl(&self, inode: InodeId) -> bool {
-        lock(self.shard(inode)).sent.get(&inode).is_some_and(|sent| sent.has_acl)
+        self.shard(inode).lock().sent.get(&inode).is_some_and(|sent| sent.has_acl)
     }
 
     /// Whether the kernel is known to have received the object's attributes.
     pub(super) fn has_seen(&self, inode: InodeId) -> bool {
-        lock(self.shard(inode)).sent.contains_key(&inode)
+        self.shard(inode).lock().sent.contains_key(&inode)
     }
 
     /// Whether the last attributes sent to the kernel may have shown the sticky bit.
     pub(super) fn may_be_sticky(&self, inode: InodeId) -> bool {
-        lock(self.shard(inode)).sent.get(&inode).is_none_or(|sent| sent.is_sticky)
+        self.shard(inode).lock().sent.get(&inode).is_none_or(|sent| sent.is_sticky)
     }
 
     /// Whether the last attributes sent to the kernel showed a shorter file.
-    pub(super) fn has_shorter(&self, attr: &Attr) -> bool {
-        lock(self.shard(attr.inode)).sent.get(&attr.inode).is_some_and(|sent| sent.size < attr.size)
+    pub(super) fn has_shorter(&self, attr: &Attributes) -> bool {
+        self.shard(attr.inode).lock().sent.get(&attr.inode).is_some_and(|sent| sent.size < attr.size)
     }
 
     /// Records that the last attributes sent to the kernel may be outdated.
     pub(super) fn distrust_sent(&self, inode: InodeId) {
-        if let Some(sent) = lock(self.shard(inode)).sent.get_mut(&inode) {
+        if let Some(sent) = self.shard(inode).lock().sent.get_mut(&inode) {
             sent.is_distrusted = true;
         }
     }
 
     /// Handles an open with these attributes, invalidating different ones that the kernel may cache. Returns whether
     /// its cached length and pages can be trusted.
-    pub(super) fn opens(&self, attr: &Attr, pages: Pages, now: Duration) -> bool {
+    pub(super) fn opens(&self, attr: &Attributes, pages: Pages, now: Duration) -> bool {
         let (stale, suspect) = {
-            let shard = lock(self.shard(attr.inode));
+            let shard = self.shard(attr.inode).lock();
             let stale = match shard.sent.get(&attr.inode) {
                 Some(sent) => {
                     let same = (sent.content_version, sent.size) == (attr.content_version, attr.size);
@@ -182,17 +182,17 @@ impl Kernel {
 
     /// Records an invalidation that has to wait. Returns whether the caller must start a thread for it.
     pub(super) fn defer(&self, inode: InodeId) -> bool {
-        lock(self.shard(inode)).deferred.insert(inode, true).is_none()
+        self.shard(inode).lock().deferred.insert(inode, true).is_none()
     }
 
     /// Whether an invalidation of the file's pages waits for a stalled read.
     pub(crate) fn is_deferred(&self, inode: InodeId) -> bool {
-        lock(self.shard(inode)).deferred.contains_key(&inode)
+        self.shard(inode).lock().deferred.contains_key(&inode)
     }
 
     /// Whether a deferred invalidation is due. After `false` the thread must end.
     pub(super) fn take_deferred(&self, inode: InodeId) -> bool {
-        let mut shard = lock(self.shard(inode));
+        let mut shard = self.shard(inode).lock();
         let is_due = shard.deferred.get_mut(&inode).is_some_and(std::mem::take);
         if !is_due {
             shard.deferred.remove(&inode);
@@ -202,7 +202,7 @@ impl Kernel {
 
     /// Records that the kernel's cache of a file is being, or was just, invalidated.
     pub(crate) fn mark_suspect(&self, inode: InodeId, now: Duration) {
-        let mut shard = lock(self.shard(inode));
+        let mut shard = self.shard(inode).lock();
         if shard.suspect.len() >= TRACKED_MAX {
             shard.suspect.clear();
             shard.all_suspect_until = now + IN_FLIGHT;
@@ -249,31 +249,15 @@ impl KernelCache for Kernel {
 
 #[cfg(test)]
 mod tests {
-    use mooseng_types::{FileKind, TimeNs};
+    use mooseng_types::FileKind;
 
     use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
 
-    fn attr(content_version: u64, size: u64) -> Attr {
-        let time = TimeNs::from_raw(1);
-        Attr {
-            inode: InodeId::from_raw(7),
-            generation: 1,
-            kind: FileKind::File,
-            mode: 0o644,
-            uid: 0,
-            gid: 0,
-            nlink: 1,
-            rdev: 0,
-            size,
-            atime: time,
-            mtime: time,
-            ctime: time,
-            btime: time,
-            content_version,
-            bare: false,
-        }
+    fn attr(content_version: u64, size: u64) -> Attributes {
+        Attributes::new(InodeId::from_raw(7), FileKind::File)
+            .with(|it| (it.content_version, it.size) = (content_version, size))
     }
 
     #[test]

@@ -4,15 +4,16 @@
 //! junction. They name its root with attributes that have expired already, and the kernel then asks the cell, unlocked.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use mooseng_types::{Attr, CellId, FsError, InodeFlags, InodeId};
+use mooseng_types::{Attributes, CellId, FsError, InodeFlags, InodeId};
+use parking_lot::Mutex;
 
 use super::Root;
 use crate::cell_map::{CellMap, PinnedDirectory};
-use crate::{Namespace, Result, lock};
+use crate::{Namespace, Result};
 
 /// How long the kernel caches a junction's name. No lease covers which cell it stands for.
 pub(super) const JUNCTION_TTL: Duration = Duration::from_secs(1);
@@ -29,7 +30,7 @@ pub(super) struct Junctions {
     /// The map at the last tick.
     followed: Mutex<Arc<CellMap>>,
     /// The attributes of each cell's root that the kernel last got from that cell.
-    roots: Mutex<BTreeMap<CellId, Attr>>,
+    roots: Mutex<BTreeMap<CellId, Attributes>>,
     /// The reported roots that the kernel has got since, while their cells did not answer.
     assumed: Mutex<BTreeMap<CellId, PinnedDirectory>>,
 }
@@ -61,67 +62,68 @@ impl Junctions {
 
     /// Returns the attributes to send for a junction's name, and `None` for any other object. Waits only if the map
     /// lacks the junction.
-    pub(super) fn cross(&self, attr: &Attr) -> Result<Option<Attr>> {
+    pub(super) fn cross(&self, attr: &Attributes) -> Result<Option<Attributes>> {
         if !attr.flags().has(InodeFlags::JUNCTION | InodeFlags::PINNED) {
             return Ok(None);
         }
-        Ok(self.namespace.cross(attr)?.map(|cell| self.root_attr(cell, attr)))
+        Ok(self.namespace.cell_behind(attr)?.map(|cell| self.root_attr(cell, attr)))
     }
 
     /// Has the map read in the background if it lacks this pinned directory, since the map is needed in an outage.
-    pub(super) fn notice(&self, attr: &Attr) {
+    pub(super) fn notice(&self, attr: &Attributes) {
         if attr.flags().has(InodeFlags::PINNED) && !attr.flags().has(InodeFlags::JUNCTION) {
             // This neither waits nor fails for a directory that is no junction.
-            drop(self.namespace.cross(attr));
+            drop(self.namespace.cell_behind(attr));
         }
     }
 
     /// Returns the attributes to list for a directory, if the map has it as a junction.
-    pub(super) fn listed(&self, directory: InodeId) -> Option<Attr> {
+    pub(super) fn listed(&self, directory: InodeId) -> Option<Attributes> {
         if !self.has_cells() || directory.cell() != CellId::ROOT {
             return None;
         }
         let map = self.namespace.map();
         let junction = map.directory(directory)?;
-        Some(self.root_attr(self.cell_at(&map, junction)?, &junction.attr))
+        Some(self.root_attr(self.cell_at(&map, junction)?, &junction.attributes()))
     }
 
     /// Returns attributes for a cell's root without asking the cell. They must get no time in the kernel's cache. A
     /// concurrent permission check can still see them, so they are the latest known, or else permit nothing.
-    pub(super) fn root_attr(&self, cell: CellId, junction: &Attr) -> Attr {
-        let sent = lock(&self.roots).get(&cell).copied();
+    pub(super) fn root_attr(&self, cell: CellId, junction: &Attributes) -> Attributes {
+        let sent = self.roots.lock().get(&cell).copied();
         let map = self.namespace.map();
-        let reported = map.roots.get(&cell).map(|root| root.attr);
+        let reported = map.roots.get(&cell).map(|root| root.attributes());
         reported.into_iter().chain(sent).max_by_key(|attr| attr.ctime).unwrap_or_else(|| {
             // The kernel lets the owner change the mode without asking again, and the owner may have changed.
             let uid = if map.is_silent(cell, self.namespace.clock().monotonic()) { 0 } else { junction.uid };
-            Attr { inode: cell.root(), generation: 0, mode: 0, rdev: 0, uid, ..*junction }
+            junction
+                .with(|it| (it.inode, it.generation, it.mode, it.rdev, it.uid) = (cell.root(), 0, 0, 0, uid))
         })
     }
 
     /// Records that the kernel gets the reported permissions of a cell's root.
     pub(super) fn assume(&self, map: &CellMap, cell: CellId) {
         if let Some(root) = map.roots.get(&cell) {
-            lock(&self.assumed).entry(cell).or_insert_with(|| root.clone());
+            self.assumed.lock().entry(cell).or_insert_with(|| root.clone());
         }
     }
 
     /// Returns the reported permissions of a cell's root, if the kernel has got none from the cell since.
     pub(super) fn assumed(&self, root: InodeId) -> Option<PinnedDirectory> {
-        is_cell_root(root).then(|| lock(&self.assumed).get(&root.cell()).cloned()).flatten()
+        is_cell_root(root).then(|| self.assumed.lock().get(&root.cell()).cloned()).flatten()
     }
 
     /// Records attributes from a cell that are sent to the kernel.
-    pub(super) fn record_attr(&self, attr: &Attr) {
+    pub(super) fn record_attr(&self, attr: &Attributes) {
         if is_cell_root(attr.inode) {
-            lock(&self.roots).insert(attr.inode.cell(), *attr);
-            lock(&self.assumed).remove(&attr.inode.cell());
+            self.roots.lock().insert(attr.inode.cell(), *attr);
+            self.assumed.lock().remove(&attr.inode.cell());
         }
     }
 
     /// Fails for the directory under a junction, which the kernel can know from before. After `ESTALE` it looks the name
     /// up again.
-    pub(super) fn check_uncovered(&self, attr: &Attr) -> Result<()> {
+    pub(super) fn check_uncovered(&self, attr: &Attributes) -> Result<()> {
         let is_covered = attr.flags().has(InodeFlags::JUNCTION) && attr.inode != self.root.0;
         if is_covered { Err(FsError::Stale.into()) } else { Ok(()) }
     }
@@ -133,10 +135,11 @@ impl Junctions {
     }
 
     /// Returns the directory above a cell's root, if this mount shows that cell at a junction.
-    pub(super) fn parent_of(&self, cell: CellId) -> Option<Attr> {
+    pub(super) fn parent_of(&self, cell: CellId) -> Option<Attributes> {
         let map = self.namespace.map();
-        let parent = map.directory(self.shown_junction(&map, cell)?.parent)?.attr;
-        let cached = self.namespace.open_client(CellId::ROOT).and_then(|root| root.cached_attr(parent.inode));
+        let parent = map.directory(self.shown_junction(&map, cell)?.parent)?.attributes();
+        let cached =
+            self.namespace.open_client(CellId::ROOT).and_then(|root| root.inodes.cached_attr(parent.inode));
         Some(cached.map_or(parent, |(attr, _)| attr))
     }
 
@@ -152,13 +155,13 @@ impl Junctions {
     /// Invalidates the names and listings of junctions that have appeared, gone, or come to stand for another cell.
     pub(super) fn follow_map(&self) {
         let map = self.namespace.map();
-        let previous = std::mem::replace(&mut *lock(&self.followed), Arc::clone(&map));
+        let previous = std::mem::replace(&mut *self.followed.lock(), Arc::clone(&map));
         if Arc::ptr_eq(&previous, &map) {
             return;
         }
         self.has_cells.store(map.has_cells(), Ordering::Relaxed);
-        lock(&self.roots).retain(|cell, _| map.junction_of(*cell).is_some());
-        lock(&self.assumed).retain(|cell, _| map.junction_of(*cell).is_some());
+        self.roots.lock().retain(|cell, _| map.junction_of(*cell).is_some());
+        self.assumed.lock().retain(|cell, _| map.junction_of(*cell).is_some());
         let changed = changed_directories(&self.links(&previous), &self.links(&map));
         // Without a client of the root cell, the kernel has no lease on any of them.
         if let Some(client) = self.namespace.open_client(CellId::ROOT).filter(|_| !changed.is_empty()) {

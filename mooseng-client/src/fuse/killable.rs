@@ -2,9 +2,9 @@
 //! deferred until the caller has a fatal signal.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use crate::lock;
+use parking_lot::Mutex;
 
 /// The calls in progress by request id, each with its thread and whether the kernel has interrupted it.
 #[derive(Debug, Default, Clone)]
@@ -15,18 +15,18 @@ pub(super) struct Watch(Killable, u64);
 
 impl Killable {
     pub(super) fn watch(&self, id: u64, thread: u32) -> Watch {
-        lock(&self.0).insert(id, (thread, false));
+        self.0.lock().insert(id, (thread, false));
         Watch(self.clone(), id)
     }
 
     /// Records the kernel's interrupt. Returns `false` if there is no such call.
     pub(super) fn interrupt(&self, id: u64) -> bool {
-        lock(&self.0).get_mut(&id).map(|(_, is_interrupted)| *is_interrupted = true).is_some()
+        self.0.lock().get_mut(&id).map(|(_, is_interrupted)| *is_interrupted = true).is_some()
     }
 
     /// Returns the interrupted calls whose thread `is_killed`.
     pub(super) fn killed(&self, is_killed: impl Fn(u32) -> bool) -> Vec<u64> {
-        let calls = lock(&self.0).clone().into_iter();
+        let calls = self.0.lock().clone().into_iter();
         calls
             .filter_map(|(id, (thread, is_interrupted))| (is_interrupted && is_killed(thread)).then_some(id))
             .collect()
@@ -35,7 +35,7 @@ impl Killable {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        lock(&self.0.0).remove(&self.1);
+        self.0.0.lock().remove(&self.1);
     }
 }
 

@@ -1,12 +1,12 @@
 //! Listings in progress when the kernel sends no `opendir`: it caches whole listings and requests only what it lacks.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use mooseng_types::InodeId;
+use parking_lot::Mutex;
 
 use super::dir::OpenDir;
-use crate::lock;
 
 /// Maximum number of tracked listings. On overflow, all are refetched from where they stopped.
 const LISTINGS_MAX: usize = 64;
@@ -19,7 +19,7 @@ pub(super) struct Listings(Mutex<HashMap<Place, Arc<Mutex<OpenDir>>>>);
 
 impl Listings {
     pub(super) fn get(&self, thread: u32, directory: InodeId) -> Arc<Mutex<OpenDir>> {
-        let mut listings = lock(&self.0);
+        let mut listings = self.0.lock();
         if listings.len() >= LISTINGS_MAX && !listings.contains_key(&(thread, directory)) {
             listings.clear();
         }
@@ -32,7 +32,7 @@ impl Listings {
 
     /// Removes a completed listing.
     pub(super) fn end(&self, thread: u32, directory: InodeId) {
-        lock(&self.0).remove(&(thread, directory));
+        self.0.lock().remove(&(thread, directory));
     }
 }
 
@@ -49,6 +49,6 @@ mod tests {
         listings.end(1, InodeId::ROOT);
         assert!(!Arc::ptr_eq(&first, &listings.get(1, InodeId::ROOT)));
         (0..3 * LISTINGS_MAX as u32).for_each(|thread| drop(listings.get(thread, InodeId::ROOT)));
-        assert!(lock(&listings.0).len() <= LISTINGS_MAX);
+        assert!(listings.0.lock().len() <= LISTINGS_MAX);
     }
 }

@@ -9,13 +9,14 @@ mod descriptor;
 mod processes;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
-use std::sync::{Arc, Mutex};
 
 use fuser::{FileHandle, ReplyEmpty, ReplyLock};
 use mooseng_types::lock::{Lock, LockKind, LockMode, LockOwner, LockRange};
 use mooseng_types::{FsError, InodeId, SessionId};
+use parking_lot::Mutex;
 
 use self::descriptor::Descriptor;
 use self::processes::Processes;
@@ -27,8 +28,7 @@ use crate::fs::locks::{Done, LockService};
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::locks::CallKind;
 use crate::program::Program;
-use crate::runtime::revocations::Subject;
-use crate::{ClientError, Result, lock};
+use crate::{ClientError, Result};
 
 /// Ids of the calls that closes make. The kernel's request ids stay below.
 const FIRST_CLOSE_ID: u64 = 1 << 63;
@@ -105,9 +105,8 @@ impl LockRequest {
         }
     }
 
-    /// Returns the call's id and program.
-    fn caller(&self) -> (u64, Program) {
-        (self.id, Program { process: Some(self.pid), uid: self.uid })
+    fn program(&self) -> Program {
+        Program { process: Some(self.pid), uid: self.uid }
     }
 
     fn lock(&self) -> Result<Lock> {
@@ -157,7 +156,7 @@ impl LockUsers {
         if wanted.is_none() {
             self.check_descriptors(inode, None);
         }
-        let files = lock(&self.files);
+        let files = self.files.lock();
         let mut uncertain =
             files.get(&inode).into_iter().flatten().filter(|it| it.is_flushed || it.closes_silently);
         let matters = |held: &Lock| wanted.is_none_or(|wanted| held.conflicts_with(&wanted));
@@ -170,13 +169,13 @@ impl LockUsers {
 
     /// Whether a new handle of this file must report its closes.
     pub(super) fn needs_flush(&self, inode: InodeId) -> bool {
-        let is_used = lock(&self.files).contains_key(&inode);
+        let is_used = self.files.lock().contains_key(&inode);
         is_used || self.service.inspect(|locks| locks.knows(inode))
     }
 
     /// Runs the timers of locks. To be called several times a second.
     pub(crate) fn tick(&self) {
-        let inodes: Vec<InodeId> = lock(&self.files).keys().copied().collect();
+        let inodes: Vec<InodeId> = self.files.lock().keys().copied().collect();
         inodes.into_iter().for_each(|inode| self.check_descriptors(inode, None));
         self.service.tick();
     }
@@ -184,7 +183,7 @@ impl LockUsers {
     /// Releases the locks of owners that have closed a watched descriptor. An owner without locks is checked only before
     /// its next call.
     fn check_descriptors(&self, inode: InodeId, caller: Option<LockOwner>) {
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         let matters =
             |owner| Some(owner) == caller || self.service.inspect(|locks| locks.awaits_close(inode, owner));
         let is_closed = |it: &&Use| {
@@ -207,14 +206,14 @@ impl LockUsers {
         };
         let is_watched =
             owner.kind == LockKind::Posix && file.inode.has_skipped_flush.load(Ordering::Relaxed);
-        let is_wanted = is_watched && !is_known(&lock(&self.files));
+        let is_wanted = is_watched && !is_known(&self.files.lock());
         let descriptor = is_wanted.then(|| Descriptor::of_call(request.pid, request.thread)).flatten();
         let siblings = descriptor.as_ref().map_or_else(Vec::new, |it| it.read_only_siblings(request.thread));
         let skips_flush = file.skips_flush.load(Ordering::Relaxed);
         let descriptor = descriptor.filter(|_| skips_flush);
         let closes_silently = skips_flush && descriptor.is_none();
         // The mutex orders the call with the closes of other threads.
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         let uses = files.entry(inode).or_default();
         match uses.iter_mut().find(|it| (it.owner, it.handle) == (owner, handle)) {
             Some(known) => known.is_flushed = false,
@@ -222,12 +221,12 @@ impl LockUsers {
                 uses.push(Use { owner, handle, descriptor, siblings, is_flushed: false, closes_silently })
             }
         }
-        self.service.call(request.caller(), inode, kind, wanted, done);
+        self.service.call(request.id, request.program(), inode, kind, wanted, done);
     }
 
     /// Releases the POSIX locks of a process that closes a descriptor.
     pub(super) fn flush(&self, inode: InodeId, handle: FileHandle, owner: LockOwner) -> Unlocking {
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         files.get_mut(&inode).into_iter().flatten().for_each(|it| it.is_flushed |= it.handle == handle);
         if !files.get(&inode).is_some_and(|uses| uses.iter().any(|it| it.owner == owner)) {
             return Unlocking(None);
@@ -251,7 +250,7 @@ impl LockUsers {
 
     /// Releases the locks of owners that have asked through this handle only, which no process has open any more.
     pub(super) fn release(&self, inode: InodeId, handle: FileHandle) {
-        let mut files = lock(&self.files);
+        let mut files = self.files.lock();
         let Some(uses) = files.get(&inode) else { return };
         let has_other = |owner| uses.iter().any(|it| it.owner == owner && it.handle != handle);
         // A watched descriptor is one of a process, whose locks end with any close.
@@ -264,7 +263,7 @@ impl LockUsers {
     fn unlock(&self, inode: InodeId, owner: LockOwner, done: Done) {
         let all = Lock { owner, mode: LockMode::Shared, range: LockRange::ALL, pid: 0 };
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        self.service.call((id, Program::default()), inode, CallKind::Close, all, done);
+        self.service.call(id, Program::default(), inode, CallKind::Close, all, done);
     }
 }
 
@@ -294,9 +293,14 @@ impl FuseFs {
         };
         let done = self.until_killed(&request, kind, done);
         match kind {
-            CallKind::Unlock => {
-                self.client.locks.call(request.caller(), file.inode(), kind, wanted, Box::new(done))
-            }
+            CallKind::Unlock => self.client.locks.call(
+                request.id,
+                request.program(),
+                file.inode(),
+                kind,
+                wanted,
+                Box::new(done),
+            ),
             CallKind::Try => {
                 let users = Arc::clone(&self.lock_users);
                 self.client.locks.after_closes(file.inode(), wanted, move || {
@@ -326,7 +330,14 @@ impl FuseFs {
             Ok((file, wanted)) => {
                 let locks = Arc::clone(&self.client.locks);
                 self.client.locks.after_closes(file.inode(), wanted, move || {
-                    locks.call(request.caller(), file.inode(), CallKind::Test, wanted, Box::new(done));
+                    locks.call(
+                        request.id,
+                        request.program(),
+                        file.inode(),
+                        CallKind::Test,
+                        wanted,
+                        Box::new(done),
+                    );
                 });
             }
             Err(error) => done(Err(error)),
@@ -354,25 +365,7 @@ impl FuseFs {
         Ok((file, request.lock()?))
     }
 
-    /// Runs a change so that a revocation can fence it. Its argument says whether the caller may make it.
-    pub(super) fn under_fence(&self, request: &Request, change: impl FnOnce(Result<()>)) {
-        let revocations = &self.client.masters.revocations;
-        revocations.scope(Subject::Names(self.program(request)), || {
-            let handled = revocations.await_handled(self.client.time_limit());
-            change(handled.and_then(|()| self.check_fence(request)));
-        });
-    }
-
-    /// Fails for a program that has lost a lock. It would go on changing what the lock protected, such as a journal that
-    /// it finds by name.
-    fn check_fence(&self, request: &Request) -> Result<()> {
-        match self.client.locks.is_fenced(|| self.program(request)) {
-            true => Err(FsError::LocksRevoked.into()),
-            false => Ok(()),
-        }
-    }
-
-    fn program(&self, request: &Request) -> Program {
+    pub(super) fn program(&self, request: &Request) -> Program {
         let process = self.lock_users.processes.of(request.thread, self.client.clock.monotonic());
         Program { process, uid: request.uid }
     }

@@ -4,7 +4,7 @@
 //! wrong callers, or refuse those that should wait. The answer is therefore what the cell last reported.
 
 use bytes::Bytes;
-use mooseng_types::{Acl, AclKind, Attr, FsError, InodeFlags};
+use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags};
 
 use super::calls::{Kind, Request};
 use super::junctions::is_cell_root;
@@ -17,9 +17,9 @@ impl Router {
     pub(super) fn cell_root(&self, map: &CellMap, request: &Request) -> Option<PinnedDirectory> {
         let cell = is_cell_root(request.objects[0]).then(|| request.cell())?;
         let junction = self.junctions.shown_junction(map, cell)?;
-        let attr = self.junctions.root_attr(cell, &junction.attr);
+        let attr = self.junctions.root_attr(cell, &junction.attributes());
         let access_acl = known_acl(&attr, map.roots.get(&cell), request.uid)?;
-        Some(PinnedDirectory { attr, parent: junction.parent, name: Bytes::new(), access_acl })
+        Some(PinnedDirectory { attr: attr.into(), parent: junction.parent, name: Bytes::new(), access_acl })
     }
 
     /// Whether a walk that is to stay on one file system enters a lost cell. It would pass a dead NFS mount, but FUSE
@@ -27,7 +27,7 @@ impl Router {
     pub(super) fn turns_walk_away(&self, request: &Request) -> bool {
         is_cell_root(request.objects[0])
             && request.kind == Kind::Query
-            && self.is_lost(request.cell())
+            && self.outage.is_lost(&self.namespace, request.cell())
             && stays_on_one_file_system(&caller::command_line(request.thread))
     }
 }
@@ -41,9 +41,10 @@ impl FuseFs {
             return Ok(());
         }
         let Some(assumed) = self.junctions.assumed(root) else { return Ok(()) };
-        let (attr, _) = self.client.getattr_current(root)?;
-        let acl = self.client.acl(&attr, AclKind::Access)?.as_ref().map(Acl::encode).unwrap_or_default();
-        let is_same = permissions(&attr) == permissions(&assumed.attr) && assumed.access_acl == acl;
+        let (attr, _) = self.client.attrs.getattr_current(root)?;
+        let acl =
+            self.client.attrs.acl(&attr, AclKind::Access)?.as_ref().map(Acl::encode).unwrap_or_default();
+        let is_same = permissions(&attr) == permissions(&assumed.attributes()) && assumed.access_acl == acl;
         if is_same { Ok(()) } else { Err(FsError::Stale.into()) }
     }
 }
@@ -58,14 +59,14 @@ fn stays_on_one_file_system(command_line: &str) -> bool {
     }
 }
 
-fn permissions(attr: &Attr) -> (u16, u32, u32, bool) {
+fn permissions(attr: &Attributes) -> (u16, u32, u32, bool) {
     (attr.mode, attr.uid, attr.gid, attr.flags().has(InodeFlags::ACLS))
 }
 
 /// Returns the access ACL that goes with `attr`, or `None` if the caller must wait for the cell. Permissions that no
 /// report confirms are shown only to the superuser, for whom they decide nothing.
-fn known_acl(attr: &Attr, reported: Option<&PinnedDirectory>, uid: Option<u32>) -> Option<Bytes> {
-    let confirming = reported.filter(|it| permissions(&it.attr) == permissions(attr));
+fn known_acl(attr: &Attributes, reported: Option<&PinnedDirectory>, uid: Option<u32>) -> Option<Bytes> {
+    let confirming = reported.filter(|it| permissions(&it.attributes()) == permissions(attr));
     confirming.map(|it| it.access_acl.clone()).or_else(|| (uid == Some(0)).then(Bytes::new))
 }
 
@@ -74,7 +75,7 @@ mod tests {
     use mooseng_types::{CellId, InodeId};
 
     use super::*;
-    use crate::fuse::dir::bare_directory;
+    use crate::posix::blank_directory;
 
     #[test]
     fn only_walks_of_one_file_system_are_turned_away() {
@@ -85,10 +86,11 @@ mod tests {
 
     #[test]
     fn users_are_judged_only_by_reported_permissions() {
-        let (attr, access_acl) = (bare_directory(CellId::from_raw(1).root()), Bytes::from_static(b"acl"));
-        let reported = PinnedDirectory { attr, parent: InodeId::ROOT, name: Bytes::new(), access_acl };
-        assert_eq!(known_acl(&Attr { size: 3, ..attr }, Some(&reported), Some(1000)).unwrap(), "acl");
-        assert_eq!(known_acl(&Attr { mode: 0o700, ..attr }, Some(&reported), Some(1000)), None);
+        let (attr, access_acl) = (blank_directory(CellId::from_raw(1).root()), Bytes::from_static(b"acl"));
+        let reported =
+            PinnedDirectory { attr: attr.into(), parent: InodeId::ROOT, name: Bytes::new(), access_acl };
+        assert_eq!(known_acl(&attr.with(|it| it.size = 3), Some(&reported), Some(1000)).unwrap(), "acl");
+        assert_eq!(known_acl(&attr.with(|it| it.mode = 0o700), Some(&reported), Some(1000)), None);
         assert_eq!(known_acl(&attr, None, Some(1000)), None);
         assert_eq!(known_acl(&attr, None, Some(0)), Some(Bytes::new()));
     }

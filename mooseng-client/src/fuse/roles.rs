@@ -3,12 +3,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use mooseng_types::{CellId, Consistency};
+use mooseng_types::CellId;
 
 use super::{FuseFs, Root, Router};
-use crate::Result;
 use crate::runtime::kernel_leases::KernelCache as _;
 
 impl Router {
@@ -32,7 +30,7 @@ impl Router {
         let router = Arc::downgrade(self);
         self.namespace.before_switch(Box::new(move |cell| {
             let Some(router) = router.upgrade() else { return };
-            for inode in router.open_cell(cell).iter().flat_map(|fs| fs.page_writers.inodes()) {
+            for inode in router.cells.get(cell).iter().flat_map(|fs| fs.page_writers.inodes()) {
                 router.kernel.invalidate_pages(inode, 0..u64::MAX);
             }
             // This thread has no interrupt token, so the call cannot fail.
@@ -59,20 +57,9 @@ impl Router {
         }
     }
 
-    /// Returns how far a mirror may lag.
-    fn staleness_bound(&self) -> Option<Duration> {
-        let options = self.namespace.options();
-        (options.consistency == Consistency::Bounded).then(|| Duration::from_millis(options.max_staleness_ms))
-    }
-
-    /// With `consistency = bounded`, waits until a mirror is within the bound.
-    pub(super) fn await_mirror(&self, fs: &FuseFs) -> Result<()> {
-        self.staleness_bound().map_or(Ok(()), |bound| fs.client.await_recovery_point(bound))
-    }
-
     /// Ends the kernel's leases on a mirror that has fallen behind the bound, so that the next access waits.
     pub(super) fn expire_mirror(&self, fs: &FuseFs) {
-        let Some(bound) = self.staleness_bound() else { return };
+        let Some(bound) = self.cells.staleness_bound() else { return };
         let is_behind = fs.client.masters.cell().is_behind(fs.now(), bound);
         // An answer for a call that began within the bound can still create a lease.
         if is_behind && fs.has_answered.swap(false, Ordering::AcqRel) {

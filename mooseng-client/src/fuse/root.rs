@@ -6,25 +6,9 @@
 use fuser::INodeNo;
 use mooseng_types::{CellId, InodeId};
 
-use crate::cell_map::CellMap;
-
-/// Translates between the kernel's node ids and inodes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Root(pub(crate) InodeId);
+use crate::posix::Root;
 
 impl Root {
-    /// Returns the junction in whose other cells this directory has the same count. The members of a shared directory
-    /// number their inodes independently, so a mount below its root stays in one member.
-    pub(super) fn junction_to_follow(self, map: &CellMap) -> Option<u32> {
-        let cell = self.0.cell();
-        map.junction_of(cell).filter(|_| !map.is_shared(cell) || self.0 == cell.root()).map(|it| it.id)
-    }
-
-    /// Returns the same directory in another cell of its junction.
-    pub(super) fn in_cell(self, cell: CellId) -> Self {
-        InodeId::of_cell(cell, self.0.count()).map_or(self, Self)
-    }
-
     /// Returns the inode that the kernel means.
     pub(super) fn inode(self, node: INodeNo) -> InodeId {
         if node == INodeNo::ROOT { self.0 } else { InodeId::from_raw(node.0) }

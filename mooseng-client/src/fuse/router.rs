@@ -1,16 +1,16 @@
 //! Passes each request to the cell of its inode. The cells share the threads, the table of requests and the kernel's
 //! connection; each has its own client, handles and invalidation threads.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fuser::KernelConfig;
 use mooseng_env::Threads;
 use mooseng_types::{CellId, Consistency, FsError, Squash};
+use parking_lot::Mutex;
 
 use super::calls::{Call, Calls, Kind, Request, Ticket};
 use super::dir::OpenDir;
@@ -20,12 +20,12 @@ use super::features::Features;
 use super::handles::Handles;
 use super::invalidate::{Kernel, pages};
 use super::junctions::Junctions;
-use super::pinned::Outage;
 use super::reply::Reply;
 use super::{FuseFs, Root, Unreported, caller, entry};
+use crate::Namespace;
 use crate::fs::Client;
+use crate::posix::{Cells, Outage};
 use crate::runtime::kernel_leases::{KernelCache as _, KernelLeases};
-use crate::{Namespace, Result};
 
 /// A mounted namespace.
 #[derive(Debug)]
@@ -47,12 +47,7 @@ pub(crate) struct Router {
     pub(super) calls: Arc<Calls>,
     pub(super) unreported: Arc<Unreported>,
     features: OnceLock<Features>,
-    /// The root cell is never removed, so its requests take no lock.
-    root_cell: OnceLock<Arc<FuseFs>>,
-    /// The other cells that have had a request.
-    cells: RwLock<BTreeMap<CellId, Arc<FuseFs>>>,
-    /// Removed cells, while programs that held locks there are fenced.
-    pub(super) retired: Mutex<BTreeMap<CellId, Arc<FuseFs>>>,
+    pub(super) cells: Cells<FuseFs>,
 }
 
 impl Router {
@@ -77,9 +72,7 @@ impl Router {
             calls: Calls::new(config.threads, Arc::clone(clock)),
             unreported: Arc::default(),
             features: OnceLock::new(),
-            root_cell: OnceLock::new(),
-            cells: RwLock::default(),
-            retired: Mutex::default(),
+            cells: Cells::new(Arc::clone(&namespace)),
             namespace: Arc::clone(&namespace),
         })
     }
@@ -106,7 +99,7 @@ impl Router {
 
     /// Records an interrupt from the kernel. Returns `false` if that request is not recorded yet.
     pub(super) fn interrupt(&self, id: u64) -> bool {
-        self.open_cells().iter().any(|fs| fs.killable.interrupt(id) || fs.client.locks.interrupt(id))
+        self.cells.all().iter().any(|fs| fs.killable.interrupt(id) || fs.client.locks.interrupt(id))
             || self.calls.interrupt(id)
     }
 
@@ -117,14 +110,11 @@ impl Router {
                 .set_locked_out(self.namespace.resources().identity.credentials.lockout.check().is_err());
             self.junctions.follow_map();
             self.follow_root();
-            self.drop_removed_cells();
-            self.tick_retired();
-            for fs in self.open_cells() {
+            self.cells.tick(|fs| self.invalidate_removed(fs), |fs| fs.lock_users.tick());
+            for fs in self.cells.all() {
                 for id in fs.killable.killed(caller::is_killed) {
                     fs.client.locks.interrupt(id);
                 }
-                self.follow_tenure(&fs);
-                fs.lock_users.tick();
                 self.expire_mirror(&fs);
             }
         });
@@ -147,52 +137,14 @@ impl Router {
         self.features.get().copied().unwrap_or_default()
     }
 
-    /// Returns a cell's state if it has had a request. Never waits.
-    pub(super) fn open_cell(&self, cell: CellId) -> Option<Arc<FuseFs>> {
-        match cell {
-            CellId::ROOT => self.root_cell.get().cloned(),
-            _ => self.cells.read().unwrap_or_else(PoisonError::into_inner).get(&cell).cloned(),
-        }
-    }
-
-    /// Returns the cells that have had a request.
-    pub(super) fn open_cells(&self) -> Vec<Arc<FuseFs>> {
-        let cells = self.cells.read().unwrap_or_else(PoisonError::into_inner);
-        self.root_cell.get().into_iter().chain(cells.values()).cloned().collect()
-    }
-
-    /// Returns a cell's state. The first request waits for a session; a removed cell gives `ESTALE`.
-    pub(super) fn cell(&self, cell: CellId) -> Result<Arc<FuseFs>> {
-        if let Some(fs) = self.open_cell(cell) {
-            return Ok(fs);
-        }
-        let client = self.namespace.client(cell)?;
-        let new = || Arc::new(FuseFs::new(client, self));
-        Ok(match cell {
-            CellId::ROOT => Arc::clone(self.root_cell.get_or_init(new)),
-            _ => {
-                let mut cells = self.cells.write().unwrap_or_else(PoisonError::into_inner);
-                Arc::clone(cells.entry(cell).or_insert_with(new))
-            }
-        })
-    }
-
-    /// Drops the state of removed cells. Their attributes are invalidated, so that any access asks and gets `ESTALE`.
-    fn drop_removed_cells(&self) {
-        for fs in self.open_cells() {
-            let cell = fs.client.cell();
-            if cell == CellId::ROOT || self.namespace.open_client(cell).is_some() {
-                continue;
-            }
-            crate::lock(&self.retired).insert(cell, Arc::clone(&fs));
-            self.cells.write().unwrap_or_else(PoisonError::into_inner).remove(&cell);
-            let mut cache = fs.client.meta_cache.enter();
-            cache.new_epoch();
-            let ended = cache.take_ended();
-            drop(cache);
-            for ended in ended {
-                self.kernel.invalidate_attributes(ended.inode);
-            }
+    /// Invalidates the attributes in a removed cell, so that any access asks and gets `ESTALE`.
+    fn invalidate_removed(&self, fs: &FuseFs) {
+        let mut cache = fs.client.meta_cache.enter();
+        cache.new_epoch();
+        let ended = cache.take_ended();
+        drop(cache);
+        for ended in ended {
+            self.kernel.invalidate_attributes(ended.inode);
         }
     }
 
@@ -253,9 +205,9 @@ impl Router {
             return call.fail(FsError::Io.into());
         }
         let opened;
-        let fs = match self.root_cell.get().filter(|_| request.cell() == CellId::ROOT) {
+        let fs = match self.cells.root().filter(|_| request.cell() == CellId::ROOT) {
             Some(fs) => fs,
-            None => match self.cell(request.cell()) {
+            None => match self.cells.enter(request.cell(), |client| FuseFs::new(client, self)) {
                 Ok(fs) => {
                     opened = fs;
                     &opened
@@ -264,7 +216,7 @@ impl Router {
             },
         };
         if request.kind == Kind::Query && request.cell() != CellId::ROOT {
-            if let Err(error) = self.await_mirror(fs) {
+            if let Err(error) = self.cells.await_mirror(fs) {
                 return call.fail(error);
             }
             handler(fs);
@@ -283,7 +235,10 @@ impl Router {
 /// Starts the threads that pass a client's revocations and invalidations to the kernel. They end with the client.
 fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io::Result<()> {
     let (threads, for_locks) = (Threads::default(), Arc::clone(kernel));
-    threads.spawn("revocations", client.start_locks(Box::new(move |inode| for_locks.is_deferred(inode))))?;
+    threads.spawn(
+        "revocations",
+        client.lock_caches.start_locks(Box::new(move |inode| for_locks.is_deferred(inode))),
+    )?;
     let leases = KernelLeases::start(Arc::clone(kernel) as _, Arc::clone(&client.stale_pages))?;
     client.meta_cache.attach_kernel(leases);
     let meta_cache = Arc::clone(&client.meta_cache);

@@ -4,18 +4,18 @@
 //! mappings, and on an exclusive mount from every write.
 
 use std::collections::hash_map::Entry;
-use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
 use ahash::HashMap;
 use fuser::{FileHandle, OpenAccMode};
-use mooseng_types::{Attr, FileKind, FsError, InodeId};
+use mooseng_types::{Attributes, FileKind, FsError, InodeId};
+use parking_lot::Mutex;
 
 use super::FuseFs;
 use super::caller::Ids;
-use super::privileges::Cause;
+use crate::Result;
 use crate::fs::inode::OpenFile;
-use crate::{Result, lock};
+use crate::posix::Allocation;
 
 /// After this many holes that turn out to be dirty pages, a search has the rest of the file written back.
 const FALSE_HOLES_MAX: usize = 64;
@@ -26,7 +26,7 @@ pub(super) struct PageWriters(Mutex<HashMap<InodeId, usize>>);
 
 impl PageWriters {
     pub(super) fn inodes(&self) -> Vec<InodeId> {
-        lock(&self.0).keys().copied().collect()
+        self.0.lock().keys().copied().collect()
     }
 }
 
@@ -38,14 +38,14 @@ impl FuseFs {
     /// Registers a new handle.
     pub(super) fn add_page_writer(&self, inode: InodeId, access: OpenAccMode) {
         if self.dirties_pages(access) {
-            *lock(&self.page_writers.0).entry(inode).or_default() += 1;
+            *self.page_writers.0.lock().entry(inode).or_default() += 1;
         }
     }
 
     /// Unregisters a released handle.
     pub(super) fn remove_page_writer(&self, inode: InodeId, access: OpenAccMode) {
         if self.dirties_pages(access)
-            && let Entry::Occupied(mut handles) = lock(&self.page_writers.0).entry(inode)
+            && let Entry::Occupied(mut handles) = self.page_writers.0.lock().entry(inode)
         {
             *handles.get_mut() -= 1;
             if *handles.get() == 0 {
@@ -55,20 +55,20 @@ impl FuseFs {
     }
 
     fn has_page_writer(&self, inode: InodeId) -> bool {
-        lock(&self.page_writers.0).contains_key(&inode)
+        self.page_writers.0.lock().contains_key(&inode)
     }
 
     /// Whether `st_blocks` is the estimate for a dirty sparse file. The kernel must not cache that, because a write-back
     /// that ends after the last `close` does not invalidate it.
-    pub(super) fn has_estimated_blocks(&self, attr: &Attr) -> bool {
+    pub(super) fn has_estimated_blocks(&self, attr: &Attributes) -> bool {
         attr.allocated().is_some()
-            && self.client.loaded_inode(attr.inode).is_some_and(|it| !it.enter(&self.client).file.is_clean())
+            && self.client.inodes.get(attr.inode).is_some_and(|it| !it.lock().file.is_clean())
     }
 
     /// Returns `st_blocks`. It is not 0 if the kernel may have dirty pages, because `tar` would then read nothing.
-    pub(super) fn blocks(&self, attr: &Attr) -> u64 {
+    pub(super) fn blocks(&self, attr: &Attributes) -> u64 {
         let was_read =
-            || self.client.loaded_inode(attr.inode).is_some_and(|it| it.was_read.load(Ordering::Relaxed));
+            || self.client.inodes.get(attr.inode).is_some_and(|it| it.was_read.load(Ordering::Relaxed));
         let may_be_dirty = attr.blocks() == 0
             && attr.kind == FileKind::File
             && (self.features.writes_back || attr.size > 0)
@@ -79,7 +79,7 @@ impl FuseFs {
 
     /// Called after a flush. Invalidates the kernel's `st_blocks` of a sparse file, which may be an estimate.
     pub(super) fn refresh_blocks(&self, file: &OpenFile) {
-        let attr = file.inode.enter(&self.client).file.visible();
+        let attr = file.inode.lock().file.attributes();
         if attr.is_some_and(|attr| attr.allocated().is_some()) {
             self.kernel.invalidate_own_change(file.inode());
         }
@@ -88,26 +88,19 @@ impl FuseFs {
     pub(super) fn fallocate(
         &self,
         handle: FileHandle,
-        (offset, length): (u64, u64),
+        offset: u64,
+        length: u64,
         mode: i32,
         ids: Ids,
     ) -> Result<()> {
-        let (kind, keep_size) = (mode & !libc::FALLOC_FL_KEEP_SIZE, mode & libc::FALLOC_FL_KEEP_SIZE != 0);
-        if ![0, libc::FALLOC_FL_PUNCH_HOLE, libc::FALLOC_FL_ZERO_RANGE].contains(&kind) {
-            return Err(FsError::NotSupported.into());
-        }
-        let (client, file) = (&self.client, self.files.get(handle)?);
-        let flags = client.file_attr(&file)?.flags();
-        if kind == 0 { flags.check_mutable() } else { flags.check_unrestricted() }?;
-        self.clear_set_id(file.inode(), Cause::Allocate, ids)?;
-        if kind == libc::FALLOC_FL_ZERO_RANGE {
-            client.check_space(&file, offset, length)?;
-        }
-        match kind {
-            0 if keep_size => client.fallocate_within(&file, offset, length),
-            0 => client.fallocate(&file, offset, length),
-            _ => client.punch_hole(&file, offset, length, keep_size),
-        }
+        let keep_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
+        let allocation = match mode & !libc::FALLOC_FL_KEEP_SIZE {
+            0 => Allocation::Allocate { keep_size },
+            libc::FALLOC_FL_ZERO_RANGE => Allocation::Zero { keep_size },
+            libc::FALLOC_FL_PUNCH_HOLE => Allocation::PunchHole,
+            _ => return Err(FsError::NotSupported.into()),
+        };
+        self.posix.allocate(ids, &*self.files.get(handle)?, offset, length, allocation)
     }
 
     /// Returns the offset of the next data or hole, or `None` for `ENXIO`.
@@ -149,6 +142,6 @@ impl FuseFs {
     }
 
     fn size(&self, file: &OpenFile) -> u64 {
-        file.inode.enter(&self.client).file.size()
+        file.inode.lock().file.size()
     }
 }

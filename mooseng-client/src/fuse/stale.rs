@@ -3,12 +3,10 @@
 //! accepted even if it has no links.
 
 use std::collections::HashMap;
-use std::sync::Mutex;
 use std::time::Duration;
 
-use mooseng_types::{Attr, FileKind, InodeId};
-
-use crate::lock;
+use mooseng_types::{Attributes, FileKind, InodeId};
+use parking_lot::Mutex;
 
 /// Maximum number of tracked threads. On overflow all are dropped, and may receive `ESTALE` again.
 const THREADS_MAX: usize = 4096;
@@ -21,7 +19,7 @@ const FILE_LOOKUPS_MAX: u8 = 8;
 struct Retry {
     at: Duration,
     /// The result of the last lookup. The kernel caches it only for the call that looked it up.
-    found: Option<Attr>,
+    found: Option<Attributes>,
     /// The lookups that have found anything but a directory, up to the maximum.
     file_lookups: u8,
 }
@@ -30,7 +28,7 @@ struct Retry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RetryPath {
     /// By a lookup just now, which returned these attributes.
-    ByName(Attr),
+    ByName(Attributes),
     /// Without a lookup.
     Directly,
     /// In either way: all callers outside the mount's pid namespace share the record of thread 0.
@@ -43,7 +41,7 @@ pub(super) struct StaleRetries(Mutex<HashMap<u32, Retry>>);
 impl StaleRetries {
     /// Records that the thread receives `ESTALE`.
     pub(super) fn note(&self, thread: u32, now: Duration) {
-        let mut threads = lock(&self.0);
+        let mut threads = self.0.lock();
         if threads.len() >= THREADS_MAX {
             threads.clear();
         }
@@ -52,7 +50,7 @@ impl StaleRetries {
 
     /// Whether the thread received `ESTALE` and may be about to retry.
     pub(super) fn has(&self, thread: u32, now: Duration) -> bool {
-        let mut threads = lock(&self.0);
+        let mut threads = self.0.lock();
         let is_over = threads.get(&thread).is_some_and(|retry| now >= retry.at + TRIES_FOR);
         if is_over {
             threads.remove(&thread);
@@ -62,12 +60,12 @@ impl StaleRetries {
 
     /// Whether the thread's next lookup may be the last step before the retry uses its object.
     pub(super) fn may_precede_use(&self, thread: u32) -> bool {
-        lock(&self.0).get(&thread).is_some_and(|retry| thread == 0 || retry.file_lookups < FILE_LOOKUPS_MAX)
+        self.0.lock().get(&thread).is_some_and(|retry| thread == 0 || retry.file_lookups < FILE_LOOKUPS_MAX)
     }
 
     /// Records the result of the retrying thread's lookup. The time to use a file starts again.
-    pub(super) fn found(&self, thread: u32, attr: Attr, now: Duration) {
-        if let Some(retry) = lock(&self.0).get_mut(&thread) {
+    pub(super) fn found(&self, thread: u32, attr: Attributes, now: Duration) {
+        if let Some(retry) = self.0.lock().get_mut(&thread) {
             retry.found = Some(attr);
             if attr.kind != FileKind::Directory && retry.file_lookups < FILE_LOOKUPS_MAX {
                 (retry.at, retry.file_lookups) = (now, retry.file_lookups + 1);
@@ -77,7 +75,7 @@ impl StaleRetries {
 
     /// Whether some thread's retry would accept this object without links.
     pub(super) fn accepts(&self, inode: InodeId, now: Duration) -> bool {
-        let mut threads = lock(&self.0);
+        let mut threads = self.0.lock();
         threads.retain(|_, retry| now < retry.at + TRIES_FOR);
         threads.values().any(|retry| retry.found.is_some_and(|found| found.inode == inode))
     }
@@ -85,7 +83,7 @@ impl StaleRetries {
     /// Ends tracking: the thread found no such name, so it will not retry.
     pub(super) fn end(&self, thread: u32) {
         if thread != 0 {
-            lock(&self.0).remove(&thread);
+            self.0.lock().remove(&thread);
         }
     }
 
@@ -94,7 +92,7 @@ impl StaleRetries {
         if !self.has(thread, now) {
             return None;
         }
-        match lock(&self.0).get(&thread)?.found {
+        match self.0.lock().get(&thread)?.found {
             Some(found) if found.inode == inode => Some(RetryPath::ByName(found)),
             _ if thread == 0 => Some(RetryPath::Unknown),
             Some(_) => None,
@@ -109,8 +107,8 @@ mod tests {
 
     const NOW: Duration = Duration::from_secs(100);
 
-    fn attr(inode: u64) -> Attr {
-        crate::fuse::dir::bare_directory(InodeId::from_raw(inode))
+    fn attr(inode: u64) -> Attributes {
+        crate::posix::blank_directory(InodeId::from_raw(inode))
     }
 
     #[test]
@@ -132,7 +130,7 @@ mod tests {
 
     #[test]
     fn only_the_first_lookups_of_files_prolong_a_retry() {
-        let (retry, file) = (StaleRetries::default(), Attr { kind: FileKind::File, ..attr(7) });
+        let (retry, file) = (StaleRetries::default(), attr(7).with(|it| it.kind = FileKind::File));
         retry.note(1, NOW);
         let at = |lookups: u8| NOW + TRIES_FOR / 2 * lookups.into();
         for lookups in 1..=FILE_LOOKUPS_MAX {
@@ -167,6 +165,6 @@ mod tests {
     fn tracked_threads_are_bounded() {
         let retry = StaleRetries::default();
         (0..3 * THREADS_MAX as u32).for_each(|thread| retry.note(thread, NOW));
-        assert!(lock(&retry.0).len() <= THREADS_MAX);
+        assert!(retry.0.lock().len() <= THREADS_MAX);
     }
 }

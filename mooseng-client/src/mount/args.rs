@@ -9,10 +9,8 @@ use mooseng_types::time;
 
 use super::options::Options;
 use super::source::Source;
-use crate::config::{ClientConfig, ClientOptions};
-
-/// The file that `mooseng cluster init` and `mooseng join` write.
-const INSTALLED_CONFIG: &str = "/etc/mooseng/mount.toml";
+use crate::config::ClientOptions;
+use crate::config::discovery::{anchor_certificate, default_config, default_name, prefer_users_credentials};
 
 /// Mount a MooseNG file system and serve it until it is unmounted or stopped by a signal.
 #[derive(Debug, Parser)]
@@ -75,15 +73,14 @@ impl Args {
             config.mount_point.clone_from(mount_point);
         }
         if config.name.is_empty() {
-            config.name = default_name(&config.mount_point);
+            let directory =
+                std::path::absolute(&config.mount_point).unwrap_or_else(|_| config.mount_point.clone());
+            config.name = default_name(directory.display());
         }
         if uses_defaults {
             prefer_users_credentials(&mut client, &options.overrides);
         }
-        // The daemon leaves the working directory, and renews the certificate later.
-        if let Ok(absolute) = std::path::absolute(&client.certificate_file) {
-            client.certificate_file = absolute;
-        }
+        anchor_certificate(&mut client);
         Ok(Settings {
             client,
             source,
@@ -103,29 +100,6 @@ fn load(file: Option<&Path>, overrides: &[(String, String)]) -> Result<ClientOpt
     })
 }
 
-/// Replaces the installed credentials, which only root can read, with those in `~/.config/mooseng`.
-fn prefer_users_credentials(client: &mut ClientOptions, overrides: &[(String, String)]) {
-    if client.config.client_key_file == ClientConfig::default().client_key_file
-        && let Some(key) = users_file("client.key")
-    {
-        client.config.client_key_file = key;
-    }
-    let is_named = overrides.iter().any(|(key, _)| key.eq_ignore_ascii_case("certificate_file"));
-    let certificate = &mut client.certificate_file;
-    let is_installed =
-        certificate.as_os_str().is_empty() || certificate.parent() == Path::new(INSTALLED_CONFIG).parent();
-    if is_named || !is_installed {
-        return;
-    }
-    let is_denied =
-        std::fs::File::open(&certificate).is_err_and(|it| it.kind() == std::io::ErrorKind::PermissionDenied);
-    if let Some(own) = users_file("client.pem") {
-        *certificate = own;
-    } else if is_denied && client.config.client_key_file.exists() {
-        *certificate = PathBuf::new();
-    }
-}
-
 /// Refuses an option that names a missing credential. The mount would use the other one, which may have other rights.
 fn check_credentials_exist(overrides: &[(String, String)]) -> Result<(), ConfigError> {
     let mut named = overrides.iter().filter(|(_, path)| !path.is_empty());
@@ -139,35 +113,9 @@ fn check_credentials_exist(overrides: &[(String, String)]) -> Result<(), ConfigE
     })
 }
 
-/// Returns `HOST:DIRECTORY`, which no other mount has.
-fn default_name(mount_point: &Path) -> String {
-    let directory = std::path::absolute(mount_point).unwrap_or_else(|_| mount_point.to_owned());
-    let mut name = format!("{}:{}", mooseng_env::host::name(), directory.display());
-    name.truncate(name.floor_char_boundary(mooseng_protocol::limits::TEXT_MAX));
-    name
-}
-
 /// Parses a duration, or a number of seconds.
 fn seconds(text: &str) -> Result<Duration, time::ParseDurationError> {
     text.parse::<u32>().map_or_else(|_| time::parse(text), |seconds| Ok(Duration::from_secs(seconds.into())))
-}
-
-fn default_config() -> Option<PathBuf> {
-    users_file("mount.toml").or_else(|| Path::new(INSTALLED_CONFIG).exists().then(|| INSTALLED_CONFIG.into()))
-}
-
-/// Returns a file in `~/.config/mooseng`, if it exists and the user is not root.
-fn users_file(name: &str) -> Option<PathBuf> {
-    Some(users_directory("XDG_CONFIG_HOME", ".config")?.join(name)).filter(|path| path.exists())
-}
-
-/// Returns our directory within an XDG base directory; `None` for root, who uses those of the system.
-pub(super) fn users_directory(variable: &str, default: &str) -> Option<PathBuf> {
-    if rustix::process::geteuid().is_root() {
-        return None;
-    }
-    let named = std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
-    Some(named.or_else(|| Some(std::env::home_dir()?.join(default)))?.join("mooseng"))
 }
 
 #[cfg(test)]

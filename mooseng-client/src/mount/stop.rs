@@ -3,18 +3,19 @@
 //! Each step may wait for servers, so the steps run on a thread of their own while the main thread keeps the deadline.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use fuser::SessionUnmounter;
 use mooseng_env::{Threads, daemon};
 use mooseng_types::InodeId;
+use parking_lot::Mutex;
 
 use super::table::{self, Entry};
 use crate::fuse::{Calls, Phase, Scope, Unreported};
-use crate::{Client, Namespace, lock};
+use crate::{Client, Namespace};
 
 /// Events that may wait for the main thread.
 pub(super) const EVENTS_MAX: usize = 16;
@@ -76,7 +77,8 @@ impl Mount {
     pub(super) fn wait_and_stop(
         self,
         threads: &Threads,
-        (events, received): (SyncSender<Event>, &Receiver<Event>),
+        events: SyncSender<Event>,
+        received: &Receiver<Event>,
         timeout: Option<Duration>,
     ) -> Result<()> {
         let mount = Arc::new(self);
@@ -140,7 +142,7 @@ impl Mount {
         if self.entry.as_ref().is_some_and(is_replaced) {
             return tracing::info!("the mount point no longer leads to this file system; leaving it alone");
         }
-        if let Err(error) = lock(&self.unmounter).unmount() {
+        if let Err(error) = self.unmounter.lock().unmount() {
             tracing::warn!(%error, "failed to unmount; run fusermount3 -uz on the mount point");
         }
     }
@@ -164,7 +166,7 @@ impl Mount {
     }
 
     fn open_files(&self) -> Vec<(Arc<Client>, Vec<InodeId>)> {
-        let files = |client: &Client| client.loaded_inodes().iter().map(|file| file.id).collect();
+        let files = |client: &Client| client.inodes.all().iter().map(|file| file.id).collect();
         self.namespace.clients().iter().map(|client| (Arc::clone(client), files(client))).collect()
     }
 
@@ -175,8 +177,8 @@ impl Mount {
         let deadline = clock.monotonic() + LAST_CHANCE;
         for (client, files) in self.open_files() {
             client.stale_pages.await_dropped(&files, deadline.saturating_sub(clock.monotonic()));
-            for file in client.loaded_inodes() {
-                let bytes = Some(file.enter(&client)).filter(|core| !core.file.is_clean());
+            for file in client.inodes.all() {
+                let bytes = Some(file.lock()).filter(|core| !core.file.is_clean());
                 if let Some(bytes) = bytes.map(|core| core.file.buffered()) {
                     tracing::error!(inode = %file.id, bytes, "exiting with unsaved data");
                 }

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use std::{fmt, io};
 
-use mooseng_env::Signal;
+use mooseng_env::Condvar;
 use mooseng_types::CellId;
+use parking_lot::{Mutex, RwLock};
 
 use super::{Namespace, OpenHook};
 use crate::cell_map::{Cell, CellMap};
 use crate::fs::{Client, START_TIMEOUT, no_thread};
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::runtime::cell_link::CellLink;
-use crate::{ClientError, Result, lock};
+use crate::{ClientError, Result};
 
 #[derive(Default)]
 pub(super) struct Clients {
@@ -24,7 +25,7 @@ pub(super) struct Clients {
     open: RwLock<BTreeMap<CellId, Arc<Client>>>,
     /// Never held while waiting for a server.
     state: Mutex<State>,
-    changed: Signal,
+    changed: Condvar,
     is_closing: AtomicBool,
 }
 
@@ -52,11 +53,11 @@ impl Clients {
         if cell == CellId::ROOT {
             return self.root.get().cloned();
         }
-        self.open.read().unwrap_or_else(PoisonError::into_inner).get(&cell).cloned()
+        self.open.read().get(&cell).cloned()
     }
 
     fn all(&self) -> Vec<Arc<Client>> {
-        self.open.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        self.open.read().values().cloned().collect()
     }
 
     pub(super) fn is_closing(&self) -> bool {
@@ -65,7 +66,7 @@ impl Clients {
 
     /// Refuses to open more cells, and returns the clients to close. A second call returns none.
     pub(super) fn begin_closing(&self) -> Vec<Arc<Client>> {
-        let state = lock(&self.state);
+        let state = self.state.lock();
         if self.is_closing.swap(true, Ordering::AcqRel) {
             return Vec::new();
         }
@@ -75,12 +76,12 @@ impl Clients {
     }
 
     pub(super) fn take_loss(&self) -> Result<()> {
-        lock(&self.state).loss.take().map_or(Ok(()), Err)
+        self.state.lock().loss.take().map_or(Ok(()), Err)
     }
 
     /// Ends an attempt to open a cell, and makes its client available.
     fn publish(&self, cell: CellId, started: Result<Arc<Client>>) -> Result<Arc<Client>> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.opening.remove(&cell);
         self.changed.notify_all();
         let client = started?;
@@ -95,7 +96,7 @@ impl Clients {
             drop(client.close());
             return Err(error);
         }
-        self.open.write().unwrap_or_else(PoisonError::into_inner).insert(cell, Arc::clone(&client));
+        self.open.write().insert(cell, Arc::clone(&client));
         if cell == CellId::ROOT {
             self.root.get_or_init(|| Arc::clone(&client));
         }
@@ -130,7 +131,7 @@ impl Namespace {
 
     /// Runs `hook` for every open client, and for each later one before any caller can use it.
     pub(crate) fn on_open(&self, hook: OpenHook) -> io::Result<()> {
-        let mut state = lock(&self.clients.state);
+        let mut state = self.clients.state.lock();
         self.clients().iter().try_for_each(&hook)?;
         state.hook = Some(hook);
         Ok(())
@@ -138,14 +139,10 @@ impl Namespace {
 
     /// Waits until another thread has opened a cell.
     pub(super) fn await_open(&self, cell: CellId) -> Result<()> {
-        let mut state = lock(&self.clients.state);
+        let mut state = self.clients.state.lock();
         while self.clients.get(cell).is_none() {
             interrupt::check()?;
-            let waited = self
-                .clients
-                .changed
-                .wait_timeout_while(state, POLL_INTERVAL, |_| self.clients.get(cell).is_none());
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.clients.changed.wait_for(&mut state, POLL_INTERVAL);
         }
         Ok(())
     }
@@ -153,9 +150,9 @@ impl Namespace {
     /// Opens a cell, or waits for the thread that does. If that thread is interrupted, a waiting one takes over.
     pub(super) fn open(&self, cell: CellId, time_limit: Duration) -> Result<Arc<Client>> {
         let begun = self.clock().monotonic();
-        lock(&self.clients.state).waiting_since.push(begun);
+        self.clients.state.lock().waiting_since.push(begun);
         let opened = self.open_since(cell, begun, time_limit);
-        let waiting = &mut lock(&self.clients.state).waiting_since;
+        let waiting = &mut self.clients.state.lock().waiting_since;
         if let Some(at) = waiting.iter().position(|since| *since == begun) {
             waiting.swap_remove(at);
         }
@@ -164,13 +161,13 @@ impl Namespace {
 
     /// Returns how long the oldest call has waited for a cell to open.
     pub(crate) fn longest_opening(&self) -> Duration {
-        let oldest = lock(&self.clients.state).waiting_since.iter().min().copied();
+        let oldest = self.clients.state.lock().waiting_since.iter().min().copied();
         oldest.map_or(Duration::ZERO, |since| self.clock().monotonic().saturating_sub(since))
     }
 
     /// Returns how many sessions have timed out and how many were lost, in all cells so far.
     pub(crate) fn session_failures(&self) -> (u64, u64) {
-        let state = lock(&self.clients.state);
+        let state = self.clients.state.lock();
         self.clients().iter().fold(state.retired_failures, add_failures)
     }
 
@@ -178,7 +175,7 @@ impl Namespace {
         loop {
             let described =
                 if cell == CellId::ROOT { None } else { Some(self.find(|map| map.cell(cell).cloned())?) };
-            let mut state = lock(&self.clients.state);
+            let mut state = self.clients.state.lock();
             if let Some(client) = self.clients.get(cell) {
                 return Ok(client);
             }
@@ -193,7 +190,7 @@ impl Namespace {
                     let (after_ms, last) = (waited.as_millis() as u64, format!("{cell} has no leader"));
                     return Err(ClientError::GaveUp { what: "open a session", after_ms, last });
                 }
-                drop(self.clients.changed.wait_timeout_while(state, POLL_INTERVAL, is_opening));
+                self.clients.changed.wait_while_for(&mut state, is_opening, POLL_INTERVAL);
             } else {
                 let link = self.new_link(cell);
                 link.set_local(
@@ -225,7 +222,7 @@ impl Namespace {
 
     /// Passes the newest roles on to the clients, also to those that are being opened.
     pub(super) fn update_links(&self) {
-        let state = lock(&self.clients.state);
+        let state = self.clients.state.lock();
         let map = self.map();
         state.opening.values().for_each(|link| self.update_link(&map, link));
         self.clients().iter().for_each(|client| self.update_link(&map, client.masters.cell()));
@@ -233,7 +230,7 @@ impl Namespace {
 
     /// Passes the newest map on to the clients, and returns those whose cell has been removed.
     pub(super) fn apply_map(&self) -> Vec<Arc<Client>> {
-        let mut state = lock(&self.clients.state);
+        let mut state = self.clients.state.lock();
         // Read under the lock, so that the map is no older than the one with which any of these cells was opened.
         let map: Arc<CellMap> = self.map();
         let is_removed = |cell: CellId| cell != CellId::ROOT && map.cell(cell).is_none();
@@ -248,7 +245,7 @@ impl Namespace {
             client.masters.cell().mark_removed();
             // Otherwise `close` has the client.
             if !self.clients.is_closing() {
-                self.clients.open.write().unwrap_or_else(PoisonError::into_inner).remove(&client.cell());
+                self.clients.open.write().remove(&client.cell());
                 state.retired_failures = add_failures(state.retired_failures, &client);
                 removed.push(client);
             }
@@ -262,11 +259,11 @@ impl Namespace {
             cell = client.cell().raw(),
             "the cell has been removed; its files now fail with ESTALE"
         );
-        let has_unsaved = client.has_unsaved_changes();
+        let has_unsaved = client.inodes.has_unsaved_changes();
         if let Err(error) = client.close()
             && has_unsaved
         {
-            lock(&self.clients.state).loss = Some(error);
+            self.clients.state.lock().loss = Some(error);
         }
         client.stale_pages.stop();
     }

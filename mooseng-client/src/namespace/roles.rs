@@ -98,7 +98,7 @@ impl Namespace {
             let flush = move || {
                 let pages =
                     || namespace.roles.page_writer.get().into_iter().for_each(|it| it(flushing.cell()));
-                flushing.flush_for_switch(attempt, pages);
+                flushing.syncer.flush_for_switch(attempt, pages);
             };
             if let Err(error) = self.threads.spawn("flush-cell", flush) {
                 tracing::warn!(%error, "failed to start a thread for the flush before a switch; retrying");

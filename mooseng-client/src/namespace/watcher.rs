@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use mooseng_types::{CellId, FsError};
+use parking_lot::{Condvar, Mutex};
 
 use super::Namespace;
 use crate::cell_map::CellMap;
-use crate::{Client, Result, interrupt, lock};
+use crate::{Client, Result, interrupt};
 
 /// How often the map is read in a cluster with cells.
 const MAP_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,26 +41,27 @@ struct State {
 impl Watcher {
     /// Asks for the map to be read soon.
     pub(super) fn wake(&self) {
-        lock(&self.state).is_due = true;
+        self.state.lock().is_due = true;
         self.changed.notify_all();
     }
 
     pub(super) fn stop(&self) {
-        lock(&self.state).is_stopped = true;
+        self.state.lock().is_stopped = true;
         self.changed.notify_all();
     }
 
     /// Sleeps for [`PAUSE`]. Returns `false` once stopped.
     fn pause(&self) -> bool {
-        let waited = self.changed.wait_timeout_while(lock(&self.state), PAUSE, |state| !state.is_stopped);
-        !waited.unwrap_or_else(PoisonError::into_inner).0.is_stopped
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, |state| !state.is_stopped, PAUSE);
+        !state.is_stopped
     }
 
     /// Waits for a wake-up or for the interval. Returns whether it was woken, or `None` once stopped.
     fn await_due(&self) -> Option<bool> {
         let is_idle = |state: &mut State| !state.is_due && !state.is_stopped;
-        let waited = self.changed.wait_timeout_while(lock(&self.state), MAP_INTERVAL, is_idle);
-        let mut state = waited.unwrap_or_else(PoisonError::into_inner).0;
+        let mut state = self.state.lock();
+        self.changed.wait_while_for(&mut state, is_idle, MAP_INTERVAL);
         let is_due = std::mem::take(&mut state.is_due);
         (!state.is_stopped).then_some(is_due)
     }
@@ -84,11 +86,10 @@ impl Namespace {
         }
         self.open_soon(cell, |namespace, _, cell| drop(namespace.upgrade().map(|it| it.client(cell))));
         mooseng_env::waits::begin();
-        let mut state = lock(&self.watcher.state);
+        let mut state = self.watcher.state.lock();
         while state.opening.contains(&cell) {
             interrupt::check()?;
-            let waited = self.watcher.changed.wait_timeout(state, interrupt::POLL_INTERVAL);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            self.watcher.changed.wait_for(&mut state, interrupt::POLL_INTERVAL);
         }
         Ok(())
     }
@@ -97,19 +98,19 @@ impl Namespace {
     fn open_soon(self: &Arc<Self>, cell: CellId, attempt: fn(&Weak<Self>, &Watcher, CellId)) {
         if self.open_client(cell).is_some()
             || self.clients.is_closing()
-            || !lock(&self.watcher.state).opening.insert(cell)
+            || !self.watcher.state.lock().opening.insert(cell)
         {
             return;
         }
         let (weak, watcher) = (Arc::downgrade(self), Arc::clone(&self.watcher));
         let open = move || {
             attempt(&weak, &watcher, cell);
-            lock(&watcher.state).opening.remove(&cell);
+            watcher.state.lock().opening.remove(&cell);
             watcher.changed.notify_all();
         };
         if let Err(error) = self.threads.spawn("open-cell", open) {
             tracing::warn!(%cell, %error, "failed to start a thread; the cell will be opened on first use");
-            lock(&self.watcher.state).opening.remove(&cell);
+            self.watcher.state.lock().opening.remove(&cell);
         }
     }
 }

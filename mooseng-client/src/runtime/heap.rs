@@ -2,7 +2,10 @@
 //!
 //! mimalloc gives each thread a heap. A block that another thread frees goes back to its heap only when the owner
 //! allocates again, so each idle thread of a mount would keep the memory of its last burst of work.
-#![expect(unsafe_code, reason = "one call into the allocator, which has no safe wrapper")]
+#![cfg_attr(
+    feature = "mimalloc",
+    expect(unsafe_code, reason = "one call into the allocator, which has no safe wrapper")
+)]
 
 use std::time::Duration;
 
@@ -29,9 +32,12 @@ impl IdleTrim {
         self.idle += time;
         if self.timeout() == Some(Duration::ZERO) {
             (self.trims, self.idle) = (self.trims + 1, Duration::ZERO);
+            #[cfg(feature = "mimalloc")]
             // SAFETY: `mi_collect` has no preconditions and releases only free blocks. It finds none in a program that
             // uses another allocator.
-            unsafe { libmimalloc_sys::mi_collect(true) };
+            unsafe {
+                libmimalloc_sys::mi_collect(true)
+            };
         }
     }
 }

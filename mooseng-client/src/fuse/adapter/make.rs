@@ -27,10 +27,8 @@ impl Adapter {
             reply,
             [name.as_bytes()],
             move |fs, call, [name]| {
-                let created = file_name(name).and_then(|name| {
-                    let node = fs.check_create(ids, fs.id(parent), node)?;
-                    fs.client.make_masked(fs.id(parent), &name, &node, umask as u16)
-                });
+                let created = file_name(name)
+                    .and_then(|name| fs.posix.make(ids, (fs.id(parent), &name), node, umask as u16));
                 fs.entry(parent, name, created, call);
             },
         );

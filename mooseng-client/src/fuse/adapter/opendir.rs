@@ -1,10 +1,11 @@
 //! Opens directories. Without an export this needs no client, or the kernel handles it.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo, ReplyOpen, Request};
 use mooseng_types::Squash;
 use mooseng_types::permission::READ;
+use parking_lot::Mutex;
 
 use super::Adapter;
 use crate::fuse::Router;
@@ -22,7 +23,7 @@ impl Adapter {
                 [],
                 move |router, request, call, []| {
                     router.in_cell(request, call, |fs| {
-                        let checked = fs.check_access(ids, fs.id(ino), READ);
+                        let checked = fs.posix.check_access(ids, fs.id(ino), READ);
                         call.finish(checked, |reply, ()| opened(router, ino, true, reply));
                     });
                 },

@@ -10,8 +10,8 @@ use mooseng_types::{AclKind, CellId, InodeId};
 use super::{Adapter, empty};
 use crate::fuse::calls::{self, Call, Kind};
 use crate::fuse::convert::unlabelled;
-use crate::fuse::unreported::Scope;
 use crate::fuse::{control, pinned};
+use crate::posix::Scope;
 use crate::types::XattrMode;
 use crate::{FileRequest, Result};
 
@@ -31,7 +31,7 @@ impl Adapter {
         let ids = self.0.ids(req);
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
             return self.0.serve(self.on(req, Kind::Change, ino), reply, [], move |fs, call, []| {
-                empty(fs.client.apply_to(fs.id(ino), ids.uid, &request), call);
+                empty(fs.client.file_requests.apply_to(fs.id(ino), ids.uid, &request), call);
             });
         }
         if let Some(kind) = AclKind::of_attribute(name.as_bytes()) {
@@ -48,8 +48,7 @@ impl Adapter {
             reply,
             [name.as_bytes(), value],
             move |fs, call, [name, value]| {
-                let checked = fs.check_set_xattr(ids, fs.id(ino), name, false);
-                let set = checked.and_then(|()| fs.client.setxattr(fs.id(ino), name, value, mode));
+                let set = fs.posix.set_xattr(ids, fs.id(ino), name, value, mode);
                 empty(fs.stale_if_gone(ids.thread, set), call);
             },
         );
@@ -59,8 +58,11 @@ impl Adapter {
         let ids = self.0.ids(req);
         if let Some(request) = FileRequest::parse(name.as_bytes()) {
             return self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-                let caller = (ids.uid, || ids.credentials().groups);
-                xattr_bytes(fs.client.ask_about(fs.id(ino), caller, &request), size, call);
+                xattr_bytes(
+                    fs.client.file_requests.ask_about(fs.id(ino), ids.uid, || ids.groups(), &request),
+                    size,
+                    call,
+                );
             });
         }
         if name == control::SYNC {
@@ -73,14 +75,15 @@ impl Adapter {
             });
         }
         self.0.query(
-            (self.on(req, Kind::Query, ino), reply, [name.as_bytes()]),
+            self.on(req, Kind::Query, ino),
+            reply,
+            [name.as_bytes()],
             move |fs, call, [name]| {
                 let value = match AclKind::of_attribute(name) {
-                    Some(kind) => fs.get_acl(fs.id(ino), kind).map(Bytes::from),
-                    None => fs
-                        .check_get_xattr(ids, fs.id(ino), name)
-                        .and_then(|()| fs.client.getxattr(fs.id(ino), name))
-                        .map_err(|error| unlabelled(name, error)),
+                    Some(kind) => fs.get_acl(fs.id(ino), kind),
+                    None => {
+                        fs.posix.get_xattr(ids, fs.id(ino), name).map_err(|error| unlabelled(name, error))
+                    }
                 };
                 xattr_bytes(fs.stale_if_gone(ids.thread, value), size, call);
             },
@@ -92,9 +95,11 @@ impl Adapter {
     pub(super) fn list_xattr(&self, req: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let ids = self.0.ids(req);
         self.0.query(
-            (self.on(req, Kind::Query, ino), reply, []),
+            self.on(req, Kind::Query, ino),
+            reply,
+            [],
             move |fs, call, []| {
-                xattr_names(fs.stale_if_gone(ids.thread, fs.list_xattrs(fs.id(ino), ids)), size, call)
+                xattr_names(fs.stale_if_gone(ids.thread, fs.posix.list_xattrs(ids, fs.id(ino))), size, call)
             },
             |router, _, directory, []| {
                 let names = pinned::xattr_names(directory, router.features().checks_acls);
@@ -110,8 +115,7 @@ impl Adapter {
         }
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Change, ino), reply, [name.as_bytes()], move |fs, call, [name]| {
-            let checked = fs.check_set_xattr(ids, fs.id(ino), name, true);
-            let removed = checked.and_then(|()| fs.client.removexattr(fs.id(ino), name));
+            let removed = fs.posix.remove_xattr(ids, fs.id(ino), name);
             empty(fs.stale_if_gone(ids.thread, removed), call);
         });
     }

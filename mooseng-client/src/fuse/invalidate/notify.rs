@@ -1,5 +1,5 @@
-//! FUSE invalidation notifications (`include/uapi/linux/fuse.h`). fuser cannot expire a dentry (`FUSE_EXPIRE_ONLY`) and
-//! does not report whether the kernel knew the invalidated object.
+//! FUSE invalidation notifications (`include/uapi/linux/fuse.h`). Those of fuser do not report whether the kernel knew
+//! the invalidated object.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd as _};

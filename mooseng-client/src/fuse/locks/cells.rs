@@ -7,17 +7,12 @@ use fuser::{Errno, ReplyEmpty};
 use mooseng_types::{CellId, FsError, InodeId};
 
 use super::{LockRequest, LockUsers};
+use crate::Result;
 use crate::fuse::calls::Request;
 use crate::fuse::{FuseFs, Router};
-use crate::locks::{Locks, Tenure};
-use crate::{Result, lock};
+use crate::locks::Locks;
 
 impl Router {
-    /// Fences the holders of a cell's locks if another cell has replaced it.
-    pub(in crate::fuse) fn follow_tenure(&self, fs: &FuseFs) {
-        fs.client.follow_tenure(|| self.namespace.tenure(fs.client.cell()));
-    }
-
     /// Sets or removes a lock, under the cell's present tenure.
     pub(in crate::fuse) fn set_lock(
         &self,
@@ -27,30 +22,18 @@ impl Router {
         reply: ReplyEmpty,
     ) {
         let _guard = self.dispatcher.begin_request();
-        let Some(fs) = self.open_cell(cell) else { return reply.error(Errno::ESTALE) };
-        if cell != CellId::ROOT {
-            if request.typ == libc::F_WRLCK && self.namespace.tenure(cell) == Tenure::Mirror {
-                // The cell may have been promoted since the map was read.
-                fs.client.masters.cell().refresh();
-            }
-            self.follow_tenure(&fs);
-        }
+        let Some(fs) = self.cells.get(cell) else { return reply.error(Errno::ESTALE) };
+        fs.posix.prepare_lock(&self.namespace, request.typ == libc::F_WRLCK);
         fs.set_lock(request, waits, reply);
     }
 
-    /// Fails for a program that has lost a lock in any cell. One that may be about to lose it waits, because the successor
-    /// grants locks before this mount hears of it.
+    /// Fails for a program that has lost a lock in any cell.
     pub(in crate::fuse) fn check_locks(&self, request: &Request) -> Result<()> {
         if !self.junctions.has_cells() {
             return Ok(());
         }
-        // A cell is retired before it stops being open, so this order misses none.
-        let mut cells = self.open_cells();
-        cells.extend(lock(&self.retired).values().cloned());
-        for fs in cells {
-            fs.client.await_switch(|| fs.holds_lock(request))?;
-            self.follow_tenure(&fs);
-            fs.check_fence(request)?;
+        for fs in self.cells.all_even_retired() {
+            fs.posix.check_tenure(&self.namespace, || fs.program(request), || fs.holds_lock(request))?;
             if fs.shares_flock(request, Locks::forfeited_flocks) || fs.serves_former_holder(request) {
                 return Err(FsError::LocksRevoked.into());
             }
@@ -60,20 +43,7 @@ impl Router {
 
     /// Returns who uses the locks of a cell, even of a removed one.
     pub(in crate::fuse) fn lock_users(&self, cell: CellId) -> Option<Arc<LockUsers>> {
-        let fs = self.open_cell(cell).or_else(|| lock(&self.retired).get(&cell).cloned())?;
-        Some(Arc::clone(&fs.lock_users))
-    }
-
-    /// Drops the removed cells whose holders have closed their files.
-    pub(in crate::fuse) fn tick_retired(&self) {
-        let retired = lock(&self.retired).clone();
-        for (cell, fs) in retired {
-            self.follow_tenure(&fs);
-            fs.lock_users.tick();
-            if fs.client.locks.inspect(|locks| locks.fenced_processes().next().is_none()) {
-                lock(&self.retired).remove(&cell);
-            }
-        }
+        Some(Arc::clone(&self.cells.get_even_retired(cell)?.lock_users))
     }
 }
 

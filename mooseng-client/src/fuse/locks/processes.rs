@@ -1,12 +1,10 @@
 //! Finds the process, the ancestors and the open files of a calling thread in `/proc` (`proc(5)`).
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use mooseng_types::InodeId;
-
-use crate::lock;
+use parking_lot::{Mutex, MutexGuard};
 
 /// How long results are kept, which also bounds their number. The kernel reuses a thread's id only after all others.
 const KEPT_FOR: Duration = Duration::from_millis(500);
@@ -27,7 +25,7 @@ pub(super) struct Processes(Mutex<Known>);
 
 impl Processes {
     fn known(&self, now: Duration) -> MutexGuard<'_, Known> {
-        let mut known = lock(&self.0);
+        let mut known = self.0.lock();
         if now >= known.since + KEPT_FOR {
             *known = Known { since: now, ..Known::default() };
         }

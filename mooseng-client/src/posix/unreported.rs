@@ -2,20 +2,21 @@
 //!
 //! The client reports a loss once. If the request that got the report was abandoned, the next one must get it again.
 
-use std::sync::Mutex;
-
 use ahash::HashMap;
 use mooseng_types::{CellId, InodeId};
+use parking_lot::Mutex;
 
-use crate::{ClientError, Result, lock};
+use crate::{ClientError, Result};
 
-/// Directories with an error. Errors of further directories are reported for their cell only.
-const DIRECTORIES_MAX: usize = 4096;
+/// Directories and closed handles with an error. Further errors are reported for their cell or the mount only.
+const SCOPES_MAX: usize = 4096;
 
 /// What a sync covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Scope {
     Handle(u64),
+    /// A handle that has been closed. A sync of the mount includes it.
+    Closed(u64),
     Directory(InodeId),
     Cell(CellId),
     /// Includes all cells.
@@ -32,48 +33,49 @@ pub(crate) struct Unreported {
 
 impl Unreported {
     /// Keeps an error for the next sync of `scope`.
-    pub(super) fn keep(&self, scope: Scope, error: ClientError) {
+    pub(crate) fn keep(&self, scope: Scope, error: ClientError) {
         if matches!(error, ClientError::Interrupted) {
             return;
         }
-        let mut errors = lock(&self.errors);
+        let mut errors = self.errors.lock();
         let scope = match scope {
-            Scope::Directory(inode) if errors.len() >= DIRECTORIES_MAX => Scope::Cell(inode.cell()),
+            Scope::Directory(inode) if errors.len() >= SCOPES_MAX => Scope::Cell(inode.cell()),
+            Scope::Closed(_) if errors.len() >= SCOPES_MAX => Scope::Mount,
             scope => scope,
         };
         errors.insert(scope, error);
     }
 
     /// Returns the error of `scope` and keeps it for the next sync.
-    pub(super) fn peek(&self, scope: Scope) -> Result<()> {
-        lock(&self.errors).get(&scope).cloned().map_or(Ok(()), Err)
+    pub(crate) fn peek(&self, scope: Scope) -> Result<()> {
+        self.errors.lock().get(&scope).cloned().map_or(Ok(()), Err)
     }
 
     /// Returns and clears the error of `scope`.
     pub(crate) fn take(&self, scope: Scope) -> Result<()> {
-        let mut errors = lock(&self.errors);
+        let mut errors = self.errors.lock();
         let mut error = errors.remove(&scope);
         if scope == Scope::Mount {
             error = errors
-                .extract_if(|scope, _| matches!(scope, Scope::Cell(_)))
+                .extract_if(|scope, _| matches!(scope, Scope::Cell(_) | Scope::Closed(_)))
                 .fold(error, |first, (_, next)| first.or(Some(next)));
         }
         error.map_or(Ok(()), Err)
     }
 
     /// Records an append that succeeded after its caller got `EINTR`.
-    pub(super) fn keep_append(&self, handle: u64, data: &[u8]) {
-        lock(&self.appends).insert(handle, data.to_vec());
+    pub(crate) fn keep_append(&self, handle: u64, data: &[u8]) {
+        self.appends.lock().insert(handle, data.to_vec());
     }
 
     /// Whether this append retries such an append, so that its data is in the file already.
-    pub(super) fn take_append(&self, handle: u64, data: &[u8]) -> bool {
-        lock(&self.appends).remove(&handle).is_some_and(|appended| appended == data)
+    pub(crate) fn take_append(&self, handle: u64, data: &[u8]) -> bool {
+        self.appends.lock().remove(&handle).is_some_and(|appended| appended == data)
     }
 
-    pub(super) fn release(&self, handle: u64) {
-        lock(&self.errors).remove(&Scope::Handle(handle));
-        lock(&self.appends).remove(&handle);
+    pub(crate) fn release(&self, handle: u64) {
+        self.errors.lock().remove(&Scope::Handle(handle));
+        self.appends.lock().remove(&handle);
     }
 }
 

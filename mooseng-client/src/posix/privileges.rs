@@ -2,19 +2,18 @@
 //!
 //! With `FUSE_HANDLE_KILLPRIV_V2` the kernel leaves this to the file system.
 
-use mooseng_types::{Attr, FileKind, InodeId, SetAttr};
+use mooseng_types::permission::{SET_GID, SET_UID};
+use mooseng_types::{Attributes, FileKind, InodeId, SetAttr};
 
-use super::FuseFs;
-use super::caller::{Credentials, Ids};
+use super::ids::Capabilities;
+use super::{CellFs, Ids};
 use crate::Result;
 
-const SET_UID: u16 = 0o4000;
-const SET_GID: u16 = 0o2000;
 const GROUP_EXECUTE: u16 = 0o010;
 
 /// Why the bits may have to be cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Cause {
+pub(crate) enum Cause {
     /// A write or truncate by a caller that the kernel has found to lack `CAP_FSETID`.
     UnprivilegedWrite,
     /// `fallocate(2)` and other changes for which the kernel does not pass that on.
@@ -25,35 +24,35 @@ pub(super) enum Cause {
     EmptyChange,
 }
 
-impl FuseFs {
+impl CellFs {
     /// The mode that an object must get; `None` if it keeps its mode.
-    pub(super) fn reduced_mode(&self, inode: InodeId, cause: Cause, ids: Ids) -> Result<Option<u16>> {
-        if !self.features.drops_privileges {
+    pub(super) fn reduced_mode(&self, inode: InodeId, cause: Cause, ids: Ids<'_>) -> Result<Option<u16>> {
+        if !self.duties.drops_privileges {
             return Ok(None);
         }
-        let open = self.client.loaded_attr(inode);
+        let open = self.client.inodes.loaded_attr(inode);
         let attr = match open {
             Some(attr) => attr,
-            None => self.client.getattr_current(inode)?.0,
+            None => self.client.attrs.getattr_current(inode)?.0,
         };
         if attr.mode & (SET_UID | SET_GID) == 0 {
             return Ok(None);
         }
-        let mode = attr.mode & !cleared_bits(&attr, cause, ids.uid, &ids.credentials());
+        let mode = attr.mode & !cleared_bits(&attr, cause, ids.uid, &ids.capabilities());
         Ok((mode != attr.mode).then_some(mode))
     }
 
     /// Clears the bits before a file's content changes.
-    pub(super) fn clear_set_id(&self, inode: InodeId, cause: Cause, ids: Ids) -> Result<()> {
+    pub(super) fn clear_set_id(&self, inode: InodeId, cause: Cause, ids: Ids<'_>) -> Result<()> {
         if let mode @ Some(_) = self.reduced_mode(inode, cause, ids)? {
-            self.client.setattr(inode, SetAttr { mode, ..SetAttr::default() })?;
-            self.kernel.invalidate_own_change(inode);
+            self.client.attr_writer.setattr(inode, SetAttr { mode, ..SetAttr::default() })?;
+            self.front_end.changed(inode);
         }
         Ok(())
     }
 }
 
-fn cleared_bits(attr: &Attr, cause: Cause, uid: Option<u32>, caller: &Credentials) -> u16 {
+fn cleared_bits(attr: &Attributes, cause: Cause, uid: Option<u32>, caller: &Capabilities) -> u16 {
     let applies = match cause {
         Cause::UnprivilegedWrite => attr.kind == FileKind::File,
         Cause::Allocate => attr.kind == FileKind::File && !caller.keeps_set_id,

@@ -1,14 +1,11 @@
-//! Makes the checks that the kernel omits when another client creates or replaces a name between its lookup and its
+//! Makes the checks that a front end misses when another client creates or replaces a name between its lookup and its
 //! request (docs/design/fuse.md).
 
-use fuser::{OpenAccMode, OpenFlags};
-use mooseng_types::permission::{Actor, READ, WRITE};
-use mooseng_types::{Accessor, Acl, AclKind, Attr, FileKind, FileName, FsError, InodeId, SetAttr};
+use mooseng_types::permission::{Actor, WRITE};
+use mooseng_types::{Accessor, Acl, AclKind, Attributes, FileKind, FsError, InodeId, SetAttr};
 
-use super::FuseFs;
-use super::caller::{Ids, Privilege};
-use super::permissions::STICKY;
-use super::privileges::Cause;
+use super::ids::Privilege;
+use super::{Cause, CellFs, Ids, Name, OpenMode, STICKY};
 use crate::fs::inode::OpenFile;
 use crate::types::RenameMode;
 use crate::{ClientError, Result};
@@ -18,8 +15,10 @@ const RENAME_TRIES: u32 = 8;
 
 /// Decides an open as the kernel would. `ESTALE` leaves the decision to the kernel.
 fn judge_open(
-    (who, privilege): (Accessor<'_>, Privilege),
-    (attr, acl): (&Attr, Option<&Acl>),
+    who: Accessor<'_>,
+    privilege: Privilege,
+    attr: &Attributes,
+    acl: Option<&Acl>,
     wanted: u16,
 ) -> std::result::Result<(), FsError> {
     let permits = |groups| Actor::One(Accessor { groups, ..who }).permits(attr, acl, wanted);
@@ -38,32 +37,30 @@ fn judge_open(
     }
 }
 
-impl FuseFs {
-    /// Checks and truncates an existing file that a create has opened, and returns its attributes. The kernel knows the
-    /// caller as `real`, and the export as `ids`.
+impl CellFs {
+    /// Checks and truncates an existing file that a create has opened, and returns its attributes.
     pub(super) fn open_existing(
         &self,
+        ids: Ids<'_>,
         parent: InodeId,
-        (file, attr): (&OpenFile, Attr),
-        flags: OpenFlags,
-        [real, ids]: [Ids; 2],
-    ) -> Result<Attr> {
+        file: &OpenFile,
+        attr: Attributes,
+        flags: OpenMode,
+    ) -> Result<Attributes> {
+        let real = ids.unsquashed();
         let uid = match (attr.kind, real.uid) {
             (FileKind::File, Some(uid)) => uid,
             _ => return Err(self.look_up_again(ids)),
         };
         let truncates = flags.0 & libc::O_TRUNC != 0;
-        if self.features.kernel_checks {
-            let wanted = match flags.acc_mode() {
-                OpenAccMode::O_RDONLY if !truncates => READ,
-                OpenAccMode::O_WRONLY => WRITE,
-                _ => READ | WRITE,
-            };
-            let acl = self.client.acl(&attr, AclKind::Access)?.filter(|_| self.features.checks_acls);
+        if self.duties.kernel_checks {
+            let acl = self.client.attrs.acl(&attr, AclKind::Access)?.filter(|_| self.duties.has_acls);
             match judge_open(
-                (Accessor { uid, groups: &real.groups() }, real.privilege()),
-                (&attr, acl.as_ref()),
-                wanted,
+                Accessor { uid, groups: &real.groups() },
+                real.privilege(),
+                &attr,
+                acl.as_ref(),
+                flags.wanted(),
             ) {
                 Err(FsError::Stale) => return Err(self.look_up_again(ids)),
                 verdict => verdict?,
@@ -74,29 +71,30 @@ impl FuseFs {
             return Ok(attr);
         }
         // The kernel would apply `fs.protected_regular` only after the truncation.
-        if uid != attr.uid && self.client.current_attr(parent)?.mode & STICKY != 0 {
+        if uid != attr.uid && self.client.attrs.current_attr(parent)?.mode & STICKY != 0 {
             return Err(self.look_up_again(ids));
         }
         self.check_access(ids, attr.inode, WRITE)?;
         attr.flags().check_unrestricted()?;
         self.clear_set_id(attr.inode, Cause::Allocate, ids)?;
-        self.client.drop_capabilities(&file.inode)?;
-        self.client.setattr(attr.inode, SetAttr { size: Some(0), ..SetAttr::default() })
+        self.client.attr_writer.drop_capabilities(&file.inode)?;
+        self.client.attr_writer.setattr(attr.inode, SetAttr { size: Some(0), ..SetAttr::default() })
     }
 
     /// Runs `rename` so that it replaces no file which another user has just created in a sticky directory.
     pub(super) fn rename_checked(
         &self,
-        ids: Ids,
-        to: (InodeId, &FileName),
+        ids: Ids<'_>,
+        to: Name<'_>,
         mode: RenameMode,
         rename: impl Fn(RenameMode) -> Result<()>,
     ) -> Result<()> {
-        let is_restricted = |directory: Attr| directory.mode & STICKY != 0 && ids.uid != Some(directory.uid);
+        let is_restricted =
+            |directory: Attributes| directory.mode & STICKY != 0 && ids.uid != Some(directory.uid);
         if mode != RenameMode::Replace
             || ids.uid == Some(0)
-            || !self.kernel.may_be_sticky(to.0)
-            || !is_restricted(self.client.current_attr(to.0)?)
+            || !self.may_be_sticky(to.0)
+            || !is_restricted(self.client.attrs.current_attr(to.0)?)
         {
             return rename(mode);
         }
@@ -109,7 +107,7 @@ impl FuseFs {
                 Some(target) if ids.uid == Some(target.uid) => return rename(mode),
                 Some(target) => match ids.privilege() {
                     Privilege::None => return Err(FsError::NotPermitted.into()),
-                    Privilege::Unknown if !self.kernel.has_seen(target.inode) => break,
+                    Privilege::Unknown if !self.front_end.has_seen(target.inode) => break,
                     _ => return rename(mode),
                 },
             }
@@ -120,12 +118,11 @@ impl FuseFs {
     /// Runs `change` with the user, if any, for whom the sticky bit must be checked again when `names` are removed.
     pub(super) fn remove_checked(
         &self,
-        ids: Ids,
-        names: &[(InodeId, &FileName)],
+        ids: Ids<'_>,
+        names: &[Name<'_>],
         change: impl Fn(Option<u32>) -> Result<()>,
     ) -> Result<()> {
-        let remover =
-            ids.uid.filter(|uid| *uid != 0 && names.iter().any(|it| self.kernel.may_be_sticky(it.0)));
+        let remover = ids.uid.filter(|uid| *uid != 0 && names.iter().any(|it| self.may_be_sticky(it.0)));
         match change(remover) {
             Err(error) if error.is(FsError::NotPermitted) && remover.is_some() && !ids.is_user_mapped => {}
             changed => return changed,
@@ -135,7 +132,7 @@ impl FuseFs {
             Privilege::Full => change(None),
             Privilege::Unknown => {
                 for name in names {
-                    if self.target(*name)?.is_some_and(|it| !self.kernel.has_seen(it.inode)) {
+                    if self.target(*name)?.is_some_and(|it| !self.front_end.has_seen(it.inode)) {
                         return Err(self.look_up_again(ids));
                     }
                 }
@@ -144,9 +141,15 @@ impl FuseFs {
         }
     }
 
-    /// Returns the error after which the kernel repeats the call once, with fresh lookups.
-    fn look_up_again(&self, ids: Ids) -> ClientError {
-        self.stale_retries.note(ids.thread, self.now());
+    fn may_be_sticky(&self, directory: InodeId) -> bool {
+        let by_cache =
+            || self.client.inodes.cached_attr(directory).is_none_or(|(attr, _)| attr.mode & STICKY != 0);
+        self.front_end.may_be_sticky(directory).unwrap_or_else(by_cache)
+    }
+
+    /// Returns the error after which the front end repeats the call, with fresh lookups.
+    fn look_up_again(&self, ids: Ids<'_>) -> ClientError {
+        self.front_end.expect_retry(ids);
         FsError::Stale.into()
     }
 }
@@ -154,7 +157,7 @@ impl FuseFs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fuse::dir::bare_directory;
+    use crate::posix::blank_directory;
 
     #[test]
     fn kernel_decides_what_depends_on_unknown_credentials() {
@@ -168,8 +171,8 @@ mod tests {
             (Privilege::Unknown, 2, 0o660, Err(FsError::Stale)),
             (Privilege::Unknown, 2, 0o606, Err(FsError::Stale)),
         ] {
-            let attr = Attr { uid: 1, gid: 1, mode, ..bare_directory(InodeId::ROOT) };
-            let verdict = judge_open((Accessor { uid, groups: &[9] }, privilege), (&attr, None), WRITE);
+            let attr = blank_directory(InodeId::ROOT).with(|it| (it.uid, it.gid, it.mode) = (1, 1, mode));
+            let verdict = judge_open(Accessor { uid, groups: &[9] }, privilege, &attr, None, WRITE);
             assert_eq!(verdict, expected, "{privilege:?} {uid} {mode:o}");
         }
     }

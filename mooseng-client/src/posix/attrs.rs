@@ -1,0 +1,70 @@
+//! Changes of attributes, and of the immutable and append-only flags.
+//!
+//! No kernel enforces these flags here. The masters do, but would refuse buffered changes only after the program has
+//! seen them succeed.
+
+use mooseng_types::{Attributes, FsError, InodeFlags, InodeId, SetAttr, SetTime};
+
+use super::{Cause, CellFs, Ids, require};
+use crate::Result;
+
+impl CellFs {
+    /// Changes attributes. `is_open` means through a handle that may write. A truncation clears the set-ID bits if the
+    /// caller `is_unprivileged`.
+    pub(crate) fn set_attr(
+        &self,
+        ids: Ids<'_>,
+        inode: InodeId,
+        mut change: SetAttr,
+        is_open: bool,
+        is_unprivileged: bool,
+    ) -> Result<Attributes> {
+        let cause = match change {
+            SetAttr { mode: Some(_), .. } => None,
+            _ if change.uid.is_some() || change.gid.is_some() => Some(Cause::Chown),
+            _ if is_unprivileged || change.size.is_some() && ids.is_mapped => Some(Cause::UnprivilegedWrite),
+            _ => (change == SetAttr::default()).then_some(Cause::EmptyChange),
+        };
+        self.check_change(ids, inode, &mut change, is_open)?;
+        let touch = SetAttr { atime: Some(SetTime::Now), mtime: Some(SetTime::Now), ..SetAttr::default() };
+        let (flags, only_adds) = (self.known_flags(inode), change == touch || change == SetAttr::default());
+        if only_adds { flags.check_mutable() } else { flags.check_unrestricted() }?;
+        if let Some(cause) = cause {
+            change.mode = self.reduced_mode(inode, cause, ids)?;
+        }
+        if ids.is_declared() && (change.size.is_some() || cause == Some(Cause::Chown)) {
+            self.remove_capabilities(inode)?;
+        }
+        // An empty change still asks for the attributes.
+        if change == SetAttr::default() {
+            self.client.attrs.fetch_attr(inode)
+        } else {
+            self.client.attr_writer.setattr(inode, change)
+        }
+    }
+
+    /// Returns an object's flags, or none if that needs a request.
+    pub(crate) fn known_flags(&self, inode: InodeId) -> InodeFlags {
+        self.client.attrs.known_attr(inode).map_or(InodeFlags::NONE, |attr| attr.flags())
+    }
+
+    /// Replaces the immutable and append-only flags.
+    pub(crate) fn set_flags(&self, ids: Ids<'_>, inode: InodeId, flags: InodeFlags) -> Result<()> {
+        let attr = self.client.attrs.current_attr(inode)?;
+        if flags == attr.flags().restrictions() {
+            return Ok(());
+        }
+        // Kernels before Linux 5.13 check nothing, and later ones compare with flags that may have changed since.
+        let caller = ids.capabilities();
+        require(
+            caller.sets_flags && (ids.uid == Some(attr.uid) || caller.acts_as_owner),
+            FsError::NotPermitted,
+        )?;
+        if self.client.inodes.get(inode).is_some() {
+            self.front_end.write_back(inode);
+        }
+        self.client.attr_writer.set_flags(inode, flags)?;
+        self.front_end.changed(inode);
+        Ok(())
+    }
+}
