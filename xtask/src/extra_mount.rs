@@ -123,7 +123,7 @@ impl Drop for ExtraMount {
 
 /// Returns the cluster's mount configuration with another name and mount point, and extra settings. A credential among
 /// them replaces the cluster's.
-fn configuration(own: &str, name: &str, point: &Path, settings: &str) -> String {
+pub(crate) fn configuration(own: &str, name: &str, point: &Path, settings: &str) -> String {
     const CREDENTIALS: [&str; 2] = ["client_key_file", "certificate_file"];
     let has_credential = CREDENTIALS.iter().any(|key| settings.contains(key));
     let replaced = |line: &&str| {

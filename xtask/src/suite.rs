@@ -27,6 +27,7 @@ mod journal;
 mod kill_all;
 mod kill_chunkserver;
 mod killed_mounts;
+mod library;
 mod load;
 pub(crate) mod locks;
 mod loop_disk;
@@ -41,6 +42,7 @@ mod regions;
 mod release_data;
 mod restart;
 mod rolling_upgrade;
+mod script;
 mod shard_loss;
 mod shared;
 mod shared_dirs;
@@ -182,7 +184,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 50] = [
+pub(crate) const SUITES: [Suite; 51] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
@@ -198,6 +200,7 @@ pub(crate) const SUITES: [Suite; 50] = [
         killed_mounts::run,
     ),
     suite("differential", Busy, |context| minutes(8 + 2 * differential::rounds(context)), differential::run),
+    suite("library", Busy, |context| minutes(context.scale(6, 26)), library::run),
     suite("smoke", Busy, |_| minutes(8), smoke::run),
     suite("copy_range", Busy, |_| minutes(10), copy_range::run),
     suite("acl", Busy, |_| minutes(10), acl::run),

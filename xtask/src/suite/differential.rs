@@ -1,4 +1,4 @@
-//! Runs random programs on a mount and on ext4, and compares results, errno, attributes and content.
+//! Runs random programs on ext4, and on a mount or through the client library. Compares results, attributes and content.
 //!
 //! After each batch of programs the mount is stopped, and a fresh one must show the same trees and accept the old file
 //! handles. [`rules`] holds every difference that is allowed.
@@ -7,12 +7,15 @@ mod execute;
 mod ext4;
 mod facts;
 mod generate;
+mod kernel;
+mod library;
 mod observe;
 mod process;
 mod program;
 mod rules;
 mod shrink;
 mod syscall;
+mod system;
 #[cfg(test)]
 mod tests;
 mod trial;
@@ -28,7 +31,8 @@ use self::ext4::Ext4;
 use self::facts::Field;
 use self::program::{Call, PathCall, Program, Step};
 pub(super) use self::syscall::Handle;
-use self::trial::{Comparison, Coverage, Failure, Trial};
+use self::trial::{Comparison, Coverage, Failure, ThroughLibrary, Trial};
+use super::script::{self, Script};
 use super::{Context, Outcome, erasure_coding};
 use crate::cluster::{Cluster, Options};
 use crate::extra_mount::{EXCLUSIVE, ExtraMount};
@@ -56,6 +60,9 @@ struct Variant {
     /// `truncate(2)` keeps the size, so programs make neither call.
     batches_writes: bool,
     ignored: &'static [Field],
+    uses_library: bool,
+    /// With a timeout the library runs its calls on other threads.
+    timeout_ms: Option<u64>,
     /// The number of programs in a round.
     programs: usize,
 }
@@ -65,6 +72,7 @@ impl Variant {
         let mut program = generate::program(seed, STEPS, self.is_coded);
         let differs = |call| matches!(call, Call::Path(_, PathCall::SetFlags(_) | PathCall::Truncate(_)));
         program.steps.retain(|step| !(self.batches_writes && differs(step.call)));
+        program.steps.retain_mut(|step| !self.uses_library || library::adapt(&mut step.call));
         program
     }
 }
@@ -76,9 +84,12 @@ const REPLICATED: Variant = Variant {
     is_coded: false,
     batches_writes: false,
     ignored: &[],
+    uses_library: false,
+    timeout_ms: None,
     programs: 16,
 };
-const VARIANTS: [Variant; 4] = [
+const LIBRARY: Variant = Variant { name: "library", uses_library: true, ..REPLICATED };
+const VARIANTS: [Variant; 6] = [
     REPLICATED,
     Variant { name: "coded", is_coded: true, programs: 4, ..REPLICATED },
     Variant { name: "relatime", settings: "relatime = true", atime: "relatime", programs: 6, ..REPLICATED },
@@ -90,6 +101,15 @@ const VARIANTS: [Variant; 4] = [
         ignored: &[Field::Ctime],
         programs: 4,
         ..REPLICATED
+    },
+    LIBRARY,
+    Variant {
+        name: "library-timeout",
+        timeout_ms: Some(120_000),
+        settings: "relatime = true",
+        atime: "relatime",
+        programs: 6,
+        ..LIBRARY
     },
 ];
 
@@ -106,7 +126,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         Ok(ext4) => ext4,
         Err(error) => return Ok(Outcome::Skipped(format!("{error:#}"))),
     };
-    let seed = context.seed();
+    let (seed, script) = (context.seed(), script::program(context)?);
     println!("differential: seed {seed}");
     let cluster = Cluster::start(&Options { masters: 1, chunkservers: 6, ..context.options() })?;
     for variant in &VARIANTS {
@@ -117,9 +137,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     let (mut random, mut coverage, mut kinds) = (Random::seeded(seed), Coverage::default(), BTreeSet::new());
     let (mut count, mut failed) = (0, 0);
-    for variant in (0..rounds(context)).flat_map(|_| &VARIANTS) {
+    let is_chosen =
+        |it: &&Variant| context.steps.is_empty() || context.steps.iter().any(|name| name == it.name);
+    for variant in (0..rounds(context)).flat_map(|_| &VARIANTS).filter(is_chosen) {
         ext4.set_atime(variant.atime)?;
-        let bench = Bench { cluster: &cluster, ext4: &ext4, variant, is_shrinking: false };
+        let bench = Bench { cluster: &cluster, ext4: &ext4, script: &script, variant, is_shrinking: false };
         let programs: Vec<Program> = (0..variant.programs).map(|_| variant.program(random.next())).collect();
         for (program, failure) in bench.run_batch(&programs, &mut coverage)? {
             failed += 1;
@@ -140,7 +162,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         );
     }
     let idle: Vec<_> = coverage.successes.iter().filter(|(_, count)| **count == 0).collect();
-    ensure!(idle.is_empty(), "these calls never succeeded, so they were not tested: {idle:?}");
+    ensure!(
+        idle.is_empty() || !context.steps.is_empty(),
+        "these calls never succeeded, so they were not tested: {idle:?}"
+    );
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     Ok(Outcome::Passed)
 }
@@ -159,6 +184,7 @@ fn kind(failure: &Failure) -> String {
 struct Bench<'a> {
     cluster: &'a Cluster,
     ext4: &'a Ext4,
+    script: &'a Path,
     variant: &'a Variant,
     /// Whether a failure is being shortened, which needs many quick runs.
     is_shrinking: bool,
@@ -172,7 +198,8 @@ impl Bench<'_> {
         coverage: &mut Coverage,
     ) -> Result<Vec<(&'p Program, Failure)>> {
         let filled = |path: &Path| self.wait_until_encoded(path);
-        let comparison = self.comparison(&filled);
+        let script = self.start_script()?;
+        let comparison = self.comparison(&filled, script.as_ref());
         let (mount, directory) = self.mount()?;
         let mut trials = Vec::new();
         for (number, program) in programs.iter().enumerate() {
@@ -181,7 +208,9 @@ impl Bench<'_> {
             let failure = trial.run(parents, program, comparison, coverage)?;
             trials.push((trial, program, failure));
         }
+        script.map(Script::stop).transpose()?;
         mount.stop()?;
+        let comparison = self.comparison(&filled, None);
         let (mount, directory) = self.mount()?;
         let (parents, mut failures) = ([self.ext4.point(), &directory], Vec::new());
         for (mut trial, program, mut failure) in trials {
@@ -230,18 +259,41 @@ impl Bench<'_> {
     fn run_one(&self, directory: &Path, program: &Program) -> Result<Option<Failure>> {
         let (parents, filled) = ([self.ext4.point(), directory], |path: &Path| self.wait_until_encoded(path));
         let mut trial = Trial::new(parents, "shortened".to_owned())?;
-        let failure = trial.run(parents, program, self.comparison(&filled), &mut Coverage::default())?;
+        let script = self.start_script()?;
+        let failure = trial.run(
+            parents,
+            program,
+            self.comparison(&filled, script.as_ref()),
+            &mut Coverage::default(),
+        )?;
+        script.map(Script::stop).transpose()?;
         trial.remove(parents)?;
         Ok(failure)
     }
 
-    fn comparison<'c>(&self, filled: &'c dyn Fn(&Path) -> Result<()>) -> Comparison<'c> {
+    fn start_script(&self) -> Result<Option<Script>> {
+        self.variant
+            .uses_library
+            .then(|| Script::start(self.script, self.cluster, self.variant.settings))
+            .transpose()
+    }
+
+    fn comparison<'c>(
+        &self,
+        filled: &'c dyn Fn(&Path) -> Result<()>,
+        script: Option<&'c Script>,
+    ) -> Comparison<'c> {
         let patience = if self.is_shrinking { SHRINK_PATIENCE } else { PATIENCE };
         Comparison {
             ignored: self.variant.ignored,
             is_relatime: self.variant.atime == "relatime",
             patience,
             filled,
+            library: script.map(|script| ThroughLibrary {
+                script,
+                parent: self.variant.name,
+                timeout_ms: self.variant.timeout_ms,
+            }),
         }
     }
 

@@ -134,12 +134,17 @@ impl SparseFile {
 
     /// Walks the file's extents as `cp` does. Returns the first result that is out of bounds.
     pub(super) fn check_extents(&self, file: &File) -> Result<(), String> {
+        self.check_seeks(|whence, offset| seek(file, whence, offset, self.size))
+    }
+
+    /// Like `check_extents`, with a replacement for [`seek`].
+    pub(super) fn check_seeks(&self, seek: impl Fn(Whence, u64) -> Result<u64, Errno>) -> Result<(), String> {
         let mut offset = 0;
         for whence in [Whence::Data, Whence::Hole].into_iter().cycle() {
             if offset >= self.size {
                 break;
             }
-            let (found, bounds) = (seek(file, whence, offset, self.size), self.seek_bounds(whence, offset));
+            let (found, bounds) = (seek(whence, offset), self.seek_bounds(whence, offset));
             offset = match found {
                 // What was just reported as data cannot be a hole too.
                 Ok(next) if bounds.contains(&next) && (whence == Whence::Data || next > offset) => next,

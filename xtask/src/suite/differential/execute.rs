@@ -1,48 +1,48 @@
-//! Makes the system calls of one process, relative to its working directory.
+//! Executes the steps of one process, and keeps the models of its files current.
 
-use std::fs::File;
-use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::os::unix::fs::FileExt as _;
-
-use rustix::fs::{
-    self, Advice, AtFlags, CWD, FileType, Gid, IFlags, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags,
-};
+use rustix::fs::{FileType, IFlags, OFlags};
 use rustix::io::Errno;
 
 use super::facts::{Facts, Field, Value};
-use super::observe::{self, Memory, Observer, PROTECTION_FLAGS};
+use super::kernel;
+use super::observe::{Memory, Observer, PROTECTION_FLAGS};
 use super::program::{Bits, Call, FileCall, LockType, Name, PathCall, RecordLock, SLOTS, Slot};
-use super::syscall::{self, Handle, errno};
-use crate::suite::sparse_file::{self, pattern};
-use crate::suite::syscall::close;
+use super::system::{At, System};
+use crate::suite::sparse_file::pattern;
 
-struct OpenFile {
-    file: File,
+struct OpenFile<S: System> {
+    file: S::File,
     inode: u64,
     appends: bool,
 }
 
 /// The open regular files of a process.
-#[derive(Default)]
-pub(super) struct Executor {
-    slots: [Option<OpenFile>; SLOTS],
+pub(super) struct Executor<S: System> {
+    slots: [Option<OpenFile<S>>; SLOTS],
 }
 
-impl Executor {
-    pub(super) fn execute(&mut self, call: Call, memory: &mut Memory) -> Facts {
-        let mut observer = Observer::new(memory);
+impl<S: System> Executor<S> {
+    pub(super) fn new() -> Self {
+        Self { slots: Default::default() }
+    }
+
+    pub(super) fn execute(&mut self, system: &S, call: Call, memory: &mut Memory) -> Facts {
+        let mut observer = Observer::new(system, memory);
         let result = match call {
             Call::Path(path, call) => self.path_call(path, call, &mut observer).map(|()| 0),
-            Call::File(slot, FileCall::Close) => self.replace(slot, None).map(|()| 0),
+            Call::File(slot, FileCall::Close) => self.replace(system, slot, None).map(|()| 0),
             Call::File(slot, call) => self.file_call(slot, call, &mut observer),
-            Call::Umask(bits) => Ok(rustix::process::umask(mode(bits)).bits().into()),
+            Call::Umask(bits) => Ok(system.umask(bits).0.into()),
             Call::OpenHandle(slot) => {
                 let handle = observer.memory.handles[slot].clone().ok_or(Errno::BADF);
-                handle.and_then(Handle::open).and_then(|file| observer.inspect_open(&file)).map(|()| 0)
+                handle
+                    .and_then(|it| system.open_by_handle(it))
+                    .and_then(|file| observer.inspect_open(&file))
+                    .map(|()| 0)
             }
             Call::Protection(path) => {
                 let parent = path.rsplit_once('/').map_or(".", |(parent, _)| parent);
-                Ok(observe::protection(CWD, path) | observe::protection(CWD, parent))
+                Ok(kernel::protection(path) | kernel::protection(parent))
             }
             Call::Watch => {
                 observer.watch();
@@ -54,161 +54,156 @@ impl Executor {
         observer.facts
     }
 
-    fn path_call(&mut self, path: Name, call: PathCall, observer: &mut Observer<'_>) -> Result<(), Errno> {
+    fn path_call(&mut self, path: Name, call: PathCall, observer: &mut Observer<'_, S>) -> Result<(), Errno> {
+        let system = observer.system;
         match call {
             PathCall::Fill { length } => {
                 let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL;
-                let open = open(path, flags, Bits(0o666), observer.memory)?.ok_or(Errno::ISDIR)?;
-                write(&open, 0, &pattern(path.bytes().map(u64::from).sum(), length), observer.memory)?;
-                close(open.file).map_err(errno)
+                let open = open(system, path, flags, Bits(0o666), observer.memory)?.ok_or(Errno::ISDIR)?;
+                write(
+                    system,
+                    &open,
+                    0,
+                    &pattern(path.bytes().map(u64::from).sum(), length),
+                    observer.memory,
+                )?;
+                system.close(open.file)
             }
             PathCall::Open { slot, flags, mode } => {
-                self.replace(slot, open(path, flags, mode, observer.memory)?)
+                self.replace(system, slot, open(system, path, flags, mode, observer.memory)?)
             }
-            PathCall::Mkdir(bits) => fs::mkdir(path, mode(bits)),
-            PathCall::Mknod(bits) => fs::mknodat(CWD, path, FileType::Socket, mode(bits), 0),
-            PathCall::Symlink { target } => fs::symlink(target, path),
-            PathCall::Link { to } => fs::link(path, to),
-            PathCall::Rename { to, flags } => fs::renameat_with(CWD, path, CWD, to, flags),
-            PathCall::Unlink => fs::unlink(path),
-            PathCall::Rmdir => fs::rmdir(path),
             PathCall::Truncate(size) => {
-                syscall::truncate(path, size)?;
-                observer.memory.model(fs::stat(path)?.st_ino).truncate(size);
+                system.on_path(path, call)?;
+                observer.memory.model(system.inode(path)?).truncate(size);
                 Ok(())
             }
-            PathCall::Chmod(bits) => fs::chmod(path, mode(bits)),
-            PathCall::Chown { user, group } => {
-                let (user, group) = (user.map(Uid::from_raw), group.map(Gid::from_raw));
-                fs::chownat(CWD, path, user, group, AtFlags::SYMLINK_NOFOLLOW)
-            }
-            PathCall::SetTimes(times) => {
-                fs::utimensat(CWD, path, &timestamps(times), AtFlags::SYMLINK_NOFOLLOW)?;
-                observer.memory.cached_reads.remove(&fs::lstat(path)?.st_ino);
+            PathCall::SetTimes(_) => {
+                system.on_path(path, call)?;
+                observer.memory.cached_reads.remove(&system.stat(&At::Path(path))?.inode);
                 Ok(())
             }
-            PathCall::SetXattr { name, length, flags } => {
-                fs::lsetxattr(path, name, &pattern(length, length), flags)
-            }
-            PathCall::SetAcl { name, acl } => fs::lsetxattr(path, name, &acl.encode(), XattrFlags::empty()),
             PathCall::GetXattr(name) => {
-                observer.facts.add(path, Field::Xattrs, Value::Bytes(observe::get_xattr(path, name)?));
+                observer.facts.add(path, Field::Xattrs, Value::Bytes(system.getxattr(path, name)?));
                 Ok(())
             }
-            PathCall::RemoveXattr(name) => fs::lremovexattr(path, name),
             PathCall::ListXattrs => observer.xattr_names(path).map(drop),
-            PathCall::SetFlags(flags) => set_flags(path, flags, observer.memory),
-            PathCall::Access(access) => fs::accessat(CWD, path, access, AtFlags::EACCESS),
-            PathCall::Stat => observer.attributes(CWD, path).map(drop),
+            PathCall::SetFlags(flags) => set_flags(system, path, flags, observer.memory),
+            PathCall::Stat => observer.attributes(&At::Path(path)).map(drop),
             PathCall::Head => head(path, observer),
             PathCall::List => {
-                let directory = fs::open(path, OFlags::RDONLY | OFlags::DIRECTORY, Mode::empty())?;
-                observer.list(path, &directory.into()).map(drop)
+                let directory = system.open(path, OFlags::DIRECTORY, Bits(0))?;
+                observer.list(path, &directory).map(drop)
             }
             PathCall::SaveHandle(slot) => {
-                observer.memory.handles[slot] = Some(Handle::of(CWD, path)?);
+                observer.memory.handles[slot] = Some(system.name_to_handle(&At::Path(path))?);
                 Ok(())
             }
+            _ => system.on_path(path, call),
         }
     }
 
-    fn file_call(&self, slot: Slot, call: FileCall, observer: &mut Observer<'_>) -> Result<u64, Errno> {
-        let open = self.get(slot)?;
+    fn file_call(&self, slot: Slot, call: FileCall, observer: &mut Observer<'_, S>) -> Result<u64, Errno> {
+        let (system, open) = (observer.system, self.get(slot)?);
         let OpenFile { file, inode, .. } = open;
         if matches!(call, FileCall::Read { .. } | FileCall::Copy { .. }) {
             observer.memory.cached_reads.insert(*inode);
         }
         match call {
             FileCall::Read { offset, length } => {
-                observer.facts.add("", Field::Content, Value::Bytes(observe::read(file, offset, length)?));
+                observer.facts.add("", Field::Content, Value::Bytes(system.read(file, offset, length)?));
             }
             FileCall::Write { offset, length, seed } => {
-                return write(open, offset, &pattern(seed, length), observer.memory);
+                return write(system, open, offset, &pattern(seed, length), observer.memory);
             }
             FileCall::Ftruncate(size) => {
-                fs::ftruncate(file, size)?;
+                system.on_file(file, call)?;
                 observer.memory.model(*inode).truncate(size);
             }
             FileCall::Fallocate { mode, offset, length } => {
-                fs::fallocate(file, mode, offset, length)?;
+                system.on_file(file, call)?;
                 observer.memory.model(*inode).fallocate(mode, offset, length);
             }
             FileCall::Seek { whence, offset } => {
                 let model = observer.memory.model(*inode);
-                let found = sparse_file::seek(file, whence, offset, model.size())?;
+                let found = system.seek(file, whence, offset, model.size())?;
                 observer.facts.add_bounded("", Field::Offset, found, model.seek_bounds(whence, offset));
             }
             FileCall::Copy { from, target, to, length } => {
                 let target = self.get(target)?;
-                let copied = sparse_file::copy(file, from, &target.file, to, length)?;
+                let copied = system.copy(file, from, &target.file, to, length)?;
                 let mut bytes = observer.memory.model(*inode).read(from, copied);
                 // A copy that extends its own source goes on into the new hole.
                 bytes.resize(copied as usize, 0);
                 observer.memory.model(target.inode).write(to, &bytes);
                 return Ok(copied);
             }
-            FileCall::LinkOpen { to } => {
-                let path = format!("/proc/thread-self/fd/{}", file.as_raw_fd());
-                fs::linkat(CWD, path, CWD, to, AtFlags::SYMLINK_FOLLOW)?;
-            }
-            FileCall::Flock(operation) => fs::flock(file, operation)?,
-            FileCall::SetLock(lock) => syscall::set_lock(file, lock)?,
-            FileCall::GetLock(lock) => get_lock(file, lock, &mut observer.facts)?,
-            FileCall::Fstat => observer.attributes(file.as_fd(), "").map(drop)?,
-            FileCall::Fsync => fs::fsync(file)?,
-            FileCall::Evict => fs::fadvise(file, 0, None, Advice::DontNeed)?,
-            FileCall::Protection => return Ok(observe::protection(file.as_fd(), "")),
-            FileCall::Close => {}
+            FileCall::GetLock(lock) => get_lock(system, file, lock, &mut observer.facts)?,
+            FileCall::Fstat => observer.attributes(&At::Open(file)).map(drop)?,
+            FileCall::Protection => return Ok(system.stat(&At::Open(file))?.protection),
+            _ => system.on_file(file, call)?,
         }
         Ok(0)
     }
 
-    fn get(&self, slot: Slot) -> Result<&OpenFile, Errno> {
+    fn get(&self, slot: Slot) -> Result<&OpenFile<S>, Errno> {
         self.slots[slot].as_ref().ok_or(Errno::BADF)
     }
 
     /// Closes the file in a slot, and puts another there.
-    fn replace(&mut self, slot: Slot, new: Option<OpenFile>) -> Result<(), Errno> {
-        std::mem::replace(&mut self.slots[slot], new).map_or(Ok(()), |old| close(old.file).map_err(errno))
+    fn replace(&mut self, system: &S, slot: Slot, new: Option<OpenFile<S>>) -> Result<(), Errno> {
+        std::mem::replace(&mut self.slots[slot], new).map_or(Ok(()), |old| system.close(old.file))
     }
 }
 
 /// Opens a path. Returns the file if it is a regular one.
-fn open(path: Name, flags: OFlags, bits: Bits, memory: &mut Memory) -> Result<Option<OpenFile>, Errno> {
-    let file = File::from(fs::open(path, flags, mode(bits))?);
-    let found = fs::fstat(&file)?;
+fn open<S: System>(
+    system: &S,
+    path: Name,
+    flags: OFlags,
+    bits: Bits,
+    memory: &mut Memory,
+) -> Result<Option<OpenFile<S>>, Errno> {
+    let file = system.open(path, flags, bits)?;
+    let (inode, size, kind) = system.fstat(&file)?;
     // An empty file is new or truncated, or may have got the number of a deleted one.
-    if found.st_size == 0 {
-        memory.model(found.st_ino).truncate(0);
+    if size == 0 {
+        memory.model(inode).truncate(0);
     }
     if !flags.intersects(OFlags::WRONLY | OFlags::RDWR) {
-        memory.cached_reads.insert(found.st_ino);
+        memory.cached_reads.insert(inode);
     }
-    let is_regular = FileType::from_raw_mode(found.st_mode) == FileType::RegularFile;
-    Ok(is_regular.then_some(OpenFile { file, inode: found.st_ino, appends: flags.contains(OFlags::APPEND) }))
+    let is_regular = kind == FileType::RegularFile;
+    Ok(is_regular.then_some(OpenFile { file, inode, appends: flags.contains(OFlags::APPEND) }))
 }
 
-fn set_flags(path: Name, flags: IFlags, memory: &mut Memory) -> Result<(), Errno> {
-    let file = fs::open(path, OFlags::RDONLY, Mode::empty())?;
-    memory.cached_reads.insert(fs::fstat(&file)?.st_ino);
-    let old = fs::ioctl_getflags(&file)?;
+fn set_flags(system: &impl System, path: Name, flags: IFlags, memory: &mut Memory) -> Result<(), Errno> {
+    let file = system.open(path, OFlags::RDONLY, Bits(0))?;
+    memory.cached_reads.insert(system.fstat(&file)?.0);
+    let old = system.get_flags(&file)?;
     let new = old.difference(PROTECTION_FLAGS) | flags;
-    if new == old { Ok(()) } else { fs::ioctl_setflags(&file, new) }
+    if new == old { Ok(()) } else { system.set_flags(&file, new) }
 }
 
 /// Reads the start of a file. If it has data, a mount with `relatime` must notice that whatever the kernel has cached.
-fn head(path: Name, observer: &mut Observer<'_>) -> Result<(), Errno> {
-    let file = File::from(fs::open(path, OFlags::RDONLY, Mode::empty())?);
-    let bytes = observe::read(&file, 0, 100)?;
+fn head<S: System>(path: Name, observer: &mut Observer<'_, S>) -> Result<(), Errno> {
+    let system = observer.system;
+    let file = system.open(path, OFlags::RDONLY, Bits(0))?;
+    let bytes = system.read(&file, 0, 100)?;
     if bytes.is_empty() {
-        observer.memory.cached_reads.insert(fs::fstat(&file)?.st_ino);
+        observer.memory.cached_reads.insert(system.fstat(&file)?.0);
     }
     observer.facts.add(path, Field::Content, Value::Bytes(bytes));
     Ok(())
 }
 
-fn write(open: &OpenFile, offset: u64, bytes: &[u8], memory: &mut Memory) -> Result<u64, Errno> {
-    let count = open.file.write_at(bytes, offset).map_err(errno)?;
+fn write<S: System>(
+    system: &S,
+    open: &OpenFile<S>,
+    offset: u64,
+    bytes: &[u8],
+    memory: &mut Memory,
+) -> Result<u64, Errno> {
+    let count = system.pwrite(&open.file, bytes, offset)?;
     let model = memory.model(open.inode);
     model.write(if open.appends { model.size() } else { offset }, &bytes[..count]);
     Ok(count as u64)
@@ -216,8 +211,8 @@ fn write(open: &OpenFile, offset: u64, bytes: &[u8], memory: &mut Memory) -> Res
 
 /// Records the result of `F_GETLK`, which may name any lock that conflicts. The details are therefore recorded only for
 /// a read lock on one byte, with which at most one lock conflicts.
-fn get_lock(file: &File, lock: RecordLock, facts: &mut Facts) -> Result<(), Errno> {
-    let text = match syscall::get_lock(file, lock)? {
+fn get_lock<S: System>(system: &S, file: &S::File, lock: RecordLock, facts: &mut Facts) -> Result<(), Errno> {
+    let text = match system.get_lock(file, lock)? {
         None => "no conflict".to_owned(),
         Some(found) if (lock.kind, lock.length) == (LockType::Read, 1) => {
             facts.add("", Field::LockPid, Value::Text(found.l_pid.to_string()));
@@ -227,15 +222,4 @@ fn get_lock(file: &File, lock: RecordLock, facts: &mut Facts) -> Result<(), Errn
     };
     facts.add("", Field::Lock, Value::Text(text));
     Ok(())
-}
-
-fn mode(bits: Bits) -> Mode {
-    Mode::from_bits_retain(bits.0)
-}
-
-fn timestamps(times: Option<(i64, i64)>) -> Timestamps {
-    let now = Timespec { tv_sec: 0, tv_nsec: fs::UTIME_NOW };
-    let at = |tv_sec| Timespec { tv_sec, tv_nsec: 123_456_789 };
-    let (last_access, last_modification) = times.map_or((now, now), |(atime, mtime)| (at(atime), at(mtime)));
-    Timestamps { last_access, last_modification }
 }

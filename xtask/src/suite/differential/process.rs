@@ -1,8 +1,9 @@
 //! The processes of a test program on one file system.
 //!
-//! Each is a thread with its own descriptor table, working directory, umask and credentials. The kernel takes the
-//! descriptor table for the owner of POSIX locks, so these threads conflict as processes do.
+//! For the kernel, each is a thread with its own descriptor table, working directory, umask and credentials. It takes
+//! the descriptor table for the owner of POSIX locks, so these threads conflict as processes do.
 
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex};
@@ -15,37 +16,63 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 
 use super::execute::Executor;
 use super::facts::Facts;
+use super::kernel::Kernel;
+use super::library::Library;
 use super::observe::Memory;
-use super::program::{OBSERVER, ROOT, SHARED_GROUP, Step};
+use super::program::{OBSERVER, ROOT, Step, groups_of};
 use super::syscall::unshare_working_directory;
+use crate::suite::script::Script;
 use crate::suite::syscall::spawn_with_own_descriptors;
 use crate::wait;
 
 /// The processes that work in one directory. Dropping them closes their files.
-pub(super) struct Processes(Vec<Process>);
+pub(super) enum Processes<'a> {
+    Threads(Vec<Process>),
+    /// Views of one connection.
+    Library(RefCell<Vec<(Library<'a>, Executor<Library<'a>>)>>, Arc<Mutex<Memory>>),
+}
 
-impl Processes {
-    pub(super) fn start(directory: &Path, memory: &Arc<Mutex<Memory>>) -> Processes {
-        Processes((0..=OBSERVER).map(|_| Process::start(directory.to_owned(), Arc::clone(memory))).collect())
+impl<'a> Processes<'a> {
+    pub(super) fn start(directory: &Path, memory: &Arc<Mutex<Memory>>) -> Self {
+        Self::Threads(
+            (0..=OBSERVER).map(|_| Process::start(directory.to_owned(), Arc::clone(memory))).collect(),
+        )
+    }
+
+    /// Starts processes that work in the root of the script's view.
+    pub(super) fn in_library(script: &'a Script, memory: &Arc<Mutex<Memory>>) -> Self {
+        wait::lock(memory).lacks_handles = true;
+        let processes = (0..=OBSERVER).map(|_| (Library::new(script), Executor::new()));
+        Self::Library(RefCell::new(processes.collect()), Arc::clone(memory))
     }
 
     pub(super) fn execute(&self, step: Step) -> Result<Facts> {
-        let process = &self.0[step.process];
-        process.steps.send(step).context("a test process has ended")?;
-        process.replies.recv().context("a test process has ended")?.context("set up a test process")
+        match self {
+            Self::Threads(threads) => {
+                let process = &threads[step.process];
+                process.steps.send(step).context("a test process has ended")?;
+                process.replies.recv().context("a test process has ended")?.context("set up a test process")
+            }
+            Self::Library(processes, memory) => {
+                let (library, executor) = &mut processes.borrow_mut()[step.process];
+                library.become_user(step.user)?;
+                Ok(executor.execute(library, step.call, &mut wait::lock(memory)))
+            }
+        }
     }
 }
 
-impl Drop for Processes {
+impl Drop for Processes<'_> {
     fn drop(&mut self) {
-        for Process { steps, thread, .. } in self.0.drain(..) {
+        let Self::Threads(threads) = self else { return };
+        for Process { steps, thread, .. } in threads.drain(..) {
             drop(steps);
             thread.join().ok();
         }
     }
 }
 
-struct Process {
+pub(super) struct Process {
     steps: SyncSender<Step>,
     replies: Receiver<Result<Facts, Errno>>,
     thread: JoinHandle<std::io::Result<()>>,
@@ -56,13 +83,13 @@ impl Process {
         let ((steps, requests), (results, replies)) = (sync_channel::<Step>(1), sync_channel(1));
         let thread = spawn_with_own_descriptors(move || {
             let entered = enter(&directory);
-            let (mut executor, mut user) = (Executor::default(), ROOT);
+            let (mut executor, mut user) = (Executor::new(), ROOT);
             for step in requests {
                 let ready =
                     entered.and_then(|()| if step.user == user { Ok(()) } else { become_user(step.user) });
                 user = step.user;
                 if results
-                    .send(ready.map(|()| executor.execute(step.call, &mut wait::lock(&memory))))
+                    .send(ready.map(|()| executor.execute(&Kernel, step.call, &mut wait::lock(&memory))))
                     .is_err()
                 {
                     break;
@@ -82,8 +109,7 @@ fn enter(directory: &Path) -> Result<(), Errno> {
 /// Changes the effective ids of this thread. Its real user stays root, which lets it change them again.
 fn become_user(user: u32) -> Result<(), Errno> {
     set_thread_res_uid(None, Uid::ROOT, None)?;
-    let shared = [Gid::from_raw(SHARED_GROUP)];
-    set_thread_groups(if user % 2 == 1 { &shared } else { &[] })?;
+    set_thread_groups(&groups_of(user).iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
     set_thread_res_gid(None, Gid::from_raw(user), None)?;
     set_thread_res_uid(None, Uid::from_raw(user), None)
 }

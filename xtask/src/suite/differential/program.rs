@@ -26,6 +26,13 @@ pub(super) const ROOT: u32 = 0;
 /// A supplementary group of the users with odd numbers.
 pub(super) const SHARED_GROUP: u32 = 2000;
 
+/// The fraction of a second in the times that programs set.
+pub(super) const NANOSECONDS: i64 = 123_456_789;
+
+pub(super) fn groups_of(user: u32) -> &'static [u32] {
+    if user % 2 == 1 { &[SHARED_GROUP] } else { &[] }
+}
+
 /// Permission bits, shown in octal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Bits(pub(super) u32);

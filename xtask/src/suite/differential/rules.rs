@@ -35,6 +35,13 @@ pub(super) struct Rule {
     allows: fn(&Case<'_>) -> bool,
 }
 
+impl Rule {
+    /// Whether only the kernel can cause the difference, so that the library must not show it.
+    pub(super) fn needs_kernel(&self) -> bool {
+        self.effect == Effect::Transient || ["statx-flags", "unlinked-flags", "ofd-pid"].contains(&self.name)
+    }
+}
+
 const fn harmless(name: &'static str, allows: fn(&Case<'_>) -> bool) -> Rule {
     Rule { name, effect: Effect::Harmless, allows }
 }

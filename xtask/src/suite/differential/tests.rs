@@ -27,6 +27,7 @@ fn run(program: &Program, plant: &dyn Fn(&Path) -> Result<()>) -> Option<Failure
         is_relatime: false,
         patience: Duration::from_millis(50),
         filled: plant,
+        library: None,
     };
     let mut trial = Trial::new(parents, "trial".to_owned()).unwrap();
     let failure = trial.run(parents, program, comparison, &mut Coverage::default()).unwrap();

@@ -15,6 +15,7 @@ use super::observe::{Memory, PROTECTION_FLAGS};
 use super::process::Processes;
 use super::program::{Call, FileCall, OBSERVER, PathCall, Program, ROOT, SLOTS, Step};
 use super::rules::{self, Case, Effect};
+use crate::suite::script::Script;
 use crate::wait;
 
 /// Why a program failed.
@@ -47,6 +48,16 @@ pub(super) struct Comparison<'a> {
     pub(super) patience: Duration,
     /// Called with each file that a `Fill` step has written in the tested directory.
     pub(super) filled: &'a dyn Fn(&Path) -> Result<()>,
+    pub(super) library: Option<ThroughLibrary<'a>>,
+}
+
+/// Reaches the tested directory through the client library instead of the kernel.
+#[derive(Clone, Copy)]
+pub(super) struct ThroughLibrary<'a> {
+    pub(super) script: &'a Script,
+    /// The tested parent, from the root of the file system.
+    pub(super) parent: &'a str,
+    pub(super) timeout_ms: Option<u64>,
 }
 
 /// One run of a program. Index 0 is the local file system, and index 1 the tested one.
@@ -85,7 +96,7 @@ impl Trial {
         comparison: Comparison<'_>,
         coverage: &mut Coverage,
     ) -> Result<Option<Failure>> {
-        let sides = self.start(parents);
+        let sides = self.start(parents, comparison)?;
         for step in &program.steps {
             wait::check_interrupt()?;
             self.history.push(*step);
@@ -112,7 +123,7 @@ impl Trial {
         coverage: &mut Coverage,
     ) -> Result<Option<Failure>> {
         let calls = (0..SLOTS).map(Call::OpenHandle).chain([Call::Inspect]);
-        let sides = self.start(parents);
+        let sides = self.start(parents, comparison)?;
         self.compare(&sides, calls.map(Step::observer), comparison, coverage)
     }
 
@@ -125,13 +136,16 @@ impl Trial {
         parents.into_iter().try_for_each(|parent| remove_tree(parent.join(&self.name)))
     }
 
-    fn start(&self, parents: [&Path; 2]) -> [Processes; 2] {
-        [0, 1].map(|side| Processes::start(&parents[side].join(&self.name), &self.memories[side]))
+    fn start<'a>(&self, parents: [&Path; 2], comparison: Comparison<'a>) -> Result<[Processes<'a>; 2]> {
+        let start = |side: usize| Processes::start(&parents[side].join(&self.name), &self.memories[side]);
+        let Some(through) = comparison.library else { return Ok([0, 1].map(start)) };
+        through.script.view(&format!("{}/{}", through.parent, self.name), through.timeout_ms)?;
+        Ok([start(0), Processes::in_library(through.script, &self.memories[1])])
     }
 
     fn compare(
         &mut self,
-        [local, tested]: &[Processes; 2],
+        [local, tested]: &[Processes<'_>; 2],
         steps: impl Iterator<Item = Step>,
         comparison: Comparison<'_>,
         coverage: &mut Coverage,
@@ -148,7 +162,7 @@ impl Trial {
                 verdict = tested.execute(step).and_then(|found| {
                     let mut differences = expected.compare(&found);
                     differences.retain(|difference| !comparison.ignored.contains(&difference.field));
-                    self.judge(step, differences, local, comparison.is_relatime, coverage)
+                    self.judge(step, differences, local, comparison, coverage)
                 });
                 !matches!(verdict, Ok(Some((_, Some(Effect::Transient)))))
             });
@@ -173,15 +187,22 @@ impl Trial {
         &mut self,
         step: Step,
         differences: Vec<Difference>,
-        local: &Processes,
-        is_relatime: bool,
+        local: &Processes<'_>,
+        comparison: Comparison<'_>,
         coverage: &mut Coverage,
     ) -> Result<Option<(Difference, Option<Effect>)>> {
         for difference in differences {
             let flags =
                 if difference.field == Field::Result { protection(local, step)? } else { IFlags::empty() };
-            let case = Case { step, history: &self.history, difference: &difference, flags, is_relatime };
-            let Some(rule) = rules::find(&case) else { return Ok(Some((difference, None))) };
+            let case = Case {
+                step,
+                history: &self.history,
+                difference: &difference,
+                flags,
+                is_relatime: comparison.is_relatime,
+            };
+            let rule = rules::find(&case).filter(|rule| comparison.library.is_none() || !rule.needs_kernel());
+            let Some(rule) = rule else { return Ok(Some((difference, None))) };
             *coverage.rules.entry(rule.name).or_default() += 1;
             match rule.effect {
                 Effect::Harmless => {}
@@ -194,7 +215,7 @@ impl Trial {
 }
 
 /// Returns the flags of the objects that a step changes, and of their directories.
-fn protection(local: &Processes, step: Step) -> Result<IFlags> {
+fn protection(local: &Processes<'_>, step: Step) -> Result<IFlags> {
     let calls = match step.call {
         Call::Path(path, PathCall::Link { to } | PathCall::Rename { to, .. }) => {
             vec![Call::Protection(path), Call::Protection(to)]
