@@ -9,11 +9,12 @@ mod probe;
 mod sampler;
 pub(crate) mod view;
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_env::{Clock as _, SystemClock, Threads};
 use mooseng_protocol::rpc_metrics::Snapshot;
+use parking_lot::{Condvar, Mutex};
 
 pub(crate) use self::files::FileAtRisk;
 use self::load::Counters;
@@ -79,14 +80,14 @@ impl Monitor {
 
     /// Returns the current view, and the samples after a time.
     pub(crate) fn view(&self, after_unix_ms: u64) -> (View, Vec<Point>) {
-        let state = self.shared.lock();
+        let state = self.shared.state.lock();
         let history = state.sources.sampler.history.iter().filter(|point| point.unix_ms > after_unix_ms);
         (state.sources.view(self.shared.clock.monotonic(), self.shared.interval), history.copied().collect())
     }
 
     /// Records that a browser shows the web view, and returns the files at risk, which only it shows.
     pub(crate) fn visit(&self) -> Vec<FileAtRisk> {
-        let mut state = self.shared.lock();
+        let mut state = self.shared.state.lock();
         let now = self.shared.clock.monotonic();
         if now >= state.visited_until {
             state.files.clear();
@@ -109,8 +110,8 @@ impl Monitor {
             !matches!(status, Some(Err(_)))
                 && (!is_complete || sampler.awaits_clients(self.shared.clock.monotonic()))
         };
-        let waited = self.shared.changed.wait_timeout_while(self.shared.lock(), limit, is_waiting);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.shared.state.lock();
+        self.shared.changed.wait_while_for(&mut state, is_waiting, limit);
         match &state.sources.status {
             Some(Ok(_)) => {
                 self.shared.sample(&mut state);
@@ -124,16 +125,12 @@ impl Monitor {
 
 impl Drop for Monitor {
     fn drop(&mut self) {
-        self.shared.lock().is_stopped = true;
+        self.shared.state.lock().is_stopped = true;
         self.shared.changed.notify_all();
     }
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn is_visited(&self, state: &State) -> bool {
         self.clock.monotonic() < state.visited_until
     }
@@ -150,10 +147,10 @@ impl Shared {
         mut step: impl FnMut(T),
         pause: impl Fn(Duration) -> Duration,
     ) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         while !state.is_stopped {
             let Some(input) = input(&state) else {
-                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.changed.wait(&mut state);
                 continue;
             };
             drop(state);
@@ -161,8 +158,8 @@ impl Shared {
             step(input);
             self.changed.notify_all();
             let pause = pause(self.clock.monotonic().saturating_sub(began));
-            let waited = self.changed.wait_timeout_while(self.lock(), pause, |state| !state.is_stopped);
-            state = waited.unwrap_or_else(PoisonError::into_inner).0;
+            state = self.state.lock();
+            self.changed.wait_while_for(&mut state, |state| !state.is_stopped, pause);
         }
     }
 
@@ -178,7 +175,7 @@ impl Shared {
             if let Ok(status) = &status {
                 known = status.masters.clone();
             }
-            self.lock().record_status(status, self.clock.monotonic());
+            self.state.lock().record_status(status, self.clock.monotonic());
         };
         self.repeat(|state| self.is_active(state).then_some(()), step, |took| self.rest(took));
     }
@@ -188,7 +185,7 @@ impl Shared {
             let up = status.overview.cluster.servers.iter().filter(|server| server.state == "up");
             let up: Vec<(u32, String)> = up.map(|server| (server.id, server.address.clone())).collect();
             let reports = probe::servers(&status.masters, &up, &self.clock);
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             state.record_reports(reports);
             self.sample(&mut state);
         };
@@ -202,7 +199,7 @@ impl Shared {
             status.overview.map.clone(),
         )) {
             Ok(files) => {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 state.files = if state.has_files_at_risk() { files } else { Vec::new() };
             }
             // The findings still count the chunks, and the next lookup tries again.

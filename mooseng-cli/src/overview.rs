@@ -110,7 +110,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let map = wait(&map, deadline, &mut incomplete);
     // Without the map, the root cell's chunks may be only a part.
     let mut chunks =
-        chunks.and_then(|asked| wait(&asked, deadline, &mut incomplete)).filter(|_| map.is_some());
+        chunks.and_then(|pending| wait(&pending, deadline, &mut incomplete)).filter(|_| map.is_some());
     let map = map.unwrap_or_default();
     health::add_reports(&map, &mut cluster.reply, chunks.as_mut());
     if cluster.inodes.is_some() {
@@ -118,7 +118,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
         [cluster.inodes, cluster.chunks, cluster.used_bytes] = [inodes, chunks, used_bytes].map(Some);
     }
     let (chunks, cells) = (chunks.map(ChunkHealth::from), cells::table(&map));
-    let regions = regions.and_then(|asked| wait(&asked, deadline, &mut incomplete));
+    let regions = regions.and_then(|pending| wait(&pending, deadline, &mut incomplete));
     let regions = regions.filter(|status: &RegionStatus| !status.regions.is_empty());
     let verdict = match (cluster.leader(), &chunks) {
         (None, _) => (Safety::Unavailable, "no leader; programs wait until there is one".into()),

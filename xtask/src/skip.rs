@@ -1,8 +1,6 @@
 //! Checks that cannot run on this machine. A run reports them, and fails because of them under `CI=true`.
 
-use std::sync::Mutex;
-
-use crate::wait;
+use parking_lot::Mutex;
 
 static REASONS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
@@ -10,12 +8,12 @@ static REASONS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 pub(crate) fn note(reason: impl Into<String>) {
     let reason = reason.into();
     println!("skipping a check: {reason}");
-    wait::lock(&REASONS).push(reason);
+    REASONS.lock().push(reason);
 }
 
 /// Returns the recorded reasons, if there are any.
 pub(crate) fn noted() -> Option<String> {
-    Some(wait::lock(&REASONS).join("; ")).filter(|reasons| !reasons.is_empty())
+    Some(REASONS.lock().join("; ")).filter(|reasons| !reasons.is_empty())
 }
 
 /// Whether a skipped check fails the run.

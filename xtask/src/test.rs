@@ -9,17 +9,17 @@ mod summary;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use clap::Args;
+use parking_lot::Mutex;
 
 use self::summary::Summary;
 use crate::suite::tools::{FSX, FUSERMOUNT, PJDFSTEST, PROGRAMS, Program};
 use crate::suite::{self, Outcome, SUITES, Suite, Usage};
-use crate::{cargo, shell, skip, stall, wait};
+use crate::{cargo, shell, skip, stall};
 
 const UNIT_LIMIT: Duration = Duration::from_secs(45 * 60);
 /// Set to 1 for the crates' tests with `--full`.
@@ -204,7 +204,7 @@ fn end_to_end(
 
 /// Takes the first suite of the first of these kinds that has one left.
 fn take_next<'a>(queue: &Mutex<Vec<(u16, &'a Suite)>>, kinds: &[Usage]) -> Option<(u16, &'a Suite)> {
-    let mut queue = wait::lock(queue);
+    let mut queue = queue.lock();
     let position = kinds.iter().find_map(|kind| queue.iter().position(|(_, suite)| suite.usage == *kind))?;
     Some(queue.remove(position))
 }

@@ -3,9 +3,8 @@
 //! Other processes offer nothing to block on, so this module polls every few milliseconds. It contains all polling in
 //! this program.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -79,11 +78,6 @@ pub(crate) fn sleep(time: Duration) -> Result<()> {
 )]
 fn pause(time: Duration) {
     std::thread::sleep(time);
-}
-
-/// Locks a mutex, ignoring poisoning.
-pub(crate) fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Finds the key or certificate with which commands authenticate, and gets a certificate when one is needed.
 
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::bail;
@@ -13,6 +12,7 @@ use mooseng_protocol::principal::{PrincipalKey, Role};
 use mooseng_protocol::tls::{self, NodeOptions, NodeTls};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::format_version::SUPPORTED;
+use parking_lot::Mutex;
 
 use super::transport::CONNECT_TIMEOUT;
 use crate::Target;
@@ -98,7 +98,7 @@ impl Enrolment {
         if !is_due() {
             return;
         }
-        let mut not_before = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut not_before = self.not_before.lock();
         // Another thread or process may have renewed it.
         drop(node.reload());
         if !is_due() || self.clock.monotonic() < *not_before {

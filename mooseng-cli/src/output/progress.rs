@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 use std::io::IsTerminal as _;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressState, ProgressStyle};
+use parking_lot::Mutex;
 
 use super::escape::printable;
 
@@ -53,14 +54,14 @@ impl Progress {
     }
 
     pub(crate) fn set_label(&self, label: &str) {
-        self.text.lock().unwrap_or_else(PoisonError::into_inner).0 = printable(label);
+        self.text.lock().0 = printable(label);
     }
 
     /// Shows the rate, and the time left if the total is known.
     pub(crate) fn update(&mut self, done: u64, total: Option<u64>) {
         if Self::is_shown() && self.rate.record(self.started.elapsed(), done) {
             let figures = describe(done, total, self.rate.per_second(), self.unit);
-            self.text.lock().unwrap_or_else(PoisonError::into_inner).1 = figures;
+            self.text.lock().1 = figures;
         }
     }
 }
@@ -76,7 +77,7 @@ impl Drop for Progress {
 fn style(text: Arc<Mutex<(String, String)>>) -> ProgressStyle {
     let render = move |state: &ProgressState, line: &mut dyn std::fmt::Write| {
         if state.elapsed() >= DELAY {
-            let (label, figures) = &*text.lock().unwrap_or_else(PoisonError::into_inner);
+            let (label, figures) = &*text.lock();
             write!(line, "[{}] {label}{figures}", duration(state.elapsed())).unwrap_or_default();
         }
     };

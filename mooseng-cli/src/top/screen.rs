@@ -118,7 +118,7 @@ impl Screen {
         let height = if count == 0 { 0 } else { u16::try_from(count + 1).unwrap_or(0) };
         let [upper, tables] = Layout::vertical([Length(height), Fill(1)]).areas(tables);
         if count > 0 {
-            cells(&view.cells).draw((0, count, false), upper, buffer);
+            cells(&view.cells).draw(Window::top(count), upper, buffer);
         }
         self.draw_tables([servers(&view.servers), clients(&view.clients)], tables, buffer);
     }
@@ -144,11 +144,11 @@ impl Screen {
         let room = usize::from(area.height).saturating_sub(2);
         self.page = focused.rows.len().min(room - other.rows.len().min(room / 3));
         self.first = self.first.min(focused.rows.len() - self.page);
-        let (own, others) =
-            ((self.first, self.page, self.has_keys), (0, other.rows.len().min(room - self.page), false));
+        let own = Window { first: self.first, count: self.page, has_focus: self.has_keys };
+        let others = Window::top(other.rows.len().min(room - self.page));
         let (upper, lower) = if self.on_clients { (others, own) } else { (own, others) };
-        let gap = u16::from(upper.1 + lower.1 < room);
-        let height = u16::try_from(upper.1 + 1).unwrap_or(u16::MAX);
+        let gap = u16::from(upper.count + lower.count < room);
+        let height = u16::try_from(upper.count + 1).unwrap_or(u16::MAX);
         let [top, bottom] = Layout::vertical([Length(height), Fill(1)]).spacing(gap).areas(area);
         servers.draw(upper, top, buffer);
         clients.draw(lower, bottom, buffer);
@@ -169,8 +169,22 @@ impl Screen {
     }
 }
 
+/// The visible rows of a listing.
+#[derive(Clone, Copy)]
+struct Window {
+    first: usize,
+    count: usize,
+    has_focus: bool,
+}
+
+impl Window {
+    fn top(count: usize) -> Self {
+        Self { first: 0, count, has_focus: false }
+    }
+}
+
 impl Listing {
-    fn draw(self, (first, count, has_focus): (usize, usize, bool), area: Rect, buffer: &mut Buffer) {
+    fn draw(self, Window { first, count, has_focus }: Window, area: Rect, buffer: &mut Buffer) {
         let total = self.rows.len();
         let title = if count < total {
             format!("{} {}-{} of {total}", self.title, first + 1, first + count)
@@ -277,7 +291,7 @@ fn draw_activity(now: &Point, history: &[Point], area: Rect, buffer: &mut Buffer
         [("metadata", now.metadata), ("read", now.read), ("write", now.write), ("sync", now.sync)].map(row);
     let listing =
         Listing { title: "REQUESTS", columns: &[("PER S", 8), ("P50", 8), ("P99", 8)], rows: rows.into() };
-    listing.draw((0, 4, false), right, buffer);
+    listing.draw(Window::top(4), right, buffer);
 }
 
 fn servers(servers: &[Server]) -> Listing {

@@ -50,7 +50,7 @@ fn loaded(binary: &Path, caller: &Path, args: &BenchArgs, scratch: &Path, counts
         for ((callers, (cells, port_base, cluster)), samples) in loads.zip(&mut samples) {
             wait::check_interrupt()?;
             let layout = format!("cells:{cells}");
-            let sample = load(cluster, caller, *port_base, (callers, &layout), counts);
+            let sample = load(cluster, caller, *port_base, callers, &layout, counts);
             samples.push(sample.with_context(|| cluster.log_tails())?);
         }
     }

@@ -5,12 +5,13 @@ use std::io::Write as _;
 use std::ops::Range;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail};
+use parking_lot::Mutex;
 
 use crate::random::Random;
 use crate::wait;
@@ -79,7 +80,7 @@ impl Load {
                         Kind::Read => read(&files, content.bytes(), &mut random)?,
                         Kind::Write => write(&files, number, content.bytes())?,
                     }
-                    wait::lock(&shared.times).push(started.elapsed());
+                    shared.times.lock().push(started.elapsed());
                     done.fetch_add(1, Ordering::SeqCst);
                     wait::sleep(rest)?;
                 }
@@ -104,7 +105,7 @@ impl Load {
 
     /// How long each operation took since the last call.
     pub(super) fn take(&self) -> Vec<Duration> {
-        std::mem::take(&mut wait::lock(&self.shared.times))
+        std::mem::take(&mut self.shared.times.lock())
     }
 
     /// Stops the load and returns the latencies not yet taken.
@@ -113,7 +114,7 @@ impl Load {
         for thread in self.threads {
             thread.join().map_err(|_| anyhow!("a load thread panicked"))??;
         }
-        Ok(std::mem::take(&mut wait::lock(&self.shared.times)))
+        Ok(std::mem::take(&mut self.shared.times.lock()))
     }
 }
 

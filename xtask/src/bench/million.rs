@@ -61,7 +61,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
             if signal == Signal::KILL {
                 fill(&masters, &load, REPLAYED)?;
             }
-            cold_start(&mut masters, &probe, &file, (kind, signal)).with_context(|| masters.log_tails())?;
+            cold_start(&mut masters, &probe, &file, kind, signal).with_context(|| masters.log_tails())?;
         }
     }
     peaks(&masters, "after the last cold start");
@@ -111,7 +111,8 @@ fn cold_start(
     masters: &mut Masters,
     probe: &Path,
     (directory, file): &FirstFile,
-    (kind, signal): (&str, Signal),
+    kind: &str,
+    signal: Signal,
 ) -> Result<()> {
     masters.end(None, signal)?;
     rustix::fs::sync();
@@ -181,7 +182,7 @@ fn snapshot(masters: &mut Masters, load: &Path, directory: &Path, what: &str) ->
     let before: usize = arrivals(masters).len();
     let (key, addresses) = (masters.client_key(), masters.addresses());
     let (creates, load_started, timeline) =
-        with_writers((&key, &addresses), load, WRITING, || rejoin(masters, number, before))?;
+        with_writers(&key, &addresses, load, WRITING, || rejoin(masters, number, before))?;
     let end = creates.iter().map(|it| it.start_us + it.took_us).max().context("no creates")?;
     let Timeline { started, arrived, voter, output } = timeline;
     let [rows, bytes, ms] = ["rows=", "bytes=", "ms="].map(|key| wire::value(&output, key));
@@ -210,7 +211,7 @@ fn snapshot(masters: &mut Masters, load: &Path, directory: &Path, what: &str) ->
 fn check(masters: &Masters, load: &Path) -> Result<()> {
     let leader = masters.in_sync(SYNC_LIMIT)?.leader;
     let (creates, started, (requested, output, replied)) =
-        with_writers((&masters.client_key(), &masters.addresses()), load, CHECKED, || {
+        with_writers(&masters.client_key(), &masters.addresses(), load, CHECKED, || {
             wait::sleep(BEFORE_CHECK)?;
             let requested = now()?;
             let output = shell::stdout_within(masters.mooseng().arg("fsck"), CHECKED)?;
@@ -231,7 +232,8 @@ fn check(masters: &Masters, load: &Path) -> Result<()> {
 
 /// Runs `meanwhile` during a write load. Returns the creates, their start time and the result.
 fn with_writers<T>(
-    (key, addresses): (&Path, &str),
+    key: &Path,
+    addresses: &str,
     load: &Path,
     writing: Duration,
     meanwhile: impl FnOnce() -> Result<T>,

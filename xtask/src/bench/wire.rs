@@ -45,7 +45,7 @@ pub(super) fn run(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
         let loads = LAYOUTS.iter().flat_map(|layout| CALLERS.map(|callers| (callers, *layout)));
         for ((callers, layout), samples) in loads.zip(&mut samples) {
             wait::check_interrupt()?;
-            let sample = load(&cluster, &caller, args.port_base, (callers, layout), counts)
+            let sample = load(&cluster, &caller, args.port_base, callers, layout, counts)
                 .with_context(|| cluster.log_tails())?;
             samples.push(sample);
         }
@@ -105,7 +105,8 @@ pub(super) fn load(
     cluster: &Cluster,
     caller: &Path,
     port_base: u16,
-    (callers, layout): (u32, &str),
+    callers: u32,
+    layout: &str,
     counts: Counts,
 ) -> Result<Sample> {
     let masters = masters_of(cluster);

@@ -6,12 +6,13 @@
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use parking_lot::Mutex;
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use crate::random::Random;
@@ -60,7 +61,7 @@ impl Writer {
     }
 
     pub(crate) fn synced(&self) -> Synced {
-        wait::lock(&self.synced).clone()
+        self.synced.lock().clone()
     }
 
     /// Fails if the writer has met an error.
@@ -103,7 +104,7 @@ fn write(directory: &Path, seed: u64, synced: &Mutex<Synced>, stop: &AtomicBool)
     let timed = |act: &mut dyn FnMut() -> io::Result<()>, count: fn(&mut Synced)| -> io::Result<()> {
         let start = Instant::now();
         act()?;
-        let mut synced = wait::lock(synced);
+        let mut synced = synced.lock();
         synced.stall = synced.stall.max(start.elapsed());
         count(&mut synced);
         Ok(())

@@ -40,14 +40,14 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     let names: Vec<String> = Case::all().map(Case::name).chain([promotion::NAME.into()]).collect();
     ensure!(context.steps.iter().all(|step| names.contains(step)), "the steps are {names:?}");
-    let cases = std::sync::Mutex::new(Case::all().filter(|case| match context.steps.is_empty() {
+    let cases = parking_lot::Mutex::new(Case::all().filter(|case| match context.steps.is_empty() {
         true => context.full || DEFAULT_CASES.contains(case),
         false => context.steps.contains(&case.name()),
     }));
     fs::set_permissions(&context.scratch, Permissions::from_mode(0o755))?;
     let lane = |number: u16| {
         let options = Options { chunkservers: 4, ..context.options_for(number) };
-        let cases = std::iter::from_fn(|| wait::lock(&cases).next());
+        let cases = std::iter::from_fn(|| cases.lock().next());
         let run = |case: Case| {
             run_and_report(&options, &case.name(), |options, local| run_case(options, local, case))
         };

@@ -1,11 +1,12 @@
 //! Kills all daemons at a random instant under load. Every acknowledged operation must survive the restart.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
+use parking_lot::Mutex;
 
 use super::journal::Journal;
 use super::{Context, Outcome};
@@ -45,7 +46,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         cluster.launch().with_context(|| format!("restart of round {round}"))?;
         let violations =
             audit(&journals).with_context(|| format!("audit of round {round}\n{}", cluster.log_tails()))?;
-        let total: u64 = journals.iter().map(|journal| wait::lock(journal).acknowledged).sum();
+        let total: u64 = journals.iter().map(|journal| journal.lock().acknowledged).sum();
         if !violations.is_empty() {
             let shown = violations.get(..SHOWN_MAX.min(violations.len())).unwrap_or_default().join("\n");
             bail!(
@@ -74,7 +75,7 @@ fn load_and_cut(cluster: &mut Cluster, journals: &[Arc<Mutex<Journal>>], time: D
             let (journal, cut, has_progress) =
                 (Arc::clone(journal), Arc::clone(&cut), Arc::clone(&has_progress));
             std::thread::spawn(move || {
-                let mut journal = wait::lock(&journal);
+                let mut journal = journal.lock();
                 while !cut.load(Ordering::SeqCst) {
                     if let Err(error) = journal.step()
                         && !cut.load(Ordering::SeqCst)
@@ -104,7 +105,7 @@ fn load_and_cut(cluster: &mut Cluster, journals: &[Arc<Mutex<Journal>>], time: D
 fn audit(journals: &[Arc<Mutex<Journal>>]) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     for journal in journals {
-        let mut journal = wait::lock(journal);
+        let mut journal = journal.lock();
         let directory = journal.directory.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let found = journal.audit().with_context(|| format!("list {directory}"))?;
         violations.extend(found.into_iter().map(|text| format!("{directory}/{text}")));

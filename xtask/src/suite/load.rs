@@ -1,12 +1,13 @@
 //! A light load by several threads, each with a journal of what was acknowledged, in a directory of its own.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Context;
 use super::journal::Journal;
@@ -37,12 +38,12 @@ impl Load {
             let (stop, longest) = (Arc::clone(&load.stop), Arc::clone(&load.longest));
             load.threads.push(std::thread::spawn(move || {
                 while !stop.load(Ordering::SeqCst) {
-                    let mut journal = wait::lock(&journal);
+                    let mut journal = journal.lock();
                     let started = Instant::now();
                     journal.step().context("an operation failed")?;
                     let took = started.elapsed();
                     drop(journal);
-                    let mut longest = wait::lock(&longest);
+                    let mut longest = longest.lock();
                     *longest = took.max(*longest);
                     drop(longest);
                     wait::sleep(PAUSE)?;
@@ -55,21 +56,21 @@ impl Load {
 
     /// Operations that were acknowledged, by all threads.
     pub(super) fn acknowledged(&self) -> u64 {
-        self.journals.iter().map(|journal| wait::lock(journal).acknowledged).sum()
+        self.journals.iter().map(|journal| journal.lock().acknowledged).sum()
     }
 
     pub(super) fn reset_stall(&self) {
-        *wait::lock(&self.longest) = Duration::ZERO;
+        *self.longest.lock() = Duration::ZERO;
     }
 
     pub(super) fn stall(&self) -> Duration {
-        *wait::lock(&self.longest)
+        *self.longest.lock()
     }
 
     /// Runs `act` while no operation is in progress below `point`; the load continues elsewhere.
     pub(super) fn without<T>(&self, point: &Path, act: impl FnOnce() -> Result<T>) -> Result<T> {
         let here = |journal: &MutexGuard<'_, Journal>| journal.directory.starts_with(point);
-        let _held: Vec<_> = self.journals.iter().map(|it| wait::lock(it)).filter(here).collect();
+        let _held: Vec<_> = self.journals.iter().map(|it| it.lock()).filter(here).collect();
         act()
     }
 
@@ -91,7 +92,7 @@ impl Load {
             thread.join().map_err(|_| anyhow::anyhow!("a load thread panicked"))??;
         }
         for journal in &self.journals {
-            let violations = wait::lock(journal).audit()?;
+            let violations = journal.lock().audit()?;
             ensure!(violations.is_empty(), "{}", violations.join("\n"));
         }
         Ok(self.journals)

@@ -4,10 +4,11 @@
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use super::journal::Journal;
@@ -90,7 +91,7 @@ fn scenario(context: &Context, cluster: &Cluster, masters: &mut Masters) -> Resu
         masters.wait_until_all_vote(3)
     })?;
     let journals = load.finish()?;
-    let total: u64 = journals.iter().map(|journal| wait::lock(journal).acknowledged).sum();
+    let total: u64 = journals.iter().map(|journal| journal.lock().acknowledged).sum();
     println!("membership: {total} operations, none failed, all are there");
     recover(masters, &journals)
 }
@@ -117,7 +118,7 @@ fn recover(masters: &mut Masters, journals: &[Arc<Mutex<Journal>>]) -> Result<()
     masters.start(1)?;
     masters.wait_until_all_vote(1)?;
     for journal in journals {
-        let wrong = wait::lock(journal).audit()?;
+        let wrong = journal.lock().audit()?;
         ensure!(wrong.is_empty(), "after the recovery: {}", wrong.join("\n"));
     }
     // A former member learns that it was removed; a new one is admitted.

@@ -11,14 +11,15 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
 use mooseng_history::{DirOp, DirReply, Directory, Name, NameOp, Register, RegisterOp};
 use mooseng_types::FsError;
+use parking_lot::Mutex;
 
 use self::lag::{Call, Interval, Lag};
 use self::recording::{Cached, Recording};
@@ -63,9 +64,9 @@ struct Recordings {
 
 impl Recordings {
     fn calls(&self) -> Vec<Call> {
-        let mut calls = wait::lock(&self.name).calls().to_vec();
-        calls.extend(wait::lock(&self.directory).calls());
-        calls.extend(wait::lock(&self.content).calls());
+        let mut calls = self.name.lock().calls().to_vec();
+        calls.extend(self.directory.lock().calls());
+        calls.extend(self.content.lock().calls());
         calls
     }
 }
@@ -168,9 +169,9 @@ impl Shared {
             .iter()
             .map(|mount| (mount.leases == KernelLeases::On).then_some(&mount.lag))
             .collect();
-        let violation = wait::lock(&self.recordings.name).violation(&lags);
-        let violation = violation.or_else(|| wait::lock(&self.recordings.directory).violation(&lags));
-        let violation = violation.or_else(|| wait::lock(&self.recordings.content).violation(&lags));
+        let violation = self.recordings.name.lock().violation(&lags);
+        let violation = violation.or_else(|| self.recordings.directory.lock().violation(&lags));
+        let violation = violation.or_else(|| self.recordings.content.lock().violation(&lags));
         violation.map_or(Ok(operations), |violation| Err(anyhow!("{violation}")))
     }
 }
@@ -221,7 +222,7 @@ impl Worker {
         operate: impl FnOnce(usize) -> io::Result<O::Reply>,
     ) -> Result<bool> {
         // The clock is read under the lock, so the calls are recorded in the order of their start.
-        let (index, generation) = wait::lock(recording).begin(self.mount, self.started.elapsed(), op);
+        let (index, generation) = recording.lock().begin(self.mount, self.started.elapsed(), op);
         let reply = match operate(generation) {
             Err(error)
                 if self.is_killable
@@ -231,7 +232,7 @@ impl Worker {
             }
             reply => reply.with_context(|| format!("{op:?} in {}", self.directory.display()))?,
         };
-        wait::lock(recording).end(index, self.started.elapsed(), reply);
+        recording.lock().end(index, self.started.elapsed(), reply);
         Ok(true)
     }
 

@@ -185,7 +185,7 @@ pub(super) fn audit(cluster: &Cluster, load: Load, points: &[PathBuf; 2]) -> Res
     let [first, second] = points;
     let mut operations = 0;
     for journal in load.finish()? {
-        let mut journal = wait::lock(&journal);
+        let mut journal = journal.lock();
         operations += journal.acknowledged;
         let (here, there) =
             if journal.directory.starts_with(first) { (first, second) } else { (second, first) };

@@ -1,9 +1,9 @@
 //! The results of a test run, and their summary.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use parking_lot::Mutex;
 
 use crate::suite::Outcome;
 use crate::wait;
@@ -25,12 +25,12 @@ impl Summary {
         let result = wait::check_interrupt().and_then(|()| step());
         let entry = Entry { name, result, elapsed: start.elapsed() };
         println!("=== {name}: {} ({} s)", entry.verdict(), entry.elapsed.as_secs());
-        wait::lock(&self.0).push(entry);
+        self.0.lock().push(entry);
     }
 
     /// Prints the failures and a table of all steps, so that the end of a long log is enough. Fails if a step did.
     pub(super) fn finish(&self, elapsed: Duration, forbids_skips: bool) -> Result<()> {
-        let mut entries = wait::lock(&self.0);
+        let mut entries = self.0.lock();
         entries.sort_by_key(|entry| std::cmp::Reverse(entry.elapsed));
         let mut failed = Vec::new();
         for Entry { name, result, .. } in entries.iter() {

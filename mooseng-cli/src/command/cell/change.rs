@@ -163,7 +163,7 @@ pub(crate) fn wait_while(
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<()> {
     let cells = Cells::open(target)?;
     if let Some((junction, members)) = shared::selected(&cells, args)? {
-        return shared::remove(&cells, (junction, &members), args);
+        return shared::remove(&cells, junction, &members, args);
     }
     let (masters, info) = (cells.masters(CellId::ROOT), exactly(&cells, &args.which)?);
     let path = path_of(&cells.map, info);

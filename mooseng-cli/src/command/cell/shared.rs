@@ -188,7 +188,8 @@ pub(super) fn selected<'a>(
 /// Removes some members of a directory, or all. Without `--force` no change is lost, and the last member must be empty.
 pub(super) fn remove(
     cells: &Cells,
-    (junction, members): (&pb::Junction, &[pb::CellInfo]),
+    junction: &pb::Junction,
+    members: &[pb::CellInfo],
     args: &RemoveArgs,
 ) -> anyhow::Result<()> {
     let (masters, path) = (cells.masters(CellId::ROOT), &junction.path[..]);

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, anyhow};
 use mooseng_client::{FileRequest, FileRequestError};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
+use parking_lot::Mutex;
 
 use super::objects::Object;
 use crate::admin::{self, Cells, Chunk, Masters, Transport};
@@ -83,7 +84,7 @@ impl<'a> Access<'a> {
     }
 
     fn server_names(&self, file: &Object) -> anyhow::Result<ServerNames> {
-        let mut known = self.servers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.servers.lock();
         if let Some(names) = known.get(&file.stat.dev()) {
             return Ok(Arc::clone(names));
         }

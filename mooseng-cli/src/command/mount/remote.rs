@@ -2,14 +2,15 @@
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId};
+use parking_lot::Mutex;
 
 use crate::Target;
 use crate::admin::{self, Cells, Masters};
@@ -27,7 +28,7 @@ pub(super) fn sync(target: &Target, path: &Path, timeout: Option<Duration>) -> a
         let progress = Progress::new("syncing", "");
         let synced = sync_and_wait(&masters, &path, |text| {
             progress.set_label(text);
-            text.clone_into(&mut shared.lock().unwrap_or_else(PoisonError::into_inner));
+            text.clone_into(&mut shared.lock());
         });
         drop(progress);
         drop(sender.send(synced));
@@ -35,7 +36,7 @@ pub(super) fn sync(target: &Target, path: &Path, timeout: Option<Duration>) -> a
     match outcome.recv_timeout(timeout.unwrap_or(Duration::MAX)) {
         Ok(synced) => synced,
         Err(RecvTimeoutError::Timeout) => {
-            let step = step.lock().unwrap_or_else(PoisonError::into_inner);
+            let step = step.lock();
             bail!(
                 "timed out while {step}; replication continues: see `mooseng mirror status` or `mooseng cell list`"
             )

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::process::ExitCode;
-use std::sync::{Mutex, PoisonError};
 use std::thread;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId};
+use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::contents::{self, Contents, Deleted};
@@ -124,7 +124,7 @@ impl Restorer<'_> {
         // Find each file's target directory; directories are restored in this loop.
         let progress = Mutex::new((output::Progress::new("restoring", "objects"), 0));
         let count_one = || {
-            let (progress, done) = &mut *progress.lock().unwrap_or_else(PoisonError::into_inner);
+            let (progress, done) = &mut *progress.lock();
             *done += 1;
             progress.update(*done, Some(wanted.len() as u64));
         };

@@ -25,10 +25,10 @@ pub(super) fn measure(masters: &Masters, load: &Path, first: u64, objects: u64) 
     shell::stdout_within(masters.mooseng().args(["config", "set", "cache_bytes", CACHE]), LIMIT)?;
     println!("attribute lookups, {CACHE} of cache:");
     for (what, count) in [("working set", WORKING_SET.min(objects)), ("all objects", objects)] {
-        query(masters, load, CALLERS[1], (first, count), SECONDS[0])?;
+        query(masters, load, CALLERS[1], first, count, SECONDS[0])?;
         for callers in CALLERS {
             let before = attributes(masters)?;
-            let output = query(masters, load, callers, (first, count), SECONDS[1])?;
+            let output = query(masters, load, callers, first, count, SECONDS[1])?;
             let after = attributes(masters)?;
             let (hits, misses) = (after.hits - before.hits, after.misses - before.misses);
             let [operations, seconds, p50, p99] =
@@ -50,7 +50,8 @@ fn query(
     masters: &Masters,
     load: &Path,
     callers: u32,
-    (first, count): (u64, u64),
+    first: u64,
+    count: u64,
     seconds: u32,
 ) -> Result<String> {
     let mut command = Command::new(load);

@@ -5,11 +5,12 @@
 
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use anyhow::{Context as _, Result};
+use parking_lot::Mutex;
 use rustix::fs::{Gid, Mode, Uid};
 use rustix::io::Errno;
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
@@ -23,7 +24,6 @@ use super::program::{OBSERVER, ROOT, Step, groups_of};
 use super::syscall::unshare_working_directory;
 use crate::suite::script::Script;
 use crate::suite::syscall::spawn_with_own_descriptors;
-use crate::wait;
 
 /// The processes that work in one directory. Dropping them closes their files.
 pub(super) enum Processes<'a> {
@@ -41,7 +41,7 @@ impl<'a> Processes<'a> {
 
     /// Starts processes that work in the root of the script's view.
     pub(super) fn in_library(script: &'a Script, memory: &Arc<Mutex<Memory>>) -> Self {
-        wait::lock(memory).lacks_handles = true;
+        memory.lock().lacks_handles = true;
         let processes = (0..=OBSERVER).map(|_| (Library::new(script), Executor::new()));
         Self::Library(RefCell::new(processes.collect()), Arc::clone(memory))
     }
@@ -56,7 +56,7 @@ impl<'a> Processes<'a> {
             Self::Library(processes, memory) => {
                 let (library, executor) = &mut processes.borrow_mut()[step.process];
                 library.become_user(step.user)?;
-                Ok(executor.execute(library, step.call, &mut wait::lock(memory)))
+                Ok(executor.execute(library, step.call, &mut memory.lock()))
             }
         }
     }
@@ -89,7 +89,7 @@ impl Process {
                     entered.and_then(|()| if step.user == user { Ok(()) } else { become_user(step.user) });
                 user = step.user;
                 if results
-                    .send(ready.map(|()| executor.execute(&Kernel, step.call, &mut wait::lock(&memory))))
+                    .send(ready.map(|()| executor.execute(&Kernel, step.call, &mut memory.lock())))
                     .is_err()
                 {
                     break;

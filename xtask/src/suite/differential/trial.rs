@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use rustix::fs::IFlags;
 
 use super::facts::{Difference, Field};
@@ -129,7 +130,7 @@ impl Trial {
 
     /// Notes that the program's mount has been stopped, so that no file is dirty.
     pub(super) fn mark_clean(&self) {
-        self.memories.iter().for_each(|memory| wait::lock(memory).is_clean = true);
+        self.memories.iter().for_each(|memory| memory.lock().is_clean = true);
     }
 
     pub(super) fn remove(self, parents: [&Path; 2]) -> Result<()> {

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
 use rustix::process::Signal;
 
 use super::process::{LIMIT, Process};
@@ -64,7 +64,7 @@ impl Load {
     }
 
     fn write_until_error(&self, writer: usize) -> Result<()> {
-        let point = wait::lock(&self.points)[writer].clone();
+        let point = self.points.lock()[writer].clone();
         // Below a mount that is gone, SQLite would create a new database.
         ensure!(point.join(DATABASE).exists(), "the mount is gone");
         let mut process = Process::spawn(sqlite(&point).stderr(Stdio::null()))?;
@@ -77,15 +77,15 @@ impl Load {
             let rest =
                 format!("insert into t values ({id}, randomblob(900)); update total set n = n + 1; commit;");
             process.send(&format!("{rest} select {id};"))?;
-            let stop = *wait::lock(&self.stop);
+            let stop = *self.stop.lock();
             if let Some(Stop { pid, percent, .. }) = stop.filter(|stop| stop.writer == writer) {
                 wait::sleep(took * percent / 100)?;
                 shell::signal(pid, Signal::STOP);
-                *wait::lock(&self.stop) = None;
+                *self.stop.lock() = None;
             }
             ensure!(process.reply()? == id.to_string(), "unexpected output");
             took = begun.elapsed().min(TRANSACTION_MAX);
-            wait::lock(&self.committed).push(id);
+            self.committed.lock().push(id);
             self.commits[writer].fetch_add(1, Ordering::Relaxed);
             wait::sleep(THINK.max(2 * took))?;
         }
@@ -117,12 +117,12 @@ pub(super) fn run(cluster: &mut Cluster, rounds: u32, seed: u64) -> Result<()> {
         }
         let outcome =
             (0..rounds).try_fold(killed, |killed, _| faults(cluster, &load, killed, &paused, &mut random));
-        *wait::lock(&load.stop) = None;
+        *load.stop.lock() = None;
         paused.signal(Signal::CONT);
         load.is_over.store(true, Ordering::Relaxed);
         outcome
     });
-    let committed = wait::lock(&load.committed).clone();
+    let committed = load.committed.lock().clone();
     // A damaged database also stops the writers, and is the better explanation.
     [&stable, paused.point()].into_iter().try_for_each(|mount| check(mount, &committed))?;
     check(last?.point(), &committed)?;
@@ -143,11 +143,11 @@ fn faults(
     cluster.kill(&leader)?;
     load.await_commits(0..WRITERS, "under a new leader")?;
     cluster.restart(&leader)?;
-    stop_in_transaction(cluster, load, (1, &killed), random)?;
+    stop_in_transaction(cluster, load, 1, &killed, random)?;
     drop(killed);
     let replacement = ExtraMount::start(cluster, "mount-sqlite-1", "")?;
     load.await_commits(0..WRITERS, "after a mount was killed")?;
-    stop_in_transaction(cluster, load, (2, paused), random)?;
+    stop_in_transaction(cluster, load, 2, paused, random)?;
     // These commits need the locks of the paused mount, so its session has timed out.
     load.await_commits(0..WRITERS - 1, "while a mount is paused")?;
     paused.signal(Signal::CONT);
@@ -160,13 +160,14 @@ fn faults(
 fn stop_in_transaction(
     cluster: &Cluster,
     load: &Load,
-    (writer, mount): (usize, &ExtraMount),
+    writer: usize,
+    mount: &ExtraMount,
     random: &mut Random,
 ) -> Result<()> {
     let pid = cluster.pid(&format!("mount-sqlite-{writer}"))?;
     wait::until(LIMIT, "a mount to be stopped in a transaction", || {
-        *wait::lock(&load.stop) = Some(Stop { writer, pid, percent: random.below(90) as u32 });
-        wait::until(LIMIT, "the next transaction", || Ok(wait::lock(&load.stop).is_none()))?;
+        *load.stop.lock() = Some(Stop { writer, pid, percent: random.below(90) as u32 });
+        wait::until(LIMIT, "the next transaction", || Ok(load.stop.lock().is_none()))?;
         let is_writing = super::admin::holds_exclusive(cluster, mount)?;
         if !is_writing {
             mount.signal(Signal::CONT);

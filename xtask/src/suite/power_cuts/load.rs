@@ -5,12 +5,13 @@ use std::io;
 use std::io::Write as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use parking_lot::Mutex;
 
 use super::model::FileModel;
 use crate::random::Random;
@@ -130,7 +131,7 @@ impl Load {
 
     /// Returns the errors that writers received and the violations that readers found.
     pub(super) fn findings(&self) -> (Vec<String>, Vec<String>) {
-        (wait::lock(&self.shared.errors).clone(), wait::lock(&self.shared.violations).clone())
+        (self.shared.errors.lock().clone(), self.shared.violations.lock().clone())
     }
 
     /// Returns the last calls on the files named in findings, for the failure report.
@@ -138,7 +139,7 @@ impl Load {
         let mut text = String::new();
         let mut shown = 0;
         for known in &self.shared.files {
-            let known = wait::lock(known);
+            let known = known.lock();
             let stem = known.name.split('.').next().unwrap_or_default();
             let is_affected = |finding: &String| {
                 finding.strip_prefix(stem).is_some_and(|rest| rest.starts_with(['.', ' ', ':']))
@@ -157,7 +158,7 @@ impl Load {
     pub(super) fn write_histories(&self, path: &Path) -> io::Result<()> {
         let mut log = File::create(path)?;
         for known in &self.shared.files {
-            let known = wait::lock(known);
+            let known = known.lock();
             writeln!(log, "{}:\n{}", known.name, known.history.join("\n"))?;
         }
         Ok(())
@@ -167,7 +168,7 @@ impl Load {
     pub(super) fn audit(&self, point: &Path) -> (Vec<Vec<u8>>, Vec<String>) {
         let (mut all, mut violations) = (Vec::new(), Vec::new());
         for known in &self.shared.files {
-            let mut known = wait::lock(known);
+            let mut known = known.lock();
             known.model.cut(self.shared.heavy_cuts.load(Ordering::SeqCst));
             let (bytes, problem) = match read(&point.join(&known.name), known.start) {
                 Ok(bytes) => (bytes.clone(), known.model.check(&bytes)),
@@ -203,11 +204,11 @@ impl Worker {
         while self.is_running() {
             let index = self.random.index(FILES_EACH);
             if let (Some(known), Some(open)) = (own.get(index), open.get_mut(index)) {
-                self.step(&mut wait::lock(known), open);
+                self.step(&mut known.lock(), open);
             }
         }
         for (known, open) in own.iter().zip(&mut open) {
-            self.close(&mut wait::lock(known), open);
+            self.close(&mut known.lock(), open);
         }
     }
 
@@ -243,8 +244,7 @@ impl Worker {
             }
             Err(error) => {
                 known.history.push(format!("{ms:6} ms: {what}: {error}"));
-                wait::lock(&self.shared.errors)
-                    .push(format!("{what}, {}, after {ms} ms: {error}", known.name));
+                self.shared.errors.lock().push(format!("{what}, {}, after {ms} ms: {error}", known.name));
                 None
             }
         }
@@ -329,7 +329,7 @@ impl Worker {
         let shared = Arc::clone(&self.shared);
         while self.is_running() {
             let Some(known) = shared.files.get(self.random.index(shared.files.len())) else { return };
-            let mut known = wait::lock(known);
+            let mut known = known.lock();
             let started = Instant::now();
             let has_cut = shared.has_cut.load(Ordering::SeqCst);
             let read = read(&self.point.join(&known.name), known.start);
@@ -345,7 +345,7 @@ impl Worker {
                 Err(error) => Some(format!("{error} after {} ms", started.elapsed().as_millis())),
             };
             if let Some(text) = problem {
-                wait::lock(&shared.violations).push(format!("{} (while it was written): {text}", known.name));
+                shared.violations.lock().push(format!("{} (while it was written): {text}", known.name));
                 return;
             }
         }

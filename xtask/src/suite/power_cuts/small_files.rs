@@ -6,12 +6,13 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
+use parking_lot::Mutex;
 
 use super::load::{STOP_LIMIT, Shared};
 use super::model::FileModel;
@@ -51,7 +52,7 @@ pub(super) struct Written {
 impl SmallFiles {
     /// Begins to write in `directory`, a directory below the mount point.
     pub(super) fn start(point: &Path, directory: PathBuf, load: Arc<Shared>, random: Random) -> SmallFiles {
-        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::default());
+        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::<Mutex<Written>>::default());
         let (stopped, result) = (Arc::clone(&stop), Arc::clone(&written));
         let mut writer =
             Writer { point: point.to_owned(), directory, load, random, written: Written::default() };
@@ -59,7 +60,7 @@ impl SmallFiles {
             while !stopped.load(Ordering::SeqCst) && !wait::interrupted() {
                 writer.cycle();
             }
-            *wait::lock(&result) = writer.written;
+            *result.lock() = writer.written;
         });
         SmallFiles { stop, written, thread }
     }
@@ -68,7 +69,7 @@ impl SmallFiles {
         self.stop.store(true, Ordering::SeqCst);
         wait::until(STOP_LIMIT, "the writer of small files to end", || Ok(self.thread.is_finished()))?;
         self.thread.join().map_err(|_| anyhow!("the writer of small files panicked"))??;
-        Ok(std::mem::take(&mut *wait::lock(&self.written)))
+        Ok(std::mem::take(&mut *self.written.lock()))
     }
 }
 

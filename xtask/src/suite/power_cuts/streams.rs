@@ -5,11 +5,12 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 
 use anyhow::{Result, anyhow};
+use parking_lot::Mutex;
 
 use super::load::STOP_LIMIT;
 use crate::random::Random;
@@ -48,7 +49,7 @@ struct Stream {
 impl Streams {
     /// Begins to write in `directory`, a directory below the mount point.
     pub(super) fn start(point: &Path, directory: PathBuf, mut random: Random) -> Streams {
-        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::default());
+        let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::<Mutex<Written>>::default());
         let (point, stopped, result) = (point.to_path_buf(), Arc::clone(&stop), Arc::clone(&written));
         // A program spawned meanwhile would close its copies of the descriptors and wait for the flush.
         let thread = syscall::spawn_with_own_descriptors(move || {
@@ -65,7 +66,7 @@ impl Streams {
                 }
                 written.streams.push(stream);
             }
-            *wait::lock(&result) = written;
+            *result.lock() = written;
         });
         Streams { stop, written, thread }
     }
@@ -75,7 +76,7 @@ impl Streams {
         self.stop.store(true, Ordering::SeqCst);
         wait::until(STOP_LIMIT, "the stream to end", || Ok(self.thread.is_finished()))?;
         self.thread.join().map_err(|_| anyhow!("the stream thread panicked"))??;
-        Ok(std::mem::take(&mut *wait::lock(&self.written)))
+        Ok(std::mem::take(&mut *self.written.lock()))
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) fn crashes(regions: &mut Proxied, load: Load) -> Result<()> {
         let names = daemons(region);
         for victims in [&names[..1], &names[1..3]] {
             let name = format!("{round}-{}", victims[0]);
-            crash(regions, &shared, (region, victims), &name, &mut random).with_context(|| name.clone())?;
+            crash(regions, &shared, region, victims, &name, &mut random).with_context(|| name.clone())?;
         }
     }
     Ok(())
@@ -71,7 +71,8 @@ pub(super) fn crashes(regions: &mut Proxied, load: Load) -> Result<()> {
 fn crash(
     regions: &mut Proxied,
     shared: &SharedDir,
-    (region, victims): (&str, &[String]),
+    region: &str,
+    victims: &[String],
     name: &str,
     random: &mut Random,
 ) -> Result<()> {

@@ -4,10 +4,10 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
 
 use super::super::stream::read_window;
 use super::super::syscall;
@@ -57,7 +57,7 @@ fn stat_continuously(point: &Path, names: &[Mutex<Option<String>>], done: &Atomi
     while !done.load(Ordering::Relaxed) {
         wait::check_interrupt()?;
         for name in names {
-            let name = wait::lock(name).clone();
+            let name = name.lock().clone();
             if let Some(name) = name {
                 fs::metadata(point.join(name))?;
             }
@@ -91,7 +91,7 @@ impl Pair<'_> {
                     expected.clear();
                     kept = None;
                     syscall::close(File::create_new(self.writes.join(&name))?)?;
-                    *wait::lock(self.name) = Some(name.clone());
+                    *self.name.lock() = Some(name.clone());
                     "made"
                 }
                 1 => {
