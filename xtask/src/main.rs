@@ -10,6 +10,7 @@ mod extra_mount;
 mod fixture;
 mod fuzz;
 mod javascript;
+mod licences;
 mod metrics;
 mod mounts;
 mod random;
@@ -43,7 +44,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Check formatting, clippy, tidy and docs without changing files.
+    /// Check formatting, clippy, tidy, licences and docs without changing files.
     Verify,
     /// Format the code and apply clippy's fixes.
     Fix,

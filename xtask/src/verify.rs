@@ -6,14 +6,19 @@ use std::time::Instant;
 use anyhow::Result;
 
 use crate::cargo::{self, BUILD_LIMIT};
-use crate::{javascript, shell, tidy};
+use crate::{javascript, licences, shell, tidy};
 
 pub(crate) fn verify(root: &Path) -> Result<()> {
     let start = Instant::now();
     tidy::run(root)?;
     cargo::run(root, &["fmt", "--all", "--check"])?;
+    licences::notices(root)?;
     javascript::check(root)?;
     cargo::run(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
+    cargo::run(
+        root,
+        &["clippy", "--package=mooseng-client", "--no-default-features", "--", "-D", "warnings"],
+    )?;
     fuzz_targets(root)?;
     let mut doc =
         cargo::command(root, &["doc", "--workspace", "--no-deps", "--document-private-items", "--quiet"]);

@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, Result};
 
 use super::units;
-use crate::shell;
+use crate::{licences, shell};
 
 const DAEMONS: [&str; 3] = ["mooseng-master", "mooseng-chunkserver", "mooseng-mount"];
 const COMPLETIONS: [(&str, &str); 3] = [
@@ -30,10 +30,8 @@ const COPIED: [(&str, &str); 7] = [
 pub(super) fn stage(root: &Path, binary: &Path, stage: &Path, prefix: &str) -> Result<()> {
     let mooseng = stage.join("bin/mooseng");
     copy(binary, &mooseng)?;
-    if shell::has_program("strip") {
-        // Function names stay, for backtraces and profiles.
-        shell::stdout(Command::new("strip").arg("--strip-debug").arg(&mooseng))?;
-    }
+    shell::stdout(Command::new("strip").arg(&mooseng)).context("strip the binary, which needs binutils")?;
+    stage_notices(root, &stage.join("share/doc/mooseng"))?;
     DAEMONS.iter().try_for_each(|name| link("mooseng", &stage.join("bin").join(name)))?;
     COPIED.iter().try_for_each(|(from, to)| copy(&root.join(from), &stage.join(to)))?;
     for (name, path) in COMPLETIONS {
@@ -46,6 +44,20 @@ pub(super) fn stage(root: &Path, binary: &Path, stage: &Path, prefix: &str) -> R
     shell::stdout(Command::new(&mooseng).arg("man").arg(&man))?;
     shell::stdout(Command::new("gzip").arg("-9nr").arg(&man))?;
     units::stage(root, stage, prefix)
+}
+
+fn stage_notices(root: &Path, directory: &Path) -> Result<()> {
+    write(&directory.join("THIRD-PARTY-NOTICES"), &licences::notices(root)?)?;
+    let sysroot = shell::stdout(Command::new("rustc").arg("--print=sysroot"))?;
+    let library = Path::new(sysroot.trim()).join("share/doc/rust/COPYRIGHT-library.html");
+    if !library.exists() {
+        eprintln!(
+            "xtask: the standard library's notices are left out, because {} is missing",
+            library.display()
+        );
+        return Ok(());
+    }
+    copy(&library, &directory.join("THIRD-PARTY-NOTICES-rust.html"))
 }
 
 /// Copies a file, or a directory with its contents.

@@ -56,7 +56,10 @@ fn use_packages(machine: &Machine) -> Result<()> {
 fn check_files(machine: &Machine, prefix: &str) -> Result<()> {
     for name in ["mooseng-master", "mooseng-chunkserver", "mooseng-mount", "mount.mooseng", "umount.mooseng"]
     {
-        machine.expect(&format!("{name} --version | cut -d' ' -f1"), name)?;
+        machine.expect(
+            &format!("{name} --version | grep '(commit .*, format version [0-9]*)' | cut -d' ' -f1"),
+            name,
+        )?;
         machine.expect(&format!("readlink -f $(command -v {name})"), &format!("{prefix}/bin/mooseng"))?;
         machine.run(&format!("zgrep -q OPTIONS {prefix}/share/man/man8/{name}.8.gz"))?;
     }
@@ -65,6 +68,9 @@ fn check_files(machine: &Machine, prefix: &str) -> Result<()> {
          zgrep -q config man/man1/mooseng-mount.1.gz
          test -s man/man1/mooseng.1.gz -a -s man/man1/mooseng-cluster-init.1.gz -a -s man/man1/mooseng-web.1.gz
          test -s zsh/*/_mooseng -a -s fish/vendor_completions.d/mooseng.fish
+         grep -q '^subtle .*BSD-3-Clause' doc/mooseng/THIRD-PARTY-NOTICES
+         grep -q 'Redistributions in binary form' doc/mooseng/THIRD-PARTY-NOTICES
+         nm ../bin/mooseng 2>&1 | grep -q 'no symbols'
          test -s doc/mooseng/examples/mooseng-master.toml
          test -s mooseng/prometheus/alerts.yml -a -s mooseng/grafana/mooseng.json
          bash -c '. bash-completion/completions/mooseng; COMP_WORDS=(mooseng umo); COMP_CWORD=1
