@@ -1,8 +1,10 @@
 //! Data directories that earlier releases wrote, in `xtask/fixtures`: how they are written and unpacked.
 //!
-//! A fixture holds a cluster of three masters and three chunkservers, and a listing of its files as that release showed them. The
+//! A fixture holds a cluster of three masters, and a listing of its files as that release showed them. The
 //! files below `stored` precede an orderly stop. Those below `logged` precede a `kill -9` of all daemons, so they exist only in
 //! the Raft logs and in dirty chunk copies. One master is killed earlier, and lacks the end of the log.
+
+pub(crate) mod regions;
 
 use std::fmt::Write as _;
 use std::fs::{self, File, Permissions};
@@ -48,7 +50,25 @@ pub(crate) fn unpack(root: &Path, commit: &str, directory: &Path) -> Result<Stri
 /// Writes the fixture of a release with that release's binary.
 pub(crate) fn write(root: &Path, commit: &str) -> Result<()> {
     let directory = tempfile::Builder::new().prefix("mooseng-fixture-").tempdir()?;
-    let options = options(&release::binary(root, commit)?, directory.path());
+    let binary = release::binary(root, commit)?;
+    if commit == release::LATEST {
+        regions::write(&binary, directory.path())?;
+    } else {
+        write_site(commit, &binary, directory.path())?;
+    }
+    let mut tar = Command::new("tar");
+    tar.args(["--sparse", "--sort=name", "--exclude=data/log", "--exclude=data/run"]);
+    // This file names the boot of this machine. Without it, a fixture opens everywhere as it would after a power cut.
+    tar.args(["--exclude=disk/mount", "-czf"]);
+    let listings =
+        [LISTING, regions::MIRROR_LISTING].into_iter().filter(|it| directory.path().join(it).exists());
+    shell::stdout(tar.arg(archive(root, commit)).args(listings).arg("data").current_dir(directory.path()))?;
+    println!("wrote {}", archive(root, commit).display());
+    Ok(())
+}
+
+fn write_site(commit: &str, binary: &Path, directory: &Path) -> Result<()> {
+    let options = options(binary, directory);
     let mut cluster = Cluster::start(&options)?;
     populate(&options.mount.join("stored"))?;
     if commit != release::FIRST {
@@ -61,21 +81,20 @@ pub(crate) fn write(root: &Path, commit: &str) -> Result<()> {
     cluster.kill(status.follower(0).context("there is no follower")?)?;
     populate(&options.mount.join("logged/by-two"))?;
     if commit != release::FIRST {
-        add_trashed_file(&cluster)?;
+        add_trashed_file(&cluster, &options.mount)?;
     }
+    crash(&mut cluster, &options.mount, directory)
+}
+
+/// Writes the listing of `mount` into `directory`, and kills all daemons.
+fn crash(cluster: &mut Cluster, mount: &Path, directory: &Path) -> Result<()> {
     // It stays open, so its write lease is held when the daemons die.
-    let mut open = File::create(options.mount.join("logged/open"))?;
+    let mut open = File::create(mount.join("logged/open"))?;
     open.write_all(&pattern(100_000, 0))?;
     open.sync_all()?;
-    File::open(options.mount.join("logged"))?.sync_all()?;
-    fs::write(directory.path().join(LISTING), listing(&options.mount)?)?;
+    File::open(mount.join("logged"))?.sync_all()?;
+    fs::write(directory.join(LISTING), listing(mount)?)?;
     cluster.kill_all();
-    let mut tar = Command::new("tar");
-    tar.args(["--sparse", "--sort=name", "--exclude=data/log", "--exclude=data/run"]);
-    // This file names the boot of this machine. Without it, a fixture opens everywhere as it would after a power cut.
-    tar.args(["--exclude=disk/mount", "-czf"]);
-    shell::stdout(tar.arg(archive(root, commit)).args([LISTING, "data"]).current_dir(directory.path()))?;
-    println!("wrote {}", archive(root, commit).display());
     Ok(())
 }
 
@@ -132,13 +151,13 @@ fn add_coded_file(cluster: &Cluster) -> Result<()> {
 }
 
 /// Must follow the restart: release 7debab5 purges the trash while its chunkservers are down.
-fn add_trashed_file(cluster: &Cluster) -> Result<()> {
-    let trashed = cluster.mount_point().join(TRASHED);
+fn add_trashed_file(cluster: &Cluster, mount: &Path) -> Result<()> {
+    let trashed = mount.join(TRASHED);
     shell::stdout(&mut cluster.mooseng(&["class", "change", "default", "--trash-retention", "36500d"]))?;
     fs::write(&trashed, pattern(70_000, 4))?;
     File::open(&trashed)?.sync_all()?;
     fs::remove_file(&trashed)?;
-    Ok(File::open(cluster.mount_point())?.sync_all()?)
+    Ok(File::open(mount)?.sync_all()?)
 }
 
 /// One line for each object below `top`, with its attributes, its extended attributes and a hash of its content.

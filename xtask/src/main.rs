@@ -1,6 +1,7 @@
 //! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench`, `fuzz` and `dist`.
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
 
+mod api;
 mod bench;
 mod cargo;
 mod chunks;

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use self::summary::Summary;
 use crate::suite::tools::{FSX, FUSERMOUNT, PJDFSTEST, PROGRAMS, Program};
 use crate::suite::{self, Outcome, SUITES, Suite, Usage};
-use crate::{cargo, shell, skip, stall};
+use crate::{api, cargo, shell, skip, stall};
 
 const UNIT_LIMIT: Duration = Duration::from_secs(45 * 60);
 /// Set to 1 for the crates' tests with `--full`.
@@ -41,13 +41,13 @@ const SINGLE_LANE: [&[Usage]; 1] = [&[Usage::Busy, Usage::Idle]];
 
 #[derive(Args, Debug, Default)]
 pub(crate) struct TestArgs {
-    /// Add long soaks, more seeds and rounds, every variant, regions_packets, and rolling_upgrade, which builds earlier releases.
+    /// Add long soaks, more seeds and rounds, every variant, regions_packets, and api and rolling_upgrade, which build earlier releases.
     #[arg(long)]
     full: bool,
     /// Accepted for compatibility; the default run uses the small loads.
     #[arg(long = "quick", hide = true)]
     _quick: bool,
-    /// Run only this suite (may be repeated): unit, doc, histories, explore (only when named), smoke, kill_all, …
+    /// Run only this suite (may be repeated): unit, doc, api, histories, explore (only when named), smoke, kill_all, …
     #[arg(long, value_name = "NAME")]
     only: Vec<String>,
     /// Number of rounds in the suites that repeat a fault or a workload.
@@ -75,10 +75,10 @@ impl TestArgs {
     fn selection(&self) -> Result<BTreeSet<&'static str>> {
         let names = || ["unit", "doc"].into_iter().chain(SUITES.iter().map(|suite| suite.name));
         if self.only.is_empty() {
-            let names = names().chain(self.full.then_some("histories"));
+            let names = names().chain(["api", "histories"].into_iter().filter(|_| self.full));
             return Ok(names.filter(|name| self.full || !FULL_ONLY.contains(name)).collect());
         }
-        let known: Vec<&str> = names().chain(["explore", "histories"]).collect();
+        let known: Vec<&str> = names().chain(["api", "explore", "histories"]).collect();
         let find = |name: &String| match known.iter().find(|known| **known == suite::current_name(name)) {
             Some(known) => Ok(*known),
             None => bail!("unknown suite {name}; known suites: {}", known.join(", ")),
@@ -115,6 +115,9 @@ pub(crate) fn run(root: &Path, args: &TestArgs) -> Result<()> {
     }
     if selection.contains("doc") {
         summary.record("doc", || cargo_test(root, &["test", "--workspace", "--doc", "--quiet"], args));
+    }
+    if selection.contains("api") {
+        summary.record("api", || api::check(root).map(|()| Outcome::Passed));
     }
     if selection.contains("explore") {
         summary.record("explore", || explore(root));
@@ -253,8 +256,8 @@ mod tests {
     fn full_run_includes_default_run() {
         let (default, full) = (selection(&["--quick"]).unwrap(), selection(&["--full"]).unwrap());
         let added: Vec<_> = full.difference(&default).copied().collect();
-        assert_eq!(added, [&["histories"][..], &FULL_ONLY].concat());
-        assert_eq!(full.len(), SUITES.len() + 3);
+        assert_eq!(added, [&["api", "histories"][..], &FULL_ONLY].concat());
+        assert_eq!(full.len(), SUITES.len() + 4);
     }
 
     #[test]

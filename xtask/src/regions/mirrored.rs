@@ -38,10 +38,15 @@ pub(crate) struct Mirrored {
 }
 
 impl Mirrored {
+    /// Refers to an existing cell.
+    pub(crate) fn at(regions: &dyn Stretched, name: &str) -> Result<Self> {
+        let mounts = regions.mount_point(HOME).parent().context("a mount has a parent")?.to_owned();
+        Ok(Self { path: format!("/{name}"), mounts })
+    }
+
     /// Creates a cell in [`HOME`], as yet without a mirror.
     pub(crate) fn create(regions: &dyn Stretched, name: &str) -> Result<Self> {
-        let mounts = regions.mount_point(HOME).parent().context("a mount has a parent")?.to_owned();
-        let cell = Self { path: format!("/{name}"), mounts };
+        let cell = Self::at(regions, name)?;
         regions.run(HOME, &["cell", "create", &cell.path, "--region", HOME])?;
         Ok(cell)
     }

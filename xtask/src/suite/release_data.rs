@@ -1,5 +1,7 @@
 //! Checks that the data of every earlier release opens intact, accepts changes, and upgrades to the current format
-//! format version ([`crate::fixture`]).
+//! version ([`crate::fixture`]).
+
+mod regions;
 
 use std::fs;
 use std::path::Path;
@@ -24,12 +26,19 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     {
         shell::stdout(Command::new("ip").args(["link", "set", "lo", "up"]))?;
     }
-    for (number, commit) in (0..).zip(release::ALL) {
+    let is_selected = context.step_filter(&release::ALL)?;
+    for (number, commit) in (0..).zip(release::ALL).filter(|(_, commit)| is_selected(commit)) {
         let data = context.options_for(number).data;
         let directory = data.parent().context("a data directory has a parent")?;
         let listing = fixture::unpack(&context.root, commit, directory)?;
-        let mut cluster = Cluster::start(&fixture::options(&context.binary, directory))?;
-        let checked = check(&mut cluster, commit, &listing);
+        let (checked, mut cluster) = if commit == release::LATEST {
+            let mut proxied = fixture::regions::start(&context.binary, directory)?;
+            (regions::check(&mut proxied, directory, &listing), proxied.cluster)
+        } else {
+            let options = fixture::options(&context.binary, directory);
+            let mut cluster = Cluster::start(&options)?;
+            (check(&mut cluster, &options.mount, commit, &listing), cluster)
+        };
         checked.with_context(|| format!("data of {commit}\n{}", cluster.log_tails()))?;
         cluster.stop()?;
         println!("release_data: all {} objects of {commit} are intact", listing.lines().count());
@@ -37,9 +46,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-fn check(cluster: &mut Cluster, commit: &str, listing: &str) -> Result<()> {
-    let mount = cluster.mount_point().to_owned();
-    expect_listing(&mount, listing)?;
+fn check(cluster: &mut Cluster, mount: &Path, commit: &str, listing: &str) -> Result<()> {
+    expect_listing(mount, listing)?;
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     if commit != release::FIRST {
         let path = mount.join(fixture::TRASHED);
@@ -61,15 +69,15 @@ fn check(cluster: &mut Cluster, commit: &str, listing: &str) -> Result<()> {
     }
     // The masters compare their hashes every 64 entries, and one that differs stops.
     for number in 0..200 {
-        rustix::fs::setxattr(&mount, "user.count", &[number], rustix::fs::XattrFlags::empty())?;
+        rustix::fs::setxattr(mount, "user.count", &[number], rustix::fs::XattrFlags::empty())?;
     }
     wait::until(LIMIT, "all chunks to be healthy", || {
         Ok(Chunks::query(cluster).is_ok_and(|chunks| chunks.is_at_goal()))
     })?;
-    let changed = fixture::listing(&mount)?;
+    let changed = fixture::listing(mount)?;
     cluster.stop()?;
     cluster.launch()?;
-    expect_listing(&mount, &changed)?;
+    expect_listing(mount, &changed)?;
     status::wait_in_sync(LIMIT, || cluster.mooseng(&[]))?;
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     let mut find = Command::new("find");

@@ -25,14 +25,14 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     for (number, commit) in (0..).zip(release::ROLLING).filter(|(_, commit)| is_selected(commit)) {
         let binary = release::binary(&context.root, commit)?;
         let mut cluster = Cluster::start(&Options { binary, ..context.options_for(number) })?;
-        let upgraded = upgrade_all(context, &mut cluster, commit);
+        let upgraded = upgrade_all(context, &mut cluster);
         upgraded.with_context(|| format!("from {commit}\n{}", cluster.log_tails()))?;
         cluster.stop()?;
     }
     Ok(Outcome::Passed)
 }
 
-fn upgrade_all(context: &Context, cluster: &mut Cluster, commit: &str) -> Result<()> {
+fn upgrade_all(context: &Context, cluster: &mut Cluster) -> Result<()> {
     let mut second = ExtraMount::start(cluster, SECOND_MOUNT, "")?;
     let points = [cluster.mount_point().to_owned(), second.point().to_owned()];
     fixture::populate(&points[0].join("before"))?;
@@ -72,7 +72,7 @@ fn upgrade_all(context: &Context, cluster: &mut Cluster, commit: &str) -> Result
     }
     for (name, pid) in cluster.pids() {
         let program = std::fs::read_link(format!("/proc/{pid}/exe"))?;
-        ensure!(!program.to_string_lossy().contains(commit), "{name} still runs the old release");
+        ensure!(program == context.binary.canonicalize()?, "{name} still runs the old release");
     }
     release_data::raise_level(cluster)?;
     serve(&mut load)?;

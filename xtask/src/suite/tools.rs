@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 
 use crate::{cargo, shell};
 
-const INSTALL_LIMIT: Duration = Duration::from_secs(15 * 60);
+const INSTALL_LIMIT: Duration = Duration::from_secs(30 * 60);
 
 /// A program from a system package.
 #[derive(Debug)]
@@ -63,7 +63,12 @@ pub(crate) const PROGRAMS: [Program; 20] = [
         required_by: &["applications", "acl"],
         optional_for: &["smoke"],
     },
-    Program { name: "setfacl", package: "acl", required_by: &["acl", "mirrors"], optional_for: &[] },
+    Program {
+        name: "setfacl",
+        package: "acl",
+        required_by: &["acl", "mirrors", "release_data"],
+        optional_for: &[],
+    },
     Program { name: "setfattr", package: "attr", required_by: &["acl"], optional_for: &[] },
     Program {
         name: "setpriv",
@@ -98,7 +103,7 @@ pub(crate) const PROGRAMS: [Program; 20] = [
 pub(crate) const FUSERMOUNT: Program =
     Program { name: "fusermount3", package: "fuse3", required_by: &[], optional_for: &[] };
 
-/// A test tool from crates.io. The crate, its program and the suite that runs it have the same name.
+/// A test tool from crates.io. The crate, its program and any suite that runs it have the same name.
 #[derive(Debug)]
 pub(crate) struct Tool {
     pub(crate) name: &'static str,
@@ -109,6 +114,8 @@ pub(crate) struct Tool {
 
 pub(crate) const FSX: Tool = Tool { name: "fsx", version: "0.3.2", opt_level: "1" };
 pub(crate) const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2", opt_level: "0" };
+pub(crate) const SEMVER_CHECKS: Tool =
+    Tool { name: "cargo-semver-checks", version: "0.51.0", opt_level: "0" };
 
 impl Tool {
     /// Installs the tool into `target/tools` on first use, and returns its path.
