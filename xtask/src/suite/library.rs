@@ -129,7 +129,7 @@ fn locks(script: &Script, cluster: &Cluster) -> Result<()> {
 
     let file = script.open("/locked")?;
     script.on_file::<()>(file, json!("lock"))?;
-    cluster.admin(&["lock", "break", "/locked", "--yes"])?;
+    cluster.admin(&["lock", "break", &cluster.mount_point().join("locked").to_string_lossy(), "--yes"])?;
     eventually("the holder to be fenced", || script.refuses(json!({"file": [file, "metadata"]}), Errno::IO))?;
     script.refuses(json!({"path": ["/kept", "remove_file"]}), Errno::IO)?;
     script.refuses(json!({"file": [file, "close"]}), Errno::IO)?;
