@@ -281,7 +281,10 @@ impl Chunk {
         let synced = data.sync_data().and_then(|()| self.disk.sync_names(self.id()));
         let synced = synced.map_err(|source| self.disk_failure(source));
         let mut state = self.lock();
-        if let (Ok(()), Some(copy)) = (&synced, state.open.as_mut()) {
+        // A copy that was replaced or reopened meanwhile counts its changes from zero.
+        if let (Ok(()), Some(copy)) = (&synced, state.open.as_mut())
+            && Arc::ptr_eq(&copy.data, &data)
+        {
             copy.synced = copy.synced.max(covered);
         }
         self.handle_error(&mut state, synced)
