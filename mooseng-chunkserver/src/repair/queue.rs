@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use mooseng_types::ReplicaId;
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{ReplicaId, invariant};
 
 /// Maximum number of queued fetches per disk. The leader of each cell may have 1,024 outstanding.
 const WAITING_MAX: usize = 16_384;
@@ -76,6 +77,7 @@ impl<O> FetchQueue<O> {
         }
         queue.push_back(replica);
         self.waiting.insert(replica, command);
+        self.debug_validate();
         Ok(())
     }
 
@@ -92,6 +94,7 @@ impl<O> FetchQueue<O> {
                 lane.running += 1;
                 self.running.insert(replica);
                 self.next_disk = (disk + 1) % disks;
+                self.debug_validate();
                 return Some((disk, replica, command));
             }
         }
@@ -125,6 +128,7 @@ impl<O> FetchQueue<O> {
             !is_taken
         });
         self.running.extend(batch.iter().map(|(replica, _)| *replica));
+        self.debug_validate();
         batch
     }
 
@@ -172,6 +176,26 @@ impl<O> FetchQueue<O> {
     }
 }
 
+impl<O> Validate for FetchQueue<O> {
+    fn validate(&self) -> Result<(), Violation> {
+        let listed: usize = self.lanes.iter().map(|lane| lane.waiting.len() + lane.awaited.len()).sum();
+        invariant!(
+            listed == self.waiting.len(),
+            "the lanes list {listed} of {} commands",
+            self.waiting.len()
+        );
+        invariant!(
+            self.lanes.iter().all(|lane| lane.waiting.len() <= WAITING_MAX),
+            "a lane exceeds its bound"
+        );
+        invariant!(
+            !self.running.iter().any(|it| self.waiting.contains_key(it)),
+            "a copy would be fetched twice at once"
+        );
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use mooseng_types::ChunkId;
@@ -181,6 +205,16 @@ mod tests {
 
     fn replica(chunk: u64) -> ReplicaId {
         ReplicaId::full_copy(ChunkId::from_raw(chunk))
+    }
+
+    #[test]
+    fn repeated_and_stranded_commands_are_detected() {
+        let mut queue = FetchQueue::new(1);
+        queue.push(0, replica(1), (), false).unwrap();
+        queue.running.insert(replica(1));
+        assert!(queue.validate().unwrap_err().0.contains("twice"));
+        queue.lanes[0].waiting.clear();
+        assert!(queue.validate().unwrap_err().0.contains("0 of 1"));
     }
 
     #[test]

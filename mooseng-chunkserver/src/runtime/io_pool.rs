@@ -159,6 +159,7 @@ impl Shared {
         if queue.stopping {
             return Err(QueueError);
         }
+        debug_assert!(queue.waiting < QUEUE_MAX, "the submitter has checked the bound");
         queue.waiting += 1;
         match replica {
             None => queue.ready.push_back(Ready::Any(job)),

@@ -440,6 +440,7 @@ impl Outbox {
 
 impl State {
     fn end(&mut self, request: InFlight) {
+        debug_assert!(self.in_flight > 0, "a request gets exactly one reply");
         self.in_flight = self.in_flight.saturating_sub(1);
         self.reads_in_flight = self.reads_in_flight.saturating_sub(usize::from(is_read(request)));
     }

@@ -16,6 +16,7 @@ pub(super) mod read;
 mod reconcile;
 mod running_checksums;
 pub(super) mod staging;
+mod validate;
 pub(super) mod verify;
 mod write;
 
@@ -85,6 +86,13 @@ pub(super) struct State {
     record_remains: bool,
     /// Boxed, because most copies are closed. A packed copy is never open.
     pub(super) open: Option<Box<OpenCopy>>,
+}
+
+impl State {
+    fn to_published(&self) -> u64 {
+        let doubt = if self.in_doubt { IN_DOUBT } else { 0 };
+        PRESENT | doubt | u64::from(self.version.raw())
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -314,7 +322,9 @@ impl Chunk {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        let state = self.state.lock();
+        debug_assert_eq!(self.validate(&state), Ok(()), "{}", self.id);
+        state
     }
 
     /// Takes the lock if it is free.
@@ -370,8 +380,7 @@ impl Chunk {
     }
 
     pub(super) fn publish(&self, state: &State) {
-        let doubt = if state.in_doubt { IN_DOUBT } else { 0 };
-        self.published.store(PRESENT | doubt | u64::from(state.version.raw()), Ordering::Release);
+        self.published.store(state.to_published(), Ordering::Release);
     }
 
     pub(super) fn unpublish(&self) {

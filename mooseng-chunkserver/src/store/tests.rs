@@ -8,6 +8,7 @@ mod fetch;
 mod hotplug;
 mod in_doubt;
 mod index;
+mod invariants;
 mod io;
 mod killed;
 mod leases;

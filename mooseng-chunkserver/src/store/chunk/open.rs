@@ -250,6 +250,7 @@ impl Chunk {
     /// Prepares the copy for a change under the lease of `version`: the on-disk header is dirty and has that version
     /// before any data changes.
     pub(super) fn make_dirty(&self, state: &mut State, version: ChunkVersion) -> Result<(), StoreError> {
+        debug_assert_eq!(state.readers, 0, "a copy does not change while it is read");
         self.begin_change(state);
         let adopted = state.version != version;
         let flags = HeaderFlags { version, interrupted: false, in_doubt: state.in_doubt };

@@ -5,7 +5,8 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use mooseng_env::DiskFile;
-use mooseng_types::{ChunkId, ChunkVersion};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{ChunkId, ChunkVersion, invariant};
 
 use super::Totals;
 use super::format::{Bitmap, Entry, Name, RECORDS_OFFSET};
@@ -13,6 +14,8 @@ use crate::store::sorted::{Keyed, SortedSet};
 
 /// The most containers of one disk that are kept open for later reads.
 const OPEN_FILES_MAX: usize = 32;
+/// Debug builds validate a table with up to this many records after each change.
+const VALIDATED_MAX: usize = 64;
 
 /// An [`Entry`] and the number of its container, without padding between them.
 #[derive(Clone, Copy, Debug)]
@@ -130,6 +133,7 @@ impl Table {
 
     /// Forgets a container without live records, and returns its file if it is open.
     pub(super) fn remove_container(&mut self, number: u32) -> Option<Arc<dyn DiskFile>> {
+        debug_assert!(self.entries_in(number).is_empty(), "a container with live records is removed");
         self.containers.remove(&number);
         self.take_file(number)
     }
@@ -155,6 +159,7 @@ impl Table {
                 container.chunks.push(chunk);
             }
         }
+        self.validate_if_small();
         replaced
     }
 
@@ -164,7 +169,14 @@ impl Table {
         let container = self.containers.get_mut(&place.container)?;
         container.live_bytes -= place.entry().footprint();
         container.deleted.insert(place.slot);
+        self.validate_if_small();
         Some(place.container)
+    }
+
+    fn validate_if_small(&self) {
+        if self.places.len() <= VALIDATED_MAX {
+            self.debug_validate();
+        }
     }
 
     pub(super) fn totals(&self) -> Totals {
@@ -200,5 +212,35 @@ impl Table {
     pub(super) fn close(&mut self) {
         self.closed = true;
         self.files.clear();
+    }
+}
+
+impl Validate for Table {
+    fn validate(&self) -> Result<(), Violation> {
+        let mut live_bytes = BTreeMap::<u32, u64>::new();
+        for place in self.places.after(None) {
+            invariant!(self.containers.contains_key(&place.container), "{} has no container", place.chunk);
+            *live_bytes.entry(place.container).or_default() += place.entry().footprint();
+        }
+        // A container is deleted when its count reaches zero.
+        for (number, container) in &self.containers {
+            let counted = live_bytes.get(number).copied().unwrap_or(0);
+            invariant!(container.live_bytes == counted, "container {number} miscounts its records");
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uncounted_record_is_detected() {
+        let (mut table, chunk, version) = (Table::default(), ChunkId::from_raw(1), ChunkVersion::from_raw(1));
+        table.places.insert(Place { chunk, container: 1, version, length: 9, offset: 0, slot: 0 });
+        assert!(table.validate().unwrap_err().0.contains("no container"));
+        table.add_container(Name { number: 1, salt: 0 }, 0, Bitmap::default());
+        assert!(table.validate().unwrap_err().0.contains("miscounts"));
     }
 }
