@@ -21,5 +21,6 @@ mod pipeline;
 pub(crate) mod program;
 mod round_trip;
 pub(crate) mod server;
+mod trace;
 mod watchdog;
 pub(crate) mod write_chain;

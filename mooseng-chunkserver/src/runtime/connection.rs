@@ -18,6 +18,7 @@ use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{AcceptError, FrameReader, FrameStream, Socket, greet};
 use mooseng_types::{ChunkCause, FsError};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::copy_events::CopyEvents;
@@ -33,6 +34,7 @@ use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::peer_probes::{self, PeerProbes};
 use crate::runtime::pending_reply::{DiskReplies, PendingReply, check_responsive};
 use crate::runtime::round_trip::RoundTrip;
+use crate::runtime::trace::{Awaited, Trace, WarningLimit};
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
 use crate::service::admin::{self, Admin, AdminReply};
@@ -71,6 +73,7 @@ pub(crate) struct Service {
     /// RPC metrics.
     pub(crate) rpc_metrics: Arc<RpcMetrics>,
     pub(crate) counters: Counters,
+    pub(crate) slow_warnings: Arc<Mutex<WarningLimit>>,
     /// Administrators' requests, on their way to the event log.
     pub(crate) audit: AuditLog,
     /// Client request latency.
@@ -127,12 +130,15 @@ pub(crate) fn serve(
     }
     let tokens = Tokens::new(token_key.clone());
     let is_local = is_local(&socket);
+    let trace =
+        Trace::new(reader.peer().to_owned(), Arc::clone(&service.clock), Arc::clone(&service.slow_warnings));
     let mut connection = Connection {
         service: Arc::clone(service),
         outbox: Arc::clone(&outbox),
         principal,
         is_local,
         tokens,
+        trace,
         socket,
         accepted: Cell::new(0),
     };
@@ -176,6 +182,7 @@ struct Connection {
     /// Whether the peer is on this machine.
     is_local: bool,
     tokens: Tokens,
+    trace: Trace,
     socket: Arc<Socket>,
     /// How many connections the server had accepted when this one was last seen to be open.
     accepted: Cell<u64>,
@@ -185,6 +192,7 @@ impl Connection {
     fn run(&mut self, reader: &mut FrameReader) -> Result<(), TransportError> {
         loop {
             let frame = reader.receive()?;
+            let _span = self.trace.begin(frame.header).entered();
             let request = self.outbox.begin_request(frame.header);
             if self.outbox.is_retired() {
                 // The client repeats the request on a new connection. A write that ran here too could overtake a later one.
@@ -280,6 +288,20 @@ impl Connection {
             Ok((request, Work::Change(change), next)) => (request, change, next),
             Err(error) => return Ok(Err(error)),
         };
+        self.change(in_flight, frame, reader, &request, change, next)
+    }
+
+    /// Receives the payload of a change, queues the change for its disk, and forwards it to the `next` server.
+    fn change(
+        &self,
+        in_flight: InFlight,
+        frame: &Frame,
+        reader: &mut FrameReader,
+        request: &Request,
+        change: Change,
+        next: Option<pb::ServerAddress>,
+    ) -> Result<Result<(), CallError>, TransportError> {
+        let store = &self.service.store;
         let (disk, id) = change.queue(store);
         let Some(pool) = self.service.pools.get(disk) else { return Ok(Err(stopping())) };
         if let Err(error) = check_responsive(&store.disks()[disk]) {
@@ -296,10 +318,14 @@ impl Connection {
         if self.is_replaced() {
             return Err(TransportError::Closed { peer: reader.peer().to_owned() });
         }
-        let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, &request, next.is_some());
+        let completion = PendingReply::new(Arc::clone(&self.outbox), in_flight, request, next.is_some());
         let (service, number) = (Arc::clone(&self.service), self.service.replies[disk].add(&completion));
-        let bytes = payload.clone();
-        let job = move || service.replies[disk].finish(number, execute(&service, &change, bytes.as_deref()));
+        let (bytes, wait) = (payload.clone(), self.trace.wait());
+        let job = move || {
+            let awaited = Awaited::Disk(service.store.disks()[disk].root());
+            let done = wait.run(awaited, || execute(&service, &change, bytes.as_deref()));
+            service.replies[disk].finish(number, done);
+        };
         // Queue the local write first so that it overlaps with forwarding.
         if pool.submit(Some(id), job).is_err() {
             self.service.replies[disk].finish(number, Err(stopping()));
@@ -309,9 +335,11 @@ impl Connection {
         if let Some(next) = next {
             let slices = payload.as_deref().map(|bytes| [IoSlice::new(bytes)]);
             let slices = slices.as_ref().map_or(&[][..], |slices| slices);
-            self.service
-                .chain
-                .forward(&next, &request, slices, move |done| completion.finish_downstream(done));
+            let (wait, awaited) = (self.trace.wait(), Awaited::NextServer(next.server));
+            self.service.chain.forward(&next, request, slices, move |done| {
+                wait.end(awaited);
+                completion.finish_downstream(done);
+            });
         }
         Ok(Ok(()))
     }
@@ -324,7 +352,8 @@ impl Connection {
     }
 
     fn copy(&mut self, in_flight: InFlight, frame: &Frame) -> Result<(), CallError> {
-        let reply = copier::copy(&self.service, &mut self.tokens, admin::decode(&frame.body)?)?;
+        let (request, wait) = (admin::decode(&frame.body)?, self.trace.wait());
+        let reply = wait.run(Awaited::Copy, || copier::copy(&self.service, &mut self.tokens, request))?;
         self.outbox.reply(in_flight, Reply::Copy(reply));
         Ok(())
     }
@@ -365,13 +394,15 @@ impl Connection {
         self.run_on_disk(disk, job)
     }
 
-    /// Runs an admin job on a disk's threads, or inline if it accesses no disk.
+    /// Runs a job on a disk's threads, or inline if it accesses no disk.
     fn run_on_disk(&self, disk: Option<usize>, job: impl FnOnce() + Send + 'static) -> Result<(), CallError> {
         match disk {
             None => job(),
             Some(disk) => {
                 let pool = self.service.pools.get(disk).ok_or_else(stopping)?;
-                pool.submit(None, job).map_err(|_| stopping())?;
+                let (disk, wait) = (Arc::clone(&self.service.store.disks()[disk]), self.trace.wait());
+                pool.submit(None, move || wait.run(Awaited::Disk(disk.root()), job))
+                    .map_err(|_| stopping())?;
             }
         }
         Ok(())
@@ -389,22 +420,23 @@ impl Connection {
         }
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
         check_responsive(short_circuit.chunk.disk())?;
-        let pool = self.service.pool(&short_circuit.chunk).ok_or_else(stopping)?;
+        let disk = self.service.store.disk_index(&short_circuit.chunk);
         let job = move || match short_circuit.execute(service.clock.monotonic()) {
             Ok(reply) => outbox.reply(in_flight, Reply::ShortCircuit(reply)),
             Err(error) => outbox.refuse(in_flight, &error),
         };
-        pool.submit(None, job).map_err(|_| stopping())
+        self.run_on_disk(Some(disk), job)
     }
 
     fn read(&self, in_flight: InFlight, read: Read) -> Result<(), CallError> {
         let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
         check_responsive(read.chunk.disk())?;
         let pool = self.service.pool(&read.chunk).ok_or_else(stopping)?;
-        let buffers = Arc::clone(&pool.read_buffers);
+        let (buffers, wait) = (Arc::clone(&pool.read_buffers), self.trace.wait());
         let job = move || {
-            let done = read
-                .execute(&service.store, service.clock.monotonic(), &buffers)
+            let execute = || read.execute(&service.store, service.clock.monotonic(), &buffers);
+            let done = wait
+                .run(Awaited::Disk(read.chunk.disk().root()), execute)
                 .and_then(|result| reply_to_read(&outbox, in_flight, result, &buffers));
             if let Err(error) = done {
                 outbox.refuse(in_flight, &error);

@@ -86,8 +86,7 @@ impl ChunkServer {
         let descriptors = claim_descriptors();
 
         let events = Arc::<CopyEvents>::default();
-        let store = open_store(&config, states, &disk, cluster, Arc::clone(&events));
-        let store = Arc::new(store.map_err(StartError::io("open the disks"))?);
+        let store = Arc::new(open_store(&config, states, &disk, cluster, Arc::clone(&events))?);
         store.limit_open_copies(descriptors.open_copies);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let (hello, greeting) = introductions(&config, cluster)?;
@@ -111,6 +110,7 @@ impl ChunkServer {
             greeting,
             rpc_metrics,
             counters: Counters::default(),
+            slow_warnings: Arc::default(),
             audit: Default::default(),
             clients: Arc::default(),
             cluster_clock: ClusterClock::default(),
@@ -272,9 +272,10 @@ fn open_store(
     disk: &Arc<dyn Disk>,
     cluster: ClusterId,
     events: Arc<CopyEvents>,
-) -> std::io::Result<Store> {
+) -> Result<Store, StartError> {
     let disks = config.disks.iter().zip(states).map(|(root, state)| (Arc::clone(disk), root.clone(), state));
     Store::open_as(disks.collect(), cluster, config.reserve_bytes, events)
+        .map_err(StartError::io("open the disks"))
 }
 
 fn start_pools(config: &Config) -> Result<Vec<IoPool>, StartError> {

@@ -108,6 +108,12 @@ fn hung_server_is_named_before_client_timeout() {
 
 #[test]
 fn slow_sync_is_not_reported_as_silent() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    tracing_subscriber::fmt()
+        .with_env_filter("warn")
+        .with_ansi(false)
+        .with_writer(log.reopen().unwrap())
+        .init();
     let (first, next) = (start(vec![]), Next::start());
     let lease = token(7, 1, 1, true);
     let mut client = first.connect();
@@ -115,4 +121,7 @@ fn slow_sync_is_not_reported_as_silent() {
     next.delay_ms.store(5000, Ordering::Relaxed);
     let sync = pb::SyncChunkRequest { token: lease, chunk: 7, version: 1, chain: next.chain(), part: 0 };
     client.call(&sync, &[], crate::support::TIMEOUT).unwrap();
+    let log = std::fs::read_to_string(log.path()).unwrap();
+    // On a busy machine, a warning about the disk may come first and suppress the other.
+    assert!(log.contains("waited_for=next server 2") || log.contains("waited_for=disk"), "{log}");
 }
