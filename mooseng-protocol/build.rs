@@ -24,7 +24,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
     std::fs::write(out.join("methods.rs"), format!("[\n{methods}]"))?;
     // With default bodies, a new method breaks no program that implements a service's trait.
-    tonic_prost_build::configure().bytes(".").generate_default_stubs(true).compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .generate_default_stubs(true)
+        // It was released with these traits, which prost omits for a message with repeated messages.
+        .message_attribute(".mooseng.v1.ReadChunkRequest", "#[derive(Eq, Hash)]")
+        .compile_fds(descriptors)?;
     println!("cargo::rerun-if-changed=proto");
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Deprecated names from earlier releases.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -103,6 +104,10 @@ impl HeartbeatState {
         self.start_round();
     }
 }
+
+// The locks of `parking_lot` lack these traits, which the released types have.
+impl UnwindSafe for HeartbeatState {}
+impl RefUnwindSafe for HeartbeatState {}
 
 #[cfg(test)]
 #[expect(deprecated, reason = "tests the released names")]

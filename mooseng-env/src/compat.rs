@@ -2,6 +2,7 @@
 
 #![expect(deprecated, reason = "defines the deprecated names")]
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use mooseng_types::FormatVersions;
@@ -56,6 +57,20 @@ pub mod stand_in {
 pub mod handover {
     pub use crate::fd_passing::{Mailbox, send};
 }
+
+// The locks of `parking_lot` lack these traits, which the released types have.
+impl UnwindSafe for BufferPool {}
+impl RefUnwindSafe for BufferPool {}
+impl UnwindSafe for crate::MemoryDisk {}
+impl RefUnwindSafe for crate::MemoryDisk {}
+impl<T> UnwindSafe for crate::Standby<T> {}
+impl<T> RefUnwindSafe for crate::Standby<T> {}
+
+// These have them through their fields.
+const _: () = {
+    const fn is_unwind_safe<T: UnwindSafe + RefUnwindSafe>() {}
+    is_unwind_safe::<Buffer>();
+};
 
 #[cfg(test)]
 mod tests {

@@ -2,6 +2,8 @@
 
 #![expect(deprecated, reason = "defines the deprecated names")]
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
+
 use mooseng_types::{ChunkId, FormatVersion, InodeId, ReplicaId, ServerId, TimeNs};
 
 use crate::{CodecError, Command, Layout, LeaseChanges, LeaseConflict, Membership, MetaState, StoreProperty};
@@ -141,6 +143,10 @@ pub mod landmark {
 
 #[doc(hidden)]
 pub use crate::legacy;
+
+// The locks of `parking_lot` lack these traits, which the released types have.
+impl UnwindSafe for crate::MemoryStore {}
+impl RefUnwindSafe for crate::MemoryStore {}
 
 #[cfg(test)]
 mod tests {

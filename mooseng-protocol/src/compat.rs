@@ -4,6 +4,7 @@
 
 use std::fmt::Display;
 use std::net::Ipv4Addr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 
 use bytes::Bytes;
 use mooseng_types::ReplicaId;
@@ -175,6 +176,32 @@ pub mod door {
     pub use super::{Door, Entered, Moved, MovedBytes, Refused, Requests};
     pub use crate::rpc_metrics::{BUCKETS, Outcome, Snapshot};
 }
+
+// The locks of `parking_lot` lack these traits, which the released types have.
+impl UnwindSafe for RejectionCounters {}
+impl RefUnwindSafe for RejectionCounters {}
+impl UnwindSafe for crate::grpc::Gateway {}
+impl RefUnwindSafe for crate::grpc::Gateway {}
+impl UnwindSafe for crate::grpc::Relay {}
+impl RefUnwindSafe for crate::grpc::Relay {}
+impl UnwindSafe for crate::grpc::Client {}
+impl RefUnwindSafe for crate::grpc::Client {}
+impl UnwindSafe for crate::handshake::Endpoint {}
+impl RefUnwindSafe for crate::handshake::Endpoint {}
+impl UnwindSafe for crate::tls::NodeTls {}
+impl RefUnwindSafe for crate::tls::NodeTls {}
+impl UnwindSafe for crate::transport::Socket {}
+impl RefUnwindSafe for crate::transport::Socket {}
+
+// These have them through their fields.
+const _: () = {
+    const fn is_unwind_safe<T: UnwindSafe + RefUnwindSafe>() {}
+    is_unwind_safe::<Caller>();
+    is_unwind_safe::<RpcMetrics>();
+    is_unwind_safe::<crate::handshake::Dial>();
+    is_unwind_safe::<crate::handshake::Verifier<'_>>();
+    is_unwind_safe::<crate::transport::FrameStream>();
+};
 
 #[cfg(test)]
 mod tests {
