@@ -6,6 +6,7 @@ mod admission;
 mod attr_reader;
 mod attr_sender;
 mod attr_writer;
+mod background;
 mod client;
 mod closed_files;
 mod data_sync;

@@ -16,6 +16,7 @@ use super::admission::Admission;
 use super::attr_reader::AttrReader;
 use super::attr_sender::AttrSender;
 use super::attr_writer::AttrWriter;
+use super::background::BackgroundWriter;
 use super::closed_files::ClosedFiles;
 use super::data_sync::DataSync;
 use super::dirs::Directories;
@@ -78,6 +79,7 @@ pub struct Client {
     pub(crate) names: Arc<Names>,
     pub(crate) handles: Arc<Handles>,
     pub(crate) syncer: Arc<Syncer>,
+    pub(super) background: Arc<BackgroundWriter>,
     pub(crate) lock_caches: Arc<LockCaches>,
     /// The caller has asked for extra attributes.
     reports_extra: AtomicBool,
@@ -174,16 +176,9 @@ impl Client {
         let ranges = Ranges::new(&base, &attrs, &executor, &closed_files, &reader, &writer, &attr_writer);
         let names = Names::new(&base, &attrs, &dirs, &attr_sender, &executor, &closed_files);
         let handles = Handles::new(&base, &dirs, &executor, &names);
-        let syncer = Syncer::new(
-            &base,
-            &attrs,
-            &access_times,
-            &attr_sender,
-            &executor,
-            &closed_files,
-            &writer,
-            &handles,
-        );
+        let syncer = Syncer::new(&base, &access_times, &executor, &closed_files, &writer, &handles);
+        let background =
+            BackgroundWriter::new(&base, &attrs, &attr_sender, &executor, &closed_files, &syncer, &handles);
         let lock_caches = LockCaches::new(&base, &attrs, &executor, &closed_files);
         let Base { services, admission, inodes, .. } = base;
         let Services { config, clock, masters, chunks, meta_cache, stale_pages, locks, queues } = services;
@@ -212,6 +207,7 @@ impl Client {
             names,
             handles,
             syncer,
+            background,
             lock_caches,
             reports_extra: AtomicBool::new(false),
             events,
@@ -264,10 +260,10 @@ impl Client {
         self.queues
             .write_recalls
             .start(move |what| executor.upgrade().is_none_or(|it| it.serve_write_recall(what)))?;
-        let syncer = Arc::downgrade(&self.syncer);
+        let background = Arc::downgrade(&self.background);
         self.queues.write_back.start(move |job| {
-            if let Some(syncer) = syncer.upgrade() {
-                syncer.run_job(job);
+            if let Some(background) = background.upgrade() {
+                background.run_job(job);
             }
         })
     }

@@ -135,10 +135,10 @@ pub(crate) fn run(
         client.queues.dirty_files.acknowledge_despite_stalls(masters.op_queue());
         client.handles.release_closed_soon();
         client.admission.follow_export(now);
-        client.syncer.commit_mapped(now);
+        client.background.commit_mapped(now);
         if now.saturating_sub(last_tick) >= TICK {
             last_tick = now;
-            client.syncer.release_idle(now);
+            client.background.release_idle(now);
             let has_stalls = client.inodes.all().iter().any(|inode| inode.lock().file.is_stalled());
             client.queues.relieve(has_stalls);
             client.locks.workers.relieve(has_stalls);

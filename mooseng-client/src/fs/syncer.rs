@@ -1,47 +1,33 @@
-//! Runs background write-back: commits and syncs expired dirty data, and releases idle write leases.
+//! Makes all accepted changes durable: for `syncfs(2)`, and before a switch of the primary.
 
-mod all;
 mod rescue;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use mooseng_env::Clock;
 
 use super::access_times::AccessTimeWriter;
 use super::admission::Admission;
-use super::attr_reader::AttrReader;
-use super::attr_sender::AttrSender;
 use super::closed_files::ClosedFiles;
-use super::executor::{Executor, WaitLimit};
+use super::executor::Executor;
 use super::handles::Handles;
-use super::inode::Inode;
 use super::inode_table::InodeTable;
 use super::services::Base;
 use super::writer::Writer;
-use crate::file::WriteBack;
-use crate::runtime::dirty_files::DirtyFileQueue;
-use crate::runtime::flusher::{Job, Lane, RETRY_PAUSE, WriteBackQueue};
+use crate::Result;
+use crate::runtime::flusher::WriteBackQueue;
 use crate::runtime::master::MasterClient;
-use crate::runtime::workers::Workers;
-use crate::{Result, interrupt};
+use crate::runtime::write_gate::Flushed;
 
-/// A lease that is not used for this long is released.
-pub(super) const IDLE: Duration = Duration::from_secs(5);
-
-/// Saves what no call on a file flushes: expired, idle and fenced data, or everything at once.
+/// Saves everything that the client has accepted, and reports what it has lost.
 #[derive(Debug)]
 pub(crate) struct Syncer {
     clock: Arc<dyn Clock>,
     masters: Arc<MasterClient>,
-    cleaners: Arc<Workers>,
-    dirty_files: Arc<DirtyFileQueue>,
     write_back: Arc<WriteBackQueue>,
     admission: Arc<Admission>,
     inodes: Arc<InodeTable>,
-    attrs: Arc<AttrReader>,
     access_times: Arc<AccessTimeWriter>,
-    attr_sender: Arc<AttrSender>,
     executor: Arc<Executor>,
     closed_files: Arc<ClosedFiles>,
     writer: Arc<Writer>,
@@ -51,9 +37,7 @@ pub(crate) struct Syncer {
 impl Syncer {
     pub(super) fn new(
         base: &Base<'_>,
-        attrs: &Arc<AttrReader>,
         access_times: &Arc<AccessTimeWriter>,
-        attr_sender: &Arc<AttrSender>,
         executor: &Arc<Executor>,
         closed_files: &Arc<ClosedFiles>,
         writer: &Arc<Writer>,
@@ -62,14 +46,10 @@ impl Syncer {
         Arc::new(Self {
             clock: Arc::clone(&base.services.clock),
             masters: Arc::clone(&base.services.masters),
-            cleaners: Arc::clone(&base.services.queues.cleaners),
-            dirty_files: Arc::clone(&base.services.queues.dirty_files),
             write_back: Arc::clone(&base.services.queues.write_back),
             admission: Arc::clone(&base.admission),
             inodes: Arc::clone(&base.inodes),
-            attrs: Arc::clone(attrs),
             access_times: Arc::clone(access_times),
-            attr_sender: Arc::clone(attr_sender),
             executor: Arc::clone(executor),
             closed_files: Arc::clone(closed_files),
             writer: Arc::clone(writer),
@@ -77,105 +57,59 @@ impl Syncer {
         })
     }
 
-    /// Runs a job of a write-back thread.
-    pub(super) fn run_job(&self, job: Job) {
-        let (id, lane) = match job {
-            Job::File(id, lane) => (id, lane),
-            Job::Rescue(rescue) => return self.save_to_lost_and_found(&rescue),
-        };
-        let next = match self.inodes.get(id).map_or(Ok(None), |inode| self.write_due(&inode)) {
-            Ok(dirty_since) => dirty_since.map(|since| (Lane::Healthy, since + self.write_back.start_age)),
-            Err(error) => {
-                let now = self.clock.monotonic();
-                if self.write_back.should_log(now) {
-                    tracing::warn!(inode = %id, %error, "write-back has stalled; the client keeps retrying");
-                }
-                Some((Lane::Stalled, now + RETRY_PAUSE))
-            }
-        };
-        if next.is_none_or(|(lane, _)| lane == Lane::Healthy) {
-            self.closed_files.finish_stalled(id);
-        }
-        self.write_back.done(id, lane, next);
+    /// Implements [`Client::sync_all`](crate::Client::sync_all).
+    pub(crate) fn sync_all(&self) -> Result<()> {
+        // An interrupted call must not consume the error report.
+        self.save_all().and_then(|()| self.report_losses())
     }
 
-    /// Does the write-back that is due for the file. Returns when the remaining data became dirty.
-    fn write_due(&self, inode: &Arc<Inode>) -> Result<Option<Duration>> {
-        self.discard_if_deleted(inode);
-        let now = self.clock.monotonic();
-        let is_idle = now.saturating_sub(inode.lock().last_used) >= IDLE;
-        if self.dirty_files.is_stalled(inode.id) {
-            self.closed_files.retry_stalled(inode)?;
-        } else if is_idle {
-            self.executor.flush_with(inode, false, WaitLimit::Slice)?;
-        }
-        if is_idle {
-            self.executor.release_leases_with(inode, WaitLimit::Slice)?;
-        }
-        let expired = WriteBack::of_expired(&mut inode.lock().file, self.write_back.start_age, now);
-        if let Some(expired) = expired {
-            self.attr_sender.publish_attributes(inode)?;
-            self.executor.run_with(inode, expired, WaitLimit::Slice)?;
-        }
-        let mut core = inode.lock();
-        let since = core.file.dirty_since();
-        core.is_scheduled = since.is_some();
-        Ok(since)
-    }
-
-    /// Commits data recently written through memory mappings.
-    pub(super) fn commit_mapped(self: &Arc<Self>, now: Duration) {
-        for inode in self.handles.take_mapped(now) {
-            let this = Arc::clone(self);
-            // If the queue is full, the next scan for idle files finds the file.
-            self.cleaners.try_submit(move || {
-                if let Err(error) = this.executor.flush_with(&inode, false, WaitLimit::Slice) {
-                    tracing::debug!(inode = %inode.id, %error, "failed to commit mapped pages; write-back will retry");
-                }
-            });
-        }
-    }
-
-    /// Flushes idle files and releases their leases. Attributes of new files wait for their content only until the next
-    /// scan.
-    pub(super) fn release_idle(self: &Arc<Self>, now: Duration) {
+    /// Like [`Client::sync_all`](crate::Client::sync_all), but leaves earlier losses for a program to receive.
+    fn save_all(&self) -> Result<()> {
+        // Queued contents go in batches. The loop would take a write lease for each.
+        let mut outcome = self.closed_files.flush_contents(None).and_then(|()| self.masters.flush_ops());
         for inode in self.inodes.all() {
-            let (idle, has_unsent_attrs) = {
-                let core = inode.lock();
-                let idle = now.saturating_sub(core.last_used) >= IDLE && core.file.holds_anything();
-                (idle, !core.attrs.is_sent())
-            };
-            if idle {
-                self.write_back.submit(inode.id);
-            } else if has_unsent_attrs && !self.dirty_files.is_ordered(inode.id) {
-                let this = Arc::clone(self);
-                // If the queue is full, the next tick finds the file.
-                self.cleaners.try_submit(move || {
-                    if let Err(error) = this.attr_sender.publish_attributes(&inode) {
-                        tracing::warn!(inode = %inode.id, %error, "failed to save the attributes of a new file");
-                    }
-                });
+            // A flush of a saved file would wait for the release of its leases, and so for a leader.
+            let core = inode.lock();
+            let is_saved = !core.file.owes_flush(true) && core.attrs.is_sent();
+            drop(core);
+            if !is_saved {
+                outcome = outcome.and(self.executor.flush_and_commit(&inode, true));
             }
+        }
+        outcome.and_then(|()| self.access_times.save())
+    }
+
+    /// Saves the fenced data that waits for a write-back thread.
+    fn save_rescued(&self) {
+        while let Some(rescue) = self.write_back.take_rescue() {
+            crate::interrupt::masked(|| self.save_to_lost_and_found(&rescue));
         }
     }
 
-    /// Drops the dirty data of a stalled file that is closed and has no name, since its servers may never return.
-    fn discard_if_deleted(&self, inode: &Inode) {
-        let is_stalled = inode.lock().file.is_stalled();
-        if !is_stalled || self.inodes.opens().is_open(inode.id) {
-            return;
-        }
-        // The cache may show a queued removal that the masters will reject.
-        let is_named = self.inodes.cached_attr(inode.id).is_some_and(|(attr, _)| attr.nlink > 0);
-        let fetch =
-            || interrupt::within(self.masters.timers().grant_try(), || self.attrs.fetch_attr(inode.id));
-        if is_named || !fetch().is_ok_and(|attr| attr.nlink == 0) {
-            return;
-        }
-        let opens = self.inodes.opens();
-        if !opens.is_open(inode.id) {
-            inode.lock().file.discard();
-            tracing::warn!(inode = %inode.id, "dropped the stalled writes of a deleted file");
-        }
+    /// Saves fenced data, and fails if there are losses that have not been reported yet.
+    pub(crate) fn report_losses(&self) -> Result<()> {
+        self.save_rescued();
+        let loaded =
+            self.inodes.all().into_iter().filter_map(|inode| inode.lock().file.take_unreported_loss());
+        let loss = loaded.last().or(self.inodes.kept_losses().take_unreported());
+        self.masters.op_queue().check_rejections(None).and(loss.map_or(Ok(()), Err))
+    }
+
+    /// Saves everything before the cell becomes a mirror, and has the outcome acknowledged. `write_back_pages` runs while
+    /// changes are still admitted, because the kernel may lock a page for a held write.
+    pub(crate) fn flush_for_switch(&self, attempt: u64, write_back_pages: impl FnOnce()) {
+        let gate = &self.masters.cell().gate;
+        tracing::info!(
+            cell = self.masters.cell().id.raw(),
+            "the cell is about to stop accepting changes; flushing and holding changes"
+        );
+        write_back_pages();
+        let Ok(Some(alone)) = gate.drain(attempt) else { return gate.end_flush(None) };
+        let saved = self.save_all().inspect_err(|error| {
+            tracing::error!(cell = self.masters.cell().id.raw(), %error, "failed to flush before the switch");
+        });
+        self.save_rescued();
+        drop(alone);
+        gate.end_flush(Some(Flushed { attempt, error: saved.err().map(|error| error.to_string()) }));
     }
 }
