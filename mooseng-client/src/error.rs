@@ -87,6 +87,13 @@ pub enum ClientError {
         /// The cause, and what to do.
         reason: String,
     },
+    /// A panic has left the client unusable. Changes that were not synced may be lost.
+    #[error("the client has failed, and unsynced changes may be lost; connect again ({reason})")]
+    #[non_exhaustive]
+    Failed {
+        /// Where the panic occurred.
+        reason: String,
+    },
     /// The client has been closed.
     #[error("the client has been closed")]
     Closed,
@@ -112,6 +119,7 @@ impl ClientError {
             | Self::Unreadable(_)
             | Self::GaveUp { .. }
             | Self::InDoubt { .. }
+            | Self::Failed { .. }
             | Self::Rejected { .. }
             | Self::Closed => EIO,
         }

@@ -52,7 +52,12 @@ impl Connection {
             outage: Outage::default(),
             changes: Changes::default(),
             unreported: Unreported::default(),
-            workers: Workers::new("call", LIMITED_CALLS_MAX, LIMITED_CALLS_MAX),
+            workers: Workers::new(
+                "call",
+                LIMITED_CALLS_MAX,
+                LIMITED_CALLS_MAX,
+                &namespace.resources().failure,
+            ),
             cells: Arc::new(Cells::new(Arc::clone(&namespace))),
             threads: Arc::default(),
             stop_timers,

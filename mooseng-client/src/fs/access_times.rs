@@ -18,7 +18,7 @@ use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::workers::Workers;
 use crate::writeback::access_times::AccessTimes;
-use crate::{ClientError, Result, interrupt};
+use crate::{ClientError, Result};
 
 /// How long a sync waits for a leader only to store access times. It covers an election.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
@@ -117,7 +117,7 @@ impl AccessTimeWriter {
         loop {
             match outcome.recv_timeout(LEADER_WAIT) {
                 Err(RecvTimeoutError::Timeout) if self.masters.leader_silence() < LEADER_WAIT => {
-                    interrupt::check()?
+                    self.masters.check_wait()?
                 }
                 Err(_) | Ok(Err(ClientError::Denied { .. })) => return Ok(()),
                 Ok(sent) => return sent,

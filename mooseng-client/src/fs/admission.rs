@@ -55,6 +55,7 @@ impl Admission {
     /// Admits a change, which lasts until the result is dropped. Fails if the client or its cell is read-only, and waits
     /// while the primary is being switched.
     pub(crate) fn writable(&self) -> Result<Admitted<'_>> {
+        self.masters.failure().check()?;
         let cell = self.masters.cell();
         if self.is_read_only() {
             return Err(FsError::ReadOnly.into());
@@ -99,7 +100,7 @@ impl Admission {
     }
 
     fn keep_waiting(&self, since: Duration, what: &'static str, why: &str) -> Result<()> {
-        interrupt::check()?;
+        self.masters.check_wait()?;
         self.masters.cell().check()?;
         let waited = self.clock.monotonic().saturating_sub(since);
         if waited < self.masters.time_limit() {

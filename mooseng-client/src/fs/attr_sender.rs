@@ -44,7 +44,7 @@ impl AttrSender {
         let change = {
             let mut core = loaded.lock();
             while core.attrs.is_sending() {
-                crate::interrupt::check()?;
+                self.masters.check_wait()?;
                 self.masters.op_queue().expedite(|queued| queued == loaded.id);
                 core.wait(WAIT_MAX);
             }

@@ -54,6 +54,8 @@ pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// A client serves one cell. One from [`Client::connect`] serves the root cell, and sees each junction as an empty
 /// directory; [`Namespace`](crate::Namespace) serves all cells.
+///
+/// After a panic in one of the client's threads, all calls end with [`ClientError::Failed`].
 pub struct Client {
     pub(crate) config: Arc<ClientConfig>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -211,7 +213,7 @@ impl Client {
             lock_caches,
             reports_extra: AtomicBool::new(false),
             events,
-            threads: Threads::default(),
+            threads: shared.failure.threads(),
         }
     }
 
@@ -222,9 +224,14 @@ impl Client {
         masters
             .op_queue()
             .set_host(Arc::<ClosedFiles>::downgrade(&self.closed_files), self.config.close_delay());
-        let run = move || keepalive::run(&weak, &masters, &events, &receiver);
-        // Its other requests must not delay the keep-alives while operations wait for chunkservers.
-        self.threads.spawn("session", move || MasterClient::passing(Needs::Nothing, run))?;
+        self.threads.spawn("session", move || {
+            let run = || keepalive::run(&weak, &masters, &events, &receiver);
+            // Its other requests must not delay the keep-alives while operations wait for chunkservers.
+            masters.failure().threads().contain(|| MasterClient::passing(Needs::Nothing, run));
+            if let (Err(error), Some(client)) = (masters.failure().check(), weak.upgrade()) {
+                client.abandon(&error);
+            }
+        })?;
         let (masters, weak) = (Arc::clone(&self.masters), Arc::downgrade(self));
         let is_alive = move || weak.strong_count() > 0;
         self.threads.spawn("flush-ops", move || masters.run_op_flusher(is_alive))
@@ -305,8 +312,14 @@ impl Client {
     }
 
     /// Flushes and commits all dirty data, releases leases and open files, ends the session and joins the threads. All
-    /// files are attempted, and the first error is returned.
+    /// files are attempted, and the first error is returned. A client that has failed only joins its threads.
     pub fn close(self: &Arc<Self>) -> Result<()> {
+        let saved = self.call(|| self.save_for_close());
+        self.shut_down();
+        self.masters.failure().check().and(saved)
+    }
+
+    fn save_for_close(&self) -> Result<()> {
         // The files are flushed again below, which reports any error.
         drop(self.closed_files.flush_contents(None));
         self.queues.dirty_files.close();
@@ -328,8 +341,12 @@ impl Client {
         if let Err(error) = self.access_times.send() {
             tracing::warn!(%error, "failed to send access times at shutdown; dropping them");
         }
-        outcome = outcome.and(self.syncer.report_losses());
+        outcome.and(self.syncer.report_losses())
+    }
+
+    fn shut_down(&self) {
         self.masters.begin_closing();
+        self.queues.dirty_files.close();
         self.locks.close();
         self.masters.op_queue().close();
         self.queues.write_back.close();
@@ -349,11 +366,24 @@ impl Client {
         }
         self.log_requests();
         self.inodes.clear();
-        outcome
     }
 
-    /// Runs a program's call.
+    /// Ends all waits and retries, without saving anything or waiting for threads.
+    fn abandon(&self, error: &ClientError) {
+        self.masters.abandon();
+        self.queues.write_back.stop();
+        self.locks.fail_calls(error);
+    }
+
+    /// Runs a program's call, unless the client has failed.
     pub(crate) fn call<T>(&self, call: impl FnOnce() -> Result<T>) -> Result<T> {
-        call()
+        self.masters.failure().call(call)
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        // Jobs and open files may keep parts of the client alive.
+        self.abandon(&ClientError::Closed);
     }
 }

@@ -117,7 +117,8 @@ impl Executor {
         loop {
             let now = self.clock.monotonic();
             let spent = now.saturating_sub(*begun.get_or_insert(now));
-            if let Err(error) = self.masters.revocations.check() {
+            if let Err(error) = self.masters.failure().check().and_then(|()| self.masters.revocations.check())
+            {
                 operation.abandon(&mut core.file);
                 return Err(error);
             }
@@ -128,7 +129,8 @@ impl Executor {
                 }
                 Step::Wait(until) => {
                     let is_over = time_limit == WaitLimit::Slice && spent >= SLICE && core.file.is_stalled();
-                    if let Err(error) = if is_over { Err(stalled(spent)) } else { interrupt::check() } {
+                    if let Err(error) = if is_over { Err(stalled(spent)) } else { self.masters.check_wait() }
+                    {
                         operation.abandon(&mut core.file);
                         return Err(error);
                     }

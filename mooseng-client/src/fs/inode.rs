@@ -2,6 +2,7 @@
 //! lock.
 
 use std::ops::{Deref, DerefMut};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use crate::Result;
 use crate::file::read::ahead::ReadAhead;
 use crate::file::{ErrorCursor, File, Pages, Syscall};
 use crate::runtime::budget::{Account, Permit};
+use crate::runtime::failure::{Failure, PanicGuard};
 use crate::runtime::flusher::{Rescue, WriteBackQueue};
 use crate::runtime::master::MasterClient;
 use crate::runtime::stale_pages::StalePages;
@@ -83,10 +85,11 @@ pub(crate) struct Core {
 }
 
 /// A guard for the locked core. Dropping it releases unused buffer budget and logs data losses.
-#[derive(Debug)]
 pub(crate) struct InodeGuard<'a> {
     guard: MutexGuard<'a, Core>,
     inode: &'a Inode,
+    /// Records a panic before the lock is released, so that no call succeeds on a half-changed file.
+    panic: PanicGuard<&'a Failure>,
 }
 
 impl Inode {
@@ -116,7 +119,8 @@ impl Inode {
 
     /// Locks the core and applies the effects of a lost session.
     pub(crate) fn lock(&self) -> InodeGuard<'_> {
-        let mut entered = InodeGuard { guard: self.core.lock(), inode: self };
+        let panic = PanicGuard::new(&**self.context.masters.failure());
+        let mut entered = InodeGuard { guard: self.core.lock(), inode: self, panic };
         entered.follow_session();
         entered
     }
@@ -184,6 +188,9 @@ impl InodeGuard<'_> {
     }
 
     fn leave(&mut self) {
+        if self.panic.has_failed() {
+            return;
+        }
         self.guard.leave(&self.inode.context);
         if self.file.take_wakeup() {
             self.inode.wake();
@@ -236,6 +243,10 @@ pub struct OpenFile {
     /// The kernel bypasses its page cache for this handle.
     pub(crate) bypasses_pages: AtomicBool,
 }
+
+// After a panic in the client, every call with the handle fails.
+impl UnwindSafe for OpenFile {}
+impl RefUnwindSafe for OpenFile {}
 
 impl OpenFile {
     pub(crate) fn new(

@@ -93,7 +93,7 @@ struct KeepAlive<'a> {
     flushed: Option<Flushed>,
 }
 
-/// The thread's body; returns on a stop event or when the client is dropped.
+/// The thread's body; returns on a stop event or when the client fails or is dropped.
 pub(crate) fn run(
     client: &Weak<Client>,
     masters: &Arc<MasterClient>,
@@ -116,7 +116,7 @@ pub(crate) fn run(
     let (mut last_tick, mut pause) = (Duration::ZERO, Duration::ZERO);
     loop {
         let event = receiver.0.recv_timeout(pause);
-        let Some(client) = client.upgrade() else { return };
+        let Some(client) = client.upgrade().filter(|_| !masters.failure().has_occurred()) else { return };
         match event {
             Ok(Event::Stop) | Err(RecvTimeoutError::Disconnected) => return,
             Ok(Event::Connected(address, outcome)) => keepalive.connected(&address, outcome),

@@ -72,9 +72,9 @@ impl LockService {
         Arc::new(Self {
             state: Mutex::default(),
             mount: OnceLock::new(),
-            workers: Workers::new("lock", WORKERS_MAX, JOBS_MAX),
+            workers: Workers::new("lock", WORKERS_MAX, JOBS_MAX, masters.failure()),
             may_be_closed: OnceLock::new(),
-            close_waiters: Workers::new("lock-close", WORKERS_MAX, CALLS_MAX),
+            close_waiters: Workers::new("lock-close", WORKERS_MAX, CALLS_MAX, masters.failure()),
             has_fenced_processes: AtomicBool::new(false),
             masters,
             clock,
@@ -94,8 +94,11 @@ impl LockService {
     ) {
         let acquires = matches!(kind, CallKind::Try | CallKind::Wait);
         let refused = self.update(|state, now| {
+            if let Err(error) = self.masters.failure().check() {
+                return Some((done, error));
+            }
             if state.calls.len() >= CALLS_MAX && !matches!(kind, CallKind::Unlock | CallKind::Close) {
-                return Some(done);
+                return Some((done, FsError::NoLocks.into()));
             }
             if acquires
                 && state.locks.wants_delegation(inode, now)
@@ -111,7 +114,7 @@ impl LockService {
             }
             None
         });
-        refused.into_iter().for_each(|done| done(Err(FsError::NoLocks.into())));
+        refused.into_iter().for_each(|(done, error)| done(Err(error)));
     }
 
     /// Handles a signal to a call's program. Returns `false` if there is no such call.
@@ -195,7 +198,7 @@ impl LockService {
             }
         }
         drop(state);
-        replies.into_iter().for_each(|(done, result)| done(result));
+        replies.into_iter().for_each(|(done, result)| done(self.masters.failure().check().and(result)));
         let (idle, others): (Vec<Job>, Vec<Job>) =
             jobs.into_iter().partition(|job| job.action == Action::Return(Vec::new()));
         for batch in others.chunks(1).chain(idle.chunks(RETURNS_MAX)) {
@@ -226,6 +229,12 @@ impl LockService {
         let service = Arc::clone(self);
         // A client that has taken a lock must be able to return it.
         self.workers.keep_one().is_ok() && self.workers.try_submit(move || work(&service))
+    }
+
+    /// Ends all calls with this error.
+    pub(super) fn fail_calls(&self, error: &ClientError) {
+        let calls = std::mem::take(&mut self.state.lock().calls);
+        calls.into_values().for_each(|(_, done)| done(Err(error.clone())));
     }
 
     /// Ends the threads. The locks end with the session.

@@ -84,7 +84,7 @@ impl Reader {
         inode.was_read.store(true, Ordering::Relaxed);
         self.attrs.revalidate(inode);
         // An interrupted revalidation must not count as a completed one.
-        interrupt::check()?;
+        self.masters.check_wait()?;
         let (size, key) = {
             let core = inode.lock();
             (core.file.size(), core.file.cache_key())
@@ -231,7 +231,7 @@ impl Reader {
                     outcome?;
                 }
             }
-            interrupt::check()?;
+            self.masters.check_wait()?;
         }
     }
 
@@ -276,7 +276,7 @@ impl Reader {
                 }
             };
             // Check before recording the result: an interrupted connect is not the server's fault.
-            interrupt::check()?;
+            self.masters.check_wait()?;
             if let Some((position, result)) = result {
                 read.on_reply(position, result, &mut self.chunks.hedging(), self.clock.monotonic());
             }
@@ -288,7 +288,7 @@ impl Reader {
             let slice = left.min(POLL_INTERVAL);
             self.clock.sleep(slice);
             left -= slice;
-            interrupt::check()?;
+            self.masters.check_wait()?;
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use crate::runtime::budget::SharedBudget;
 use crate::runtime::credentials::Credentials;
 use crate::runtime::data_cache::DataCache;
 use crate::runtime::export::Confinement;
+use crate::runtime::failure::Failure;
 use crate::runtime::metrics::RpcMetrics;
 use crate::runtime::wire::Identity;
 use crate::{ClientError, Result};
@@ -27,6 +28,7 @@ pub(crate) struct Resources {
     pub(crate) identity: Identity,
     /// Empty unless the client is confined; see [`Resources::load_export`].
     pub(crate) export: OnceLock<Arc<Confinement>>,
+    pub(crate) failure: Arc<Failure>,
     pub(crate) metrics: Arc<RpcMetrics>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) write_budget: Arc<SharedBudget>,
@@ -59,8 +61,12 @@ impl Resources {
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
         let (write_bytes, read_bytes) = (options.config.write_buffer_bytes, options.config.read_ahead_bytes);
         let identity = Identity::of(&options, Credentials::open(&options, key)?, &*entropy);
-        identity.credentials.start_agent(identity.caller_of_masters(0, 0)).map_err(super::no_thread)?;
+        identity
+            .credentials
+            .start_agent(identity.caller_of_masters(0, 0), &identity.failure)
+            .map_err(super::no_thread)?;
         Ok(Self {
+            failure: Arc::clone(&identity.failure),
             identity,
             metrics: RpcMetrics::new(Arc::clone(&clock)),
             export: OnceLock::new(),

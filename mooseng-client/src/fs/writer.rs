@@ -193,6 +193,6 @@ impl Writer {
             // The program may never see this result, so an error has to wait for the next call.
             return outcome;
         }
-        file.report_error(&mut file.inode.lock(), syscall).and(outcome)
+        self.masters.failure().call(|| file.report_error(&mut file.inode.lock(), syscall).and(outcome))
     }
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::transport::Mux;
 
+use super::failure::Failure;
 use super::metrics::RpcMetrics;
 
 /// An acknowledgement that is sent when called.
@@ -14,13 +15,14 @@ pub(crate) type Ack = Box<dyn FnOnce() + Send>;
 #[derive(Clone)]
 pub(crate) struct AckChannel {
     metrics: Arc<RpcMetrics>,
+    failure: Arc<Failure>,
     mux: Arc<OnceLock<Weak<Mux>>>,
 }
 
 impl AckChannel {
     /// Creates a channel without a connection.
-    pub(crate) fn new(metrics: Arc<RpcMetrics>) -> Self {
-        Self { metrics, mux: Arc::default() }
+    pub(crate) fn new(metrics: Arc<RpcMetrics>, failure: Arc<Failure>) -> Self {
+        Self { metrics, failure, mux: Arc::default() }
     }
 
     /// Sets the connection once it is established. A master recalls nothing over it before that.
@@ -31,7 +33,11 @@ impl AckChannel {
     /// Returns a function that sends an acknowledgement without waiting for the reply; `None` without a connection.
     pub(crate) fn sender<R: Rpc>(&self) -> Option<impl FnOnce(&R) + Send + use<R>> {
         let (metrics, mux) = (Arc::clone(&self.metrics), self.mux.get()?.upgrade()?);
+        let failure = Arc::clone(&self.failure);
         Some(move |request: &R| {
+            if failure.has_occurred() {
+                return;
+            }
             metrics.start(&mux, request, |result| {
                 if let Err(error) = result {
                     tracing::debug!(%error, "failed to acknowledge a recall; the leader will resend it");

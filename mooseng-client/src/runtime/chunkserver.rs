@@ -293,7 +293,7 @@ impl ChunkClient {
     ) -> Result<(), Fault> {
         let begun = self.clock.monotonic();
         let in_time = || self.clock.monotonic() < begun + timeout;
-        let mut keep_waiting = || in_time() && !self.is_silent(first, begun);
+        let mut keep_waiting = || in_time() && self.may_wait(first, begun);
         let after = |error| after(error, self.clock.monotonic().saturating_sub(begun));
         let responded = sent.and_then(|sent| self.receive_reply::<R>(first, sent, &mut keep_waiting));
         let result = responded.map(|responded| responded.map_err(after)).unwrap_or_else(|| {
@@ -362,14 +362,15 @@ impl ChunkClient {
         recent.find(|at| !self.is_alive(at, self.timers.get().brief_connect())).map(|at| at.server)
     }
 
-    /// Whether a server with a reply outstanding since `since` is dead.
-    fn is_silent(&self, placement: &Placement, since: Duration) -> bool {
+    /// Whether to keep waiting for a reply that is outstanding since `since`: both the client and the server are alive.
+    fn may_wait(&self, placement: &Placement, since: Duration) -> bool {
         let (now, timers) = (self.clock.monotonic(), self.timers.get());
         let next_step = self.server(&placement.address).liveness.lock().next_step(since, now, timers);
         match next_step {
-            ProbeStep::Wait => false,
-            ProbeStep::Probe => !self.is_alive(placement, timers.probe()),
-            ProbeStep::Silent => true,
+            _ if self.identity.failure.has_occurred() => false,
+            ProbeStep::Wait => true,
+            ProbeStep::Probe => self.is_alive(placement, timers.probe()),
+            ProbeStep::Silent => false,
         }
     }
 

@@ -11,6 +11,7 @@ use mooseng_protocol::tls::NodeTls;
 use mooseng_protocol::transport::Agent;
 use parking_lot::Mutex;
 
+use super::failure::{Failure, PanicGuard};
 use super::lockout::Lockout;
 use crate::config::ClientOptions;
 use crate::{ClientError, Result};
@@ -74,10 +75,13 @@ impl Credentials {
     }
 
     /// Starts the agent, which ends with the last reference to this.
-    pub(crate) fn start_agent(&self, caller: Caller) -> std::io::Result<()> {
+    pub(crate) fn start_agent(&self, caller: Caller, failure: &Arc<Failure>) -> std::io::Result<()> {
         let masters = Arc::clone(&self.masters);
+        // The agent's thread owns this function, so any panic there drops the guard.
+        let guard = PanicGuard::new(Arc::clone(failure));
+        let list = move || if guard.has_failed() { Vec::new() } else { masters.lock().list() };
         // A second agent stops at once.
-        drop(self.agent.set(Agent::start(caller, move || masters.lock().list())?));
+        drop(self.agent.set(Agent::start(caller, list)?));
         Ok(())
     }
 

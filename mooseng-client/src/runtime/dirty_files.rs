@@ -9,6 +9,7 @@ use mooseng_types::InodeId;
 use parking_lot::Mutex;
 
 use super::Ack;
+use super::failure::Failure;
 use super::op_queue::SharedOpQueue;
 use super::workers::Workers;
 use crate::writeback::{CONTENT_WAIT, DirtyFiles};
@@ -51,9 +52,9 @@ impl std::fmt::Debug for DirtyFileQueue {
 
 impl DirtyFileQueue {
     /// Creates the queue without its thread. A closed file waits at most `delay` to be batched with others.
-    pub(crate) fn new(delay: Duration, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(delay: Duration, clock: Arc<dyn Clock>, failure: &Arc<Failure>) -> Self {
         let state = Mutex::new(State { files: DirtyFiles::new(delay), closed: false });
-        let savers = Workers::new("save", SAVERS, SAVES_QUEUED);
+        let savers = Workers::new("save", SAVERS, SAVES_QUEUED, failure);
         let shared = Arc::new(DirtyFileState {
             state,
             sending_acks: Mutex::default(),
@@ -61,7 +62,7 @@ impl DirtyFileQueue {
             saved: Condvar::default(),
             clock,
         });
-        Self { shared, threads: Threads::default(), savers }
+        Self { shared, threads: failure.threads(), savers }
     }
 
     /// Starts the thread that runs `work`.

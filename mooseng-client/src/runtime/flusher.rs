@@ -11,6 +11,7 @@ use std::time::Duration;
 use mooseng_env::Clock;
 use mooseng_types::{Attributes, InodeId};
 
+use super::failure::Failure;
 use super::thread_pool::{JobQueue, ThreadPool};
 use crate::file::Piece;
 
@@ -139,7 +140,7 @@ impl JobQueue for Schedule {
 
 impl WriteBackQueue {
     /// A queue without threads, for data that has to be durable within `expire`.
-    pub(crate) fn new(expire: Duration, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(expire: Duration, clock: Arc<dyn Clock>, failure: &Arc<Failure>) -> Self {
         let schedule = Schedule {
             lanes: Default::default(),
             files: BTreeMap::new(),
@@ -150,7 +151,7 @@ impl WriteBackQueue {
             log_at: Duration::ZERO,
             clock,
         };
-        let (pool, slack) = (ThreadPool::new("write-back", THREADS, schedule), expire / 4);
+        let (pool, slack) = (ThreadPool::on(failure.threads(), "write-back", THREADS, schedule), expire / 4);
         Self { pool, start_age: expire.saturating_sub(slack), slack }
     }
 
@@ -229,6 +230,11 @@ impl WriteBackQueue {
             schedule.log_at = now + LOG_EVERY;
         }
         is_due
+    }
+
+    /// Makes the threads end, without waiting for them.
+    pub(crate) fn stop(&self) {
+        self.pool.stop();
     }
 
     /// Ends the threads.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use mooseng_types::InodeId;
 use parking_lot::Mutex;
 
+use super::failure::Failure;
 use super::meta_cache::SharedCache;
 use super::stale_pages::StalePages;
 use super::workers::Workers;
@@ -77,7 +78,9 @@ pub(crate) struct KernelLeases {
 
 impl KernelLeases {
     pub(crate) fn start(kernel: Arc<dyn KernelCache>, pages: Arc<StalePages>) -> io::Result<Self> {
-        let worker = Workers::new("ack", 1, ACKS_MAX);
+        let failure = Arc::<Failure>::default();
+        failure.abort_on_panic();
+        let worker = Workers::new("ack", 1, ACKS_MAX, &failure);
         worker.keep_one()?;
         Ok(Self { kernel, pages, worker, waiting: Arc::default(), early_ack: Arc::default() })
     }

@@ -39,6 +39,7 @@ use self::pool::Pool;
 use self::watch::Connection;
 use super::cell_link::CellLink;
 use super::credentials::Credentials;
+use super::failure::Failure;
 use super::metrics::RpcMetrics;
 use super::op_queue::SharedOpQueue;
 use super::revocations::Revocations;
@@ -102,6 +103,7 @@ pub(crate) struct MasterClient {
     /// When a leader last answered a keep-alive, or else opened the session, in milliseconds.
     kept_alive_ms: AtomicU64,
     is_closing: AtomicBool,
+    is_abandoned: AtomicBool,
     supports_deferred: AtomicBool,
     supports_packed: AtomicBool,
     /// Whether the masters' disks were full at the last keep-alive.
@@ -153,6 +155,7 @@ impl MasterClient {
             renewals: AtomicU64::new(0),
             kept_alive_ms: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
+            is_abandoned: AtomicBool::new(false),
             supports_deferred: AtomicBool::new(false),
             supports_packed: AtomicBool::new(false),
             refuses_growth: AtomicBool::new(false),
@@ -207,6 +210,23 @@ impl MasterClient {
     /// Returns the cell that this client serves.
     pub(crate) fn cell(&self) -> &CellLink {
         &self.identity.cell
+    }
+
+    pub(crate) fn failure(&self) -> &Arc<Failure> {
+        &self.identity.failure
+    }
+
+    /// Fails if this thread must stop waiting: the client has failed or is gone, or the call is interrupted.
+    pub(crate) fn check_wait(&self) -> Result<()> {
+        self.failure().check()?;
+        if self.is_abandoned.load(Ordering::Acquire) { Err(ClientError::Closed) } else { interrupt::check() }
+    }
+
+    /// Ends all waits, because nothing keeps the session alive any more.
+    pub(crate) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Release);
+        self.revocations.serve(false);
+        self.op_queue.close();
     }
 
     pub(crate) fn credentials(&self) -> &Credentials {

@@ -43,18 +43,23 @@ pub(crate) struct Queues {
 
 impl Queues {
     pub(crate) fn new(options: &ClientOptions, masters: &Arc<MasterClient>, clock: &Arc<dyn Clock>) -> Self {
+        let failure = masters.failure();
         let pieces = masters.timers().pieces_in_flight();
         let dirty_expire = Duration::from_millis(options.dirty_expire_ms);
         Self {
-            flushers: Arc::new(Workers::new("flush", pieces, FLUSHES_QUEUED)),
-            fetchers: Arc::new(Workers::new("fetch", pieces, FETCHES_QUEUED)),
-            cleaners: Arc::new(Workers::new("clean", CLEANERS, CLEANUPS_QUEUED)),
-            dirty_files: Arc::new(DirtyFileQueue::new(options.config.close_delay(), Arc::clone(clock))),
+            flushers: Arc::new(Workers::new("flush", pieces, FLUSHES_QUEUED, failure)),
+            fetchers: Arc::new(Workers::new("fetch", pieces, FETCHES_QUEUED, failure)),
+            cleaners: Arc::new(Workers::new("clean", CLEANERS, CLEANUPS_QUEUED, failure)),
+            dirty_files: Arc::new(DirtyFileQueue::new(
+                options.config.close_delay(),
+                Arc::clone(clock),
+                failure,
+            )),
             deferred_commits: SharedCommits::new(Arc::clone(clock)),
-            write_back: Arc::new(WriteBackQueue::new(dirty_expire, Arc::clone(clock))),
+            write_back: Arc::new(WriteBackQueue::new(dirty_expire, Arc::clone(clock), failure)),
             reservations: SharedReservations::new(Arc::clone(masters)),
-            write_recalls: WriteRecallPool::new(Arc::clone(clock)),
-            connectors: Workers::new("connect", CONNECTORS, CONNECTS_QUEUED),
+            write_recalls: WriteRecallPool::new(Arc::clone(clock), failure),
+            connectors: Workers::new("connect", CONNECTORS, CONNECTS_QUEUED, failure),
         }
     }
 

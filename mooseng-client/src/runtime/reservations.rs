@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::master::MasterClient;
 use super::workers::Workers;
 use crate::chunk::Fault;
+use crate::interrupt::POLL_INTERVAL;
 use crate::writeback::reservations::{Reservation, Reservations, Slot};
 
 /// Packed writes in flight, besides those of the threads that store files.
@@ -62,7 +63,7 @@ impl Drop for HeldSlot {
 
 impl SharedReservations {
     pub(crate) fn new(masters: Arc<MasterClient>) -> Arc<Self> {
-        let workers = Workers::new("pack", WRITERS, WRITES_QUEUED);
+        let workers = Workers::new("pack", WRITERS, WRITES_QUEUED, masters.failure());
         Arc::new(Self { masters, pool: Arc::default(), replied: Condvar::default(), workers })
     }
 
@@ -89,7 +90,10 @@ impl SharedReservations {
             }
             if pool.is_requesting() {
                 let replies = pool.replies();
-                self.replied.wait_while(&mut pool, |pool| pool.replies() == replies);
+                while pool.replies() == replies {
+                    self.masters.failure().check().ok()?;
+                    self.replied.wait_for(&mut pool, POLL_INTERVAL);
+                }
             } else {
                 self.request(pool);
             }

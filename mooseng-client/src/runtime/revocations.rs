@@ -13,6 +13,7 @@ use mooseng_env::Condvar;
 use mooseng_types::{FsError, InodeId};
 use parking_lot::Mutex;
 
+use super::scoped::with_value;
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::program::Program;
 use crate::{Loss, Result};
@@ -174,10 +175,7 @@ impl Revocations {
 
     /// Like `scope`, for a request that was chosen when there had been `since` fences.
     pub(crate) fn scope_since<T>(subject: Subject, since: u64, prepare: impl FnOnce() -> T) -> T {
-        let outer = SCOPE.replace((subject, since));
-        let result = prepare();
-        SCOPE.set(outer);
-        result
+        with_value(&SCOPE, (subject, since), prepare)
     }
 
     /// Returns the program whose change this thread prepares.

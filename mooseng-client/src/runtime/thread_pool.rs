@@ -88,10 +88,21 @@ impl<Q: JobQueue> Clone for ThreadPool<Q> {
 impl<Q: JobQueue> ThreadPool<Q> {
     /// Creates a pool of at most `size` threads. Jobs wait until it has a handler.
     pub(crate) fn new(name: &'static str, size: usize, queue: Q) -> Self {
-        Self::with_idle_max(name, size, queue, IDLE_MAX)
+        Self::on(Threads::default(), name, size, queue)
     }
 
-    fn with_idle_max(name: &'static str, size: usize, queue: Q, idle_max: Duration) -> Self {
+    /// Like `new`. The set of `threads` decides what follows a panic.
+    pub(crate) fn on(threads: Threads, name: &'static str, size: usize, queue: Q) -> Self {
+        Self::with_idle_max(threads, name, size, queue, IDLE_MAX)
+    }
+
+    fn with_idle_max(
+        threads: Threads,
+        name: &'static str,
+        size: usize,
+        queue: Q,
+        idle_max: Duration,
+    ) -> Self {
         let state = Mutex::new(State {
             queue,
             limit: Limit::new(size),
@@ -102,13 +113,7 @@ impl<Q: JobQueue> ThreadPool<Q> {
             is_starved: false,
             is_closed: false,
         });
-        Self(Arc::new(Shared {
-            name,
-            idle_max,
-            state,
-            handler: OnceLock::new(),
-            threads: Threads::default(),
-        }))
+        Self(Arc::new(Shared { name, idle_max, state, handler: OnceLock::new(), threads }))
     }
 
     /// Sets the function that runs the jobs. Called once.
@@ -166,7 +171,8 @@ impl<Q: JobQueue> ThreadPool<Q> {
             if let Some((handler, job)) = handler.and_then(|handler| Some((handler, queue.take()?))) {
                 queue.state.limit.job_begun();
                 queue.wake();
-                handler(self, job);
+                // The thread outlives a panic, because callers may wait for the jobs behind this one.
+                self.0.threads.contain(|| handler(self, job));
                 queue = self.queue();
             } else if queue.is_closed() {
                 break;
@@ -321,7 +327,7 @@ mod tests {
 
     /// Returns a pool of 4 whose jobs end only when `together` of them run at once, with the test's own thread.
     fn meeting(together: usize, idle_max: Duration) -> (ThreadPool<Counted>, Arc<Barrier>) {
-        let pool = ThreadPool::with_idle_max("test", 4, Counted::default(), idle_max);
+        let pool = ThreadPool::with_idle_max(Threads::default(), "test", 4, Counted::default(), idle_max);
         let barrier = Arc::new(Barrier::new(together + 1));
         let for_jobs = Arc::clone(&barrier);
         pool.serve(move |_, ()| _ = for_jobs.wait());
@@ -352,7 +358,8 @@ mod tests {
 
     #[test]
     fn light_load_uses_one_thread_of_many() {
-        let pool = ThreadPool::with_idle_max("test", 4, Counted::default(), Duration::MAX);
+        let pool =
+            ThreadPool::with_idle_max(Threads::default(), "test", 4, Counted::default(), Duration::MAX);
         let (ran, threads) = sync_channel(0);
         pool.serve(move |_, ()| ran.send(std::thread::current().id()).unwrap());
         add(&pool, 4);

@@ -20,6 +20,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::cell_link::CellLink;
 use super::credentials::Credentials;
+use super::failure::Failure;
 use super::metrics::RpcMetrics;
 use crate::config::ClientOptions;
 
@@ -38,6 +39,7 @@ pub(crate) struct Identity {
     pub(crate) client_id: [u8; 16],
     /// The cell to which its connections to masters are bound.
     pub(crate) cell: Arc<CellLink>,
+    pub(crate) failure: Arc<Failure>,
 }
 
 impl Identity {
@@ -55,6 +57,7 @@ impl Identity {
             credentials,
             client_id,
             cell: CellLink::new(CellId::ROOT),
+            failure: Arc::default(),
         }
     }
 

@@ -2,7 +2,9 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 
+use super::failure::Failure;
 use super::thread_pool::{JobQueue, ThreadPool};
 use crate::interrupt;
 
@@ -31,8 +33,8 @@ impl JobQueue for VecDeque<Job> {
 
 impl Workers {
     /// Creates a pool of at most `size` threads that share a queue of at most `queued_max` jobs.
-    pub(crate) fn new(name: &'static str, size: usize, queued_max: usize) -> Self {
-        let pool = ThreadPool::<VecDeque<Job>>::new(name, size, VecDeque::new());
+    pub(crate) fn new(name: &'static str, size: usize, queued_max: usize, failure: &Arc<Failure>) -> Self {
+        let pool = ThreadPool::<VecDeque<Job>>::on(failure.threads(), name, size, VecDeque::new());
         pool.serve(|_, job| job());
         Self { pool, queued_max }
     }
@@ -91,14 +93,13 @@ impl Drop for Workers {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use super::*;
     use parking_lot::Mutex;
 
     #[test]
     fn close_drains_queue_and_rejects_later_jobs() {
-        let workers = Workers::new("test", 2, 100);
+        let workers = Workers::new("test", 2, 100, &Arc::default());
         let done = Arc::new(Mutex::new(0));
         for _ in 0..50 {
             let done = Arc::clone(&done);

@@ -12,6 +12,7 @@ use mooseng_protocol::recall::{Recall, Recalled};
 use prost::Message as _;
 
 use super::AckChannel;
+use super::failure::Failure;
 use super::thread_pool::{JobQueue, ThreadPool};
 use crate::lease::Recalls;
 
@@ -47,8 +48,13 @@ impl JobQueue for RecallQueue {
 
 impl WriteRecallPool {
     /// Creates the queue without threads; recalls wait until they start.
-    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
-        Self(ThreadPool::new("recall", RECALL_THREADS, RecallQueue { recalls: Recalls::default(), clock }))
+    pub(crate) fn new(clock: Arc<dyn Clock>, failure: &Arc<Failure>) -> Self {
+        Self(ThreadPool::on(
+            failure.threads(),
+            "recall",
+            RECALL_THREADS,
+            RecallQueue { recalls: Recalls::default(), clock },
+        ))
     }
 
     /// Starts to serve recalls. `serve` returns whether it has dealt with one.

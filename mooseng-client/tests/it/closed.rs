@@ -52,7 +52,7 @@ fn log_until(world: &World, last: &str, meanwhile: impl Fn()) -> Vec<&'static st
 fn look(world: &World, number: u64, inode: InodeId) -> Vec<&'static str> {
     let invalidation =
         pb::Forget { session: 1, number, inodes: vec![inode.raw()], read_epoch: 1, changed: Vec::new() };
-    log_until(world, "AcknowledgeForgetRequest", || world.push(&invalidation))
+    log_until(world, "AcknowledgeForgetRequest", || _ = world.push(&invalidation))
 }
 
 fn content(world: &World, inode: InodeId) -> Option<Vec<u8>> {

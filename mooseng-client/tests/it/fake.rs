@@ -87,6 +87,8 @@ pub(crate) struct State {
     pub(crate) metas: Vec<(&'static str, pb::RequestMeta)>,
     pub(crate) faults: VecDeque<(&'static str, Fault)>,
     pub(crate) granted: Vec<Vec<u32>>,
+    /// The files that clients have reported as closed.
+    pub(crate) released: Vec<u64>,
     pub(crate) expired: HashSet<u64>,
     /// Whether sessions get read leases. No invalidations are sent.
     pub(crate) gives_read_leases: bool,
@@ -149,13 +151,11 @@ impl World {
         open.filter(|socket| socket.shutdown(std::net::Shutdown::Both).is_ok()).count()
     }
 
-    /// Pushes to every session.
-    pub(crate) fn push<R: Rpc>(&self, message: &R) {
+    /// Pushes to every session, and returns how many are connected.
+    pub(crate) fn push<R: Rpc>(&self, message: &R) -> usize {
         let header = Header { kind: R::KIND, flags: FLAG_PUSH, ..Header::default() };
         let controls = self.state().controls.clone();
-        for control in controls {
-            drop(control.lock().unwrap().send(header, message, &[]));
-        }
+        controls.iter().filter(|control| control.lock().unwrap().send(header, message, &[]).is_ok()).count()
     }
 
     fn serve_names(&self, (stream, principal): (FrameStream, Principal)) {
@@ -170,6 +170,9 @@ impl World {
             let mut state = self.state();
             let name = rpc::name(frame.header.kind);
             state.log.push(name);
+            if frame.header.kind == pb::ReleaseRequest::KIND {
+                state.released.extend(pb::ReleaseRequest::decode(frame.body.clone()).unwrap().inodes);
+            }
             let fault = state.faults.iter().position(|(of, _)| *of == name);
             let fault = fault.and_then(|at| state.faults.remove(at)).map(|(_, fault)| fault);
             let result = match &fault {

@@ -422,3 +422,17 @@ fn writers_block_on_full_buffer_without_loss() {
     writer.flush(&file).unwrap();
     assert!(read_all(&client(&world), attr.inode) == data);
 }
+
+#[test]
+fn second_release_leaves_other_handles_open() {
+    let world = World::new(1);
+    let client = client(&world);
+    let ((attr, first), (_, marker)) = (create(&client, "file"), create(&client, "marker"));
+    let second = client.open(attr.inode).unwrap();
+    [&first, &first, &marker].into_iter().for_each(|file| client.release(file));
+    let is_released = |inode: InodeId| world.state().released.contains(&inode.raw());
+    crate::stalls::until(|| is_released(marker.inode()));
+    assert!(!is_released(attr.inode));
+    client.release(&second);
+    crate::stalls::until(|| is_released(attr.inode));
+}

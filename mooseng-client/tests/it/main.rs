@@ -10,6 +10,7 @@ mod calls;
 mod cells;
 mod closed;
 mod compat;
+mod failure;
 mod fake;
 mod files;
 mod mount;

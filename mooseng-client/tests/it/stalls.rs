@@ -19,7 +19,7 @@ fn patient_client(world: &Arc<World>) -> Arc<Client> {
 }
 
 /// Fills the buffer with a file whose lease another session never returns.
-fn stalled_file(world: &World, client: &Arc<Client>) -> Arc<OpenFile> {
+pub(crate) fn stalled_file(world: &World, client: &Arc<Client>) -> Arc<OpenFile> {
     let ((attr, file), mut chunk) = (create(client, "stalled"), Chunk::default());
     (chunk.id, chunk.servers, chunk.lease) = (1, vec![1], Some(u64::MAX));
     world.state().nodes.get_mut(&attr.inode.raw()).unwrap().chunks.insert(0, chunk);
@@ -27,7 +27,7 @@ fn stalled_file(world: &World, client: &Arc<Client>) -> Arc<OpenFile> {
     file
 }
 
-fn until(condition: impl Fn() -> bool) {
+pub(crate) fn until(condition: impl Fn() -> bool) {
     let clock = SystemClock::default();
     let limit = clock.monotonic() + Duration::from_secs(50);
     while !condition() {

@@ -139,7 +139,8 @@ impl Client {
         self.call(|| self.handles.open_named(inode, only_reads))
     }
 
-    /// Closes an open file. Write errors are reported by [`Client::flush`] or [`Client::fsync`].
+    /// Closes an open file; further calls do nothing.
+    /// Write errors are reported by [`Client::flush`] or [`Client::fsync`].
     pub fn release(self: &Arc<Self>, file: &OpenFile) {
         self.handles.release(file)
     }

@@ -8,6 +8,7 @@ use mooseng_types::InodeId;
 
 use super::Handles;
 use crate::fs::inode::{Inode, OpenFile};
+use crate::runtime::failure::PanicGuard;
 
 /// The number of closed files that triggers an immediate release; fewer wait for the next tick.
 const RELEASE_BATCH: usize = 256;
@@ -17,7 +18,8 @@ const MAPPED_DELAY: Duration = Duration::from_millis(300);
 impl Handles {
     /// Releases a handle, once. The masters are notified at the next tick, unless leases are retained for a while.
     pub(crate) fn release(&self, file: &OpenFile) {
-        if !file.mark_released() {
+        let guard = PanicGuard::new(&**self.masters.failure());
+        if guard.has_failed() || !file.mark_released() {
             return;
         }
         let inode = &file.inode;

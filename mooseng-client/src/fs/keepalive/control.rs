@@ -15,6 +15,7 @@ use super::{Event, Events};
 use crate::fs::Client;
 use crate::fs::locks::LockService;
 use crate::runtime::AckChannel;
+use crate::runtime::failure::PanicGuard;
 use crate::runtime::master::MasterClient;
 use crate::runtime::recall::{RecallHandler, Wake};
 use crate::runtime::write_recalls::WriteRecallHandler;
@@ -98,8 +99,9 @@ impl Control {
         request: &pb::ResumeSessionRequest,
         term: u64,
     ) -> Option<std::result::Result<pb::ResumeSessionReply, CallError>> {
-        let mux = self.mux.as_ref().filter(|mux| !mux.is_closed())?;
-        let result = call(masters, mux, request, || masters.watch().term() == term);
+        let is_working = || !masters.failure().has_occurred();
+        let mux = self.mux.as_ref().filter(|mux| !mux.is_closed() && is_working())?;
+        let result = call(masters, mux, request, || masters.watch().term() == term && is_working());
         let is_timeout = matches!(result, Err(CallError::Transport(TransportError::TimedOut { .. })));
         self.timeouts = if is_timeout { self.timeouts.saturating_add(1) } else { 0 };
         if masters.timers().is_wan() && self.timeouts >= TIMEOUTS_MAX {
@@ -140,7 +142,7 @@ impl Control {
         }
         self.retry_at = now + masters.jittered(RECONNECT * (1 << self.refusals));
         let (address, masters, events) = (self.address.clone(), Arc::clone(masters), events.clone());
-        let channel = AckChannel::new(Arc::clone(masters.metrics()));
+        let channel = AckChannel::new(Arc::clone(masters.metrics()), Arc::clone(masters.failure()));
         let (meta_cache, dirty_files) =
             (Arc::clone(&client.meta_cache), Arc::clone(&client.queues.dirty_files));
         let due = events.clone();
@@ -164,6 +166,13 @@ impl Control {
     }
 }
 
+impl Drop for Control {
+    fn drop(&mut self) {
+        // A queued acknowledgement would keep the connection open.
+        self.mux.iter().for_each(|mux| mux.close());
+    }
+}
+
 fn connect(
     address: &str,
     masters: &Arc<MasterClient>,
@@ -174,7 +183,10 @@ fn connect(
     channel: &AckChannel,
 ) -> Attempted {
     let (events, watch) = (events.clone(), Arc::clone(masters.watch()));
+    // The reader's thread owns `on_push`, so any panic there drops the guard.
+    let guard = PanicGuard::new(Arc::clone(masters.failure()));
     let on_push = move |kind, body: Bytes| match kind {
+        _ if guard.has_failed() => {}
         0 => events.push(Event::ConnectionEnded),
         pb::Recall::KIND => write_recalls.handle(body),
         pb::Forget::KIND => recalls.handle(body),

@@ -14,6 +14,7 @@ use crate::file::write::buffer::PIECE_SIZE;
 use crate::file::write::copy::{BeginCopy, CopyJob};
 use crate::fs::inode::{InodeGuard, OpenFile};
 use crate::runtime::chunkserver::copy::CopyOutcome;
+use crate::runtime::failure::PanicGuard;
 use crate::{Result, interrupt};
 
 /// Threads that help the callers of all copies in this process. Without one, a caller copies piece by piece.
@@ -130,6 +131,7 @@ impl Transfer<'_> {
         let (ranges, pieces) = (self.ranges, ((range.end - range.start) / PIECE_SIZE) as usize);
         let (starts_chunk, ends_chunk) =
             (range.start.is_multiple_of(CHUNK_SIZE), range.end.is_multiple_of(CHUNK_SIZE));
+        let (start, failure) = (range.start, ranges.masters.failure());
         let segment =
             Segment { state: Mutex::new((range, None)), starts_chunk, has_failed: AtomicBool::new(false) };
         let wanted = pieces.min(ranges.masters.timers().pieces_in_flight()).saturating_sub(1);
@@ -137,14 +139,17 @@ impl Transfer<'_> {
         let token = interrupt::current();
         thread::scope(|scope| {
             for _ in 0..helpers {
-                let help = || token.run(|| self.copy_pieces(&segment));
+                let help = || failure.threads().contain(|| token.run(|| self.copy_pieces(&segment)));
                 if let Err(error) = thread::Builder::new().name("copy".into()).spawn_scoped(scope, help) {
                     tracing::debug!(%error, "failed to start a thread; the copy will be slower");
                 }
             }
+            // The scope waits for the helpers, which may wait for this thread.
+            let _guard = PanicGuard::new(&**failure);
             self.copy_pieces(&segment);
         });
         HELPERS.fetch_sub(wanted, Ordering::Relaxed);
+        failure.check().map_err(|error| (start, Err(error)))?;
         if ends_chunk {
             // This commits a complete erasure-coded chunk.
             ranges.executor.flush_in_background(&self.target.inode);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::Reader;
+use crate::Result;
 use crate::file::DataMap;
 use crate::file::seek::Whence;
 use crate::fs::inode::{Inode, OpenFile};
-use crate::{Result, interrupt};
 
 impl Reader {
     /// Implements [`Client::seek_data`](crate::Client::seek_data).
@@ -23,7 +23,7 @@ impl Reader {
         self.attrs.revalidate(inode);
         let mut at = offset;
         loop {
-            interrupt::check()?;
+            self.masters.check_wait()?;
             // The dirty blocks are taken first, so that any that a commit cleans meanwhile are in the map.
             let (size, dirty, known) = {
                 let core = inode.lock();

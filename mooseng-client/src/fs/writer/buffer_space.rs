@@ -9,7 +9,7 @@ use crate::file::Flush;
 use crate::fs::executor::WaitLimit;
 use crate::fs::inode::Inode;
 use crate::runtime::budget::Permit;
-use crate::{ClientError, Result, interrupt};
+use crate::{ClientError, Result};
 
 /// How long a writer waits for buffer space before it flushes data itself.
 const BUFFER_WAIT: Duration = Duration::from_millis(100);
@@ -26,7 +26,7 @@ impl Writer {
             if let Some(permit) = inode.account.acquire(group, bytes, BUFFER_WAIT) {
                 return Ok(permit);
             }
-            interrupt::check()?;
+            self.masters.check_wait()?;
             let waited = self.clock.monotonic().saturating_sub(start);
             // A flush ends only when nothing is in flight, which leaves a long link idle.
             if waited < self.masters.timers().buffer_drain() && inode.lock().file.is_streaming() {

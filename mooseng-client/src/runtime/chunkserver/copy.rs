@@ -44,7 +44,7 @@ impl ChunkClient {
             return CopyOutcome::Untouched;
         };
         let (request, begun) = (request(job, at, spans), self.clock.monotonic());
-        let keep_waiting = || self.clock.monotonic() < begun + COPY_TIMEOUT && !self.is_silent(at, begun);
+        let keep_waiting = || self.clock.monotonic() < begun + COPY_TIMEOUT && self.may_wait(at, begun);
         let result =
             wire::call_while(&self.metrics, &mut stream, &request, &[], timers.probe_after(), keep_waiting);
         if matches!(result, Err(CallError::Transport(_))) {

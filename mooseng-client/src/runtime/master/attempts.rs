@@ -93,7 +93,7 @@ impl MasterClient {
         let mut retry = Retry::new(what, start, limit.total).with_held_limit(limit.lease_held);
         let mut lacks_reply = false;
         loop {
-            if let Err(error) = self.cell().check() {
+            if let Err(error) = self.failure().check().and_then(|()| self.cell().check()) {
                 return (Err(error), false);
             }
             let view = self.watch.view();
@@ -136,7 +136,7 @@ impl MasterClient {
                 tracing::warn!(what, %error, cell = self.cell().id.raw(), "waiting for the masters");
             }
             let is_closed = self.is_closing.load(Ordering::Acquire) && now >= start + CLOSING_TIMEOUT;
-            let stop = if is_closed { Err(ClientError::Closed) } else { interrupt::check() };
+            let stop = if is_closed { Err(ClientError::Closed) } else { self.check_wait() };
             match next {
                 Next::End(error) => return (Err(error), retry.is_in_doubt()),
                 _ if let Err(error) = stop => return (Err(error), lacks_reply),
@@ -198,6 +198,7 @@ impl MasterClient {
             || interrupt::is_overdue()
             || self.watch.term() != term
             || self.cell().check().is_err()
+            || self.failure().has_occurred()
         {
             return false;
         }

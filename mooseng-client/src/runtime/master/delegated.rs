@@ -16,6 +16,7 @@ use crate::rpc::Kind;
 use crate::runtime::messages::names as messages;
 use crate::runtime::op_queue::{ContentHost, Task};
 use crate::runtime::revocations::{Revocations, Subject};
+use crate::runtime::scoped::with_value;
 use crate::runtime::small_file::SmallFile;
 use crate::writeback::{DelegatedOp, Entry, Goal, Needs, OpQueue, OpResult, Step};
 use crate::{ClientError, Result, interrupt};
@@ -41,11 +42,7 @@ impl MasterClient {
     /// Runs `requests`, which may pass the queued operations that they do not need while those wait for chunkservers.
     /// With [`Needs::Nothing`] they fail instead. An enclosing call takes precedence.
     pub(crate) fn passing<T>(needs: Needs, requests: impl FnOnce() -> T) -> T {
-        let outer = NEEDS.get();
-        NEEDS.set(outer.or(Some(needs)));
-        let result = requests();
-        NEEDS.set(outer);
-        result
+        with_value(&NEEDS, NEEDS.get().or(Some(needs)), requests)
     }
 
     /// Flushes all earlier delegated operations to the masters, except those that the request is
@@ -82,8 +79,9 @@ impl MasterClient {
     /// Takes the queue's steps until `goal` is reached.
     pub(crate) fn reach(&self, goal: Goal) -> Result<()> {
         loop {
+            self.failure().check()?;
             let since = self.revocations.fences();
-            match self.op_queue.next_step(goal)? {
+            match self.op_queue.next_step(goal, || self.check_wait())? {
                 (Step::Done, _) => return Ok(()),
                 (step, begun) => self.take_step(step, begun, since)?,
             }

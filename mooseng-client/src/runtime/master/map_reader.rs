@@ -88,7 +88,8 @@ impl MapReader {
             state,
             answered: Condvar::default(),
         });
-        Self { shared, workers: Workers::new("cell-map", REQUESTS_MAX, 2 * MASTERS_MAX) }
+        let workers = Workers::new("cell-map", REQUESTS_MAX, 2 * MASTERS_MAX, &shared.identity.failure);
+        Self { shared, workers }
     }
 
     /// Returns the newest known map.
@@ -110,6 +111,7 @@ impl MapReader {
             if state.is_closed || state.peers.iter().all(|peer| peer.round >= round) {
                 return Ok(false);
             }
+            self.shared.identity.failure.check()?;
             interrupt::check()?;
             let is_wide = state.peers.iter().any(|peer| peer.round >= round)
                 || self.shared.clock.monotonic() >= widen_at;

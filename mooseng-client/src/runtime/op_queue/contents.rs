@@ -115,7 +115,11 @@ impl SharedOpQueue {
     }
 
     /// Waits for a step towards `goal` that the caller has to take, or [`Step::Done`]. Also returns when it began.
-    pub(crate) fn next_step(&self, goal: Goal) -> Result<(Step, RequestStamp)> {
+    pub(crate) fn next_step(
+        &self,
+        goal: Goal,
+        check_wait: impl Fn() -> Result<()>,
+    ) -> Result<(Step, RequestStamp)> {
         let mut state = self.state.lock();
         loop {
             let now = self.meta_cache.stamp();
@@ -123,7 +127,7 @@ impl SharedOpQueue {
                 Step::Wait(until) => until.unwrap_or(Duration::MAX),
                 step => return Ok((step, now)),
             };
-            interrupt::check()?;
+            check_wait()?;
             let wait = until.saturating_sub(now.at).min(interrupt::POLL_INTERVAL);
             self.batch_done.wait_for(&mut state, wait);
         }
