@@ -30,6 +30,7 @@ pub(crate) mod small_file;
 pub(crate) mod stale_pages;
 pub(crate) mod thread_pool;
 pub(crate) mod timers;
+pub(crate) mod trace;
 pub(crate) mod wire;
 pub(crate) mod workers;
 pub(crate) mod write_gate;

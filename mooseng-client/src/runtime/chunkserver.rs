@@ -18,7 +18,6 @@ use std::time::Duration;
 use mooseng_env::{Buffer, BufferPool, Clock, waits};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
-use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{ChunkCause, ServerId};
@@ -47,13 +46,8 @@ const DESCRIPTOR_TIMEOUT: Duration = Duration::from_millis(50);
 /// Servers remembered; more addresses than any cluster has, in case they keep changing.
 const SERVERS_MAX: usize = 4096;
 
-/// A request awaiting its reply.
-#[derive(Debug)]
-struct Sent {
-    stream: FrameStream,
-    request: u64,
-    entered: InFlight,
-}
+/// A request awaiting its reply, and its connection.
+type Sent<'a> = (wire::Sent<'a>, FrameStream);
 
 /// The client of all chunkservers, shared by all threads.
 #[derive(Debug)]
@@ -195,21 +189,11 @@ impl ChunkClient {
         timeout: Duration,
     ) -> Result<(), Fault> {
         self.ensure_responsive(grant)?;
-        let sent: Vec<Option<Sent>> = requests
+        let sent: Vec<Option<Sent<'_>>> = requests
             .iter()
             .map(|(at, request, payload)| {
                 let mut stream = self.server(&at.address).take_idle()?;
-                let entered = self.metrics.enter::<R>();
-                match stream.send(request, payload, Duration::ZERO) {
-                    Ok(request) => {
-                        self.metrics.moved().sent(payload.iter().map(|shard| shard.len()).sum());
-                        Some(Sent { stream, request, entered })
-                    }
-                    Err(_) => {
-                        self.metrics.leave(entered, Outcome::Lost);
-                        None
-                    }
-                }
+                Some((wire::Sent::send(&self.metrics, &mut stream, request, payload).ok()?, stream))
             })
             .collect();
         // Receive all replies even after a failure, and return the first fault.
@@ -289,7 +273,7 @@ impl ChunkClient {
         request: &R,
         payload: &[IoSlice<'_>],
         timeout: Duration,
-        sent: Option<Sent>,
+        sent: Option<Sent<'_>>,
     ) -> Result<(), Fault> {
         let begun = self.clock.monotonic();
         let in_time = || self.clock.monotonic() < begun + timeout;
@@ -299,8 +283,16 @@ impl ChunkClient {
         let result = responded.map(|responded| responded.map_err(after)).unwrap_or_else(|| {
             self.with_stream(first, |stream| {
                 let slice = self.timers.get().probe_after();
-                wire::call_while(&self.metrics, stream, request, payload, slice, &mut keep_waiting)
-                    .map_err(after)
+                wire::call_while(
+                    &self.metrics,
+                    stream,
+                    &first.address,
+                    request,
+                    payload,
+                    slice,
+                    &mut keep_waiting,
+                )
+                .map_err(after)
             })
         });
         let Err(error) = result else {
@@ -324,14 +316,11 @@ impl ChunkClient {
     fn receive_reply<R: Rpc>(
         &self,
         at: &Placement,
-        sent: Sent,
+        sent: Sent<'_>,
         keep_waiting: impl FnMut() -> bool,
     ) -> Option<Result<R::Reply, CallError>> {
-        let Sent { mut stream, request, entered } = sent;
-        let result =
-            stream.reader().set_timeout(Some(self.timers.get().probe_after())).map_err(CallError::from);
-        let result = result.and_then(|()| wire::wait_for_reply::<R>(&mut stream, request, keep_waiting));
-        self.metrics.leave(entered, Outcome::of(&result));
+        let (request, mut stream) = sent;
+        let result = request.receive::<R>(&mut stream, self.timers.get().probe_after(), keep_waiting, drop);
         let server = self.server(&at.address);
         match result {
             Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. })) => {
@@ -442,7 +431,7 @@ impl ChunkClient {
         waits::begin();
         let (address, caller) = (&placement.address, self.identity.caller());
         let connect = || FrameStream::connect_while(address, &caller, timeout, POLL_INTERVAL, keep_waiting);
-        let (mut stream, hello) = self.metrics.pass::<pb::Hello, _>(connect)?;
+        let (mut stream, hello) = self.metrics.pass::<pb::Hello, _>(address, connect)?;
         let (own, timers) = (&self.identity.region, self.timers.get());
         let region =
             Some(&*hello.region).filter(|region| timers.is_wan() && !region.is_empty() && region != own);

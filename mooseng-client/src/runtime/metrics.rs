@@ -6,42 +6,54 @@ use std::sync::Arc;
 use mooseng_env::Clock;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
-use mooseng_protocol::rpc_metrics::{self, ByteCounters, InFlight, Outcome, Snapshot};
+use mooseng_protocol::rpc_metrics::{self, ByteCounters, Outcome, Snapshot};
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Mux;
+use parking_lot::Mutex;
 
-/// RPC metrics with a clock.
+use super::trace::{Link, Trace, WarningLimit};
+
+/// RPC metrics and traces.
 #[derive(Debug)]
 pub(crate) struct RpcMetrics {
     metrics: rpc_metrics::RpcMetrics,
     clock: Arc<dyn Clock>,
+    warnings: Mutex<WarningLimit>,
 }
 
 impl RpcMetrics {
     /// Creates empty metrics.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
-        Arc::new(Self { metrics: rpc_metrics::RpcMetrics::default(), clock })
+        Arc::new(Self { metrics: rpc_metrics::RpcMetrics::default(), clock, warnings: Mutex::default() })
     }
 
     /// Measures a request of this kind; `exchange` sends it and waits for the reply.
     pub(crate) fn pass<R: Rpc, T>(
         &self,
+        server: &str,
         exchange: impl FnOnce() -> Result<T, CallError>,
     ) -> Result<T, CallError> {
-        let entered = self.enter::<R>();
+        let trace = self.enter::<R>(Link::to(server));
         let result = exchange();
-        self.leave(entered, Outcome::of(&result));
+        self.leave(trace, Link::to(server), Outcome::of(&result));
         result
     }
 
     /// Records the start of a request. Pass its outcome to [`RpcMetrics::leave`].
-    pub(crate) fn enter<R: Rpc>(&self) -> InFlight {
-        self.metrics.enter(R::KIND, self.clock.monotonic())
+    pub(crate) fn enter<R: Rpc>(&self, link: Link<'_>) -> Trace {
+        Trace::new(self.metrics.enter(R::KIND, self.clock.monotonic()), R::NAME, link)
+    }
+
+    /// Records that a request still has no reply.
+    pub(crate) fn waiting(&self, trace: &mut Trace, link: Link<'_>) {
+        trace.observe(link, None, &self.warnings, self.clock.monotonic());
     }
 
     /// Records that a request was answered or abandoned.
-    pub(crate) fn leave(&self, entered: InFlight, outcome: Outcome) {
-        self.metrics.leave(entered, outcome, self.clock.monotonic());
+    pub(crate) fn leave(&self, mut trace: Trace, link: Link<'_>, outcome: Outcome) {
+        let now = self.clock.monotonic();
+        self.metrics.leave(trace.entered, outcome, now);
+        trace.observe(link, Some(outcome), &self.warnings, now);
     }
 
     /// Sends a request on a shared connection; `done` is called once, with the answer or when the connection ends.
@@ -51,9 +63,10 @@ impl RpcMetrics {
         request: &R,
         done: impl FnOnce(Result<R::Reply, CallError>) + Send + 'static,
     ) {
-        let (this, entered) = (Arc::clone(self), self.enter::<R>());
+        let (this, server) = (Arc::clone(self), mux.peer().to_owned());
+        let trace = self.enter::<R>(Link::to(&server));
         mux.start(request, &[], move |result| {
-            this.leave(entered, Outcome::of(&result));
+            this.leave(trace, Link::to(&server), Outcome::of(&result));
             done(result);
         });
     }

@@ -12,6 +12,7 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::FrameStream;
 use mooseng_types::{CellId, ClusterId, Consistency, FormatVersions};
@@ -22,6 +23,7 @@ use super::cell_link::CellLink;
 use super::credentials::Credentials;
 use super::failure::Failure;
 use super::metrics::RpcMetrics;
+use super::trace::{Link, Trace};
 use crate::config::ClientOptions;
 
 /// The identity that this client presents to its peers.
@@ -88,7 +90,8 @@ impl Identity {
     }
 }
 
-/// Like [`exchange`], and records the request in the RPC metrics.
+/// Sends `request` and waits for the reply. After every `slice` without data, `keep_waiting` decides whether to
+/// continue; partial input is kept. Pushes are skipped, because the control connection receives them too.
 pub(crate) fn call<R: Rpc>(
     metrics: &RpcMetrics,
     stream: &mut FrameStream,
@@ -96,7 +99,7 @@ pub(crate) fn call<R: Rpc>(
     slice: Duration,
     keep_waiting: impl FnMut() -> bool,
 ) -> Result<R::Reply, CallError> {
-    metrics.pass::<R, _>(|| exchange(stream, request, slice, keep_waiting))
+    call_inspecting(metrics, stream, request, slice, keep_waiting, drop)
 }
 
 /// Like `call`, and passes the body of a reply or a refusal to `inspect`.
@@ -108,16 +111,7 @@ pub(crate) fn call_inspecting<R: Rpc>(
     keep_waiting: impl FnMut() -> bool,
     inspect: impl FnOnce(Bytes),
 ) -> Result<R::Reply, CallError> {
-    metrics.pass::<R, _>(|| {
-        let id = stream.send(request, &[], Duration::ZERO)?;
-        stream.reader().set_timeout(Some(slice))?;
-        let frame = wait_for_frame::<R>(stream, id, keep_waiting)?;
-        let result = decode_reply::<R>(stream, &frame);
-        if matches!(result, Ok(_) | Err(CallError::Refused(_))) {
-            inspect(frame.body);
-        }
-        result
-    })
+    Sent::send(metrics, stream, request, &[])?.receive::<R>(stream, slice, keep_waiting, inspect)
 }
 
 /// Like `call`, for a server that may also be slow to receive the request. `keep_waiting` is called after each `slice`
@@ -125,58 +119,100 @@ pub(crate) fn call_inspecting<R: Rpc>(
 pub(crate) fn call_while<R: Rpc>(
     metrics: &RpcMetrics,
     stream: &mut FrameStream,
+    server: &str,
     request: &R,
     payload: &[IoSlice<'_>],
     slice: Duration,
     mut keep_waiting: impl FnMut() -> bool,
 ) -> Result<R::Reply, CallError> {
     waits::begin();
-    metrics.pass::<R, _>(|| {
-        let id = stream.send_while(request, payload, &mut keep_waiting)?;
-        metrics.moved().sent(payload.iter().map(|part| part.len()).sum());
-        stream.reader().set_timeout(Some(slice))?;
-        wait_for_reply::<R>(stream, id, keep_waiting)
-    })
+    let send = |stream: &mut FrameStream, trace: &mut Trace| {
+        stream.send_while(request, payload, &mut || {
+            metrics.waiting(trace, Link::to(server));
+            keep_waiting()
+        })
+    };
+    Sent::begin::<R>(metrics, stream, payload, send)?.receive::<R>(stream, slice, keep_waiting, drop)
 }
 
-/// Sends `request` and waits for the reply. After every `slice` without data, `keep_waiting` decides whether to
-/// continue; partial input is kept. Pushes are skipped, because the control connection receives them too. The caller
-/// records the request in the RPC metrics.
-pub(crate) fn exchange<R: Rpc>(
-    stream: &mut FrameStream,
-    request: &R,
-    slice: Duration,
-    keep_waiting: impl FnMut() -> bool,
-) -> Result<R::Reply, CallError> {
-    let id = stream.send(request, &[], Duration::ZERO)?;
-    stream.reader().set_timeout(Some(slice))?;
-    wait_for_reply::<R>(stream, id, keep_waiting)
-}
-
-/// Waits for the reply to a request that was sent, as [`exchange`] does.
-pub(crate) fn wait_for_reply<R: Rpc>(
-    stream: &mut FrameStream,
+/// A request awaiting its reply.
+pub(crate) struct Sent<'a> {
+    metrics: &'a RpcMetrics,
     id: u64,
-    keep_waiting: impl FnMut() -> bool,
-) -> Result<R::Reply, CallError> {
-    let frame = wait_for_frame::<R>(stream, id, keep_waiting)?;
-    decode_reply::<R>(stream, &frame)
+    trace: Trace,
 }
 
-fn wait_for_frame<R: Rpc>(
-    stream: &mut FrameStream,
-    id: u64,
-    mut keep_waiting: impl FnMut() -> bool,
-) -> Result<Frame, CallError> {
-    if stream.reader().has_buffered() {
-        waits::begin();
-    } else {
-        waits::begin_reading(stream.socket().as_fd());
+impl<'a> Sent<'a> {
+    /// Sends a request without waiting.
+    pub(crate) fn send<R: Rpc>(
+        metrics: &'a RpcMetrics,
+        stream: &mut FrameStream,
+        request: &R,
+        payload: &[IoSlice<'_>],
+    ) -> Result<Self, CallError> {
+        Self::begin::<R>(metrics, stream, payload, |stream, _| stream.send(request, payload, Duration::ZERO))
     }
-    loop {
-        match receive_frame::<R>(stream, id) {
-            Err(CallError::Transport(TransportError::TimedOut { .. })) if keep_waiting() => {}
-            result => return result,
+
+    fn begin<R: Rpc>(
+        metrics: &'a RpcMetrics,
+        stream: &mut FrameStream,
+        payload: &[IoSlice<'_>],
+        send: impl FnOnce(&mut FrameStream, &mut Trace) -> Result<u64, TransportError>,
+    ) -> Result<Self, CallError> {
+        let mut trace = metrics.enter::<R>(Link::of(stream));
+        match send(stream, &mut trace).map_err(CallError::from) {
+            Ok(id) => {
+                trace.sent(id, Link::of(stream));
+                if !payload.is_empty() {
+                    metrics.moved().sent(payload.iter().map(|part| part.len()).sum());
+                }
+                Ok(Self { metrics, id, trace })
+            }
+            Err(error) => {
+                metrics.leave(trace, Link::of(stream), Outcome::of_error(&error));
+                Err(error)
+            }
+        }
+    }
+
+    /// Waits for the reply, as [`call_inspecting`] does.
+    pub(crate) fn receive<R: Rpc>(
+        mut self,
+        stream: &mut FrameStream,
+        slice: Duration,
+        keep_waiting: impl FnMut() -> bool,
+        inspect: impl FnOnce(Bytes),
+    ) -> Result<R::Reply, CallError> {
+        let result = self.wait_for_frame::<R>(stream, slice, keep_waiting).and_then(|frame| {
+            let result = decode_reply::<R>(stream, &frame);
+            if matches!(result, Ok(_) | Err(CallError::Refused(_))) {
+                inspect(frame.body);
+            }
+            result
+        });
+        self.metrics.leave(self.trace, Link::of(stream), Outcome::of(&result));
+        result
+    }
+
+    fn wait_for_frame<R: Rpc>(
+        &mut self,
+        stream: &mut FrameStream,
+        slice: Duration,
+        mut keep_waiting: impl FnMut() -> bool,
+    ) -> Result<Frame, CallError> {
+        stream.reader().set_timeout(Some(slice))?;
+        if stream.reader().has_buffered() {
+            waits::begin();
+        } else {
+            waits::begin_reading(stream.socket().as_fd());
+        }
+        loop {
+            match receive_frame::<R>(stream, self.id) {
+                Err(CallError::Transport(TransportError::TimedOut { .. })) if keep_waiting() => {
+                    self.metrics.waiting(&mut self.trace, Link::of(stream));
+                }
+                result => return result,
+            }
         }
     }
 }

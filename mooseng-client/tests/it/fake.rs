@@ -89,6 +89,10 @@ pub(crate) struct State {
     pub(crate) granted: Vec<Vec<u32>>,
     /// The files that clients have reported as closed.
     pub(crate) released: Vec<u64>,
+    /// The id and the peer of each request that a master has left unanswered.
+    pub(crate) hung: Vec<(u64, String)>,
+    /// How many requests have reached a frozen chunkserver.
+    pub(crate) held_by_frozen: usize,
     pub(crate) expired: HashSet<u64>,
     /// Whether sessions get read leases. No invalidations are sent.
     pub(crate) gives_read_leases: bool,
@@ -182,7 +186,10 @@ impl World {
                     state.metas.extend(meta_of(&frame).map(|meta| (name, meta)));
                     Err(CallError::Refused(*refusal))
                 }
-                Some(Fault::Hang) => continue,
+                Some(Fault::Hang) => {
+                    state.hung.push((frame.header.request, reader.peer().to_owned()));
+                    continue;
+                }
                 Some(Fault::DoAndReset) | None => state.once(name, &frame),
             };
             drop(state);
@@ -209,6 +216,8 @@ impl World {
             if stream.reader().read_payload(&mut payload).is_err() {
                 return;
             }
+            let is_frozen = self.state().servers[&id].frozen;
+            self.state().held_by_frozen += usize::from(is_frozen);
             self.wait_while_frozen(id);
             let mut state = self.state();
             state.log.push(rpc::name(frame.header.kind));

@@ -16,6 +16,7 @@ mod files;
 mod mount;
 mod refused;
 mod stalls;
+mod trace;
 
 use std::sync::Arc;
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::Mux;
 use prost::Message as _;
@@ -18,6 +19,7 @@ use crate::runtime::AckChannel;
 use crate::runtime::failure::PanicGuard;
 use crate::runtime::master::MasterClient;
 use crate::runtime::recall::{RecallHandler, Wake};
+use crate::runtime::trace::Link;
 use crate::runtime::write_recalls::WriteRecallHandler;
 
 /// Longest retry delay for a lost or failed control connection. Until then, a restarted master can neither notify this
@@ -64,17 +66,23 @@ fn call(
 ) -> std::result::Result<pb::ResumeSessionReply, CallError> {
     let (sender, receiver) = sync_channel(1);
     let timeout = masters.timers().keep_alive();
-    masters.metrics().start(mux, request, move |reply| {
+    let (metrics, link) = (masters.metrics(), Link::to(mux.peer()));
+    let mut trace = metrics.enter::<pb::ResumeSessionRequest>(link);
+    mux.start(request, &[], move |reply| {
         // An error means that the caller has stopped waiting.
         drop(sender.try_send(reply));
     });
     for _ in 0..timeout.as_millis() / SLICE.as_millis() {
         match receiver.recv_timeout(SLICE) {
-            Ok(reply) => return reply,
-            Err(RecvTimeoutError::Timeout) if keep_waiting() => {}
+            Ok(reply) => {
+                metrics.leave(trace, link, Outcome::of(&reply));
+                return reply;
+            }
+            Err(RecvTimeoutError::Timeout) if keep_waiting() => metrics.waiting(&mut trace, link),
             Err(_) => break,
         }
     }
+    metrics.leave(trace, link, Outcome::Lost);
     let deadline_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
     Err(TransportError::TimedOut { peer: mux.peer().to_owned(), deadline_ms }.into())
 }
@@ -204,7 +212,7 @@ fn connect(
     let caller = masters.control_caller();
     let begun = masters.now();
     let connect = || Mux::connect(address, &caller, masters.connect_timeout(), on_push);
-    match masters.metrics().pass::<pb::Hello, _>(connect) {
+    match masters.metrics().pass::<pb::Hello, _>(address, connect) {
         Ok((_, reply)) if !masters.watch().is_current(reply.epoch) => {
             tracing::debug!(address, "ignoring a master from before a forced recovery");
             Attempted::Failed

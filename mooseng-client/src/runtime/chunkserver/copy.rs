@@ -45,8 +45,15 @@ impl ChunkClient {
         };
         let (request, begun) = (request(job, at, spans), self.clock.monotonic());
         let keep_waiting = || self.clock.monotonic() < begun + COPY_TIMEOUT && self.may_wait(at, begun);
-        let result =
-            wire::call_while(&self.metrics, &mut stream, &request, &[], timers.probe_after(), keep_waiting);
+        let result = wire::call_while(
+            &self.metrics,
+            &mut stream,
+            &at.address,
+            &request,
+            &[],
+            timers.probe_after(),
+            keep_waiting,
+        );
         if matches!(result, Err(CallError::Transport(_))) {
             server.clear_idle();
         } else {

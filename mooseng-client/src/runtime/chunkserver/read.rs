@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_env::{Buffer, BufferPool, waits};
 use mooseng_protocol::pb;
-use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
+use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Socket};
 use mooseng_types::{ChunkCause, ReplicaId};
@@ -22,6 +22,7 @@ use super::pool::ServerConnections;
 use crate::chunk::Fault;
 use crate::file::{ReadReply, ReadRequest, Source};
 use crate::interrupt::{self, POLL_INTERVAL};
+use crate::runtime::trace::{Link, Trace};
 use crate::runtime::{messages, wire};
 
 /// A server that sends nothing for this long has timed out.
@@ -50,7 +51,7 @@ struct Pending {
     /// The connection was idle before: the server may have closed it meanwhile.
     was_idle: bool,
     request: u64,
-    entered: InFlight,
+    trace: Trace,
     reply: Option<pb::ReadChunkReply>,
     payload: Option<Buffer>,
     /// Payload bytes received.
@@ -129,13 +130,16 @@ impl<'a> PendingReads<'a> {
     ) -> Option<(usize, ReadReply)> {
         let wait = wait.map_or(POLL_INTERVAL, |wait| wait.min(POLL_INTERVAL));
         let (at, result) = self.receive_any(wait).or_else(|| {
+            for pending in &mut self.in_flight {
+                self.client.metrics.waiting(&mut pending.trace, Link::of(&mut pending.stream));
+            }
             let at = self.in_flight.iter().position(|pending| pending.silent >= self.timeout)?;
             let peer = self.in_flight.get_mut(at)?.stream.reader().peer().to_owned();
             let deadline_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
             Some((at, Err(TransportError::TimedOut { peer, deadline_ms }.into())))
         })?;
-        let pending = self.in_flight.swap_remove(at);
-        self.client.metrics.leave(pending.entered, Outcome::of(&result));
+        let mut pending = self.in_flight.swap_remove(at);
+        self.client.metrics.leave(pending.trace, Link::of(&mut pending.stream), Outcome::of(&result));
         let (wanted, placement) = (pending.wanted, source.servers.get(pending.wanted.place)?);
         let again = match result {
             Err(CallError::Transport(TransportError::Closed { .. } | TransportError::Io { .. }))
@@ -221,7 +225,8 @@ impl<'a> PendingReads<'a> {
         let idle = if may_be_idle { server.take_idle() } else { None };
         let on_idle = idle.and_then(|stream| sent_on(stream).ok());
         let was_idle = on_idle.is_some();
-        let entered = self.client.metrics.enter::<pb::ReadChunkRequest>();
+        let link = Link::to(&placement.address);
+        let mut trace = self.client.metrics.enter::<pb::ReadChunkRequest>(link);
         let sent = match on_idle {
             Some(sent) => Ok(sent),
             None => {
@@ -231,14 +236,18 @@ impl<'a> PendingReads<'a> {
                 self.client.dial_while(placement, timeout, keep_waiting).and_then(sent_on)
             }
         };
-        let (stream, request) = sent.map_err(|error| {
-            self.client.metrics.leave(entered, Outcome::of_error(&error));
-            // Log once per outage, not for each retry.
-            if !self.client.hedging().avoids(placement.server) {
-                tracing::warn!(address = placement.address, %error, "failed to send a read to a chunkserver; trying other copies");
+        let (mut stream, request) = match sent {
+            Ok(sent) => sent,
+            Err(error) => {
+                self.client.metrics.leave(trace, link, Outcome::of_error(&error));
+                // Log once per outage, not for each retry.
+                if !self.client.hedging().avoids(placement.server) {
+                    tracing::warn!(address = placement.address, %error, "failed to send a read to a chunkserver; trying other copies");
+                }
+                return Err(Fault::of(&error).cause);
             }
-            Fault::of(&error).cause
-        })?;
+        };
+        trace.sent(request, Link::of(&mut stream));
         self.in_flight.push(Pending {
             wanted,
             verify,
@@ -246,7 +255,7 @@ impl<'a> PendingReads<'a> {
             stream,
             was_idle,
             request,
-            entered,
+            trace,
             reply: None,
             payload: None,
             filled: 0,
@@ -258,8 +267,8 @@ impl<'a> PendingReads<'a> {
 
 impl Drop for PendingReads<'_> {
     fn drop(&mut self) {
-        for pending in self.in_flight.drain(..) {
-            self.client.metrics.leave(pending.entered, Outcome::Lost);
+        for mut pending in self.in_flight.drain(..) {
+            self.client.metrics.leave(pending.trace, Link::of(&mut pending.stream), Outcome::Lost);
             pending.server.park(pending.stream);
         }
     }

@@ -220,8 +220,9 @@ impl MasterClient {
         let caller = self.identity.caller_of_masters(0, self.watch.epoch());
         let timeout = self.connect_timeout();
         let keep_waiting = || self.may_wait(view.term, begun, timeout);
-        let dialed =
-            self.metrics.pass::<pb::Hello, _>(|| dial::dial(&view.leader, &caller, SLICE, keep_waiting));
+        let dialed = self
+            .metrics
+            .pass::<pb::Hello, _>(&view.leader, || dial::dial(&view.leader, &caller, SLICE, keep_waiting));
         if matches!(dialed, Err(CallError::Unavailable { .. })) {
             slot.refused(&view.leader, self.now() + self.jittered(REFUSED_PAUSE));
         }

@@ -138,6 +138,6 @@ impl MasterClient {
         let mux = self.watch.link(address)?;
         waits::begin();
         let call = || mux.call(request, &[], self.timers().follower_read());
-        Some(self.metrics.pass::<pb::FollowerReadRequest, _>(call))
+        Some(self.metrics.pass::<pb::FollowerReadRequest, _>(address, call))
     }
 }

@@ -188,8 +188,9 @@ impl Shared {
             stream
         } else {
             let caller = self.identity.caller_of_masters(0, 0);
-            let (stream, hello) =
-                self.metrics.pass::<pb::Hello, _>(|| dial::dial(address, &caller, SLICE, keep_waiting))?;
+            let (stream, hello) = self
+                .metrics
+                .pass::<pb::Hello, _>(address, || dial::dial(address, &caller, SLICE, keep_waiting))?;
             if hello.level_highest < FormatVersion::CELLS.raw().into() {
                 return Err(FsError::NotSupported.into());
             }
