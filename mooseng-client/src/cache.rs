@@ -20,7 +20,8 @@ use std::time::Duration;
 
 use ahash::HashMap;
 use bytes::Bytes;
-use mooseng_types::{Attributes, InodeId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{Attributes, InodeId, invariant};
 
 use self::changes::Changes;
 pub use self::changes::RequestStamp;
@@ -34,6 +35,8 @@ use crate::types::DirPage;
 
 /// Maximum number of cached objects and names. On overflow the whole cache is dropped.
 const ENTRIES_MAX: usize = 1 << 18;
+/// A cache with room for more objects is not validated, because every recall would scan it.
+const VALIDATED_MAX: usize = 256;
 /// Changes are tracked for at least this long; a slower reply is not cached under a read lease.
 const CHANGES_FOR: Duration = Duration::from_secs(2);
 /// Read leases that are in use are renewed when they end within this time.
@@ -415,6 +418,28 @@ impl MetaCache {
             self.entry_count -= 1 + object.names();
             self.end_kernel_lease(inode, object);
         }
+    }
+}
+
+impl Validate for MetaCache {
+    fn validate(&self) -> Result<(), Violation> {
+        if self.objects.capacity() > VALIDATED_MAX {
+            return Ok(());
+        }
+        let entries: usize = self.objects.values().map(|object| 1 + object.names()).sum();
+        invariant!(
+            entries == self.entry_count,
+            "{entries} entries are cached, but {} counted",
+            self.entry_count
+        );
+        // The kernel keeps an uncounted lease beyond the end of the epoch.
+        let leases = self.objects.values().filter(|object| !object.kernel_leased_at.is_zero()).count();
+        invariant!(
+            leases == self.kernel_leases,
+            "{leases} kernel leases exist, but {} are counted",
+            self.kernel_leases
+        );
+        Ok(())
     }
 }
 

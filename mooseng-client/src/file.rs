@@ -36,7 +36,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::BufferPool;
-use mooseng_types::{Attributes, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, TimeNs};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{Attributes, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, TimeNs, invariant};
 
 pub use self::action::{
     Action, CommitJob, Event, InlineJob, LeaseKey, LocateJob, ReleaseJob, SyncJob, WriteJob,
@@ -411,5 +412,17 @@ impl File {
     /// Returns the inline content as stored in the metadata.
     fn inline(&self) -> Option<&Bytes> {
         self.content.inline()
+    }
+}
+
+impl Validate for File {
+    fn validate(&self) -> Result<(), Violation> {
+        invariant!(self.changing || !self.writing_inline, "an inline write does not exclude other changes");
+        self.buffer.validate()?;
+        for lease in self.leases.values() {
+            invariant!(lease.number <= self.lease_count, "lease number {} will be used again", lease.number);
+            lease.validate()?;
+        }
+        Ok(())
     }
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_types::InodeId;
+use mooseng_types::validate::Validate as _;
 
-use super::{CacheEntry, Listed, MetaCache, Until};
+use super::{CacheEntry, Listed, MetaCache, Object, Until};
 use crate::lease::Buffered;
 
 /// An object that another client has changed.
@@ -26,6 +27,14 @@ impl MetaCache {
         stamp: u64,
         now: Duration,
     ) {
+        self.drop_changed(inode, names, stamp, now);
+        let is_invalid =
+            |object: &Object| object.attr.is_none() && !object.lease.may_buffer(Buffered::Content, now);
+        debug_assert!(self.objects.get(&inode).is_none_or(is_invalid), "{inode} outlasts its recall");
+        self.debug_validate();
+    }
+
+    fn drop_changed(&mut self, inode: InodeId, names: Option<&[Bytes]>, stamp: u64, now: Duration) {
         self.evict_if_full();
         let object = self.objects.get_mut(&inode).filter(|object| object.lease.may_cache());
         let Some((object, names)) = object.zip(names) else { return self.invalidate(inode, stamp, now) };

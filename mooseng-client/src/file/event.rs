@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mooseng_types::validate::Validate as _;
 use mooseng_types::{Attributes, ByteRanges, ChunkCause, FsError};
 
 use super::content::Layout;
@@ -49,10 +50,34 @@ fn loss_of(error: &ClientError) -> Loss {
     }
 }
 
+/// Whether a chain has failed, or the masters have not replied.
+fn is_outage(event: &Event<Attributes>) -> bool {
+    match event {
+        Event::Prepared(_, _, result) | Event::Wrote(_, result) | Event::Synced(_, result) => result.is_err(),
+        Event::Granted(_, Err(error))
+        | Event::WroteInline(_, Err(error))
+        | Event::Committed(_, Err(error)) => matches!(error, ClientError::GaveUp { .. }),
+        _ => false,
+    }
+}
+
 impl File {
     /// Applies the result of an action. A returned error belongs to the operation that ran the action, and ends it;
     /// other errors are recorded for programs (see [`File::report_error`]).
     pub(crate) fn apply_event(&mut self, event: Event<Attributes>, at: EventTime) -> Result<(), ClientError> {
+        let at_risk =
+            (cfg!(debug_assertions) && is_outage(&event) && !self.is_clean()).then(|| self.buffered());
+        let outcome = self.dispatch(event, at);
+        debug_assert!(
+            at_risk.is_none_or(|bytes| self.buffered() >= bytes && !self.is_clean())
+                || self.has_unreported_losses(),
+            "an outage has dropped accepted data without recording a loss"
+        );
+        self.debug_validate();
+        outcome
+    }
+
+    fn dispatch(&mut self, event: Event<Attributes>, at: EventTime) -> Result<(), ClientError> {
         self.wakeup = true;
         match event {
             Event::Granted(key, result) => self.granted(key, result, at),

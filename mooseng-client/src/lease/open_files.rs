@@ -10,7 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use mooseng_types::InodeId;
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{InodeId, invariant};
 
 /// Files closed by one release.
 const RELEASE_MAX: usize = 256;
@@ -246,6 +247,7 @@ impl OpenFiles {
 
     /// Takes the closed files that `may_go` allows; `None` if there are none.
     pub fn take_closed(&mut self, may_go: impl Fn(InodeId) -> bool) -> Option<Closed> {
+        self.debug_validate();
         let closing: Vec<InodeId> =
             self.idle.iter().copied().filter(|inode| may_go(*inode)).take(RELEASE_MAX).collect();
         if closing.is_empty() {
@@ -288,6 +290,18 @@ impl OpenFiles {
     #[must_use]
     pub fn list_holds(&self) -> bool {
         !self.released_since
+    }
+}
+
+impl Validate for OpenFiles {
+    fn validate(&self) -> Result<(), Violation> {
+        for inode in self.idle.iter().take(RELEASE_MAX) {
+            invariant!(
+                self.is_known(*inode) && !self.is_open(*inode),
+                "{inode} is due for release, but not closed"
+            );
+        }
+        Ok(())
     }
 }
 

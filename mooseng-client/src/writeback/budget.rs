@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_types::{CellId, ClassId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{CellId, ClassId, invariant};
 
 /// What a file may hold in place of stalled data before any of its own has reached a server.
 const FIRST_WINDOW: usize = 1 << 20;
@@ -56,6 +57,7 @@ impl Budget {
         self.used += bytes;
         self.stalled += if share.is_stalled { bytes } else { 0 };
         (share.group, share.bytes) = (Some(group), share.bytes + bytes);
+        self.debug_validate();
         true
     }
 
@@ -78,6 +80,18 @@ impl Budget {
             (true, false) => self.stalled -= share.bytes,
             _ => {}
         }
+    }
+}
+
+impl Validate for Budget {
+    fn validate(&self) -> Result<(), Violation> {
+        let Self { used, stalled, .. } = *self;
+        invariant!(self.groups.values().sum::<usize>() == used, "the groups do not add up to {used} bytes");
+        invariant!(stalled <= used, "{stalled} of {used} bytes are stalled");
+        let bound =
+            self.limit.saturating_mul(2).saturating_add(self.guaranteed.saturating_mul(self.groups.len()));
+        invariant!(used <= bound, "{used} dirty bytes exceed the bound of {bound}");
+        Ok(())
     }
 }
 

@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_types::InodeId;
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{InodeId, invariant};
 
 use crate::lease::AckQueue;
 
@@ -268,7 +269,19 @@ impl<T> DirtyFiles<T> {
 
     /// Takes the acknowledgements that can be sent now, in order.
     pub fn take_ready_acks(&mut self) -> Vec<T> {
+        self.debug_validate();
         self.acks.take_ready(|first| !first.awaits.iter().any(|inode| self.files.contains_key(inode)))
+    }
+}
+
+impl<T> Validate for DirtyFiles<T> {
+    fn validate(&self) -> Result<(), Violation> {
+        invariant!(self.files.len() <= DIRTY_FILES_MAX, "{} closed files await write-back", self.files.len());
+        invariant!(
+            self.sizes.keys().all(|inode| self.holds(*inode)),
+            "a saved file still uses the reservation"
+        );
+        Ok(())
     }
 }
 

@@ -13,7 +13,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use mooseng_protocol::limits::{BATCH_MAX, LARGE_BATCH_MAX, WRITE_BACK_MAX};
-use mooseng_types::{FsError, InodeId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{FsError, InodeId, invariant};
 
 pub(crate) use self::contents::CONTENT_WAIT;
 use self::contents::Contents;
@@ -269,6 +270,7 @@ impl<T> OpQueue<T> {
         if are_enough || is_urgent {
             self.due = Duration::ZERO;
         }
+        self.debug_validate();
         is_first || are_enough || is_urgent
     }
 
@@ -303,8 +305,10 @@ impl<T> OpQueue<T> {
     }
 
     fn begun(&mut self, count: usize) {
+        debug_assert!(!self.is_in_flight(), "a second batch could overtake the first");
         self.in_flight = Some(count);
         self.attempted = self.attempted.max(self.sent + count as u64);
+        self.debug_validate();
     }
 
     /// Whether a batch is in flight.
@@ -406,7 +410,22 @@ impl<T> OpQueue<T> {
 
     /// Takes the acknowledgements that can be sent now, in order.
     pub fn take_ready_acks(&mut self) -> Vec<T> {
+        self.debug_validate();
         self.acks.take_ready(|count| *count <= self.sent)
+    }
+}
+
+impl<T> Validate for OpQueue<T> {
+    fn validate(&self) -> Result<(), Violation> {
+        let queued = self.waiting.len();
+        invariant!(
+            self.standings.len() == queued,
+            "{queued} operations have {} standings",
+            self.standings.len()
+        );
+        invariant!(self.in_flight.unwrap_or(0) <= queued, "an operation has left the queue before its reply");
+        invariant!(self.attempted <= self.count(), "an operation is neither queued nor counted as sent");
+        Ok(())
     }
 }
 

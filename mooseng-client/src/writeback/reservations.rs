@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::limits::{PACKED_BYTES_MAX, RESERVED_CHUNKS_MAX};
-use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, ClassId, ServerId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{ChunkCause, ChunkId, ChunkVersion, ClassId, ServerId, invariant};
 
 use crate::chunk::{ChunkRef, Fault, Grant, Placement};
 
@@ -163,6 +164,7 @@ impl Reservations {
 
     /// Hands out an id for `bytes` of data. After `None`, [`Reservations::begin_request`] asks for more.
     pub fn take(&mut self, class: ClassId, bytes: usize, now: Duration) -> Option<Slot> {
+        self.debug_validate();
         self.expire(now);
         self.wanted.insert(class, now);
         let held = self.held.iter_mut().find(|held| held.serves(class))?;
@@ -307,6 +309,20 @@ pub fn packed_writes<'a>(chunks: impl IntoIterator<Item = (&'a Slot, usize)>) ->
         }
     }
     runs
+}
+
+impl Validate for Reservations {
+    fn validate(&self) -> Result<(), Violation> {
+        for Held { reservation, used, pending, is_retired, .. } in &self.held {
+            let first = reservation.first;
+            invariant!(pending <= used, "an id from {first} on stands for two contents");
+            invariant!(
+                *is_retired || *used < reservation.count.max(1),
+                "the ids from {first} on are used up, but on offer"
+            );
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]

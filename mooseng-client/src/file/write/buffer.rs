@@ -16,7 +16,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_env::BufferPool;
-use mooseng_types::ChunkIndex;
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{ChunkIndex, invariant};
 use smallvec::SmallVec;
 
 use self::growing::Growing;
@@ -25,6 +26,8 @@ use self::growing::Growing;
 pub(crate) const PIECE_SIZE: u64 = 1 << 20;
 /// From this length on an extent is expected to grow to a full piece.
 const GROWING: usize = 128 << 10;
+/// A buffer with more extents is not validated, because its flush would take quadratic time.
+const VALIDATED_MAX: usize = 256;
 
 /// The unacknowledged data of one file.
 #[derive(Debug, Default)]
@@ -481,6 +484,23 @@ pub(crate) fn covers(pieces: &[Piece], offset: u64, length: u64) -> bool {
         at = at.max(end);
     }
     at >= offset + length
+}
+
+impl Validate for WriteBuffer {
+    fn validate(&self) -> Result<(), Violation> {
+        if self.dirty.len() + self.in_flight.len() > VALIDATED_MAX {
+            return Ok(());
+        }
+        let (mut bytes, mut end) =
+            (self.in_flight.values().map(|extent| extent.data.len()).sum::<usize>(), 0);
+        for (at, extent) in &self.dirty {
+            invariant!(end <= *at, "dirty extents overlap at {at}");
+            (bytes, end) = (bytes + extent.data.len(), at + extent.data.len() as u64);
+            invariant!(end <= (at + 1).next_multiple_of(PIECE_SIZE), "the extent at {at} exceeds its piece");
+        }
+        invariant!(bytes == self.bytes, "{bytes} bytes are buffered, but {} counted", self.bytes);
+        Ok(())
+    }
 }
 
 #[cfg(test)]

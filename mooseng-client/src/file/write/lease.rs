@@ -15,7 +15,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::limits::FAILED_MAX;
-use mooseng_types::{Attributes, ByteRanges, CHUNK_SIZE, ChunkCause, ChunkId, ChunkVersion, Code, ServerId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{
+    Attributes, ByteRanges, CHUNK_SIZE, ChunkCause, ChunkId, ChunkVersion, Code, ServerId, invariant,
+};
 
 use self::space::Shortage;
 use super::block_log::BlockLog;
@@ -437,6 +440,23 @@ impl WriteLease {
         self.last_commit = Some((identity, length));
         self.committed = self.committed.max(confirmed);
         self.fill = None;
+    }
+}
+
+impl Validate for WriteLease {
+    fn validate(&self) -> Result<(), Violation> {
+        let Self { confirmed, synced, committed, deferred, .. } = *self;
+        // Otherwise a later write would count as durable before it is.
+        invariant!(
+            synced.max(deferred) <= confirmed,
+            "more than the {confirmed} confirmed changes are synced"
+        );
+        invariant!(committed <= confirmed, "{committed} changes are committed, but {confirmed} confirmed");
+        if self.phase == Phase::Held {
+            invariant!(self.grant.is_some(), "a lease is usable without a version");
+            invariant!(self.prepare.is_empty(), "a lease is usable before its copies are prepared");
+        }
+        Ok(())
     }
 }
 

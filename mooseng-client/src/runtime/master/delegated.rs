@@ -82,7 +82,13 @@ impl MasterClient {
             self.failure().check()?;
             let since = self.revocations.fences();
             match self.op_queue.next_step(goal, || self.check_wait())? {
-                (Step::Done, _) => return Ok(()),
+                (Step::Done, _) => {
+                    debug_assert!(
+                        !matches!(goal, Goal::Sent { count } if !self.op_queue.is_sent(count)),
+                        "a request overtakes delegated operations"
+                    );
+                    return Ok(());
+                }
                 (step, begun) => self.take_step(step, begun, since)?,
             }
         }
