@@ -346,7 +346,7 @@ impl File {
         match result {
             Ok(attr) => {
                 for ((key, confirmed), chunk) in job.leases.iter().zip(&job.commit.chunks) {
-                    if let Some(lease) = self.lease(*key) {
+                    if let Some(lease) = self.lease(*key).filter(|lease| !lease.is_commit_outdated) {
                         let length = attr.size.saturating_sub(key.index.start());
                         lease.committed(*confirmed, (chunk.chunk, chunk.version), length);
                         lease.patch.iter_mut().for_each(|patch| patch.commit(&chunk.written));

@@ -178,3 +178,36 @@ fn small_write_uses_chunk_if_its_lease_is_held() {
     fsync(&mut cluster, 1, &mut file).unwrap();
     assert!(file.damage().is_none() && cluster.read(1, &mut file, 0, 10).unwrap() == b"ten bytes!");
 }
+
+#[test]
+fn commit_reply_from_before_a_lost_lease_covers_no_later_write() {
+    let mut cluster = Cluster::new(2);
+    let mut file = opened(&mut cluster);
+    write(&mut cluster, &mut file, 0, &pattern(10_000, 1));
+    let delayed = loop {
+        match first_flush_action(&cluster, &mut file) {
+            commit @ Action::Commit(_) => break cluster.execute(1, commit),
+            action => cluster.step(1, &mut file, action).unwrap(),
+        }
+    };
+    cluster.end_lease(1, ChunkIndex::from_raw(0));
+    let mut other = opened(&mut cluster);
+    write(&mut cluster, &mut other, 0, b"other");
+    close(&mut cluster, 2, &mut other).unwrap();
+    release(&mut cluster, 2, &mut other).unwrap();
+    file.session_lapsed(1);
+    write(&mut cluster, &mut file, 0, b"fenced");
+    let grant = first_flush_action(&cluster, &mut file);
+    assert!(matches!(grant, Action::Grant(..)));
+    cluster.step(1, &mut file, grant).unwrap();
+    cluster.apply(&mut file, delayed);
+
+    write(&mut cluster, &mut file, 0, b"later");
+    let job = loop {
+        match first_flush_action(&cluster, &mut file) {
+            Action::Commit(job) => break job,
+            action => cluster.step(1, &mut file, action).unwrap(),
+        }
+    };
+    assert_eq!(job.commit.chunks.len(), 1, "the new version must be committed");
+}

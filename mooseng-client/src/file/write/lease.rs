@@ -115,6 +115,8 @@ pub(crate) struct WriteLease {
     pub(crate) confirmed: u64,
     pub(crate) synced: u64,
     pub(crate) committed: u64,
+    /// The counters have started over since the last commit was sent, so its reply says nothing about them.
+    pub(crate) is_commit_outdated: bool,
     /// The last change that is durable and part of the file although its commit is deferred.
     deferred: u64,
     /// The chunk and version of the last commit, and the length of the file from the start of the chunk after it.
@@ -171,6 +173,7 @@ impl WriteLease {
             confirmed: 0,
             synced: 0,
             committed: 0,
+            is_commit_outdated: false,
             deferred: 0,
             last_commit: None,
             acked_end: 0,
@@ -297,7 +300,7 @@ impl WriteLease {
             GrantEffect::Continues
         } else {
             let lost = self.is_at_risk();
-            (self.deferred, self.last_commit) = (0, None);
+            (self.deferred, self.last_commit, self.is_commit_outdated) = (0, None, true);
             (self.confirmed, self.synced, self.committed, self.acked_end) = (0, 0, 0, 0);
             (self.adopted, self.prepared, self.pieces) = (None, false, Pieces::default());
             self.interrupted.clear();

@@ -392,6 +392,7 @@ impl File {
                 job.commit.chunks.push(CommitChunk { index: *index, chunk, version, written });
                 job.leases.push((LeaseKey { index: *index, number: lease.number }, lease.to_commit()));
                 job.blocks.push(lease.blocks.report(lease.synced));
+                lease.is_commit_outdated = false;
             }
         }
         // A partial commit extends the file only as far as its own chunks.
