@@ -66,10 +66,8 @@ pub(crate) fn detached<T>(work: impl FnOnce() -> T) -> T {
 
 /// Runs a step that must not stop halfway.
 pub(crate) fn masked<T>(step: impl FnOnce() -> T) -> T {
-    let outer = IS_MASKED.replace(true);
-    let result = with_token(None, step);
-    IS_MASKED.set(outer);
-    result
+    let _restore = Restore(CURRENT.take(), IS_MASKED.replace(true));
+    step()
 }
 
 /// Whether this thread is within [`masked`].
@@ -93,8 +91,16 @@ pub(crate) fn is_overdue() -> bool {
 }
 
 fn with_token<T>(token: Option<Interrupt>, call: impl FnOnce() -> T) -> T {
-    let outer = CURRENT.replace(token);
-    let result = call();
-    CURRENT.set(outer);
-    result
+    let _restore = Restore(CURRENT.replace(token), IS_MASKED.get());
+    call()
+}
+
+/// Restores a thread's token and mask, also after a panic that its program catches.
+struct Restore(Option<Interrupt>, bool);
+
+impl Drop for Restore {
+    fn drop(&mut self) {
+        CURRENT.set(self.0.take());
+        IS_MASKED.set(self.1);
+    }
 }

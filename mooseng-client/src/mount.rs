@@ -117,6 +117,7 @@ fn serve(settings: Settings, key: Option<&PrincipalKey>) -> anyhow::Result<()> {
     // The endpoint logs its address, so it waits until a log file is in use.
     let endpoint = log.is_none().then(start_endpoint);
     let namespace = connect(&options, key, mount_timeout)?;
+    namespace.resources().failure.abort_on_panic();
     let (events, received) = sync_channel(stop::EVENTS_MAX);
     let threads = Threads::default();
     let started = source.resolve(&namespace).and_then(|root| {

@@ -83,11 +83,11 @@ impl Namespace {
         );
         let namespace = Arc::new_cyclic(|this| Self {
             roles: Roles::new(this.clone()),
+            threads: resources.failure.threads(),
             resources,
             reader,
             clients: Clients::default(),
             watcher: Arc::default(),
-            threads: Threads::default(),
         });
         namespace.start().inspect_err(|_| drop(namespace.close()))?;
         Ok(namespace)
@@ -221,7 +221,9 @@ fn in_parallel(clients: &[Arc<Client>], call: fn(&Arc<Client>) -> Result<()>) ->
         let mut outcome = Ok(());
         for (client, thread) in clients.iter().map(start).collect::<Vec<_>>() {
             outcome = outcome.and(match thread {
-                Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+                Ok(thread) => thread
+                    .join()
+                    .unwrap_or_else(|_| Err(ClientError::Failed { reason: "thread `cell` panicked".into() })),
                 Err(_) => call(client),
             });
         }

@@ -59,7 +59,7 @@ impl Connection {
                 &namespace.resources().failure,
             ),
             cells: Arc::new(Cells::new(Arc::clone(&namespace))),
-            threads: Arc::default(),
+            threads: Arc::new(namespace.resources().failure.threads()),
             stop_timers,
             is_closing: AtomicBool::new(false),
             closed: OnceLock::new(),
@@ -77,7 +77,13 @@ impl Connection {
         Ok(connection)
     }
 
+    /// Runs a call, whose result counts only if no thread of the connection has panicked by its end.
+    pub(super) fn guarded<T>(&self, call: impl FnOnce() -> T) -> Result<T> {
+        self.namespace.resources().failure.call(|| Ok(call()))
+    }
+
     pub(super) fn check_open(&self) -> Result<()> {
+        self.namespace.resources().failure.check()?;
         if self.is_closing.load(Ordering::Acquire) { Err(ClientError::Closed) } else { Ok(()) }
     }
 
@@ -107,7 +113,7 @@ impl Connection {
             }
         }
         let _running = self.changes.admit(objects)?;
-        cell.under_fence(program, || change(&cell))?
+        self.guarded(|| cell.under_fence(program, || change(&cell))?)?
     }
 
     /// Returns the result of a sync that its caller has waited for. The client reports a loss only once, perhaps to a

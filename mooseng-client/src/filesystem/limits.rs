@@ -95,13 +95,14 @@ impl FileSystem {
         call: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let span = tracing::debug_span!("call", name);
+        let call = move |view: &Self| view.connection.guarded(|| span.in_scope(|| call(view)))?;
         if self.limits.is_unlimited() {
-            return span.in_scope(|| call(self));
+            return call(self);
         }
         let (token, (sender, receiver)) = (Interrupt::default(), sync_channel(0));
         let (view, for_worker) = (Self { limits: Limits::default(), ..self.clone() }, token.clone());
         let job = move || {
-            let result = span.in_scope(|| for_worker.run(|| call(&view)));
+            let result = for_worker.run(|| call(&view));
             // The caller's view must be the last, so that dropping it waits until the connection has saved everything.
             drop(view);
             drop(sender.send(result));
@@ -112,6 +113,6 @@ impl FileSystem {
                 "too many calls wait for the servers; try again later",
             ));
         }
-        self.limits.wait(&receiver, || Ok(())).inspect_err(|_| token.raise())?
+        self.limits.wait(&receiver, || self.connection.guarded(|| ())).inspect_err(|_| token.raise())?
     }
 }

@@ -141,7 +141,7 @@ impl Namespace {
     pub(super) fn await_open(&self, cell: CellId) -> Result<()> {
         let mut state = self.clients.state.lock();
         while self.clients.get(cell).is_none() {
-            interrupt::check()?;
+            self.resources.failure.check().and(interrupt::check())?;
             self.clients.changed.wait_for(&mut state, POLL_INTERVAL);
         }
         Ok(())
@@ -208,7 +208,7 @@ impl Namespace {
                     opened => return opened,
                 }
             }
-            interrupt::check()?;
+            self.resources.failure.check().and(interrupt::check())?;
         }
     }
 

@@ -10,7 +10,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::Namespace;
 use crate::cell_map::CellMap;
-use crate::{Client, Result, interrupt};
+use crate::{Client, ClientError, Result, interrupt};
 
 /// How often the map is read in a cluster with cells.
 const MAP_INTERVAL: Duration = Duration::from_secs(1);
@@ -88,7 +88,7 @@ impl Namespace {
         mooseng_env::waits::begin();
         let mut state = self.watcher.state.lock();
         while state.opening.contains(&cell) {
-            interrupt::check()?;
+            self.resources.failure.check().and(interrupt::check())?;
             self.watcher.changed.wait_for(&mut state, interrupt::POLL_INTERVAL);
         }
         Ok(())
@@ -120,7 +120,9 @@ fn follow_map(namespace: &Weak<Namespace>, watcher: &Watcher) {
     while watcher.pause()
         && let Some(is_due) = watcher.await_due()
     {
-        let Some(namespace) = namespace.upgrade() else { return };
+        let Some(namespace) = namespace.upgrade().filter(|it| !it.resources.failure.has_occurred()) else {
+            return;
+        };
         // The first cell may have been created while this client was idle, and be usable without the root cell.
         let is_stalled = |root: Arc<Client>| root.masters.longest_wait() >= MAP_INTERVAL;
         if !is_due
@@ -150,7 +152,7 @@ fn keep_opening(namespace: &Weak<Namespace>, watcher: &Watcher, cell: CellId) {
         let Err(error) = namespace.open(cell, Duration::MAX) else { return };
         tracing::debug!(%cell, %error, "failed to open a cell");
         drop(namespace);
-        if error.is(FsError::Stale) || !watcher.pause() {
+        if error.is(FsError::Stale) || matches!(error, ClientError::Failed { .. }) || !watcher.pause() {
             return;
         }
     }

@@ -13,6 +13,7 @@ mod compat;
 mod failure;
 mod fake;
 mod files;
+mod filesystem;
 mod mount;
 mod refused;
 mod stalls;
