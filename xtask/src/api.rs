@@ -51,7 +51,10 @@ fn copy_profiles(root: &Path, source: &Path) -> Result<()> {
     let [current, released] = [root, source].map(|it| fs::read_to_string(it.join("Cargo.toml")));
     let (current, released) = (current?, released?);
     let start = |manifest: &str| manifest.find("[profile.").unwrap_or(manifest.len());
-    Ok(fs::write(source.join("Cargo.toml"), [&released[..start(&released)], &current[start(&current)..]].concat())?)
+    Ok(fs::write(
+        source.join("Cargo.toml"),
+        [&released[..start(&released)], &current[start(&current)..]].concat(),
+    )?)
 }
 
 fn document(source: &Path, target: &Path) -> Result<PathBuf> {
