@@ -120,10 +120,7 @@ impl MasterCore {
     /// Advances timers. Must be called at least every 10 ms.
     pub fn tick(&mut self, now: Now) {
         self.poll_hosting(now);
-        self.service.tick_storage(&mut self.groups, now.mono);
-        if !self.groups.root().state().cell_map().is_empty() {
-            self.service.send_cell_reports(&self.groups, self.groups.root().agreed(now));
-        }
+        self.service.send_reports(&mut self.groups, now);
         let (rtt, agreed) = (self.groups.root().rtt_max(), self.groups.root().agreed(now));
         let reports = self.groups.reports().clone();
         self.groups.each_with_root(|group, root| {
@@ -141,7 +138,7 @@ impl MasterCore {
 
     /// Passes the service's cell messages to other masters, or back to the service.
     fn route_cell_messages(&mut self, now: Now) {
-        for (to, bytes) in self.service.take_cell_messages(&self.groups) {
+        for (to, bytes) in self.service.cell_messages.take(&self.groups) {
             if to.number() == self.id().number() {
                 self.touched.extend(self.service.receive_cell_message(&mut self.groups, now, bytes));
             } else {
@@ -288,7 +285,7 @@ impl MasterCore {
 
     /// Records the source address of an accepted node.
     pub fn located(&mut self, conn: ConnId, address: IpAddr) {
-        self.service.located(conn, address);
+        self.service.cluster.versions.located(conn, address);
     }
 
     /// Reports the total and free bytes of the disk that holds the metadata.
@@ -388,7 +385,7 @@ impl MasterCore {
     /// Returns the repair progress of a cell, if this master leads it.
     #[must_use]
     pub fn repair_progress(&self, cell: CellId) -> Option<RepairProgress> {
-        self.service.repair_progress(cell)
+        self.service.cells.repair_progress(cell)
     }
 
     /// Returns the groups.

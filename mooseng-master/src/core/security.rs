@@ -16,7 +16,7 @@ impl MasterCore {
     /// Lets this master create certificate authorities and issue certificates. Without it the core creates no random
     /// keys, so a simulation stays deterministic.
     pub fn enable_authority(&mut self, cluster_key: &[u8; 32]) {
-        self.service.enable_authority(cluster_key);
+        self.service.cluster.registry.credentials.set_cluster_key(cluster_key);
     }
 
     /// Returns the policy's version, or `None` if there is no policy yet. It is cheap, and changes whenever the policy,
@@ -35,27 +35,27 @@ impl MasterCore {
     /// Returns the policy, if there is one.
     #[must_use]
     pub fn policy(&self) -> Option<pb::SecurityPolicy> {
-        self.service.policy(self.state())
+        service::security::policy(&self.service.cluster, self.state())
     }
 
     /// Unseals the authority that issues certificates.
     pub fn issuer(&self) -> Result<Authority, CallError> {
-        self.service.issuer(self.state())
+        service::security::issuer(&self.service.cluster, self.state())
     }
 
     /// Returns the lifetime of new certificates.
     #[must_use]
     pub fn certificate_lifetime(&self) -> Duration {
-        self.service.certificate_lifetime(self.state())
+        service::security::certificate_lifetime(&self.service.cluster, self.state())
     }
 
     /// Records the verified sender of a connection, and its certificate, until [`MasterCore::closed`].
     pub fn admitted(&mut self, conn: ConnId, from: &Principal) {
-        self.service.admitted(self.groups.root().state(), conn, from);
+        service::security::admitted(&mut self.service.cluster, self.groups.root().state(), conn, from);
     }
 
     /// Notes a certificate that this master has issued. The leader records it soon afterwards.
     pub fn certificate_seen(&mut self, identity: &Identity) {
-        self.service.certificate_seen(self.groups.root().state(), identity);
+        service::security::certificate_seen(&mut self.service.cluster, self.groups.root().state(), identity);
     }
 }

@@ -21,7 +21,9 @@ impl MasterCore {
     /// Like [`MasterCore::end_turn`], but leaves entries for later turns once `clock` shows that a group has used its time.
     pub(crate) fn end_timed_turn(&mut self, now: Now, clock: &dyn Fn() -> Duration) {
         let now = self.groups.root().agreed(now);
-        for WaitingRequest { conn, header, payload: (from, body), .. } in self.service.take_ready(now.mono) {
+        for WaitingRequest { conn, header, payload: (from, body), .. } in
+            self.service.cells.take_ready(now.mono)
+        {
             self.request(now, &from, conn, header, body);
         }
         self.route_cell_messages(now);
@@ -58,14 +60,14 @@ impl MasterCore {
     /// election.
     #[must_use]
     pub fn has_spare_work(&self, now: Duration) -> bool {
-        self.groups.iter().any(|group| self.service.has_spare_work(group, now))
+        self.groups.iter().any(|group| self.service.cells.has_spare_work(group, now))
     }
 
     /// Takes one short step of that work. The caller decides how much of its time that work gets.
     pub fn catch_up(&mut self, now: Now) {
         let (agreed, reports) = (self.groups.root().agreed(now), self.groups.reports().clone());
         self.groups.each_with_root(|group, root| {
-            if self.service.has_spare_work(group, now.mono) {
+            if self.service.cells.has_spare_work(group, now.mono) {
                 self.service.catch_up(group, root, &reports, agreed);
                 self.touched.insert(group.cell());
             }

@@ -24,7 +24,8 @@ impl Readability {
     pub(crate) fn of(
         chunk: ChunkId,
         state: &MetaState,
-        (registry, ledger): (&Registry, &Ledger),
+        registry: &Registry,
+        ledger: &Ledger,
         now: Duration,
     ) -> Self {
         let Some(row) = state.chunk(chunk) else { return Self::Readable };
@@ -42,6 +43,6 @@ impl Readability {
         replicas.sort_unstable();
         let needed = row.layout.code().map_or(1, |code| usize::from(code.data()));
         let own = replicas.get(needed - 1).copied().unwrap_or(Self::Lost);
-        row.below.map_or(own, |below| own.max(Self::of(below.chunk, state, (registry, ledger), now)))
+        row.below.map_or(own, |below| own.max(Self::of(below.chunk, state, registry, ledger, now)))
     }
 }

@@ -43,7 +43,7 @@ impl Server {
             }
         }
         if let Some(since) = self.listener.waiting_since() {
-            self.core.service.connections_wait(since, now);
+            self.core.service.cluster.connections_wait(since, now);
         }
     }
 

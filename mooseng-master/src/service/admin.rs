@@ -21,12 +21,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_meta::{Member, ServerMode, StoreCache, TableCounts};
 use mooseng_protocol::pb;
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{FormatVersion, MasterId, ServerId};
 
-use super::Service;
-
 use super::dispatch::{Action, Context, respond};
+use super::overview::Overview;
+use super::scans::Scans;
+use super::storage::StorageReports;
 use crate::group::{Group, Groups, Now};
 use crate::registry::KnownServer;
 use crate::registry::problems::DiskProblem;
@@ -38,25 +40,29 @@ const ORPHANS_COUNTED: usize = 10_000;
 /// Returns the status of a cell's group and of the chunkservers, as seen by this master. Any master replies: a follower knows the masters and the servers
 /// connected to it, and the leader knows everything.
 pub(super) fn cluster_status(
-    service: &Service,
+    view: Overview<'_>,
+    storage: &StorageReports,
+    scans: &Scans,
+    metrics: &RpcMetrics,
     groups: &Groups,
     group: &Group,
     Now { mono: now, wall }: Now,
 ) -> Result<Action, CallError> {
-    let cell = service.cells.get(&group.cell());
+    let cell = view.cells.get(group.cell());
     let state = group.state();
     let totals = state.totals();
-    let servers = service.registry.iter().map(|server| server_status(service, groups, now, server)).collect();
-    let (total_bytes, free_bytes) = service.registry.capacity(now);
+    let servers =
+        view.cluster.registry.iter().map(|server| server_status(view, groups, now, server)).collect();
+    let (total_bytes, free_bytes) = view.cluster.registry.capacity(now);
     let sessions =
         if group.leads() { cell.map_or(0, |cell| cell.sessions.len()) } else { state.sessions().len() };
     respond(&pb::ClusterStatusReply {
-        cluster_id: Bytes::copy_from_slice(&service.config.cluster.bytes()),
-        masters: masters(service, groups.root(), group, now),
+        cluster_id: Bytes::copy_from_slice(&view.cluster.config.cluster.bytes()),
+        masters: masters(view, storage, groups.root(), group, now),
         total_bytes: Some(total_bytes),
         free_bytes: Some(free_bytes),
         wall_ns: Some(wall.raw()),
-        security: super::security::summary(service, groups.root(), Now { mono: now, wall }),
+        security: super::security::summary(view.cluster, groups.root(), Now { mono: now, wall }),
         servers,
         sessions: sessions as u64,
         inodes: totals.inodes,
@@ -67,15 +73,15 @@ pub(super) fn cluster_status(
         joining: joining(group, now),
         level: state.format_version().raw().into(),
         workers: cell.iter().flat_map(|cell| cell.workers.status()).map(worker).collect(),
-        scan: service.scans.progress(group.cell()),
+        scan: scans.progress(group.cell()),
         cells: groups.iter().map(cell_status).collect(),
-        door: Some((&service.metrics.snapshot()).into()),
+        door: Some((&metrics.snapshot()).into()),
         cache: state.cache().map(StoreCache::counts).unwrap_or_default().into_iter().map(cache).collect(),
     })
 }
 
 fn server_status(
-    service: &Service,
+    view: Overview<'_>,
     groups: &Groups,
     now: Duration,
     (id, server): (ServerId, &KnownServer),
@@ -108,7 +114,7 @@ fn server_status(
             ServerMode::Maintenance { until } => until.raw(),
             ServerMode::Normal | ServerMode::Draining => 0,
         },
-        empty: servers::is_empty(service, groups, id, now),
+        empty: servers::is_empty(view, groups, id, now),
         scrub: Some(pb::ScrubStatus {
             period_s: server.scrubbed.period_s,
             since_unix_s: server.scrubbed.since_unix_s,
@@ -149,7 +155,13 @@ fn worker(status: &WorkerStatus) -> pb::WorkerStatus {
     }
 }
 
-fn masters(service: &Service, root: &Group, group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
+fn masters(
+    view: Overview<'_>,
+    storage: &StorageReports,
+    root: &Group,
+    group: &Group,
+    now: Duration,
+) -> Vec<pb::MasterStatus> {
     let leader = group.node().leader();
     let leads = group.leads();
     let status = |member: &Member| {
@@ -164,9 +176,9 @@ fn masters(service: &Service, root: &Group, group: &Group, now: Duration) -> Vec
         };
         let own = id == group.config().id;
         let (disk_total_bytes, disk_free_bytes) = root.region_manager().disk_space(id.number(), now);
-        let lag = service
+        let lag = view
             .cells
-            .get(&group.cell())
+            .get(group.cell())
             .filter(|_| leads && !own)
             .map_or(Duration::ZERO, |cell| cell.commits.lag(now, group.node().matched(id)));
         pb::MasterStatus {
@@ -178,14 +190,14 @@ fn masters(service: &Service, root: &Group, group: &Group, now: Duration) -> Vec
             commit_index: group.node().commit_index(),
             applied_index: if own { group.state().applied_index() } else { group.node().matched(id) },
             voter: member.voter,
-            slow_log_ms: service
+            slow_log_ms: view
                 .cells
-                .get(&group.cell())
+                .get(group.cell())
                 .filter(|_| leads)
                 .map_or(0, |cell| cell.log_probes.slow_ms(id)),
             disk_total_bytes,
             disk_free_bytes,
-            storage: service.storage.of(id).cloned(),
+            storage: storage.of(id).cloned(),
             lag_ms: u64::try_from(lag.as_millis()).unwrap_or(u64::MAX),
             region: root.state().regions().of_master(id.number()).to_owned(),
         }
@@ -213,14 +225,14 @@ fn joining(group: &Group, now: Duration) -> Vec<pb::MasterStatus> {
 
 /// Raises the cluster's format version to the highest that all nodes support.
 pub(super) fn upgrade(
-    service: &Service,
+    view: Overview<'_>,
     groups: &Groups,
     now: Duration,
     it: &pb::UpgradeRequest,
 ) -> Result<Action, CallError> {
     let group = groups.root();
     group.must_serve_reads(now)?;
-    let survey = service.survey_cluster(groups, now);
+    let survey = view.survey_cluster(groups, now);
     let command = survey.raise_level()?;
     let reply = upgraded(survey.level, survey.highest);
     if it.dry_run {

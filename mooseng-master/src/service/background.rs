@@ -1,30 +1,99 @@
-//! Runs the leader's workers, carries out what they decide, and tells them what the chunkservers report.
+//! Advances the timers of the service's parts, runs the leader's workers and carries out what they decide.
 
 use std::time::Duration;
 
-use mooseng_types::{CellId, ServerId};
+use mooseng_meta::{ClusterCommand, Command};
 
-use super::chunkserver::ReportScope;
-use super::{RepairProgress, Service};
-use crate::group::{CellReports, Group, Now};
-use crate::repair::{Availability, Urgency};
-use crate::worker::{LocalRoot, Supervisor, Work, WorkerContext};
+use super::chunkserver::commands::send_command;
+use super::leases::delegation_conflicts;
+use super::overview::Overview;
+use super::pending::Proposer;
+use super::write_leases::Parking;
+use super::{Service, roles};
+use crate::group::{CellReports, Group, Groups, Now, Proposal};
+use crate::registry::log_probes::LogProbes;
+use crate::worker::{LocalRoot, Supervisor, Work, WorkerContext, WorkerId};
 
 impl Service {
+    /// Sends this master's reports on its storage and on the cells that it leads, if they are due.
+    pub(crate) fn send_reports(&mut self, groups: &mut Groups, now: Now) {
+        self.storage.tick(&mut self.cells, &mut self.cell_messages, groups, now.mono);
+        if !groups.root().state().cell_map().is_empty() {
+            let Self { cluster, cells, timelines, inheritance, .. } = self;
+            let view = Overview { cluster, cells, timelines, inheritance };
+            self.cell_messages.send_reports(view, groups, groups.root().agreed(now));
+        }
+    }
+
+    /// Advances the timers for a group.
+    pub(crate) fn tick(&mut self, group: &mut Group, root: Option<&Group>, reports: &CellReports, now: Now) {
+        self.last_tick = now.mono;
+        self.cluster.tokens.observe(group.state().format_version());
+        self.timelines.poll(&self.cluster, group, now.mono);
+        let awaits_timeline = self.timelines.awaits_timeline(group, now.mono);
+        let holds_deletions = awaits_timeline || self.timelines.holds_deletions(group, now.mono);
+        let cell = self.cell(group.cell());
+        (cell.leases.rtt, cell.recalls.rtt) = (group.rtt_max(), group.rtt_max());
+        if cell.leads {
+            cell.leases.tick(now.mono);
+            cell.ledger.holds_deletions = holds_deletions;
+            cell.ledger.awaits_timeline = awaits_timeline;
+            self.run_workers(group, root, reports, now, |workers, group, context| {
+                workers.turn(now, group, context)
+            });
+        }
+        if let Some(root) = root {
+            if !awaits_timeline {
+                self.rounds(group.cell()).tick(group, root, reports, now);
+            }
+        } else {
+            if group.state().settings().is_none() && !group.leads() {
+                self.cluster.started = now.mono;
+            }
+            self.cluster.registry.debris.tick();
+            self.cluster.security.tick(
+                &mut self.cluster.registry.credentials,
+                &mut self.cell_messages,
+                group,
+                now,
+            );
+            self.audit.tick(&*self.cluster.entropy, &mut self.cell_messages, &mut self.out, group, now);
+            probe_logs(&mut self.cell(group.cell()).log_probes, group, now.mono);
+        }
+        while let Some(due) = self.cell(group.cell()).evictions.pop_front_if(|it| it.is_due(now.mono)) {
+            let (proposer, command) = due.into_proposal();
+            self.propose(group, now.mono, proposer, None, command);
+        }
+        roles::prompt_successor(&mut self.cell_messages, group);
+        let (cell, out) = (self.cells.state(group.cell()), &mut self.out);
+        cell.locks(out).tick_locks(group, now.mono);
+        let Parking { mut recaller, ledger, .. } = cell.parking(out);
+        recaller.recall_for_quiesce(&ledger.quiescer, group.state(), now.mono);
+        cell.snapshot_handler(&mut self.cluster, out).poll_snapshots(&self.timelines, group, now);
+        cell.parking(out).poll_parked(&mut self.pending, group, now.mono);
+        cell.recaller(out).poll_recalls(now.mono);
+        cell.invalidator(out).poll_invalidations(now.mono);
+        cell.follower_reads.tick(out, &self.metrics, group, now.mono);
+        if group.leads() {
+            cell.commits.sample(now.mono, group.node().commit_index());
+        }
+    }
+
     /// Calls `run` with the workers of a group's cell, and submits their proposals and commands.
-    pub(super) fn run_workers(
+    fn run_workers(
         &mut self,
         group: &mut Group,
-        (root, reports): (Option<&Group>, &CellReports),
+        root: Option<&Group>,
+        reports: &CellReports,
         now: Now,
         run: impl FnOnce(&mut Supervisor, &mut Group, WorkerContext<'_>) -> Work,
     ) {
-        let Some(cell) = self.cells.get_mut(&group.cell()) else { return };
+        let Some(cell) = self.cells.get_mut(group.cell()) else { return };
         let context = WorkerContext {
-            root: root.map(|group| LocalRoot { group, unchanged_since: self.root_unchanged_since }),
+            root: root.map(|group| LocalRoot { group, unchanged_since: self.inheritance.unchanged_since }),
             reports,
-            versions: &self.versions,
-            registry: &mut self.registry,
+            versions: &self.cluster.versions,
+            registry: &mut self.cluster.registry,
             sessions: &mut cell.sessions,
             awaited: &cell.leases.awaited(),
             ledger: &mut cell.ledger,
@@ -35,14 +104,8 @@ impl Service {
             self.propose_for_worker(group, worker, command, now);
         }
         for command in work.server_commands {
-            self.send_command(now, command);
+            send_command(&self.cluster, &mut self.out, now, command);
         }
-    }
-
-    /// Whether the workers of a group's cell have work that should not wait for their next round.
-    pub(crate) fn has_spare_work(&self, group: &Group, now: Duration) -> bool {
-        let cell = self.cells.get(&group.cell()).filter(|cell| cell.leads);
-        cell.is_some_and(|cell| cell.workers.has_spare_work(now, group, &cell.ledger))
     }
 
     /// Takes one short step of that work.
@@ -53,41 +116,40 @@ impl Service {
         reports: &CellReports,
         now: Now,
     ) {
-        self.run_workers(group, (root, reports), now, |workers, group, context| {
+        self.run_workers(group, root, reports, now, |workers, group, context| {
             workers.catch_up(now, group, context)
         });
     }
 
-    /// Handles a chunkserver's report of its copies.
-    pub(super) fn chunks_reported(&mut self, now: Duration, server: ServerId, scope: &ReportScope) {
-        for cell in self.cells.values_mut().filter(|cell| cell.leads && scope.everything) {
-            cell.ledger.sweeps.follow_server(server, Availability::Serving);
+    /// Proposes a worker's command. Of these, only the sealing of a cell depends on entries that sessions may have buffered.
+    fn propose_for_worker(&mut self, group: &mut Group, worker: WorkerId, command: Command, now: Now) {
+        let is_about_cell = matches!(command, Command::Cluster(ClusterCommand::Cell(_)));
+        let cell = self.cell(group.cell());
+        if is_about_cell
+            && !delegation_conflicts(&mut cell.leases, group.state(), &command, None, now).is_empty()
+        {
+            return cell.workers.deferred(worker);
         }
-        for &(owner, chunk) in &scope.chunks {
-            if let Some(cell) = self.cells.get_mut(&owner).filter(|cell| cell.leads) {
-                cell.ledger.mark(chunk, now);
-            }
+        let ticket = self.pending.enter(Proposer::Worker(group.cell(), worker));
+        if is_about_cell {
+            self.pending.track(ticket, None, &command);
         }
-        for &(chunk, bytes) in &scope.imported {
-            if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
-                cell.imports.received(server, chunk, bytes);
-            }
-        }
-        for &(chunk, is_full) in &scope.failed {
-            if let Some(cell) = self.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) {
-                cell.snapshots.cloner.failed(chunk);
-                cell.workers.failed(now, chunk);
-                cell.parked.shortages.fetch_failed(chunk);
-                cell.imports.failed(now, server, chunk, is_full);
-            }
-        }
+        group.enqueue(Proposal { request: None, command, ticket });
     }
+}
 
-    /// Returns the repair progress of a cell, if this master leads it.
-    pub(crate) fn repair_progress(&self, cell: CellId) -> Option<RepairProgress> {
-        let ledger = &self.cells.get(&cell).filter(|cell| cell.leads)?.ledger;
-        let busy = !ledger.is_complete() || ledger.is_due(Duration::MAX);
-        let first = Urgency::ALL.into_iter().find_map(|urgency| ledger.todo(urgency, None).next());
-        Some(RepairProgress { busy, todo: ledger.todo_len(), first, away: ledger.availabilities.away() })
+/// Measures how long the root group's members take to store its entries.
+fn probe_logs(probes: &mut LogProbes, root: &Group, now: Duration) {
+    if !root.leads() {
+        return;
     }
+    let (links, node) = (root.region_manager(), root.node());
+    let member = |it: &mooseng_meta::Member| {
+        let rtt =
+            links.stated_region(it.id.number(), now).and_then(|to| links.rtt(&root.config().region, to));
+        // An entry may wait for the acknowledgement of an earlier one.
+        (it.id, node.matched(it.id), 2 * rtt.unwrap_or_default())
+    };
+    let members: Vec<_> = root.members().members.iter().map(member).collect();
+    probes.sample(now, node.last_index(), &members);
 }

@@ -2,101 +2,91 @@
 
 use std::time::Duration;
 
+use mooseng_env::Entropy;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::greet;
 use mooseng_types::{CellId, FormatVersions, MasterId};
 
+use super::cluster::Cluster;
 use super::dispatch::rejected;
-use super::pending::Proposer;
-use super::{Service, reply};
+use super::outbox::Outbox;
+use super::reply;
 use crate::conn::ConnId;
 use crate::group::{Acknowledged, Group, Groups};
 use crate::wire::read_cell;
 
-impl Service {
-    /// Handles the Hello of an authenticated node. Returns this master's description, or the reason why the two are
-    /// incompatible, in which case the connection is unusable.
-    pub(crate) fn welcome(
-        &mut self,
-        groups: &mut Groups,
-        conn: ConnId,
-        hello: &pb::Hello,
-    ) -> Result<pb::HelloReply, CallError> {
-        let root = groups.root();
-        let own = pb::HelloReply::new(&root.config().name, self.config.cluster, root.config().levels);
-        let own = pb::HelloReply { level: root.state().format_version().raw().into(), ..own };
-        greet(hello, &own)?;
-        let (cell, is_master) = (read_cell(hello.cell)?, hello.role() == pb::Role::Master);
-        must_exist(groups, cell, self.last_tick)?;
-        if let Some(group) = groups.get_mut(cell)
-            && group.is_of_an_earlier_epoch(hello.epoch)
-            && !is_master
-        {
-            let message =
-                format!("this master's group has epoch {}, not {}", group.members().epoch, hello.epoch);
-            return Err(CallError::Rejected { message });
-        }
-        let id = MasterId::from_raw(hello.node_id);
-        // Invalid format versions were refused above.
-        if let Some(levels) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) {
-            self.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
-            self.versions.set_region(conn, &hello.region);
-        }
-        self.out.bind(conn, cell, hello.wants_index);
-        let acknowledged = |group: &Group| {
-            let Acknowledged { index, term, epoch } = group.acknowledged_by(id).filter(|_| is_master)?;
-            Some(pb::Acknowledged { index, term, epoch, cell: group.cell().raw().into() })
-        };
-        let root = groups.root();
-        let (leader, epoch, regions) = match hosted(groups, cell) {
-            Some(group) => {
-                (group.leader_address(), group.members().epoch, reply::region_map_for(root, group))
-            }
-            // This master only redirects, so it does not dispute the caller's epoch.
-            None => (reported_leader(groups, cell, self.last_tick), hello.epoch, reply::region_map(root)),
-        };
-        Ok(pb::HelloReply {
-            leader_address: leader.unwrap_or_default(),
-            epoch,
-            acknowledged: acknowledged(root),
-            acknowledged_cells: groups.others().filter_map(acknowledged).collect(),
-            region: root.config().region.clone(),
-            regions,
-            ..own
-        })
+/// Handles the Hello of an authenticated node. Returns this master's description, or the reason why the two are
+/// incompatible, in which case the connection is unusable.
+pub(super) fn welcome(
+    cluster: &mut Cluster,
+    out: &mut Outbox,
+    groups: &mut Groups,
+    now: Duration,
+    conn: ConnId,
+    hello: &pb::Hello,
+) -> Result<pb::HelloReply, CallError> {
+    let root = groups.root();
+    let own = pb::HelloReply::new(&root.config().name, cluster.config.cluster, root.config().levels);
+    let own = pb::HelloReply { level: root.state().format_version().raw().into(), ..own };
+    greet(hello, &own)?;
+    let (cell, is_master) = (read_cell(hello.cell)?, hello.role() == pb::Role::Master);
+    must_exist(groups, cell, now)?;
+    if let Some(group) = groups.get_mut(cell)
+        && group.is_of_an_earlier_epoch(hello.epoch)
+        && !is_master
+    {
+        let message = format!("this master's group has epoch {}, not {}", group.members().epoch, hello.epoch);
+        return Err(CallError::Rejected { message });
     }
+    let id = MasterId::from_raw(hello.node_id);
+    // Invalid format versions were refused above.
+    if let Some(levels) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) {
+        cluster.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
+        cluster.versions.set_region(conn, &hello.region);
+    }
+    out.bind(conn, cell, hello.wants_index);
+    let acknowledged = |group: &Group| {
+        let Acknowledged { index, term, epoch } = group.acknowledged_by(id).filter(|_| is_master)?;
+        Some(pb::Acknowledged { index, term, epoch, cell: group.cell().raw().into() })
+    };
+    let root = groups.root();
+    let (leader, epoch, regions) = match hosted(groups, cell) {
+        Some(group) => (group.leader_address(), group.members().epoch, reply::region_map_for(root, group)),
+        // This master only redirects, so it does not dispute the caller's epoch.
+        None => (reported_leader(groups, cell, now), hello.epoch, reply::region_map(root)),
+    };
+    Ok(pb::HelloReply {
+        leader_address: leader.unwrap_or_default(),
+        epoch,
+        acknowledged: acknowledged(root),
+        acknowledged_cells: groups.others().filter_map(acknowledged).collect(),
+        region: root.config().region.clone(),
+        regions,
+        ..own
+    })
+}
 
-    /// Fails unless this master hosts the cell of a connection. The error names a master that does, if there is one.
-    pub(super) fn must_host(&self, groups: &Groups, conn: ConnId, now: Duration) -> Result<(), CallError> {
-        let cell = self.out.cell_of(conn);
-        must_exist(groups, cell, now)?;
-        if hosted(groups, cell).is_some() {
-            return Ok(());
-        }
-        let any_member = || {
-            let (root, own) = (groups.root().members(), groups.root().config().id.number());
-            let numbers = members_of(groups, cell).into_iter().filter(|number| *number != own);
-            let members: Vec<_> = numbers.filter_map(|number| root.by_number(number)).collect();
-            // A fixed choice could send every retry to a master that is down.
-            let choice = self.entropy.next_u64().checked_rem(members.len() as u64)?;
-            Some(members[choice as usize].address.clone())
-        };
-        Err(CallError::NotLeader { leader: reported_leader(groups, cell, now).or_else(any_member) })
+/// Fails unless this master hosts the cell of a connection. The error names a master that does, if there is one.
+pub(super) fn must_host(
+    groups: &Groups,
+    cell: CellId,
+    entropy: &dyn Entropy,
+    now: Duration,
+) -> Result<(), CallError> {
+    must_exist(groups, cell, now)?;
+    if hosted(groups, cell).is_some() {
+        return Ok(());
     }
-
-    /// Drops the state of a cell whose group has stopped on this master, and closes its connections. Their peers send
-    /// their unanswered requests again.
-    pub(crate) fn cell_stopped(&mut self, cell: CellId) {
-        let error = CallError::Unavailable { message: format!("this master no longer hosts {cell}") };
-        self.scans.refuse_waiting(cell, &error, &mut self.out);
-        self.pending.abandon(|proposer| match proposer {
-            Proposer::Client { conn, .. } => self.out.cell_of(*conn) == cell,
-            Proposer::Worker(of, _) | Proposer::Round((of, _), _) => *of == cell,
-        });
-        self.cells.remove(&cell);
-        self.out.cut_cell(cell);
-    }
+    let any_member = || {
+        let (root, own) = (groups.root().members(), groups.root().config().id.number());
+        let numbers = members_of(groups, cell).into_iter().filter(|number| *number != own);
+        let members: Vec<_> = numbers.filter_map(|number| root.by_number(number)).collect();
+        // A fixed choice could send every retry to a master that is down.
+        let choice = entropy.next_u64().checked_rem(members.len() as u64)?;
+        Some(members[choice as usize].address.clone())
+    };
+    Err(CallError::NotLeader { leader: reported_leader(groups, cell, now).or_else(any_member) })
 }
 
 /// Returns the group of a cell, if this master is one of its members.

@@ -7,8 +7,8 @@ use mooseng_protocol::pb;
 use mooseng_types::{AclKind, CellId, MasterId};
 use prost::Message as _;
 
-use super::Service;
-use super::cell_messages::Recipient;
+use super::cell_messages::{CellMessages, Recipient};
+use super::overview::Overview;
 use crate::group::{CellMaster, CellReport, Group, Groups, Now, REPORT_EVERY};
 
 /// A root directory with a longer ACL is not reported, since every mount reads all reports once a second.
@@ -22,73 +22,68 @@ pub(super) struct Sent {
     summary: (u64, bool, usize, mooseng_meta::RoleState),
 }
 
-impl Service {
+impl CellMessages {
     /// Sends the reports that are due. Only a leader that holds its lease reports.
-    pub(crate) fn send_cell_reports(&mut self, groups: &Groups, now: Now) {
+    pub(super) fn send_reports(&mut self, view: Overview<'_>, groups: &Groups, now: Now) {
         for group in groups.iter().filter(|group| group.leads() && group.node().may_serve_reads(now.mono)) {
             let summary =
                 (group.node().term(), is_ready(group), group.members().members.len(), group.state().role());
             let is_current = |sent: &Sent| sent.summary == summary && now.mono < sent.at + REPORT_EVERY;
-            if self.cell_messages.reported.get(&group.cell()).is_some_and(is_current) {
+            if self.reported.get(&group.cell()).is_some_and(is_current) {
                 continue;
             }
-            self.cell_messages.reported.insert(group.cell(), Sent { at: now.mono, summary });
-            let report = self.build_cell_report(groups, group, now);
+            self.reported.insert(group.cell(), Sent { at: now.mono, summary });
+            let report = build(view, groups, group, now);
             let report = pb::CellReport { root: root_directory(group), ..to_wire(&report) };
-            self.send_cell_message(Recipient::All, pb::cell_message::Body::Report(report));
+            self.send(Recipient::All, pb::cell_message::Body::Report(report));
         }
     }
 
     /// Keeps a report unless a later one is known.
-    pub(super) fn record_cell_report(
-        &mut self,
-        groups: &mut Groups,
-        now: Duration,
-        mut wire: pb::CellReport,
-    ) {
+    pub(super) fn record_report(&mut self, groups: &mut Groups, now: Duration, mut wire: pb::CellReport) {
         let root = wire.root.take();
         let Some(report) = from_wire(wire) else { return };
-        let (cell, roots) = (report.cell, &mut self.cell_messages.roots);
+        let (cell, roots) = (report.cell, &mut self.roots);
         if groups.reports_mut().record(report, now) {
             roots.retain(|other, _| *other != cell && groups.reports().latest(*other).is_some());
             roots.extend(root.map(|root| (cell, root)));
         }
     }
+}
 
-    /// Builds the report of a group that this master leads.
-    pub(crate) fn build_cell_report(&self, groups: &Groups, group: &Group, now: Now) -> CellReport {
-        let (state, regions) = (group.state(), groups.root().state().regions());
-        let totals = state.totals();
-        let master = |member: &Member| CellMaster {
-            number: member.id.number(),
-            name: member.name.clone(),
-            address: member.address.clone(),
-            region: regions.of_master(member.id.number()).into(),
-            voter: member.voter,
-        };
-        CellReport {
-            cell: group.cell(),
-            epoch: group.members().epoch,
-            term: group.node().term(),
-            applied_index: state.applied_index(),
-            leader: group.config().id,
-            leader_address: group.config().address.clone(),
-            masters: group.members().members.iter().map(master).collect(),
-            ready: is_ready(group),
-            level: state.format_version().raw().into(),
-            inodes: totals.inodes,
-            chunks: totals.chunks,
-            used_bytes: totals.used_bytes,
-            dependencies: self.dependencies(group),
-            chunk_health: super::report::chunk_summary(self, group, now),
-            sources: self.source_statuses(group, groups.root(), now),
-            shared: super::rounds::shared_status(state, groups.reports(), now)
-                .map(|it| it.encode_to_vec().into()),
-            unreachable: super::report::unreachable_members(group),
-            is_sealed: state.cell_state().is_sealed,
-            answered_attempt: state.cell_state().answered_attempt,
-            role: super::role_reports::build(state),
-        }
+/// Builds the report of a group that this master leads.
+pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now) -> CellReport {
+    let (state, regions) = (group.state(), groups.root().state().regions());
+    let totals = state.totals();
+    let master = |member: &Member| CellMaster {
+        number: member.id.number(),
+        name: member.name.clone(),
+        address: member.address.clone(),
+        region: regions.of_master(member.id.number()).into(),
+        voter: member.voter,
+    };
+    CellReport {
+        cell: group.cell(),
+        epoch: group.members().epoch,
+        term: group.node().term(),
+        applied_index: state.applied_index(),
+        leader: group.config().id,
+        leader_address: group.config().address.clone(),
+        masters: group.members().members.iter().map(master).collect(),
+        ready: is_ready(group),
+        level: state.format_version().raw().into(),
+        inodes: totals.inodes,
+        chunks: totals.chunks,
+        used_bytes: totals.used_bytes,
+        dependencies: view.dependencies(group),
+        chunk_health: super::report::chunk_summary(view, group, now),
+        sources: super::rounds::source_statuses(view.cells.get(group.cell()), group, groups.root(), now),
+        shared: super::rounds::shared_status(state, groups.reports(), now)
+            .map(|it| it.encode_to_vec().into()),
+        unreachable: super::report::unreachable_members(group),
+        is_sealed: state.cell_state().is_sealed,
+        answered_attempt: state.cell_state().answered_attempt,
+        role: super::role_reports::build(state),
     }
 }
 

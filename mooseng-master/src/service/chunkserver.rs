@@ -1,6 +1,6 @@
 //! Handlers of chunkserver requests.
 
-mod commands;
+pub(super) mod commands;
 
 use std::time::Duration;
 
@@ -14,9 +14,11 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, Labels, ReplicaId, ServerId};
 use prost::Message as _;
 
-use super::Service;
+use super::audit::AuditState;
+use super::cluster::Cluster;
 use super::dispatch::{Action, Context, at_most, respond};
 use super::reply::{addresses, master_addresses, region_map};
+use super::restore::Timelines;
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Now};
 use crate::registry::problems::DiskReading;
@@ -82,7 +84,9 @@ pub(super) fn registered(
 
 /// Handles a chunkserver's heartbeat.
 pub(super) fn heartbeat(
-    service: &mut Service,
+    cluster: &mut Cluster,
+    audit: &mut AuditState,
+    timelines: &Timelines,
     groups: &mut Groups,
     Now { mono: now, wall }: Now,
     conn: ConnId,
@@ -90,13 +94,12 @@ pub(super) fn heartbeat(
 ) -> Result<Action, CallError> {
     at_most(it.disks.len(), DISKS_MAX, "disks")?;
     let id = ServerId::from_raw(it.server);
-    let is_known = service.registry.get(id).is_some();
+    let is_known = cluster.registry.get(id).is_some();
     let recorded = it.actions.filter(|batch| {
-        is_known
-            && service.record_actions(groups.root_mut(), now, format!("server/{}/audit", id.raw()), batch)
+        is_known && audit.record_actions(groups.root_mut(), now, format!("server/{}/audit", id.raw()), batch)
     });
-    let (groups, registry) = (&*groups, &mut service.registry);
-    let tuning = groups.root().state().tuning(service.config.repair.tuning);
+    let (groups, registry) = (&*groups, &mut cluster.registry);
+    let tuning = groups.root().state().tuning(cluster.config.repair.tuning);
     let (leader, root) = (groups.lead_any(), groups.root());
     registry.follow_cells(root.state().cell_map(), |cell| groups.get(cell).is_some());
     let Some(server) = registry.heartbeat(id, conn, now, disks(&it.disks)) else {
@@ -147,10 +150,10 @@ pub(super) fn heartbeat(
             .map(|group| pb::CellEpoch { cell: group.cell().raw().into(), epoch: group.members().epoch })
             .collect(),
         root_index: root.state().applied_index(),
-        marks: service.marks(groups, now),
-        holds_deletions: groups.iter().any(|group| service.holds_deletions(group, now)),
+        marks: timelines.marks(groups, now),
+        holds_deletions: groups.iter().any(|group| timelines.holds_deletions(group, now)),
         follows_root: !root.leads(),
-        probe_peers: addresses(service, root.state(), peers),
+        probe_peers: addresses(cluster, root.state(), peers),
         slow_disks,
         packing: root.state().format_version() >= FormatVersion::PACKED,
     })

@@ -4,34 +4,36 @@
 //! each inode number that the client may not see by one that does not exist, so that the ordinary handlers cannot
 //! disturb or reveal anything outside. The state machine checks changes again when it applies them.
 //!
-//! `requests` screens the namespace requests, `queries` filters the results of reads, `replies` those of changes, and
-//! `admin` handles the administrative requests that a mount sends.
+//! `requests` applies each request's `screen`, `queries` does so for follower reads, `replies` filters the results of
+//! changes, and `admin` handles the administrative requests that a mount sends.
 
 mod admin;
 mod queries;
 mod replies;
 mod requests;
+mod screen;
 #[cfg(test)]
 mod tests;
 
 use std::cell::Cell;
 
 use bytes::Bytes;
-use mooseng_meta::confinement::nowhere;
-use mooseng_meta::{ConfineCommand, Confinement, MetaState, View};
-use mooseng_protocol::frame::Header;
+use mooseng_meta::{ConfineCommand, Confinement, MetaState};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ExportId, FormatVersion, FsError, InodeId, SessionId};
+use mooseng_types::{CellId, ExportId, FormatVersion, FsError, SessionId};
 
-pub(super) use self::queries::answer_for_follower;
 use super::Service;
-use super::dispatch::{self as route, Action, Context, decode, rejected};
-use crate::conn::ConnId;
+use super::binding::must_host;
+use super::dispatch::{self as route, Action, Context, Envelope, decode, rejected};
 use crate::group::{Group, Groups, Now};
 use crate::registry::sessions::{ClientId, export_of, stored_client};
+
+pub(super) use self::queries::answer_for_follower;
+pub(super) use self::replies::confine_reply;
+pub(super) use self::screen::{Screen, Screened};
 
 /// A confined client in one cell.
 #[derive(Clone, Copy, Debug)]
@@ -67,51 +69,12 @@ impl Guest {
     }
 }
 
-/// Hides the outside of an export from one request.
-struct Screen<'a> {
-    state: &'a MetaState,
-    view: View<'a>,
-    session: Option<SessionId>,
-    /// An object that the request named and may not see.
-    hidden: Cell<Option<InodeId>>,
-}
-
-impl Screen<'_> {
-    /// Whether the client may name an inode: it sees the object, or is about to create it.
-    fn admits(&self, raw: u64) -> bool {
-        let inode = InodeId::from_raw(raw);
-        let is_admitted = self.view.sees(inode) || self.view.has_reserved(inode);
-        if !is_admitted && self.state.getattr(inode).is_ok() {
-            self.hidden.set(Some(inode));
-        }
-        is_admitted
-    }
-
-    /// Replaces an inode number that the client may not name.
-    fn mask(&self, raw: &mut u64) {
-        if !self.admits(*raw) {
-            *raw = nowhere(self.state.cell()).raw();
-        }
-    }
-
-    /// Like `mask`, for a directory that may be the alias of `lost+found`.
-    fn mask_parent(&self, raw: &mut u64) {
-        if *raw != InodeId::LOST_AND_FOUND.raw() {
-            self.mask(raw);
-        }
-    }
-}
-
 /// A request of a confined client, on its way to the ordinary handlers.
-struct Call<'a> {
+struct GuestCall<'a> {
     service: &'a mut Service,
     groups: &'a mut Groups,
-    now: Now,
-    /// The sender, with its stored client id.
-    from: Principal,
-    conn: ConnId,
-    header: Header,
-    cell: CellId,
+    /// Its sender has the stored client id.
+    envelope: Envelope<'a>,
     guest: Guest,
 }
 
@@ -122,20 +85,26 @@ enum Outcome {
     Prepare(ConfineCommand),
 }
 
-impl Call<'_> {
+impl GuestCall<'_> {
     /// Passes the request on with this body.
     fn forward(&mut self, body: impl Into<Bytes>) -> Result<Action, CallError> {
-        route::dispatch(self.service, self.groups, self.now, &self.from, self.conn, self.header, body.into())
+        route::dispatch(self.service, self.groups, self.envelope, body.into())
+    }
+
+    /// Returns the group of the connection's cell, if this master hosts it.
+    fn hosted(&self) -> Result<&Group, CallError> {
+        let Envelope { cell, now, .. } = self.envelope;
+        must_host(self.groups, cell, &*self.service.cluster.entropy, now.mono)?;
+        Ok(self.groups.of(cell)?)
     }
 
     /// Returns the group of the connection's cell, if its state is current. An older state could hide an object that the
     /// client has received.
     fn leader(&self) -> Result<&Group, CallError> {
-        self.service.must_host(self.groups, self.conn, self.now.mono)?;
-        let group = self.groups.of(self.cell)?;
-        group.must_serve_reads(self.now.mono)?;
+        let group = self.hosted()?;
+        group.must_serve_reads(self.envelope.now.mono)?;
         if group.state().format_version() < FormatVersion::SECURITY {
-            let message = format!("{} has yet to reach the cluster's format version", self.cell);
+            let message = format!("{} has yet to reach the cluster's format version", self.envelope.cell);
             return Err(CallError::Unavailable { message });
         }
         Ok(group)
@@ -145,7 +114,7 @@ impl Call<'_> {
     fn count_hidden(&self, screen: &Screen<'_>) {
         if let Some(inode) = screen.hidden.get() {
             let why = format_args!("{inode} is not visible in the export");
-            self.service.metrics.rejections().confined(&self.from, &why);
+            self.service.metrics.rejections().confined(&self.envelope.from, &why);
         }
     }
 }
@@ -159,16 +128,17 @@ fn is_denial(error: FsError) -> bool {
 pub(super) fn dispatch(
     service: &mut Service,
     groups: &mut Groups,
-    now: Now,
-    (from, export): (&Principal, u32),
-    (conn, header): (ConnId, Header),
+    envelope: Envelope<'_>,
+    export: u32,
     body: Bytes,
 ) -> Result<Action, CallError> {
-    let (export, cell) = (ExportId::from_raw(export), service.out.cell_of(conn));
+    let Envelope { from, cell, now, .. } = envelope;
+    let export = ExportId::from_raw(export);
     let result = confinement(groups, export, cell, now).and_then(|confinement| {
         let client = from.client.map(|client| stored_client(export, client));
         let (from, guest) = (Principal { client, ..from.clone() }, Guest { confinement, client });
-        screen(&mut Call { service, groups, now, from, conn, header, cell, guest }, body.clone())
+        let envelope = Envelope { from: &from, ..envelope };
+        screen(&mut GuestCall { service, groups, envelope, guest }, body.clone())
     });
     match result {
         Ok(Outcome::Done(action)) => Ok(action),
@@ -206,8 +176,8 @@ fn confinement(groups: &Groups, export: ExportId, cell: CellId, now: Now) -> Res
 }
 
 /// Routes a request to its screen. A kind that is not listed here or in `requests` is refused.
-fn screen(call: &mut Call<'_>, body: Bytes) -> Result<Outcome, CallError> {
-    match call.header.kind {
+fn screen(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
+    match call.envelope.header.kind {
         // These name no object and reveal none.
         pb::GetExportRequest::KIND
         | pb::StatFsRequest::KIND
@@ -217,10 +187,11 @@ fn screen(call: &mut Call<'_>, body: Bytes) -> Result<Outcome, CallError> {
         pb::ListCellsRequest::KIND => admin::list_cells(call, body).map(Outcome::Done),
         pb::OpenSessionRequest::KIND => requests::open_session(call, decode(body)?).map(Outcome::Done),
         pb::FollowerReadRequest::KIND => {
-            call.service.must_host(call.groups, call.conn, call.now.mono)?;
-            let (group, caller) = (call.groups.of(call.cell)?, (call.conn, call.header));
+            call.hosted()?;
+            let group = call.groups.of(call.envelope.cell)?;
+            let reads = &mut call.service.cells.state(group.cell()).follower_reads;
             let action =
-                call.service.follower_read(group, call.now.mono, caller, decode(body)?, Some(call.guest));
+                reads.read(&call.service.metrics, group, call.envelope, decode(body)?, Some(call.guest));
             action.map(Outcome::Done)
         }
         _ => requests::dispatch(call, body),

@@ -3,17 +3,13 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{Cell, RootPosition, ServerMode};
+use mooseng_meta::{Cell, MetaState, RootPosition};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ClassId, FormatVersion, ServerId};
 
-use super::Service;
-use crate::group::{Dependencies, Group, Groups};
-use crate::registry::versions::Survey;
+use crate::group::{Dependencies, Groups};
 
-/// The maximum number of clients that a report names in each of its lists.
-const NAMED_MAX: usize = 3;
 /// The time within which a cell normally inherits a change and reports that.
 const INHERIT_WITHIN: Duration = Duration::from_secs(5);
 
@@ -54,27 +50,19 @@ impl Unknown {
     }
 }
 
-impl Service {
-    /// Returns the dependencies of a cell that this master leads; `None` for the root cell.
-    pub(super) fn dependencies(&self, group: &Group) -> Option<Dependencies> {
-        let cell = self.cells.get(&group.cell()).filter(|_| group.cell() != CellId::ROOT)?;
-        let state = group.state();
-        let draining = self.registry.iter().filter(|(_, known)| known.mode == ServerMode::Draining);
-        let is_drained = |server: &ServerId| {
-            !state.admits(*server) && state.replicas_on(*server, None, 1).is_some_and(|held| held.is_empty())
-        };
-        let Survey { highest, mut missing, mut behind, .. } =
-            self.versions.survey_sessions(group, &cell.sessions);
-        missing.truncate(NAMED_MAX);
-        behind.truncate(NAMED_MAX);
-        Some(Dependencies {
-            inherited: cell.ledger.inherited,
-            drained: draining.map(|(server, _)| server).filter(is_drained).collect(),
-            class_objects: state.class_objects().into_iter().collect(),
-            highest,
-            missing,
-            behind,
-        })
+/// The last change of the root cell's rows that other cells inherit.
+#[derive(Debug)]
+pub(crate) struct Inheritance {
+    /// An index of the root cell since which none of them has changed.
+    pub(super) unchanged_since: u64,
+    /// When that index was applied.
+    changed_at: Duration,
+}
+
+impl Inheritance {
+    /// Returns the record of a change in the last applied entry.
+    pub(super) fn changed(root: &MetaState, now: Duration) -> Self {
+        Self { unchanged_since: root.applied_index(), changed_at: now }
     }
 
     /// Iterates over the other cells with their dependencies, if these reflect every change to the inherited rows.
@@ -83,9 +71,8 @@ impl Service {
         groups: &'a Groups,
         now: Duration,
     ) -> impl Iterator<Item = Result<(&'a Cell, &'a Dependencies), Unknown>> + use<'a> {
-        let needed = RootPosition { epoch: groups.root().members().epoch, index: self.root_unchanged_since };
-        let outdated =
-            if now < self.root_changed_at + INHERIT_WITHIN { Unknown::Behind } else { Unknown::Stuck };
+        let needed = RootPosition { epoch: groups.root().members().epoch, index: self.unchanged_since };
+        let outdated = if now < self.changed_at + INHERIT_WITHIN { Unknown::Behind } else { Unknown::Stuck };
         groups.root().state().cell_map().cells.values().map(move |cell| {
             let report = groups.reports().fresh(cell.id, now).ok_or(Unknown::Silent(cell.id))?;
             let current = report.dependencies.as_ref().filter(|it| it.inherited >= needed);
@@ -103,22 +90,6 @@ impl Service {
         self.dependents(groups, now).try_fold(0u64, |sum, dependent| {
             Ok(sum.saturating_add(dependent?.1.class_objects.get(&class).copied().unwrap_or(0)))
         })
-    }
-
-    /// Surveys the format versions that all nodes support, including the clients of every cell.
-    pub(crate) fn survey_cluster(&self, groups: &Groups, now: Duration) -> Survey {
-        let mut survey = self.survey(groups.root(), now);
-        for &cell in groups.root().state().cell_map().cells.keys() {
-            match groups.reports().fresh(cell, now).and_then(|report| report.dependencies.as_ref()) {
-                Some(cell) => {
-                    survey.highest = survey.highest.min(cell.highest);
-                    survey.missing.extend_from_slice(&cell.missing);
-                    survey.behind.extend_from_slice(&cell.behind);
-                }
-                None => survey.missing.push(format!("the leader of cell {}", cell.raw())),
-            }
-        }
-        survey
     }
 }
 

@@ -15,8 +15,11 @@ use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, Sessio
 use prost::Message;
 
 use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
+use super::binding::must_host;
 use super::join::{self, TokenReply};
 use super::locks::{self, LockAttempt};
+use super::metadata::call::Call;
+use super::rounds::await_round;
 use super::scans::Scan;
 use super::{Service, chunkserver, metadata};
 use crate::conn::ConnId;
@@ -24,6 +27,17 @@ use crate::group::{Group, Groups, Now, Unready};
 use crate::lease::{Creation, EntryChange, Waits};
 use crate::raft::MembershipChange;
 use crate::registry::sessions::ClientId;
+
+/// The sender and the header of a request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Envelope<'a> {
+    pub(super) from: &'a Principal,
+    pub(super) conn: ConnId,
+    pub(super) header: Header,
+    /// The cell to which the connection is bound.
+    pub(super) cell: CellId,
+    pub(super) now: Now,
+}
 
 /// The outcome of dispatching a request.
 #[derive(Debug)]
@@ -152,59 +166,75 @@ pub(super) fn respond(reply: &impl Message) -> Result<Action, CallError> {
 pub(super) fn dispatch(
     service: &mut Service,
     groups: &mut Groups,
-    now: Now,
-    from: &Principal,
-    conn: ConnId,
-    header: Header,
+    envelope: Envelope<'_>,
     body: Bytes,
 ) -> Result<Action, CallError> {
+    let Envelope { from, conn, header, cell, now } = envelope;
     if header.kind == pb::GetExportRequest::KIND {
         return admin::exports::get(groups.root().state(), from);
     }
     if header.kind & 0xff00 == 0x0100 || is_in_cell(header.kind) {
-        service.must_host(groups, conn, now.mono)?;
+        must_host(groups, cell, &*service.cluster.entropy, now.mono)?;
     }
     if header.kind & 0xff00 == 0x0100 {
-        service.must_know_role(groups, service.out.cell_of(conn), now.mono)?;
+        super::roles::must_know_role(&service.cluster, groups, cell, now.mono)?;
     }
+    let view = service.overview();
     match header.kind {
-        kind if is_in_cell(kind) => dispatch_in_cell(service, groups, now, (conn, header), body),
-        pb::UpgradeRequest::KIND => admin::upgrade(service, groups, now.mono, &decode(body)?),
-        kind if (0x0520..=0x052f).contains(&kind) => classes::dispatch(service, groups, now.mono, kind, body),
-        kind if (0x0530..=0x053f).contains(&kind) => servers::dispatch(service, groups, now, kind, body),
+        kind if is_in_cell(kind) => dispatch_in_cell(service, groups, envelope, body),
+        pb::UpgradeRequest::KIND => admin::upgrade(view, groups, now.mono, &decode(body)?),
+        kind if (0x0520..=0x052f).contains(&kind) => classes::dispatch(view, groups, now.mono, kind, body),
+        kind if (0x0530..=0x053f).contains(&kind) => servers::dispatch(view, groups, now, kind, body),
         kind if (0x0550..=0x055f).contains(&kind) => {
-            settings::dispatch(service, groups.root(), now.mono, kind, body)
+            settings::dispatch(view.cluster, groups.root(), now.mono, kind, body)
         }
         kind if (0x0560..=0x056f).contains(&kind) => {
-            topology::dispatch(service, groups.root(), now.mono, kind, body)
+            topology::dispatch(view.cluster, groups.root(), now.mono, kind, body)
         }
         kind if (0x0570..=0x057f).contains(&kind) => {
-            regions::dispatch(service, groups.root(), now, kind, body)
+            let ledger = view.cells.led(CellId::ROOT).map(|root| &root.ledger);
+            regions::dispatch(view.cluster, ledger, groups.root(), now, kind, body)
         }
-        0x05d0..=0x05d7 | 0x05e4..=0x05e5 => admin::cells::dispatch(service, groups, now, header.kind, body),
-        0x05a0..=0x05a7 => super::security::dispatch(service, groups, now, from, header.kind, body),
-        0x05a8..=0x05aa => admin::exports::dispatch(service, groups, now, header.kind, body),
+        pb::ListCellsRequest::KIND => {
+            admin::cells::map::list(view, &service.cell_messages, groups, now, &decode(body)?)
+        }
+        0x05d1..=0x05d7 | 0x05e4..=0x05e5 => {
+            let leases = &mut service.cells.state(CellId::ROOT).leases;
+            admin::cells::dispatch(&service.cluster, leases, groups, now, header.kind, body)
+        }
+        0x05a0..=0x05a7 => super::security::dispatch(view, groups, now, from, header.kind, body),
+        0x05a8..=0x05aa => {
+            admin::exports::dispatch(&mut service.cell(CellId::ROOT).leases, groups, now, header.kind, body)
+        }
         0x05b0..=0x05b7 => join::dispatch(groups.root(), now, from, header.kind, body),
         pb::RestartRequest::KIND => {
             let instance = decode::<pb::RestartRequest>(body)?.instance;
-            service.restart(groups.root(), now.mono, from, (conn, header), instance);
+            service.audit.restart(&mut service.out, groups.root(), envelope, instance);
             Ok(Action::Later(CellId::ROOT))
         }
-        pb::ScrubRequest::KIND => service.start_scrub(groups.root(), from, &decode(body)?),
-        pb::HeartbeatRequest::KIND => chunkserver::heartbeat(service, groups, now, conn, decode(body)?),
+        pb::ScrubRequest::KIND => {
+            service.storage.start_scrub(&mut service.audit, groups.root(), from, &decode(body)?)
+        }
+        pb::HeartbeatRequest::KIND => {
+            let Service { cluster, audit, timelines, .. } = service;
+            chunkserver::heartbeat(cluster, audit, timelines, groups, now, conn, decode(body)?)
+        }
         pb::ChunkReportRequest::KIND => {
             let report: pb::ChunkReportRequest = decode(body)?;
-            let scope = chunkserver::report(&mut service.registry, groups, now.mono, &report)?;
-            service.chunks_reported(now.mono, ServerId::from_raw(report.server), &scope);
+            let scope = chunkserver::report(&mut service.cluster.registry, groups, now.mono, &report)?;
+            service.cells.chunks_reported(now.mono, ServerId::from_raw(report.server), &scope);
             respond(&pb::ChunkReportReply {})
         }
         pb::RegisterServerRequest::KIND => {
             let it: pb::RegisterServerRequest = decode(body)?;
-            service.witness(conn, &it.marks)?;
-            chunkserver::register(&mut service.registry, groups.root(), now.mono, conn, it)
+            service.timelines.witness(conn, &it.marks)?;
+            chunkserver::register(&mut service.cluster.registry, groups.root(), now.mono, conn, it)
         }
-        0x0130..=0x0134 => locks::dispatch(service, groups, now, from, header.kind, body),
-        kind if kind & 0xff00 == 0x0100 => metadata::dispatch(service, groups, now, from, conn, kind, body),
+        0x0100..=0x01ff => {
+            let Service { cluster, cells, pending, out, metrics, .. } = service;
+            let mut call = Call { cluster, cells, pending, out, metrics, groups, from, conn, now };
+            metadata::dispatch(&mut call, header.kind, body)
+        }
         kind => Err(CallError::Rejected {
             message: format!("a master does not serve {} ({kind:#x})", rpc::name(kind)),
         }),
@@ -215,11 +245,10 @@ pub(super) fn dispatch(
 fn dispatch_in_cell(
     service: &mut Service,
     groups: &mut Groups,
-    now: Now,
-    (conn, header): (ConnId, Header),
+    envelope: Envelope<'_>,
     body: Bytes,
 ) -> Result<Action, CallError> {
-    let cell = service.out.cell_of(conn);
+    let Envelope { conn, header, cell, now, .. } = envelope;
     let group = groups.of(cell)?;
     let scan = match header.kind {
         pb::CheckRequest::KIND => Scan::Check,
@@ -231,47 +260,72 @@ fn dispatch_in_cell(
             let group = groups.get_mut(cell).ok_or(Unready::OtherCell(cell))?;
             return admin::masters::transfer_leader(group, now.mono, &decode(body)?);
         }
-        _ => return ask_group(service, (groups, group), now, (conn, header), body),
+        _ => return ask_group(service, groups, group, envelope, body),
     };
     let group = groups.get_mut(cell).ok_or(Unready::OtherCell(cell))?;
-    service.scans.request(group, now.mono, (conn, header), scan, &mut service.out)?;
+    service.scans.request(group, now.mono, conn, header, scan, &mut service.out)?;
     Ok(Action::Later(cell))
 }
 
 /// Routes the requests that only read the group of their connection's cell.
 fn ask_group(
     service: &mut Service,
-    (groups, group): (&Groups, &Group),
-    now: Now,
-    caller: (ConnId, Header),
+    groups: &Groups,
+    group: &Group,
+    envelope: Envelope<'_>,
     body: Bytes,
 ) -> Result<Action, CallError> {
-    match caller.1.kind {
-        pb::ClusterStatusRequest::KIND => admin::cluster_status(service, groups, group, now),
+    let Envelope { conn, header, cell, now, .. } = envelope;
+    let view = service.overview();
+    match header.kind {
+        pb::ClusterStatusRequest::KIND => admin::cluster_status(
+            view,
+            &service.storage,
+            &service.scans,
+            &service.metrics,
+            groups,
+            group,
+            now,
+        ),
         pb::RestoreTrashRequest::KIND => trash::restore(group, now.mono, decode(body)?),
-        pb::FindDirectoryRequest::KIND => admin::exports::find_directory(service, group, now, &decode(body)?),
+        pb::FindDirectoryRequest::KIND => {
+            admin::exports::find_directory(&mut service.cell(cell).leases, group, now, &decode(body)?)
+        }
         pb::PurgeTrashRequest::KIND => trash::purge(group, decode(body)?),
         pb::ListConflictsRequest::KIND => admin::conflicts::list(group, now.mono, &decode(body)?),
         pb::ResolveConflictRequest::KIND => admin::conflicts::resolve(group, now.mono, &decode(body)?),
         pb::AddMasterRequest::KIND => admin::masters::add_master(groups, group, now.mono, &decode(body)?),
         pb::RemoveMasterRequest::KIND => {
-            admin::masters::remove_master(service, groups, group, now.mono, &decode(body)?)
+            admin::masters::remove_master(view.cluster, groups, group, now.mono, &decode(body)?)
         }
-        pb::ChunkHealthRequest::KIND => health::chunk_health(service, group, now.mono),
-        pb::RescueChunkRequest::KIND => rescue::accept(service, group, now, &decode(body)?),
-        pb::BalanceStatusRequest::KIND => balance::status(service, group, now, &decode(body)?),
-        pb::ListChunksRequest::KIND => health::list_chunks(service, group, now, &decode(body)?),
-        pb::ListSessionsRequest::KIND => admin::sessions::list(service, group, now.mono, &decode(body)?),
-        pb::EvictSessionRequest::KIND => service.begin_eviction(groups, now.mono, caller, &decode(body)?),
+        pb::ChunkHealthRequest::KIND => health::chunk_health(view, group, now.mono),
+        pb::RescueChunkRequest::KIND => {
+            rescue::accept(&service.cluster.registry, &mut service.cells, group, now, &decode(body)?)
+        }
+        pb::BalanceStatusRequest::KIND => balance::status(view, group, now, &decode(body)?),
+        pb::ListChunksRequest::KIND => health::list_chunks(view, group, now, &decode(body)?),
+        pb::ListSessionsRequest::KIND => admin::sessions::list(view, group, now.mono, &decode(body)?),
+        pb::EvictSessionRequest::KIND => {
+            super::eviction::begin(&mut service.cells, groups, now.mono, (conn, header), &decode(body)?)
+        }
         pb::ConfirmRestoreRequest::KIND => super::restore::confirm(group, now.mono),
         pb::ListEventsRequest::KIND => admin::event_log::list(group, now.mono, &decode(body)?),
         pb::PromoteRequest::KIND => super::roles::promote(groups, group, now, &decode(body)?),
-        pb::GetRoleRequest::KIND => super::roles::get(service, group, now.mono),
-        pb::ListLocksRequest::KIND => locks::admin::list(service, group, now, &decode(body)?),
+        pb::GetRoleRequest::KIND => super::roles::get(&service.cell(cell).ledger, group, now.mono),
+        pb::ListLocksRequest::KIND => {
+            let mut locks = service.cells.state(cell).locks(&mut service.out);
+            locks::admin::list(&mut locks, group, now, &decode(body)?)
+        }
         pb::BreakLocksRequest::KIND => locks::admin::break_locks(groups, now.mono, &decode(body)?),
-        pb::AwaitRoundRequest::KIND => respond(&service.await_round((groups, group), now, &decode(body)?)?),
-        pb::FollowerReadRequest::KIND => service.follower_read(group, now.mono, caller, decode(body)?, None),
-        kind => classes::dispatch_for_objects(service, group, now.mono, kind, body),
+        pb::AwaitRoundRequest::KIND => {
+            let rounds = &mut service.cells.state(cell).rounds;
+            respond(&await_round(rounds, &mut service.cell_messages, groups, group, now, &decode(body)?)?)
+        }
+        pb::FollowerReadRequest::KIND => {
+            let reads = &mut service.cells.state(cell).follower_reads;
+            reads.read(&service.metrics, group, envelope, decode(body)?, None)
+        }
+        kind => classes::dispatch_for_objects(view.cluster, group, now.mono, kind, body),
     }
 }
 

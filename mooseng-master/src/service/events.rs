@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use mooseng_meta::{ClassCommand, ClusterCommand, Command, RepairCommand, Response};
 use mooseng_protocol::pb;
-use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkId, FormatVersion, InodeId, SessionId};
+use mooseng_types::{CellId, ChunkId, FormatVersion};
 
+use super::confine::confine_reply;
+use super::dependencies::Inheritance;
 use super::dispatch::Context;
 use super::pending::Proposer;
+use super::reply::{Applied, Replier};
 use super::rounds::Failure;
-use super::{Service, audit, reply};
+use super::{Service, audit, eviction};
 use crate::group::{Event, Group, Now, Proposal, Ticket, Unready};
-use crate::lease::{Reservations, Waits};
+use crate::lease::{Reservations, WaitingRequest, Waits};
 use crate::registry::lag::CommitHistory;
 use crate::repair::ReservedVersion;
 
@@ -27,26 +29,31 @@ impl Service {
             }
             Event::Applied { index, command, response, session, ticket, touched } => {
                 self.touched(group, &touched.chunks, now.mono);
-                let waits = self.invalidate_changed(group.cell(), &touched, session, now.mono);
+                let waits = self.cells.led_mut(group.cell()).map_or_else(Waits::default, |cell| {
+                    cell.invalidator(&mut self.out).invalidate_changed(&touched, session, now.mono)
+                });
                 // Applications have long seen a delegated operation, and its client waits for this reply before it
                 // acknowledges any invalidation. Delaying the reply could deadlock two clients.
                 let waits = if command.is_delegated() { Waits::default() } else { waits };
                 if !matches!(response, Response::Refused(_)) {
-                    self.follow_timeline(group, index, &command, session.is_some() && ticket.is_none());
+                    let is_served = session.is_some() && ticket.is_none();
+                    self.timelines.follow(self.cells.state(group.cell()), group, index, &command, is_served);
                 }
                 self.applied(group, now, &command, &response, ticket.is_some());
                 if let Some(ticket) = ticket {
-                    self.complete(group, now, ticket, (response, session, &touched.inodes), waits);
+                    let applied = Applied { response, session, changed: &touched.inodes };
+                    self.complete(group, now, ticket, applied, waits);
                 }
             }
             Event::Changed(ticket) => {
-                self.complete(group, now, ticket, (Response::Done, None, &[]), Waits::default());
+                let applied = Applied { response: Response::Done, session: None, changed: &[] };
+                self.complete(group, now, ticket, applied, Waits::default());
             }
             Event::Refused(ticket, why) => self.refuse(ticket, &why),
             // The registry follows the root group's rows.
             Event::Installed if is_root => {
-                self.registry.set_topology(group.state().topology(), &group.state().servers());
-                (self.root_unchanged_since, self.root_changed_at) = (group.state().applied_index(), now.mono);
+                self.cluster.registry.set_topology(group.state().topology(), &group.state().servers());
+                self.inheritance = Inheritance::changed(group.state(), now.mono);
                 // The snapshot may cover the entry that raised the format version.
                 self.disconnect_below(group.state().format_version());
             }
@@ -54,7 +61,7 @@ impl Service {
             Event::Installed => {}
             Event::BecameLeader => self.become_leader(group, now),
             Event::LostLeadership => {
-                self.registry.end_leading(group.cell());
+                self.cluster.registry.end_leading(group.cell());
                 let error = Unready::LeaderChanged.into();
                 self.scans.refuse_waiting(group.cell(), &error, &mut self.out);
                 self.discard_tables(group.cell());
@@ -67,20 +74,20 @@ impl Service {
                 let evictions = std::mem::take(&mut cell.evictions).into_iter().map(|it| it.caller);
                 let waiters = cell.waiters.take_all().into_iter().chain(evictions);
                 for ticket in cell.parked.take_all() {
-                    self.fail(ticket, &error);
+                    self.pending.fail(&mut self.out, ticket, &error);
                 }
                 for (conn, to) in waiters {
                     self.out.reply(conn, to, Err(&error));
                 }
             }
         }
-        self.poll_follower_reads(group, now.mono);
+        self.cells.state(group.cell()).follower_reads.poll(&mut self.out, &self.metrics, group, now.mono);
     }
 
     /// Handles an applied command, regardless of which master proposed it.
     fn applied(&mut self, group: &mut Group, now: Now, command: &Command, response: &Response, mine: bool) {
         if group.cell() == CellId::ROOT && command.changes_inherited_rows() {
-            (self.root_unchanged_since, self.root_changed_at) = (group.state().applied_index(), now.mono);
+            self.inheritance = Inheritance::changed(group.state(), now.mono);
         }
         match command {
             // A follower may become leader before a server registered through another master contacts it. A copy on a
@@ -89,9 +96,9 @@ impl Service {
                 ClusterCommand::RegisterServer { .. }
                 | ClusterCommand::SetServerMode { .. }
                 | ClusterCommand::ForgetServer { .. },
-            ) => self.registry.sync_servers(&group.state().servers()),
+            ) => self.cluster.registry.sync_servers(&group.state().servers()),
             Command::Cluster(ClusterCommand::SetTopology { topology }) => {
-                self.registry.set_topology(topology.clone(), &group.state().servers());
+                self.cluster.registry.set_topology(topology.clone(), &group.state().servers());
             }
             Command::Cluster(ClusterCommand::RaiseLevel { level }) => {
                 self.disconnect_below(*level);
@@ -125,10 +132,14 @@ impl Service {
                     self.cell(group.cell()).sessions.reclaimed(*session, now.mono);
                 }
             }
-            Command::Lock(command) => self.lock_applied(group, now.mono, command, response),
+            Command::Lock(command) => {
+                if let Some(cell) = self.cells.led_mut(group.cell()) {
+                    cell.locks(&mut self.out).lock_applied(group, now.mono, command, response);
+                }
+            }
             Command::Class(ClassCommand::Create { .. }) => {}
             Command::Class(ClassCommand::Set { inodes, .. }) => {
-                if let Some(cell) = self.cells.get_mut(&group.cell()).filter(|cell| cell.leads) {
+                if let Some(cell) = self.cells.led_mut(group.cell()) {
                     cell.ledger.sweeps.request_files(inodes);
                 }
             }
@@ -139,21 +150,22 @@ impl Service {
             _ => {}
         }
         // Track a session that an earlier leader opened and that was applied only now.
-        let cell = self.cell(group.cell());
+        let cell = self.cells.state(group.cell());
         if let (false, true, Response::Session(session)) = (mine, cell.leads, response)
             && let Command::Cluster(ClusterCommand::OpenSession { client, .. }) = command
         {
             cell.sessions.known(*session, *client, now.mono);
             cell.leases.inherit(*session);
         }
-        self.snapshot_applied(group, now, command, response);
-        self.leases_moved(group, command.lease_changes(), now.mono);
+        let mut snapshots = cell.snapshot_handler(&mut self.cluster, &mut self.out);
+        snapshots.snapshot_applied(&self.timelines, group, now, command, response);
+        cell.parking(&mut self.out).leases_moved(group, command.lease_changes(), now.mono);
     }
 
     /// Marks chunks whose rows changed. The servers' reports on them arrive later.
     fn touched(&mut self, group: &Group, chunks: &[ChunkId], now: Duration) {
-        let report_lag = self.config.repair.report_lag;
-        if let Some(cell) = self.cells.get_mut(&group.cell()).filter(|cell| cell.leads) {
+        let report_lag = self.cluster.config.repair.report_lag;
+        if let Some(cell) = self.cells.led_mut(group.cell()) {
             for chunk in chunks {
                 let is_encoded =
                     || group.state().chunk(*chunk).is_some_and(|row| row.layout.code().is_some());
@@ -165,7 +177,7 @@ impl Service {
                 // A recovery must not end before the chunk's assessment is due.
                 if let Some(rule) = group.state().regions().protection().filter(|rule| !rule.is_protected())
                     && let Some(row) = group.state().chunk(*chunk)
-                    && !self.registry.survives(rule, (*chunk, &row.layout), |_, _| true)
+                    && !self.cluster.registry.survives(rule, (*chunk, &row.layout), |_, _| true)
                 {
                     cell.ledger.dependent.insert(*chunk);
                 }
@@ -173,28 +185,36 @@ impl Service {
         }
     }
 
-    /// Completes the applied proposal with this ticket, given the response, the requesting session, if any, and the
-    /// changed inodes.
+    /// Completes the applied proposal with this ticket.
     fn complete(
         &mut self,
         group: &mut Group,
         now: Now,
         ticket: Ticket,
-        mut applied: (Response, Option<SessionId>, &[InodeId]),
+        mut applied: Applied<'_>,
         waits: Waits,
     ) {
         match self.pending.leave(ticket) {
             Some(Proposer::Client { conn, header, context: Context::Again(request) }) => {
-                let (from, body) = *request;
-                self.defer_request(group.cell(), now.mono, &from, (conn, header, body), Waits::default());
+                let request = WaitingRequest { conn, header, payload: *request, waits: Waits::default() };
+                self.cells.state(group.cell()).invalidator(&mut self.out).defer_request(now.mono, request);
             }
             Some(Proposer::Client { conn, header, mut context }) => {
-                self.confine_reply(group.state(), applied.1, &mut context, &mut applied.0);
+                confine_reply(
+                    &self.metrics,
+                    group.state(),
+                    applied.session,
+                    &mut context,
+                    &mut applied.response,
+                );
                 let (record, context) = match context {
                     Context::Audited(audited) => (audit::command(group.state(), audited.0), audited.1),
                     context => (None, context),
                 };
-                let reply = reply::complete(self, group, now, conn, context, applied);
+                let Self { cluster, cells, pending, out, .. } = self;
+                let cell = cells.state(group.cell());
+                let reply =
+                    Replier { cluster, cell, pending, out, group, now, conn }.complete(context, applied);
                 match (record, reply) {
                     (Some(command), Ok(body)) if waits.is_empty() => {
                         let ticket = self.pending.enter(Proposer::Client {
@@ -208,13 +228,16 @@ impl Service {
                         if let Some(command) = record.filter(|_| reply.is_ok()) {
                             group.enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
                         }
-                        self.reply_to_change(group.cell(), (conn, header), reply, waits);
+                        cell.invalidator(out).reply_to_change(conn, header, reply, waits);
                     }
                 }
             }
-            Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.applied(worker, &applied.0),
-            Some(Proposer::Round(leader, purpose)) => {
-                self.round_proposal_ended(leader, purpose, Failure::of(&applied.0))
+            Some(Proposer::Worker(cell, worker)) => {
+                self.cell(cell).workers.applied(worker, &applied.response)
+            }
+            Some(Proposer::Round((cell, term), purpose)) => {
+                let rounds = &mut self.cells.state(cell).rounds;
+                rounds.proposal_ended(term, purpose, Failure::of(&applied.response), self.last_tick);
             }
             None => {}
         }
@@ -227,39 +250,33 @@ impl Service {
                 self.out.reply(conn, header, Ok(&body));
             }
             Some(Proposer::Client { conn, header, context }) => {
-                self.cancel_eviction(&context);
+                eviction::cancel(&mut self.cells, &context);
                 self.out.reply(conn, header, Err(&why.clone().into()));
             }
             Some(Proposer::Worker(cell, worker)) => self.cell(cell).workers.refused(worker, why),
-            Some(Proposer::Round(leader, purpose)) => {
-                self.round_proposal_ended(leader, purpose, Some(Failure::Unready(why.clone())));
+            Some(Proposer::Round((cell, term), purpose)) => {
+                let rounds = &mut self.cells.state(cell).rounds;
+                rounds.proposal_ended(term, purpose, Some(Failure::Unready(why.clone())), self.last_tick);
             }
             None => {}
         }
     }
 
-    /// Replies to a client's request with an error. (Workers wait only for the group.)
-    pub(super) fn fail(&mut self, ticket: Ticket, error: &CallError) {
-        if let Some(Proposer::Client { conn, header, .. }) = self.pending.leave(ticket) {
-            self.out.reply(conn, header, Err(error));
-        }
-    }
-
     /// Disconnects the nodes that do not support this format version.
     fn disconnect_below(&mut self, level: FormatVersion) {
-        self.versions.take_below(level).into_iter().for_each(|conn| self.out.cut(conn));
+        self.cluster.versions.take_below(level).into_iter().for_each(|conn| self.out.cut(conn));
     }
 
     /// Empties the tables that belong to one term and grow with the cell.
     fn discard_tables(&mut self, cell: CellId) {
         let cell = self.cell(cell);
         let pieces = cell.ledger.reset().chain(cell.leases.discard_holders());
-        self.registry.debris.add(pieces);
+        self.cluster.registry.debris.add(pieces);
     }
 
     fn become_leader(&mut self, group: &Group, Now { mono: now, wall }: Now) {
         let steady = group.steady_time(Now { mono: now, wall });
-        self.registry.begin_leading(group.cell());
+        self.cluster.registry.begin_leading(group.cell());
         self.discard_tables(group.cell());
         let cell = self.cell(group.cell());
         cell.leads = true;

@@ -14,12 +14,12 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{Consistency, FileName, FsError, InodeId, NAME_MAX};
 use prost::Message as _;
 
-use super::Service;
 use super::confine::{Guest, answer_for_follower};
-use super::dispatch::Action;
+use super::dispatch::{Action, Envelope};
+use super::outbox::Outbox;
 use super::reply::attr_reply;
 use crate::conn::ConnId;
-use crate::group::Group;
+use crate::group::{Group, Now};
 use crate::multiregion::consistency::{Decision, Freshness, Position, Read, Replica, decide};
 
 /// The maximum number of reads that wait for this master to catch up. Further ones are redirected.
@@ -64,18 +64,17 @@ impl FollowerReads {
         let has_leader = group.node().leader().is_some();
         Some(Replica { applied, current_at, has_leader, rtt_max: group.rtt_max() })
     }
-}
 
-impl Service {
     /// Answers a follower read, redirects it, or keeps it until this master has caught up.
-    pub(super) fn follower_read(
+    pub(super) fn read(
         &mut self,
+        metrics: &RpcMetrics,
         group: &Group,
-        now: Duration,
-        (conn, header): (ConnId, Header),
+        envelope: Envelope<'_>,
         request: pb::FollowerReadRequest,
         guest: Option<Guest>,
     ) -> Result<Action, CallError> {
+        let Envelope { conn, header, now: Now { mono: now, .. }, .. } = envelope;
         let level = match request.consistency() {
             pb::Consistency::Strong => Consistency::Strong,
             pb::Consistency::Session => Consistency::Session,
@@ -87,49 +86,40 @@ impl Service {
         let read = Read { level, seen: Position { epoch, index }, max_staleness, arrived: now };
         let query = request.query.ok_or(BadMessage { field: "query" })?;
         let (object, name_bytes) = subject(&query);
-        let replica = self
-            .cell(group.cell())
-            .follower_reads
-            .replica(group, now)
-            .filter(|_| object.cell() == group.cell());
+        let replica = self.replica(group, now).filter(|_| object.cell() == group.cell());
         let waiting = Waiting { conn, header, read, query, guest };
-        if let Some(result) = resolve(group, replica.as_ref(), &waiting, &self.metrics, now) {
+        if let Some(result) = resolve(group, replica.as_ref(), &waiting, metrics, now) {
             return result.map(Action::Reply);
         }
-        let reads = &mut self.cell(group.cell()).follower_reads;
-        if reads.waiting.len() >= WAITING_MAX || name_bytes > NAME_MAX {
+        if self.waiting.len() >= WAITING_MAX || name_bytes > NAME_MAX {
             return Err(group.not_leader().into());
         }
-        reads.waiting.push(waiting);
+        self.waiting.push(waiting);
         Ok(Action::Later(group.cell()))
     }
 
     /// Asks for the commit index while a client may read at a weaker level, and ends the waits that are over.
-    pub(super) fn tick_follower_reads(&mut self, group: &mut Group, now: Duration) {
-        let is_indexed = self.out.has_indexed(group.cell());
-        let reads = &mut self.cell(group.cell()).follower_reads;
-        if (is_indexed || !reads.waiting.is_empty())
-            && reads.freshness.is_due(now)
+    pub(super) fn tick(&mut self, out: &mut Outbox, metrics: &RpcMetrics, group: &mut Group, now: Duration) {
+        let is_indexed = out.has_indexed(group.cell());
+        if (is_indexed || !self.waiting.is_empty())
+            && self.freshness.is_due(now)
             && let Some(number) = group.request_read_index()
         {
-            reads.freshness.requested(number, now);
+            self.freshness.requested(number, now);
         }
-        self.poll_follower_reads(group, now);
+        self.poll(out, metrics, group, now);
     }
 
     /// Replies to the reads that no longer need to wait.
-    pub(super) fn poll_follower_reads(&mut self, group: &Group, now: Duration) {
-        let Some(reads) = self.cells.get_mut(&group.cell()).map(|cell| &mut cell.follower_reads) else {
-            return;
-        };
-        if reads.waiting.is_empty() {
+    pub(super) fn poll(&mut self, out: &mut Outbox, metrics: &RpcMetrics, group: &Group, now: Duration) {
+        if self.waiting.is_empty() {
             return;
         }
-        let replica = reads.replica(group, now);
-        reads.waiting.retain(|waiting| {
-            let result = resolve(group, replica.as_ref(), waiting, &self.metrics, now);
+        let replica = self.replica(group, now);
+        self.waiting.retain(|waiting| {
+            let result = resolve(group, replica.as_ref(), waiting, metrics, now);
             if let Some(result) = &result {
-                self.out.reply(waiting.conn, waiting.header, result.as_deref());
+                out.reply(waiting.conn, waiting.header, result.as_deref());
             }
             result.is_none()
         });
@@ -164,7 +154,7 @@ fn resolve(
     };
     let state = group.state();
     let answered = match guest {
-        Some(guest) => answer_for_follower((state, metrics), guest, query, |query| answer(state, query)),
+        Some(guest) => answer_for_follower(state, metrics, guest, query, |query| answer(state, query)),
         None => Some(answer(state, query)),
     };
     let (reply, refusal) = match answered {

@@ -9,7 +9,6 @@ use bytes::Bytes;
 use mooseng_meta::join_token::{JOIN_HOST_MAX, JOIN_TOKENS_MAX, JOIN_USES_MAX};
 use mooseng_meta::security::{SharedKey, TlsMode};
 use mooseng_meta::{JoinToken, Member, MetaState, TokenCommand, TokenUse};
-use mooseng_protocol::frame::Header;
 use mooseng_protocol::join::{Application, Issuer, Roles};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Principal, Role};
@@ -18,10 +17,8 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{ExportId, FormatVersion, FsError, TimeNs};
 use prost::Message as _;
 
-use super::Service;
+use super::cluster::Cluster;
 use super::dispatch::{Action, Context, decode, rejected, require_version, respond};
-use super::pending::Proposer;
-use crate::conn::ConnId;
 use crate::group::{Group, Now};
 
 /// The longest life of a token.
@@ -165,13 +162,13 @@ pub(super) fn refusal(error: FsError) -> CallError {
 
 /// Builds the reply to a token command that has been applied.
 pub(super) fn reply(
-    service: &Service,
+    cluster: &Cluster,
     group: &Group,
     now: Now,
     wanted: &TokenReply,
 ) -> Result<Vec<u8>, CallError> {
     let token = |id| group.state().join_token(id).ok_or_else(|| refusal(FsError::NotFound));
-    let issuer = service.join_issuer(group.state());
+    let issuer = join_issuer(cluster, group.state());
     let (application, certificates) = match wanted {
         TokenReply::Status { id, with_secret } => {
             let token = token(*id)?;
@@ -189,13 +186,15 @@ pub(super) fn reply(
         address: member.address.clone(),
     };
     let grant = pb::JoinGrant {
-        cluster_id: Bytes::copy_from_slice(&service.config.cluster.bytes()),
+        cluster_id: Bytes::copy_from_slice(&cluster.config.cluster.bytes()),
         masters: group.members().members.iter().map(peer).collect(),
         master_id: used.master.into(),
         rtt_max_ms: group.rtt_max().as_millis() as u32,
         certificates: certificates.clone().unwrap_or_default(),
         // A grant without a policy would get shared keys.
-        policy: certificates.as_ref().map(|_| service.policy(group.state()).unwrap_or_default()),
+        policy: certificates
+            .as_ref()
+            .map(|_| super::security::policy(cluster, group.state()).unwrap_or_default()),
         ..Default::default()
     };
     tracing::info!(id = format!("{:016x}", token.id), host = ?used.host, roles = %application.wanted, "a machine joins");
@@ -213,34 +212,21 @@ fn unused_number(group: &Group, now: Now) -> Result<u16, CallError> {
     })
 }
 
-impl Service {
-    fn join_issuer(&self, state: &MetaState) -> Issuer<'_> {
-        Issuer::new(self.tokens.key(), state.security().revoked_keys.contains(&SharedKey::Admin))
-    }
+fn join_issuer<'a>(cluster: &'a Cluster, state: &MetaState) -> Issuer<'a> {
+    Issuer::new(cluster.tokens.key(), state.security().revoked_keys.contains(&SharedKey::Admin))
+}
 
-    /// Handles a join request from an unauthenticated peer.
-    pub(crate) fn join(&mut self, group: &mut Group, now: Now, conn: ConnId, header: Header, body: Bytes) {
-        let verified = decode(body).and_then(|request| self.join_issuer(group.state()).verify(&request));
-        let decided = verified.and_then(|application| {
-            let (token, command) = redemption(group, now, &application)?;
-            let certificates = self.certify(group.state(), &application, &token, now.wall)?;
-            Ok((command, TokenReply::Grant(Box::new(application), certificates)))
-        });
-        if let Some(error) = decided.as_ref().err().filter(|error| !error.is_retryable()) {
-            self.metrics.rejections().unauthenticated(&"a joining machine", error);
-        }
-        match decided {
-            Ok((Some(command), wanted)) => {
-                let proposer = Proposer::Client { conn, header, context: Context::JoinToken(wanted) };
-                self.propose(group, now.mono, proposer, None, command.into());
-            }
-            Ok((None, wanted)) => {
-                let reply = reply(self, group, now, &wanted);
-                self.out.reply(conn, header, reply.as_deref());
-            }
-            Err(error) => self.out.reply(conn, header, Err(&error)),
-        }
-    }
+/// Verifies a join request. Returns the command that must be committed first, if any, and what to reply with.
+pub(super) fn decide(
+    cluster: &mut Cluster,
+    group: &Group,
+    now: Now,
+    body: Bytes,
+) -> Result<(Option<TokenCommand>, TokenReply), CallError> {
+    let application = join_issuer(cluster, group.state()).verify(&decode(body)?)?;
+    let (token, command) = redemption(group, now, &application)?;
+    let certificates = certificates::certify(cluster, group.state(), &application, &token, now.wall)?;
+    Ok((command, TokenReply::Grant(Box::new(application), certificates)))
 }
 
 /// Returns the token, and the command that records the use; `None` if an earlier request has recorded it.

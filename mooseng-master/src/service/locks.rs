@@ -2,30 +2,29 @@
 //! client repeats it when notified.
 
 pub(super) mod admin;
-mod notify;
+pub(super) mod notify;
 #[cfg(test)]
 mod tests;
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use mooseng_meta::{Command, LockCommand, MetaState, Response};
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::limits::{LOCK_FILES_MAX, REVOKED_MAX};
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Principal;
-use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::lock::{Lock, LockOwner};
+use mooseng_types::lock::{Lock, LockMode, LockOwner};
 use mooseng_types::{FormatVersion, FsError, InodeId, SessionId};
 use prost::Message as _;
 
-use super::Service;
-use super::dispatch::{Action, Context, at_most, decode, rejected, request, respond};
+use self::notify::LockHandler;
+use super::confine::{Screen, Screened};
+use super::dispatch::{Action, Context, at_most, request, respond};
+use super::metadata::call::Call;
 use super::metadata::changes::{ChangeRequest, inode, session};
-use super::metadata::propose_change;
+use super::metadata::operation::{Change, Operation};
 use super::reply::mismatched;
-use crate::group::{Group, Groups, Now};
+use crate::group::Group;
 use crate::lock::{Ask, Verdict};
 
 /// The data needed to reply to a `SetLockRequest`.
@@ -39,44 +38,17 @@ pub(crate) struct LockAttempt {
     verdict: Result<Verdict, FsError>,
 }
 
-pub(super) fn dispatch(
-    service: &mut Service,
-    groups: &Groups,
-    now: Now,
-    from: &Principal,
-    kind: u16,
-    body: Bytes,
-) -> Result<Action, CallError> {
-    let change = match kind {
-        pb::SetLockRequest::KIND => set(service, groups, now, from, &decode(body)?)?,
-        pb::ReturnLocksRequest::KIND => take_back(&decode(body)?)?,
-        pb::AcknowledgeRevocationRequest::KIND => acknowledge(&decode(body)?)?,
-        pb::QueryLockRequest::KIND => return query(service, groups, now, from, &decode(body)?),
-        pb::ReportLocksRequest::KIND => return admin::report(service, groups, now, from, &decode(body)?),
-        _ => return rejected(format!("a master does not serve {kind:#x}")),
-    };
-    propose_change(service, groups, now.mono, from, change)
-}
-
 /// Whether the masters keep locks at this state's format version.
 pub(super) fn are_supported(state: &MetaState) -> bool {
     state.format_version() >= FormatVersion::POSIX
 }
 
 /// Returns the state of a session's cell, if the caller may use the session for locks now.
-fn state_for<'a>(
-    service: &mut Service,
-    groups: &'a Groups,
-    now: Duration,
-    from: &Principal,
-    session: SessionId,
-) -> Result<&'a MetaState, CallError> {
-    let group = groups.of_session(session)?;
-    group.must_serve_reads(now)?;
-    service.may_use(from, session)?;
-    if !are_supported(group.state()) {
-        return Err(FsError::NotSupported.into());
-    }
+fn state_for<'a>(call: &Call<'a>, session: SessionId) -> Result<&'a MetaState, CallError> {
+    let group = call.groups.of_session(session)?;
+    group.must_serve_reads(call.now.mono)?;
+    call.may_use(session)?;
+
     if !group.state().session_is_active(session) {
         return Err(FsError::SessionExpired.into());
     }
@@ -91,48 +63,157 @@ fn locks_of(locks: &[pb::Lock], session: SessionId) -> Result<Vec<Lock>, BadMess
     locks.iter().map(|lock| lock.to_lock(session)).collect()
 }
 
-fn set(
-    service: &mut Service,
-    groups: &Groups,
-    now: Now,
-    from: &Principal,
-    it: &pb::SetLockRequest,
-) -> Result<ChangeRequest, CallError> {
-    let (session, inode) = (request(it.meta.as_ref())?.id.session, inode(it.inode));
-    let state = state_for(service, groups, now.mono, from, session)?;
-    let lock = lock_of(it.lock.as_ref(), session)?;
-    let arbiter = &mut service.cell(state.cell()).arbiter;
-    let ticket = match it.ticket {
-        _ if it.unlock || !it.wait => 0,
-        0 => arbiter.ticket(now.wall),
-        ticket => ticket,
-    };
-    let verdict = match ticket {
-        _ if it.unlock => Ok(Verdict::Free),
-        _ if state.locks().is_revoked(session) => Ok(Verdict::Pending),
-        0 => arbiter.decide(state, (inode, lock), Ask::Try, now.mono),
-        _ => arbiter.decide(state, (inode, lock), Ask::Wait(ticket), now.mono),
-    };
-    let command = match verdict {
-        Ok(Verdict::Free)
-            if it.delegate && !it.unlock && arbiter.may_delegate(state, inode, session, now.mono) =>
-        {
-            LockCommand::Delegate { inode, session }
+impl Change for pb::SetLockRequest {
+    const SINCE: FormatVersion = FormatVersion::POSIX;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        self.delegate &= screen.view.check_writable().is_ok();
+        match &self.lock {
+            // A lock can be released wherever its file is now.
+            _ if self.unlock => Ok(()),
+            Some(lock) => Ok(screen.check_lock(&mut self.inode, lock.to_lock(SessionId::from_raw(0))?.mode)?),
+            None => Ok(()),
         }
-        Ok(Verdict::Free | Verdict::Delegated) => LockCommand::Set { inode, lock, unlock: it.unlock },
-        _ => LockCommand::Deny,
-    };
-    if verdict == Ok(Verdict::Pending) {
-        service.poll_lock(state, inode, now.mono);
     }
-    let mut attempt = LockAttempt { inode, owner: lock.owner, ticket, verdict };
-    if it.probe
-        && matches!(verdict, Ok(Verdict::Conflict(_)))
-        && let Some(ticket) = service.probe_holder(state, (inode, lock), it.ticket, now)
-    {
-        (attempt.ticket, attempt.verdict) = (ticket, Ok(Verdict::Pending));
+
+    fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        let (session, inode) = (request(self.meta.as_ref())?.id.session, inode(self.inode));
+        let state = state_for(call, session)?;
+        let lock = lock_of(self.lock.as_ref(), session)?;
+        let mut locks = call.cells.state(state.cell()).locks(call.out);
+        let arbiter = &mut *locks.arbiter;
+        let ticket = match self.ticket {
+            _ if self.unlock || !self.wait => 0,
+            0 => arbiter.ticket(call.now.wall),
+            ticket => ticket,
+        };
+        let verdict = match ticket {
+            _ if self.unlock => Ok(Verdict::Free),
+            _ if state.locks().is_revoked(session) => Ok(Verdict::Pending),
+            0 => arbiter.decide(state, (inode, lock), Ask::Try, call.now.mono),
+            _ => arbiter.decide(state, (inode, lock), Ask::Wait(ticket), call.now.mono),
+        };
+        let command = match verdict {
+            Ok(Verdict::Free)
+                if self.delegate
+                    && !self.unlock
+                    && arbiter.may_delegate(state, inode, session, call.now.mono) =>
+            {
+                LockCommand::Delegate { inode, session }
+            }
+            Ok(Verdict::Free | Verdict::Delegated) => LockCommand::Set { inode, lock, unlock: self.unlock },
+            _ => LockCommand::Deny,
+        };
+        if verdict == Ok(Verdict::Pending) {
+            locks.poll_lock(state, inode, call.now.mono);
+        }
+        let mut attempt = LockAttempt { inode, owner: lock.owner, ticket, verdict };
+        if self.probe
+            && matches!(verdict, Ok(Verdict::Conflict(_)))
+            && let Some(ticket) = locks.probe_holder(state, inode, lock, self.ticket, call.now)
+        {
+            (attempt.ticket, attempt.verdict) = (ticket, Ok(Verdict::Pending));
+        }
+        Ok(ChangeRequest::new(self.meta, command, Context::Lock(attempt)))
     }
-    Ok(ChangeRequest::new(it.meta, command, Context::Lock(attempt)))
+}
+
+impl Operation for pb::QueryLockRequest {
+    const SINCE: FormatVersion = FormatVersion::POSIX;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let (session, inode) = (session(self.session), inode(self.inode));
+        let state = state_for(call, session)?;
+        let lock = lock_of(self.lock.as_ref(), session)?;
+        let action = pb::LockQuery::try_from(self.action).map_err(|_| BadMessage { field: "action" })?;
+        let mut locks = call.cells.state(state.cell()).locks(call.out);
+        locks.sessions.touch(session, call.now.mono);
+        let is_new = action == pb::LockQuery::Wait && self.ticket == 0;
+        let ticket = if is_new { locks.arbiter.ticket(call.now.wall) } else { self.ticket };
+        let verdict = match action {
+            pb::LockQuery::Cancel => {
+                locks.arbiter.leave(inode, (ticket, lock.owner));
+                Verdict::Free
+            }
+            _ if state.locks().is_revoked(session) => return Err(FsError::LocksRevoked.into()),
+            pb::LockQuery::Test => locks.arbiter.decide(state, (inode, lock), Ask::Test, call.now.mono)?,
+            pb::LockQuery::Wait => {
+                locks.arbiter.decide(state, (inode, lock), Ask::Wait(ticket), call.now.mono)?
+            }
+        };
+        // The sweep covers a waiter that only repeats its request.
+        if action != pb::LockQuery::Wait || verdict == Verdict::Deadlock {
+            locks.poll_lock(state, inode, call.now.mono);
+        }
+        if self.probe
+            && matches!(verdict, Verdict::Conflict(_))
+            && let Some(ticket) = locks.probe_holder(state, inode, lock, ticket, call.now)
+        {
+            return respond(&reply_of(Verdict::Pending, ticket));
+        }
+        respond(&reply_of(verdict, ticket))
+    }
+}
+
+impl Screened for pb::QueryLockRequest {
+    fn session(&self) -> u64 {
+        self.session
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        let mode = match (self.action(), &self.lock) {
+            (pb::LockQuery::Cancel, _) => return Ok(()),
+            (pb::LockQuery::Wait, Some(lock)) => lock.to_lock(SessionId::from_raw(0))?.mode,
+            (pb::LockQuery::Test | pb::LockQuery::Wait, _) => LockMode::Shared,
+        };
+        Ok(screen.check_lock(&mut self.inode, mode)?)
+    }
+}
+
+impl Change for pb::ReturnLocksRequest {
+    const SINCE: FormatVersion = FormatVersion::POSIX;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    /// It affects only what its session holds.
+    fn confine(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+        Ok(())
+    }
+
+    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        at_most(self.files.len(), LOCK_FILES_MAX, "files")?;
+        let session = request(self.meta.as_ref())?.id.session;
+        let file = |file: &pb::FileLocks| Ok((inode(file.inode), locks_of(&file.locks, session)?));
+        let files = self.files.iter().map(file).collect::<Result<_, BadMessage>>()?;
+        Ok(ChangeRequest::new(self.meta, LockCommand::Return { session, files }, Context::Empty))
+    }
+}
+
+impl Change for pb::AcknowledgeRevocationRequest {
+    const SINCE: FormatVersion = FormatVersion::POSIX;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    /// It affects only what its session holds.
+    fn confine(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+        Ok(())
+    }
+
+    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        at_most(self.inodes.len(), REVOKED_MAX, "inodes")?;
+        let (id, inodes) =
+            (request(self.meta.as_ref())?.id, self.inodes.iter().copied().map(inode).collect());
+        let command = LockCommand::Acknowledge { session: id.session, seq: id.seq, inodes };
+        Ok(ChangeRequest::new(self.meta, command, Context::Revocations(id.session)))
+    }
 }
 
 fn reply_of(verdict: Verdict, ticket: u64) -> pb::LockReply {
@@ -148,15 +229,15 @@ fn reply_of(verdict: Verdict, ticket: u64) -> pb::LockReply {
 
 /// Builds the reply to a `SetLockRequest`. The response may be a stored one, and then overrides the verdict.
 pub(super) fn reply(
-    service: &mut Service,
+    locks: &mut LockHandler<'_>,
     group: &Group,
     now: Duration,
     LockAttempt { inode, owner, ticket, verdict }: LockAttempt,
     response: &Response,
 ) -> Result<Vec<u8>, CallError> {
     if *response != Response::Refused(FsError::WouldBlock) {
-        service.cell(group.cell()).arbiter.leave(inode, (ticket, owner));
-        service.poll_lock(group.state(), inode, now);
+        locks.arbiter.leave(inode, (ticket, owner));
+        locks.poll_lock(group.state(), inode, now);
     }
     let reply = match (response, verdict) {
         (Response::Done, _) => {
@@ -165,7 +246,7 @@ pub(super) fn reply(
         (Response::Delegated, _) => reply_of(Verdict::Delegated, 0),
         // Another request was applied first. The next attempt gets a verdict that accounts for it.
         (Response::Refused(FsError::WouldBlock), Ok(Verdict::Free | Verdict::Delegated)) => {
-            service.notify(owner.session, pb::LockNotice { ready: vec![inode.raw()], ..Default::default() });
+            locks.notify(owner.session, pb::LockNotice { ready: vec![inode.raw()], ..Default::default() });
             reply_of(Verdict::Pending, ticket)
         }
         (Response::Refused(FsError::WouldBlock), verdict) => reply_of(verdict?, ticket),
@@ -173,58 +254,6 @@ pub(super) fn reply(
         (response, _) => return Err(mismatched(response)),
     };
     Ok(reply.encode_to_vec())
-}
-
-fn query(
-    service: &mut Service,
-    groups: &Groups,
-    now: Now,
-    from: &Principal,
-    it: &pb::QueryLockRequest,
-) -> Result<Action, CallError> {
-    let (session, inode) = (session(it.session), inode(it.inode));
-    let state = state_for(service, groups, now.mono, from, session)?;
-    let lock = lock_of(it.lock.as_ref(), session)?;
-    let action = pb::LockQuery::try_from(it.action).map_err(|_| BadMessage { field: "action" })?;
-    let cell = service.cell(state.cell());
-    cell.sessions.touch(session, now.mono);
-    let is_new = action == pb::LockQuery::Wait && it.ticket == 0;
-    let ticket = if is_new { cell.arbiter.ticket(now.wall) } else { it.ticket };
-    let verdict = match action {
-        pb::LockQuery::Cancel => {
-            cell.arbiter.leave(inode, (ticket, lock.owner));
-            Verdict::Free
-        }
-        _ if state.locks().is_revoked(session) => return Err(FsError::LocksRevoked.into()),
-        pb::LockQuery::Test => cell.arbiter.decide(state, (inode, lock), Ask::Test, now.mono)?,
-        pb::LockQuery::Wait => cell.arbiter.decide(state, (inode, lock), Ask::Wait(ticket), now.mono)?,
-    };
-    // The sweep covers a waiter that only repeats its request.
-    if action != pb::LockQuery::Wait || verdict == Verdict::Deadlock {
-        service.poll_lock(state, inode, now.mono);
-    }
-    if it.probe
-        && matches!(verdict, Verdict::Conflict(_))
-        && let Some(ticket) = service.probe_holder(state, (inode, lock), ticket, now)
-    {
-        return respond(&reply_of(Verdict::Pending, ticket));
-    }
-    respond(&reply_of(verdict, ticket))
-}
-
-fn take_back(it: &pb::ReturnLocksRequest) -> Result<ChangeRequest, CallError> {
-    at_most(it.files.len(), LOCK_FILES_MAX, "files")?;
-    let session = request(it.meta.as_ref())?.id.session;
-    let file = |file: &pb::FileLocks| Ok((inode(file.inode), locks_of(&file.locks, session)?));
-    let files = it.files.iter().map(file).collect::<Result<_, BadMessage>>()?;
-    Ok(ChangeRequest::new(it.meta, LockCommand::Return { session, files }, Context::Empty))
-}
-
-fn acknowledge(it: &pb::AcknowledgeRevocationRequest) -> Result<ChangeRequest, CallError> {
-    at_most(it.inodes.len(), REVOKED_MAX, "inodes")?;
-    let (id, inodes) = (request(it.meta.as_ref())?.id, it.inodes.iter().copied().map(inode).collect());
-    let command = LockCommand::Acknowledge { session: id.session, seq: id.seq, inodes };
-    Ok(ChangeRequest::new(it.meta, command, Context::Revocations(id.session)))
 }
 
 /// Builds the reply to an `AcknowledgeRevocationRequest`.

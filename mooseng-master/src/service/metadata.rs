@@ -1,176 +1,76 @@
-//! Routes namespace requests, and turns changes into proposals.
+//! The metadata operations. Each is declared in one place, by the traits of [`operation`], and is routed from the
+//! protocol's table of requests. Those on file locks are in [`super::locks`].
 
-pub(crate) mod batch;
+mod attributes;
+mod batch;
+pub(super) mod call;
 pub(crate) mod changes;
-mod inodes;
+mod names;
+pub(super) mod operation;
 pub(super) mod packed;
 mod reads;
 pub(crate) mod sessions;
 mod sparse;
-
-use std::time::Duration;
+mod writes;
 
 use bytes::Bytes;
-use mooseng_meta::{ClusterCommand, Command, MetaState, NameCommand, Request};
-use mooseng_protocol::limits::UNACKED_MAX;
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Principal;
+use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
-use mooseng_types::FormatVersion;
+use mooseng_types::{FormatVersion, FsError};
 
-use self::changes::{ChangeRequest, inode, session};
-use self::reads::{read, reply_with_content, state_of};
-use self::sessions::{open_session, resume_session};
-use super::dispatch::{Action, Context, decode, request, require_version};
-use super::{Service, locks};
-use crate::conn::ConnId;
-use crate::group::{Groups, Now};
+use self::call::Call;
+use self::changes::session;
+use self::operation::Operation;
+use super::dispatch::{Action, decode, rejected, require_version};
 
-pub(super) fn dispatch(
-    service: &mut Service,
-    groups: &Groups,
-    now: Now,
-    from: &Principal,
-    conn: ConnId,
-    kind: u16,
-    body: Bytes,
-) -> Result<Action, CallError> {
-    match kind {
-        pb::OpenSessionRequest::KIND => open_session(service, groups, from, decode(body)?),
-        pb::ResumeSessionRequest::KIND => {
-            resume_session(service, groups, now.mono, from, conn, &decode(body)?)
+macro_rules! routes {
+    ($($kind:literal $request:ident $roles:tt => $reply:ident $(as $operation:ident)?,)*) => {
+        /// Serves a client's request about the namespace or its session.
+        pub(super) fn dispatch(call: &mut Call<'_>, kind: u16, body: Bytes) -> Result<Action, CallError> {
+            match kind {
+                $($($kind => $operation::<pb::$request>(call, body),)?)*
+                pb::OpenSessionRequest::KIND => sessions::open_session(call, decode(body)?),
+                pb::StatFsRequest::KIND => reads::statfs(call),
+                _ => rejected(format!("unknown request {} ({kind:#x})", rpc::name(kind))),
+            }
         }
-        pb::AcknowledgeRecallRequest::KIND => service.acknowledge_recall(groups, from, conn, decode(body)?),
-        pb::AcknowledgeForgetRequest::KIND => {
-            service.acknowledge_invalidation(groups, now.mono, from, &decode(body)?)
-        }
-        pb::LookupRequest::KIND
-        | pb::GetAttrRequest::KIND
-        | pb::ReaddirRequest::KIND
-        | pb::ReadlinkRequest::KIND
-        | pb::GetXattrRequest::KIND
-        | pb::ListXattrRequest::KIND
-        | pb::GetParentRequest::KIND
+
+        $(const _: () = assert!(
+            is_operation::<pb::$request>() != stringify!($($operation)?).is_empty(),
+            concat!("add or remove `as operation` for ", stringify!($request)),
+        );)*
+    };
+}
+
+mooseng_protocol::with_requests!(routes);
+
+/// Whether a request must be an [`Operation`]. The exceptions need no session, and `confine` treats each by itself.
+const fn is_operation<R: Rpc>() -> bool {
+    match R::KIND {
+        pb::OpenSessionRequest::KIND
         | pb::StatFsRequest::KIND
-        | pb::OpenRequest::KIND
-        | pb::ReleaseRequest::KIND
-        | pb::LocateRequest::KIND => read(service, groups, now, from, conn, kind, body),
-        pb::CheckSpaceRequest::KIND => {
-            let it: pb::CheckSpaceRequest = decode(body)?;
-            sparse::check_space(service, state_of(groups, it.inode, now)?, now.mono, &it)
-        }
-        pb::MapDataRequest::KIND => {
-            let it: pb::MapDataRequest = decode(body)?;
-            let state = state_of(groups, it.inode, now)?;
-            let reply = sparse::map_data(state, &it)?;
-            reply_with_content(service.access(state, from, it.session, now), state, it.inode, &reply)
-        }
-        _ => change(service, groups, now, from, conn, kind, body),
+        | pb::GetExportRequest::KIND
+        | pb::FollowerReadRequest::KIND => false,
+        kind => kind >> 8 == 1 && !matches!(R::SENDERS, [Role::Master]),
     }
 }
 
-/// Returns the state that holds an inode, if this master accepts changes to it.
-fn changing(groups: &Groups, raw: u64) -> Result<&MetaState, CallError> {
-    let group = groups.of_inode(inode(raw))?;
-    group.must_take_changes()?;
-    Ok(group.state())
-}
-
-fn read_change<R: Rpc>(body: Bytes) -> Result<ChangeRequest, CallError>
-where
-    ChangeRequest: TryFrom<R, Error = CallError>,
-{
-    decode::<R>(body)?.try_into()
-}
-
-fn change(
-    service: &mut Service,
-    groups: &Groups,
-    now: Now,
-    from: &Principal,
-    conn: ConnId,
-    kind: u16,
-    body: Bytes,
-) -> Result<Action, CallError> {
-    let change = match kind {
-        pb::CreateRequest::KIND => changes::create(groups, decode(body)?)?,
-        pb::SetAclRequest::KIND => read_change::<pb::SetAclRequest>(body)?,
-        pb::SetFlagsRequest::KIND => read_change::<pb::SetFlagsRequest>(body)?,
-        pb::SetAttrRequest::KIND => read_change::<pb::SetAttrRequest>(body)?,
-        pb::LinkRequest::KIND => read_change::<pb::LinkRequest>(body)?,
-        pb::UnlinkRequest::KIND => read_change::<pb::UnlinkRequest>(body)?,
-        pb::RmdirRequest::KIND => read_change::<pb::RmdirRequest>(body)?,
-        pb::RenameRequest::KIND => read_change::<pb::RenameRequest>(body)?,
-        pb::SetXattrRequest::KIND => read_change::<pb::SetXattrRequest>(body)?,
-        pb::RemoveXattrRequest::KIND => read_change::<pb::RemoveXattrRequest>(body)?,
-        pb::CommitWriteRequest::KIND => sparse::commit(groups, decode(body)?)?,
-        pb::FallocateRequest::KIND => sparse::fallocate(groups, &decode(body)?)?,
-        pb::WriteInlineRequest::KIND => read_change::<pb::WriteInlineRequest>(body)?,
-        pb::ReleaseLeaseRequest::KIND => read_change::<pb::ReleaseLeaseRequest>(body)?,
-        pb::CreateUnnamedRequest::KIND => read_change::<pb::CreateUnnamedRequest>(body)?,
-        pb::WhiteoutRequest::KIND => read_change::<pb::WhiteoutRequest>(body)?,
-        pb::SetAccessTimesRequest::KIND => read_change::<pb::SetAccessTimesRequest>(body)?,
-        pb::BatchRequest::KIND => sparse::batch(groups, decode(body)?)?,
-        pb::CloseSessionRequest::KIND => read_change::<pb::CloseSessionRequest>(body)?,
-        pb::ReserveInodesRequest::KIND => {
-            let it: pb::ReserveInodesRequest = decode(body)?;
-            let session = session(it.meta.map_or(0, |meta| meta.session));
-            require_version(
-                groups.of_session(session)?.state(),
-                FormatVersion::DELEGATED_OPS,
-                "reserved inode numbers",
-            )?;
-            ChangeRequest::new(it.meta, ClusterCommand::ReserveInodes, Context::Reserved)
-        }
-        // Placement uses the current state of the servers.
-        pb::ReserveChunksRequest::KIND => packed::reserve(service, groups, now.mono, conn, &decode(body)?)?,
-        pb::GrantWriteRequest::KIND => {
-            let it: pb::GrantWriteRequest = decode(body)?;
-            changes::grant_write(service, changing(groups, it.inode)?, now, conn, it)?
-        }
-        _ => return Err(unknown(kind)),
+/// Serves an operation, unless its cell's format version is too low.
+fn operation<R: Operation>(call: &mut Call<'_>, body: Bytes) -> Result<Action, CallError> {
+    let request: R = decode(body)?;
+    let cell = match request.session() {
+        0 => call.out.cell_of(call.conn),
+        raw => session(raw).cell(),
     };
-    propose_change(service, groups, now.mono, from, change)
-}
-
-/// Returns the proposal for a numbered request, if its sender may make it now.
-pub(super) fn propose_change(
-    service: &mut Service,
-    groups: &Groups,
-    now: Duration,
-    from: &Principal,
-    ChangeRequest { meta, command, context, remover }: ChangeRequest,
-) -> Result<Action, CallError> {
-    let request = request(meta.as_ref())?;
-    // A session's requests go to its cell, where files of other cells are not found.
-    let group = groups.of_session(request.id.session)?;
-    group.must_take_changes()?;
-    service.may_use(from, request.id.session)?;
-    let cell = group.cell();
-    service.cell(cell).sessions.touch(request.id.session, now);
-    must_acknowledge(group.state(), request)?;
-    let command = match (command, remover) {
-        (Command::Name(change), Some(uid)) if group.state().format_version() >= FormatVersion::RESILIENCE => {
-            NameCommand::RemoveAs { uid, change: Box::new(change) }.into()
+    if R::SINCE > FormatVersion::FIRST && !call.supports(cell, R::SINCE) {
+        // The refusal is final, so it must not rest on a state that lags.
+        let state = call.state_in(cell)?;
+        if let Some(feature) = R::FEATURE {
+            require_version(state, R::SINCE, feature)?;
         }
-        (command, _) => command,
-    };
-    let command = locks::with_delegations(group.state(), request.id.session, command, &context);
-    Ok(Action::Propose { cell, request: Some(request), command: Box::new(command), context })
-}
-
-/// Makes a request wait if it is too far ahead of its session's acknowledgements. The state would refuse it
-/// permanently.
-fn must_acknowledge(state: &MetaState, Request { id, acked_below }: Request) -> Result<(), CallError> {
-    let acked = state.acked_below(id.session).unwrap_or(0).max(acked_below);
-    if id.seq.saturating_sub(acked) < UNACKED_MAX {
-        return Ok(());
+        return Err(FsError::NotSupported.into());
     }
-    let message = format!("{UNACKED_MAX} replies of the session are unacknowledged");
-    Err(CallError::Unavailable { message })
-}
-
-fn unknown(kind: u16) -> CallError {
-    CallError::Rejected { message: format!("unknown request {} ({kind:#x})", rpc::name(kind)) }
+    request.serve(call)
 }

@@ -9,6 +9,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, InodeId, SessionId};
 
 use super::dispatch::Context;
+use super::outbox::Outbox;
 use super::rounds::Purpose;
 use crate::conn::ConnId;
 use crate::group::{Ticket, Unready};
@@ -109,6 +110,13 @@ impl PendingProposals {
     pub(super) fn remove_if_from(&mut self, ticket: Ticket, conn: ConnId) -> bool {
         matches!(self.waiting.get(&ticket), Some((Proposer::Client { conn: at, .. }, _)) if *at == conn)
             && self.leave(ticket).is_some()
+    }
+
+    /// Replies to a client's request with an error. (Workers wait only for the group.)
+    pub(super) fn fail(&mut self, out: &mut Outbox, ticket: Ticket, error: &CallError) {
+        if let Some(Proposer::Client { conn, header, .. }) = self.leave(ticket) {
+            out.reply(conn, header, Err(error));
+        }
     }
 }
 

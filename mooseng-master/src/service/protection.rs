@@ -6,7 +6,7 @@ use mooseng_meta::{ChunkRow, MetaState, Protection, ServerMode};
 use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ChunkIndex, ChunkVersion, FsError, InodeId, RegionState, ReplicaId, ServerId};
 
-use super::Service;
+use super::placement::Placer;
 use crate::conn::ConnId;
 use crate::multiregion::failover::{Advice, Blocked, Fault};
 
@@ -25,7 +25,7 @@ pub(super) struct Chain<'a> {
     pub(super) renew: &'a mut bool,
 }
 
-impl Service {
+impl Placer<'_> {
     /// Corrects the servers that a grant excludes. An error makes the writer wait, unless a region is full.
     pub(super) fn protect(
         &mut self,
@@ -37,7 +37,7 @@ impl Service {
         let Some((chunk, row)) = chain.existing else { return self.protect_new(state, rule, now, &chain) };
         let Ok(current) = row.layout.copies() else { return Ok(()) };
         let (registry, writer) =
-            (&self.registry, self.location_of(chain.conn).map_or("", |place| place.region));
+            (&self.cluster.registry, self.cluster.location_of(chain.conn).map_or("", |place| place.region));
         if let Some(lost) = rule.state.degraded() {
             // This spares the writer a timeout for each chunk. A writer in that region may still reach its servers.
             let is_lost = |server: &&ServerId| {
@@ -50,7 +50,7 @@ impl Service {
                     current.iter().filter(is_lost).filter(|it| !chain.failed.contains(it)).collect();
                 chain.failed.extend(more);
             } else if let Some(server) = outside().next().filter(|_| writer == lost)
-                && self.fault(state, (chunk, row), writer, *server, now).is_between_regions()
+                && self.fault(chunk, row, writer, *server, now).is_between_regions()
             {
                 // The state keeps the chain as it is. The complaint may get this region its turn.
                 let region = registry.region_of(*server).to_owned();
@@ -60,7 +60,7 @@ impl Service {
                     region: &region,
                     fault: Fault::Link,
                 };
-                self.advise(state, rule, now, blocked);
+                self.advise(rule, now, blocked);
             }
             return Ok(());
         }
@@ -70,8 +70,7 @@ impl Service {
             return Ok(());
         }
         let can_replace = row.is_uncommitted() && registry.span(rule, chain.candidates) == 2;
-        let faults =
-            dropped.iter().map(|server| (self.fault(state, (chunk, row), writer, *server, now), *server));
+        let faults = dropped.iter().map(|server| (self.fault(chunk, row, writer, *server, now), *server));
         let Some((fault, server)) = faults.max() else { return Ok(()) };
         let region = registry.region_of(server).to_owned();
         let blocked = Blocked { chunk: chain.at, committed: row.committed, region: &region, fault };
@@ -79,7 +78,7 @@ impl Service {
         if can_replace && fault != Fault::Link {
             return Ok(());
         }
-        match self.advise(state, rule, now, blocked) {
+        match self.advise(rule, now, blocked) {
             Advice::Wait => return Err(FsError::LeaseHeld.into()),
             Advice::Retry if !can_replace => {
                 chain.failed.clear();
@@ -98,7 +97,7 @@ impl Service {
         now: Duration,
         chain: &Chain<'_>,
     ) -> Result<(), CallError> {
-        let registry = &self.registry;
+        let registry = &self.cluster.registry;
         // The writer has excluded every server, which does not mean that they are full.
         if chain.candidates.is_empty() {
             return Err(FsError::LeaseHeld.into());
@@ -126,39 +125,25 @@ impl Service {
         if let Some(region) = missing.find(|it| it.is_up && !is_full(it.name)) {
             let committed = ChunkVersion::from_raw(0);
             let blocked = Blocked { chunk: chain.at, committed, region: region.name, fault: Fault::Link };
-            self.advise(state, rule, now, blocked);
+            self.advise(rule, now, blocked);
         }
         Err(FsError::LeaseHeld.into())
     }
 
-    fn advise(
-        &mut self,
-        state: &MetaState,
-        rule: Protection<'_>,
-        now: Duration,
-        blocked: Blocked<'_>,
-    ) -> Advice {
-        self.cell(state.cell()).ledger.failover.advise(now, (rule.state, rule.layout.on_region_loss), blocked)
+    fn advise(&mut self, rule: Protection<'_>, now: Duration, blocked: Blocked<'_>) -> Advice {
+        self.ledger.failover.advise(now, (rule.state, rule.layout.on_region_loss), blocked)
     }
 
     /// Returns why a chain cannot use a server.
-    fn fault(
-        &self,
-        state: &MetaState,
-        (chunk, row): (ChunkId, &ChunkRow),
-        writer: &str,
-        server: ServerId,
-        now: Duration,
-    ) -> Fault {
-        let Some(known) = self.registry.get(server) else { return Fault::Server };
+    fn fault(&self, chunk: ChunkId, row: &ChunkRow, writer: &str, server: ServerId, now: Duration) -> Fault {
+        let Some(known) = self.cluster.registry.get(server) else { return Fault::Server };
         let region = known.place.region.as_str();
         if !known.is_up(now) {
-            let cell = self.cells.get(&state.cell());
-            let is_lost = cell.is_some_and(|cell| cell.ledger.failover.is_lost(known.heard, now));
-            let is_alone = is_lost && self.registry.in_region(region).any(|other| other.is_up(now));
+            let is_lost = self.ledger.failover.is_lost(known.heard, now);
+            let is_alone = is_lost && self.cluster.registry.in_region(region).any(|other| other.is_up(now));
             return if is_alone { Fault::Server } else { Fault::Absent };
         }
-        let has_failed = match self.registry.copy(server, ReplicaId::full_copy(chunk)) {
+        let has_failed = match self.cluster.registry.copy(server, ReplicaId::full_copy(chunk)) {
             Some(copy) => copy.in_doubt,
             // A new copy is reported late, or was never created because the link is down.
             None => {
@@ -166,12 +151,15 @@ impl Service {
                     && (!row.is_uncommitted() || known.disks.iter().any(|disk| disk.failed))
             }
         };
-        let mut chain =
-            row.layout.replicas(chunk).map(|(other, _)| self.registry.region_of(other)).chain([writer]);
+        let mut chain = row
+            .layout
+            .replicas(chunk)
+            .map(|(other, _)| self.cluster.registry.region_of(other))
+            .chain([writer]);
         match () {
             () if has_failed => Fault::Server,
             () if region == writer => Fault::Local,
-            () if chain.any(|other| self.registry.links.is_down(other, region)) => Fault::Cut,
+            () if chain.any(|other| self.cluster.registry.links.is_down(other, region)) => Fault::Cut,
             () => Fault::Link,
         }
     }

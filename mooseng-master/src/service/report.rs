@@ -11,7 +11,8 @@ use prost::Message as _;
 
 use super::Service;
 use super::admin::health::chunk_health;
-use super::dispatch::{Action, dispatch};
+use super::dispatch::{Action, Envelope, dispatch};
+use super::overview::Overview;
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Now};
 use crate::lease::LeaseCounts;
@@ -49,8 +50,8 @@ pub(crate) struct Report {
 const REPORTED_LOSSES_MAX: usize = 4;
 
 /// Returns the encoded chunk totals for the report of a cell that this master leads.
-pub(super) fn chunk_summary(service: &Service, group: &Group, now: Now) -> Option<Bytes> {
-    let Ok(Action::Reply(reply)) = chunk_health(service, group, now.mono) else { return None };
+pub(super) fn chunk_summary(view: Overview<'_>, group: &Group, now: Now) -> Option<Bytes> {
+    let Ok(Action::Reply(reply)) = chunk_health(view, group, now.mono) else { return None };
     let mut totals = pb::ChunkHealthReply::decode(&reply[..]).ok()?;
     totals.losses.truncate(REPORTED_LOSSES_MAX);
     totals.held.truncate(REPORTED_LOSSES_MAX);
@@ -70,7 +71,9 @@ impl Service {
         let mut ask = |kind: u16| {
             // These requests have empty bodies, and are answered at once.
             let header = Header { kind, ..Header::default() };
-            match dispatch(self, groups, now, &from, ConnId::Facade(u64::MAX), header, Bytes::new()) {
+            let envelope =
+                Envelope { from: &from, conn: ConnId::Facade(u64::MAX), header, cell: CellId::ROOT, now };
+            match dispatch(self, groups, envelope, Bytes::new()) {
                 Ok(Action::Reply(reply)) => Some(reply),
                 _ => None,
             }

@@ -10,8 +10,10 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkId, FormatVersion, SessionId};
 
+use super::audit;
+use super::cells::CellState;
+use super::cluster::Cluster;
 use super::dispatch::{Action, Context, at_most, require_version};
-use super::{Service, audit};
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Proposal, Ticket};
 use crate::wire::read_cell;
@@ -23,12 +25,17 @@ const ENDED_MAX: usize = 20_000;
 /// One for each cell id.
 const MARKS_MAX: usize = 1 << 16;
 
-/// By cell and connection, a chunkserver's mark and highest chunk, until they are found to prove no rollback.
-pub(super) type Witnesses = BTreeMap<CellId, BTreeMap<ConnId, (Mark, ChunkId)>>;
+/// The evidence on whether this master's cells are behind the chunkservers.
+#[derive(Debug, Default)]
+pub(super) struct Timelines {
+    /// By cell and connection, a chunkserver's mark and highest chunk, until they are found to prove no rollback.
+    witnesses: BTreeMap<CellId, BTreeMap<ConnId, (Mark, ChunkId)>>,
+    starts: BTreeMap<CellId, StartCheck>,
+}
 
 /// What this process knows about the start of a cell's group.
 #[derive(Debug, Default)]
-pub(super) struct StartCheck {
+struct StartCheck {
     /// The end of the log that the process started with.
     recovered_index: Option<u64>,
     /// The group has served or begun a timeline since then, so an election is only a failover.
@@ -43,7 +50,17 @@ fn has_timelines(group: &Group) -> bool {
     group.state().format_version() >= FormatVersion::RESILIENCE && group.state().settings().is_some()
 }
 
-impl Service {
+impl Timelines {
+    pub(super) fn disconnected(&mut self, conn: ConnId) {
+        for witnesses in self.witnesses.values_mut() {
+            witnesses.remove(&conn);
+        }
+    }
+
+    pub(super) fn cell_stopped(&mut self, cell: CellId) {
+        self.starts.remove(&cell);
+    }
+
     /// Keeps the marks of a registering chunkserver. A restored master has only new connections, so it receives them
     /// before it can use the server.
     pub(super) fn witness(&mut self, conn: ConnId, marks: &[pb::TimelineMark]) -> Result<(), CallError> {
@@ -66,7 +83,7 @@ impl Service {
 
     /// Whether a leader must begin a timeline before it issues an id.
     pub(super) fn awaits_timeline(&self, group: &Group, now: Duration) -> bool {
-        let is_running = self.cells.get(&group.cell()).is_some_and(|cell| cell.start.is_running);
+        let is_running = self.starts.get(&group.cell()).is_some_and(|start| start.is_running);
         group.leads() && has_timelines(group) && (!is_running || self.rollback(group, now).is_some())
     }
 
@@ -115,9 +132,10 @@ impl Service {
     }
 
     /// Checks new marks, and proposes a timeline if one is due.
-    pub(super) fn poll_timeline(&mut self, group: &mut Group, now: Duration) {
+    pub(super) fn poll(&mut self, cluster: &Cluster, group: &mut Group, now: Duration) {
         let last_index = group.node().last_index();
-        let recovered = self.cell(group.cell()).start.recovered_index.get_or_insert(last_index);
+        let recovered =
+            self.starts.entry(group.cell()).or_default().recovered_index.get_or_insert(last_index);
         // A leader may have cut off the end of that log.
         *recovered = last_index.min(*recovered);
         if group.must_serve_reads(now).is_err() {
@@ -127,8 +145,8 @@ impl Service {
         if let Some(witnesses) = self.witnesses.get_mut(&group.cell()) {
             witnesses.retain(|_, (mark, chunk)| state.rollback_shown_by(*mark, *chunk).is_some());
         }
-        let (is_held, start) = (self.holds_deletions(group, now), self.due_start(group, now));
-        let check = &mut self.cell(group.cell()).start;
+        let (is_held, start) = (self.holds_deletions(group, now), self.due_start(cluster, group, now));
+        let check = self.starts.entry(group.cell()).or_default();
         if !std::mem::replace(&mut check.has_warned, is_held) && is_held {
             tracing::error!(
                 cell = %group.cell(),
@@ -143,33 +161,40 @@ impl Service {
         check.next_proposal = now + PROPOSE_EVERY;
         let is_ended = |session: &SessionId| matches!(start, Start::Rollback(_)) && *session <= last_old;
         let ended = sessions().filter(is_ended).take(ENDED_MAX).collect();
-        let (number, id) = (state.timeline().number + 1, self.entropy.next_u64());
+        let (number, id) = (state.timeline().number + 1, cluster.entropy.next_u64());
         let command = TimelineCommand::Begin { number, id, start, ended }.into();
         group.enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
     }
 
     /// Returns how a timeline begins now, or `None` if none is needed or more chunkservers may yet connect.
-    fn due_start(&self, group: &Group, now: Duration) -> Option<Start> {
+    fn due_start(&self, cluster: &Cluster, group: &Group, now: Duration) -> Option<Start> {
         if !self.awaits_timeline(group, now) {
             return None;
         }
-        let connected = self.registry.iter().filter(|(_, server)| server.conn.is_some()).count();
-        let absent = self.registry.iter().count() - connected;
+        let connected = cluster.registry.iter().filter(|(_, server)| server.conn.is_some()).count();
+        let absent = cluster.registry.iter().count() - connected;
         match self.rollback(group, now) {
             Some(seen) => Some(Start::Rollback(seen)),
             None if absent == 0 || connected > absent => Some(Start::Witnessed),
-            None => (!self.is_young(now)).then_some(Start::Unwitnessed),
+            None => (!cluster.is_young(now)).then_some(Start::Unwitnessed),
         }
     }
 
     /// Follows a command that was applied and not refused. `is_served` means that another leader took it from a client.
-    pub(super) fn follow_timeline(&mut self, group: &Group, index: u64, command: &Command, is_served: bool) {
-        let cell = self.cell(group.cell());
+    pub(super) fn follow(
+        &mut self,
+        cell: &mut CellState,
+        group: &Group,
+        index: u64,
+        command: &Command,
+        is_served: bool,
+    ) {
+        let start = self.starts.entry(group.cell()).or_default();
         let shows_running = match command {
             Command::Cluster(ClusterCommand::Timeline(command)) => match &**command {
                 TimelineCommand::Begin { ended, .. } => {
                     ended.iter().for_each(|session| cell.session_closed(*session));
-                    cell.start.next_proposal = Duration::ZERO;
+                    start.next_proposal = Duration::ZERO;
                     true
                 }
                 _ => {
@@ -184,7 +209,7 @@ impl Service {
             }
             _ => is_served,
         };
-        cell.start.is_running |= shows_running && cell.start.recovered_index.is_some_and(|last| index > last);
+        start.is_running |= shows_running && start.recovered_index.is_some_and(|last| index > last);
     }
 }
 

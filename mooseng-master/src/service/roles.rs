@@ -10,14 +10,18 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 use prost::Message as _;
 
+use super::cell_messages::CellMessages;
+use super::cluster::Cluster;
 use super::dispatch::{Action, Context, rejected, respond};
-use super::{Service, role_reports};
+use super::role_reports;
+use super::rounds::has_shipped;
 use crate::group::{Group, Groups, Now};
+use crate::repair::Ledger;
 
-pub(super) fn get(service: &mut Service, group: &Group, now: Duration) -> Result<Action, CallError> {
+pub(super) fn get(ledger: &Ledger, group: &Group, now: Duration) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
     let role = role_reports::to_wire(group.cell(), &role_reports::build(group.state()));
-    respond(&pb::GetRoleReply { role, failure: service.cell(group.cell()).ledger.promotion.failure().into() })
+    respond(&pb::GetRoleReply { role, failure: ledger.promotion.failure().into() })
 }
 
 pub(super) fn promote(
@@ -118,43 +122,40 @@ pub(super) fn describe(state: &MetaState, command: &RoleCommand) -> Option<(Stri
     Some((subject, message))
 }
 
-impl Service {
-    /// Asks for the last round of a planned promotion or of a member that leaves, without waiting for the interval.
-    pub(super) fn prompt_successor(&mut self, group: &Group) {
-        let own = group.state().role();
-        if own.stage != RoleStage::Frozen || !group.leads() {
-            return;
-        }
-        let peers = group.state().members().into_iter().flat_map(|it| it.peers.iter().copied());
-        for successor in own.successor.into_iter().chain(peers) {
-            let base = group.state().snapshots().subscriber(successor).and_then(|it| it.base);
-            self.has_shipped(group, successor, base.map_or(0, SnapshotId::raw) + 1);
-        }
+/// Asks for the last round of a planned promotion or of a member that leaves, without waiting for the interval.
+pub(super) fn prompt_successor(messages: &mut CellMessages, group: &Group) {
+    let own = group.state().role();
+    if own.stage != RoleStage::Frozen || !group.leads() {
+        return;
     }
+    let peers = group.state().members().into_iter().flat_map(|it| it.peers.iter().copied());
+    for successor in own.successor.into_iter().chain(peers) {
+        let base = group.state().snapshots().subscriber(successor).and_then(|it| it.base);
+        has_shipped(messages, group, successor, base.map_or(0, SnapshotId::raw) + 1);
+    }
+}
 
-    /// Delays a primary's clients just after this master's start, until it has heard every mirror: one of them may
-    /// have been promoted. An isolated primary waits only for the start-up grace.
-    pub(super) fn must_know_role(
-        &self,
-        groups: &Groups,
-        cell: CellId,
-        now: Duration,
-    ) -> Result<(), CallError> {
-        if !self.is_young(now) {
-            return Ok(());
-        }
-        let (map, own) =
-            (groups.root().state().cell_map(), groups.get(cell).map(|it| it.state().role().role));
-        let (Some(own), Some(junction)) =
-            (own.filter(|it| *it != Role::NONE && it.primary == cell), map.junction_of(cell))
-        else {
-            return Ok(());
-        };
-        let has_heard_all =
-            map.cells_of(junction.id).all(|it| it.id == cell || groups.reports().latest(it.id).is_some());
-        if has_heard_all && groups.reports().greatest_role(map, junction) <= Some(own) {
-            return Ok(());
-        }
-        Err(CallError::Unavailable { message: "the cell waits to hear whether a mirror was promoted".into() })
+/// Delays a primary's clients just after this master's start, until it has heard every mirror: one of them may
+/// have been promoted. An isolated primary waits only for the start-up grace.
+pub(super) fn must_know_role(
+    cluster: &Cluster,
+    groups: &Groups,
+    cell: CellId,
+    now: Duration,
+) -> Result<(), CallError> {
+    if !cluster.is_young(now) {
+        return Ok(());
     }
+    let (map, own) = (groups.root().state().cell_map(), groups.get(cell).map(|it| it.state().role().role));
+    let (Some(own), Some(junction)) =
+        (own.filter(|it| *it != Role::NONE && it.primary == cell), map.junction_of(cell))
+    else {
+        return Ok(());
+    };
+    let has_heard_all =
+        map.cells_of(junction.id).all(|it| it.id == cell || groups.reports().latest(it.id).is_some());
+    if has_heard_all && groups.reports().greatest_role(map, junction) <= Some(own) {
+        return Ok(());
+    }
+    Err(CallError::Unavailable { message: "the cell waits to hear whether a mirror was promoted".into() })
 }

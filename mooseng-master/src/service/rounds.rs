@@ -19,15 +19,25 @@ use mooseng_protocol::pb;
 use mooseng_protocol::pb::round_message::Body;
 use mooseng_types::{CellId, FsError, TimeNs};
 
-use self::inbound::Inbound;
-use self::merging::Merging;
-pub(super) use self::merging::shared_status;
-use self::outbound::Outbound;
-use super::pending::Proposer;
-use super::{Recipient, Service};
+use self::inbound::{Inbound, SubscriberHandler};
+use self::merging::{MemberHandler, Merging};
+use self::outbound::{Outbound, Sender, SourceHandler};
+use self::refetch::Refetcher;
+use super::Recipient;
+use super::cell_messages::CellMessages;
+use super::cells::CellState;
+use super::cluster::Cluster;
+use super::leases::invalidate::Invalidator;
+use super::outbox::Outbox;
+use super::pending::{PendingProposals, Proposer};
 use crate::group::{CellReports, Group, Groups, Now, Proposal, Unready};
 use crate::multiregion::importer::Search;
 use crate::multiregion::replication::{Gathering, Peers, peers};
+
+pub(super) use self::inbound::source_statuses;
+pub(super) use self::merging::shared_status;
+pub(super) use self::refetch::blocking_loss;
+pub(super) use self::waiting::{await_round, has_shipped};
 
 /// Rounds pause while a cell has more dirty rows than this, so that they never cause clients' changes to be refused.
 const UNFLUSHED_MAX: usize = 32 << 20;
@@ -43,7 +53,7 @@ pub(super) struct Rounds {
     gathering: Gathering,
     merging: Merging,
     /// Present while chunks are missing that other cells may have.
-    search: Option<Search>,
+    pub(super) search: Option<Search>,
     /// The pending proposals that release or merge snapshots.
     releases: u64,
     /// Whether a step for a former source is pending.
@@ -87,103 +97,134 @@ impl Failure {
     }
 }
 
-impl Service {
+impl Rounds {
+    /// Handles the outcome of a proposal.
+    pub(super) fn proposal_ended(
+        &mut self,
+        term: u64,
+        purpose: Purpose,
+        failure: Option<Failure>,
+        now: Duration,
+    ) {
+        match purpose {
+            _ if self.term != term => {}
+            Purpose::Release => self.releases = self.releases.saturating_sub(1),
+            Purpose::Retire => self.is_retiring = false,
+            Purpose::Materialize => self.merging.gate.ended(),
+            Purpose::Collect => self.merging.is_collecting = false,
+            Purpose::Step(source) | Purpose::Publish(source) | Purpose::Merge(source) => {
+                if purpose == Purpose::Merge(source) {
+                    self.merging.gate.ended();
+                }
+                if let Some(inbound) = self.inbound.get_mut(&source) {
+                    inbound.step_ended(purpose == Purpose::Publish(source), failure, now);
+                }
+            }
+        }
+    }
+}
+
+/// Passes a cell's ticks and round messages to the handlers of its roles.
+pub(super) struct RoundHandler<'a> {
+    pub(super) cell: &'a mut CellState,
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) pending: &'a mut PendingProposals,
+    pub(super) messages: &'a mut CellMessages,
+    pub(super) out: &'a mut Outbox,
+}
+
+impl RoundHandler<'_> {
+    fn source(&mut self) -> SourceHandler<'_> {
+        let Self { cell, cluster, pending, messages, out } = self;
+        SourceHandler { snapshots: cell.snapshot_handler(cluster, out), pending, messages }
+    }
+
+    fn subscriber(&mut self) -> SubscriberHandler<'_> {
+        let CellState { leases, sessions, waiters, imports, .. } = self.cell;
+        let invalidator = Invalidator { leases, sessions, waiters, out: self.out };
+        let member = MemberHandler { invalidator, pending: self.pending };
+        SubscriberHandler { member, imports, registry: &self.cluster.registry, messages: self.messages }
+    }
+
+    fn refetcher(&mut self) -> Refetcher<'_> {
+        let CellState { ledger, imports, parked, .. } = self.cell;
+        Refetcher { ledger, imports, parked, registry: &self.cluster.registry, messages: self.messages }
+    }
+
     /// Advances the rounds of a cell that this master leads.
-    pub(super) fn tick_rounds(&mut self, group: &mut Group, root: &Group, reports: &CellReports, now: Now) {
+    pub(super) fn tick(&mut self, group: &mut Group, root: &Group, reports: &CellReports, now: Now) {
         let (cell, map) = (group.cell(), root.state().cell_map());
-        if !self.cell(cell).leads || !group.node().may_serve_reads(now.mono) {
+        if !self.cell.leads || !group.node().may_serve_reads(now.mono) {
             return;
         }
         let Some(peers) = peers(cell, group.state(), map) else { return };
-        let mut rounds = std::mem::take(&mut self.cell(cell).rounds);
+        let mut rounds = std::mem::take(&mut self.cell.rounds);
         if rounds.term != group.node().term() {
             rounds = Rounds { term: group.node().term(), ..Rounds::default() };
         }
         let role = group.state().role();
         rounds.is_retired &= rounds.peers == peers && rounds.role == role;
         (rounds.peers, rounds.role) = (peers, role);
-        self.tick_outbound(&mut rounds, group, map, now);
-        self.tick_inbound(&mut rounds, group, (root.state(), reports), now);
-        self.tick_refetch(&mut rounds, group, (map, reports), now.mono);
-        self.tick_member(&mut rounds, group, reports, now);
-        self.cell(cell).rounds = rounds;
+        self.source().tick_outbound(&mut rounds, group, map, now);
+        self.subscriber().tick_inbound(&mut rounds, group, root.state(), reports, now);
+        self.refetcher().tick_refetch(&mut rounds, group, map, reports, now.mono);
+        self.subscriber().member.tick_member(&mut rounds, group, reports, now);
+        self.cell.rounds = rounds;
     }
 
     /// Handles a message for the leader of `cell`.
-    pub(super) fn round_message(
-        &mut self,
-        groups: &mut Groups,
-        cell: CellId,
-        now: Now,
-        message: pb::RoundMessage,
-    ) {
+    pub(super) fn receive(&mut self, groups: &mut Groups, cell: CellId, now: Now, message: pb::RoundMessage) {
         let (Ok(from), Some(body)) = (crate::wire::read_cell(message.cell), message.body) else { return };
         let is_replaced = groups.reports().latest(from).is_some_and(|report| report.epoch > message.epoch);
         let map = groups.root().state().cell_map();
         let (is_sibling, siblings) = (map.siblings(cell).any(|it| it.id == from), map.siblings(cell).count());
         let Some(group) = groups.get_mut(cell).filter(|_| !is_replaced) else { return };
-        if self.cell(cell).rounds.term != group.node().term() {
+        if self.cell.rounds.term != group.node().term() {
             return;
         }
-        let mut rounds = std::mem::take(&mut self.cell(cell).rounds);
+        let mut rounds = std::mem::take(&mut self.cell.rounds);
         match body {
             Body::Ask(_) | Body::Read(_) | Body::Locate(_) => {
-                self.subscriber_message(
+                self.source().subscriber_message(
                     &mut rounds,
                     group,
                     now.mono,
-                    (from, message.epoch, message.peer_epoch),
+                    Sender { cell: from, epoch: message.epoch, assumed_epoch: message.peer_epoch },
                     body,
                 );
             }
             Body::Find(_) | Body::Found(_) if !is_sibling => {}
-            Body::Find(lost) => self.find_for(group, from, lost, now.mono),
-            Body::Found(found) => self.refetch(&mut rounds, group.state(), siblings, found),
+            Body::Find(lost) => self.refetcher().find_for(group, from, lost, now.mono),
+            Body::Found(found) => self.refetcher().refetch(&mut rounds, group.state(), siblings, found),
             Body::Answer(_) | Body::Page(_) | Body::Located(_) | Body::Prompt(_) => {
                 if let Some(inbound) = rounds.inbound.get_mut(&from) {
-                    inbound.receive(self.cell(cell).imports.of(from), group, message.epoch, body, now.mono);
+                    inbound.receive(self.cell.imports.of(from), group, message.epoch, body, now.mono);
                 }
             }
         }
-        self.cell(cell).rounds = rounds;
+        self.cell.rounds = rounds;
     }
+}
 
-    /// Handles the outcome of a proposal.
-    pub(super) fn round_proposal_ended(
-        &mut self,
-        (cell, term): (CellId, u64),
-        purpose: Purpose,
-        failure: Option<Failure>,
-    ) {
-        let now: Duration = self.last_tick;
-        let rounds = &mut self.cell(cell).rounds;
-        match purpose {
-            _ if rounds.term != term => {}
-            Purpose::Release => rounds.releases = rounds.releases.saturating_sub(1),
-            Purpose::Retire => rounds.is_retiring = false,
-            Purpose::Materialize => rounds.merging.gate.ended(),
-            Purpose::Collect => rounds.merging.is_collecting = false,
-            Purpose::Step(source) | Purpose::Publish(source) | Purpose::Merge(source) => {
-                if purpose == Purpose::Merge(source) {
-                    rounds.merging.gate.ended();
-                }
-                if let Some(inbound) = rounds.inbound.get_mut(&source) {
-                    inbound.step_ended(purpose == Purpose::Publish(source), failure, now);
-                }
-            }
-        }
-    }
+fn propose_for_round(
+    pending: &mut PendingProposals,
+    group: &mut Group,
+    purpose: Purpose,
+    command: impl Into<Command>,
+) {
+    let ticket = pending.enter(Proposer::Round((group.cell(), group.node().term()), purpose));
+    group.enqueue(Proposal { request: None, command: command.into(), ticket });
+}
 
-    fn propose_for_round(&mut self, group: &mut Group, purpose: Purpose, command: impl Into<Command>) {
-        let ticket = self.pending.enter(Proposer::Round((group.cell(), group.node().term()), purpose));
-        group.enqueue(Proposal { request: None, command: command.into(), ticket });
-    }
-
-    fn send_round_message(&mut self, group: &Group, (to, peer_epoch): (CellId, u64), body: Body) {
-        let (cell, epoch) = (group.cell().raw().into(), group.members().epoch);
-        let message = pb::RoundMessage { cell, epoch, peer_epoch, body: Some(body) };
-        self.send_cell_message(Recipient::Leader(to), pb::cell_message::Body::Round(message));
-    }
+fn send_round_message(
+    messages: &mut CellMessages,
+    group: &Group,
+    (to, peer_epoch): (CellId, u64),
+    body: Body,
+) {
+    let (cell, epoch) = (group.cell().raw().into(), group.members().epoch);
+    let message = pb::RoundMessage { cell, epoch, peer_epoch, body: Some(body) };
+    messages.send(Recipient::Leader(to), pb::cell_message::Body::Round(message));
 }
 
 /// Whether the log accepts bulk work.

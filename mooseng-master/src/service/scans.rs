@@ -121,7 +121,8 @@ impl Scans {
         &mut self,
         group: &mut Group,
         now: Duration,
-        (conn, header): (ConnId, Header),
+        conn: ConnId,
+        header: Header,
         scan: Scan,
         out: &mut Outbox,
     ) -> Result<(), CallError> {

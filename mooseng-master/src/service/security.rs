@@ -20,17 +20,18 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::tls::{self, Identity};
-use mooseng_types::{CellId, Tuning};
+use mooseng_types::CellId;
+
+use super::cell_messages::{CellMessages, Recipient};
+use super::cluster::Cluster;
+use crate::conn::ConnId;
+use crate::group::{Group, Now};
+use crate::registry::security::Credentials;
 
 pub(crate) use self::convert::policy_version;
 pub(super) use self::requests::{describe, dispatch, must_be_issuable, not_applied};
 pub(crate) use self::status::SecurityReply;
 pub(super) use self::status::{reply, summary};
-
-use super::Service;
-use super::cell_messages::Recipient;
-use crate::conn::ConnId;
-use crate::group::{Group, Now};
 
 /// The interval at which a follower sends the leader the certificates that are not recorded yet.
 const FORWARD_EVERY: Duration = Duration::from_secs(1);
@@ -43,78 +44,75 @@ pub(super) struct SecurityWork {
     applied: (Option<(u64, u64)>, u64),
 }
 
-impl Service {
-    fn tuning(&self, root: &MetaState) -> Tuning {
-        root.tuning(self.config.repair.tuning)
-    }
+/// Returns the policy in this copy of the root cell, if it has one.
+pub(crate) fn policy(cluster: &Cluster, root: &MetaState) -> Option<pb::SecurityPolicy> {
+    convert::policy(root, root.security(), cluster.tuning(root))
+}
 
-    /// Returns the policy in this copy of the root cell, if it has one.
-    pub(crate) fn policy(&self, root: &MetaState) -> Option<pb::SecurityPolicy> {
-        convert::policy(root, root.security(), self.tuning(root))
-    }
+/// Returns the lifetime of new certificates.
+pub(crate) fn certificate_lifetime(cluster: &Cluster, root: &MetaState) -> Duration {
+    cluster.tuning(root).certificate_lifetime
+}
 
-    /// Returns the lifetime of new certificates.
-    pub(crate) fn certificate_lifetime(&self, root: &MetaState) -> Duration {
-        self.tuning(root).certificate_lifetime
-    }
+/// Returns the authority that issues certificates.
+pub(crate) fn issuer(cluster: &Cluster, root: &MetaState) -> Result<tls::Authority, CallError> {
+    let message = match cluster.registry.credentials.issuer(root.security()) {
+        Some(Ok(authority)) => return Ok(authority),
+        Some(Err(error)) => format!("this master cannot use the certificate authority: {error}"),
+        None => "the cluster has no certificate authority: mooseng tls set optional creates one".into(),
+    };
+    Err(CallError::Rejected { message })
+}
 
-    /// Lets this master create certificate authorities and issue certificates.
-    pub(crate) fn enable_authority(&mut self, cluster_key: &[u8; 32]) {
-        self.registry.credentials.set_cluster_key(cluster_key);
+/// Records the verified sender of a connection.
+pub(crate) fn admitted(cluster: &mut Cluster, root: &MetaState, conn: ConnId, from: &Principal) {
+    cluster.registry.credentials.peers.insert(conn, from.clone());
+    if let Some(seen) = convert::presented(from) {
+        notice(cluster, root, seen);
     }
+}
 
-    /// Returns the authority that issues certificates.
-    pub(crate) fn issuer(&self, root: &MetaState) -> Result<tls::Authority, CallError> {
-        let message = match self.registry.credentials.issuer(root.security()) {
-            Some(Ok(authority)) => return Ok(authority),
-            Some(Err(error)) => format!("this master cannot use the certificate authority: {error}"),
-            None => "the cluster has no certificate authority: mooseng tls set optional creates one".into(),
-        };
-        Err(CallError::Rejected { message })
+/// Notes a certificate that this master has issued or verified. The leader records it soon afterwards.
+pub(crate) fn certificate_seen(cluster: &mut Cluster, root: &MetaState, identity: &Identity) {
+    notice(cluster, root, convert::issued(identity));
+}
+
+fn notice(cluster: &mut Cluster, root: &MetaState, seen: NodeCertificate) {
+    // A command line that holds the admin key may enrol anew for every command.
+    if seen.role != NodeRole::Admin || seen.enrolled_with.is_none() {
+        cluster.registry.credentials.notice(root, seen);
     }
+}
 
-    /// Records the verified sender of a connection.
-    pub(crate) fn admitted(&mut self, root: &MetaState, conn: ConnId, from: &Principal) {
-        self.registry.credentials.peers.insert(conn, from.clone());
-        if let Some(seen) = convert::presented(from) {
-            self.notice(root, seen);
-        }
+/// Handles the certificates that another master has seen.
+pub(super) fn certificates_forwarded(cluster: &mut Cluster, root: &MetaState, seen: &pb::SeenCertificates) {
+    for seen in seen.certificates.iter().take(NODE_BATCH_MAX).filter_map(convert::from_status) {
+        notice(cluster, root, seen);
     }
+}
 
-    /// Notes a certificate that this master has issued or verified. The leader records it soon afterwards.
-    pub(crate) fn certificate_seen(&mut self, root: &MetaState, identity: &Identity) {
-        self.notice(root, convert::issued(identity));
-    }
-
-    fn notice(&mut self, root: &MetaState, seen: NodeCertificate) {
-        // A command line that holds the admin key may enrol anew for every command.
-        if seen.role != NodeRole::Admin || seen.enrolled_with.is_none() {
-            self.registry.credentials.notice(root, seen);
-        }
-    }
-
-    /// Handles the certificates that another master has seen.
-    pub(super) fn certificates_forwarded(&mut self, root: &MetaState, seen: &pb::SeenCertificates) {
-        for seen in seen.certificates.iter().take(NODE_BATCH_MAX).filter_map(convert::from_status) {
-            self.notice(root, seen);
-        }
-    }
-
+impl SecurityWork {
     /// Advances the periodic work of the root cell.
-    pub(super) fn tick_security(&mut self, root: &Group, now: Now) {
+    pub(super) fn tick(
+        &mut self,
+        credentials: &mut Credentials,
+        messages: &mut CellMessages,
+        root: &Group,
+        now: Now,
+    ) {
         let state = root.state();
-        if self.security.applied.0 != state.policy_version() {
-            self.security.applied = (state.policy_version(), state.applied_index());
+        if self.applied.0 != state.policy_version() {
+            self.applied = (state.policy_version(), state.applied_index());
         }
-        if root.leads() || now.mono < self.security.next_forward || state.policy_version().is_none() {
+        if root.leads() || now.mono < self.next_forward || state.policy_version().is_none() {
             return;
         }
-        self.security.next_forward = now.mono + FORWARD_EVERY;
-        let seen = self.registry.credentials.unrecorded(state, now.wall, NODE_BATCH_MAX);
+        self.next_forward = now.mono + FORWARD_EVERY;
+        let seen = credentials.unrecorded(state, now.wall, NODE_BATCH_MAX);
         if !seen.is_empty() {
             let certificates = seen.iter().map(convert::to_status).collect();
             let body = pb::cell_message::Body::Certificates(pb::SeenCertificates { certificates });
-            self.send_cell_message(Recipient::Leader(CellId::ROOT), body);
+            messages.send(Recipient::Leader(CellId::ROOT), body);
         }
     }
 }

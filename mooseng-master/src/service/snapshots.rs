@@ -1,6 +1,6 @@
 //! Cuts snapshots, and has pinned chunks cloned before they are written (docs/design/mirrors.md).
 
-mod clones;
+pub(super) mod clones;
 #[cfg(test)]
 mod tests;
 
@@ -14,10 +14,16 @@ use mooseng_meta::{
 use mooseng_protocol::recall::Recalled;
 use mooseng_types::{CellId, FormatVersion, FsError};
 
-use super::Service;
+use super::cluster::Cluster;
+use super::restore::Timelines;
+use super::write_leases::Parking;
+use super::write_leases::recall::Recaller;
 use crate::group::{Group, Now, Proposal, Ticket};
+use crate::multiregion::importer::Search;
+use crate::repair::Ledger;
+use crate::write_lease::Parked;
 use crate::write_lease::clones::{CLONES_MAX, Cloner, budget};
-use crate::write_lease::cut::{CutStatus, Cutter};
+use crate::write_lease::cut::Cutter;
 use crate::write_lease::recalls::RECALLS_MAX;
 use crate::write_lease::stalls::Stalls;
 
@@ -40,7 +46,8 @@ pub(crate) struct SnapshotWork {
     pub(super) cutter: Cutter,
     pub(super) cloner: Cloner,
     stalls: Stalls,
-    abandonments: BTreeMap<CellId, Abandonment>,
+    /// By subscriber, until it completes a round.
+    pub(super) abandonments: BTreeMap<CellId, Abandonment>,
     review_at: Duration,
     /// Whether the last review found no open snapshot, pin or clone.
     is_clean: bool,
@@ -50,34 +57,34 @@ fn propose(group: &mut Group, command: impl Into<Command>) {
     group.enqueue(Proposal { request: None, command: command.into(), ticket: Ticket::UNAWAITED });
 }
 
-impl Service {
+/// Cuts a cell's snapshots and preserves their chunks, while holding back its writers.
+pub(super) struct SnapshotHandler<'a> {
+    pub(super) work: &'a mut SnapshotWork,
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) parked: &'a mut Parked,
+    pub(super) recaller: Recaller<'a>,
+    pub(super) ledger: &'a mut Ledger,
+    pub(super) search: Option<&'a Search>,
+    pub(super) leads: bool,
+}
+
+impl SnapshotHandler<'_> {
     /// Asks for one snapshot for subscribers. The result is each one's open snapshot in the state. The request
     /// must be repeated until then, and is ignored while the subscriber has an open snapshot.
     pub(crate) fn request_cut(&mut self, group: &mut Group, subscribers: &[CellId], now: Now) {
-        let cell = self.cell(group.cell());
-        if cell.leads && group.state().format_version() >= FormatVersion::CELLS {
-            subscribers.iter().for_each(|it| cell.snapshots.cutter.request(*it, now.mono));
+        if self.leads && group.state().format_version() >= FormatVersion::CELLS {
+            subscribers.iter().for_each(|it| self.work.cutter.request(*it, now.mono));
             self.poll_cut(group, now.mono);
         }
     }
 
-    /// Returns the progress of a subscriber's request for a cut.
-    pub(crate) fn cut_status(&self, cell: CellId, subscriber: CellId) -> CutStatus {
-        self.cells.get(&cell).map_or(CutStatus::Idle, |cell| cell.snapshots.cutter.status(subscriber))
-    }
-
-    /// Returns why a subscriber's last round was abandoned, unless it has completed one since.
-    pub(crate) fn abandonment(&self, cell: CellId, subscriber: CellId) -> Option<&Abandonment> {
-        self.cells.get(&cell)?.snapshots.abandonments.get(&subscriber)
-    }
-
     /// Advances the cut, the clones and the release of pins.
-    pub(super) fn poll_snapshots(&mut self, group: &mut Group, now: Now) {
-        if self.cell(group.cell()).leads && group.state().format_version() >= FormatVersion::CELLS {
+    pub(super) fn poll_snapshots(&mut self, timelines: &Timelines, group: &mut Group, now: Now) {
+        if self.leads && group.state().format_version() >= FormatVersion::CELLS {
             self.poll_cut(group, now.mono);
             self.review_snapshots(group, now.mono);
             // A clone's id must exceed every id that its server stores.
-            if group.must_serve_reads(now.mono).is_ok() && !self.awaits_timeline(group, now.mono) {
+            if group.must_serve_reads(now.mono).is_ok() && !timelines.awaits_timeline(group, now.mono) {
                 self.poll_clones(group, now);
             }
         }
@@ -86,6 +93,7 @@ impl Service {
     /// Continues at once after a command on snapshots or pins, since writers may be waiting.
     pub(super) fn snapshot_applied(
         &mut self,
+        timelines: &Timelines,
         group: &mut Group,
         now: Now,
         command: &Command,
@@ -95,7 +103,7 @@ impl Service {
         else {
             return;
         };
-        let work = &mut self.cell(group.cell()).snapshots;
+        let work = &mut *self.work;
         work.is_clean = false;
         match (command, response) {
             (
@@ -113,13 +121,13 @@ impl Service {
             ) => drop(work.abandonments.remove(subscriber)),
             _ => {}
         }
-        self.poll_snapshots(group, now);
+        self.poll_snapshots(timelines, group, now);
     }
 
     fn poll_cut(&mut self, group: &mut Group, now: Duration) {
-        let session_timeout = self.config.session_timeout;
-        let (state, cell) = (group.state(), self.cell(group.cell()));
-        let cutter = &mut cell.snapshots.cutter;
+        let session_timeout = self.cluster.config.session_timeout;
+        let state = group.state();
+        let cutter = &mut self.work.cutter;
         if !cutter.is_active() || !cutter.is_due(now) {
             return;
         }
@@ -134,7 +142,7 @@ impl Service {
             if state.format_version() >= FormatVersion::RESILIENCE {
                 let held =
                     blockers.iter().filter_map(|it| Some((it.chunk, state.chunk(it.chunk)?.committed)));
-                stalled = cell.snapshots.stalls.turn(now, session_timeout, held);
+                stalled = self.work.stalls.turn(now, session_timeout, held);
             }
             let (passed, awaited): (Vec<_>, Vec<_>) =
                 blockers.into_iter().partition(|it| stalled.contains(&it.chunk));
@@ -142,8 +150,8 @@ impl Service {
             for LeaseConflict { inode, index, holder } in
                 recalled.into_iter().chain(passed.iter().map(|it| it.lease))
             {
-                if !cell.sessions.is_lapsed(holder) {
-                    cell.recalls.ask(Recalled::Chunk { inode, index }, holder, now);
+                if !self.recaller.sessions.is_lapsed(holder) {
+                    self.recaller.recalls.ask(Recalled::Chunk { inode, index }, holder, now);
                 }
             }
         }
@@ -158,15 +166,17 @@ impl Service {
             };
             propose(group, cut);
         }
-        self.send_recalls(group.cell(), now);
+        self.recaller.send_recalls(now);
         if releases {
-            self.leases_moved(group, LeaseChanges::Any, now);
+            let Self { work, parked, recaller, ledger, search, .. } = self;
+            Parking { parked, recaller: recaller.reborrow(), ledger, cutter: &work.cutter, search: *search }
+                .leases_moved(group, LeaseChanges::Any, now);
         }
     }
 
     /// Enforces the budget, and finds the clones and pins that no waiting writer leads to.
     fn review_snapshots(&mut self, group: &mut Group, now: Duration) {
-        let work = &mut self.cell(group.cell()).snapshots;
+        let work = &mut *self.work;
         if work.is_clean || now < work.review_at {
             return;
         }
@@ -179,10 +189,10 @@ impl Service {
         if must_sweep {
             propose(group, PinCommand::Sweep);
         }
-        if open.is_empty() || self.is_young(now) {
+        if open.is_empty() || self.cluster.is_young(now) {
             return;
         }
-        let (total, free) = self.registry.last_known_capacity_in(group.state().home_region(), now);
+        let (total, free) = self.cluster.registry.last_known_capacity_in(group.state().home_region(), now);
         for snapshot in open {
             let (bytes, limit) = (group.state().preserved_bytes(snapshot), budget(total, free));
             if bytes > limit {
@@ -198,7 +208,7 @@ impl Service {
 
     /// Ends the rounds on a snapshot, so that writers may continue or space is freed.
     fn abandon_snapshot(&mut self, group: &mut Group, snapshot: SnapshotId, reason: &str) {
-        let abandonments = &mut self.cell(group.cell()).snapshots.abandonments;
+        let abandonments = &mut self.work.abandonments;
         let subscribers = group.state().snapshots().subscribers.iter();
         for (subscriber, _) in subscribers.filter(|(_, it)| it.open == Some(snapshot)) {
             let last = abandonments.get(subscriber);

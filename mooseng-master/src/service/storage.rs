@@ -9,8 +9,11 @@ use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, InodeId, MasterId};
 
+use super::audit::AuditState;
+use super::cell_messages::CellMessages;
+use super::cells::Cells;
 use super::dispatch::{Action, rejected, respond};
-use super::{Recipient, Service, audit};
+use super::{Recipient, audit};
 use crate::group::{Group, Groups, Impairment, Proposal, REPORT_EVERY, REPORT_STALE_AFTER, Ticket};
 
 /// The most reports that are kept. No cluster has as many masters.
@@ -85,10 +88,11 @@ fn describe_damage(master: &str, cell: u32) -> String {
     format!("the metadata store of cell {cell} on {master} is damaged")
 }
 
-impl Service {
+impl StorageReports {
     /// Has this master scrub all its stores.
     pub(super) fn start_scrub(
         &mut self,
+        audit: &mut AuditState,
         root: &Group,
         from: &Principal,
         it: &pb::ScrubRequest,
@@ -96,31 +100,37 @@ impl Service {
         if it.action() != pb::ScrubAction::Start {
             return rejected("a master's scrub can only be started".into());
         }
-        self.storage.scrub = Some(it.clone());
+        self.scrub = Some(it.clone());
         let (subject, actor) = (root.config().name.clone(), mooseng_protocol::audit::actor(from));
         let message = format!("a scrub of {subject} was started");
-        self.relay(root, pb::AdminAction { subject, message, actor });
+        audit.relay(root, pb::AdminAction { subject, message, actor });
         respond(&pb::Empty {})
     }
 
     /// Sends this master's report if it is due, and passes all reports to the groups.
-    pub(crate) fn tick_storage(&mut self, groups: &mut Groups, now: Duration) {
-        let (id, own) = (groups.root().config().id, self.storage.own.clone());
-        let is_due = match self.storage.received.get(&id) {
+    pub(crate) fn tick(
+        &mut self,
+        cells: &mut Cells,
+        messages: &mut CellMessages,
+        groups: &mut Groups,
+        now: Duration,
+    ) {
+        let (id, own) = (groups.root().config().id, self.own.clone());
+        let is_due = match self.received.get(&id) {
             Some(sent) => sent.report != own || now >= sent.at + REPORT_EVERY,
             None => own != pb::StorageReport::default(),
         };
         if is_due {
-            self.storage.record(id, own.clone(), now);
-            self.send_cell_message(Recipient::All, pb::cell_message::Body::Storage(own));
+            self.record(id, own.clone(), now);
+            messages.send(Recipient::All, pb::cell_message::Body::Storage(own));
         }
-        self.storage.received.retain(|_, it| now < it.at + REPORT_STALE_AFTER);
+        self.received.retain(|_, it| now < it.at + REPORT_STALE_AFTER);
         if groups.root().must_serve_reads(now).is_ok() {
-            self.storage.record_events(groups.root_mut());
+            self.record_events(groups.root_mut());
         }
         for group in groups.iter_mut() {
-            group.poll_storage(now, self.storage.impairments(group.cell()));
-            if let Some(cell) = self.cells.get_mut(&group.cell()) {
+            group.poll_storage(now, self.impairments(group.cell()));
+            if let Some(cell) = cells.get_mut(group.cell()) {
                 cell.reservations.is_metadata_full = group.refuses_growth();
             }
         }

@@ -36,7 +36,7 @@ fn follower_learns_registered_server_address() {
     assert_eq!(core.state().applied_index(), 1);
     let server = core.state().servers()[0].server;
     assert_eq!(server, ServerId::from_raw(1));
-    let known = core.service.registry.addresses(ChunkId::from_raw(1), &[server], Duration::ZERO);
+    let known = core.service.cluster.registry.addresses(ChunkId::from_raw(1), &[server], Duration::ZERO);
     assert_eq!(known, [(server, "s:1".to_owned())]);
 }
 
@@ -45,7 +45,10 @@ fn rebuilt_master_awaits_its_servers_however_long_it_was_empty() {
     let mut core = core(config(3), Recovered::default());
     let mono = NOW.mono + Duration::from_secs(600);
     core.tick(crate::core::Now { mono, ..NOW });
-    assert_eq!([3, 4].map(|after| core.service.is_young(mono + Duration::from_secs(after))), [true, false]);
+    assert_eq!(
+        [3, 4].map(|after| core.service.cluster.is_young(mono + Duration::from_secs(after))),
+        [true, false]
+    );
 }
 
 #[test]
@@ -101,7 +104,7 @@ fn unknown_servers_do_not_make_chunk_lost() {
     let locate = pb::LocateRequest { session: 2, inode, first_index: 0, count: 1 };
     assert_eq!(leader.call(2, &locate).unwrap().chunks[0].servers.len(), 1);
     // Simulate a master that leads another cell's group but has no root state yet.
-    leader.core.service.registry = Registry::of(&[]);
+    leader.core.service.cluster.registry = Registry::of(&[]);
     let waits = |answer: Result<(), CallError>| matches!(answer, Err(CallError::Unavailable { .. }));
     assert!(waits(leader.call(2, &locate).map(drop)));
     assert!(waits(leader.call(2, &leases::grant(2, 1, inode)).map(drop)));

@@ -59,7 +59,8 @@ impl Tokens {
         &self,
         now: Now,
         session: SessionId,
-        (state, grant): (&MetaState, &Grant),
+        state: &MetaState,
+        grant: &Grant,
         replica: ReplicaId,
     ) -> Bytes {
         let token = Token {

@@ -2,7 +2,7 @@
 //! lease is gone.
 
 pub(super) mod chain;
-mod recall;
+pub(super) mod recall;
 
 use std::time::Duration;
 
@@ -10,40 +10,51 @@ use mooseng_meta::{LeaseChanges, LeaseConflict, MetaState};
 use mooseng_protocol::status::CallError;
 use mooseng_types::{FsError, InodeId};
 
-use super::{CellState, Service};
+use self::recall::Recaller;
+use super::pending::PendingProposals;
+use super::rounds::blocking_loss;
 use crate::group::{Group, Proposal};
-use crate::write_lease::{NO_SESSION, Waiting, blocking_lease, chunk_to_decode, is_held};
+use crate::multiregion::importer::Search;
+use crate::repair::Ledger;
+use crate::write_lease::cut::Cutter;
+use crate::write_lease::{NO_SESSION, Parked, Waiting, blocking_lease, chunk_to_decode, is_held};
 
 /// The interval for rechecking whether leases still conflict and their recalls are still needed.
 const RECHECK_EVERY: Duration = Duration::from_millis(250);
 
-impl CellState {
+/// Parks a cell's proposals while something blocks their chunk.
+pub(super) struct Parking<'a> {
+    pub(super) parked: &'a mut Parked,
+    pub(super) recaller: Recaller<'a>,
+    pub(super) ledger: &'a mut Ledger,
+    pub(super) cutter: &'a Cutter,
+    pub(super) search: Option<&'a Search>,
+}
+
+impl Parking<'_> {
     /// Returns what keeps a proposal from being made now.
     pub(super) fn blocking_lease(&self, state: &MetaState, proposal: &Proposal) -> Option<LeaseConflict> {
         // A loss comes first, because revoking a lapsed writer's lease would also change the chunk's tag.
-        self.blocking_loss(state, &proposal.command)
-            .or_else(|| blocking_lease(state, (&self.ledger.quiescer, &self.snapshots.cutter), proposal))
+        blocking_loss(self.search, self.ledger, state, &proposal.command)
+            .or_else(|| blocking_lease(state, &self.ledger.quiescer, self.cutter, proposal))
     }
-}
 
-impl Service {
     /// Handles an applied entry. Of the requests that wait for a lease on the same file, proposes the first unblocked
     /// one; the others wait for its outcome.
     pub(super) fn leases_moved(&mut self, group: &mut Group, moved: LeaseChanges, now: Duration) {
         if moved == LeaseChanges::None {
             return;
         }
-        self.end_recalls(group, moved);
-        let cell = group.cell();
+        self.recaller.end_recalls(group, moved);
         let mut proposed: Vec<InodeId> = Vec::new();
-        for mut waiting in std::mem::take(&mut self.cell(cell).parked.requests) {
+        for mut waiting in std::mem::take(&mut self.parked.requests) {
             let inode = waiting.lease.inode;
             let touched = moved == LeaseChanges::Any || moved == LeaseChanges::Of(inode);
             if !touched || proposed.contains(&inode) || is_held(group.state(), waiting.lease) {
-                self.cell(cell).parked.requests.push(waiting);
+                self.parked.requests.push(waiting);
                 continue;
             }
-            match self.cell(cell).blocking_lease(group.state(), &waiting.proposal) {
+            match self.blocking_lease(group.state(), &waiting.proposal) {
                 None => {
                     proposed.push(inode);
                     group.enqueue(waiting.proposal);
@@ -53,15 +64,15 @@ impl Service {
                         self.recall_blocking(group.state(), lease, now);
                     }
                     waiting.lease = lease;
-                    self.cell(cell).parked.requests.push(waiting);
+                    self.parked.requests.push(waiting);
                 }
             }
         }
     }
 
     /// Refuses requests that have waited too long, and renews the recalls of leases that still conflict.
-    pub(super) fn poll_parked(&mut self, group: &mut Group, now: Duration) {
-        let parked = &mut self.cell(group.cell()).parked;
+    pub(super) fn poll_parked(&mut self, pending: &mut PendingProposals, group: &mut Group, now: Duration) {
+        let parked = &mut *self.parked;
         if parked.requests.is_empty() {
             return;
         }
@@ -71,14 +82,14 @@ impl Service {
             parked.checked_at = now;
         }
         for waiting in over {
-            self.fail(waiting.proposal.ticket, &CallError::Refused(FsError::LeaseHeld));
+            pending.fail(self.recaller.out, waiting.proposal.ticket, &CallError::Refused(FsError::LeaseHeld));
         }
         if !recheck {
             return;
         }
         // A proposal that was refused, or could not be made, has not woken the other waiters.
         self.leases_moved(group, LeaseChanges::Any, now);
-        let requests = &self.cell(group.cell()).parked.requests;
+        let requests = &self.parked.requests;
         let mut leases: Vec<_> = requests.iter().map(|it| it.lease).collect();
         leases.sort_unstable_by_key(|lease| (lease.inode, lease.index));
         leases.dedup();
@@ -87,30 +98,14 @@ impl Service {
         }
     }
 
-    /// Whether a request waits for a full patch to be merged into full copies for which there is no space.
-    pub(super) fn cannot_merge_patch(
-        &mut self,
-        state: &MetaState,
-        lease: LeaseConflict,
-        now: Duration,
-    ) -> bool {
-        let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
-        let found = found.first().filter(|_| lease.holder == NO_SESSION);
-        found.is_some_and(|(_, chunk, row)| {
-            chunk_to_decode(state, *chunk, row)
-                .is_some_and(|whole| !self.fits_full_copies(state, whole, row, now))
-        }) && !self.awaits_space(state, (lease.inode, lease.index), now)
-            && !self.awaits_servers(state, lease.inode, now)
-    }
-
     /// Recalls the lease that blocks a request, or has the erasure-coded chunk decoded into full copies.
     pub(super) fn recall_blocking(&mut self, state: &MetaState, lease: LeaseConflict, now: Duration) {
         if lease.holder != NO_SESSION {
-            return self.recall(state, lease.inode, lease.index, now);
+            return self.recaller.recall(state, lease.inode, lease.index, now);
         }
         let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
         if let Some(chunk) = found.first().and_then(|(_, chunk, row)| chunk_to_decode(state, *chunk, row)) {
-            self.cell(state.cell()).ledger.request_decode(chunk, now);
+            self.ledger.request_decode(chunk, now);
         }
     }
 }

@@ -86,7 +86,7 @@ impl Worker for ImportChunks {
 }
 
 fn readability(round: &Round<'_>, chunk: ChunkId) -> Readability {
-    Readability::of(chunk, round.state(), (&*round.registry, &*round.ledger), round.now)
+    Readability::of(chunk, round.state(), &*round.registry, &*round.ledger, round.now)
 }
 
 /// Whether a file still lacks this content.

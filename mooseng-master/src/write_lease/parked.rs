@@ -69,7 +69,8 @@ impl Parked {
 /// lease holder. A request that already has a stored reply is never blocked.
 pub(crate) fn blocking_lease(
     state: &MetaState,
-    (quiescer, cutter): (&Quiescer, &Cutter),
+    quiescer: &Quiescer,
+    cutter: &Cutter,
     proposal: &Proposal,
 ) -> Option<LeaseConflict> {
     let id = proposal.request?.id;
@@ -78,7 +79,7 @@ pub(crate) fn blocking_lease(
     }
     state
         .lease_conflict(&proposal.command)
-        .or_else(|| blocking_chunk(state, (quiescer, cutter), &proposal.command))
+        .or_else(|| blocking_chunk(state, quiescer, cutter, &proposal.command))
         .or_else(|| blocking_pin(state, &proposal.command))
 }
 
@@ -105,7 +106,8 @@ fn blocking_pin(state: &MetaState, command: &Command) -> Option<LeaseConflict> {
 /// patch support. A cut blocks all new leases.
 fn blocking_chunk(
     state: &MetaState,
-    (quiescer, cutter): (&Quiescer, &Cutter),
+    quiescer: &Quiescer,
+    cutter: &Cutter,
     command: &Command,
 ) -> Option<LeaseConflict> {
     let Command::Content(

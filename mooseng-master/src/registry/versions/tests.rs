@@ -174,7 +174,7 @@ fn disconnected_chunkserver_delays_bootstrap_without_lowering_its_version() {
         place: mooseng_meta::ServerPlace::default(),
         mode: mooseng_meta::ServerMode::Normal,
     };
-    initial_masters.masters.iter_mut().for_each(|core| core.service.upsert(&row));
+    initial_masters.masters.iter_mut().for_each(|core| core.service.cluster.registry.upsert(&row));
     initial_masters.greet();
     initial_masters.pass(BOOTSTRAP);
     assert_eq!(initial_masters.levels(), [None; 3]);
@@ -233,7 +233,7 @@ fn hello_without_cluster_version_is_refused() {
 #[test]
 fn upgrade_disconnects_late_outdated_node() {
     let mut leader = cluster(NEW, NEW);
-    let survey = leader.core.service.survey(leader.core.groups.root(), leader.now.mono);
+    let survey = leader.core.service.overview().survey_cluster(&leader.core.groups, leader.now.mono);
     send_hello(&mut leader, 50, pb::Role::Client, OLD);
     let command = survey.raise_level().unwrap().into();
     leader.core.groups.root_mut().enqueue(Proposal { request: None, command, ticket: Ticket(u64::MAX) });

@@ -7,26 +7,26 @@ use mooseng_types::ServerId;
 use super::health::led;
 use crate::group::{Group, Now};
 use crate::repair::{Fill, Fills};
-use crate::service::Service;
 use crate::service::dispatch::{Action, respond};
+use crate::service::overview::Overview;
 
 /// Returns the current utilization, and the projected one for the requested threshold.
 pub(crate) fn status(
-    service: &Service,
+    view: Overview<'_>,
     group: &Group,
     now: Now,
     it: &pb::BalanceStatusRequest,
 ) -> Result<Action, CallError> {
-    let tuning = group.state().tuning(service.config.repair.tuning);
+    let tuning = group.state().tuning(view.cluster.config.repair.tuning);
     let percent = if it.percent == 0 { tuning.balance_percent } else { it.percent.min(100) };
     let mut reply = pb::BalanceStatusReply { on: tuning.balance, percent, ..Default::default() };
-    let cell = led(service, group, now.mono)?;
+    let cell = led(view, group, now.mono)?;
     reply.under_way = cell.ledger.transfers.len() as u64;
     reply.waits = cell.ledger.needs_repair();
-    let fills = Fills::of(group.state(), &service.registry, &cell.ledger.availabilities);
+    let fills = Fills::of(group.state(), &view.cluster.registry, &cell.ledger.availabilities);
     let after = fills.balanced(percent);
     let status = |((server, now), (_, after)): ((ServerId, Fill), (_, Fill))| {
-        let name = service.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
+        let name = view.cluster.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
         let (used_bytes, total_bytes) = (now.used_bytes, now.total_bytes);
         pb::ServerFill {
             server: server.raw(),

@@ -1,6 +1,6 @@
 //! Cell requests: the map, and the creation and removal of cells. The cell worker completes both.
 
-mod map;
+pub(crate) mod map;
 mod members;
 mod mirrors;
 #[cfg(test)]
@@ -20,8 +20,8 @@ use prost::Message as _;
 
 use self::voters::Candidate;
 use crate::group::{Group, Groups, Now};
-use crate::lease::Access;
-use crate::service::Service;
+use crate::lease::{Access, LeaseTable};
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
 
 /// Each name of a path, with the directory that holds it.
@@ -29,24 +29,25 @@ type Path = Vec<(InodeId, FileName)>;
 
 /// Replies to a cell request, or returns the command to propose.
 pub(crate) fn dispatch(
-    service: &mut Service,
+    cluster: &Cluster,
+    leases: &mut LeaseTable,
     groups: &Groups,
     now: Now,
     kind: u16,
     body: Bytes,
 ) -> Result<Action, CallError> {
     match kind {
-        pb::ListCellsRequest::KIND => map::list(service, groups, now, &decode(body)?),
-        pb::CreateCellRequest::KIND => create(service, groups, now, &decode(body)?),
+        pb::CreateCellRequest::KIND => create(cluster, leases, groups, now, &decode(body)?),
         pb::RemoveCellRequest::KIND => remove(groups, now, &decode(body)?),
-        pb::AddMirrorRequest::KIND => mirrors::add(service, groups, now, &decode(body)?),
+        pb::AddMirrorRequest::KIND => mirrors::add(cluster, groups, now, &decode(body)?),
         pb::SetMirrorRequest::KIND => mirrors::set(groups, now, &decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
 
 fn create(
-    service: &mut Service,
+    cluster: &Cluster,
+    leases: &mut LeaseTable,
     groups: &Groups,
     now: Now,
     it: &pb::CreateCellRequest,
@@ -60,13 +61,13 @@ fn create(
         );
     }
     let (region, names) = (it.regions.first().map_or("", String::as_str), parse_path(&it.path)?);
-    let mut access = Access::new(&mut service.cell(CellId::ROOT).leases, state, None, now);
+    let mut access = Access::new(leases, state, None, now);
     let found = resolve(state, &names, &mut access);
     if access.must_wait() {
         return Ok(access.wait());
     }
     let path = match found? {
-        Found::Free(path) if it.shared => return members::create(service, groups, now.mono, path, it),
+        Found::Free(path) if it.shared => return members::create(cluster, groups, now.mono, path, it),
         Found::Free(path) => path,
         Found::Junction(junction) if junction.primary.is_none() => {
             return members::repeated(groups, now.mono, junction, it);
@@ -81,7 +82,7 @@ fn create(
     let Some(id) = state.cell_map().next_id(after) else {
         return rejected("all cell numbers have been used, and none is used twice".into());
     };
-    let mut notes = check_region(service, state, region)?;
+    let mut notes = check_region(cluster, state, region)?;
     let choice = voters::choose(&candidates(root, now.mono), region, &it.masters).or_else(rejected)?;
     notes.extend(choice.notes);
     let (region, voters) = (region.to_owned(), choice.voters);
@@ -183,7 +184,7 @@ fn resolve<'a>(
 }
 
 /// Refuses a region that cannot store the cell's chunks. Returns notes for the operator.
-fn check_region(service: &Service, state: &MetaState, region: &str) -> Result<Vec<String>, CallError> {
+fn check_region(cluster: &Cluster, state: &MetaState, region: &str) -> Result<Vec<String>, CallError> {
     let layout = &state.regions().layout;
     let names = layout.data_regions().collect::<Vec<_>>().join(", ");
     match (region.is_empty(), layout.regions.is_empty()) {
@@ -202,7 +203,7 @@ fn check_region(service: &Service, state: &MetaState, region: &str) -> Result<Ve
         }
         (false, false) => {}
     }
-    let servers = service.registry.iter().filter(|(_, server)| server.place.region == region).count();
+    let servers = cluster.registry.iter().filter(|(_, server)| server.place.region == region).count();
     if servers == 0 || !layout.holds_data(region) {
         return rejected(format!("region {region} has no chunkserver that could store the cell's files"));
     }

@@ -12,13 +12,14 @@ use mooseng_types::{CLASSES_MAX, ClassId, ClassName, ClassState, FormatVersion, 
 use crate::group::{Group, Groups};
 use crate::multiregion::placement::protection::check_goal;
 use crate::multiregion::placement::{Fit, Placed};
-use crate::service::Service;
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
-use crate::service::metadata::changes::place;
+use crate::service::overview::Overview;
+use crate::service::placement::place;
 
 /// Replies to a storage class request, or returns the command to propose. Only the leader knows which servers are up.
 pub(crate) fn dispatch(
-    service: &Service,
+    view: Overview<'_>,
     groups: &Groups,
     now: Duration,
     kind: u16,
@@ -28,17 +29,17 @@ pub(crate) fn dispatch(
     group.must_serve_reads(now)?;
     require_version(group.state(), FormatVersion::CLASSES, "storage classes")?;
     match kind {
-        pb::ListClassesRequest::KIND => list(service, groups, now, &decode(body)?),
-        pb::PutClassRequest::KIND => put(service, group, now, &decode(body)?),
-        pb::ImportClassesRequest::KIND => import(service, group, now, &decode(body)?),
-        pb::RemoveClassRequest::KIND => remove(service, groups, now, &decode(body)?),
+        pb::ListClassesRequest::KIND => list(view.cluster, groups, now, &decode(body)?),
+        pb::PutClassRequest::KIND => put(view.cluster, group, now, &decode(body)?),
+        pb::ImportClassesRequest::KIND => import(view.cluster, group, now, &decode(body)?),
+        pb::RemoveClassRequest::KIND => remove(view, groups, now, &decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
 
 /// Like [`dispatch`], for the requests about the classes of a cell's objects.
 pub(crate) fn dispatch_for_objects(
-    service: &Service,
+    cluster: &Cluster,
     group: &Group,
     now: Duration,
     kind: u16,
@@ -48,13 +49,13 @@ pub(crate) fn dispatch_for_objects(
     require_version(group.state(), FormatVersion::CLASSES, "storage classes")?;
     match kind {
         pb::SetClassRequest::KIND => set(group, decode(body)?),
-        pb::ExplainClassRequest::KIND => explain(service, group.state(), now, &decode(body)?),
+        pb::ExplainClassRequest::KIND => explain(cluster, group.state(), now, &decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
 
 fn list(
-    service: &Service,
+    cluster: &Cluster,
     groups: &Groups,
     now: Duration,
     it: &pb::ListClassesRequest,
@@ -62,7 +63,7 @@ fn list(
     let state = groups.root().state();
     let classes = if it.name.is_empty() { state.classes() } else { vec![find(state, &it.name)?] };
     let status = |(id, class): &(ClassId, StorageClass)| {
-        let mut status = status(service, state, now, Some(*id), class);
+        let mut status = status(cluster, state, now, Some(*id), class);
         // The last reports suffice for display.
         let cells = state
             .cell_map()
@@ -78,7 +79,7 @@ fn list(
 
 /// Creates or changes a class.
 fn put(
-    service: &Service,
+    cluster: &Cluster,
     group: &Group,
     now: Duration,
     it: &pb::PutClassRequest,
@@ -100,10 +101,10 @@ fn put(
     }
     must_differ_beyond_case(state, changed, &class)?;
     if !it.force && !it.dry_run {
-        must_be_fulfilled(service, now, &class)?;
+        must_be_fulfilled(cluster, now, &class)?;
     }
     if it.dry_run {
-        let status = status(service, state, now, changed, &class);
+        let status = status(cluster, state, now, changed, &class);
         return respond(&pb::PutClassReply { class: Some(status) });
     }
     let class = Box::new(class);
@@ -116,7 +117,7 @@ fn put(
 
 /// Creates or changes several classes in one command.
 fn import(
-    service: &Service,
+    cluster: &Cluster,
     group: &Group,
     now: Duration,
     it: &pb::ImportClassesRequest,
@@ -134,7 +135,7 @@ fn import(
         must_differ_beyond_case(state, known.map(|(id, _)| id), &class)?;
         must_survive_regions(state, &class)?;
         if !it.force {
-            must_be_fulfilled(service, now, &class)?;
+            must_be_fulfilled(cluster, now, &class)?;
         }
         classes.push(class);
     }
@@ -162,8 +163,8 @@ fn must_differ_beyond_case(
     })
 }
 
-fn must_be_fulfilled(service: &Service, now: Duration, class: &StorageClass) -> Result<(), CallError> {
-    let mut fits = states(class).map(|content| (content, fit(service, now, class, content)));
+fn must_be_fulfilled(cluster: &Cluster, now: Duration, class: &StorageClass) -> Result<(), CallError> {
+    let mut fits = states(class).map(|content| (content, fit(cluster, now, class, content)));
     let Some((content, fit)) = fits.find(|(_, fit)| !fit.is_met()) else { return Ok(()) };
     let message = format!(
         "class {} cannot be fulfilled: {content} ({}): {}; --force accepts it anyway",
@@ -186,17 +187,17 @@ fn must_survive_regions(state: &MetaState, class: &StorageClass) -> Result<(), C
 
 /// Builds the reply with the current state of the class.
 pub(crate) fn put_reply(
-    service: &Service,
+    cluster: &Cluster,
     group: &Group,
     now: Duration,
     id: ClassId,
 ) -> Result<pb::PutClassReply, CallError> {
     let class = group.state().class(id).ok_or(mooseng_types::FsError::NotFound)?;
-    Ok(pb::PutClassReply { class: Some(status(service, group.state(), now, Some(id), &class)) })
+    Ok(pb::PutClassReply { class: Some(status(cluster, group.state(), now, Some(id), &class)) })
 }
 
 fn remove(
-    service: &Service,
+    view: Overview<'_>,
     groups: &Groups,
     now: Duration,
     it: &pb::RemoveClassRequest,
@@ -204,7 +205,7 @@ fn remove(
     let group = groups.root();
     let (id, class) = find(group.state(), &it.name)?;
     let in_cells = |own: u64| {
-        let others = service.objects_in_cells(groups, id, now);
+        let others = view.inheritance.objects_in_cells(groups, id, now);
         others
             .map(|others| others.saturating_add(own))
             .map_err(|unknown| unknown.error(&format!("whether class {} is in use", class.name)))
@@ -242,7 +243,7 @@ fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
 
 /// Returns the classes of objects and, for the first object, where a new chunk would be placed and why.
 fn explain(
-    service: &Service,
+    cluster: &Cluster,
     state: &MetaState,
     now: Duration,
     it: &pb::ExplainClassRequest,
@@ -258,10 +259,10 @@ fn explain(
     let first = it.inodes.first().map(|raw| InodeId::from_raw(*raw));
     let first = first.filter(|inode| state.class_of(*inode).is_ok());
     if let Some((inode, class)) = first.and_then(|inode| Some((inode, state.class_for(inode)?))) {
-        let choice = place(service, state, now, (inode, None), &[]);
+        let choice = place(cluster, state, now, inode, None, &[]);
         reply.goal = class.goal(ClassState::Create).to_string();
         reply.strictness = class.strictness(ClassState::Create).to_string();
-        reply.chosen = choice.placed.iter().map(|placed| chosen(service, placed)).collect();
+        reply.chosen = choice.placed.iter().map(|placed| chosen(cluster, placed)).collect();
         let missing = choice.missing.iter().map(ToString::to_string);
         reply.warnings = missing.chain(choice.crowded.iter().map(ToString::to_string)).collect();
         reply.must_wait = choice.must_wait;
@@ -269,7 +270,7 @@ fn explain(
     respond(&reply)
 }
 
-fn chosen(service: &Service, placed: &Placed) -> pb::ChosenServer {
+fn chosen(cluster: &Cluster, placed: &Placed) -> pb::ChosenServer {
     let mut chosen = pb::ChosenServer {
         copy: count(placed.copy + 1),
         asked: placed.asked.to_string(),
@@ -277,7 +278,7 @@ fn chosen(service: &Service, placed: &Placed) -> pb::ChosenServer {
         server: placed.server.raw(),
         ..Default::default()
     };
-    if let Some(server) = service.registry.get(placed.server) {
+    if let Some(server) = cluster.registry.get(placed.server) {
         chosen.name.clone_from(&server.name);
         chosen.labels = server.place.labels.iter().map(ToString::to_string).collect();
         chosen.region.clone_from(&server.place.region);
@@ -293,19 +294,19 @@ fn states(class: &StorageClass) -> impl Iterator<Item = ClassState> {
     ClassState::ALL.into_iter().filter(|state| class.explicit_goal(*state).is_some())
 }
 
-fn fit(service: &Service, now: Duration, class: &StorageClass, state: ClassState) -> Fit {
-    Fit::of(class.goal(state), class.strictness, &service.registry.candidates(now, &[]))
+fn fit(cluster: &Cluster, now: Duration, class: &StorageClass, state: ClassState) -> Fit {
+    Fit::of(class.goal(state), class.strictness, &cluster.registry.candidates(now, &[]))
 }
 
 fn status(
-    service: &Service,
+    cluster: &Cluster,
     state: &MetaState,
     now: Duration,
     id: Option<ClassId>,
     class: &StorageClass,
 ) -> pb::ClassStatus {
     let fits = states(class).map(|content| {
-        let fit = fit(service, now, class, content);
+        let fit = fit(cluster, now, class, content);
         pb::ClassFit {
             state: content.name().to_owned(),
             goal: class.goal(content).to_string(),

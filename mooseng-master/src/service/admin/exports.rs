@@ -15,13 +15,12 @@ use mooseng_types::{CellId, Export, ExportId, FileKind, FileName, FormatVersion,
 use prost::Message as _;
 
 use crate::group::{Group, Groups, Now};
-use crate::lease::Access;
-use crate::service::Service;
+use crate::lease::{Access, LeaseTable};
 use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
 
 /// Replies to a request about exports, or returns the command to propose.
 pub(crate) fn dispatch(
-    service: &mut Service,
+    leases: &mut LeaseTable,
     groups: &Groups,
     now: Now,
     kind: u16,
@@ -34,7 +33,7 @@ pub(crate) fn dispatch(
             exports: root.state().exports().map(|export| (&**export).into()).collect(),
             client_key_revoked: root.state().security().revoked_keys.contains(&SharedKey::Client),
         }),
-        pb::PutExportRequest::KIND => put(service, root, now, &decode(body)?),
+        pb::PutExportRequest::KIND => put(leases, root, now, &decode(body)?),
         pb::RemoveExportRequest::KIND => remove(root.state(), &decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }
@@ -52,14 +51,14 @@ pub(crate) fn get(state: &MetaState, from: &Principal) -> Result<Action, CallErr
 
 /// Returns the directory at a path from the root of the group's cell.
 pub(crate) fn find_directory(
-    service: &mut Service,
+    leases: &mut LeaseTable,
     group: &Group,
     now: Now,
     it: &pb::FindDirectoryRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     at_most(it.path.len(), EXPORT_PATH_MAX, "path")?;
-    let mut access = Access::new(&mut service.cell(group.cell()).leases, group.state(), None, now);
+    let mut access = Access::new(leases, group.state(), None, now);
     let found = walk(group.state(), &it.path, &mut access);
     if access.must_wait() {
         return Ok(access.wait());
@@ -86,7 +85,7 @@ fn walk(state: &MetaState, path: &[u8], access: &mut Access<'_>) -> Result<(Inod
 }
 
 fn put(
-    service: &mut Service,
+    leases: &mut LeaseTable,
     root: &Group,
     now: Now,
     it: &pb::PutExportRequest,
@@ -101,7 +100,7 @@ fn put(
         if state.security().mode == TlsMode::Off {
             return rejected("exports need TLS, which is off: run `mooseng tls set optional`".into());
         }
-        let mut access = Access::new(&mut service.cell(CellId::ROOT).leases, state, None, now);
+        let mut access = Access::new(leases, state, None, now);
         let found = walk(state, &export.path, &mut access);
         if access.must_wait() {
             return Ok(access.wait());

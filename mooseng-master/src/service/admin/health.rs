@@ -13,25 +13,26 @@ use crate::registry::{KnownServer, Registry};
 use crate::repair::{
     Availability, ChunkState, Condition, CopyState, Inspector, Tally, assess, assess_shards,
 };
+use crate::service::cells::CellState;
 use crate::service::dispatch::{Action, rejected, respond};
-use crate::service::{CellState, Service};
+use crate::service::overview::Overview;
 
 /// The maximum number of chunks in one reply.
 const LIST_MAX: u32 = 1000;
 
 /// Returns the state of a group's cell, if this master may serve reads of it.
-pub(crate) fn led<'a>(service: &'a Service, group: &Group, now: Duration) -> Result<&'a CellState, Unready> {
+pub(crate) fn led<'a>(view: Overview<'a>, group: &Group, now: Duration) -> Result<&'a CellState, Unready> {
     group.must_serve_reads(now)?;
-    service.cells.get(&group.cell()).filter(|cell| cell.leads).ok_or(Unready::NoMajority)
+    view.cells.led(group.cell()).ok_or(Unready::NoMajority)
 }
 
 /// Returns health totals over a cell's chunks.
-pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> Result<Action, CallError> {
+pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Duration) -> Result<Action, CallError> {
     // A new leader, or one to which a server has returned, lacks the copies that have not been reported yet.
-    let all_up = service.registry.iter().all(|(_, server)| server.is_up(now));
-    let provisional = all_up && service.registry.iter().any(|(_, server)| !server.reported);
+    let all_up = view.cluster.registry.iter().all(|(_, server)| server.is_up(now));
+    let provisional = all_up && view.cluster.registry.iter().any(|(_, server)| !server.reported);
     let mut reply = pb::ChunkHealthReply { provisional, ..Default::default() };
-    let cell = led(service, group, now)?;
+    let cell = led(view, group, now)?;
     reply.lost_and_found = group.state().lost_and_found_entries();
     let losses =
         |row: SessionRow| pb::ClientLosses { count: cell.sessions.losses(row.session), client: row.name };
@@ -45,7 +46,7 @@ pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> R
     let ledger = &cell.ledger;
     let matrix: BTreeMap<(u8, u8), u64> = ledger.matrix().collect();
     let conditions = BTreeMap::from(Condition::ALL.map(|condition| (condition, ledger.count(condition))));
-    reply.holds_deletions = service.holds_deletions(group, now);
+    reply.holds_deletions = view.timelines.holds_deletions(group, now);
     reply.unknown = ledger.unknown();
     reply.todo = ledger.todo_len() as u64;
     reply.complete = ledger.is_complete();
@@ -58,9 +59,9 @@ pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> R
             && server.has_reported(group.cell())
             && ledger.availabilities.of(id) != Availability::Serving
     };
-    reply.provisional |= (service.is_young(now) && service.registry.awaits(&[]))
-        || service.registry.is_receiving_reports(now)
-        || service.registry.iter().any(is_returning)
+    reply.provisional |= (view.cluster.is_young(now) && view.cluster.registry.awaits(&[]))
+        || view.cluster.registry.is_receiving_reports(now)
+        || view.cluster.registry.iter().any(is_returning)
         || ledger.sweeps.follows_a_return();
     reply.marked = ledger.marked_len() as u64;
     let count = |((wanted, live), chunks): ((u8, u8), u64)| pb::ChunkCount {
@@ -76,7 +77,7 @@ pub(crate) fn chunk_health(service: &Service, group: &Group, now: Duration) -> R
 
 /// Lists the chunks in a condition, or a single chunk, each with its copies.
 pub(crate) fn list_chunks(
-    service: &Service,
+    view: Overview<'_>,
     group: &Group,
     now: Now,
     it: &pb::ListChunksRequest,
@@ -85,7 +86,7 @@ pub(crate) fn list_chunks(
     let condition = Condition::ALL.into_iter().find(|&condition| named(condition) == it.condition());
     let condition = condition.ok_or_else(|| CallError::Rejected { message: "no such condition".into() })?;
     let (only, after) = (ChunkId::from_raw(it.only), ChunkId::from_raw(it.after));
-    let (cell, inode) = (led(service, group, now.mono)?, InodeId::from_raw(it.inode));
+    let (cell, inode) = (led(view, group, now.mono)?, InodeId::from_raw(it.inode));
     let elsewhere = |cell| rejected(format!("it is in {cell}: select that cell with --cell"));
     let wanted: Vec<ChunkId> = match () {
         () if it.only != 0 && only.cell() != group.cell() => return elsewhere(only.cell()),
@@ -95,8 +96,10 @@ pub(crate) fn list_chunks(
         () => cell.ledger.by_condition(condition, Some(after)).take(limit).collect(),
     };
     let named = wanted.len();
-    let chunks: Vec<_> =
-        wanted.into_iter().filter_map(|chunk| status(group, &service.registry, cell, now, chunk)).collect();
+    let chunks: Vec<_> = wanted
+        .into_iter()
+        .filter_map(|chunk| status(group, &view.cluster.registry, cell, now, chunk))
+        .collect();
     if it.only != 0 && chunks.is_empty() {
         return rejected(format!("no file has {only}"));
     }

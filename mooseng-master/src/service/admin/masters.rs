@@ -10,8 +10,8 @@ use mooseng_types::{CellId, MasterId};
 use super::regions;
 use crate::group::{Group, Groups};
 use crate::raft::MembershipChange;
-use crate::service::Service;
 use crate::service::binding::members_of;
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, rejected, respond};
 
 /// Admits a master as a learner: to the root group one with a pending join request, to another cell one of the root
@@ -46,7 +46,7 @@ pub(crate) fn add_master(
 
 /// Removes a master from the group.
 pub(crate) fn remove_master(
-    service: &Service,
+    cluster: &Cluster,
     groups: &Groups,
     group: &Group,
     now: Duration,
@@ -77,7 +77,7 @@ pub(crate) fn remove_master(
         ));
     }
     let warning =
-        is_root.then(|| regions::removal_warning(service, group, member, now)).flatten().unwrap_or_default();
+        is_root.then(|| regions::removal_warning(cluster, group, member, now)).flatten().unwrap_or_default();
     let done =
         format!("{} leaves; {} voters stay, {needed} of them needed{warning}", member.name, left.len());
     change(group, it.dry_run, MembershipChange::Remove(member.id), member.clone(), done)

@@ -17,33 +17,38 @@ use crate::multiregion::placement::protection::check_goal;
 use crate::multiregion::region_manager::LinkHealth;
 use crate::multiregion::region_manager::findings::{Finding, Survey};
 use crate::multiregion::region_manager::layout::{self, Census, Change, Refusal};
-use crate::service::Service;
+use crate::repair::Ledger;
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
 
 /// Replies to a region request, or returns the command to propose.
 pub(crate) fn dispatch(
-    service: &Service,
+    cluster: &Cluster,
+    ledger: Option<&Ledger>,
     group: &Group,
     now: Now,
     kind: u16,
     body: Bytes,
 ) -> Result<Action, CallError> {
     match kind {
-        pb::ListRegionsRequest::KIND => respond(&status(service, group, now, group.state().regions())),
-        pb::ChangeRegionsRequest::KIND => change(service, group, now, decode(body)?),
+        pb::ListRegionsRequest::KIND => {
+            respond(&status(cluster, ledger, group, now, group.state().regions()))
+        }
+        pb::ChangeRegionsRequest::KIND => change(cluster, ledger, group, now, decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
 
 fn change(
-    service: &Service,
+    cluster: &Cluster,
+    ledger: Option<&Ledger>,
     group: &Group,
     now: Now,
     it: pb::ChangeRegionsRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::REGIONS, "regions")?;
-    let (old, census) = (group.state().regions(), census(service, group, now.mono));
+    let (old, census) = (group.state().regions(), census(cluster, group, now.mono));
     let (change, generation) = (read_change(&it)?, old.generation);
     let set_state = |state: Result<RegionState, Refusal>, note: String| {
         let state = state.map_err(refused)?;
@@ -74,7 +79,7 @@ fn change(
     let is_same = (&new.layout, &new.state) == (&old.layout, &old.state);
     if it.dry_run || is_same {
         let notes = if is_same { Vec::new() } else { notes };
-        return respond(&pb::RegionsReply { notes, ..status(service, group, now, &new) });
+        return respond(&pb::RegionsReply { notes, ..status(cluster, ledger, group, now, &new) });
     }
     let (command, context) = (Box::new(command.into()), Context::Regions(notes));
     Ok(Action::Propose { cell: group.cell(), request: None, command, context })
@@ -139,8 +144,14 @@ fn refused(refusal: Refusal) -> CallError {
 }
 
 /// Returns the reply to an applied change.
-pub(crate) fn changed(service: &Service, group: &Group, now: Now, notes: Vec<String>) -> Vec<u8> {
-    pb::RegionsReply { notes, ..status(service, group, now, group.state().regions()) }.encode_to_vec()
+pub(crate) fn changed(
+    cluster: &Cluster,
+    ledger: Option<&Ledger>,
+    group: &Group,
+    now: Now,
+    notes: Vec<String>,
+) -> Vec<u8> {
+    pb::RegionsReply { notes, ..status(cluster, ledger, group, now, group.state().regions()) }.encode_to_vec()
 }
 
 /// Returns the error for a change that the state refused. If the regions changed meanwhile, the sender repeats it.
@@ -158,7 +169,7 @@ pub(super) fn region_of<'a>(group: &'a Group, member: &Member, now: Duration) ->
 }
 
 /// Counts the nodes in each region, as this master sees them.
-fn census(service: &Service, group: &Group, now: Duration) -> Census {
+fn census(cluster: &Cluster, group: &Group, now: Duration) -> Census {
     let manager = group.region_manager();
     // Within one site a long round trip shows a busy master, not a slow link.
     let rtt = if group.knows_regions() { manager.longest_rtt(now) } else { Duration::ZERO };
@@ -170,7 +181,7 @@ fn census(service: &Service, group: &Group, now: Duration) -> Census {
         nodes.voters_reachable +=
             usize::from(manager.master_link(member.id.number(), own, now) != LinkHealth::Down);
     }
-    for (_, server) in service.registry.iter() {
+    for (_, server) in cluster.registry.iter() {
         let nodes = census.nodes.entry(server.place.region.clone()).or_default();
         nodes.servers += 1;
         nodes.servers_up += usize::from(server.is_up(now));
@@ -180,12 +191,12 @@ fn census(service: &Service, group: &Group, now: Duration) -> Census {
 
 /// Returns a warning if, without this master, the loss of one region would leave no majority.
 pub(crate) fn removal_warning(
-    service: &Service,
+    cluster: &Cluster,
     group: &Group,
     member: &Member,
     now: Duration,
 ) -> Option<String> {
-    let mut census = census(service, group, now);
+    let mut census = census(cluster, group, now);
     census.nodes.get_mut(region_of(group, member, now)).filter(|_| member.voter)?.voters -= 1;
     let region =
         census.indispensable().0.into_iter().find(|it| group.state().regions().layout.get(it).is_some())?;
@@ -193,9 +204,15 @@ pub(crate) fn removal_warning(
 }
 
 /// Returns the status of these regions, which are the current ones or those of a dry run.
-fn status(service: &Service, group: &Group, now: Now, regions: &Regions) -> pb::RegionsReply {
+fn status(
+    cluster: &Cluster,
+    ledger: Option<&Ledger>,
+    group: &Group,
+    now: Now,
+    regions: &Regions,
+) -> pb::RegionsReply {
     let (layout, manager, members) = (&regions.layout, group.region_manager(), &group.members().members);
-    let census = census(service, group, now.mono);
+    let census = census(cluster, group, now.mono);
     let names: BTreeMap<u64, &str> = members.iter().map(|it| (it.id.number(), it.name.as_str())).collect();
     let rtt_max = layout.rtt_max.max(group.config().rtt_max);
     let stamps_ahead = group.stamps_ahead(group.agreed(now).wall);
@@ -217,7 +234,6 @@ fn status(service: &Service, group: &Group, now: Now, regions: &Regions) -> pb::
         let master = (*names.get(&skew.master)?).to_owned();
         Some(pb::ClockStatus { master, skew_us: skew.ns / 1000, error_us: skew.error.as_micros() as u64 })
     });
-    let ledger = service.cells.get(&group.cell()).filter(|cell| cell.leads).map(|cell| &cell.ledger);
     let leader = group.node().leader().and_then(|leader| group.members().get(leader));
     pb::RegionsReply {
         regions: layout.regions.iter().map(region).collect(),

@@ -9,8 +9,9 @@ use prost::Message as _;
 use crate::group::{Group, Now};
 use crate::registry::Registry;
 use crate::repair::{ChunkState, ChunkView, CopyState, Inspector, ShardView};
+use crate::service::audit;
+use crate::service::cells::Cells;
 use crate::service::dispatch::{Action, rejected, require_version, respond};
-use crate::service::{Service, audit};
 
 /// The reply while the masters try a block-level repair.
 const REBUILDING: &str =
@@ -37,7 +38,8 @@ pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: pb:
 /// Accepts the most complete copy as the chunk's content and rebuilds the others from it. Data missing from that copy
 /// is lost.
 pub(crate) fn accept(
-    service: &mut Service,
+    registry: &Registry,
+    cells: &mut Cells,
     group: &Group,
     now: Now,
     it: &pb::RescueChunkRequest,
@@ -48,13 +50,12 @@ pub(crate) fn accept(
     }
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::CLASSES, "chunk repairs")?;
-    let Some(cell) = service.cells.get_mut(&chunk.cell()).filter(|cell| cell.leads) else {
+    let Some(cell) = cells.led_mut(chunk.cell()) else {
         return Err(CallError::Unavailable { message: "this master has just become leader: retry".into() });
     };
-    let inspector =
-        Inspector { state: group.state(), registry: &service.registry, ledger: &cell.ledger, now: now.wall };
+    let inspector = Inspector { state: group.state(), registry, ledger: &cell.ledger, now: now.wall };
     let chunk_state = inspector.chunk_state(chunk);
-    let name = |server| service.registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
+    let name = |server| registry.get(server).map(|known| known.name.clone()).unwrap_or_default();
     let view = match chunk_state {
         ChunkState::Known { view, .. } => view,
         ChunkState::Encoded { view, code, .. } => return rejected(diagnose_shards(&view, code, name)),

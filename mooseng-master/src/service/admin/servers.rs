@@ -12,15 +12,16 @@ use mooseng_types::{CHUNK_SIZE, CellId, ClassId, ClassState, FormatVersion, Serv
 use crate::group::{Groups, Now};
 use crate::multiregion::placement::Fit;
 use crate::registry::KnownServer;
-use crate::service::Service;
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
+use crate::service::overview::Overview;
 
 /// The maximum duration of maintenance mode.
 const MAINTENANCE_MAX_S: u64 = 30 * 24 * 3600;
 
 /// Replies to a chunkserver administration request, or returns the command to propose.
 pub(crate) fn dispatch(
-    service: &Service,
+    view: Overview<'_>,
     groups: &Groups,
     now: Now,
     kind: u16,
@@ -29,19 +30,19 @@ pub(crate) fn dispatch(
     groups.root().must_serve_reads(now.mono)?;
     require_version(groups.root().state(), FormatVersion::CLASSES, "server modes")?;
     match kind {
-        pb::SetServerModeRequest::KIND => set_mode(service, groups, now, &decode(body)?),
-        pb::ForgetServerRequest::KIND => forget(service, groups, now, &decode(body)?),
+        pb::SetServerModeRequest::KIND => set_mode(view.cluster, groups, now, &decode(body)?),
+        pb::ForgetServerRequest::KIND => forget(view, groups, now, &decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
 
 fn set_mode(
-    service: &Service,
+    cluster: &Cluster,
     groups: &Groups,
     now: Now,
     it: &pb::SetServerModeRequest,
 ) -> Result<Action, CallError> {
-    let (server, known) = find(service, it.server)?;
+    let (server, known) = find(cluster, it.server)?;
     let mode = match it.mode() {
         pb::ServerMode::Normal => ServerMode::Normal,
         pb::ServerMode::Draining => ServerMode::Draining,
@@ -58,7 +59,7 @@ fn set_mode(
         return Err(CallError::Unavailable { message });
     }
     let warnings =
-        if mode == ServerMode::Draining { blocking_lease(service, groups, now, server) } else { Vec::new() };
+        if mode == ServerMode::Draining { blocking_lease(cluster, groups, now, server) } else { Vec::new() };
     if !warnings.is_empty() && !it.force && !it.dry_run {
         let name = &known.name;
         return rejected(format!(
@@ -67,26 +68,27 @@ fn set_mode(
         ));
     }
     if it.dry_run {
-        return respond(&pb::SetServerModeReply { copies: copies_on(service, groups, server), warnings });
+        return respond(&pb::SetServerModeReply { copies: copies_on(cluster, groups, server), warnings });
     }
     propose(groups, ClusterCommand::SetServerMode { server, mode })
 }
 
 /// Returns the number of a server's copies. The registry lists only those of the cells that this master leads.
-fn copies_on(service: &Service, groups: &Groups, server: ServerId) -> u64 {
+fn copies_on(cluster: &Cluster, groups: &Groups, server: ServerId) -> u64 {
     if groups.root().state().cell_map().is_empty() {
-        return service.registry.count_replicas(server);
+        return cluster.registry.count_replicas(server);
     }
-    let disks = service.registry.get(server).into_iter().flat_map(|known| &known.disks);
+    let disks = cluster.registry.get(server).into_iter().flat_map(|known| &known.disks);
     disks.map(|disk| disk.copies).fold(0, u64::saturating_add)
 }
 
 /// Returns the reasons why other cells could not meet their goals without a server.
 fn cells_that_need(
-    service: &Service,
+    cluster: &Cluster,
     groups: &Groups,
     now: Duration,
-    (server, known): (ServerId, &KnownServer),
+    server: ServerId,
+    known: &KnownServer,
 ) -> Vec<String> {
     let (state, region) = (groups.root().state(), known.place.region.as_str());
     let mut found = Vec::new();
@@ -97,7 +99,7 @@ fn cells_that_need(
             found.push(format!("cell {} may need it, and does not report", cell.id.raw()));
             continue;
         };
-        let mut all = service.registry.candidates(now, &[]);
+        let mut all = cluster.registry.candidates(now, &[]);
         all.retain(|it| cell.region.is_empty() || it.region == region);
         let others: Vec<_> = all.iter().filter(|it| it.server != server).copied().collect();
         let in_use = [ClassId::from_raw(0)].into_iter().chain(report.class_objects.keys().copied());
@@ -115,9 +117,9 @@ fn cells_that_need(
 }
 
 /// Returns the reasons why a server's copies cannot be moved elsewhere.
-fn blocking_lease(service: &Service, groups: &Groups, now: Now, server: ServerId) -> Vec<String> {
-    let all = service.registry.candidates(now.mono, &[]);
-    let others = service.registry.candidates(now.mono, &[server]);
+fn blocking_lease(cluster: &Cluster, groups: &Groups, now: Now, server: ServerId) -> Vec<String> {
+    let all = cluster.registry.candidates(now.mono, &[]);
+    let others = cluster.registry.candidates(now.mono, &[server]);
     let mut found = Vec::new();
     let state = groups.root().state();
     // The objects of the default class are not counted.
@@ -128,10 +130,10 @@ fn blocking_lease(service: &Service, groups: &Groups, now: Now, server: ServerId
             found.push(format!("class {} ({}) needs it", class.name, class.keep));
         }
     }
-    let Some(known) = service.registry.get(server) else { return found };
-    found.extend(cells_that_need(service, groups, now.mono, (server, known)));
+    let Some(known) = cluster.registry.get(server) else { return found };
+    found.extend(cells_that_need(cluster, groups, now.mono, server, known));
     // Other data on its disks is not moved.
-    let most = copies_on(service, groups, server).saturating_mul(CHUNK_SIZE);
+    let most = copies_on(cluster, groups, server).saturating_mul(CHUNK_SIZE);
     let used = known.total_bytes().saturating_sub(known.free_bytes()).min(most);
     let free_space = others.iter().map(|other| other.free_bytes).fold(0, u64::saturating_add);
     if used > free_space {
@@ -146,12 +148,12 @@ fn blocking_lease(service: &Service, groups: &Groups, now: Now, server: ServerId
 }
 
 fn forget(
-    service: &Service,
+    view: Overview<'_>,
     groups: &Groups,
     now: Now,
     it: &pb::ForgetServerRequest,
 ) -> Result<Action, CallError> {
-    let (server, known) = find(service, it.server)?;
+    let (server, known) = find(view.cluster, it.server)?;
     let name = &known.name;
     if known.is_up(now.mono) {
         return rejected(format!("{name} is up: stop it first"));
@@ -161,10 +163,10 @@ fn forget(
             "other cells may still place copies on {name}: drain it first: mooseng server drain {name}"
         ));
     }
-    if let Some(unknown) = service.dependents(groups, now.mono).find_map(Result::err) {
+    if let Some(unknown) = view.inheritance.dependents(groups, now.mono).find_map(Result::err) {
         return Err(unknown.error(&format!("whether {name} is empty")));
     }
-    match is_empty(service, groups, server, now.mono) {
+    match is_empty(view, groups, server, now.mono) {
         Some(true) => propose(groups, ClusterCommand::ForgetServer { server }),
         Some(false) => rejected(format!(
             "chunks count copies that only {name} may have: bring it back, or wait until they are re-replicated: mooseng chunk matrix"
@@ -177,27 +179,27 @@ fn forget(
 
 /// Whether no chunk of any cell counts a copy on this server; `None` if this master cannot determine that. Other cells
 /// tell only for a draining server, since their answer for any other could be outdated at once.
-pub(crate) fn is_empty(service: &Service, groups: &Groups, server: ServerId, now: Duration) -> Option<bool> {
+pub(crate) fn is_empty(view: Overview<'_>, groups: &Groups, server: ServerId, now: Duration) -> Option<bool> {
     let map = groups.root().state().cell_map();
     // The groups of the setting `cells` are not in the map.
     for group in
         groups.iter().filter(|group| map.cell(group.cell()).is_none() && !map.was_removed(group.cell()))
     {
-        service.cells.get(&group.cell()).filter(|cell| cell.leads)?;
+        view.cells.led(group.cell())?;
         if !group.state().replicas_on(server, None, 1)?.is_empty() {
             return Some(false);
         }
     }
-    service.registry.get(server).filter(|known| map.is_empty() || known.mode == ServerMode::Draining)?;
-    service
+    view.cluster.registry.get(server).filter(|known| map.is_empty() || known.mode == ServerMode::Draining)?;
+    view.inheritance
         .dependents(groups, now)
         .try_fold(true, |is_empty, dependent| Some(is_empty && dependent.ok()?.1.drained.contains(&server)))
 }
 
-fn find(service: &Service, raw: u32) -> Result<(ServerId, &KnownServer), CallError> {
+fn find(cluster: &Cluster, raw: u32) -> Result<(ServerId, &KnownServer), CallError> {
     let server = ServerId::from_raw(raw);
     let unknown = || CallError::Rejected { message: format!("there is no chunkserver {raw}") };
-    service.registry.get(server).map(|known| (server, known)).ok_or_else(unknown)
+    cluster.registry.get(server).map(|known| (server, known)).ok_or_else(unknown)
 }
 
 fn propose(groups: &Groups, command: ClusterCommand) -> Result<Action, CallError> {

@@ -11,15 +11,17 @@ use mooseng_types::InodeId;
 use super::health::led;
 use crate::group::Group;
 use crate::registry::sessions::display_name;
+use crate::service::cells::CellState;
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, respond};
-use crate::service::{CellState, Service};
+use crate::service::overview::Overview;
 
 /// The maximum number of sessions in one reply, and of inodes and write leases per session.
 const LIST_MAX: usize = 1000;
 
 /// Returns a page of a cell's sessions.
 pub(crate) fn list(
-    service: &Service,
+    view: Overview<'_>,
     group: &Group,
     now: Duration,
     it: &pb::ListSessionsRequest,
@@ -27,25 +29,26 @@ pub(crate) fn list(
     let is_wanted =
         |row: &SessionRow| row.session.raw() > it.after && (it.only == 0 || row.session.raw() == it.only);
     let mut sessions = Vec::new();
-    let cell = led(service, group, now)?;
+    let cell = led(view, group, now)?;
     let delegations = cell.leases.delegations_by_session(now);
     for row in group.state().sessions().into_iter().filter(is_wanted).take(LIST_MAX) {
         let delegations = delegations.get(&row.session).copied().unwrap_or(0);
-        let status = status(service, (group.state(), cell), now, row, it.only != 0);
+        let status = status(view.cluster, group.state(), cell, now, row, it.only != 0);
         sessions.push(pb::SessionStatus { delegations, ..status });
     }
     respond(&pb::ListSessionsReply { end: sessions.len() < LIST_MAX, sessions })
 }
 
 fn status(
-    service: &Service,
-    (state, cell): (&MetaState, &CellState),
+    cluster: &Cluster,
+    state: &MetaState,
+    cell: &CellState,
     now: Duration,
     SessionRow { session, name, .. }: SessionRow,
     with_inodes: bool,
 ) -> pb::SessionStatus {
     let (conn, sessions) = (cell.sessions.conn(session), &cell.sessions);
-    let address = conn.and_then(|conn| service.versions.address(conn)).or(sessions.last_address(session));
+    let address = conn.and_then(|conn| cluster.versions.address(conn)).or(sessions.last_address(session));
     let chunks = state.write_leases_of(session, LIST_MAX);
     let listed = if with_inodes { LIST_MAX } else { 0 };
     let written: BTreeSet<u64> =
@@ -59,7 +62,7 @@ fn status(
         session: session.raw(),
         name: display_name(&name).into(),
         address: address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
-        region: conn.map_or("", |conn| service.versions.region(conn)).into(),
+        region: conn.map_or("", |conn| cluster.versions.region(conn)).into(),
         state: state.into(),
         idle_ms: u64::try_from(sessions.idle(session, now).as_millis()).unwrap_or(u64::MAX),
         open_files: sessions.open_files(session).map(|files| files.len() as u64),

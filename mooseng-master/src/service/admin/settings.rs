@@ -11,12 +11,12 @@ use mooseng_types::tuning::SETTINGS;
 use mooseng_types::{FormatVersion, Setting, SettingError, Tuning};
 
 use crate::group::Group;
-use crate::service::Service;
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
 
 /// Replies to a settings request, or returns the command to propose.
 pub(crate) fn dispatch(
-    service: &Service,
+    cluster: &Cluster,
     group: &Group,
     now: Duration,
     kind: u16,
@@ -24,14 +24,14 @@ pub(crate) fn dispatch(
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
     match kind {
-        pb::ListSettingsRequest::KIND => list(service, group.state(), &decode(body)?),
-        pb::ChangeSettingRequest::KIND => change(service, group, decode(body)?),
+        pb::ListSettingsRequest::KIND => list(cluster, group.state(), &decode(body)?),
+        pb::ChangeSettingRequest::KIND => change(cluster, group, decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
 
-fn list(service: &Service, state: &MetaState, it: &pb::ListSettingsRequest) -> Result<Action, CallError> {
-    let status = |setting| status(service, state, setting);
+fn list(cluster: &Cluster, state: &MetaState, it: &pb::ListSettingsRequest) -> Result<Action, CallError> {
+    let status = |setting| status(cluster, state, setting);
     let settings = match it.name.as_str() {
         "" => SETTINGS.iter().map(status).collect(),
         name => vec![status(Setting::named(name).map_err(refused)?)],
@@ -39,10 +39,10 @@ fn list(service: &Service, state: &MetaState, it: &pb::ListSettingsRequest) -> R
     respond(&pb::ListSettingsReply { settings })
 }
 
-fn change(service: &Service, group: &Group, it: pb::ChangeSettingRequest) -> Result<Action, CallError> {
+fn change(cluster: &Cluster, group: &Group, it: pb::ChangeSettingRequest) -> Result<Action, CallError> {
     require_version(group.state(), FormatVersion::ADMINISTRATION, "settings")?;
     let setting = Setting::named(&it.name).map_err(refused)?;
-    let defaults = service.config.repair.tuning;
+    let defaults = cluster.config.repair.tuning;
     let mut tuning = defaults;
     if let Some(value) = &it.value {
         setting.set(&mut tuning, value).map_err(refused)?;
@@ -54,8 +54,8 @@ fn change(service: &Service, group: &Group, it: pb::ChangeSettingRequest) -> Res
 }
 
 /// Returns the current status of a setting.
-pub(crate) fn status(service: &Service, state: &MetaState, setting: &Setting) -> pb::SettingStatus {
-    let defaults: Tuning = service.config.repair.tuning;
+pub(crate) fn status(cluster: &Cluster, state: &MetaState, setting: &Setting) -> pb::SettingStatus {
+    let defaults: Tuning = cluster.config.repair.tuning;
     pb::SettingStatus {
         name: setting.name.into(),
         value: setting.get(state.tuning(defaults)),

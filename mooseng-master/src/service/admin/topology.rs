@@ -11,12 +11,12 @@ use mooseng_types::{FormatVersion, Topology};
 
 use crate::group::Group;
 use crate::registry::Registry;
-use crate::service::Service;
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, Context, decode, rejected, require_version, respond};
 
 /// Replies to a topology request, or returns the command to propose.
 pub(crate) fn dispatch(
-    service: &Service,
+    cluster: &Cluster,
     group: &Group,
     now: Duration,
     kind: u16,
@@ -25,7 +25,7 @@ pub(crate) fn dispatch(
     group.must_serve_reads(now)?;
     require_version(group.state(), FormatVersion::ADMINISTRATION, "topologies")?;
     match kind {
-        pb::GetTopologyRequest::KIND => respond(&reply(&service.registry, &group.state().topology())),
+        pb::GetTopologyRequest::KIND => respond(&reply(&cluster.registry, &group.state().topology())),
         pb::SetTopologyRequest::KIND => set(group, &decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }

@@ -5,12 +5,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use mooseng_env::Entropy;
 use mooseng_meta::event::{Event, EventRecord, SubjectState};
 use mooseng_meta::{ClusterCommand, MetaState};
 use mooseng_protocol::audit::{self, ActionQueue, BATCH_MAX};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Principal;
 use mooseng_types::{CellId, MasterId};
 
 use super::bursts::Bursts;
@@ -18,8 +18,9 @@ use super::event;
 use super::requests::cut;
 use crate::conn::ConnId;
 use crate::group::{Group, Now, Proposal, Ticket};
-use crate::service::Service;
-use crate::service::cell_messages::Recipient;
+use crate::service::cell_messages::{CellMessages, Recipient};
+use crate::service::dispatch::Envelope;
+use crate::service::outbox::Outbox;
 
 /// The interval at which a master repeats its batch.
 const RESEND_EVERY: Duration = Duration::from_millis(250);
@@ -51,54 +52,58 @@ fn is_recorded(state: &MetaState, subject: &str, id: u64) -> bool {
     state.event_subject(subject).is_some_and(|recorded| recorded == id.to_string())
 }
 
-impl Service {
+impl AuditState {
     /// Queues an action of this master. Below the format version, the leader might not understand it.
     pub(in crate::service) fn relay(&mut self, root: &Group, action: pb::AdminAction) {
         if root.state().policy_version().is_some() {
-            self.audit.queue.push(action);
+            self.queue.push(action);
         }
     }
 
     /// Restarts this master if it is this instance, once the event log has the request.
     pub(in crate::service) fn restart(
         &mut self,
+        out: &mut Outbox,
         root: &Group,
-        now: Duration,
-        from: &Principal,
-        (conn, header): (ConnId, Header),
+        envelope: Envelope<'_>,
         instance: u64,
     ) {
-        if instance == 0 || self.audit.restarts.len() >= RESTARTS_MAX {
-            return self.out.restart(conn, header, instance);
+        let Envelope { from, conn, header, now, .. } = envelope;
+        if instance == 0 || self.restarts.len() >= RESTARTS_MAX {
+            return out.restart(conn, header, instance);
         }
         let (subject, actor) = (root.config().name.clone(), audit::actor(from));
         let message = format!("a restart of {subject} was requested");
         self.relay(root, pb::AdminAction { subject, message, actor });
-        self.audit.restarts.push_back((conn, header, instance, now + RESTART_DELAY_MAX));
+        self.restarts.push_back((conn, header, instance, now.mono + RESTART_DELAY_MAX));
     }
 
     /// Sends this master's actions to the leader, and releases the restarts that have waited for them.
-    pub(in crate::service) fn tick_audit(&mut self, root: &Group, now: Now) {
-        for summary in self.audit.bursts.close(now.mono) {
+    pub(in crate::service) fn tick(
+        &mut self,
+        entropy: &dyn Entropy,
+        messages: &mut CellMessages,
+        out: &mut Outbox,
+        root: &Group,
+        now: Now,
+    ) {
+        for summary in self.bursts.close(now.mono) {
             self.relay(root, summary);
         }
-        if let Some(batch) = self.audit.queue.batch(|| self.entropy.next_u64()) {
+        if let Some(batch) = self.queue.batch(|| entropy.next_u64()) {
             if is_recorded(root.state(), &master_subject(root.config().id), batch.id) {
-                self.audit.queue.recorded(batch.id);
-                self.audit.next_send = now.mono;
-            } else if now.mono >= self.audit.next_send {
-                self.audit.next_send = now.mono + RESEND_EVERY;
-                self.send_cell_message(
-                    Recipient::Leader(CellId::ROOT),
-                    pb::cell_message::Body::Actions(batch),
-                );
+                self.queue.recorded(batch.id);
+                self.next_send = now.mono;
+            } else if now.mono >= self.next_send {
+                self.next_send = now.mono + RESEND_EVERY;
+                messages.send(Recipient::Leader(CellId::ROOT), pb::cell_message::Body::Actions(batch));
             }
         }
-        let is_done = self.audit.queue.is_empty();
+        let is_done = self.queue.is_empty();
         while let Some((conn, header, instance, _)) =
-            self.audit.restarts.pop_front_if(|it| is_done || it.3 <= now.mono)
+            self.restarts.pop_front_if(|it| is_done || it.3 <= now.mono)
         {
-            self.out.restart(conn, header, instance);
+            out.restart(conn, header, instance);
         }
     }
 
@@ -113,15 +118,15 @@ impl Service {
         if is_recorded(root.state(), &subject, batch.id) {
             return true;
         }
-        self.audit.proposed.retain(|subject, (id, at)| {
+        self.proposed.retain(|subject, (id, at)| {
             now < *at + PROPOSAL_TIMEOUT && !is_recorded(root.state(), subject, *id)
         });
         // A leader that serves reads has applied what its predecessors proposed.
         let may_record = root.state().policy_version().is_some() && root.must_serve_reads(now).is_ok();
-        if !may_record || self.audit.proposed.contains_key(&subject) {
+        if !may_record || self.proposed.contains_key(&subject) {
             return false;
         }
-        self.audit.proposed.insert(subject.clone(), (batch.id, now));
+        self.proposed.insert(subject.clone(), (batch.id, now));
         let record = |it: &pb::AdminAction| EventRecord {
             event: Some(Event { actor: cut(&it.actor), ..event("admin", &it.subject, &it.message) }),
             subject: None,

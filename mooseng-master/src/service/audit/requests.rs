@@ -11,11 +11,10 @@ use mooseng_protocol::rpc::{self, Rpc as _};
 use mooseng_types::CellId;
 use prost::Message as _;
 
-use super::{describe, event};
-use crate::conn::ConnId;
-use crate::group::{Groups, Now};
-use crate::service::Service;
-use crate::service::dispatch::{Action, Context};
+use super::{AuditState, describe, event};
+use crate::group::Groups;
+use crate::service::cells::Cells;
+use crate::service::dispatch::{Action, Context, Envelope};
 
 /// Cuts a text to what an event can hold.
 pub(super) fn cut(text: &str) -> String {
@@ -29,24 +28,24 @@ fn described(state: &MetaState, kind: u16, command: &Command) -> Event {
     event("admin", &subject, &message)
 }
 
-impl Service {
+impl AuditState {
     /// Returns the action with the event that it deserves.
     pub(in crate::service) fn audited(
         &mut self,
         groups: &Groups,
-        now: Now,
-        from: &Principal,
-        (conn, header, body): (ConnId, Header, &Bytes),
+        cells: &mut Cells,
+        envelope: Envelope<'_>,
+        body: &Bytes,
         action: Action,
     ) -> Action {
-        let kind = header.kind;
+        let Envelope { from, now, header: Header { kind, .. }, .. } = envelope;
         let Some(audit @ (Audit::Each | Audit::Bounded)) = audit::of(kind) else { return action };
         let actor = cut(&audit::actor(from));
         let signed = |event: Event| Event { actor: actor.clone(), ..event };
         match action {
             Action::Propose { cell, request, mut command, context } => {
                 let is_recorded =
-                    audit == Audit::Each || self.audit.bursts.admit(now.mono, from.role, kind, &actor);
+                    audit == Audit::Each || self.bursts.admit(now.mono, from.role, kind, &actor);
                 let context = match (&mut *command, context, groups.get(cell)) {
                     (Command::Cluster(ClusterCommand::RecordEvents { .. }), Context::Recorded(body), _)
                         if !is_recorded =>
@@ -71,7 +70,8 @@ impl Service {
                 return Action::Propose { cell, request, command, context };
             }
             Action::Later(cell) if kind == pb::EvictSessionRequest::KIND => {
-                self.cell(cell)
+                cells
+                    .state(cell)
                     .evictions
                     .back_mut()
                     .into_iter()
@@ -83,7 +83,7 @@ impl Service {
                     && pb::TransferLeaderRequest::decode(body.clone()).is_ok_and(|it| !it.dry_run) =>
             {
                 let to = pb::TransferLeaderReply::decode(&reply[..]).unwrap_or_default().to;
-                let message = format!("the leadership of {} was transferred to {to}", self.out.cell_of(conn));
+                let message = format!("the leadership of {} was transferred to {to}", envelope.cell);
                 self.relay(groups.root(), pb::AdminAction { subject: to, message, actor });
             }
             // Membership changes are recorded by `changed_membership`. The others change nothing.

@@ -6,151 +6,152 @@ use mooseng_types::{ChunkVersion, Code, ReplicaId, SessionId};
 
 use crate::group::Now;
 use crate::multiregion::extent_source::{ExtentSource, Patch, SourceReplicas};
-use crate::service::Service;
 use crate::service::admin::rescue;
+use crate::service::cluster::Cluster;
+use crate::service::outbox::Outbox;
+use crate::service::tokens::Tokens;
 use crate::worker::{CloneChunk, Fetch, ServerCommand, Source};
 
 fn part_source((address, index): (String, u8)) -> pb::PartSource {
     pb::PartSource { address, index: index.into() }
 }
 
-impl Service {
-    pub(crate) fn send_command(&mut self, now: Now, command: ServerCommand) {
-        let Some(conn) = self.registry.get(command.server()).and_then(|server| server.conn) else { return };
-        match command {
-            ServerCommand::Delete(_, replicas) => {
-                let (full, parts): (Vec<ReplicaId>, Vec<ReplicaId>) =
-                    replicas.into_iter().partition(|replica| replica.is_full_copy());
-                let chunks = full.into_iter().map(|replica| replica.chunk().raw()).collect();
-                let parts = parts.into_iter().map(pb::PartRef::from).collect();
-                self.out.push(conn, &pb::DeleteChunks { chunks, parts });
-            }
-            ServerCommand::Fetch(_, fetch) => {
-                let copy = rescue::with_spare_sources(&self.registry, now, self.copy_command(now, fetch));
-                self.out.push(conn, &copy);
-            }
-            ServerCommand::Clone(_, clone) => {
-                let copy = self.clone_command(now, clone);
-                self.out.push(conn, &copy);
-            }
-            ServerCommand::Reconcile(_, replica, version) => {
-                let (chunk, index) = (replica.chunk().raw(), replica.index().into());
-                self.out.push(conn, &pb::SettleChunk { chunk, index, version: version.raw() });
-            }
-            ServerCommand::Verify(_, replicas) => {
-                let parts = replicas.into_iter().map(pb::PartRef::from).collect();
-                self.out.push(conn, &pb::VerifyChunks { parts });
-            }
-            ServerCommand::Quarantine(_, copies, keep_s) => {
-                let condemned = |(replica, version): (ReplicaId, ChunkVersion)| pb::CondemnedCopy {
-                    chunk: replica.chunk().raw(),
-                    index: replica.index().into(),
-                    version: version.raw(),
-                };
-                let copies = copies.into_iter().map(condemned).collect();
-                self.out.push(conn, &pb::QuarantineChunks { copies, keep_s });
-            }
+pub(crate) fn send_command(cluster: &Cluster, out: &mut Outbox, now: Now, command: ServerCommand) {
+    let Some(conn) = cluster.registry.get(command.server()).and_then(|server| server.conn) else { return };
+    match command {
+        ServerCommand::Delete(_, replicas) => {
+            let (full, parts): (Vec<ReplicaId>, Vec<ReplicaId>) =
+                replicas.into_iter().partition(|replica| replica.is_full_copy());
+            let chunks = full.into_iter().map(|replica| replica.chunk().raw()).collect();
+            let parts = parts.into_iter().map(pb::PartRef::from).collect();
+            out.push(conn, &pb::DeleteChunks { chunks, parts });
+        }
+        ServerCommand::Fetch(_, fetch) => {
+            let copy =
+                rescue::with_spare_sources(&cluster.registry, now, copy_command(&cluster.tokens, now, fetch));
+            out.push(conn, &copy);
+        }
+        ServerCommand::Clone(_, clone) => {
+            let copy = clone_command(&cluster.tokens, now, clone);
+            out.push(conn, &copy);
+        }
+        ServerCommand::Reconcile(_, replica, version) => {
+            let (chunk, index) = (replica.chunk().raw(), replica.index().into());
+            out.push(conn, &pb::SettleChunk { chunk, index, version: version.raw() });
+        }
+        ServerCommand::Verify(_, replicas) => {
+            let parts = replicas.into_iter().map(pb::PartRef::from).collect();
+            out.push(conn, &pb::VerifyChunks { parts });
+        }
+        ServerCommand::Quarantine(_, copies, keep_s) => {
+            let condemned = |(replica, version): (ReplicaId, ChunkVersion)| pb::CondemnedCopy {
+                chunk: replica.chunk().raw(),
+                index: replica.index().into(),
+                version: version.raw(),
+            };
+            let copies = copies.into_iter().map(condemned).collect();
+            out.push(conn, &pb::QuarantineChunks { copies, keep_s });
         }
     }
+}
 
-    fn clone_command(&self, now: Now, clone: CloneChunk) -> pb::CopyChunk {
-        pb::CopyChunk {
-            chunk: clone.chunk.raw(),
-            version: clone.version.raw(),
-            awaited: clone.awaited,
-            is_import: clone.import_rate.is_some(),
-            bytes_per_s: clone.import_rate.unwrap_or(0),
-            is_remote: clone.is_remote,
-            base: clone.base.map(|base| Box::new(self.clone_source(now, *base))),
-            ..self.clone_source(now, clone.source)
+fn clone_command(tokens: &Tokens, now: Now, clone: CloneChunk) -> pb::CopyChunk {
+    pb::CopyChunk {
+        chunk: clone.chunk.raw(),
+        version: clone.version.raw(),
+        awaited: clone.awaited,
+        is_import: clone.import_rate.is_some(),
+        bytes_per_s: clone.import_rate.unwrap_or(0),
+        is_remote: clone.is_remote,
+        base: clone.base.map(|base| Box::new(clone_source(tokens, now, *base))),
+        ..clone_source(tokens, now, clone.source)
+    }
+}
+
+/// Returns the fields of a clone's command that say where to read.
+fn clone_source(tokens: &Tokens, now: Now, source: ExtentSource) -> pb::CopyChunk {
+    let ExtentSource { chunk, version, length, replicas } = source;
+    let mut command = pb::CopyChunk {
+        source_chunk: chunk.raw(),
+        made_of: version.raw(),
+        length,
+        token: tokens.for_reading(now, SessionId::from_raw(0), chunk, version),
+        ..Default::default()
+    };
+    match replicas {
+        SourceReplicas::Copies(addresses) => {
+            let mut addresses = addresses.into_iter();
+            command.source = addresses.next().unwrap_or_default();
+            command.fallbacks = addresses.collect();
+        }
+        SourceReplicas::Shards { code, shards, patch } => {
+            (command.data_parts, command.parity_parts) = (code.data().into(), code.parity().into());
+            command.parts = shards.into_iter().map(part_source).collect();
+            command.patch = patch.map(|patch| patch_source(tokens, now, patch));
         }
     }
+    command
+}
 
-    /// Returns the fields of a clone's command that say where to read.
-    fn clone_source(&self, now: Now, source: ExtentSource) -> pb::CopyChunk {
-        let ExtentSource { chunk, version, length, replicas } = source;
-        let mut command = pb::CopyChunk {
-            source_chunk: chunk.raw(),
-            made_of: version.raw(),
-            length,
-            token: self.tokens.for_reading(now, SessionId::from_raw(0), chunk, version),
-            ..Default::default()
-        };
-        match replicas {
-            SourceReplicas::Copies(addresses) => {
-                let mut addresses = addresses.into_iter();
-                command.source = addresses.next().unwrap_or_default();
-                command.fallbacks = addresses.collect();
-            }
-            SourceReplicas::Shards { code, shards, patch } => {
-                (command.data_parts, command.parity_parts) = (code.data().into(), code.parity().into());
-                command.parts = shards.into_iter().map(part_source).collect();
-                command.patch = patch.map(|patch| self.patch_source(now, patch));
-            }
-        }
-        command
+fn patch_source(tokens: &Tokens, now: Now, patch: Patch) -> pb::PatchSource {
+    pb::PatchSource {
+        addresses: patch.addresses,
+        chunk: patch.chunk.raw(),
+        version: patch.version.raw(),
+        token: tokens.for_reading(now, SessionId::from_raw(0), patch.chunk, patch.version),
+        patched: ranges_to_wire(&patch.patched),
+        below_length: patch.below_length,
     }
+}
 
-    fn patch_source(&self, now: Now, patch: Patch) -> pb::PatchSource {
-        pb::PatchSource {
-            addresses: patch.addresses,
-            chunk: patch.chunk.raw(),
-            version: patch.version.raw(),
-            token: self.tokens.for_reading(now, SessionId::from_raw(0), patch.chunk, patch.version),
-            patched: ranges_to_wire(&patch.patched),
-            below_length: patch.below_length,
+fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> pb::CopyChunk {
+    let Fetch { replica, version, source, replace, awaited } = fetch;
+    let token = |version| tokens.for_reading(now, SessionId::from_raw(0), replica.chunk(), version);
+    let command = pb::CopyChunk {
+        chunk: replica.chunk().raw(),
+        part: replica.index().into(),
+        version: version.raw(),
+        replace,
+        awaited,
+        ..Default::default()
+    };
+    let made = |version: ChunkVersion, code: Code| pb::CopyChunk {
+        token: token(version),
+        made_of: version.raw(),
+        data_parts: code.data().into(),
+        parity_parts: code.parity().into(),
+        ..command.clone()
+    };
+    match source {
+        Source::Same(source) => pb::CopyChunk { source, token: token(version), ..command },
+        Source::Small { address, length } => {
+            pb::CopyChunk { source: address, length, token: token(version), ..command }
         }
-    }
-
-    fn copy_command(&self, now: Now, fetch: Fetch) -> pb::CopyChunk {
-        let Fetch { replica, version, source, replace, awaited } = fetch;
-        let token = |version| self.tokens.for_reading(now, SessionId::from_raw(0), replica.chunk(), version);
-        let command = pb::CopyChunk {
-            chunk: replica.chunk().raw(),
-            part: replica.index().into(),
-            version: version.raw(),
-            replace,
-            awaited,
-            ..Default::default()
-        };
-        let made = |version: ChunkVersion, code: Code| pb::CopyChunk {
-            token: token(version),
-            made_of: version.raw(),
-            data_parts: code.data().into(),
-            parity_parts: code.parity().into(),
-            ..command.clone()
-        };
-        match source {
-            Source::Same(source) => pb::CopyChunk { source, token: token(version), ..command },
-            Source::Small { address, length } => {
-                pb::CopyChunk { source: address, length, token: token(version), ..command }
-            }
-            Source::Leased { address, origin } => {
-                let token = self.tokens.for_fetching(now, replica.chunk(), version, origin);
-                pb::CopyChunk { source: address, token, ..command }
-            }
-            Source::Staged { address, length } => {
-                pb::CopyChunk { source: address, length, is_import: true, token: token(version), ..command }
-            }
-            Source::Copy { address, version, code, length_bytes } => pb::CopyChunk {
-                source: address,
-                length: u32::try_from(length_bytes).unwrap_or(u32::MAX),
-                ..made(version, code)
-            },
-            Source::Shards { shards, version: made_of, code, patch, others } => {
-                let other = |(address, replica): (String, ReplicaId)| pb::PartTarget {
-                    address,
-                    index: replica.index().into(),
-                    token: self.tokens.for_delivering(now, replica, version),
-                };
-                let others = others.into_iter().map(other).collect();
-                let patch = patch.map(|patch| self.patch_source(now, patch));
-                pb::CopyChunk {
-                    parts: shards.into_iter().map(part_source).collect(),
-                    patch,
-                    others,
-                    ..made(made_of, code)
-                }
+        Source::Leased { address, origin } => {
+            let token = tokens.for_fetching(now, replica.chunk(), version, origin);
+            pb::CopyChunk { source: address, token, ..command }
+        }
+        Source::Staged { address, length } => {
+            pb::CopyChunk { source: address, length, is_import: true, token: token(version), ..command }
+        }
+        Source::Copy { address, version, code, length_bytes } => pb::CopyChunk {
+            source: address,
+            length: u32::try_from(length_bytes).unwrap_or(u32::MAX),
+            ..made(version, code)
+        },
+        Source::Shards { shards, version: made_of, code, patch, others } => {
+            let other = |(address, replica): (String, ReplicaId)| pb::PartTarget {
+                address,
+                index: replica.index().into(),
+                token: tokens.for_delivering(now, replica, version),
+            };
+            let others = others.into_iter().map(other).collect();
+            let patch = patch.map(|patch| patch_source(tokens, now, patch));
+            pb::CopyChunk {
+                parts: shards.into_iter().map(part_source).collect(),
+                patch,
+                others,
+                ..made(made_of, code)
             }
         }
     }

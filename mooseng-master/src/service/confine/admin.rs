@@ -10,19 +10,18 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, ChunkId, FsError, InodeId};
 use prost::Message;
 
-use super::requests::Screened;
-use super::{Call, Screen};
+use super::{GuestCall, Screen, Screened};
 use crate::service::dispatch::{Action, at_most, rejected, respond};
 use crate::service::metadata::changes::inode;
 
 /// Passes on a request whose reply is immediate, and returns that reply.
-fn ask<M: Message + Default>(call: &mut Call<'_>, body: Bytes) -> Result<M, CallError> {
+fn ask<M: Message + Default>(call: &mut GuestCall<'_>, body: Bytes) -> Result<M, CallError> {
     let Action::Reply(reply) = call.forward(body)? else { return Err(FsError::Io.into()) };
     Ok(M::decode(Bytes::from(reply)).map_err(|_| FsError::Io)?)
 }
 
 /// Replies with the machines of the cluster, which a client learns anyway, and without the state of its work.
-pub(super) fn cluster_status(call: &mut Call<'_>, body: Bytes) -> Result<Action, CallError> {
+pub(super) fn cluster_status(call: &mut GuestCall<'_>, body: Bytes) -> Result<Action, CallError> {
     let pb::ClusterStatusReply { cluster_id, masters, servers, epoch, level, .. } = ask(call, body)?;
     let server = |pb::ServerStatus { id, name, address, state, .. }| pb::ServerStatus {
         id,
@@ -36,7 +35,7 @@ pub(super) fn cluster_status(call: &mut Call<'_>, body: Bytes) -> Result<Action,
 }
 
 /// Replies with the part of the cell map that the export reaches.
-pub(super) fn list_cells(call: &mut Call<'_>, body: Bytes) -> Result<Action, CallError> {
+pub(super) fn list_cells(call: &mut GuestCall<'_>, body: Bytes) -> Result<Action, CallError> {
     let mut map: pb::CellMap = ask(call, body)?;
     let state = call.groups.root().state();
     let export = state.export_by_id(call.guest.confinement.export).ok_or(FsError::NotFound)?;
@@ -70,6 +69,10 @@ impl Screen<'_> {
 }
 
 impl Screened for pb::ExplainClassRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         at_most(self.inodes.len(), SET_CLASS_MAX, "inodes")?;
         self.inodes.iter_mut().for_each(|raw| screen.mask(raw));
@@ -78,6 +81,10 @@ impl Screened for pb::ExplainClassRequest {
 }
 
 impl Screened for pb::SetClassRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         at_most(self.inodes.len(), SET_CLASS_MAX, "inodes")?;
         screen.view.check_writable()?;
@@ -92,6 +99,10 @@ impl Screened for pb::SetClassRequest {
 }
 
 impl Screened for pb::ListChunksRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         match *self {
             Self { only: 1.., .. } => screen.file_of(self.only).map(drop),
@@ -105,6 +116,10 @@ impl Screened for pb::ListChunksRequest {
 }
 
 impl Screened for pb::RescueChunkRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         Ok(screen.view.check_write(screen.file_of(self.chunk)?)?)
     }

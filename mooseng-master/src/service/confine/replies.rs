@@ -5,37 +5,34 @@
 
 use mooseng_meta::confinement::nowhere;
 use mooseng_meta::{MetaState, Response, View};
+use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_types::{FsError, InodeId, SessionId};
 
 use super::is_denial;
-use crate::service::Service;
 use crate::service::dispatch::Context;
 
-impl Service {
-    /// Removes the attributes, delegations and tokens that a confined session may not get, and counts a denial.
-    pub(in crate::service) fn confine_reply(
-        &self,
-        state: &MetaState,
-        session: Option<SessionId>,
-        context: &mut Context,
-        response: &mut Response,
-    ) {
-        let Some((session, confinement)) = session.and_then(|it| Some((it, state.confinement(it)?))) else {
-            return;
-        };
-        restrict((state, &state.view(confinement, Some(session))), context, response);
-        let last =
-            if let Response::Batch(responses) = &*response { responses.last() } else { Some(&*response) };
-        if let Some(Response::Refused(error)) = last
-            && is_denial(*error)
-        {
-            let client = format_args!("session {session} of export {}", confinement.export.raw());
-            self.metrics.rejections().confined(&client, error);
-        }
+/// Removes the attributes, delegations and tokens that a confined session may not get, and counts a denial.
+pub(in crate::service) fn confine_reply(
+    metrics: &RpcMetrics,
+    state: &MetaState,
+    session: Option<SessionId>,
+    context: &mut Context,
+    response: &mut Response,
+) {
+    let Some((session, confinement)) = session.and_then(|it| Some((it, state.confinement(it)?))) else {
+        return;
+    };
+    restrict(state, &state.view(confinement, Some(session)), context, response);
+    let last = if let Response::Batch(responses) = &*response { responses.last() } else { Some(&*response) };
+    if let Some(Response::Refused(error)) = last
+        && is_denial(*error)
+    {
+        let client = format_args!("session {session} of export {}", confinement.export.raw());
+        metrics.rejections().confined(&client, error);
     }
 }
 
-fn restrict((state, view): (&MetaState, &View<'_>), context: &mut Context, response: &mut Response) {
+fn restrict(state: &MetaState, view: &View<'_>, context: &mut Context, response: &mut Response) {
     let mask = |directory: &mut InodeId| {
         if *directory != InodeId::LOST_AND_FOUND && !view.sees(*directory) {
             *directory = nowhere(state.cell());
@@ -46,7 +43,7 @@ fn restrict((state, view): (&MetaState, &View<'_>), context: &mut Context, respo
             contexts
                 .iter_mut()
                 .zip(responses)
-                .for_each(|(context, response)| restrict((state, view), context, response));
+                .for_each(|(context, response)| restrict(state, view, context, response));
         }
         (Context::Linked(directory), _) => mask(directory),
         (Context::EntryChange(change), _) => {

@@ -9,47 +9,51 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::tls::{Identity, PkiError, Subject};
 use mooseng_types::{ExportId, TimeNs};
 
-use super::super::Service;
-use super::super::dispatch::rejected;
-use super::super::security::must_be_issuable;
+use crate::service::cluster::Cluster;
+use crate::service::dispatch::rejected;
+use crate::service::security::{self, must_be_issuable};
 
-impl Service {
-    /// Returns the machine's certificates; `None` if it gets shared keys.
-    pub(super) fn certify(
-        &mut self,
-        state: &MetaState,
-        application: &Application,
-        token: &JoinToken,
-        now: TimeNs,
-    ) -> Result<Option<Vec<pb::JoinCertificate>>, CallError> {
-        // A token for an export never yields the client key, whatever the mode has become.
-        if state.security().mode == TlsMode::Off && token.export == 0 && !application.renews {
-            return Ok(None);
-        }
-        if application.requests.is_empty() {
-            return rejected(
-                "this cluster admits machines with certificates: upgrade MooseNG on this machine".into(),
-            );
-        }
-        if token.export != 0 && state.export_by_id(ExportId::from_raw(token.export)).is_none() {
-            return rejected(format!("the token's export was removed: {}", super::REMEDY));
-        }
-        let (authority, lifetime) = (self.issuer(state)?, self.certificate_lifetime(state));
-        let failed = |error: PkiError| CallError::Rejected { message: error.to_string() };
-        let mut issued = Vec::new();
-        for (role, request) in application.certified() {
-            let export = if role == Role::Client { token.export } else { 0 };
-            must_be_issuable(state, request.node().as_bytes(), role, export).map_err(|error| {
-                CallError::Denied { reason: STALE_KEY.into(), message: error.to_string() }
-            })?;
-            let (cluster, name) = (self.config.cluster, application.host.clone());
-            let subject = Subject { cluster, role, name, export, enrolled_with: pb::SharedKey::None };
-            let chain = authority.issue(request, &subject, lifetime, now).map_err(failed)?;
-            issued.push(pb::JoinCertificate { role: pb::Role::from(role).into(), chain });
-        }
-        for certificate in &issued {
-            self.certificate_seen(state, &Identity::of(&certificate.chain).map_err(failed)?);
-        }
-        Ok(Some(issued))
+/// Returns the machine's certificates; `None` if it gets shared keys.
+pub(super) fn certify(
+    cluster: &mut Cluster,
+    state: &MetaState,
+    application: &Application,
+    token: &JoinToken,
+    now: TimeNs,
+) -> Result<Option<Vec<pb::JoinCertificate>>, CallError> {
+    // A token for an export never yields the client key, whatever the mode has become.
+    if state.security().mode == TlsMode::Off && token.export == 0 && !application.renews {
+        return Ok(None);
     }
+    if application.requests.is_empty() {
+        return rejected(
+            "this cluster admits machines with certificates: upgrade MooseNG on this machine".into(),
+        );
+    }
+    if token.export != 0 && state.export_by_id(ExportId::from_raw(token.export)).is_none() {
+        return rejected(format!("the token's export was removed: {}", super::REMEDY));
+    }
+    let (authority, lifetime) =
+        (security::issuer(cluster, state)?, security::certificate_lifetime(cluster, state));
+    let failed = |error: PkiError| CallError::Rejected { message: error.to_string() };
+    let mut issued = Vec::new();
+    for (role, request) in application.certified() {
+        let export = if role == Role::Client { token.export } else { 0 };
+        must_be_issuable(state, request.node().as_bytes(), role, export)
+            .map_err(|error| CallError::Denied { reason: STALE_KEY.into(), message: error.to_string() })?;
+        let name = application.host.clone();
+        let subject = Subject {
+            cluster: cluster.config.cluster,
+            role,
+            name,
+            export,
+            enrolled_with: pb::SharedKey::None,
+        };
+        let chain = authority.issue(request, &subject, lifetime, now).map_err(failed)?;
+        issued.push(pb::JoinCertificate { role: pb::Role::from(role).into(), chain });
+    }
+    for certificate in &issued {
+        security::certificate_seen(cluster, state, &Identity::of(&certificate.chain).map_err(failed)?);
+    }
+    Ok(Some(issued))
 }

@@ -2,11 +2,21 @@
 
 use std::time::Duration;
 
-use mooseng_meta::MetaState;
-use mooseng_types::{Attr, FileKind, FormatVersion, InodeFlags, InodeId};
+use mooseng_meta::{MetaState, ServerMode};
+use mooseng_types::{Attr, ClassId, FileKind, FormatVersion, InodeFlags, InodeId, SessionId};
 
-use crate::lease::{Creation, CreatorRights, EntryChange, Rights};
-use crate::service::Service;
+use crate::lease::{
+    Creation, CreatorRights, EntryChange, LeaseTable, RESERVATION_BYTES, Reservations, Rights, SpaceCheck,
+};
+use crate::registry::{KnownServer, Registry};
+use crate::service::pending::PendingProposals;
+use crate::service::space::place_idle;
+
+/// Free space that a chunkserver needs beyond all reservations. Other writes use it up during the seconds that a reservation still lasts.
+const HEADROOM_BYTES: u64 = 1 << 30;
+
+/// Larger servers keep a fiftieth of their size as headroom, up to this.
+const HEADROOM_MAX_BYTES: u64 = 64 << 30;
 
 /// Whether a directory leads to a cell. It is not delegated, because the masters may refuse changes of its entries.
 fn is_pinned(state: &MetaState, directory: InodeId) -> bool {
@@ -14,7 +24,15 @@ fn is_pinned(state: &MetaState, directory: InodeId) -> bool {
         && state.getattr(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED))
 }
 
-impl Service {
+/// Grants a cell's delegations, and the reservations of space that back them.
+pub(in crate::service) struct Delegator<'a> {
+    pub(in crate::service) leases: &'a mut LeaseTable,
+    pub(in crate::service) reservations: &'a mut Reservations,
+    pub(in crate::service) pending: &'a PendingProposals,
+    pub(in crate::service) registry: &'a Registry,
+}
+
+impl Delegator<'_> {
     /// Grants the creator of an object its rights on the object and on the parent directory.
     pub(crate) fn delegate_to_creator(
         &mut self,
@@ -27,7 +45,7 @@ impl Service {
         let has_space = wants && self.may_delegate(state, creation.session, creation.parent, now);
         let is_parent_free = !self.pending.is_changed_by_other(creation.parent, creation.session)
             && !is_pinned(state, creation.parent);
-        let leases = &mut self.cell(state.cell()).leases;
+        let leases = &mut *self.leases;
         if !leases.grant(creation.session, attr.inode, now) {
             return CreatorRights::default();
         }
@@ -59,9 +77,58 @@ impl Service {
                     !self.pending.is_changed_by_other(*directory, session)
                         && !is_pinned(state, *directory)
                         && self.may_delegate(state, session, *directory, now)
-                        && self.cell(state.cell()).leases.delegate(session, *directory, right, now) == right
+                        && self.leases.delegate(session, *directory, right, now) == right
                 })
             },
         )
+    }
+
+    /// Whether a chunkserver of the class is up and has space for all reservations.
+    fn has_space(&mut self, state: &MetaState, class: ClassId, now: Duration) -> bool {
+        let reservations = &mut *self.reservations;
+        let (needed, recent) = (reservations.needed_bytes(now), reservations.checked(class, now));
+        let fits = |server: &KnownServer| {
+            let headroom = (server.total_bytes() / 50).clamp(HEADROOM_BYTES, HEADROOM_MAX_BYTES);
+            server.is_up(now) && server.mode == ServerMode::Normal && server.free_bytes() >= needed + headroom
+        };
+        match recent {
+            Some(SpaceCheck::Full) => return false,
+            Some(SpaceCheck::FoundOn(id)) if self.registry.get(id).is_some_and(fits) => return true,
+            _ => {}
+        }
+        let definition = state.class(class).map(|class| state.at_home(class));
+        let placed = place_idle(self.registry, state, definition.as_ref(), |_, server| fits(server));
+        let check = placed.first().map_or(SpaceCheck::Full, |copy| SpaceCheck::FoundOn(copy.server));
+        self.reservations.set_checked(class, check, now);
+        check != SpaceCheck::Full
+    }
+
+    /// Whether the session may get a delegation under which it closes new files in the class of `object` early.
+    pub(crate) fn may_delegate(
+        &mut self,
+        state: &MetaState,
+        session: SessionId,
+        object: InodeId,
+        now: Duration,
+    ) -> bool {
+        let Ok(class) = state.class_of(object) else { return false };
+        let has_space = self.has_space(state, class, now);
+        // Clients of earlier releases do not support reservations, and treat every delegation as one.
+        let all_know = state.format_version() >= FormatVersion::RECLAIM;
+        self.reservations.may_delegate(session, class, has_space, now)
+            && (all_know || self.registry.has_ample_space(now))
+    }
+
+    /// Renews the session's reservation if there is space. Returns its size.
+    pub(crate) fn reserve(&mut self, state: &MetaState, session: SessionId, now: Duration) -> u64 {
+        let mut classes = self.reservations.classes(session, now);
+        if classes.is_empty() {
+            classes.push(ClassId::from_raw(0));
+        }
+        if !classes.into_iter().all(|class| self.has_space(state, class, now)) {
+            return 0;
+        }
+        self.reservations.renew(session, now);
+        RESERVATION_BYTES
     }
 }

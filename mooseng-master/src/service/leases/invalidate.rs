@@ -4,53 +4,45 @@ use std::time::Duration;
 
 use mooseng_meta::ChangeSet;
 use mooseng_protocol::frame::Header;
-use mooseng_protocol::limits::{INVALIDATE_MAX, WRITE_BACK_MAX};
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, InodeId, SessionId};
+use mooseng_types::SessionId;
 
 use crate::conn::ConnId;
-use crate::group::Groups;
-use crate::lease::{InvalidationBatch, WaitingReply, Waits};
-use crate::registry::sessions::export_of;
-use crate::service::dispatch::{Action, at_most, respond};
-use crate::service::metadata::changes;
-use crate::service::{CellState, Service};
+use crate::lease::{InvalidationBatch, LeaseTable, Waiters, WaitingReply, WaitingRequest, Waits};
+use crate::registry::sessions::{Sessions, export_of};
+use crate::service::outbox::Outbox;
 
-impl CellState {
-    /// Marks unresponsive sessions as in doubt, since they may have unreported open files. No file is permanently
-    /// deleted until they report them.
-    fn mark_unresponsive(&mut self) {
-        for session in self.leases.take_unresponsive() {
-            self.sessions.mark_unconfirmed(session);
-        }
-    }
+/// The maximum number of requests that wait for write-back. Further ones are refused, and their senders retry.
+const REQUESTS_MAX: usize = 4096;
+
+/// Recalls a cell's inode leases, and keeps the requests and replies that wait for that.
+pub(in crate::service) struct Invalidator<'a> {
+    pub(in crate::service) leases: &'a mut LeaseTable,
+    pub(in crate::service) sessions: &'a mut Sessions,
+    pub(in crate::service) waiters: &'a mut Waiters,
+    pub(in crate::service) out: &'a mut Outbox,
 }
 
-impl Service {
+impl Invalidator<'_> {
     /// Sends other sessions invalidations for an applied entry. `by` is the requesting session, if any. Returns what
     /// the reply must wait for.
     pub(crate) fn invalidate_changed(
         &mut self,
-        cell: CellId,
+
         touched: &ChangeSet,
         by: Option<SessionId>,
         now: Duration,
     ) -> Waits {
-        let here = self.cell(cell);
-        if !here.leads {
-            return Waits::default();
-        }
-        let leases = &mut here.leases;
+        let leases = &mut *self.leases;
         let waits = if touched.again {
             leases.waits_for_retry(by, now)
         } else {
             leases.changed(&touched.inodes, &touched.names, by, now)
         };
-        here.mark_unresponsive();
+        self.mark_unresponsive();
         if !waits.is_empty() {
-            self.send_invalidations(cell, now);
+            self.send_invalidations(now);
         }
         waits
     }
@@ -58,27 +50,26 @@ impl Service {
     /// Replies to a change, immediately or once all waits are satisfied.
     pub(crate) fn reply_to_change(
         &mut self,
-        cell: CellId,
-        (conn, to): (ConnId, Header),
+        conn: ConnId,
+        to: Header,
         reply: Result<Vec<u8>, CallError>,
         waits: Waits,
     ) {
         if waits.is_empty() {
             self.out.reply(conn, to, reply.as_deref());
         } else {
-            self.cell(cell).waiters.replies.push(WaitingReply { conn, header: to, payload: reply, waits });
+            self.waiters.replies.push(WaitingReply { conn, header: to, payload: reply, waits });
         }
     }
 
     /// Sends the invalidations that are due.
-    pub(crate) fn send_invalidations(&mut self, cell: CellId, now: Duration) {
-        let Some(cell) = self.cells.get_mut(&cell) else { return };
-        let due = cell.leases.due(now, |session| cell.sessions.conn(session));
-        cell.mark_unresponsive();
+    pub(crate) fn send_invalidations(&mut self, now: Duration) {
+        let due = self.leases.due(now, |session| self.sessions.conn(session));
+        self.mark_unresponsive();
         for (conn, invalidation) in due {
             let InvalidationBatch { session, epoch, number, inodes, changed } = invalidation;
             // The directory may have left the session's export, so its names are not sent.
-            let is_confined = cell.sessions.client(session).is_some_and(|it| export_of(&it).is_some());
+            let is_confined = self.sessions.client(session).is_some_and(|it| export_of(&it).is_some());
             let changed =
                 changed.into_iter().filter(|_| !is_confined).map(|(directory, names)| pb::ChangedNames {
                     directory: directory.raw(),
@@ -99,35 +90,31 @@ impl Service {
     }
 
     /// Sends due invalidations and replies, after time has passed or a session has responded.
-    pub(crate) fn poll_invalidations(&mut self, cell: CellId, now: Duration) {
-        self.send_invalidations(cell, now);
-        let Some(cell) = self.cells.get_mut(&cell) else { return };
-        for waiter in cell.waiters.replies.take_ready(&cell.leases, now) {
+    pub(crate) fn poll_invalidations(&mut self, now: Duration) {
+        self.send_invalidations(now);
+
+        for waiter in self.waiters.replies.take_ready(self.leases, now) {
             self.out.reply(waiter.conn, waiter.header, waiter.payload.as_deref());
         }
     }
 
-    /// Handles a session's acknowledgement of invalidations.
-    pub(crate) fn acknowledge_invalidation(
-        &mut self,
-        groups: &Groups,
-        now: Duration,
-        from: &Principal,
-        it: &pb::AcknowledgeForgetRequest,
-    ) -> Result<Action, CallError> {
-        at_most(it.open_inodes.len(), INVALIDATE_MAX, "open_inodes")?;
-        at_most(it.still_delegated.len(), WRITE_BACK_MAX, "still_delegated")?;
-        let session = changes::session(it.session);
-        let cell = groups.of_session(session)?.cell();
-        self.may_use(from, session)?;
-        let here = self.cell(cell);
-        for raw in &it.open_inodes {
-            here.sessions.open(session, InodeId::from_raw(*raw), it.open_number);
+    /// Defers a request until no session has buffered changes that affect it.
+    pub(crate) fn defer_request(&mut self, now: Duration, request: WaitingRequest) {
+        self.send_invalidations(now);
+        let queue = &mut self.waiters.requests;
+        if queue.len() >= REQUESTS_MAX {
+            let message = "too many requests are waiting for delegation recalls".to_owned();
+            return self.out.reply(request.conn, request.header, Err(&CallError::Unavailable { message }));
         }
-        let retained: Vec<InodeId> = it.still_delegated.iter().copied().map(InodeId::from_raw).collect();
-        here.leases.acknowledge_retaining(session, (it.read_epoch, it.number), &retained);
-        self.poll_invalidations(cell, now);
-        respond(&pb::Empty {})
+        queue.push(request);
+    }
+
+    /// Marks unresponsive sessions as in doubt, since they may have unreported open files. No file is permanently
+    /// deleted until they report them.
+    fn mark_unresponsive(&mut self) {
+        for session in self.leases.take_unresponsive() {
+            self.sessions.mark_unconfirmed(session);
+        }
     }
 }
 

@@ -1,14 +1,17 @@
 //! Tests of which requests wait for other sessions' write-back.
 
+use std::time::Duration;
+
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
+use mooseng_types::{Attr, CellId, FsError, TimeNs};
 
-use mooseng_types::{Attr, FsError, TimeNs};
-
-use super::*;
+use crate::conn::ConnId;
 use crate::core::testing::{Leader, number};
 use crate::service::tests::leases::meta;
+
+use super::*;
 
 const EPOCH: u64 = 2;
 

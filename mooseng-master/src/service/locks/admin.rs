@@ -5,18 +5,21 @@ use std::time::Duration;
 
 use mooseng_meta::{FileLocks, LockCommand, MetaState};
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
 use mooseng_types::lock::{LOCKS_MAX, Lock};
 use mooseng_types::{FormatVersion, InodeId, SessionId};
 
+use super::notify::LockHandler;
 use super::{locks_of, state_for};
 use crate::group::{Group, Groups, Now};
 use crate::lock::Reported;
 use crate::registry::sessions::display_name;
+use crate::service::audit;
+use crate::service::confine::{Screen, Screened};
 use crate::service::dispatch::{Action, Context, rejected, require_version, respond};
+use crate::service::metadata::call::Call;
 use crate::service::metadata::changes::{inode, session};
-use crate::service::{CellState, Service, audit};
+use crate::service::metadata::operation::Operation;
 
 /// The number of locks after which a reply takes no further file.
 const LIST_MAX: usize = 4096;
@@ -31,35 +34,36 @@ pub(super) fn client_name(state: &MetaState, session: SessionId) -> String {
 
 /// Returns a file's locks and then its waiters. The lock is missing for a delegation without a report.
 fn entries(
-    cell: &CellState,
-    (inode, file): (InodeId, &FileLocks),
+    locks: &LockHandler<'_>,
+    inode: InodeId,
+    file: &FileLocks,
     survey: u64,
 ) -> Vec<(SessionId, Option<Lock>, bool)> {
     let entry = |lock: Lock, waiting| (lock.owner.session, Some(lock), waiting);
     let mut all: Vec<_> = file.table.iter().map(|lock| entry(lock, false)).collect();
     if let Some(delegate) = file.delegate {
-        match cell.survey.report(delegate, survey) {
+        match locks.survey.report(delegate, survey) {
             Some(report) => all.extend(report.get(&inode).into_iter().flatten().map(|it| entry(it.0, it.1))),
             None => all.push((delegate, None, false)),
         }
     }
-    all.extend(cell.arbiter.waiters_of(inode).map(|waiter| entry(waiter.lock, true)));
+    all.extend(locks.arbiter.waiters_of(inode).map(|waiter| entry(waiter.lock, true)));
     all
 }
 
 pub(crate) fn list(
-    service: &mut Service,
+    locks: &mut LockHandler<'_>,
     group: &Group,
     now: Now,
     it: &pb::ListLocksRequest,
 ) -> Result<Action, CallError> {
     group.must_serve_reads(now.mono)?;
     require_version(group.state(), FormatVersion::POSIX, "cluster-wide locks")?;
-    let survey = if it.survey == 0 { service.cell(group.cell()).arbiter.ticket(now.wall) } else { it.survey };
+    let survey = if it.survey == 0 { locks.arbiter.ticket(now.wall) } else { it.survey };
     let mut reply = pb::ListLocksReply { survey, end: true, ..Default::default() };
     let mut asked = BTreeSet::new();
-    let (state, cell) = (group.state(), service.cell(group.cell()));
-    cell.survey.extend(now.mono);
+    let state = group.state();
+    locks.survey.extend(now.mono);
     let names: BTreeMap<_, _> = state.sessions().into_iter().map(|row| (row.session, row.name)).collect();
     let files = state.locks().files_after(inode(it.after.max(it.inode.saturating_sub(1))));
     for (inode, file) in files.take_while(|(inode, _)| it.inode == 0 || inode.raw() == it.inode) {
@@ -67,10 +71,10 @@ pub(crate) fn list(
             reply.end = false;
             break;
         }
-        let entries = entries(cell, (inode, file), survey).into_iter();
+        let entries = entries(locks, inode, file, survey).into_iter();
         for (session, lock, waiting) in entries.filter(|(id, ..)| it.session == 0 || id.raw() == it.session) {
             let lapsed = !state.session_is_active(session);
-            if lock.is_none() && !lapsed && cell.sessions.conn(session).is_some() {
+            if lock.is_none() && !lapsed && locks.sessions.conn(session).is_some() {
                 asked.insert(session);
                 reply.unreported += 1;
             }
@@ -87,33 +91,8 @@ pub(crate) fn list(
     }
     asked
         .into_iter()
-        .for_each(|session| service.notify(session, pb::LockNotice { survey, ..Default::default() }));
+        .for_each(|session| locks.notify(session, pb::LockNotice { survey, ..Default::default() }));
     respond(&reply)
-}
-
-pub(super) fn report(
-    service: &mut Service,
-    groups: &Groups,
-    now: Now,
-    from: &Principal,
-    it: &pb::ReportLocksRequest,
-) -> Result<Action, CallError> {
-    let session = session(it.session);
-    let state = state_for(service, groups, now.mono, from, session)?;
-    if let Some(probe) = it.probe {
-        service.probe_answered(session, probe);
-        return respond(&pb::Empty {});
-    }
-    let (mut reported, mut room) = (Reported::new(), REPORTED_MAX);
-    for file in it.files.iter().filter(|file| state.locks().delegate(inode(file.inode)) == Some(session)) {
-        let held = locks_of(&file.locks, session)?.into_iter().map(|lock| (lock, false));
-        let waiting = locks_of(&file.waiting, session)?.into_iter().map(|lock| (lock, true));
-        let locks: Vec<_> = held.chain(waiting).take(room).collect();
-        room -= locks.len();
-        reported.insert(inode(file.inode), locks);
-    }
-    service.cell(state.cell()).survey.record(session, it.survey, reported);
-    respond(&pb::Empty {})
 }
 
 pub(crate) fn break_locks(
@@ -137,4 +116,41 @@ pub(crate) fn break_locks(
         command: Box::new(LockCommand::Revoke { inode: file, session: holder, force: true }.into()),
         context: Context::Audited(Box::new((audit::event("session", &name, &message), Context::Empty))),
     })
+}
+
+impl Operation for pb::ReportLocksRequest {
+    const SINCE: FormatVersion = FormatVersion::POSIX;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let session = session(self.session);
+        let state = state_for(call, session)?;
+        let mut handler = call.cells.state(state.cell()).locks(call.out);
+        if let Some(probe) = self.probe {
+            handler.probe_answered(session, probe);
+            return respond(&pb::Empty {});
+        }
+        let (mut reported, mut room) = (Reported::new(), REPORTED_MAX);
+        for file in
+            self.files.iter().filter(|file| state.locks().delegate(inode(file.inode)) == Some(session))
+        {
+            let held = locks_of(&file.locks, session)?.into_iter().map(|lock| (lock, false));
+            let waiting = locks_of(&file.waiting, session)?.into_iter().map(|lock| (lock, true));
+            let locks: Vec<_> = held.chain(waiting).take(room).collect();
+            room -= locks.len();
+            reported.insert(inode(file.inode), locks);
+        }
+        handler.survey.record(session, self.survey, reported);
+        respond(&pb::Empty {})
+    }
+}
+
+impl Screened for pb::ReportLocksRequest {
+    fn session(&self) -> u64 {
+        self.session
+    }
+
+    /// It affects only what its session holds.
+    fn screen(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+        Ok(())
+    }
 }

@@ -13,13 +13,23 @@ use mooseng_types::{FormatVersion, InodeId, SessionId};
 
 use super::admin::client_name;
 use crate::group::{Group, Now, Proposal, Ticket};
-use crate::lock::{Confirmation, Signal};
-use crate::service::{Service, audit};
+use crate::lock::{Arbiter, Confirmation, Signal, Survey as LockSurvey};
+use crate::registry::sessions::Sessions;
+use crate::service::audit;
+use crate::service::outbox::Outbox;
 
-impl Service {
+/// Decides a cell's lock requests, and notifies the sessions that they concern.
+pub(in crate::service) struct LockHandler<'a> {
+    pub(in crate::service) arbiter: &'a mut Arbiter,
+    pub(in crate::service) survey: &'a mut LockSurvey,
+    pub(in crate::service) sessions: &'a mut Sessions,
+    pub(in crate::service) out: &'a mut Outbox,
+}
+
+impl LockHandler<'_> {
     /// Pushes a notice to a session, if it is connected.
     pub(super) fn notify(&mut self, session: SessionId, notice: pb::LockNotice) {
-        if let Some(conn) = self.cells.get(&session.cell()).and_then(|cell| cell.sessions.conn(session)) {
+        if let Some(conn) = self.sessions.conn(session) {
             self.out.push(conn, &pb::LockNotice { session: session.raw(), ..notice });
         }
     }
@@ -28,7 +38,8 @@ impl Service {
     pub(super) fn probe_holder(
         &mut self,
         state: &MetaState,
-        (inode, wanted): (InodeId, Lock),
+        inode: InodeId,
+        wanted: Lock,
         ticket: u64,
         now: Now,
     ) -> Option<u64> {
@@ -39,7 +50,7 @@ impl Service {
         // One lock that stands is enough, however many readers there are.
         let mut holders = state.locks().file(inode)?.table.conflicts(&wanted).map(|held| held.owner.session);
         let holder = holders.find(|holder| state.session_lapsed_at(*holder).is_none())?;
-        let arbiter = &mut self.cell(state.cell()).arbiter;
+        let arbiter = &mut *self.arbiter;
         let ticket = if ticket == 0 { arbiter.ticket(now.wall) } else { ticket };
         let confirmation = arbiter.probes.ask((inode, holder), wanted.owner.session, ticket, now.mono);
         if confirmation != Confirmation::Given {
@@ -52,7 +63,7 @@ impl Service {
     /// Wakes the requests that wait for this answer.
     pub(super) fn probe_answered(&mut self, holder: SessionId, probe: pb::LockProbe) {
         let held = (InodeId::from_raw(probe.inode), holder);
-        for caller in self.cell(holder.cell()).arbiter.probes.answered(held, probe.ticket) {
+        for caller in self.arbiter.probes.answered(held, probe.ticket) {
             self.notify(caller, pb::LockNotice { ready: vec![probe.inode], ..Default::default() });
         }
     }
@@ -66,7 +77,7 @@ impl Service {
         now: Duration,
     ) -> Vec<LockCommand> {
         let (mut notices, mut revocations) = (BTreeMap::<SessionId, pb::LockNotice>::new(), Vec::new());
-        let arbiter = &mut self.cell(state.cell()).arbiter;
+        let arbiter = &mut *self.arbiter;
         for inode in inodes {
             for (session, signal) in arbiter.poll(state, inode, may_propose, now) {
                 let list = match signal {
@@ -94,9 +105,8 @@ impl Service {
 
     /// Advances the timers of lock requests.
     pub(crate) fn tick_locks(&mut self, group: &mut Group, now: Duration) {
-        let cell = self.cell(group.cell());
-        cell.survey.expire(now);
-        let contended = cell.arbiter.sweep(now);
+        self.survey.expire(now);
+        let contended = self.arbiter.sweep(now);
         for revocation in self.poll_locks(group.state(), contended, true, now) {
             group.enqueue(Proposal { request: None, command: revocation.into(), ticket: Ticket::UNAWAITED });
         }
@@ -110,16 +120,13 @@ impl Service {
         command: &LockCommand,
         response: &Response,
     ) {
-        if !self.cell(group.cell()).leads {
-            return;
-        }
         match *command {
             LockCommand::Return { ref files, .. } => {
                 self.poll_locks(group.state(), files.iter().map(|(inode, _)| *inode), false, now);
             }
             LockCommand::Revoke { inode, session, force } if *response == Response::Changed(1) => {
                 tracing::warn!(%session, %inode, "revoked locks; their holder's unpublished changes are discarded");
-                self.cell(group.cell()).arbiter.counts.revocations += 1;
+                self.arbiter.counts.revocations += 1;
                 self.notify(session, pb::LockNotice { revoked: true, ..Default::default() });
                 self.poll_lock(group.state(), inode, now);
                 if !force {

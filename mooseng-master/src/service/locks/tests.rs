@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use mooseng_protocol::pb::LockOutcome::{Conflict, Deadlock, Delegated, Free, Granted, Pending};
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_types::FormatVersions;
 
-use super::*;
 use crate::core::testing::{Leader, number};
 use crate::service::tests::leases::meta;
+
+use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -12,12 +12,17 @@ use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkId, ClassId, FormatVersion, FsError, ServerId, SessionId};
 
-use super::changes::{ChangeRequest, inode, place_in, session_of};
+use super::call::Call;
+use super::changes::{ChangeRequest, inode, session_of};
+use super::operation::Change;
 use crate::conn::ConnId;
-use crate::group::{Groups, Now};
-use crate::service::Service;
+use crate::group::Now;
+use crate::service::cluster::Cluster;
+use crate::service::confine::Screen;
 use crate::service::dispatch::{Context, at_most};
+use crate::service::placement::place_in;
 use crate::service::reply::{addresses, mismatched, unknown_servers};
+use crate::service::space::Space;
 
 const _: () = assert!(RESERVED_CHUNKS_MAX == limits::RESERVED_CHUNKS_MAX, "clients rely on this limit");
 const _: () = assert!(
@@ -25,62 +30,77 @@ const _: () = assert!(
     "clients rely on this limit"
 );
 
-/// Converts a request for a reservation. It is proposed even without servers, because it may return others.
-pub(super) fn reserve(
-    service: &Service,
-    groups: &Groups,
-    now: Duration,
-    conn: ConnId,
-    it: &pb::ReserveChunksRequest,
-) -> Result<ChangeRequest, CallError> {
-    at_most(it.count as usize, RESERVED_CHUNKS_MAX as usize, "count")?;
-    at_most(it.failed_servers.len(), FAILED_MAX, "failed_servers")?;
-    at_most(it.returned.len(), CHUNK_RESERVATIONS_MAX, "returned")?;
-    let class = ClassId::from_raw(it.class.try_into().map_err(|_| BadMessage { field: "class" })?);
-    let session = session_of(it.meta);
-    let group = groups.of_session(session)?;
-    group.must_take_changes()?;
-    if group.state().format_version() < FormatVersion::PACKED {
-        return Err(FsError::NotSupported.into());
+impl Change for pb::ReserveChunksRequest {
+    const SINCE: FormatVersion = FormatVersion::PACKED;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
     }
-    let failed: Vec<ServerId> = it.failed_servers.iter().copied().map(ServerId::from_raw).collect();
-    let servers = (it.count > 0).then(|| place(service, group.state(), now, (class, conn), &failed));
-    let returned =
-        |it: &pb::ReturnedChunks| ReturnedChunks { first: ChunkId::from_raw(it.first), used: it.used };
-    let command = ReserveChunks {
-        session,
-        returned: it.returned.iter().map(returned).collect(),
-        class,
-        count: it.count,
-        servers: servers.flatten().unwrap_or_default(),
-    };
-    Ok(ChangeRequest::new(it.meta, command, Context::ReservedChunks(session, it.count)))
+
+    /// It affects only what its session holds.
+    fn confine(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+        Ok(())
+    }
+
+    /// It is proposed even without servers, because it may return other reservations.
+    fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        let Call { groups, conn, now, .. } = *call;
+        at_most(self.count as usize, RESERVED_CHUNKS_MAX as usize, "count")?;
+        at_most(self.failed_servers.len(), FAILED_MAX, "failed_servers")?;
+        at_most(self.returned.len(), CHUNK_RESERVATIONS_MAX, "returned")?;
+        let class = ClassId::from_raw(self.class.try_into().map_err(|_| BadMessage { field: "class" })?);
+        let session = session_of(self.meta);
+        let group = groups.of_session(session)?;
+        group.must_take_changes()?;
+
+        let failed: Vec<ServerId> = self.failed_servers.iter().copied().map(ServerId::from_raw).collect();
+        let space = Space {
+            cluster: call.cluster,
+            availabilities: &call.cells.state(group.cell()).ledger.availabilities,
+        };
+        let servers = (self.count > 0).then(|| place(&space, group.state(), now.mono, class, conn, &failed));
+        let returned = |range: &pb::ReturnedChunks| ReturnedChunks {
+            first: ChunkId::from_raw(range.first),
+            used: range.used,
+        };
+        let command = ReserveChunks {
+            session,
+            returned: self.returned.iter().map(returned).collect(),
+            class,
+            count: self.count,
+            servers: servers.flatten().unwrap_or_default(),
+        };
+        Ok(ChangeRequest::new(self.meta, command, Context::ReservedChunks(session, self.count)))
+    }
 }
 
 /// Returns the servers of a reservation, unless the class could have better ones. A reservation fixes the servers of many
 /// files, so in a temporary shortage the client uses grants, which decide for each chunk and can wait.
 fn place(
-    service: &Service,
+    space: &Space<'_>,
     state: &MetaState,
     now: Duration,
-    (class, conn): (ClassId, ConnId),
+    class: ClassId,
+    conn: ConnId,
     failed: &[ServerId],
 ) -> Option<Vec<ServerId>> {
     let class = state.at_home(state.class(class)?);
-    let choice = place_in(service, state, now, (Some(&class), service.location_of(conn)), failed);
+    let choice = place_in(space.cluster, state, now, Some(&class), space.cluster.location_of(conn), failed);
     let is_complete =
-        choice.missing.is_empty() || choice.placed.len() >= service.copies_possible(state, &class);
+        choice.missing.is_empty() || choice.placed.len() >= space.copies_possible(state, &class);
     let is_right = choice.placed.iter().all(|placed| placed.is_right);
     (is_complete && is_right && !choice.must_wait).then(|| choice.servers())
 }
 
 /// Builds the reply to a session's request for `count` ids.
 pub(in crate::service) fn reply(
-    service: &mut Service,
+    cluster: &mut Cluster,
     state: &MetaState,
     now: Now,
-    (session, conn): (SessionId, ConnId),
-    (count, response): (u32, &Response),
+    session: SessionId,
+    conn: ConnId,
+    count: u32,
+    response: &Response,
 ) -> Result<pb::ReserveChunksReply, CallError> {
     let first = match *response {
         Response::Chunks(first) => first,
@@ -91,8 +111,8 @@ pub(in crate::service) fn reply(
     // A repeated request may get the stored reply about a reservation that has ended.
     let row = state.chunk_reservation(first).filter(|row| row.session == session).ok_or(FsError::NoSpace)?;
     // The commit vouches for every server, so the chain must leave none out.
-    let writer = service.location_of(conn).map_or("", |place| place.region);
-    let chain = service.registry.chain(writer, first, &row.servers, now.mono);
+    let writer = cluster.location_of(conn).map_or("", |place| place.region);
+    let chain = cluster.registry.chain(writer, first, &row.servers, now.mono);
     if chain.len() < row.servers.len() {
         let is_forgotten = |id: &ServerId| state.servers().iter().all(|known| known.server != *id);
         return Err(if row.servers.iter().any(is_forgotten) {
@@ -101,13 +121,13 @@ pub(in crate::service) fn reply(
             unknown_servers()
         });
     }
-    row.servers.iter().for_each(|server| service.registry.record_assignment(*server));
+    row.servers.iter().for_each(|server| cluster.registry.record_assignment(*server));
     Ok(pb::ReserveChunksReply {
         first: first.raw(),
         count: row.count,
         version: RESERVED_VERSION.raw(),
-        servers: addresses(service, state, chain),
-        token: service.tokens.for_reservation(now, first, &row),
+        servers: addresses(cluster, state, chain),
+        token: cluster.tokens.for_reservation(now, first, &row),
     })
 }
 

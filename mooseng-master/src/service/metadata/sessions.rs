@@ -1,34 +1,29 @@
 //! Opens and resumes sessions.
 
-use std::time::Duration;
-
 use mooseng_meta::{ClusterCommand, MetaState, SessionRow};
 use mooseng_protocol::convert::id16;
-use mooseng_protocol::limits::{CLIENT_NAME_MAX, OPEN_MAX, WRITE_BACK_MAX};
+use mooseng_protocol::limits::{CLIENT_NAME_MAX, INVALIDATE_MAX, OPEN_MAX, WRITE_BACK_MAX};
 use mooseng_protocol::pb;
-use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{FormatVersion, FsError, SessionId};
+use mooseng_types::{FormatVersion, FsError, InodeId, SessionId};
 
-use super::changes::{copies, inode, session};
-use crate::conn::ConnId;
-use crate::group::Groups;
+use super::call::Call;
+use super::changes::{ChangeRequest, inode, session, session_of};
+use super::operation::{Change, Operation};
 use crate::lease::{TERM, epoch_at};
 use crate::registry::sessions::{Traffic, export_of};
+use crate::service::confine::{Screen, Screened};
 use crate::service::dispatch::{Action, Context, at_most, respond};
+use crate::service::placement::copies;
 use crate::service::reply::{master_addresses, region_map_for};
-use crate::service::{Service, ServiceConfig, locks};
+use crate::service::{ServiceConfig, locks};
 use crate::wire::read_cell;
 
 /// Opens a session. With `replaces`, a disconnected session of the same name is assumed to belong to the mount's dead
 /// predecessor. That session expires soon, so that its leases block no one, unless it shows activity first: two mounts
 /// may share a name.
-pub(super) fn open_session(
-    service: &mut Service,
-    groups: &Groups,
-    from: &Principal,
-    it: pb::OpenSessionRequest,
-) -> Result<Action, CallError> {
+pub(super) fn open_session(call: &mut Call<'_>, it: pb::OpenSessionRequest) -> Result<Action, CallError> {
+    let Call { groups, from, .. } = *call;
     let group = groups.of(read_cell(it.cell)?)?;
     group.must_take_changes()?;
     let cell = group.cell();
@@ -47,7 +42,7 @@ pub(super) fn open_session(
         let is_predecessor =
             |row: &&SessionRow| row.name == name && row.client != client && is_reachable(row.client);
         for SessionRow { session, .. } in group.state().sessions().iter().filter(is_predecessor) {
-            service.cell(cell).sessions.replaced(*session);
+            call.cells.state(cell).sessions.replaced(*session);
         }
     }
     let command = Box::new(ClusterCommand::OpenSession { client, name }.into());
@@ -88,67 +83,168 @@ fn timeout_ms(config: &ServiceConfig) -> u32 {
     u32::try_from(config.session_timeout.as_millis()).unwrap_or(u32::MAX)
 }
 
-pub(super) fn resume_session(
-    service: &mut Service,
-    groups: &Groups,
-    now: Duration,
-    from: &Principal,
-    conn: ConnId,
-    it: &pb::ResumeSessionRequest,
-) -> Result<Action, CallError> {
-    let id = session(it.session);
-    let group = groups.of_session(id)?;
-    group.must_serve_reads(now)?;
-    if !group.state().session_is_active(id) || service.cell(group.cell()).sessions.is_lapsed(id) {
-        return Err(FsError::SessionExpired.into());
+impl Operation for pb::ResumeSessionRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let groups = call.groups;
+        let now = call.now.mono;
+        let id = session(self.session);
+        let group = groups.of_session(id)?;
+        group.must_serve_reads(now)?;
+        if !group.state().session_is_active(id) || call.cells.state(group.cell()).sessions.is_lapsed(id) {
+            return Err(FsError::SessionExpired.into());
+        }
+        call.may_use(id)?;
+        at_most(self.open_inodes.len(), OPEN_MAX, "open_inodes")?;
+        at_most(self.delegated.len(), WRITE_BACK_MAX, "delegated")?;
+        let cell = call.cells.state(group.cell());
+        if cell.sessions.is_evicted(id) {
+            return Err(CallError::Unavailable { message: "the session is being evicted".into() });
+        }
+        cell.sessions.resumed(id, call.conn, now);
+        cell.sessions.set_losses(id, self.recent_losses);
+        if group.state().role().flush_attempt() == Some(self.flushed_attempt) {
+            cell.ledger.promotion.flushed(id, self.flushed_attempt, &self.flush_error);
+        }
+        if let Some(pb::Traffic { read_bytes, written_bytes, clock_ms }) = self.traffic {
+            cell.sessions.set_traffic(id, Traffic { read_bytes, written_bytes, clock_ms });
+        }
+        if self.list_follows {
+            cell.sessions.list_open(id, self.as_of, self.open_inodes.iter().map(|raw| inode(*raw)));
+        }
+        let epoch = epoch_at(group.state().format_version(), self.read_epoch);
+        if !self.list_follows && cell.leases.is_new_epoch(id, epoch) {
+            // The session has given up read leases under which files may be open.
+            cell.sessions.mark_unconfirmed(id);
+        }
+        let counts = cell.leases.resumed(id, epoch, now);
+        if counts {
+            cell.leases.reclaim(id, self.delegated.iter().map(|raw| inode(*raw)));
+        }
+        cell.recaller(call.out).send_recalls(now);
+        cell.invalidator(call.out).poll_invalidations(now);
+        respond(&pb::ResumeSessionReply {
+            policy: crate::service::policy_version(groups.root().state()),
+            timeout_ms: timeout_ms(&call.cluster.config),
+            masters: master_addresses(group),
+            locks: locks::are_supported(group.state()),
+            locks_revoked: group.state().locks().is_revoked(id),
+            cell_read_only: group.state().is_read_only(),
+            packed: group.state().format_version() >= FormatVersion::PACKED,
+            regions: region_map_for(groups.root(), group),
+            refuses_growth: group.refuses_growth(),
+            write_back_bytes: Some(call.delegator(group.cell()).reserve(group.state(), id, now)),
+            read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
+        })
     }
-    service.may_use(from, id)?;
-    at_most(it.open_inodes.len(), OPEN_MAX, "open_inodes")?;
-    at_most(it.delegated.len(), WRITE_BACK_MAX, "delegated")?;
-    let cell = service.cell(group.cell());
-    if cell.sessions.is_evicted(id) {
-        return Err(CallError::Unavailable { message: "the session is being evicted".into() });
+}
+
+impl Screened for pb::ResumeSessionRequest {
+    fn session(&self) -> u64 {
+        self.session
     }
-    cell.sessions.resumed(id, conn, now);
-    cell.sessions.set_losses(id, it.recent_losses);
-    if group.state().role().flush_attempt() == Some(it.flushed_attempt) {
-        cell.ledger.promotion.flushed(id, it.flushed_attempt, &it.flush_error);
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        at_most(self.open_inodes.len(), OPEN_MAX, "open_inodes")?;
+        at_most(self.delegated.len(), WRITE_BACK_MAX, "delegated")?;
+        self.open_inodes.retain(|raw| screen.admits(*raw));
+        // Buffered changes may themselves remove the permission, or follow one that did.
+        let may_write = screen.view.check_writable().is_ok();
+        let is_owner = |raw| screen.view.check_owner(inode(raw)).is_ok();
+        self.delegated
+            .retain(|raw| may_write && screen.admits(*raw) && (screen.may_buffer(*raw) || is_owner(*raw)));
+        Ok(())
     }
-    if let Some(pb::Traffic { read_bytes, written_bytes, clock_ms }) = it.traffic {
-        cell.sessions.set_traffic(id, Traffic { read_bytes, written_bytes, clock_ms });
+}
+
+impl Change for pb::CloseSessionRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
     }
-    if it.list_follows {
-        cell.sessions.list_open(id, it.as_of, it.open_inodes.iter().map(|raw| inode(*raw)));
+
+    /// It affects only what its session holds.
+    fn confine(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+        Ok(())
     }
-    let epoch = epoch_at(group.state().format_version(), it.read_epoch);
-    if !it.list_follows && cell.leases.is_new_epoch(id, epoch) {
-        // The session has given up read leases under which files may be open.
-        cell.sessions.mark_unconfirmed(id);
+
+    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        let session = session_of(self.meta);
+        Ok(ChangeRequest::new(
+            self.meta,
+            ClusterCommand::CloseSession { session },
+            Context::ClosedSession(session),
+        ))
     }
-    let counts = cell.leases.resumed(id, epoch, now);
-    if counts {
-        cell.leases.reclaim(id, it.delegated.iter().map(|raw| inode(*raw)));
+}
+
+impl Operation for pb::AcknowledgeRecallRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    /// Records that the session has queued a recall.
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let Call { groups, conn, .. } = *call;
+        let session = session(self.session);
+        let cell = groups.of_session(session)?.cell();
+        call.may_use(session)?;
+        call.cells.state(cell).recalls.acknowledged(session, self.number, conn);
+        respond(&pb::Empty {})
     }
-    service.send_recalls(group.cell(), now);
-    service.poll_invalidations(group.cell(), now);
-    respond(&pb::ResumeSessionReply {
-        policy: crate::service::policy_version(groups.root().state()),
-        timeout_ms: timeout_ms(&service.config),
-        masters: master_addresses(group),
-        locks: locks::are_supported(group.state()),
-        locks_revoked: group.state().locks().is_revoked(id),
-        cell_read_only: group.state().is_read_only(),
-        packed: group.state().format_version() >= FormatVersion::PACKED,
-        regions: region_map_for(groups.root(), group),
-        refuses_growth: group.refuses_growth(),
-        write_back_bytes: Some(service.reserve(group.state(), id, now)),
-        read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
-    })
+}
+
+impl Screened for pb::AcknowledgeRecallRequest {
+    fn session(&self) -> u64 {
+        self.session
+    }
+
+    /// It affects only what its session holds.
+    fn screen(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+        Ok(())
+    }
+}
+
+impl Operation for pb::AcknowledgeForgetRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let Call { groups, now, .. } = *call;
+        at_most(self.open_inodes.len(), INVALIDATE_MAX, "open_inodes")?;
+        at_most(self.still_delegated.len(), WRITE_BACK_MAX, "still_delegated")?;
+        let session = session(self.session);
+        let cell = groups.of_session(session)?.cell();
+        call.may_use(session)?;
+        let here = call.cells.state(cell);
+        for raw in &self.open_inodes {
+            here.sessions.open(session, InodeId::from_raw(*raw), self.open_number);
+        }
+        let retained: Vec<InodeId> = self.still_delegated.iter().copied().map(InodeId::from_raw).collect();
+        here.leases.acknowledge_retaining(session, (self.read_epoch, self.number), &retained);
+        here.invalidator(call.out).poll_invalidations(now.mono);
+        respond(&pb::Empty {})
+    }
+}
+
+impl Screened for pb::AcknowledgeForgetRequest {
+    fn session(&self) -> u64 {
+        self.session
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        at_most(self.open_inodes.len(), INVALIDATE_MAX, "open_inodes")?;
+        at_most(self.still_delegated.len(), WRITE_BACK_MAX, "still_delegated")?;
+        self.open_inodes.retain(|raw| screen.admits(*raw));
+        self.still_delegated.retain(|raw| screen.admits(*raw) && screen.may_buffer(*raw));
+        Ok(())
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use mooseng_protocol::principal::Role;
+    use std::time::Duration;
+
+    use mooseng_protocol::principal::{Principal, Role};
 
     use super::*;
     use crate::core::testing::{Leader, framed, principal};
@@ -168,7 +264,11 @@ mod tests {
             leader.core.closed(leader.now, framed(1));
             leader.pass(Duration::from_secs(3));
             let from = Principal { client: Some([client; 16]), ..principal(Role::Client) };
-            open_session(&mut leader.core.service, &leader.core.groups, &from, request(client)).unwrap();
+            let crate::service::Service { cluster, cells, pending, out, metrics, .. } =
+                &mut leader.core.service;
+            let (groups, conn, now) = (&leader.core.groups, framed(1), leader.now);
+            let mut call = Call { cluster, cells, pending, out, metrics, groups, from: &from, conn, now };
+            open_session(&mut call, request(client)).unwrap();
             leader.pass(Duration::from_secs(3));
             assert_eq!(leader.core.state().sessions().len(), sessions_left, "client {client}");
         }

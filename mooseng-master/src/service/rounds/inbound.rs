@@ -13,14 +13,17 @@ use mooseng_protocol::pb::round_message::Body;
 use mooseng_types::{CellId, ClassId, FormatVersion, FsError, TimeNs};
 use prost::Message as _;
 
+use super::merging::MemberHandler;
 use super::messages::{self, EXTENTS_MAX};
-use super::{Failure, Purpose, Rounds, age_of, may_log};
+use super::{Failure, Purpose, Rounds, age_of, may_log, propose_for_round, send_round_message};
 use crate::group::{CellReports, Group, Now};
-use crate::multiregion::importer::{Feed, ImportProblem, Importer};
+use crate::multiregion::importer::{Feed, ImportProblem, Importer, Imports};
 use crate::multiregion::replication::{
     Cut, Inputs, MergeGate, PAGE_BYTES, Position, Source, Stage, Step, Subject, Subscriber,
 };
-use crate::service::Service;
+use crate::registry::Registry;
+use crate::service::cell_messages::CellMessages;
+use crate::service::cells::CellState;
 use crate::worker::StagedExtents;
 
 /// Only extents of at least this length are worth a log entry of the source that unpins them.
@@ -131,12 +134,7 @@ impl Inbound {
     }
 
     /// Returns the log's form of a step, or `None` if the round was given up or must wait instead.
-    fn convert(
-        &mut self,
-        step: Step,
-        (state, root): (&MetaState, &MetaState),
-        now: Now,
-    ) -> Option<InstallStep> {
+    fn convert(&mut self, step: Step, state: &MetaState, root: &MetaState, now: Now) -> Option<InstallStep> {
         Some(match step {
             Step::Begin { cut: Cut { epoch, snapshot, age }, base } => {
                 let age = age.as_nanos().try_into().unwrap_or(i64::MAX);
@@ -184,15 +182,24 @@ impl Inbound {
     }
 }
 
-impl Service {
+/// Pulls rounds from a cell's sources.
+pub(super) struct SubscriberHandler<'a> {
+    pub(super) member: MemberHandler<'a>,
+    pub(super) imports: &'a mut Imports,
+    pub(super) registry: &'a Registry,
+    pub(super) messages: &'a mut CellMessages,
+}
+
+impl SubscriberHandler<'_> {
     pub(super) fn tick_inbound(
         &mut self,
         rounds: &mut Rounds,
         group: &mut Group,
-        (root, reports): (&MetaState, &CellReports),
+        root: &MetaState,
+        reports: &CellReports,
         now: Now,
     ) {
-        let imports = &mut self.cell(group.cell()).imports;
+        let imports = &mut *self.imports;
         rounds.inbound.retain(|cell, inbound| {
             let is_source = rounds.peers.sources.iter().any(|source| source.cell == *cell);
             if !is_source {
@@ -213,8 +220,8 @@ impl Service {
             let inbound =
                 rounds.inbound.entry(source.cell).or_insert_with(|| Inbound::new(rounds.term, now.mono));
             let patience = patience(group.state(), source.cell, reports);
-            self.cell(group.cell()).imports.of(source.cell).set_patience(patience);
-            self.pull((inbound, &mut rounds.merging.gate), group, root, source, now);
+            self.imports.of(source.cell).set_patience(patience);
+            self.pull(inbound, &mut rounds.merging.gate, group, root, source, now);
         }
     }
 
@@ -241,36 +248,36 @@ impl Service {
             return;
         }
         rounds.is_retiring = true;
-        self.propose_for_round(group, Purpose::Retire, InstallCommand { source, step });
+        propose_for_round(self.member.pending, group, Purpose::Retire, InstallCommand { source, step });
     }
 
     /// Proposes the next part of a member's published round, if it may. Returns whether it did.
     fn merge(&mut self, gate: &mut MergeGate, group: &mut Group, source: CellId, now: Now) -> bool {
-        let step = (Purpose::Merge(source), InstallCommand { source, step: InstallStep::Install }.into());
-        self.propose_merge((gate, Subject::Round(source)), group, now, step, |state| {
+        let command = InstallCommand { source, step: InstallStep::Install }.into();
+        self.member.propose_merge(gate, Subject::Round(source), group, now, command, |state| {
             state.merge_touches(source)
         })
     }
 
     fn pull(
         &mut self,
-        (inbound, gate): (&mut Inbound, &mut MergeGate),
+        inbound: &mut Inbound,
+        gate: &mut MergeGate,
         group: &mut Group,
         root: &MetaState,
         source: &Source,
         now: Now,
     ) {
         let logged = group.state().source(source.cell).unwrap_or_default();
-        self.follow_log(inbound, (group.cell(), source.cell), &logged, now.mono);
-        let Some(cell) = self.cells.get_mut(&group.cell()) else { return };
-        let importer = cell.imports.of(source.cell);
+        self.follow_log(inbound, source.cell, &logged, now.mono);
+        let importer = self.imports.of(source.cell);
         importer.set_rate(source.bandwidth_limit);
         let (mut is_fetched, mut locate) = (false, None);
         if let (Some(round), Some(progress)) = (&logged.round, &mut inbound.round) {
             if matches!(round.phase, InboundPhase::Staging | InboundPhase::Staged) {
                 let extents = StagedExtents {
                     state: group.state(),
-                    registry: &self.registry,
+                    registry: self.registry,
                     source: source.cell,
                     now: now.mono,
                 };
@@ -297,7 +304,7 @@ impl Service {
         };
         let out = inbound.subscriber.poll(&inputs, now.mono);
         for body in [out.ask.map(messages::ask), out.read.map(messages::read), locate].into_iter().flatten() {
-            self.send_round_message(group, (source.cell, inbound.subscriber.source_epoch()), body);
+            send_round_message(self.messages, group, (source.cell, inbound.subscriber.source_epoch()), body);
         }
         for step in out.steps {
             if step == Step::Install && group.state().is_shared() {
@@ -305,26 +312,31 @@ impl Service {
                 continue;
             }
             let purpose = if step == Step::Publish { Purpose::Publish } else { Purpose::Step }(source.cell);
-            let Some(step) = inbound.convert(step, (group.state(), root), now) else {
+            let Some(step) = inbound.convert(step, group.state(), root, now) else {
                 break;
             };
             inbound.pending += 1;
-            self.propose_for_round(group, purpose, InstallCommand { source: source.cell, step });
+            propose_for_round(
+                self.member.pending,
+                group,
+                purpose,
+                InstallCommand { source: source.cell, step },
+            );
         }
     }
 
-    /// Notices the start and the end of a round in the log of `cell`.
+    /// Notices the start and the end of a round in the log.
     fn follow_log(
         &mut self,
         inbound: &mut Inbound,
-        (cell, source): (CellId, CellId),
+        source: CellId,
         logged: &mooseng_meta::Source,
         now: Duration,
     ) {
         let is_over = |cut: SourceCut| {
             logged.round.as_ref().is_none_or(|it| it.cut != cut || it.phase == InboundPhase::Discarding)
         };
-        let imports = &mut self.cell(cell).imports;
+        let imports = &mut *self.imports;
         if let Some(ended) = inbound.round.take_if(|it| is_over(it.cut)) {
             imports.cancel(source);
             if logged.installed == Some(ended.cut) {
@@ -366,59 +378,62 @@ impl Service {
             progress.is_published = round.phase == InboundPhase::Installing;
         }
     }
+}
 
-    /// Returns an encoded `SourceStatus` for each source of a cell that this master leads.
-    pub(in crate::service) fn source_statuses(&self, group: &Group, root: &Group, now: Now) -> Vec<Bytes> {
-        // The report of a new leader precedes its first tick.
-        let peers =
-            crate::multiregion::replication::peers(group.cell(), group.state(), root.state().cell_map());
-        let sources = peers.into_iter().flat_map(|peers| peers.sources);
-        sources.map(|source| self.source_status(group, &source, now).encode_to_vec().into()).collect()
-    }
+/// Returns an encoded `SourceStatus` for each source of a cell that this master leads.
+pub(in crate::service) fn source_statuses(
+    cell: Option<&CellState>,
+    group: &Group,
+    root: &Group,
+    now: Now,
+) -> Vec<Bytes> {
+    // The report of a new leader precedes its first tick.
+    let peers = crate::multiregion::replication::peers(group.cell(), group.state(), root.state().cell_map());
+    let sources = peers.into_iter().flat_map(|peers| peers.sources);
+    sources.map(|source| source_status(cell, group, &source, now).encode_to_vec().into()).collect()
+}
 
-    fn source_status(&self, group: &Group, source: &Source, now: Now) -> pb::SourceStatus {
-        let logged = group.state().source(source.cell).unwrap_or_default();
-        let cell = self.cells.get(&group.cell()).filter(|cell| cell.rounds.term == group.node().term());
-        let fresh = Inbound::new(0, now.mono);
-        let inbound = cell.and_then(|cell| cell.rounds.inbound.get(&source.cell)).unwrap_or(&fresh);
-        let import = cell.map(|cell| cell.imports.status(source.cell)).unwrap_or_default();
-        let phase =
-            match logged.round.as_ref().map(|round| (round.phase, Some(round.cut) == logged.installed)) {
-                None if inbound.subscriber.is_asking() => pb::RoundPhase::Asking,
-                None => pb::RoundPhase::Idle,
-                Some((InboundPhase::Staging, _)) => pb::RoundPhase::Receiving,
-                Some((InboundPhase::Staged, _)) => pb::RoundPhase::Fetching,
-                Some((InboundPhase::Installing, _) | (_, true)) => pb::RoundPhase::Installing,
-                Some((InboundPhase::Discarding, false)) => pb::RoundPhase::Discarding,
-            };
-        let (read, passed) =
-            inbound.round.as_ref().map_or((0, 0), |it| (it.feed.read_bytes, it.feed.passed_bytes));
-        let bytes_done = passed.saturating_sub(import.pending_bytes);
-        // A partly installed round does not count: readers still see older files.
-        let age = inbound.subscriber.age(logged.installed.map(|it| cut(it, now)), now.mono);
-        let problem = match inbound.subscriber.problem() {
-            _ if phase == pb::RoundPhase::Receiving && group.refuses_growth() => MASTERS_FULL.into(),
-            "" if logged.has_skipped => SKIPPED.into(),
-            "" => describe_omitted(logged.omitted, source.cell),
-            problem => problem.into(),
-        };
-        let is_news = |it: &ImportProblem| *it != ImportProblem::SourceLost || logged.omitted.lost == 0;
-        pb::SourceStatus {
-            source: source.cell.raw().into(),
-            phase: phase.into(),
-            recovery_point_age_ms: age.map(millis),
-            full: logged.round.as_ref().map_or(inbound.totals.full || age.is_none(), InboundRound::is_full),
-            records_done: logged.round.as_ref().map_or(0, |round| round.position.records),
-            bytes_done,
-            bytes_to_do: read.saturating_sub(bytes_done),
-            fetched_bytes: import.fetched_bytes,
-            last_error: import.problem.filter(is_news).map_or(problem, |it| it.to_string()),
-            omitted_files: logged.omitted.total(),
-            bandwidth_limit: source.bandwidth_limit,
-            interval_ms: millis(source.interval),
-            snapshot: logged.installed.map_or(0, |it| it.snapshot),
-            ..inbound.totals.clone()
-        }
+fn source_status(cell: Option<&CellState>, group: &Group, source: &Source, now: Now) -> pb::SourceStatus {
+    let logged = group.state().source(source.cell).unwrap_or_default();
+    let cell = cell.filter(|cell| cell.rounds.term == group.node().term());
+    let fresh = Inbound::new(0, now.mono);
+    let inbound = cell.and_then(|cell| cell.rounds.inbound.get(&source.cell)).unwrap_or(&fresh);
+    let import = cell.map(|cell| cell.imports.status(source.cell)).unwrap_or_default();
+    let phase = match logged.round.as_ref().map(|round| (round.phase, Some(round.cut) == logged.installed)) {
+        None if inbound.subscriber.is_asking() => pb::RoundPhase::Asking,
+        None => pb::RoundPhase::Idle,
+        Some((InboundPhase::Staging, _)) => pb::RoundPhase::Receiving,
+        Some((InboundPhase::Staged, _)) => pb::RoundPhase::Fetching,
+        Some((InboundPhase::Installing, _) | (_, true)) => pb::RoundPhase::Installing,
+        Some((InboundPhase::Discarding, false)) => pb::RoundPhase::Discarding,
+    };
+    let (read, passed) =
+        inbound.round.as_ref().map_or((0, 0), |it| (it.feed.read_bytes, it.feed.passed_bytes));
+    let bytes_done = passed.saturating_sub(import.pending_bytes);
+    // A partly installed round does not count: readers still see older files.
+    let age = inbound.subscriber.age(logged.installed.map(|it| cut(it, now)), now.mono);
+    let problem = match inbound.subscriber.problem() {
+        _ if phase == pb::RoundPhase::Receiving && group.refuses_growth() => MASTERS_FULL.into(),
+        "" if logged.has_skipped => SKIPPED.into(),
+        "" => describe_omitted(logged.omitted, source.cell),
+        problem => problem.into(),
+    };
+    let is_news = |it: &ImportProblem| *it != ImportProblem::SourceLost || logged.omitted.lost == 0;
+    pb::SourceStatus {
+        source: source.cell.raw().into(),
+        phase: phase.into(),
+        recovery_point_age_ms: age.map(millis),
+        full: logged.round.as_ref().map_or(inbound.totals.full || age.is_none(), InboundRound::is_full),
+        records_done: logged.round.as_ref().map_or(0, |round| round.position.records),
+        bytes_done,
+        bytes_to_do: read.saturating_sub(bytes_done),
+        fetched_bytes: import.fetched_bytes,
+        last_error: import.problem.filter(is_news).map_or(problem, |it| it.to_string()),
+        omitted_files: logged.omitted.total(),
+        bandwidth_limit: source.bandwidth_limit,
+        interval_ms: millis(source.interval),
+        snapshot: logged.installed.map_or(0, |it| it.snapshot),
+        ..inbound.totals.clone()
     }
 }
 

@@ -9,12 +9,12 @@ use mooseng_protocol::pb;
 use mooseng_types::{CellId, InodeId, TimeNs};
 use prost::Message as _;
 
-use super::{Purpose, Rounds, may_log};
+use super::{Purpose, Rounds, may_log, propose_for_round};
 use crate::group::{CellReports, Group, Now, Proposal};
 use crate::multiregion::crdt::{Collector, Peer, Tombstone, largest_skew, stable_vector};
 use crate::multiregion::replication::{MergeGate, Subject};
-use crate::service::Service;
-use crate::service::pending::Proposer;
+use crate::service::leases::invalidate::Invalidator;
+use crate::service::pending::{PendingProposals, Proposer};
 
 /// A name stays outdated for at least this time, so that a conflict file does not move during `rm -r`, or between an
 /// editor's rename and create.
@@ -39,26 +39,37 @@ pub(super) struct Merging {
     pub(super) is_collecting: bool,
 }
 
-impl Service {
+/// Changes the tree of a shared directory.
+pub(super) struct MemberHandler<'a> {
+    pub(super) invalidator: Invalidator<'a>,
+    pub(super) pending: &'a mut PendingProposals,
+}
+
+impl MemberHandler<'_> {
     /// Proposes a change of the tree once no client has buffered changes of the inodes that `touches` lists. Returns
     /// whether it did; if not, call again.
     pub(super) fn propose_merge(
         &mut self,
-        (gate, subject): (&mut MergeGate, Subject),
+        gate: &mut MergeGate,
+        subject: Subject,
         group: &mut Group,
         now: Now,
-        (purpose, command): (Purpose, Command),
+        command: Command,
         touches: impl FnOnce(&MetaState) -> Vec<InodeId>,
     ) -> bool {
         if !gate.is_due(subject, now.mono) || group.state().is_moving_paths() {
             return false;
         }
         let (cell, inodes) = (group.cell(), touches(group.state()));
-        let must_wait = self.cell(cell).leases.recall_all(&inodes, now.mono);
-        self.send_invalidations(cell, now.mono);
+        let must_wait = self.invalidator.leases.recall_all(&inodes, now.mono);
+        self.invalidator.send_invalidations(now.mono);
         if !gate.admits(subject, must_wait, now.mono) {
             return false;
         }
+        let purpose = match subject {
+            Subject::Round(source) => Purpose::Merge(source),
+            Subject::Names => Purpose::Materialize,
+        };
         let ticket = self.pending.enter(Proposer::Round((cell, group.node().term()), purpose));
         self.pending.track_objects(ticket, &inodes);
         group.enqueue(Proposal { request: None, command, ticket });
@@ -79,7 +90,7 @@ impl Service {
                 && gate.is_due(Subject::Names, now.mono)
                 && gate.admits(Subject::Names, false, now.mono)
             {
-                self.propose_for_round(group, Purpose::Materialize, MergeCommand::MovePaths);
+                propose_for_round(self.pending, group, Purpose::Materialize, MergeCommand::MovePaths);
             }
             return;
         }
@@ -104,8 +115,8 @@ impl Service {
             return;
         }
         let batch = &paths[..paths.len().min(MERGE_PATHS_MAX)];
-        let step = (Purpose::Materialize, MergeCommand::Materialize { paths: batch.to_vec() }.into());
-        if self.propose_merge((&mut it.gate, Subject::Names), group, now, step, |state| {
+        let command = MergeCommand::Materialize { paths: batch.to_vec() }.into();
+        if self.propose_merge(&mut it.gate, Subject::Names, group, now, command, |state| {
             state.materialize_touches(batch)
         }) {
             paths.drain(..batch.len());
@@ -135,7 +146,7 @@ impl Service {
         });
         if !paths.is_empty() {
             (it.is_collecting, it.collect_at) = (true, now);
-            self.propose_for_round(group, Purpose::Collect, MergeCommand::Collect { stable, paths });
+            propose_for_round(self.pending, group, Purpose::Collect, MergeCommand::Collect { stable, paths });
         }
     }
 }

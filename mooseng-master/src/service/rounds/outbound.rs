@@ -9,13 +9,16 @@ use mooseng_protocol::pb::round_message::Body;
 use mooseng_types::CellId;
 
 use super::messages::{self, EXTENTS_MAX};
-use super::{Purpose, Rounds, age_of, may_log};
+use super::{Purpose, Rounds, age_of, has_shipped, may_log, propose_for_round, send_round_message};
 use crate::group::{Group, Now};
 use crate::multiregion::replication::{
     Answer, Exported, Gather, Gathering, Held, PAGE_BYTES, Publisher, Release,
 };
 use crate::repair::Readability;
-use crate::service::Service;
+use crate::service::cell_messages::CellMessages;
+use crate::service::pending::PendingProposals;
+use crate::service::snapshots::SnapshotHandler;
+use crate::service::snapshots::clones::locate_pinned;
 use crate::write_lease::cut::CutStatus;
 
 /// An open round is abandoned once its subscriber has been silent for this time. It is long, because a subscriber that
@@ -29,6 +32,14 @@ const GATHER_SILENCE_MAX: Duration = Duration::from_secs(10);
 const MOVING: &str = "the source is recording the rename of a large directory; rounds continue afterwards";
 const MOVE_LACKS_SPACE: &str =
     "the source's masters lack the space to record a rename: free or enlarge their disks";
+
+/// The cell that has sent a message.
+pub(super) struct Sender {
+    pub(super) cell: CellId,
+    pub(super) epoch: u64,
+    /// The epoch that it assumes for this cell.
+    pub(super) assumed_epoch: u64,
+}
 
 /// The soft state for one subscriber.
 #[derive(Debug)]
@@ -45,7 +56,14 @@ impl Outbound {
     }
 }
 
-impl Service {
+/// Serves rounds to a cell's subscribers.
+pub(super) struct SourceHandler<'a> {
+    pub(super) snapshots: SnapshotHandler<'a>,
+    pub(super) pending: &'a mut PendingProposals,
+    pub(super) messages: &'a mut CellMessages,
+}
+
+impl SourceHandler<'_> {
     pub(super) fn tick_outbound(&mut self, rounds: &mut Rounds, group: &mut Group, map: &CellMap, now: Now) {
         rounds.outbound.retain(|cell, _| rounds.peers.subscribers.contains(cell));
         let (mut releases, mut asking) = (Vec::new(), Vec::new());
@@ -56,7 +74,12 @@ impl Service {
                 releases.extend(duties.release.map(|release| command(subscriber, release)));
                 asking.extend(duties.cut.then_some(subscriber));
                 if let Some(answer) = duties.answer {
-                    self.send_round_message(group, (subscriber, it.epoch), messages::answer(answer));
+                    send_round_message(
+                        self.messages,
+                        group,
+                        (subscriber, it.epoch),
+                        messages::answer(answer),
+                    );
                 }
             }
             // One page per tick bounds the delay of other requests.
@@ -64,7 +87,7 @@ impl Service {
             let page =
                 it.publisher.next_page(snapshots_of(state, subscriber), |at| export(state, subscriber, at));
             if let Some(page) = page {
-                self.send_round_message(group, (subscriber, it.epoch), messages::page(page));
+                send_round_message(self.messages, group, (subscriber, it.epoch), messages::page(page));
             }
         }
         self.request_cuts(rounds, group, &asking, now);
@@ -91,7 +114,9 @@ impl Service {
             releases.push(SnapshotCommand::Merge);
         }
         rounds.releases = releases.len() as u64;
-        releases.into_iter().for_each(|command| self.propose_for_round(group, Purpose::Release, command));
+        releases
+            .into_iter()
+            .for_each(|command| propose_for_round(self.pending, group, Purpose::Release, command));
     }
 
     /// Asks for a cut for these subscribers. A member with writers first invites its other peers to share it.
@@ -115,30 +140,31 @@ impl Service {
             Gather::Prompt => {
                 let next = state.snapshots().snapshots.keys().next_back().map_or(0, |id| id.raw()) + 1;
                 for cell in others {
-                    self.has_shipped(group, cell, next);
+                    has_shipped(self.messages, group, cell, next);
                 }
             }
             Gather::Wait => {}
-            Gather::Cut => self.request_cut(group, asking, now),
+            Gather::Cut => self.snapshots.request_cut(group, asking, now),
         }
     }
 
-    /// Handles a message from a cell, given with its epoch and the epoch that it assumes for this cell.
+    /// Handles a message from a cell.
     pub(super) fn subscriber_message(
         &mut self,
         rounds: &mut Rounds,
         group: &mut Group,
         now: Duration,
-        (from, epoch, assumed_epoch): (CellId, u64, u64),
+        sender: Sender,
         body: Body,
     ) {
+        let Sender { cell: from, epoch, assumed_epoch } = sender;
         let Some(it) = rounds.outbound.get_mut(&from) else {
             if let Body::Ask(ask) = body {
                 // A member that is joining, or has yet to admit the sender, merely has no round for it.
                 let held =
                     group.state().members().filter(|it| !it.evicted.contains(&from)).map(|_| Held::default());
                 let answer = Answer { to: messages::read_ask(ask, assumed_epoch).id, held };
-                self.send_round_message(group, (from, epoch), messages::answer(answer));
+                send_round_message(self.messages, group, (from, epoch), messages::answer(answer));
             }
             return;
         };
@@ -165,19 +191,19 @@ impl Service {
     fn held(&self, group: &Group, subscriber: CellId, now: Now) -> Held {
         let state = group.state();
         let (base, open) = snapshots_of(state, subscriber);
-        let problem =
-            match (self.cut_status(group.cell(), subscriber), self.abandonment(group.cell(), subscriber)) {
-                _ if state.is_moving_paths() && group.refuses_growth() => MOVE_LACKS_SPACE.into(),
-                _ if state.is_moving_paths() => MOVING.into(),
-                (CutStatus::Waiting { attempts: 1.., blocker: Some(lease) }, _) => format!(
-                    "no snapshot can be cut while session {} keeps its write lease on inode {}",
-                    lease.holder, lease.inode
-                ),
-                (_, Some(it)) => {
-                    format!("the source abandoned a round ({} in a row): {}", it.count, it.reason)
-                }
-                _ => String::new(),
-            };
+        let work = &self.snapshots.work;
+        let problem = match (work.cutter.status(subscriber), work.abandonments.get(&subscriber)) {
+            _ if state.is_moving_paths() && group.refuses_growth() => MOVE_LACKS_SPACE.into(),
+            _ if state.is_moving_paths() => MOVING.into(),
+            (CutStatus::Waiting { attempts: 1.., blocker: Some(lease) }, _) => format!(
+                "no snapshot can be cut while session {} keeps its write lease on inode {}",
+                lease.holder, lease.inode
+            ),
+            (_, Some(it)) => {
+                format!("the source abandoned a round ({} in a row): {}", it.count, it.reason)
+            }
+            _ => String::new(),
+        };
         let cut_at = state.snapshots().cut_at(SnapshotId::from_raw(open));
         Held {
             base,
@@ -198,7 +224,8 @@ impl Service {
         }
         let fetched = locate.fetched.iter().take(EXTENTS_MAX);
         let extents = fetched.filter_map(|extent| messages::read_position(extent, group.cell())).collect();
-        self.propose_for_round(
+        propose_for_round(
+            self.pending,
             group,
             Purpose::Release,
             PinCommand::Unpin { snapshot: SnapshotId::from_raw(locate.snapshot), extents },
@@ -212,24 +239,25 @@ impl Service {
             return;
         }
         extents.truncate(EXTENTS_MAX);
+        let SnapshotHandler { cluster, ledger, .. } = &self.snapshots;
         let (state, id) = (group.state(), SnapshotId::from_raw(snapshot));
         // Without any server no other file would get through either, and the subscriber had better stay at its cut.
         let has_servers =
-            self.registry.iter().any(|(_, it)| it.is_up(now) && state.stores_in(&it.place.region));
+            cluster.registry.iter().any(|(_, it)| it.is_up(now) && state.stores_in(&it.place.region));
         for extent in &mut extents {
             // The subscriber gives up the round if it needs a released extent. A late request may name a fetched one.
             let at = messages::read_position(extent, group.cell());
-            let found = at.and_then(|at| self.locate_pinned(state, now, id, at));
+            let found = at.and_then(|at| locate_pinned(cluster, ledger, state, now, id, at));
             let is_lost = |at| {
-                state
-                    .pinned_extent(id, at)
-                    .is_some_and(|it| self.readability(state, it.chunk, now) == Readability::Lost)
+                state.pinned_extent(id, at).is_some_and(|it| {
+                    Readability::of(it.chunk, state, &cluster.registry, ledger, now) == Readability::Lost
+                })
             };
             extent.released = found.is_none();
             extent.lost = has_servers && found == Some(None) && at.is_some_and(is_lost);
             extent.source = found.flatten().map(messages::extent_source);
         }
-        self.send_round_message(group, to, Body::Located(pb::RoundLocated { snapshot, extents }));
+        send_round_message(self.messages, group, to, Body::Located(pb::RoundLocated { snapshot, extents }));
     }
 }
 

@@ -11,12 +11,14 @@ use mooseng_protocol::pb;
 use mooseng_protocol::pb::round_message::Body;
 use mooseng_types::{CellId, ChunkId, ClassId, FormatVersion};
 
-use super::Rounds;
 use super::messages::{self, EXTENTS_MAX};
+use super::{Rounds, send_round_message};
 use crate::group::{CellReports, Group};
+use crate::multiregion::importer::{Imports, Search};
+use crate::registry::Registry;
 use crate::repair::{Condition, Ledger, Readability};
-use crate::service::{CellState, Service};
-use crate::write_lease::NO_SESSION;
+use crate::service::cell_messages::CellMessages;
+use crate::write_lease::{NO_SESSION, Parked};
 
 /// A pass pauses unless the importer has room for the answers that may be on their way.
 const ROOM_MIN: usize = 4 * EXTENTS_MAX;
@@ -27,35 +29,37 @@ fn missing_at(state: &MetaState, ledger: &Ledger, at: Position) -> Option<ChunkI
     std::iter::once(chunk).chain(row.below.map(|below| below.chunk)).find(|it| ledger.is_missing(*it))
 }
 
-impl CellState {
-    /// Blocks a new lease on a chunk that may be fetched again. It would change the tag by which the chunk is found.
-    pub(in crate::service) fn blocking_loss(
-        &self,
-        state: &MetaState,
-        command: &Command,
-    ) -> Option<LeaseConflict> {
-        let search = self.rounds.search.as_ref()?;
-        let Command::Content(
-            ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
-        ) = *command
-        else {
-            return None;
-        };
-        missing_at(state, &self.ledger, (inode, index))?;
-        state.extent_to_refetch((inode, index))?;
-        search.has_hope((inode, index)).then_some(LeaseConflict { inode, index, holder: NO_SESSION })
-    }
+/// Blocks a new lease on a chunk that may be fetched again. It would change the tag by which the chunk is found.
+pub(in crate::service) fn blocking_loss(
+    search: Option<&Search>,
+    ledger: &Ledger,
+    state: &MetaState,
+    command: &Command,
+) -> Option<LeaseConflict> {
+    let search = search?;
+    let Command::Content(
+        ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. },
+    ) = *command
+    else {
+        return None;
+    };
+    missing_at(state, ledger, (inode, index))?;
+    state.extent_to_refetch((inode, index))?;
+    search.has_hope((inode, index)).then_some(LeaseConflict { inode, index, holder: NO_SESSION })
 }
 
-impl Service {
-    pub(in crate::service) fn readability(
-        &self,
-        state: &MetaState,
-        chunk: ChunkId,
-        now: Duration,
-    ) -> Readability {
-        let cell = self.cells.get(&state.cell());
-        cell.map_or(Readability::Away, |it| Readability::of(chunk, state, (&self.registry, &it.ledger), now))
+/// Finds a cell's lost chunks in other cells, and theirs in this one.
+pub(super) struct Refetcher<'a> {
+    pub(super) ledger: &'a mut Ledger,
+    pub(super) imports: &'a mut Imports,
+    pub(super) parked: &'a Parked,
+    pub(super) registry: &'a Registry,
+    pub(super) messages: &'a mut CellMessages,
+}
+
+impl Refetcher<'_> {
+    fn readability(&self, state: &MetaState, chunk: ChunkId, now: Duration) -> Readability {
+        Readability::of(chunk, state, self.registry, self.ledger, now)
     }
 
     /// Asks all cells for the chunks that writers wait for, and one cell for the next batch of the others.
@@ -63,11 +67,12 @@ impl Service {
         &mut self,
         rounds: &mut Rounds,
         group: &Group,
-        (map, reports): (&CellMap, &CellReports),
+        map: &CellMap,
+        reports: &CellReports,
         now: Duration,
     ) {
         let (id, state) = (group.cell(), group.state());
-        let CellState { ledger, imports, parked, .. } = self.cell(id);
+        let Self { ledger, imports, parked, .. } = self;
         // After a restore, an absent server may have newer bytes than any other cell.
         if ledger.count(Condition::Missing) == 0
             || ledger.holds_deletions
@@ -110,7 +115,7 @@ impl Service {
         let requests = siblings.iter().map(|it| (it.id, &awaited)).chain([(asked.id, &batch)]);
         for (to, lost) in requests.filter(|(_, lost)| !lost.is_empty()) {
             let extents = lost.iter().map(|it| lost_extent(state, it)).collect();
-            self.send_round_message(group, (to, 0), Body::Find(pb::LostExtents { extents }));
+            send_round_message(self.messages, group, (to, 0), Body::Find(pb::LostExtents { extents }));
         }
     }
 
@@ -148,7 +153,7 @@ impl Service {
         };
         let extents: Vec<_> = lost.extents.into_iter().take(EXTENTS_MAX).filter_map(find).collect();
         if !extents.is_empty() && group.node().may_serve_reads(now) {
-            self.send_round_message(group, (to, 0), Body::Found(pb::LostExtents { extents }));
+            send_round_message(self.messages, group, (to, 0), Body::Found(pb::LostExtents { extents }));
         }
     }
 
@@ -166,7 +171,7 @@ impl Service {
             let wanted = state.extent_to_refetch(asked.position()).filter(|it| it.tag == asked.tag)?;
             Some((wanted, messages::read_extent_source(found.extent?.source?)?))
         };
-        let importer = self.cell(state.cell()).imports.of(state.cell());
+        let importer = self.imports.of(state.cell());
         for (wanted, source) in found.extents.into_iter().take(EXTENTS_MAX).filter_map(current) {
             search.found(wanted.position());
             importer.want_from(wanted, source.rotated(search.choice(siblings).1));

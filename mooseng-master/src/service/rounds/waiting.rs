@@ -14,9 +14,10 @@ use mooseng_types::CellId;
 
 use super::inbound::cut;
 use super::outbound::snapshots_of;
+use super::{Rounds, send_round_message};
 use crate::group::{Group, Groups, Now};
 use crate::multiregion::replication::peers;
-use crate::service::Service;
+use crate::service::cell_messages::CellMessages;
 use crate::service::dispatch::rejected;
 
 /// The state of a cell at a caller's first request.
@@ -57,100 +58,97 @@ impl Token {
     }
 }
 
-impl Service {
-    /// Answers an `AwaitRoundRequest` for the cell of `group`.
-    pub(in crate::service) fn await_round(
-        &mut self,
-        (groups, group): (&Groups, &Group),
-        now: Now,
-        request: &pb::AwaitRoundRequest,
-    ) -> Result<pb::AwaitRoundReply, CallError> {
-        group.must_serve_reads(now.mono)?;
-        let current = Token::of(group, now.mono);
-        let mut token = if request.token.is_empty() { current } else { Token::decode(&request.token)? };
-        if !request.inbound && (token.epoch, token.generation) != (current.epoch, current.generation) {
-            return rejected("the cell was recovered or its primary changed during the wait: check `mooseng mirror status`".into());
+/// Answers an `AwaitRoundRequest` for the cell of `group`.
+pub(in crate::service) fn await_round(
+    rounds: &mut Rounds,
+    messages: &mut CellMessages,
+    groups: &Groups,
+    group: &Group,
+    now: Now,
+    request: &pb::AwaitRoundRequest,
+) -> Result<pb::AwaitRoundReply, CallError> {
+    group.must_serve_reads(now.mono)?;
+    let current = Token::of(group, now.mono);
+    let mut token = if request.token.is_empty() { current } else { Token::decode(&request.token)? };
+    if !request.inbound && (token.epoch, token.generation) != (current.epoch, current.generation) {
+        return rejected(
+            "the cell was recovered or its primary changed during the wait: check `mooseng mirror status`"
+                .into(),
+        );
+    }
+    if (token.epoch, token.term) != (current.epoch, current.term) || token.time_us > current.time_us {
+        token = Token { snapshot: token.snapshot, ..current };
+    }
+    token.snapshot = token.snapshot.min(current.snapshot);
+    let peers = match peers(group.cell(), group.state(), groups.root().state().cell_map()) {
+        None if group.cell() != CellId::ROOT => {
+            return Err(CallError::Unavailable { message: "this master's cell map lacks the cell".into() });
         }
-        if (token.epoch, token.term) != (current.epoch, current.term) || token.time_us > current.time_us {
-            token = Token { snapshot: token.snapshot, ..current };
-        }
-        token.snapshot = token.snapshot.min(current.snapshot);
-        let peers = match peers(group.cell(), group.state(), groups.root().state().cell_map()) {
-            None if group.cell() != CellId::ROOT => {
-                return Err(CallError::Unavailable {
-                    message: "this master's cell map lacks the cell".into(),
-                });
-            }
-            peers => peers.unwrap_or_default(),
-        };
-        let mut cells = if request.inbound {
-            peers.sources.iter().map(|it| it.cell).collect()
-        } else if let Some(members) = group.state().members() {
-            // A member that has just become active may not be in the log yet.
-            let listed = groups
-                .root()
-                .state()
-                .cell_map()
-                .siblings(group.cell())
-                .filter(|it| it.phase != CellPhase::Creating);
-            listed.map(|it| it.id).filter(|it| !members.evicted.contains(it)).collect()
+        peers => peers.unwrap_or_default(),
+    };
+    let mut cells = if request.inbound {
+        peers.sources.iter().map(|it| it.cell).collect()
+    } else if let Some(members) = group.state().members() {
+        // A member that has just become active may not be in the log yet.
+        let listed = groups
+            .root()
+            .state()
+            .cell_map()
+            .siblings(group.cell())
+            .filter(|it| it.phase != CellPhase::Creating);
+        listed.map(|it| it.id).filter(|it| !members.evicted.contains(it)).collect()
+    } else {
+        peers.subscribers
+    };
+    if let Some(other) = request.cells.iter().find(|id| cells.iter().all(|it| u32::from(it.raw()) != **id)) {
+        let relation = if request.inbound { "source" } else { "subscriber" };
+        return rejected(format!(
+            "cell {other} is not a {relation} of this cell: see `mooseng mirror status`"
+        ));
+    }
+    cells.retain(|it| request.cells.is_empty() || request.cells.contains(&it.raw().into()));
+    let mut reply = pb::AwaitRoundReply { token: token.encode(), ..Default::default() };
+    for cell in cells {
+        let is_reached = if request.inbound {
+            has_caught_up(rounds, group, cell, Duration::from_micros(token.time_us), now)
         } else {
-            peers.subscribers
+            let data = groups.reports().completeness(cell, now.mono);
+            reply.problems.extend(data.is_lacking().then(|| format!("{cell}: {data}")));
+            has_shipped(messages, group, cell, token.snapshot) && data.is_complete()
         };
-        if let Some(other) =
-            request.cells.iter().find(|id| cells.iter().all(|it| u32::from(it.raw()) != **id))
-        {
-            let relation = if request.inbound { "source" } else { "subscriber" };
-            return rejected(format!(
-                "cell {other} is not a {relation} of this cell: see `mooseng mirror status`"
-            ));
-        }
-        cells.retain(|it| request.cells.is_empty() || request.cells.contains(&it.raw().into()));
-        let mut reply = pb::AwaitRoundReply { token: token.encode(), ..Default::default() };
-        for cell in cells {
-            let is_reached = if request.inbound {
-                self.has_caught_up(group, cell, Duration::from_micros(token.time_us), now)
-            } else {
-                let data = groups.reports().completeness(cell, now.mono);
-                reply.problems.extend(data.is_lacking().then(|| format!("{cell}: {data}")));
-                self.has_shipped(group, cell, token.snapshot) && data.is_complete()
-            };
-            if is_reached { &mut reply.reached } else { &mut reply.pending }.push(cell.raw().into());
-        }
-        reply.done = reply.pending.is_empty();
-        Ok(reply)
+        if is_reached { &mut reply.reached } else { &mut reply.pending }.push(cell.raw().into());
     }
+    reply.done = reply.pending.is_empty();
+    Ok(reply)
+}
 
-    /// Whether a subscriber has installed the present state, or a snapshot with at least this number. If not, it is
-    /// prompted to start a round.
-    pub(in crate::service) fn has_shipped(
-        &mut self,
-        group: &Group,
-        subscriber: CellId,
-        snapshot: u64,
-    ) -> bool {
-        let (base, _) = snapshots_of(group.state(), subscriber);
-        let is_reached =
-            base != 0 && (base >= snapshot || !group.state().has_changes_since(SnapshotId::from_raw(base)));
-        if !is_reached {
-            self.send_round_message(group, (subscriber, 0), Body::Prompt(pb::RoundPrompt { snapshot }));
-        }
-        is_reached
+/// Whether a subscriber has installed the present state, or a snapshot with at least this number. If not, it is
+/// prompted to start a round.
+pub(in crate::service) fn has_shipped(
+    messages: &mut CellMessages,
+    group: &Group,
+    subscriber: CellId,
+    snapshot: u64,
+) -> bool {
+    let (base, _) = snapshots_of(group.state(), subscriber);
+    let is_reached =
+        base != 0 && (base >= snapshot || !group.state().has_changes_since(SnapshotId::from_raw(base)));
+    if !is_reached {
+        send_round_message(messages, group, (subscriber, 0), Body::Prompt(pb::RoundPrompt { snapshot }));
     }
+    is_reached
+}
 
-    /// Whether this cell has installed a state that its source had at `time` or later. If not, a round starts.
-    fn has_caught_up(&mut self, group: &Group, source: CellId, time: Duration, now: Now) -> bool {
-        let installed = group.state().source(source).and_then(|it| it.installed);
-        let rounds = &mut self.cell(group.cell()).rounds;
-        let Some(inbound) = rounds.inbound.get_mut(&source).filter(|_| rounds.term == group.node().term())
-        else {
-            return false;
-        };
-        let age = installed.and_then(|it| inbound.subscriber.measured_age(cut(it, now), now.mono));
-        let is_reached = age.is_some_and(|age| age <= now.mono.saturating_sub(time));
-        if !is_reached {
-            inbound.subscriber.hurry(time);
-        }
-        is_reached
+/// Whether this cell has installed a state that its source had at `time` or later. If not, a round starts.
+fn has_caught_up(rounds: &mut Rounds, group: &Group, source: CellId, time: Duration, now: Now) -> bool {
+    let installed = group.state().source(source).and_then(|it| it.installed);
+    let Some(inbound) = rounds.inbound.get_mut(&source).filter(|_| rounds.term == group.node().term()) else {
+        return false;
+    };
+    let age = installed.and_then(|it| inbound.subscriber.measured_age(cut(it, now), now.mono));
+    let is_reached = age.is_some_and(|age| age <= now.mono.saturating_sub(time));
+    if !is_reached {
+        inbound.subscriber.hurry(time);
     }
+    is_reached
 }

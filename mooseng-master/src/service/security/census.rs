@@ -10,7 +10,7 @@ use mooseng_types::{ExportId, TimeNs};
 use super::convert::{self, node_role};
 use crate::group::{Group, Now};
 use crate::registry::security::fingerprints;
-use crate::service::Service;
+use crate::service::cluster::Cluster;
 
 /// The state of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,7 +40,7 @@ impl Validity {
 
 /// A view of the cluster's nodes at one moment.
 pub(super) struct Census<'a> {
-    pub(super) service: &'a Service,
+    pub(super) cluster: &'a Cluster,
     pub(super) root: &'a Group,
     pub(super) state: &'a MetaState,
     pub(super) now: Now,
@@ -50,8 +50,8 @@ pub(super) struct Census<'a> {
 }
 
 impl<'a> Census<'a> {
-    pub(super) fn new(service: &'a Service, root: &'a Group, now: Now) -> Self {
-        let (state, peers) = (root.state(), service.registry.credentials.peers.values());
+    pub(super) fn new(cluster: &'a Cluster, root: &'a Group, now: Now) -> Self {
+        let (state, peers) = (root.state(), cluster.registry.credentials.peers.values());
         let mut connected: BTreeSet<NodeId> = peers.clone().filter_map(Principal::node_id).collect();
         // A node stays on the connection over which it enrolled. Of several with its name, it is the newest.
         let by_key = peers.filter(|peer| peer.node_id().is_none());
@@ -66,7 +66,7 @@ impl<'a> Census<'a> {
         candidates.sort_by_key(|it| std::cmp::Reverse(it.issued));
         let newest = candidates.into_iter().filter(|it| unmatched.remove(&(it.name.as_str(), it.role as u8)));
         connected.extend(newest.map(|it| it.node));
-        Self { service, root, state, now, authorities: fingerprints(state.security()), connected }
+        Self { cluster, root, state, now, authorities: fingerprints(state.security()), connected }
     }
 
     pub(super) fn certificates(&self) -> impl Iterator<Item = &'a NodeCertificate> + use<'a> {
@@ -74,7 +74,7 @@ impl<'a> Census<'a> {
     }
 
     pub(super) fn peers(&self) -> impl Iterator<Item = &'a Principal> + use<'a> {
-        self.service.registry.credentials.peers.values()
+        self.cluster.registry.credentials.peers.values()
     }
 
     pub(super) fn is_connected(&self, node: &NodeId) -> bool {
@@ -119,8 +119,8 @@ impl<'a> Census<'a> {
             |it: &&NodeCertificate| it.role == NodeRole::Chunkserver && self.validity(it).is_accepted();
         let certified: BTreeSet<&str> =
             self.certificates().filter(is_usable).map(|it| it.name.as_str()).collect();
-        let peers = &self.service.registry.credentials.peers;
-        let lacking = self.service.registry.iter().filter(|(_, server)| {
+        let peers = &self.cluster.registry.credentials.peers;
+        let lacking = self.cluster.registry.iter().filter(|(_, server)| {
             let presented = server.conn.and_then(|conn| peers.get(&conn)?.node_id());
             presented.is_none() && !certified.contains(server.name.as_str())
         });
@@ -129,8 +129,8 @@ impl<'a> Census<'a> {
 
     /// Returns the masters and chunkservers that are not known to have the current policy.
     pub(super) fn outdated_servers(&self) -> BTreeSet<String> {
-        let (root, registry, version) = (self.root, &self.service.registry, self.state.policy_version());
-        let index = match self.service.security.applied {
+        let (root, registry, version) = (self.root, &self.cluster.registry, self.state.policy_version());
+        let index = match self.cluster.security.applied {
             (applied, index) if applied == version => index,
             _ => self.state.applied_index(),
         };

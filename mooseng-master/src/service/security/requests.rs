@@ -21,12 +21,12 @@ use super::census::{Census, holder};
 use super::status::{self, SecurityReply};
 use super::{convert, guards};
 use crate::group::{Groups, Now, Proposal, Ticket};
-use crate::service::Service;
 use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+use crate::service::overview::Overview;
 
 /// Replies to a security request, or returns the command to propose.
 pub(crate) fn dispatch(
-    service: &Service,
+    view: Overview<'_>,
     groups: &mut Groups,
     now: Now,
     from: &Principal,
@@ -35,7 +35,7 @@ pub(crate) fn dispatch(
 ) -> Result<Action, CallError> {
     let root = groups.root();
     root.must_serve_reads(now.mono)?;
-    let census = Census::new(service, root, now);
+    let census = Census::new(view.cluster, root, now);
     if kind == pb::GetSecurityRequest::KIND {
         return respond(&status::status(&census, root.state().security(), from.role == Role::Admin));
     }
@@ -49,7 +49,7 @@ pub(crate) fn dispatch(
         }
         pb::IssueCertificateRequest::KIND => issue(&census, decode(body)?),
         pb::RevokeCertificateRequest::KIND => revoke(&census, from, &decode(body)?),
-        pb::ChangeSecurityRequest::KIND => change(service, groups, now, from, decode(body)?),
+        pb::ChangeSecurityRequest::KIND => change(view, groups, now, from, decode(body)?),
         kind => rejected(format!("a master does not serve {kind:#x}")),
     }
 }
@@ -68,17 +68,17 @@ fn unsafe_change(why: String) -> CallError {
 }
 
 fn change(
-    service: &Service,
+    view: Overview<'_>,
     groups: &mut Groups,
     now: Now,
     from: &Principal,
     it: pb::ChangeSecurityRequest,
 ) -> Result<Action, CallError> {
-    let census = Census::new(service, groups.root(), now);
+    let census = Census::new(view.cluster, groups.root(), now);
     let security = census.state.security();
     let command = command_for(&census, from, it.change, it.force)?;
     if !it.force {
-        let absent = service.survey_cluster(groups, now.mono).missing;
+        let absent = view.survey_cluster(groups, now.mono).missing;
         guards::check(&census, &absent, from, &command).map_err(unsafe_change)?;
     }
     if it.dry_run {
@@ -86,7 +86,10 @@ fn change(
     }
     // The first policy that asks for TLS must name an authority.
     let needs_authority = matches!(command, SecurityCommand::SetMode(mode) if mode != TlsMode::Off);
-    if needs_authority && security.authorities.is_empty() && service.registry.credentials.has_cluster_key() {
+    if needs_authority
+        && security.authorities.is_empty()
+        && view.cluster.registry.credentials.has_cluster_key()
+    {
         let command = new_authority(&census, &pb::NewAuthority::default(), false)?.into();
         groups.root_mut().enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
     }
@@ -142,7 +145,7 @@ fn new_authority(
     new: &pb::NewAuthority,
     force: bool,
 ) -> Result<SecurityCommand, CallError> {
-    let (service, security, now) = (census.service, census.state.security(), census.now.wall);
+    let (cluster, security, now) = (census.cluster, census.state.security(), census.now.wall);
     if security.authorities.len() >= AUTHORITIES_MAX {
         return rejected(format!(
             "{AUTHORITIES_MAX} certificate authorities are trusted already: retire the old ones first"
@@ -150,7 +153,7 @@ fn new_authority(
     }
     at_most(new.certificate_pem.len() + new.key_pem.len(), AUTHORITY_BYTES_MAX, "rotate_authority")?;
     let mut authority = match (new.certificate_pem.is_empty(), new.key_pem.is_empty()) {
-        (true, true) => tls::Authority::generate(service.config.cluster, now).map_err(unusable)?,
+        (true, true) => tls::Authority::generate(cluster.config.cluster, now).map_err(unusable)?,
         (false, false) => {
             tls::Authority::import(&new.certificate_pem, &new.key_pem, now).map_err(unusable)?
         }
@@ -159,7 +162,7 @@ fn new_authority(
     if security.authorities.iter().any(|it| it.certificate == authority.certificate()) {
         return rejected("this certificate authority is trusted already".into());
     }
-    match service.registry.credentials.issuer(security) {
+    match cluster.registry.credentials.issuer(security) {
         Some(Ok(current)) => authority = current.cross_sign(authority, now).map_err(unusable)?,
         Some(Err(_)) if !force => {
             let why = "the current authority's key was stored under another cluster key, so no node would trust its \
@@ -168,7 +171,7 @@ fn new_authority(
         }
         Some(Err(_)) | None => {}
     }
-    match service.registry.credentials.seal(&authority).transpose().map_err(unusable)? {
+    match cluster.registry.credentials.seal(&authority).transpose().map_err(unusable)? {
         Some(authority) => Ok(SecurityCommand::AddAuthority { authority, after: security.issuer() }),
         None => rejected("this master cannot store a certificate authority".into()),
     }
@@ -195,7 +198,7 @@ fn preview(security: &Security, command: &SecurityCommand) -> Security {
 }
 
 fn issue(census: &Census<'_>, it: pb::IssueCertificateRequest) -> Result<Action, CallError> {
-    let (service, state) = (census.service, census.state);
+    let (cluster, state) = (census.cluster, census.state);
     let role = match convert::role_named(&it.role) {
         Some(Role::Master) => return rejected("a master issues its own certificate".into()),
         Some(role) => role,
@@ -210,7 +213,7 @@ fn issue(census: &Census<'_>, it: pb::IssueCertificateRequest) -> Result<Action,
     if it.export != 0 && state.export_by_id(ExportId::from_raw(it.export)).is_none() {
         return rejected(format!("there is no export {}: see mooseng export list", it.export));
     }
-    let longest = service.certificate_lifetime(state);
+    let longest = super::certificate_lifetime(cluster, state);
     let lifetime = if it.lifetime_s == 0 { longest } else { Duration::from_secs(it.lifetime_s) };
     if lifetime > longest {
         return rejected(format!(
@@ -220,10 +223,11 @@ fn issue(census: &Census<'_>, it: pb::IssueCertificateRequest) -> Result<Action,
     }
     let request = tls::Request::parse(&it.request.unwrap_or_default()).map_err(unusable)?;
     must_be_issuable(state, request.node().as_bytes(), role, it.export)?;
-    let (cluster, enrolled_with) = (service.config.cluster, pb::SharedKey::None);
+    let (cluster, enrolled_with) = (cluster.config.cluster, pb::SharedKey::None);
     let subject = Subject { cluster, role, name: it.name, export: it.export, enrolled_with };
-    let chain =
-        service.issuer(state)?.issue(&request, &subject, lifetime, census.now.wall).map_err(unusable)?;
+    let chain = super::issuer(census.cluster, state)?
+        .issue(&request, &subject, lifetime, census.now.wall)
+        .map_err(unusable)?;
     let row = convert::issued(&Identity::of(&chain).map_err(unusable)?);
     propose(SecurityCommand::RecordNodes(vec![row.clone()]), SecurityReply::Issued(chain, row))
 }

@@ -12,7 +12,7 @@ use prost::Message as _;
 use super::census::{Census, Validity};
 use super::convert;
 use crate::group::{Group, Now};
-use crate::service::Service;
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::rejected;
 
 /// The most entries in each list of the status.
@@ -34,21 +34,22 @@ pub(crate) enum SecurityReply {
 }
 
 /// Encodes the reply to an applied command.
-pub(crate) fn reply(service: &Service, root: &Group, now: Now, wanted: SecurityReply) -> Vec<u8> {
-    let census = Census::new(service, root, now);
+pub(crate) fn reply(cluster: &Cluster, root: &Group, now: Now, wanted: SecurityReply) -> Vec<u8> {
+    let census = Census::new(cluster, root, now);
     match wanted {
         SecurityReply::Status => status(&census, root.state().security(), true).encode_to_vec(),
         SecurityReply::Revoked(node) => revoked(&census, &node).encode_to_vec(),
         SecurityReply::Issued(chain, row) => {
             let status = Some(certificate(&census, &row));
-            pb::IssuedCertificate { chain, policy: service.policy(root.state()), status }.encode_to_vec()
+            pb::IssuedCertificate { chain, policy: super::policy(cluster, root.state()), status }
+                .encode_to_vec()
         }
     }
 }
 
 /// Returns the status under this policy. Only administrators learn about other nodes and about exports.
 pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -> pb::SecurityStatus {
-    let tuning = census.service.tuning(census.state);
+    let tuning = census.cluster.tuning(census.state);
     let authority = |certificate: &Bytes| {
         let (fingerprint, info) = (tls::fingerprint(certificate), AuthorityInfo::of(certificate).ok());
         let is_its = |it: &&NodeCertificate| it.authority == fingerprint && census.validity(it).is_accepted();
@@ -78,9 +79,9 @@ pub(super) fn status(census: &Census<'_>, security: &Security, is_admin: bool) -
 }
 
 /// Returns the part of the cluster status from which health and metrics follow; `None` without a policy.
-pub(crate) fn summary(service: &Service, root: &Group, now: Now) -> Option<pb::SecuritySummary> {
+pub(crate) fn summary(cluster: &Cluster, root: &Group, now: Now) -> Option<pb::SecuritySummary> {
     root.state().policy_version()?;
-    let (census, security) = (Census::new(service, root, now), root.state().security());
+    let (census, security) = (Census::new(cluster, root, now), root.state().security());
     let needed = needed(&census);
     let those = |validity| {
         let census = &census;

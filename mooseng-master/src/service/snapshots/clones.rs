@@ -8,12 +8,13 @@ use mooseng_meta::{
 };
 use mooseng_types::{ChunkId, ReplicaId, ServerId};
 
-use super::propose;
+use super::{SnapshotHandler, propose};
 use crate::group::{Group, Now};
 use crate::multiregion::extent_source::{ExtentSource, SourceReplicas};
 use crate::registry::Registry;
-use crate::repair::Readability;
-use crate::service::Service;
+use crate::repair::{Ledger, Readability};
+use crate::service::chunkserver::commands::send_command;
+use crate::service::cluster::Cluster;
 use crate::worker::{CloneChunk, ServerCommand};
 use crate::write_lease::NO_SESSION;
 use crate::write_lease::clones::{CloneStep, CloneView};
@@ -47,27 +48,28 @@ fn view(registry: &Registry, state: &MetaState, extent: ExtentId, now: Duration)
     }
 }
 
-impl Service {
-    /// Locates an extent as of an open snapshot; `Some(None)` while it cannot be read. Returns `None` if
-    /// the round cannot be completed. That includes an unavailable clone, since a later round does not need it.
-    pub(crate) fn locate_pinned(
-        &self,
-        state: &MetaState,
-        now: Duration,
-        snapshot: SnapshotId,
-        extent: ExtentId,
-    ) -> Option<Option<ExtentSource>> {
-        let pinned = state.pinned_extent(snapshot, extent)?;
-        let is_readable = self.readability(state, pinned.chunk, now) == Readability::Readable;
-        let source = source(&self.registry, state, &pinned, now).filter(|_| is_readable);
-        let is_lost = source.is_none() && !self.is_young(now) && state.chunk(pinned.chunk)?.is_detached();
-        (!is_lost).then_some(source)
-    }
+/// Locates an extent as of an open snapshot; `Some(None)` while it cannot be read. Returns `None` if
+/// the round cannot be completed. That includes an unavailable clone, since a later round does not need it.
+pub(crate) fn locate_pinned(
+    cluster: &Cluster,
+    ledger: &Ledger,
+    state: &MetaState,
+    now: Duration,
+    snapshot: SnapshotId,
+    extent: ExtentId,
+) -> Option<Option<ExtentSource>> {
+    let pinned = state.pinned_extent(snapshot, extent)?;
+    let is_readable =
+        Readability::of(pinned.chunk, state, &cluster.registry, ledger, now) == Readability::Readable;
+    let source = source(&cluster.registry, state, &pinned, now).filter(|_| is_readable);
+    let is_lost = source.is_none() && !cluster.is_young(now) && state.chunk(pinned.chunk)?.is_detached();
+    (!is_lost).then_some(source)
+}
 
+impl SnapshotHandler<'_> {
     /// Starts clones for the parked writers of pinned extents, and advances those in progress.
     pub(super) fn poll_clones(&mut self, group: &mut Group, now: Now) {
-        let Some(cell) = self.cells.get_mut(&group.cell()) else { return };
-        let (state, work) = (group.state(), &mut cell.snapshots);
+        let (state, work) = (group.state(), &mut *self.work);
         if state.snapshots().open().next().is_some() {
             // A holder that retries an unreadable chunk gains nothing from the end of the round. Each retry postpones
             // the verdict on the copies, so it waits for that too.
@@ -77,12 +79,12 @@ impl Service {
                 };
                 state.placed_chunk((inode, index)).is_some_and(|(chunk, row)| {
                     row.lease.is_some()
-                        && (cell.ledger.awaits_report(chunk, now.mono)
-                            || Readability::of(chunk, state, (&self.registry, &cell.ledger), now.mono)
+                        && (self.ledger.awaits_report(chunk, now.mono)
+                            || Readability::of(chunk, state, &self.cluster.registry, self.ledger, now.mono)
                                 != Readability::Readable)
                 })
             };
-            let parked = cell
+            let parked = self
                 .parked
                 .requests
                 .iter()
@@ -97,7 +99,7 @@ impl Service {
         }
         let abandoned = work.abandonments.values().map(|it| it.count).max().unwrap_or(0);
         for (extent, step) in
-            work.cloner.turn(now.mono, abandoned, |it| view(&self.registry, state, it, now.mono))
+            work.cloner.turn(now.mono, abandoned, |it| view(&self.cluster.registry, state, it, now.mono))
         {
             if let Err(why) = self.take_clone_step(group, now, extent, step) {
                 let reason =
@@ -121,13 +123,18 @@ impl Service {
                 let server = self.clone_target(group.state(), extent, &failed, now.mono);
                 let server =
                     server.ok_or("no chunkserver has made a copy, and no other has space for one")?;
-                self.registry.record_assignment(server);
+                self.cluster.registry.record_assignment(server);
                 // The loss of a mirror's clone only costs a round.
                 propose(group, PinCommand::BeginClone { extent, server, goal: DetachedGoal::OneCopy });
             }
             CloneStep::Copy(chunk, server) => {
-                let clone = self.clone_chunk(group.state(), extent, (chunk, server), now.mono);
-                self.send_command(now, ServerCommand::Clone(server, clone.ok_or("its servers are down")?));
+                let clone = self.clone_chunk(group.state(), extent, chunk, server, now.mono);
+                send_command(
+                    self.cluster,
+                    self.recaller.out,
+                    now,
+                    ServerCommand::Clone(server, clone.ok_or("its servers are down")?),
+                );
             }
             CloneStep::End(chunk, server) => propose(group, PinCommand::EndClone { extent, chunk, server }),
             CloneStep::Abandon(why) => return Err(why),
@@ -145,9 +152,10 @@ impl Service {
     ) -> Option<ServerId> {
         let chunk = state.extent_to_clone(extent)?.chunk;
         let layout = state.chunk(chunk)?.layout;
-        let candidates = self.registry.candidates_for(state, now, failed).into_iter().map(|it| it.server);
+        let candidates =
+            self.cluster.registry.candidates_for(state, now, failed).into_iter().map(|it| it.server);
         let mut servers: Vec<_> = candidates
-            .filter(|it| self.registry.get(*it).is_some_and(|it| it.has_space_for_chunk()))
+            .filter(|it| self.cluster.registry.get(*it).is_some_and(|it| it.has_space_for_chunk()))
             .collect();
         if layout.replicas(chunk).any(|(holder, _)| servers.contains(&holder)) {
             servers.retain(|server| layout.replicas(chunk).any(|(holder, _)| holder == *server));
@@ -159,12 +167,13 @@ impl Service {
         &self,
         state: &MetaState,
         extent: ExtentId,
-        (chunk, server): (ChunkId, ServerId),
+        chunk: ChunkId,
+        server: ServerId,
         now: Duration,
     ) -> Option<CloneChunk> {
-        let mut source = source(&self.registry, state, &state.extent_to_clone(extent)?, now)?;
+        let mut source = source(&self.cluster.registry, state, &state.extent_to_clone(extent)?, now)?;
         if let (SourceReplicas::Copies(addresses), Some(server)) =
-            (&mut source.replicas, self.registry.get(server))
+            (&mut source.replicas, self.cluster.registry.get(server))
         {
             addresses.sort_by_key(|address| *address != server.address);
         }

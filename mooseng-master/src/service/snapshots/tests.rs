@@ -7,12 +7,13 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{ChunkId, ChunkIndex, InodeId};
 use prost::Message;
 
-use super::*;
 use crate::conn::ConnId;
 use crate::core::testing::{Leader, number};
 use crate::service::tests::leases::{grant, held, meta};
 use crate::write_lease::clones::CLONE_WAIT;
-use crate::write_lease::cut::HOLD;
+use crate::write_lease::cut::{CutStatus, HOLD};
+
+use super::*;
 
 const MIRROR: CellId = CellId::from_raw(2);
 const TICKS: Duration = Duration::from_millis(30);
@@ -52,7 +53,11 @@ impl Fixture {
 
     fn request_cut(&mut self) {
         let core = &mut self.leader.core;
-        core.service.request_cut(core.groups.get_mut(CellId::ROOT).unwrap(), &[MIRROR], self.leader.now);
+        core.service
+            .cells
+            .state(CellId::ROOT)
+            .snapshot_handler(&mut core.service.cluster, &mut core.service.out)
+            .request_cut(core.groups.get_mut(CellId::ROOT).unwrap(), &[MIRROR], self.leader.now);
         self.pass(TICKS);
     }
 
@@ -108,13 +113,19 @@ impl Fixture {
 
     fn located(&self) -> Option<u64> {
         let (core, now) = (&self.leader.core, self.leader.now.mono);
-        Some(core.service.locate_pinned(core.state(), now, self.open()?, self.extent())??.chunk.raw())
+        let (cluster, ledger) =
+            (&core.service.cluster, &core.service.cells.get(CellId::ROOT).unwrap().ledger);
+        Some(
+            super::clones::locate_pinned(cluster, ledger, core.state(), now, self.open()?, self.extent())??
+                .chunk
+                .raw(),
+        )
     }
 
     fn assert_abandoned(&mut self, reason: &str) {
         self.pass(REVIEW_EVERY * 2);
         let core = &self.leader.core;
-        let abandonment = core.service.abandonment(CellId::ROOT, MIRROR).unwrap();
+        let abandonment = &core.service.cells.get(CellId::ROOT).unwrap().snapshots.abandonments[&MIRROR];
         assert!(abandonment.count == 1 && abandonment.reason.contains(reason), "{abandonment:?}");
         assert!(core.state().chunks(ChunkId::from_raw(0), 9).iter().all(|(_, row)| !row.is_detached()));
         assert_eq!((self.open(), check(core.state())), (None, Vec::new()));
@@ -137,7 +148,7 @@ fn cut_recalls_leases_and_parks_new_writers() {
     it.commit(5, true);
     assert_eq!(it.pass(TICKS), [2]);
     assert_eq!(it.located(), Some(it.lease.chunk));
-    assert_eq!(it.leader.core.service.cut_status(CellId::ROOT, MIRROR), CutStatus::Idle);
+    assert_eq!(it.leader.core.service.cell(CellId::ROOT).snapshots.cutter.status(MIRROR), CutStatus::Idle);
 }
 
 #[test]
@@ -153,7 +164,7 @@ fn frozen_writer_is_named_and_others_continue() {
     let mut it = Fixture::new();
     it.request_cut();
     it.pass(HOLD * 5);
-    let status = it.leader.core.service.cut_status(CellId::ROOT, MIRROR);
+    let status = it.leader.core.service.cell(CellId::ROOT).snapshots.cutter.status(MIRROR);
     assert!(matches!(status, CutStatus::Waiting { attempts: 1, blocker: Some(it) } if it.holder.raw() == 1));
     it.leader.call(2, &it.other_chunk(2, 1)).unwrap();
     it.commit(4, true);
@@ -218,9 +229,13 @@ fn copy_of_a_lost_history_does_not_stand_for_a_clone() {
     assert_eq!(it.leader.send(2, 7, &grant(2, 1, it.inode)), []);
     let core = &mut it.leader.core;
     let mark = pb::TimelineMark { highest_chunk: lost.1.chunk, ..Default::default() };
-    core.service.witness(ConnId::Framed(101), &[mark]).unwrap();
+    core.service.timelines.witness(ConnId::Framed(101), &[mark]).unwrap();
     // An applied command polls before the next tick can propose the timeline.
-    core.service.poll_snapshots(core.groups.root_mut(), it.leader.now);
+    core.service
+        .cells
+        .state(CellId::ROOT)
+        .snapshot_handler(&mut core.service.cluster, &mut core.service.out)
+        .poll_snapshots(&core.service.timelines, core.groups.root_mut(), it.leader.now);
     assert_eq!(it.pass(TICKS * 3), [2]);
     assert_eq!(it.open(), None, "the rollback ends the round");
 }

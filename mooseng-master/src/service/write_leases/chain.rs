@@ -9,7 +9,8 @@ use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, Goal, Replica
 use crate::group::Now;
 use crate::multiregion::placement::{PlacementRequest, choose};
 use crate::registry::KnownServer;
-use crate::service::Service;
+use crate::service::chunkserver::commands::send_command;
+use crate::service::placement::Placer;
 use crate::service::space::SPACE_WAIT_MAX;
 use crate::worker::{Fetch, ServerCommand, Source};
 
@@ -66,7 +67,7 @@ impl Leased<'_> {
     }
 }
 
-impl Service {
+impl Placer<'_> {
     /// Decides how a chain changes. `LeaseHeld` makes the writer wait.
     pub(in crate::service) fn remedy(&mut self, it: Leased<'_>, now: Now) -> Result<Remedy, FsError> {
         match it.row.layout.replicas(it.chunk).find(|(server, _)| it.is_full(*server)) {
@@ -79,11 +80,11 @@ impl Service {
     fn rejoin(&self, it: Leased<'_>, now: Duration) -> Option<Remedy> {
         let (listed, from) = (it.row.layout.copies().ok()?, it.complete_from()?);
         let has_failed = |server: &ServerId| it.request.failed_servers.contains(&server.raw());
-        let up = self.registry.up_with(it.chunk, !it.row.is_uncommitted(), listed, now);
+        let up = self.cluster.registry.up_with(it.chunk, !it.row.is_uncommitted(), listed, now);
         if it.is_empty() || !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
             return None;
         }
-        let server = self.registry.unlisted_copy((it.chunk, it.row), from, now)?;
+        let server = self.cluster.registry.unlisted_copy((it.chunk, it.row), from, now)?;
         Some(Remedy::Join(server, ReplicaId::full_copy(it.chunk)))
     }
 
@@ -100,12 +101,14 @@ impl Service {
         }
         // The fetched copy may have taken most of its server's room.
         let fetcher = wait.fetch.map(|(server, _)| server).filter(|server| !it.is_full(*server));
-        let mut staying = self.registry.up_with(it.chunk, !it.row.is_uncommitted(), &listed, now.mono);
+        let mut staying =
+            self.cluster.registry.up_with(it.chunk, !it.row.is_uncommitted(), &listed, now.mono);
         staying.retain(|id| !it.is_full(*id) && (fetcher == Some(*id) || self.has_room(*id)));
         let (targets, needed) = self.targets(it, full, &staying, now);
         let is_copy = full.1.is_full_copy();
         let fits = if is_copy { staying.len() + targets.len() >= needed } else { !targets.is_empty() };
-        let keeps_regions = |rule| self.registry.span(rule, &staying) >= self.registry.span(rule, &listed);
+        let keeps_regions =
+            |rule| self.cluster.registry.span(rule, &staying) >= self.cluster.registry.span(rule, &listed);
         let may_drop =
             is_copy && !staying.is_empty() && state.regions().protection().is_none_or(keeps_regions);
         if (may_drop && fits) || (it.is_empty() && !targets.is_empty()) {
@@ -113,10 +116,10 @@ impl Service {
         }
         let running = fetcher.filter(|server| !listed.contains(server));
         let target = targets.first().copied().filter(|_| fits);
-        if let Some(remedy) = self.move_replica(it, full, (running, target), now)? {
+        if let Some(remedy) = self.move_replica(it, full, running, target, now)? {
             return Ok(remedy);
         }
-        let has_other_disk = self.registry.get(full.0).is_some_and(KnownServer::can_relocate);
+        let has_other_disk = self.cluster.registry.get(full.0).is_some_and(KnownServer::can_relocate);
         match () {
             () if it.is_empty() && has_other_disk && now.mono < wait.since + MEASURING_LAG => {
                 Ok(Remedy::AsRequested)
@@ -128,14 +131,14 @@ impl Service {
                 // A program that keeps trying must have time left for a move once there is room.
                 self.space_wait(state, at, now.mono).since =
                     wait.since.max(now.mono.saturating_sub(SPACE_WAIT_MAX));
-                let must_wait = self.awaits_servers(state, at.0, now.mono);
+                let must_wait = self.space().awaits_servers(state, at.0, now.mono);
                 if must_wait { Ok(Remedy::AsRequested) } else { Err(FsError::NoSpace) }
             }
         }
     }
 
     fn has_room(&self, server: ServerId) -> bool {
-        self.registry.get(server).is_some_and(KnownServer::can_fetch)
+        self.cluster.registry.get(server).is_some_and(KnownServer::can_fetch)
     }
 
     /// Returns the servers that could join the `staying` ones, and how many full copies the chunk must keep.
@@ -146,7 +149,7 @@ impl Service {
         staying: &[ServerId],
         now: Now,
     ) -> (Vec<ServerId>, usize) {
-        let (registry, listed) = (&self.registry, it.servers());
+        let (registry, listed) = (&self.cluster.registry, it.servers());
         let (goal, strictness) =
             it.state.goal_for(it.row, now.wall).unwrap_or_else(|| (Goal::any(1), Strictness::default()));
         let is_shard = !replica.is_full_copy() && goal.code().is_some();
@@ -162,7 +165,8 @@ impl Service {
         candidates.iter_mut().for_each(|other| other.is_overloaded = false);
         let taken = staying.iter().filter(|_| is_shard || replica.is_full_copy());
         let taken: Vec<_> = taken.filter_map(|id| Some(registry.get(*id)?.candidate(*id))).collect();
-        let (goal, candidates, taken, seed) = (&goal, &candidates[..], &taken[..], self.entropy.next_u64());
+        let (goal, candidates, taken, seed) =
+            (&goal, &candidates[..], &taken[..], self.cluster.entropy.next_u64());
         let choice = choose(&PlacementRequest { goal, strictness, candidates, taken, writer: None, seed });
         (choice.servers(), COPIES_KEPT.min(listed.len()).min(goal.copies().len()))
     }
@@ -173,21 +177,22 @@ impl Service {
         &mut self,
         it: Leased<'_>,
         (full, replica): (ServerId, ReplicaId),
-        (running, target): (Option<ServerId>, Option<ServerId>),
+        running: Option<ServerId>,
+        target: Option<ServerId>,
         now: Now,
     ) -> Result<Option<Remedy>, FsError> {
         let at = (it.row.inode, it.row.index);
         let wait = *self.space_wait(it.state, at, now.mono);
-        let (Some(from), Some(source)) = (it.complete_from(), self.registry.get(full)) else {
+        let (Some(from), Some(source)) = (it.complete_from(), self.cluster.registry.get(full)) else {
             return Ok(None);
         };
         // The full disk may have refused to create the copy.
-        if it.is_empty() && self.registry.copy(full, replica).is_none() {
+        if it.is_empty() && self.cluster.registry.copy(full, replica).is_none() {
             return Ok(None);
         }
         let is_ready = |server: &ServerId| {
-            let known = self.registry.get(*server).filter(|known| known.is_up(now.mono));
-            let copy = known.and_then(|_| self.registry.copy(*server, replica));
+            let known = self.cluster.registry.get(*server).filter(|known| known.is_up(now.mono));
+            let copy = known.and_then(|_| self.cluster.registry.copy(*server, replica));
             copy.is_some_and(|copy| !copy.in_doubt && (from..it.row.granted).contains(&copy.version))
         };
         if let Some(server) = running.filter(is_ready) {
@@ -210,6 +215,7 @@ impl Service {
         let Some(target) = target.or(source.can_relocate().then_some(full)) else { return Ok(None) };
         // The server reports a new version with its next heartbeat.
         let copy = self
+            .cluster
             .registry
             .copy(full, replica)
             .filter(|copy| copy.version >= from)
@@ -223,8 +229,8 @@ impl Service {
         }
         let source = Source::Leased { address: source.address.clone(), origin: it.state.origin_of(it.chunk) };
         let fetch = Fetch { replica, version: copy.version, source, replace: true, awaited: true };
-        self.send_command(now, ServerCommand::Fetch(target, fetch));
-        self.registry.record_assignment(target);
+        send_command(self.cluster, self.recaller.out, now, ServerCommand::Fetch(target, fetch));
+        self.cluster.registry.record_assignment(target);
         let wait = self.space_wait(it.state, at, now.mono);
         (wait.fetch, wait.moving) = (Some((target, now.mono)), (target != full).then_some(it.chunk));
         Err(FsError::LeaseHeld)

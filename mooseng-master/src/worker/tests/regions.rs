@@ -328,7 +328,7 @@ fn region_that_cannot_connect_to_a_congested_master_is_not_lost() {
     sites.down.insert(3);
     let since = sites.leader.now.mono;
     for _ in 0..15 {
-        sites.leader.core.service.connections_wait(since, sites.leader.now.mono);
+        sites.leader.core.service.cluster.connections_wait(since, sites.leader.now.mono);
         sites.pass(1);
     }
     assert_eq!(sites.state(), RegionState::Protected);

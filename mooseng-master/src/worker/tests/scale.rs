@@ -157,7 +157,7 @@ fn nodes_that_cannot_connect_to_a_congested_master_are_not_lost() {
     let mut verdicts = |seconds, is_congested| {
         for _ in 0..seconds {
             if is_congested {
-                cluster.leader.core.service.connections_wait(started, cluster.leader.now.mono);
+                cluster.leader.core.service.cluster.connections_wait(started, cluster.leader.now.mono);
             }
             cluster.pass(SECOND);
         }

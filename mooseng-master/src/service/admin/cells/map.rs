@@ -10,14 +10,17 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, FsError, InodeId};
 
 use crate::group::{Groups, Now, Unready};
+use crate::service::cell_messages::CellMessages;
+use crate::service::cell_reports;
 use crate::service::dispatch::{Action, respond};
-use crate::service::{Service, cell_reports};
+use crate::service::overview::Overview;
 
 const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
 /// Replies with this master's copy of the map.
-pub(super) fn list(
-    service: &Service,
+pub(crate) fn list(
+    view: Overview<'_>,
+    messages: &CellMessages,
     groups: &Groups,
     now: Now,
     it: &pb::ListCellsRequest,
@@ -36,13 +39,13 @@ pub(super) fn list(
         with_report(groups, now.mono, CellId::ROOT, pb::CellInfo { masters, ..Default::default() });
     // A cluster without cells exchanges no reports.
     if state.cell_map().is_empty() && root.leads() {
-        first.report = Some(cell_reports::to_wire(&service.build_cell_report(groups, root, now)));
+        first.report = Some(cell_reports::to_wire(&cell_reports::build(view, groups, root, now)));
         first.report_age_ms = Some(0);
     }
     let others = state.cell_map().cells.values().map(|cell| {
         let mut info = info(groups, now.mono, cell);
         if let Some(report) = &mut info.report {
-            report.root = service.cell_messages.roots.get(&cell.id).cloned();
+            report.root = messages.roots.get(&cell.id).cloned();
         }
         info
     });

@@ -13,12 +13,13 @@ use mooseng_types::CellId;
 
 use super::{Path, candidates, check_region, map, mirrors, propose, shown, voters};
 use crate::group::{Group, Groups};
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, rejected, respond};
-use crate::service::{Service, last_copy};
+use crate::service::last_copy;
 
 /// Creates a shared directory at a free path.
 pub(super) fn create(
-    service: &Service,
+    cluster: &Cluster,
     groups: &Groups,
     now: Duration,
     path: Path,
@@ -59,7 +60,7 @@ pub(super) fn create(
     };
     let (mut sites, mut notes) = (Vec::new(), Vec::new());
     for region in &it.regions {
-        notes.extend(check_region(service, state, region)?);
+        notes.extend(check_region(cluster, state, region)?);
         let choice = voters::choose(&candidates(root, now), region, &[]).or_else(rejected)?;
         notes.extend(choice.notes);
         sites.push(MemberSite { region: region.clone(), voters: choice.voters });

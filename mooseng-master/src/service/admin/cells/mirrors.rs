@@ -10,11 +10,12 @@ use mooseng_types::{CellId, FormatVersion, size, time};
 
 use super::{candidates, check_region, map, members, propose, shown, voters};
 use crate::group::{Group, Groups, Now};
+use crate::service::cluster::Cluster;
 use crate::service::dispatch::{Action, rejected, require_version, respond};
-use crate::service::{Service, last_copy};
+use crate::service::last_copy;
 
 pub(super) fn add(
-    service: &Service,
+    cluster: &Cluster,
     groups: &Groups,
     now: Now,
     it: &pb::AddMirrorRequest,
@@ -28,7 +29,7 @@ pub(super) fn add(
     let peer = cells.cells_of(junction.id).next().filter(|_| it.member);
     let settings =
         changed(peer.map(|cell| cell.settings).unwrap_or_default(), it.bandwidth_limit, it.interval_ms)?;
-    let mut notes = check_region(service, state, &region)?;
+    let mut notes = check_region(cluster, state, &region)?;
     if let Some(cell) = cells.cells_of(junction.id).find(|cell| cell.region == region) {
         // An addition that is still under way may be repeated.
         let has_voters = it.masters.is_empty() || voters::sorted(&it.masters) == cell.voters;

@@ -1,17 +1,19 @@
 //! Tests of recall retransmission and acknowledgement.
 
 use mooseng_protocol::frame::Header;
-use mooseng_protocol::principal::Role;
+use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::recall::Recall;
 use mooseng_protocol::rpc::Rpc as _;
-use mooseng_types::SessionId;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, SessionId};
 use prost::Message as _;
 
-use super::*;
 use crate::core::testing::{Leader, framed, number, principal};
 use crate::service::tests::leases::{grant, held, release};
 use crate::write_lease::Recalls;
 use crate::write_lease::recalls::{RECALLS_MAX, RESEND_ACKNOWLEDGED_EVERY, RESEND_EVERY};
+
+use super::*;
 
 /// Returns the recalls sent since the last call, with their connections.
 fn recalled(leader: &mut Leader) -> Vec<(u64, Recall)> {

@@ -1,0 +1,120 @@
+//! Tells a session where to read chunks.
+
+use mooseng_meta::{ChunkRow, Layout, MetaState};
+use mooseng_protocol::convert::ranges_to_wire;
+use mooseng_protocol::limits::LOCATE_MAX;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CHUNK_SIZE, ChunkId, ChunkIndex, FileKind, ServerId, SessionId};
+
+use super::cluster::Cluster;
+use super::metadata::changes::inode;
+use super::reply::{addresses, unknown_servers};
+use crate::conn::ConnId;
+use crate::group::Now;
+use crate::multiregion::placement::Place;
+use crate::repair::{Availability, Ledger};
+
+/// Locates a cell's chunks for one session.
+pub(super) struct Locator<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) ledger: &'a Ledger,
+    pub(super) state: &'a MetaState,
+    pub(super) now: Now,
+    pub(super) session: SessionId,
+}
+
+impl Locator<'_> {
+    pub(super) fn locate(&self, conn: ConnId, it: &pb::LocateRequest) -> Result<pb::LocateReply, CallError> {
+        let (state, target) = (self.state, inode(it.inode));
+        let attr = state.getattr(target)?;
+        let found = state.locate(target, ChunkIndex::from_raw(it.first_index), it.count.min(LOCATE_MAX))?;
+        let covers_start = u64::from(it.first_index) * CHUNK_SIZE == 0;
+        let inline = if covers_start { state.inline(target) } else { None };
+        // A chunk that was never committed reads as a hole, whatever its copies hold, or as its underlying chunk if it is a
+        // patch.
+        let committed = found.into_iter().filter_map(|(index, chunk, row)| match &row.below {
+            _ if !row.is_uncommitted() => Some((index, chunk, row)),
+            Some(below) => Some((index, below.chunk, state.chunk(below.chunk)?)),
+            None => None,
+        });
+        let reader = self.cluster.location_of(conn);
+        let chunks =
+            committed.map(|found| self.location(reader.as_ref(), &found)).collect::<Result<_, _>>()?;
+        Ok(pb::LocateReply { attr: Some(attr.into()), inline, chunks })
+    }
+
+    /// Returns what a reader of a single-chunk file would request next. The session has just been granted a read lease on
+    /// it, so the session belongs to the caller.
+    pub(super) fn content(&self, conn: ConnId, attr: &pb::Attr) -> Option<pb::LocateReply> {
+        if attr.kind != u32::from(FileKind::File.raw()) || !(1..=CHUNK_SIZE).contains(&attr.size) {
+            return None;
+        }
+        let session = self.session.raw();
+        self.locate(conn, &pb::LocateRequest { session, inode: attr.inode, first_index: 0, count: 1 }).ok()
+    }
+
+    /// Returns the location of the chunk underlying a patch.
+    pub(super) fn below(&self, row: &ChunkRow) -> Result<Option<pb::Below>, CallError> {
+        let parts = row.below.as_ref().and_then(|below| Some((below, self.state.chunk(below.chunk)?)));
+        let Some((below, parts)) = parts else { return Ok(None) };
+        let chunk = self.location(None, &(row.index, below.chunk, parts))?;
+        Ok(Some(pb::Below { chunk: Some(Box::new(chunk)), patched: ranges_to_wire(&below.patched) }))
+    }
+
+    /// Returns the location of a file's chunk for a session, the nearest copy first.
+    fn location(
+        &self,
+        reader: Option<&Place<'_>>,
+        found: &(ChunkIndex, ChunkId, ChunkRow),
+    ) -> Result<pb::ChunkLocation, CallError> {
+        let Self { cluster, state, now, session, .. } = *self;
+        let (index, chunk, row) = found;
+        // A reader whose location is unknown avoids slow servers too.
+        let is_slow = |(server, _)| cluster.registry.get(server).is_some_and(|it| it.is_slow());
+        let nowhere = &Place { region: "", rack: "", host: "" };
+        let reader = reader.or_else(|| row.layout.replicas(*chunk).any(is_slow).then_some(nowhere));
+        let (servers, nearest) = match &row.layout {
+            Layout::Striped(stripe) => (cluster.registry.in_order(stripe.servers()), 0),
+            // If copies differ or may diverge, all readers must try them in the same order.
+            Layout::Copies(copies) => match reader.filter(|_| row.is_quiet()) {
+                Some(reader) => cluster.registry.nearest_first(reader, *chunk, copies, now.mono),
+                None => (cluster.registry.addresses(*chunk, copies, now.mono), 0),
+            },
+        };
+        if servers.iter().all(|(_, address)| address.is_empty()) {
+            return Err(unknown_servers());
+        }
+        let (servers, nearest) = match self.substitute(*chunk, row) {
+            Some(server) => ([cluster.registry.in_order(&[server]), servers].concat(), 1),
+            None => (servers, nearest),
+        };
+        let (servers, nearest) = match row.layout {
+            Layout::Copies(_) => {
+                cluster.registry.with_damaged_copies((servers, nearest), *chunk, row.committed)
+            }
+            Layout::Striped(_) => (servers, nearest),
+        };
+        let (servers, code) = (addresses(cluster, state, servers), row.layout.code());
+        Ok(pb::ChunkLocation {
+            index: index.raw(),
+            chunk: chunk.raw(),
+            version: row.committed.raw(),
+            valid_length: row.valid_length,
+            servers,
+            nearest,
+            token: cluster.tokens.for_reading(now, session, *chunk, row.committed),
+            // A lapsed writer may have died in the middle of a write.
+            differs: row.differs || row.lease.is_some_and(|holder| !state.session_is_active(holder)),
+            data_parts: code.map_or(0, |code| code.data().into()),
+            below: self.below(row)?.map(Box::new),
+        })
+    }
+
+    /// Returns a server outside the row that has all committed data, if those in it have been absent for a while.
+    fn substitute(&self, chunk: ChunkId, row: &ChunkRow) -> Option<ServerId> {
+        let is_missed = |server: &ServerId| self.ledger.availabilities.of(*server) >= Availability::Missed;
+        let is_needed = row.layout.copies().ok()?.iter().all(is_missed);
+        is_needed.then(|| self.cluster.registry.unlisted_copy((chunk, row), row.committed, self.now.mono))?
+    }
+}

@@ -1,0 +1,131 @@
+//! The operations that grant, commit and release write leases, and that write inline data.
+
+use mooseng_meta::{Command, CommittedChunk, ContentCommand, DeferredChange};
+use mooseng_protocol::convert::ranges;
+use mooseng_protocol::limits::{COMMIT_MAX, INDEXES_MAX};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::allocation::BlockChanges;
+use mooseng_types::{ChunkId, ChunkIndex, ChunkVersion, FormatVersion, FsError, TimeNs};
+
+use super::call::Call;
+use super::changes::{ChangeRequest, inode, session_of};
+use super::operation::Change;
+use crate::service::confine::Screen;
+use crate::service::dispatch::{Context, at_most, request};
+
+impl Change for pb::GrantWriteRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    /// The handler counts a blocked write against a region before the permission is checked.
+    fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        let is_repeated = screen.state.stored_response(request(self.meta.as_ref())?.id).is_some();
+        match screen.view.check_write(inode(self.inode)) {
+            Err(FsError::ReadOnly) if !is_repeated => return Err(FsError::ReadOnly.into()),
+            // Another client's buffered change may yet permit the write. The writer then tries the same servers again.
+            Err(_) if !self.failed_servers.is_empty() => {
+                self.failed_servers.clear();
+                self.renew = true;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        let state = call.state_to_change(self.inode)?;
+        let mut placer = call.cells.state(state.cell()).placer(call.cluster, call.out);
+        placer.grant_write(state, call.now, call.conn, self)
+    }
+}
+
+impl Change for pb::CommitWriteRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask_unless_leased(&mut self.inode, self.chunks.iter().map(|chunk| chunk.index).take(1));
+        Ok(())
+    }
+
+    fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        at_most(self.chunks.len(), COMMIT_MAX, "chunks")?;
+        // Older format versions cannot log the block changes.
+        let has_holes = call.supports(inode(self.inode).cell(), FormatVersion::POSIX);
+        let chunk = |chunk: &pb::CommittedChunk| {
+            Ok(CommittedChunk {
+                index: ChunkIndex::from_raw(chunk.index),
+                chunk: ChunkId::from_raw(chunk.chunk),
+                version: ChunkVersion::from_raw(chunk.version),
+                release: chunk.release,
+                written: ranges(&chunk.written)?,
+                blocks: chunk.blocks.as_ref().filter(|_| has_holes).map(block_changes).transpose()?,
+            })
+        };
+        let command = ContentCommand::CommitWrite {
+            session: session_of(self.meta),
+            inode: inode(self.inode),
+            size_at_least: self.size_at_least,
+            mtime: self.mtime_ns.map(TimeNs::from_raw),
+            chunks: self.chunks.iter().map(chunk).collect::<Result<_, CallError>>()?,
+        };
+        Ok(ChangeRequest::new(self.meta, command, Context::Attr))
+    }
+}
+
+fn block_changes(it: &pb::BlockChanges) -> Result<BlockChanges, CallError> {
+    Ok(BlockChanges::new(ranges(&it.written)?, ranges(&it.punched)?))
+}
+
+impl Change for pb::WriteInlineRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        Ok(())
+    }
+
+    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        let pb::WriteInlineRequest { meta, offset, data, append, content_version, made_ns, .. } = self;
+        let mut command =
+            Command::from(ContentCommand::WriteInline { inode: inode(self.inode), offset, append, data });
+        if content_version.is_some() {
+            command = DeferredChange::new(command, TimeNs::from_raw(made_ns), content_version)?.into();
+        }
+        Ok(ChangeRequest::new(meta, command, Context::Recalling(inode(self.inode), ChunkIndex::from_raw(0))))
+    }
+}
+
+impl Change for pb::ReleaseLeaseRequest {
+    const SINCE: FormatVersion = FormatVersion::FIRST;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        at_most(self.indexes.len(), mooseng_protocol::limits::INDEXES_MAX, "indexes")?;
+        screen.mask_unless_leased(&mut self.inode, self.indexes.iter().copied());
+        Ok(())
+    }
+
+    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        at_most(self.indexes.len(), INDEXES_MAX, "indexes")?;
+        let indexes = self.indexes.iter().map(|index| ChunkIndex::from_raw(*index)).collect();
+        let session = session_of(self.meta);
+        let command = ContentCommand::ReleaseLease { session, inode: inode(self.inode), indexes };
+        Ok(ChangeRequest::new(self.meta, command, Context::Empty))
+    }
+}

@@ -1,0 +1,66 @@
+//! A read-only view across cells, for status replies and reports.
+
+use std::time::Duration;
+
+use mooseng_meta::ServerMode;
+use mooseng_types::{CellId, ServerId};
+
+use super::cells::Cells;
+use super::cluster::Cluster;
+use super::dependencies::Inheritance;
+use super::restore::Timelines;
+use crate::group::{Dependencies, Group, Groups};
+use crate::registry::versions::Survey;
+
+/// The maximum number of clients that a report names in each of its lists.
+const NAMED_MAX: usize = 3;
+
+/// The state that administrative queries read.
+#[derive(Clone, Copy)]
+pub(crate) struct Overview<'a> {
+    pub(super) cluster: &'a Cluster,
+    pub(super) cells: &'a Cells,
+    pub(super) timelines: &'a Timelines,
+    pub(super) inheritance: &'a Inheritance,
+}
+
+impl Overview<'_> {
+    /// Returns the dependencies of a cell that this master leads; `None` for the root cell.
+    pub(super) fn dependencies(&self, group: &Group) -> Option<Dependencies> {
+        let cell = self.cells.get(group.cell()).filter(|_| group.cell() != CellId::ROOT)?;
+        let state = group.state();
+        let draining = self.cluster.registry.iter().filter(|(_, known)| known.mode == ServerMode::Draining);
+        let is_drained = |server: &ServerId| {
+            !state.admits(*server) && state.replicas_on(*server, None, 1).is_some_and(|held| held.is_empty())
+        };
+        let Survey { highest, mut missing, mut behind, .. } =
+            self.cluster.versions.survey_sessions(group, &cell.sessions);
+        missing.truncate(NAMED_MAX);
+        behind.truncate(NAMED_MAX);
+        Some(Dependencies {
+            inherited: cell.ledger.inherited,
+            drained: draining.map(|(server, _)| server).filter(is_drained).collect(),
+            class_objects: state.class_objects().into_iter().collect(),
+            highest,
+            missing,
+            behind,
+        })
+    }
+
+    /// Surveys the format versions that all nodes support, including the clients of every cell.
+    pub(crate) fn survey_cluster(&self, groups: &Groups, now: Duration) -> Survey {
+        let sessions = self.cells.get(CellId::ROOT).map(|cell| &cell.sessions);
+        let mut survey = self.cluster.versions.survey(groups.root(), &self.cluster.registry, sessions, now);
+        for &cell in groups.root().state().cell_map().cells.keys() {
+            match groups.reports().fresh(cell, now).and_then(|report| report.dependencies.as_ref()) {
+                Some(cell) => {
+                    survey.highest = survey.highest.min(cell.highest);
+                    survey.missing.extend_from_slice(&cell.missing);
+                    survey.behind.extend_from_slice(&cell.behind);
+                }
+                None => survey.missing.push(format!("the leader of cell {}", cell.raw())),
+            }
+        }
+        survey
+    }
+}

@@ -1,0 +1,295 @@
+//! Chooses the servers of new chunks, and decides when a writer waits for space.
+
+use std::time::Duration;
+
+use mooseng_meta::{ContentCommand, Layout, LeaseConflict, MetaState, Stripe};
+use mooseng_protocol::limits::FAILED_MAX;
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{
+    ChunkIndex, ClassId, ClassState, FormatVersion, FsError, Goal, InodeId, ServerId, StorageClass,
+    Strictness,
+};
+
+use super::ServiceConfig;
+use super::cluster::Cluster;
+use super::dispatch::{Context, at_most};
+use super::metadata::changes::{ChangeRequest, inode, session_of};
+use super::protection::Chain;
+use super::reply::unknown_servers;
+use super::space::{EXAMINED_MAX, SPACE_WAIT_MAX, Space};
+use super::write_leases::chain::{Leased, Remedy};
+use super::write_leases::recall::Recaller;
+use crate::conn::ConnId;
+use crate::group::Now;
+use crate::multiregion::placement::protection::choose_across;
+use crate::multiregion::placement::{Choice, Place, PlacementRequest, choose};
+use crate::repair::Ledger;
+use crate::write_lease::shortages::{Shortages, Wait};
+use crate::write_lease::{NO_SESSION, chunk_to_decode};
+
+/// Decides a cell's write grants. `write_leases::chain` repairs their chains, and `protection` applies the rule of regions.
+pub(super) struct Placer<'a> {
+    pub(super) cluster: &'a mut Cluster,
+    pub(super) ledger: &'a mut Ledger,
+    pub(super) shortages: &'a mut Shortages,
+    pub(super) recaller: Recaller<'a>,
+}
+
+impl Placer<'_> {
+    pub(super) fn space(&self) -> Space<'_> {
+        Space { cluster: self.cluster, availabilities: &self.ledger.availabilities }
+    }
+
+    /// Converts a request for a write lease, after deciding what becomes of a chain that its holder cannot use.
+    pub(crate) fn grant_write(
+        &mut self,
+        state: &MetaState,
+        now: Now,
+        conn: ConnId,
+        mut it: pb::GrantWriteRequest,
+    ) -> Result<ChangeRequest, CallError> {
+        at_most(it.failed_servers.len(), FAILED_MAX, "failed_servers")?;
+        at_most(it.full_servers.len(), FAILED_MAX, "full_servers")?;
+        let (session, inode, index) = (session_of(it.meta), inode(it.inode), ChunkIndex::from_raw(it.index));
+        if !(it.failed_servers.is_empty() && it.full_servers.is_empty())
+            && let Some((_, chunk, row)) = state.locate(inode, index, 1).unwrap_or_default().pop()
+            && row.lease == Some(session)
+        {
+            match self.remedy(Leased { state, chunk, row: &row, request: &it }, now)? {
+                Remedy::AsRequested => {}
+                Remedy::DropFull => it.failed_servers.append(&mut it.full_servers),
+                Remedy::Renew => it.renew = true,
+                Remedy::Join(server, replica) => {
+                    let (granted, shard) = (row.granted, replica.index());
+                    let command = ContentCommand::JoinChain { session, inode, chunk, granted, server, shard };
+                    return Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)));
+                }
+            }
+        }
+        self.place_grant(state, now.mono, conn, &it)
+    }
+
+    fn place_grant(
+        &mut self,
+        state: &MetaState,
+        now: Duration,
+        conn: ConnId,
+        it: &pb::GrantWriteRequest,
+    ) -> Result<ChangeRequest, CallError> {
+        let mut failed: Vec<ServerId> = it.failed_servers.iter().map(|id| ServerId::from_raw(*id)).collect();
+        let choice =
+            place(self.cluster, state, now, inode(it.inode), self.cluster.location_of(conn), &failed);
+        let is_as_asked = choice.missing.is_empty() && choice.placed.iter().all(|placed| placed.is_right);
+        let candidates = choice.servers();
+        let (session, inode, index) = (session_of(it.meta), inode(it.inode), ChunkIndex::from_raw(it.index));
+        let found = state.locate(inode, index, 1);
+        let is_new = found.as_ref().is_ok_and(Vec::is_empty);
+        let layout = if is_new {
+            shard_layout(self.cluster, state, now, inode, self.cluster.location_of(conn), it.piece)
+        } else {
+            None
+        };
+        if let Some(layout) = layout {
+            let command = ContentCommand::GrantParts { session, inode, index, layout };
+            return Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)));
+        }
+        let found_one = found.iter().flatten().next();
+        // A write to an erasure-coded chunk goes to a separate chunk.
+        let is_new =
+            is_new || found_one.is_some_and(|(.., row)| row.layout.code().is_some() && row.lease.is_none());
+        let having = found_one.and_then(|(_, _, row)| row.layout.copies().ok());
+        let having: Vec<ServerId> = having.into_iter().flatten().copied().collect();
+        if !self.cluster.registry.knows(&having) {
+            return Err(unknown_servers());
+        }
+        // No copy is dropped in favor of a server that has lost its disk. A copy that is being created is reported to the
+        // leader later.
+        let up = found_one.map_or_else(Vec::new, |(_, chunk, row)| {
+            self.cluster.registry.up_with(*chunk, !row.is_uncommitted(), &having, now)
+        });
+        // The missing heartbeats arrive soon, whereas too few copies, wrong placement or a no-space error would be
+        // permanent.
+        if !is_as_asked && self.cluster.is_young(now) && self.cluster.registry.awaits(&failed) && is_new {
+            let message = "some chunkservers have not contacted this master yet".into();
+            return Err(CallError::Unavailable { message });
+        }
+        if is_new && candidates.is_empty() && self.space().awaits_servers(state, inode, now) {
+            return Err(CallError::Unavailable {
+                message: "the chunkservers of the storage class are down".into(),
+            });
+        }
+        if choice.must_wait && is_new {
+            let message = "the chunkservers of the storage class are overloaded".into();
+            return Err(CallError::Unavailable { message });
+        }
+        if is_new && candidates.is_empty() && self.awaits_space(state, (inode, index), now) {
+            return Err(FsError::LeaseHeld.into());
+        }
+        if index.start() >= mooseng_types::FILE_SIZE_MAX {
+            return Err(FsError::FileTooLarge.into());
+        }
+        let (nothing_written, mut renew) = (it.nothing_written, it.renew);
+        // Only the chunk's servers have the uncommitted data. The writer waits for them instead of starting a new chunk.
+        let has_written = !nothing_written && found_one.is_some_and(|(.., row)| row.lease == Some(session));
+        let candidates = if has_written { Vec::new() } else { candidates };
+        if found.is_ok() && !(is_new && candidates.is_empty() && failed.is_empty()) {
+            let existing = found_one.filter(|_| !is_new).map(|(_, chunk, row)| (*chunk, row));
+            let (at, failed, renew) = ((inode, index), &mut failed, &mut renew);
+            self.protect(state, now, Chain { at, existing, conn, candidates: &candidates, failed, renew })?;
+        }
+        let command = ContentCommand::GrantWrite {
+            session,
+            inode,
+            index,
+            candidates,
+            failed,
+            up,
+            nothing_written,
+            renew,
+        };
+        Ok(ChangeRequest::new(it.meta, command, Context::Grant(session, inode, index)))
+    }
+
+    /// Returns the record of a writer that has found no space for this chunk of a file.
+    pub(super) fn space_wait(
+        &mut self,
+        state: &MetaState,
+        at: (InodeId, ChunkIndex),
+        now: Duration,
+    ) -> &mut Wait {
+        let content_version = state.getattr(at.0).map_or(0, |attr| attr.content_version);
+        self.shortages.wait(at, content_version, now)
+    }
+
+    /// Whether a writer that has found no space for this chunk of a file should wait, because some is being freed.
+    pub(super) fn awaits_space(
+        &mut self,
+        state: &MetaState,
+        at: (InodeId, ChunkIndex),
+        now: Duration,
+    ) -> bool {
+        let deletes = !self.ledger.holds_deletions;
+        now < self.space_wait(state, at, now).since + SPACE_WAIT_MAX
+            && deletes
+            && (self.awaits_orphans(state, at.0, now) || self.space().awaits_deletions(state, at.0, now))
+    }
+
+    /// Whether unlinked files with chunks are about to be reaped. Recalls their idle leases, which delay that.
+    fn awaits_orphans(&mut self, state: &MetaState, writing: InodeId, now: Duration) -> bool {
+        let mut orphans = state.orphans(EXAMINED_MAX);
+        let shortages = &mut *self.shortages;
+        orphans.retain(|orphan| {
+            *orphan != writing
+                && !state.awaits_commit(*orphan)
+                && state.getattr(*orphan).is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
+                && shortages.may_be_closed(*orphan, now)
+        });
+        orphans.iter().for_each(|orphan| self.recaller.recall(state, *orphan, ChunkIndex::from_raw(0), now));
+        !orphans.is_empty()
+    }
+
+    /// Whether a request waits for a full patch to be merged into full copies for which there is no space.
+    pub(super) fn cannot_merge_patch(
+        &mut self,
+        state: &MetaState,
+        lease: LeaseConflict,
+        now: Duration,
+    ) -> bool {
+        let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
+        let found = found.first().filter(|_| lease.holder == NO_SESSION);
+        found.is_some_and(|(_, chunk, row)| {
+            chunk_to_decode(state, *chunk, row)
+                .is_some_and(|whole| !self.space().fits_full_copies(state, whole, row, now))
+        }) && !self.awaits_space(state, (lease.inode, lease.index), now)
+            && !self.space().awaits_servers(state, lease.inode, now)
+    }
+}
+
+/// Returns the placement of a new chunk of a file, according to its class.
+pub(crate) fn place(
+    cluster: &Cluster,
+    state: &MetaState,
+    now: Duration,
+    inode: InodeId,
+    writer: Option<Place<'_>>,
+    leave_out: &[ServerId],
+) -> Choice {
+    place_in(cluster, state, now, state.class_for(inode).as_ref(), writer, leave_out)
+}
+
+/// Returns the placement of a new chunk of a class, as full copies.
+pub(super) fn place_in(
+    cluster: &Cluster,
+    state: &MetaState,
+    now: Duration,
+    class: Option<&StorageClass>,
+    writer: Option<Place<'_>>,
+    leave_out: &[ServerId],
+) -> Choice {
+    let goal = class.map_or_else(
+        || Goal::any(copies(&cluster.config, state)),
+        |class| class.goal(ClassState::Create).while_written(),
+    );
+    let strictness = class.map_or(Strictness::default(), |class| class.strictness);
+    choose_for(cluster, state, now, &state.across_regions(goal), strictness, writer, leave_out)
+}
+
+/// Returns the shard placement of a new chunk that is written `piece_bytes` at a time, or `None` if it must be written
+/// as full copies first.
+fn shard_layout(
+    cluster: &Cluster,
+    state: &MetaState,
+    now: Duration,
+    inode: InodeId,
+    writer: Option<Place<'_>>,
+    piece_bytes: u32,
+) -> Option<Layout> {
+    let class = state.class_for(inode).filter(|_| state.format_version() >= FormatVersion::DIRECT)?;
+    let goal = class.goal(ClassState::Create);
+    // With regions the chunk is encoded later, because a writer may commit without some of its shards.
+    let code = goal.code().filter(|_| state.regions().protection().is_none())?;
+    let is_whole_rows = piece_bytes > 0 && u64::from(piece_bytes).is_multiple_of(code.row_bytes());
+    // If parity belongs on different servers, the shards are placed when the chunk is encoded.
+    let is_uniform = goal.shard_group(1).1.len() == usize::from(code.shards());
+    if !is_whole_rows || !is_uniform {
+        return None;
+    }
+    let choice = choose_for(cluster, state, now, goal, class.strictness, writer, &[]);
+    if !choice.missing.is_empty() || choice.must_wait {
+        return None;
+    }
+    Stripe::new(code.data(), code.parity(), choice.servers()).map(Layout::Striped)
+}
+
+fn choose_for(
+    cluster: &Cluster,
+    state: &MetaState,
+    now: Duration,
+    goal: &Goal,
+    strictness: Strictness,
+    writer: Option<Place<'_>>,
+    leave_out: &[ServerId],
+) -> Choice {
+    let request = PlacementRequest {
+        goal,
+        strictness,
+        candidates: &cluster.registry.candidates_for(state, now, leave_out),
+        taken: &[],
+        writer,
+        seed: cluster.entropy.next_u64(),
+    };
+    let Some(rule) = state.regions().protection() else { return choose(&request) };
+    let (registry, from) = (&cluster.registry, writer.map_or("", |writer| writer.region));
+    let has_failed = |region: &str| leave_out.iter().any(|server| registry.region_of(*server) == region);
+    choose_across(&request, rule, &|region| {
+        region != from && (registry.links.is_down(from, region) || has_failed(region))
+    })
+}
+
+/// Returns the number of copies of a chunk in the default class.
+pub(crate) fn copies(config: &ServiceConfig, state: &MetaState) -> u8 {
+    let default = state.class(ClassId::from_raw(0));
+    let goal = default.map(|class| u8::try_from(class.keep.copies().len()).unwrap_or(u8::MAX));
+    goal.or_else(|| Some(state.settings()?.copies)).unwrap_or(config.copies)
+}

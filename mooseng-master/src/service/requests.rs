@@ -1,0 +1,182 @@
+//! Takes in requests, join requests and cell messages, and carries out what their handlers decide.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_meta::{Command, Request};
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::pb;
+use mooseng_protocol::pb::cell_message::Body;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, FsError, MasterId};
+use prost::Message as _;
+
+use super::dispatch::{self, Action, Context, Envelope};
+use super::leases::delegation_conflicts;
+use super::pending::Proposer;
+use super::{Service, audit, confine, join, security, storage};
+use crate::conn::ConnId;
+use crate::group::{Group, Groups, Now, Proposal};
+use crate::lease::{WaitingRequest, Waits};
+
+impl Service {
+    /// Handles a request from an authenticated sender. The reply is an effect, produced immediately or after commit.
+    /// Returns the cell whose group is affected.
+    pub(crate) fn request(
+        &mut self,
+        groups: &mut Groups,
+        now: Now,
+        from: &Principal,
+        conn: ConnId,
+        header: Header,
+        body: Bytes,
+    ) -> Option<CellId> {
+        let may = from
+            .may_send(header.kind)
+            .inspect_err(|error| self.metrics.rejections().forbidden(&from.name, error));
+        let envelope = Envelope { from, conn, header, cell: self.out.cell_of(conn), now };
+        let dispatch = |()| match from.export() {
+            None => dispatch::dispatch(self, groups, envelope, body.clone()),
+            Some(export) => confine::dispatch(self, groups, envelope, export, body.clone()),
+        };
+        let result =
+            may.and_then(dispatch).and_then(|action| self.timelines.in_timeline(groups, now.mono, action));
+        match result.map(|action| self.audit.audited(groups, &mut self.cells, envelope, &body, action)) {
+            Ok(Action::Reply(body)) => {
+                self.out.reply(conn, header, Ok(&body));
+                None
+            }
+            Ok(Action::Later(cell)) => Some(cell),
+            Ok(Action::Await(cell, waits)) => {
+                self.defer(cell, envelope, body, waits);
+                None
+            }
+            Ok(Action::Propose { cell, request, command, context }) => {
+                let by = request.map(|request| request.id.session);
+                let state = groups.get(cell)?.state();
+                let waits = delegation_conflicts(&mut self.cell(cell).leases, state, &command, by, now);
+                if !waits.is_empty() {
+                    self.defer(cell, envelope, body, waits);
+                    return None;
+                }
+                let proposer = Proposer::Client { conn, header, context };
+                let command = storage::admit(groups.get(cell)?, *command);
+                self.propose(groups.get_mut(cell)?, now.mono, proposer, request, command);
+                Some(cell)
+            }
+            Ok(Action::MembershipChange(cell, change, member, done)) => {
+                let group = groups.get_mut(cell)?;
+                let context = audit::changed_membership(from, cell, &member.name, done);
+                let ticket = self.pending.enter(Proposer::Client { conn, header, context });
+                if let Err(error) = group.propose_change(change, &member, Some(ticket)) {
+                    self.refuse(ticket, &error);
+                }
+                Some(cell)
+            }
+            Err(error) => {
+                self.out.reply(conn, header, Err(&error));
+                None
+            }
+        }
+    }
+
+    /// Dispatches a request again once other sessions have written back their changes.
+    fn defer(&mut self, cell: CellId, envelope: Envelope<'_>, body: Bytes, waits: Waits) {
+        let Envelope { from, conn, header, now, .. } = envelope;
+        let request = WaitingRequest { conn, header, payload: (from.clone(), body), waits };
+        self.cells.state(cell).invalidator(&mut self.out).defer_request(now.mono, request);
+    }
+
+    /// Proposes a command to the group, immediately or once no lease conflicts with it.
+    pub(super) fn propose(
+        &mut self,
+        group: &mut Group,
+        now: Duration,
+        proposer: Proposer,
+        request: Option<Request>,
+        command: Command,
+    ) {
+        let deadline = proposer.deadline();
+        let ticket = self.pending.enter(proposer);
+        self.pending.track(ticket, request.map(|request| request.id.session), &command);
+        // Masters of an earlier release could not decode a command above the cluster's format version.
+        let known = command.format_version() <= group.state().format_version();
+        if let Err(error) = command.check().and(known.then_some(()).ok_or(FsError::NotSupported)) {
+            return self.pending.fail(&mut self.out, ticket, &error.into());
+        }
+        let proposal = Proposal { request, command, ticket };
+        let cell = self.cells.state(group.cell());
+        let Some(lease) = cell.parking(&mut self.out).blocking_lease(group.state(), &proposal) else {
+            return group.enqueue(proposal);
+        };
+        if cell.placer(&mut self.cluster, &mut self.out).cannot_merge_patch(group.state(), lease, now) {
+            return self.pending.fail(&mut self.out, ticket, &FsError::NoSpace.into());
+        }
+        cell.parking(&mut self.out).recall_blocking(group.state(), lease, now);
+        if !cell.parked.park(proposal, lease, now, deadline) {
+            self.pending.fail(&mut self.out, ticket, &CallError::Refused(FsError::LeaseHeld));
+        }
+    }
+
+    /// Handles a join request from an unauthenticated peer.
+    pub(crate) fn join(&mut self, group: &mut Group, now: Now, conn: ConnId, header: Header, body: Bytes) {
+        let decided = join::decide(&mut self.cluster, group, now, body);
+        if let Some(error) = decided.as_ref().err().filter(|error| !error.is_retryable()) {
+            self.metrics.rejections().unauthenticated(&"a joining machine", error);
+        }
+        match decided {
+            Ok((Some(command), wanted)) => {
+                let proposer = Proposer::Client { conn, header, context: Context::JoinToken(wanted) };
+                self.propose(group, now.mono, proposer, None, command.into());
+            }
+            Ok((None, wanted)) => {
+                let reply = join::reply(&self.cluster, group, now, &wanted);
+                self.out.reply(conn, header, reply.as_deref());
+            }
+            Err(error) => self.out.reply(conn, header, Err(&error)),
+        }
+    }
+
+    /// Handles a message from any master. Returns the cell to whose leader it was addressed.
+    pub(crate) fn receive_cell_message(
+        &mut self,
+        groups: &mut Groups,
+        now: Now,
+        bytes: Bytes,
+    ) -> Option<CellId> {
+        // A later release may send messages that this one does not know.
+        let pb::CellMessage { from, leader_of, body } = pb::CellMessage::decode(bytes).ok()?;
+        let cell = leader_of.map(crate::wire::read_cell).transpose().ok()?;
+        if cell.is_some_and(|cell| !groups.get(cell).is_some_and(crate::group::Group::leads)) {
+            return None;
+        }
+        self.handle_cell_message(groups, now, MasterId::from_raw(from), cell, body?);
+        cell
+    }
+
+    fn handle_cell_message(
+        &mut self,
+        groups: &mut Groups,
+        now: Now,
+        from: MasterId,
+        cell: Option<CellId>,
+        body: Body,
+    ) {
+        match body {
+            Body::Round(message) => {
+                if let Some(cell) = cell {
+                    self.rounds(cell).receive(groups, cell, now, message);
+                }
+            }
+            Body::Certificates(seen) => {
+                security::certificates_forwarded(&mut self.cluster, groups.root().state(), &seen)
+            }
+            Body::Actions(batch) => {
+                self.audit.record_actions(groups.root_mut(), now.mono, audit::master_subject(from), &batch);
+            }
+            Body::Storage(report) => self.storage.record(from, report, now.mono),
+            Body::Report(report) => self.cell_messages.record_report(groups, now.mono, report),
+        }
+    }
+}
