@@ -200,7 +200,7 @@ fn write_new_group(
             let command = LoggedEntry::decode(&entry.data).with_context(|| {
                 format!("read entry {}; use the release that this master ran", entry.index)
             })?;
-            state.apply_logged(entry.index, &command);
+            state.apply_committed(entry.index, &command);
         } else {
             // Membership changes are skipped, because the membership is replaced below.
             state.skip(entry.index);

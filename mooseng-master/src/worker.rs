@@ -28,7 +28,7 @@ mod tests;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mooseng_meta::{Command, MetaState, Response};
+use mooseng_meta::{Command, MetaState, Reply};
 use mooseng_types::{ChunkId, ChunkVersion, Code, InodeId, ReplicaId, ServerId, TimeNs};
 
 pub(crate) use self::expire_sessions::REVOKED_SILENCE;
@@ -234,9 +234,9 @@ impl Round<'_> {
 }
 
 /// Returns a readable reason if a worker's proposal was refused.
-fn refusal(response: &Response) -> Option<String> {
+fn refusal(response: &Reply) -> Option<String> {
     match response {
-        Response::Refused(error) => Some(error.to_string()),
+        Reply::Refused(error) => Some(error.to_string()),
         _ => None,
     }
 }

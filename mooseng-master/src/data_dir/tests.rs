@@ -36,7 +36,7 @@ fn replay(config: &Config, last: u64) -> Rows {
     let applied = state.applied_index();
     for entry in log.entries.iter().filter(|entry| applied < entry.index && entry.index <= last) {
         if holds_command(entry) {
-            state.apply_logged(entry.index, &LoggedEntry::decode(&entry.data).unwrap());
+            state.apply_committed(entry.index, &LoggedEntry::decode(&entry.data).unwrap());
         } else {
             state.skip(entry.index);
         }

@@ -70,7 +70,7 @@ impl Group {
     fn apply_command(&mut self, logged: &LogEntry, ticket: Option<Ticket>) {
         match LoggedEntry::decode(&logged.data) {
             Ok(decoded) => {
-                let response = self.state.apply_logged(logged.index, &decoded);
+                let response = self.state.apply_committed(logged.index, &decoded);
                 let entry = decoded.entry;
                 let touched = self.state.take_touched();
                 let session = entry.request.map(|request| request.id.session);

@@ -1,6 +1,6 @@
 //! The events that a group reports to the service.
 
-use mooseng_meta::{ChangeSet, Command, Response};
+use mooseng_meta::{ChangeSet, Command, Reply};
 use mooseng_types::SessionId;
 
 #[cfg(doc)]
@@ -18,7 +18,7 @@ pub(crate) enum Event {
         /// The command.
         command: Command,
         /// The state's response.
-        response: Response,
+        response: Reply,
         /// The requesting session.
         session: Option<SessionId>,
         /// The ticket, if this master proposed the command.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::MetaState;
-use mooseng_types::{Attr, CellId, FileKind, FormatVersion, InodeFlags, InodeId, SessionId, TimeNs};
+use mooseng_types::{Attributes, CellId, FileKind, FormatVersion, InodeFlags, InodeId, SessionId, TimeNs};
 
 use super::{LeaseTable, Rights, Waits};
 use crate::group::Now;
@@ -13,7 +13,7 @@ use crate::group::Now;
 const NEW_FOR: Duration = Duration::from_mins(10);
 
 /// Whether an earlier leader may have delegated the object, judging by its stored attributes.
-pub(crate) fn may_be_delegated(attr: &Attr, level: FormatVersion, now: Now) -> bool {
+pub(crate) fn may_be_delegated(attr: &Attributes, level: FormatVersion, now: Now) -> bool {
     let is_young = |since: TimeNs| {
         let age = now.wall.raw().saturating_sub(since.raw());
         i128::from(age) < NEW_FOR.as_nanos() as i128
@@ -53,7 +53,7 @@ impl<'a> Access<'a> {
     pub(crate) fn entries(&mut self, directory: InodeId) -> bool {
         let (state, now) = (self.state, self.now);
         let is_new = || {
-            state.getattr(directory).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now))
+            state.attributes(directory).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now))
         };
         let is_new = self.leases.awaits_inherited(now.mono) && is_new();
         let leased = self.check((directory, is_new), FileKind::Directory);
@@ -64,7 +64,7 @@ impl<'a> Access<'a> {
     }
 
     /// Accesses an object's attributes or content; otherwise like [`Access::entries`].
-    pub(crate) fn object(&mut self, attr: &Attr) -> bool {
+    pub(crate) fn object(&mut self, attr: &Attributes) -> bool {
         let leased = self
             .check((attr.inode, may_be_delegated(attr, self.state.format_version(), self.now)), attr.kind);
         if !leased && !self.must_wait() && attr.kind == FileKind::File {
@@ -75,7 +75,7 @@ impl<'a> Access<'a> {
 
     /// Accesses an object's attributes and returns the session's rights on it. With `delegate`, the session asks to
     /// buffer a file's attributes or a directory's entries.
-    pub(crate) fn attributes(&mut self, attr: &Attr, delegate: bool) -> Rights {
+    pub(crate) fn attributes(&mut self, attr: &Attributes, delegate: bool) -> Rights {
         let leased = self.object(attr);
         let level = self.state.format_version();
         let wanted = match attr.kind {
@@ -158,7 +158,7 @@ mod tests {
     use std::sync::Arc;
 
     use mooseng_meta::{
-        ClusterCommand, Command, Entry, InheritCommand, MemoryStore, Response, Role, RootPosition,
+        ClusterCommand, Command, Entry, InheritCommand, MemoryStore, Reply, Role, RootPosition,
     };
     use mooseng_types::ClusterId;
 
@@ -172,7 +172,7 @@ mod tests {
 
     fn apply(state: &mut MetaState, command: impl Into<Command>) {
         let entry = Entry { stamp: TimeNs::from_raw(1), request: None, command: command.into() };
-        assert_eq!(state.apply(state.applied_index() + 1, &entry), Response::Done);
+        assert_eq!(state.apply_entry(state.applied_index() + 1, &entry), Reply::Done);
     }
 
     /// Returns the rights of a session that asks for the delegation of a new cell's root directory.
@@ -198,7 +198,7 @@ mod tests {
         let (mut leases, session) = (LeaseTable::default(), SessionId::from_raw(1));
         let now = Now { mono: Duration::from_millis(1), wall: TimeNs::from_raw(1) };
         assert_eq!([1, 2].map(|epoch| leases.resumed(session, epoch, now.mono)), [false, true]);
-        let attr = cell.getattr(cell.cell().root()).unwrap();
+        let attr = cell.attributes(cell.cell().root()).unwrap();
         Access::new(&mut leases, &cell, Some(session), now).attributes(&attr, true)
     }
 

@@ -90,7 +90,7 @@ pub(super) fn build(view: Overview<'_>, groups: &Groups, group: &Group, now: Now
 /// Describes a cell's root directory, which mounts show at its junction while the cell is lost.
 fn root_directory(group: &Group) -> Option<pb::PinnedDirectory> {
     let (state, root) = (group.state(), (group.cell() != CellId::ROOT).then(|| group.cell().root())?);
-    let attr = Some(state.getattr(root).ok()?.into());
+    let attr = Some(state.attributes(root).ok()?.into());
     let access_acl = state.getxattr(root, AclKind::Access.attribute()).unwrap_or_default();
     (access_acl.len() <= ACL_BYTES_MAX).then(|| pb::PinnedDirectory {
         attr,

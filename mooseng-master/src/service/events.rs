@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{ClassCommand, ClusterCommand, Command, RepairCommand, Response};
+use mooseng_meta::{ClassCommand, ClusterCommand, Command, RepairCommand, Reply};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, ChunkId, FormatVersion};
 
@@ -35,7 +35,7 @@ impl Service {
                 // Applications have long seen a delegated operation, and its client waits for this reply before it
                 // acknowledges any invalidation. Delaying the reply could deadlock two clients.
                 let waits = if command.is_delegated() { Waits::default() } else { waits };
-                if !matches!(response, Response::Refused(_)) {
+                if !matches!(response, Reply::Refused(_)) {
                     let is_served = session.is_some() && ticket.is_none();
                     self.timelines.follow(self.cells.state(group.cell()), group, index, &command, is_served);
                 }
@@ -46,7 +46,7 @@ impl Service {
                 }
             }
             Event::Changed(ticket) => {
-                let applied = Applied { response: Response::Done, session: None, changed: &[] };
+                let applied = Applied { response: Reply::Done, session: None, changed: &[] };
                 self.complete(group, now, ticket, applied, Waits::default());
             }
             Event::Refused(ticket, why) => self.refuse(ticket, &why),
@@ -85,7 +85,7 @@ impl Service {
     }
 
     /// Handles an applied command, regardless of which master proposed it.
-    fn applied(&mut self, group: &mut Group, now: Now, command: &Command, response: &Response, mine: bool) {
+    fn applied(&mut self, group: &mut Group, now: Now, command: &Command, response: &Reply, mine: bool) {
         if group.cell() == CellId::ROOT && command.changes_inherited_rows() {
             self.inheritance = Inheritance::changed(group.state(), now.mono);
         }
@@ -106,7 +106,7 @@ impl Service {
                 self.cell(group.cell()).ledger.sweep_rows();
             }
             // Only a successful command counts. If it was refused, a writer may have taken the version meanwhile.
-            Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Response::Done => {
+            Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Reply::Done => {
                 let (state, cell) = (group.state(), self.cell(group.cell()));
                 if let Some(row) = state.chunk(*chunk).filter(|_| cell.leads) {
                     let goal = state.goal_for(&row, now.wall);
@@ -128,7 +128,7 @@ impl Service {
                 cell.leases.closed(*session);
             }
             Command::Cluster(ClusterCommand::OpenSession { .. }) => {
-                if let Response::Session(session) = response {
+                if let Reply::Session(session) = response {
                     self.cell(group.cell()).sessions.reclaimed(*session, now.mono);
                 }
             }
@@ -151,7 +151,7 @@ impl Service {
         }
         // Track a session that an earlier leader opened and that was applied only now.
         let cell = self.cells.state(group.cell());
-        if let (false, true, Response::Session(session)) = (mine, cell.leads, response)
+        if let (false, true, Reply::Session(session)) = (mine, cell.leads, response)
             && let Command::Cluster(ClusterCommand::OpenSession { client, .. }) = command
         {
             cell.sessions.known(*session, *client, now.mono);

@@ -176,9 +176,9 @@ fn answer(state: &MetaState, query: &Query) -> Result<Vec<u8>, FsError> {
     let (object, _) = subject(query);
     Ok(match query {
         Query::Lookup(it) => {
-            attr_reply(state.lookup(object, &FileName::parse(&it.name)?)?, false).encode_to_vec()
+            attr_reply(state.attributes_at(object, &FileName::parse(&it.name)?)?, false).encode_to_vec()
         }
-        Query::GetAttr(_) => attr_reply(state.getattr(object)?, false).encode_to_vec(),
+        Query::GetAttr(_) => attr_reply(state.attributes(object)?, false).encode_to_vec(),
         Query::Readdir(it) => readdir(state, object, it)?.encode_to_vec(),
         Query::Readlink(_) => pb::ReadlinkReply { target: state.readlink(object)? }.encode_to_vec(),
         Query::GetXattr(it) => pb::GetXattrReply { value: state.getxattr(object, &it.name)? }.encode_to_vec(),
@@ -195,7 +195,7 @@ fn readdir(
     let listing = state.readdir(directory, it.cookie, entries_max)?;
     let entries = listing.entries.into_iter().map(|entry| pb::DirEntry {
         inode: entry.inode.raw(),
-        attr: it.plus.then(|| state.getattr(entry.inode).ok()).flatten().map(Into::into),
+        attr: it.plus.then(|| state.attributes(entry.inode).ok()).flatten().map(Into::into),
         name: entry.name.into_bytes().into(),
         kind: entry.kind.raw().into(),
         cookie: entry.cookie,

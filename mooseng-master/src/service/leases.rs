@@ -48,13 +48,13 @@ pub(super) fn delegation_conflicts(
     let awaits_inherited = leases.awaits_inherited(now.mono) && !command.is_delegated();
     let mut access = |inode| {
         let is_new =
-            || state.getattr(inode).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
+            || state.attributes(inode).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
         leases.check_conflict((inode, awaits_inherited && is_new()), by, now.mono, &mut waits);
     };
     command.each_object(&mut access);
     command.each_name(&mut |directory, name| {
         // The content of a file is irrelevant at this point.
-        if let Ok(attr) = state.lookup(directory, name)
+        if let Ok(attr) = state.attributes_at(directory, name)
             && attr.kind == FileKind::Directory
         {
             access(attr.inode);

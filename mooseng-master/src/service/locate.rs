@@ -27,7 +27,7 @@ pub(super) struct Locator<'a> {
 impl Locator<'_> {
     pub(super) fn locate(&self, conn: ConnId, it: &pb::LocateRequest) -> Result<pb::LocateReply, CallError> {
         let (state, target) = (self.state, inode(it.inode));
-        let attr = state.getattr(target)?;
+        let attr = state.attributes(target)?;
         let found = state.locate(target, ChunkIndex::from_raw(it.first_index), it.count.min(LOCATE_MAX))?;
         let covers_start = u64::from(it.first_index) * CHUNK_SIZE == 0;
         let inline = if covers_start { state.inline(target) } else { None };

@@ -8,7 +8,7 @@ mod tests;
 
 use std::time::Duration;
 
-use mooseng_meta::{Command, LockCommand, MetaState, Response};
+use mooseng_meta::{Command, LockCommand, MetaState, Reply};
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::limits::{LOCK_FILES_MAX, REVOKED_MAX};
 use mooseng_protocol::pb;
@@ -233,24 +233,22 @@ pub(super) fn reply(
     group: &Group,
     now: Duration,
     LockAttempt { inode, owner, ticket, verdict }: LockAttempt,
-    response: &Response,
+    response: &Reply,
 ) -> Result<Vec<u8>, CallError> {
-    if *response != Response::Refused(FsError::WouldBlock) {
+    if *response != Reply::Refused(FsError::WouldBlock) {
         locks.arbiter.leave(inode, (ticket, owner));
         locks.poll_lock(group.state(), inode, now);
     }
     let reply = match (response, verdict) {
-        (Response::Done, _) => {
-            pb::LockReply { outcome: pb::LockOutcome::Granted.into(), ..Default::default() }
-        }
-        (Response::Delegated, _) => reply_of(Verdict::Delegated, 0),
+        (Reply::Done, _) => pb::LockReply { outcome: pb::LockOutcome::Granted.into(), ..Default::default() },
+        (Reply::Delegated, _) => reply_of(Verdict::Delegated, 0),
         // Another request was applied first. The next attempt gets a verdict that accounts for it.
-        (Response::Refused(FsError::WouldBlock), Ok(Verdict::Free | Verdict::Delegated)) => {
+        (Reply::Refused(FsError::WouldBlock), Ok(Verdict::Free | Verdict::Delegated)) => {
             locks.notify(owner.session, pb::LockNotice { ready: vec![inode.raw()], ..Default::default() });
             reply_of(Verdict::Pending, ticket)
         }
-        (Response::Refused(FsError::WouldBlock), verdict) => reply_of(verdict?, ticket),
-        (Response::Refused(error), _) => return Err((*error).into()),
+        (Reply::Refused(FsError::WouldBlock), verdict) => reply_of(verdict?, ticket),
+        (Reply::Refused(error), _) => return Err((*error).into()),
         (response, _) => return Err(mismatched(response)),
     };
     Ok(reply.encode_to_vec())

@@ -158,7 +158,7 @@ impl Placer<'_> {
         at: (InodeId, ChunkIndex),
         now: Duration,
     ) -> &mut Wait {
-        let content_version = state.getattr(at.0).map_or(0, |attr| attr.content_version);
+        let content_version = state.attributes(at.0).map_or(0, |attr| attr.content_version);
         self.shortages.wait(at, content_version, now)
     }
 
@@ -182,7 +182,7 @@ impl Placer<'_> {
         orphans.retain(|orphan| {
             *orphan != writing
                 && !state.awaits_commit(*orphan)
-                && state.getattr(*orphan).is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
+                && state.attributes(*orphan).is_ok_and(|attr| attr.size > mooseng_types::INLINE_MAX)
                 && shortages.may_be_closed(*orphan, now)
         });
         orphans.iter().for_each(|orphan| self.recaller.recall(state, *orphan, ChunkIndex::from_raw(0), now));

@@ -1,10 +1,10 @@
 //! Builds replies: [`Replier`] turns the state's response to a committed command into the reply for the client.
 
 use bytes::Bytes;
-use mooseng_meta::{Grant, Member, MetaState, RESERVED_INODES, Response};
+use mooseng_meta::{Member, MetaState, RESERVED_INODES, Reply, WriteGrant};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{ChunkIndex, FsError, InodeId, ReplicaId, ServerId, SessionId};
+use mooseng_types::{Attributes, ChunkIndex, FsError, InodeId, ReplicaId, ServerId, SessionId};
 use prost::Message as _;
 
 use super::admin::{cells, classes, exports, regions, settings, topology};
@@ -13,10 +13,9 @@ use super::cluster::Cluster;
 use super::dispatch::Context;
 use super::leases::grant::Delegator;
 use super::locate::Locator;
-use super::metadata;
 use super::outbox::Outbox;
 use super::pending::PendingProposals;
-use super::{chunkserver, join, locks, security};
+use super::{chunkserver, join, locks, metadata, security};
 use crate::conn::ConnId;
 use crate::group::{Group, Now};
 use crate::lease::{self, Creation, CreatorRights, Rights};
@@ -24,7 +23,7 @@ use crate::registry::sessions::ClientId;
 
 /// The outcome of an applied command.
 pub(super) struct Applied<'a> {
-    pub(super) response: Response,
+    pub(super) response: Reply,
     /// The requesting session, if any.
     pub(super) session: Option<SessionId>,
     pub(super) changed: &'a [InodeId],
@@ -59,15 +58,15 @@ impl Replier<'_> {
         }
         Ok(match unrefused(context, response)? {
             (Context::Empty | Context::ClosedSession(_), _) => Vec::new(),
-            (Context::Attr | Context::Recalling(..) | Context::Resized(..), Response::Attr(attr)) => {
+            (Context::Attr | Context::Recalling(..) | Context::Resized(..), Reply::Attr(attr)) => {
                 attr_reply(attr, leases(self.cell, attr.inode)).encode_to_vec()
             }
-            (Context::Linked(directory), Response::Attr(attr)) => {
+            (Context::Linked(directory), Reply::Attr(attr)) => {
                 let directories = directories(group, &[directory], changed);
                 pb::AttrReply { directories, ..attr_reply(attr, leases(self.cell, attr.inode)) }
                     .encode_to_vec()
             }
-            (Context::Creation(creation), Response::Attr(attr)) => {
+            (Context::Creation(creation), Reply::Attr(attr)) => {
                 let directories = directories(group, &[creation.parent], changed);
                 let CreatorRights { object, parent } =
                     self.delegator().delegate_to_creator(group.state(), now.mono, &creation, &attr);
@@ -75,7 +74,7 @@ impl Replier<'_> {
                 pb::AttrReply { directories, names_delegated, ..leased_attr_reply(attr, object) }
                     .encode_to_vec()
             }
-            (Context::Reserved, Response::Inodes(first)) => {
+            (Context::Reserved, Reply::Inodes(first)) => {
                 pb::ReserveInodesReply { first: first.raw(), count: RESERVED_INODES as u32 }.encode_to_vec()
             }
             (Context::ReservedChunks(session, count), response) => {
@@ -89,46 +88,44 @@ impl Replier<'_> {
                 let names_delegated = self.delegator().delegate_entries(group.state(), now.mono, &names);
                 pb::NamesReply { directories, names_delegated }.encode_to_vec()
             }
-            (Context::Batch(contexts), Response::Batch(responses)) => {
-                self.batch_reply(&contexts, responses)?
-            }
-            (Context::Grant(session, ..), Response::Grant(grant)) => {
+            (Context::Batch(contexts), Reply::Batch(responses)) => self.batch_reply(&contexts, responses)?,
+            (Context::Grant(session, ..), Reply::Grant(grant)) => {
                 self.grant_reply(session, grant)?.encode_to_vec()
             }
-            (Context::OpenedSession(client, read_epoch, regions), Response::Session(session)) => {
+            (Context::OpenedSession(client, read_epoch, regions), Reply::Session(session)) => {
                 let reply = self.opened_session(session, client, read_epoch);
                 pb::OpenSessionReply { regions: regions.map(|it| *it), ..reply }.encode_to_vec()
             }
-            (Context::PutClass, Response::Class(id)) => {
+            (Context::PutClass, Reply::Class(id)) => {
                 classes::put_reply(self.cluster, group, now.mono, id)?.encode_to_vec()
             }
-            (Context::SetClass, Response::Changed(changed)) => pb::SetClassReply { changed }.encode_to_vec(),
-            (Context::Restored, Response::Attr(attr)) => {
+            (Context::SetClass, Reply::Changed(changed)) => pb::SetClassReply { changed }.encode_to_vec(),
+            (Context::Restored, Reply::Attr(attr)) => {
                 pb::RestoreTrashReply { inode: attr.inode.raw() }.encode_to_vec()
             }
-            (Context::Purged, Response::Changed(purged)) => pb::PurgeTrashReply { purged }.encode_to_vec(),
-            (Context::Setting(setting), Response::Done) => {
+            (Context::Purged, Reply::Changed(purged)) => pb::PurgeTrashReply { purged }.encode_to_vec(),
+            (Context::Setting(setting), Reply::Done) => {
                 settings::status(self.cluster, group.state(), setting).encode_to_vec()
             }
-            (Context::Topology, Response::Done) => {
+            (Context::Topology, Reply::Done) => {
                 topology::reply(&self.cluster.registry, &group.state().topology()).encode_to_vec()
             }
-            (Context::Regions(notes), Response::Done) => regions::changed(
+            (Context::Regions(notes), Reply::Done) => regions::changed(
                 self.cluster,
                 self.cell.leads.then_some(&self.cell.ledger),
                 group,
                 now,
                 notes,
             ),
-            (Context::JoinToken(wanted), Response::Done) => join::reply(self.cluster, group, now, &wanted)?,
+            (Context::JoinToken(wanted), Reply::Done) => join::reply(self.cluster, group, now, &wanted)?,
             (Context::Cells(reply), response) => cells::changed(group.state(), reply, &response),
-            (Context::Security(wanted), Response::Done) => security::reply(self.cluster, group, now, *wanted),
-            (Context::Export(planned), Response::Done) => exports::changed(group.state(), planned),
+            (Context::Security(wanted), Reply::Done) => security::reply(self.cluster, group, now, *wanted),
+            (Context::Export(planned), Reply::Done) => exports::changed(group.state(), planned),
             (Context::Recorded(body), _) => body,
             (Context::Revocations(session), _) => locks::revocations(group.state(), session),
-            (Context::Upgraded(reply), Response::Done) => reply.encode_to_vec(),
-            (Context::Changed(done), Response::Done) => pb::MembershipReply { done }.encode_to_vec(),
-            (Context::Registered(request), Response::Server(server)) => {
+            (Context::Upgraded(reply), Reply::Done) => reply.encode_to_vec(),
+            (Context::Changed(done), Reply::Done) => pb::MembershipReply { done }.encode_to_vec(),
+            (Context::Registered(request), Reply::Server(server)) => {
                 chunkserver::registered(&mut self.cluster.registry, group, now.mono, conn, &request, server)
             }
             (_, response) => return Err(mismatched(&response)),
@@ -154,25 +151,25 @@ impl Replier<'_> {
     }
 
     /// Applies the side effects of a response to the cell.
-    fn apply_side_effects(&mut self, context: &Context, response: &Response) {
+    fn apply_side_effects(&mut self, context: &Context, response: &Reply) {
         let (group, now) = (self.group, self.now.mono);
         match (context, response) {
             // A cut has overtaken the grant, which is no reason to take anybody's lease.
-            (Context::Grant(_, inode, index), Response::Refused(FsError::LeaseHeld))
+            (Context::Grant(_, inode, index), Reply::Refused(FsError::LeaseHeld))
                 if group.state().extent_to_clone((*inode, *index)).is_some() => {}
             (
                 Context::Grant(_, inode, index) | Context::Recalling(inode, index),
-                Response::Refused(FsError::LeaseHeld),
+                Reply::Refused(FsError::LeaseHeld),
             ) => {
                 self.cell.recaller(self.out).recall(group.state(), *inode, *index, now);
             }
-            (Context::Resized(inode, size), Response::Refused(FsError::LeaseHeld)) => {
-                let old = group.state().getattr(*inode).map_or(0, |attr| attr.size);
+            (Context::Resized(inode, size), Reply::Refused(FsError::LeaseHeld)) => {
+                let old = group.state().attributes(*inode).map_or(0, |attr| attr.size);
                 if let Some(index) = ChunkIndex::of_offset(old.min(*size)) {
                     self.cell.recaller(self.out).recall(group.state(), *inode, index, now);
                 }
             }
-            (Context::Creation(Creation { session, open: Some(number), .. }), Response::Attr(attr)) => {
+            (Context::Creation(Creation { session, open: Some(number), .. }), Reply::Attr(attr)) => {
                 self.cell.sessions.open(*session, attr.inode, *number);
             }
             // The request may have been refused, or have got the stored reply of another. The session must then still expire.
@@ -183,7 +180,11 @@ impl Replier<'_> {
         }
     }
 
-    fn grant_reply(&mut self, session: SessionId, grant: Grant) -> Result<pb::GrantWriteReply, CallError> {
+    fn grant_reply(
+        &mut self,
+        session: SessionId,
+        grant: WriteGrant,
+    ) -> Result<pb::GrantWriteReply, CallError> {
         let (state, now, conn) = (self.group.state(), self.now, self.conn);
         if grant.fresh {
             grant.servers.iter().for_each(|server| self.cluster.registry.record_assignment(*server));
@@ -228,13 +229,13 @@ impl Replier<'_> {
     }
 
     /// Builds the reply to a batch.
-    fn batch_reply(&mut self, contexts: &[Context], responses: Vec<Response>) -> Result<Vec<u8>, CallError> {
+    fn batch_reply(&mut self, contexts: &[Context], responses: Vec<Reply>) -> Result<Vec<u8>, CallError> {
         let (group, now) = (self.group, self.now.mono);
         let mut answers = Vec::with_capacity(responses.len());
         for (context, response) in contexts.iter().zip(responses) {
             self.apply_side_effects(context, &response);
             answers.push(match response {
-                Response::Done => {
+                Reply::Done => {
                     let names_delegated = match context {
                         Context::EntryChange(names) => {
                             self.delegator().delegate_entries(group.state(), now, names)
@@ -243,7 +244,7 @@ impl Replier<'_> {
                     };
                     pb::BatchAnswer { names_delegated, ..Default::default() }
                 }
-                Response::Attr(attr) => {
+                Reply::Attr(attr) => {
                     let CreatorRights { object, parent } = match context {
                         Context::Creation(creation) => {
                             self.delegator().delegate_to_creator(group.state(), now, creation, &attr)
@@ -258,7 +259,7 @@ impl Replier<'_> {
                         names_delegated: parent.intersects(Rights::BUFFER_ENTRIES),
                     }
                 }
-                Response::Refused(error) => pb::BatchAnswer { refusal: error.code(), ..Default::default() },
+                Reply::Refused(error) => pb::BatchAnswer { refusal: error.code(), ..Default::default() },
                 response => return Err(mismatched(&response)),
             });
         }
@@ -267,17 +268,13 @@ impl Replier<'_> {
 }
 
 /// Converts a refusal by the state into the error that the client sees.
-fn unrefused(context: Context, response: Response) -> Result<(Context, Response), CallError> {
+fn unrefused(context: Context, response: Reply) -> Result<(Context, Reply), CallError> {
     match response {
-        Response::Refused(error) if matches!(context, Context::Regions(_)) => {
-            Err(regions::not_applied(error))
-        }
-        Response::Refused(error) if matches!(context, Context::JoinToken(_)) => Err(join::refusal(error)),
-        Response::Refused(error) if matches!(context, Context::Cells(_)) => Err(cells::not_applied(error)),
-        Response::Refused(error) if matches!(context, Context::Security(_)) => {
-            Err(security::not_applied(error))
-        }
-        Response::Refused(error) => Err(match context {
+        Reply::Refused(error) if matches!(context, Context::Regions(_)) => Err(regions::not_applied(error)),
+        Reply::Refused(error) if matches!(context, Context::JoinToken(_)) => Err(join::refusal(error)),
+        Reply::Refused(error) if matches!(context, Context::Cells(_)) => Err(cells::not_applied(error)),
+        Reply::Refused(error) if matches!(context, Context::Security(_)) => Err(security::not_applied(error)),
+        Reply::Refused(error) => Err(match context {
             Context::Export(planned) => exports::not_applied(error, &planned.name),
             _ => CallError::Refused(error),
         }),
@@ -286,17 +283,17 @@ fn unrefused(context: Context, response: Response) -> Result<(Context, Response)
 }
 
 /// Reports a response of the wrong type, which is a bug, as an I/O error instead of a wrong result.
-pub(super) fn mismatched(response: &Response) -> CallError {
+pub(super) fn mismatched(response: &Reply) -> CallError {
     tracing::error!(?response, "a command returned the wrong type of response; replying with an I/O error");
     CallError::Refused(FsError::Io)
 }
 
-pub(super) fn attr_reply(attr: mooseng_types::Attr, leased: bool) -> pb::AttrReply {
+pub(super) fn attr_reply(attr: Attributes, leased: bool) -> pb::AttrReply {
     pb::AttrReply { attr: Some(attr.into()), leased, ..Default::default() }
 }
 
 /// Returns the attributes of an object together with the session's rights on it.
-pub(super) fn leased_attr_reply(attr: mooseng_types::Attr, rights: Rights) -> pb::AttrReply {
+pub(super) fn leased_attr_reply(attr: Attributes, rights: Rights) -> pb::AttrReply {
     let delegated = rights.intersects(Rights::BUFFER);
     pb::AttrReply { delegated, ..attr_reply(attr, rights.intersects(Rights::CACHE)) }
 }
@@ -304,7 +301,7 @@ pub(super) fn leased_attr_reply(attr: mooseng_types::Attr, rights: Rights) -> pb
 /// Returns the current attributes of directories, and the other inodes changed with them.
 fn directories(group: &Group, inodes: &[InodeId], changed: &[InodeId]) -> Option<pb::Directories> {
     let state = group.state();
-    let attrs = inodes.iter().filter_map(|inode| state.getattr(*inode).ok()).map(Into::into).collect();
+    let attrs = inodes.iter().filter_map(|inode| state.attributes(*inode).ok()).map(Into::into).collect();
     let others = changed.iter().filter(|inode| !inodes.contains(inode)).map(|inode| inode.raw()).collect();
     Some(pb::Directories { index: state.applied_index(), attrs, others })
 }

@@ -14,7 +14,7 @@ mod waiting;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::{Command, Response, RoleState};
+use mooseng_meta::{Command, Reply, RoleState};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::round_message::Body;
 use mooseng_types::{CellId, FsError, TimeNs};
@@ -92,8 +92,8 @@ pub(super) enum Failure {
 
 impl Failure {
     /// Returns the failure that a response stands for, if any.
-    pub(super) fn of(response: &Response) -> Option<Self> {
-        if let Response::Refused(error) = response { Some(Self::Refused(*error)) } else { None }
+    pub(super) fn of(response: &Reply) -> Option<Self> {
+        if let Reply::Refused(error) = response { Some(Self::Refused(*error)) } else { None }
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use mooseng_meta::snapshot::KEY_LIMIT_DEFAULT;
 use mooseng_meta::{
-    ClusterCommand, Command, LeaseChanges, LeaseConflict, PinCommand, Response, SnapshotCommand, SnapshotId,
+    ClusterCommand, Command, LeaseChanges, LeaseConflict, PinCommand, Reply, SnapshotCommand, SnapshotId,
 };
 use mooseng_protocol::recall::Recalled;
 use mooseng_types::{CellId, FormatVersion, FsError};
@@ -97,7 +97,7 @@ impl SnapshotHandler<'_> {
         group: &mut Group,
         now: Now,
         command: &Command,
-        response: &Response,
+        response: &Reply,
     ) {
         let Command::Cluster(command @ (ClusterCommand::Snapshot(_) | ClusterCommand::Pin(_))) = command
         else {
@@ -108,7 +108,7 @@ impl SnapshotHandler<'_> {
         match (command, response) {
             (
                 ClusterCommand::Snapshot(SnapshotCommand::Cut { .. } | SnapshotCommand::CutDespite { .. }),
-                Response::Refused(FsError::LeaseHeld),
+                Reply::Refused(FsError::LeaseHeld),
             ) => {
                 work.cutter.overtaken();
             }
@@ -117,7 +117,7 @@ impl SnapshotHandler<'_> {
                     SnapshotCommand::Acknowledge { subscriber, .. }
                     | SnapshotCommand::Unsubscribe { subscriber },
                 ),
-                Response::Done,
+                Reply::Done,
             ) => drop(work.abandonments.remove(subscriber)),
             _ => {}
         }

@@ -151,7 +151,7 @@ fn is_refusable(state: &MetaState, command: &Command) -> bool {
         Command::Name(
             NameCommand::Create { parent, name, .. }
             | NameCommand::Link { new_parent: parent, new_name: name, .. },
-        ) => *parent != InodeId::LOST_AND_FOUND && state.lookup(*parent, name).is_err(),
+        ) => *parent != InodeId::LOST_AND_FOUND && state.attributes_at(*parent, name).is_err(),
         Command::Name(NameCommand::CreateUnnamed { .. }) | Command::Attr(AttrCommand::SetXattr { .. }) => {
             true
         }

@@ -152,7 +152,7 @@ fn snapshot_install_disconnects_outdated_node() {
     let (message, _) = snapshot(42, 3);
     let mut state = MetaState::open(Arc::clone(&store), CellId::ROOT).unwrap();
     let command = ClusterCommand::RaiseLevel { level: FormatVersion::IDENTITY }.into();
-    state.apply(42, &Entry { stamp: NOW.wall, request: None, command });
+    state.apply_entry(42, &Entry { stamp: NOW.wall, request: None, command });
     store.write(&state.freeze().unwrap());
     core.snapshot_received(NOW, CellId::ROOT, message, store);
     core.end_turn(NOW);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mooseng_meta::chunk_reservation::{ChunkReservation, RESERVED_VERSION};
-use mooseng_meta::{Grant, MetaState};
+use mooseng_meta::{MetaState, WriteGrant};
 use mooseng_protocol::token::{ReservationToken, Token, TokenKey};
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, ReplicaId, SessionId};
 
@@ -60,7 +60,7 @@ impl Tokens {
         now: Now,
         session: SessionId,
         state: &MetaState,
-        grant: &Grant,
+        grant: &WriteGrant,
         replica: ReplicaId,
     ) -> Bytes {
         let token = Token {

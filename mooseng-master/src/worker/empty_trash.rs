@@ -49,7 +49,7 @@ impl EmptyTrash {
         let mut wanted = (total / 100 * STEP_PERCENT).max(1);
         let mut going = round.state().trash_ending_by(TimeNs::from_raw(i64::MAX), PURGE_MAX);
         let enough = going.iter().position(|inode| {
-            let length = round.state().getattr(*inode).map_or(0, |attr| attr.size);
+            let length = round.state().attributes(*inode).map_or(0, |attr| attr.size);
             wanted = wanted.saturating_sub(length);
             wanted == 0
         });

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{Command, Response};
+use mooseng_meta::{Command, Reply};
 use mooseng_types::{ChunkId, ClusterId};
 
 use super::balance::Balance;
@@ -209,7 +209,7 @@ impl Supervisor {
     }
 
     /// Records that a worker's proposal was applied.
-    pub(crate) fn applied(&mut self, id: WorkerId, response: &Response) {
+    pub(crate) fn applied(&mut self, id: WorkerId, response: &Reply) {
         let Some(slot) = self.workers.get_mut(id.0) else { return };
         match refusal(response) {
             None => {

@@ -74,7 +74,7 @@ pub(crate) fn blocking_lease(
     proposal: &Proposal,
 ) -> Option<LeaseConflict> {
     let id = proposal.request?.id;
-    if !state.session_is_active(id.session) || state.stored_response(id).is_some() {
+    if !state.session_is_active(id.session) || state.stored_reply(id).is_some() {
         return None;
     }
     state

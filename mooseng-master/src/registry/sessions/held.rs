@@ -45,7 +45,7 @@ impl Sessions {
         let held = state.sessions().into_iter().filter_map(|row| {
             let session = self.sessions.get(&row.session).filter(|session| session.lapse.is_some())?;
             let files = if session.listed { take(&mut session.files.inodes()) } else { take(&mut inherited) };
-            let sizes = files.iter().filter_map(|inode| Some(state.getattr(*inode).ok()?.size));
+            let sizes = files.iter().filter_map(|inode| Some(state.attributes(*inode).ok()?.size));
             Some(HeldSpace {
                 session: row.session,
                 client: display_name(&row.name).into(),

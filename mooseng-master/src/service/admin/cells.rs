@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_meta::cells::{CELLS_MAX, JUNCTION_DEPTH_MAX};
-use mooseng_meta::{Cell, CellCommand, CellPhase, Junction, MetaState, Response};
+use mooseng_meta::{Cell, CellCommand, CellPhase, Junction, MetaState, Reply};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
@@ -165,7 +165,7 @@ fn resolve<'a>(
         }
         text = format!("{text}/{}", shown(name.as_bytes()));
         path.push((at, name.clone()));
-        at = match state.lookup(at, name) {
+        at = match state.attributes_at(at, name) {
             Ok(attr) if attr.kind == FileKind::Directory => attr.inode,
             Ok(_) => return rejected(format!("{text} is not a directory")),
             Err(FsError::NotFound) if path.len() == names.len() => return Ok(Found::Free(path)),
@@ -176,7 +176,7 @@ fn resolve<'a>(
     }
     match state.cell_map().junction_at(at) {
         Some(junction) => Ok(Found::Junction(junction)),
-        None if state.getattr(at)?.size > 0 => rejected(format!(
+        None if state.attributes(at)?.size > 0 => rejected(format!(
             "{text} is not empty: create the cell at a new directory, and then copy the files into it"
         )),
         None => Ok(Found::Free(path)),
@@ -281,8 +281,8 @@ fn remove(groups: &Groups, now: Now, it: &pb::RemoveCellRequest) -> Result<Actio
 }
 
 /// Returns the reply to an applied change. A creation adds the cells of the new junction.
-pub(crate) fn changed(state: &MetaState, mut reply: pb::ChangeCellsReply, response: &Response) -> Vec<u8> {
-    if let Response::Attr(attr) = response
+pub(crate) fn changed(state: &MetaState, mut reply: pb::ChangeCellsReply, response: &Reply) -> Vec<u8> {
+    if let Reply::Attr(attr) = response
         && let Some(junction) = state.cell_map().junction_at(attr.inode)
     {
         reply.cells.extend(state.cell_map().cells_of(junction.id).map(|cell| map::unreported(state, cell)));

@@ -75,7 +75,7 @@ fn walk(state: &MetaState, path: &[u8], access: &mut Access<'_>) -> Result<(Inod
             return Ok((at, false));
         }
         access.entries(at);
-        let attr = state.lookup(at, &FileName::parse(name).map_err(|_| FsError::Invalid)?)?;
+        let attr = state.attributes_at(at, &FileName::parse(name).map_err(|_| FsError::Invalid)?)?;
         if attr.kind != FileKind::Directory {
             return Err(FsError::NotDirectory);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mooseng_meta::{Command, PURGE_MAX, TrashCommand};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{Attr, FileKind, FileName, FsError, InodeId};
+use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeId};
 
 use crate::group::Group;
 use crate::service::dispatch::{Action, Context, at_most, respond};
@@ -19,9 +19,9 @@ pub(crate) fn restore(
     group.must_serve_reads(now)?;
     let name = FileName::parse(&it.name).map_err(|_| FsError::Invalid)?;
     let [inode, parent] = [it.inode, it.parent].map(InodeId::from_raw);
-    let is_dir = |attr: &Attr| attr.kind == FileKind::Directory;
-    if group.state().getattr(inode).is_ok_and(|attr| is_dir(&attr))
-        && let Some(there) = group.state().lookup(parent, &name).ok().filter(is_dir)
+    let is_dir = |attr: &Attributes| attr.kind == FileKind::Directory;
+    if group.state().attributes(inode).is_ok_and(|attr| is_dir(&attr))
+        && let Some(there) = group.state().attributes_at(parent, &name).ok().filter(is_dir)
     {
         return respond(&pb::RestoreTrashReply { inode: there.inode.raw() });
     }

@@ -4,7 +4,7 @@
 //! number with another request, and an object can leave the export in between.
 
 use mooseng_meta::confinement::nowhere;
-use mooseng_meta::{MetaState, Response, View};
+use mooseng_meta::{MetaState, Reply, View};
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_types::{FsError, InodeId, SessionId};
 
@@ -17,14 +17,14 @@ pub(in crate::service) fn confine_reply(
     state: &MetaState,
     session: Option<SessionId>,
     context: &mut Context,
-    response: &mut Response,
+    response: &mut Reply,
 ) {
     let Some((session, confinement)) = session.and_then(|it| Some((it, state.confinement(it)?))) else {
         return;
     };
     restrict(state, &state.view(confinement, Some(session)), context, response);
-    let last = if let Response::Batch(responses) = &*response { responses.last() } else { Some(&*response) };
-    if let Some(Response::Refused(error)) = last
+    let last = if let Reply::Batch(responses) = &*response { responses.last() } else { Some(&*response) };
+    if let Some(Reply::Refused(error)) = last
         && is_denial(*error)
     {
         let client = format_args!("session {session} of export {}", confinement.export.raw());
@@ -32,14 +32,14 @@ pub(in crate::service) fn confine_reply(
     }
 }
 
-fn restrict(state: &MetaState, view: &View<'_>, context: &mut Context, response: &mut Response) {
+fn restrict(state: &MetaState, view: &View<'_>, context: &mut Context, response: &mut Reply) {
     let mask = |directory: &mut InodeId| {
         if *directory != InodeId::LOST_AND_FOUND && !view.sees(*directory) {
             *directory = nowhere(state.cell());
         }
     };
     match (context, response) {
-        (Context::Batch(contexts), Response::Batch(responses)) => {
+        (Context::Batch(contexts), Reply::Batch(responses)) => {
             contexts
                 .iter_mut()
                 .zip(responses)
@@ -51,21 +51,21 @@ fn restrict(state: &MetaState, view: &View<'_>, context: &mut Context, response:
             change.delegate_to.take_if(|_| !change.directories.iter().all(may_change));
             change.directories.iter_mut().for_each(mask);
         }
-        (Context::Creation(creation), Response::Attr(attr)) => {
+        (Context::Creation(creation), Reply::Attr(attr)) => {
             let is_owner = view.check_owner(attr.inode).is_ok();
             creation.wants_content &= is_owner;
             creation.wants_entries &= is_owner && view.check_entries(creation.parent).is_ok();
             mask(&mut creation.parent);
         }
         // Each reply to a grant or a reservation has new tokens.
-        (_, response @ Response::Grant(_)) => {
-            if let Response::Grant(grant) = &*response
+        (_, response @ Reply::Grant(_)) => {
+            if let Reply::Grant(grant) = &*response
                 && let Err(error) = view.check_write(grant.attr.inode)
             {
-                *response = Response::Refused(if is_denial(error) { error } else { FsError::NotFound });
+                *response = Reply::Refused(if is_denial(error) { error } else { FsError::NotFound });
             }
         }
-        (_, response @ Response::Chunks(_)) if view.check_writable().is_err() => *response = Response::Done,
+        (_, response @ Reply::Chunks(_)) if view.check_writable().is_err() => *response = Reply::Done,
         _ => {}
     }
 }

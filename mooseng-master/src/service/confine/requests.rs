@@ -66,7 +66,7 @@ fn operation<R: Screened>(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outco
             if matches!(**command, Command::Attr(_) | Command::Content(_))
                 && let Err(error) = screen.view.check_command(command)
                 && is_denial(error)
-                && state.stored_response(id.id).is_none()
+                && state.stored_reply(id.id).is_none()
                 && let leases = &mut call.service.cell(state.cell()).leases
                 && delegation_conflicts(leases, state, command, Some(id.id.session), call.envelope.now)
                     .is_empty() =>

@@ -28,7 +28,7 @@ impl Screen<'_> {
     pub(in crate::service) fn admits(&self, raw: u64) -> bool {
         let inode = InodeId::from_raw(raw);
         let is_admitted = self.view.sees(inode) || self.view.has_reserved(inode);
-        if !is_admitted && self.state.getattr(inode).is_ok() {
+        if !is_admitted && self.state.attributes(inode).is_ok() {
             self.hidden.set(Some(inode));
         }
         is_admitted
@@ -51,7 +51,7 @@ impl Screen<'_> {
     /// Whether the session may hold the delegation of an object, which makes other clients wait for it.
     pub(in crate::service) fn may_buffer(&self, raw: u64) -> bool {
         let (view, inode) = (&self.view, inode(raw));
-        match self.state.getattr(inode) {
+        match self.state.attributes(inode) {
             Ok(attr) if attr.kind == FileKind::Directory => view.check_entries(inode).is_ok(),
             Ok(_) => view.check_owner(inode).is_ok(),
             Err(_) => view.check_writable().is_ok() && view.has_reserved(inode),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::{MetaState, ServerMode};
-use mooseng_types::{Attr, ClassId, FileKind, FormatVersion, InodeFlags, InodeId, SessionId};
+use mooseng_types::{Attributes, ClassId, FileKind, FormatVersion, InodeFlags, InodeId, SessionId};
 
 use crate::lease::{
     Creation, CreatorRights, EntryChange, LeaseTable, RESERVATION_BYTES, Reservations, Rights, SpaceCheck,
@@ -21,7 +21,7 @@ const HEADROOM_MAX_BYTES: u64 = 64 << 30;
 /// Whether a directory leads to a cell. It is not delegated, because the masters may refuse changes of its entries.
 fn is_pinned(state: &MetaState, directory: InodeId) -> bool {
     !state.cell_map().is_empty()
-        && state.getattr(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED))
+        && state.attributes(directory).is_ok_and(|attr| attr.flags().has(InodeFlags::PINNED))
 }
 
 /// Grants a cell's delegations, and the reservations of space that back them.
@@ -39,7 +39,7 @@ impl Delegator<'_> {
         state: &MetaState,
         now: Duration,
         creation: &Creation,
-        attr: &Attr,
+        attr: &Attributes,
     ) -> CreatorRights {
         let wants = creation.wants_content || creation.wants_entries;
         let has_space = wants && self.may_delegate(state, creation.session, creation.parent, now);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc as _;
-use mooseng_types::{Attr, CellId, FsError, TimeNs};
+use mooseng_types::{CellId, FsError, TimeNs};
 
 use crate::conn::ConnId;
 use crate::core::testing::{Leader, number};
@@ -360,8 +360,9 @@ fn requested_directory_delegation_outlives_leader() {
     assert_eq!(leader.send(2, 1, &get(2)), []);
     let replies = leader.send(1, 10, &confirm(1));
     assert!(!Leader::read::<pb::GetAttrRequest>(&replies[1].1).unwrap().delegated, "both use it");
-    let old =
-        Attr { ctime: TimeNs::from_raw(i64::MIN), ..mooseng_protocol::convert::attr(left.attr).unwrap() };
+    let old = mooseng_protocol::convert::attributes(left.attr)
+        .unwrap()
+        .with(|it| it.ctime = TimeNs::from_raw(i64::MIN));
     let levels = [FormatVersion::DELEGATED_ATTRS, FormatVersion::DELEGATED_DIRS];
     assert_eq!(levels.map(|level| may_be_delegated(&old, level, leader.now)), [false, true]);
 }

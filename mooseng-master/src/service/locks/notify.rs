@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use mooseng_meta::event::Event;
-use mooseng_meta::{LockCommand, MetaState, Response};
+use mooseng_meta::{LockCommand, MetaState, Reply};
 use mooseng_protocol::limits::LOCK_FILES_MAX;
 use mooseng_protocol::pb;
 use mooseng_types::lock::Lock;
@@ -118,13 +118,13 @@ impl LockHandler<'_> {
         group: &mut Group,
         now: Duration,
         command: &LockCommand,
-        response: &Response,
+        response: &Reply,
     ) {
         match *command {
             LockCommand::Return { ref files, .. } => {
                 self.poll_locks(group.state(), files.iter().map(|(inode, _)| *inode), false, now);
             }
-            LockCommand::Revoke { inode, session, force } if *response == Response::Changed(1) => {
+            LockCommand::Revoke { inode, session, force } if *response == Reply::Changed(1) => {
                 tracing::warn!(%session, %inode, "revoked locks; their holder's unpublished changes are discarded");
                 self.arbiter.counts.revocations += 1;
                 self.notify(session, pb::LockNotice { revoked: true, ..Default::default() });

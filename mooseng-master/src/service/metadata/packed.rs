@@ -5,7 +5,7 @@ use std::time::Duration;
 use mooseng_meta::chunk_reservation::{
     self, CHUNK_RESERVATIONS_MAX, RESERVED_CHUNKS_MAX, RESERVED_VERSION, ReturnedChunks,
 };
-use mooseng_meta::{ContentCommand, MetaState, ReserveChunks, Response};
+use mooseng_meta::{ContentCommand, MetaState, Reply, ReserveChunks};
 use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::limits::{self, FAILED_MAX};
 use mooseng_protocol::pb;
@@ -100,12 +100,12 @@ pub(in crate::service) fn reply(
     session: SessionId,
     conn: ConnId,
     count: u32,
-    response: &Response,
+    response: &Reply,
 ) -> Result<pb::ReserveChunksReply, CallError> {
     let first = match *response {
-        Response::Chunks(first) => first,
-        Response::Done if count == 0 => return Ok(pb::ReserveChunksReply::default()),
-        Response::Done => return Err(FsError::NoSpace.into()),
+        Reply::Chunks(first) => first,
+        Reply::Done if count == 0 => return Ok(pb::ReserveChunksReply::default()),
+        Reply::Done => return Err(FsError::NoSpace.into()),
         _ => return Err(mismatched(response)),
     };
     // A repeated request may get the stored reply about a reservation that has ended.

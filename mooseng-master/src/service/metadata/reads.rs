@@ -35,7 +35,7 @@ impl Operation for pb::LookupRequest {
         if access.must_wait() {
             return Ok(access.wait());
         }
-        let attr = state.lookup(parent, &FileName::parse(&self.name)?)?;
+        let attr = state.attributes_at(parent, &FileName::parse(&self.name)?)?;
         let leased = access.object(&attr);
         if access.must_wait() {
             return Ok(access.wait());
@@ -73,7 +73,7 @@ impl Operation for pb::GetAttrRequest {
 
     fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
         let state = call.state_of(self.inode)?;
-        let attr = state.getattr(inode(self.inode))?;
+        let attr = state.attributes(inode(self.inode))?;
         let now = call.now;
         let by = session(self.session);
         let delegate = self.delegate
@@ -113,7 +113,7 @@ impl Operation for pb::ReaddirRequest {
         }
         let listing = state.readdir(inode(self.inode), self.cookie, entries_max)?;
         let entries = listing.entries.into_iter().map(|entry| {
-            let attr = self.plus.then(|| state.getattr(entry.inode).ok()).flatten();
+            let attr = self.plus.then(|| state.attributes(entry.inode).ok()).flatten();
             let leased = attr.as_ref().is_some_and(|attr| access.object(attr));
             pb::DirEntry {
                 inode: entry.inode.raw(),
@@ -204,7 +204,9 @@ impl Screened for pb::GetXattrRequest {
     }
 
     fn check(&self, screen: &Screen<'_>) -> Result<(), FsError> {
-        screen.view.check(inode(self.inode), |actor, attr, acl| actor.check_get_xattr(attr, acl, &self.name))
+        screen
+            .view
+            .check_rule(inode(self.inode), |actor, attr, acl| actor.check_get_xattr(attr, acl, &self.name))
     }
 }
 
@@ -275,7 +277,7 @@ impl Operation for pb::OpenRequest {
         if !state.session_is_active(id) {
             return Err(FsError::SessionExpired.into());
         }
-        let attr = state.getattr(target)?;
+        let attr = state.attributes(target)?;
         let sessions = &mut call.cells.state(state.cell()).sessions;
         sessions.touch(id, call.now.mono);
         sessions.open(id, target, self.number);
@@ -363,7 +365,7 @@ pub(super) fn reply_with_content(
     raw: u64,
     reply: &impl Message,
 ) -> Result<Action, CallError> {
-    access.object(&state.getattr(inode(raw))?);
+    access.object(&state.attributes(inode(raw))?);
     access.reply(reply)
 }
 

@@ -44,7 +44,7 @@ impl Operation for pb::CheckSpaceRequest {
         let now = call.now.mono;
         let state = call.state_of(self.inode)?;
         let mut placer = call.cells.state(state.cell()).placer(call.cluster, call.out);
-        let attr = state.getattr(inode(self.inode))?;
+        let attr = state.attributes(inode(self.inode))?;
         let inside = attr.size.saturating_sub(self.offset).min(self.length);
         let needed = self.length - inside.min(attr.allocated().unwrap_or(attr.size));
         if needed <= placer.space().free_bytes_for(state, attr.inode) {
@@ -97,7 +97,7 @@ impl Operation for pb::MapDataRequest {
         let first = ChunkIndex::of_offset(self.offset).ok_or(FsError::FileTooLarge)?;
         let map = state.map_data(inode(self.inode), first)?;
         let reply = pb::MapDataReply {
-            attr: Some(state.getattr(inode(self.inode))?.into()),
+            attr: Some(state.attributes(inode(self.inode))?.into()),
             data: map.data.iter().map(|range| pb::FileRange { from: range.start, to: range.end }).collect(),
             next: map.next,
             inline: map.is_inline,

@@ -128,7 +128,7 @@ fn junction(groups: &Groups, junction: &Junction) -> pb::Junction {
 fn directories(state: &MetaState) -> Result<Vec<pb::PinnedDirectory>, FsError> {
     let directory = |parent: InodeId, name: &[u8], inode| {
         Ok(pb::PinnedDirectory {
-            attr: Some(state.getattr(inode)?.into()),
+            attr: Some(state.attributes(inode)?.into()),
             parent: parent.raw(),
             name: Bytes::copy_from_slice(name),
             access_acl: state.getxattr(inode, ACCESS_ACL).unwrap_or_default(),

@@ -38,7 +38,7 @@ pub(super) fn create(
     if !it.masters.is_empty() {
         return rejected("the leader chooses the voters of a shared directory: omit --masters".into());
     }
-    let existing = path.last().and_then(|(parent, name)| state.lookup(*parent, name).ok());
+    let existing = path.last().and_then(|(parent, name)| state.attributes_at(*parent, name).ok());
     // A new directory inherits its parent's default ACL.
     let origin = existing.map(|attr| attr.inode).or(path.last().map(|(parent, _)| *parent));
     if origin.and_then(|inode| state.root_directory_from(inode)).is_some_and(|it| {

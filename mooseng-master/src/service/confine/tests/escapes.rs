@@ -78,7 +78,7 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     change!(ReleaseLeaseRequest { inode: x, indexes: vec![0] });
     change!(FallocateRequest { inode: x, length: 10, punch: true, keep_size: true });
     change!(SetLockRequest { inode: x, lock: lock(true) });
-    let atime = rig.leader.core.state().getattr(InodeId::from_raw(x)).map_or(0, |attr| attr.atime.raw());
+    let atime = rig.leader.core.state().attributes(InodeId::from_raw(x)).map_or(0, |attr| attr.atime.raw());
     change!(SetAccessTimesRequest {
         accesses: vec![pb::AccessTime { inode: x, previous_ns: atime, atime_ns: 5 }]
     });
