@@ -12,12 +12,13 @@ mod fences;
 mod queues;
 mod warm_up;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use std::time::Instant;
 
 use bytes::Bytes;
 use mooseng_meta::{Batch, MetaStore, Row, StoreCache, StoreView, TableCounts};
+use parking_lot::Mutex;
 use quick_cache::sync::Cache;
 use quick_cache::{DefaultHashBuilder, Equivalent, Lifecycle, Weighter};
 
@@ -204,17 +205,13 @@ impl<S> CachedStore<S> {
 
     /// Returns the count of written batches, or `None` while one is being written.
     fn writes(&self) -> Option<Writes> {
-        let writes = match self.cache.0.writes.try_lock() {
-            Ok(writes) => *writes,
-            Err(TryLockError::Poisoned(writes)) => *writes.into_inner(),
-            Err(TryLockError::WouldBlock) => return None,
-        };
+        let writes = *self.cache.0.writes.try_lock()?;
         (writes.begun == writes.ended).then_some(writes)
     }
 
     /// Caches rows that were read at the write count `read_at`, unless a batch has been written since.
     fn keep_all(&self, read_at: Writes, rows: Vec<(Box<[u8]>, Option<Row>)>) {
-        let writes = self.cache.0.writes.lock().unwrap_or_else(PoisonError::into_inner);
+        let writes = self.cache.0.writes.lock();
         if *writes == read_at {
             rows.into_iter().for_each(|(key, row)| self.keep(key, row));
         }
@@ -272,7 +269,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
     }
 
     fn write(&self, batch: &Batch) {
-        let writes = || self.cache.0.writes.lock().unwrap_or_else(PoisonError::into_inner);
+        let writes = || self.cache.0.writes.lock();
         writes().begun += 1;
         self.store.write(batch);
         self.fences.written(batch);

@@ -4,6 +4,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::time::Duration;
 
 use mooseng_meta::{MetaState, MetaStore, ServerRow};
@@ -19,7 +20,9 @@ use crate::raft::log::{DirectWriter, Log, Segments};
 use crate::raft::{LogEntry, Message, Node, Recovered};
 use crate::registry::sessions::Sessions;
 use crate::registry::{Copy, Disk, KnownServer, Registry, Report};
+use crate::server::Inbox;
 use crate::service::RepairProgress;
+use crate::store::FjallStore;
 
 #[doc(hidden)]
 pub mod desk {
@@ -69,6 +72,16 @@ pub type Receiving<S> = crate::snapshot::SnapshotReceiver<S>;
 pub fn level_needed(state: &MetaState, log: &[LogEntry]) -> Level {
     crate::group::required_version(state, log)
 }
+
+/// Keeps the auto traits of released types whose locks or trait objects lack them.
+macro_rules! unwind_safe {
+    ($($type:ty),*) => {$(
+        impl UnwindSafe for $type {}
+        impl RefUnwindSafe for $type {}
+    )*};
+}
+
+unwind_safe!(Inbox, Registry, RowCache, FjallStore);
 
 /// Defines deprecated methods that forward to their new names.
 macro_rules! renamed {

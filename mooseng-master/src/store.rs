@@ -16,17 +16,19 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use fjall::{Readable as _, Snapshot};
 use mooseng_env::restart::pause_before_retry;
 use mooseng_meta::{Batch, MetaStore, StoreView};
+use parking_lot::{Mutex, MutexGuard};
 use rustix::io::Errno;
 
 use self::damage::stop_on;
 use self::engine::{Compaction, Engine};
+
 pub use incoming::{IncomingError, IncomingStore};
 pub use place::StorePlace;
 pub(crate) use scrub::ScrubCursor;
@@ -66,7 +68,7 @@ impl FjallStore {
     /// Opens the store in `dir`, creating it if necessary.
     pub fn open(dir: &Path) -> Result<Self, fjall::Error> {
         let engine = Arc::new(Mutex::new(Some(Arc::new(Engine::open(dir, Compaction::Running)?))));
-        let mut open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = OPEN.lock();
         open.retain(|_, engine| engine.strong_count() > 0);
         open.insert(dir.to_owned(), Arc::downgrade(&engine));
         Ok(Self { dir: dir.to_owned(), engine })
@@ -74,7 +76,7 @@ impl FjallStore {
 
     /// Returns further handles to the open stores below a directory. They keep the stores open.
     pub(crate) fn open_below(data: &Path) -> Vec<Self> {
-        let open = OPEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = OPEN.lock();
         let below = open.iter().filter(|(dir, _)| dir.starts_with(data));
         below.filter_map(|(dir, engine)| Some(Self { dir: dir.clone(), engine: engine.upgrade()? })).collect()
     }
@@ -89,7 +91,7 @@ impl FjallStore {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Arc<Engine>>> {
-        self.engine.lock().unwrap_or_else(PoisonError::into_inner)
+        self.engine.lock()
     }
 
     fn engine(&self) -> Arc<Engine> {

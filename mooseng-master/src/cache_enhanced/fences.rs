@@ -4,22 +4,18 @@
 //! filters, whose cost grows with its size, nor a negative cache entry.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use mooseng_meta::{Batch, MetaStore};
+use parking_lot::Mutex;
 
 /// The fences of one store, by table tag. `None` means that the search has failed since the last write.
 #[derive(Debug, Default)]
 pub(super) struct Fences(Mutex<BTreeMap<u8, Option<Vec<u8>>>>);
 
 impl Fences {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u8, Option<Vec<u8>>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Whether the store is known to lack this row.
     pub(super) fn excludes(&self, key: &[u8]) -> bool {
-        key.first().is_some_and(|tag| matches!(self.lock().get(tag), Some(Some(fence)) if key > &fence[..]))
+        key.first().is_some_and(|tag| matches!(self.0.lock().get(tag), Some(Some(fence)) if key > &fence[..]))
     }
 
     /// Makes the key of an absent row the fence of its table, if it has none and no row follows. A store cannot be read
@@ -27,7 +23,7 @@ impl Fences {
     pub(super) fn offer(&self, store: &dyn MetaStore, key: &[u8]) {
         let Some(&tag) = key.first() else { return };
         // The lock orders the scan with `written`.
-        self.lock().entry(tag).or_insert_with(|| {
+        self.0.lock().entry(tag).or_insert_with(|| {
             let mut is_last = true;
             store.scan(&[tag], key, &mut |_, _| {
                 is_last = false;
@@ -39,7 +35,7 @@ impl Fences {
 
     /// Raises the fences above a batch that the store already has.
     pub(super) fn written(&self, batch: &Batch) {
-        self.lock().retain(|tag, fence| {
+        self.0.lock().retain(|tag, fence| {
             let Some(fence) = fence else { return false };
             let above = batch.rows.range(fence.clone()..).take_while(|(key, _)| key.first() == Some(tag));
             if let Some((last, _)) = above.last() {

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use mooseng_meta::{Batch, MetaStore};
+use parking_lot::Mutex;
 
 /// The tags of trash expiry times, dead chunks and orphans.
 const TAGS: [u8; 3] = [b'e', b'g', b'o'];
@@ -47,7 +48,7 @@ impl Queues {
 
     fn rows(&self, store: &dyn MetaStore, prefix: &[u8]) -> Option<Arc<Rows>> {
         let index = TAGS.iter().position(|tag| prefix == [*tag])?;
-        let mut queue = self.0[index].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = self.0[index].lock();
         if matches!(*queue, Queue::Unloaded) {
             let mut rows = Rows::new();
             store.scan(prefix, &[], &mut |key, value| {
@@ -66,7 +67,7 @@ impl Queues {
     pub(super) fn written(&self, batch: &Batch) {
         for (tag, queue) in TAGS.into_iter().zip(&self.0) {
             let changes = batch.rows.range(vec![tag]..vec![tag + 1]);
-            let mut queue = queue.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut queue = queue.lock();
             *queue = match std::mem::take(&mut *queue) {
                 Queue::Unloaded => Queue::Unloaded,
                 Queue::Loaded(mut shared) => {

@@ -193,8 +193,8 @@ fn write_discards_concurrent_prefetch() {
     cached.scan(&directory_of(1), b"", &mut |_, _| {
         if !std::mem::replace(&mut is_written, true) {
             // Simulate a concurrent write by another thread; the store blocks writes from a thread that is reading it.
-            cache.0.writes.lock().unwrap().begun += 1;
-            cache.0.writes.lock().unwrap().ended += 1;
+            cache.0.writes.lock().begun += 1;
+            cache.0.writes.lock().ended += 1;
         }
         true
     });

@@ -7,15 +7,16 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use mooseng_env::Threads;
 use mooseng_meta::cells::CELLS_MAX;
 use mooseng_protocol::pb;
 use mooseng_types::CellId;
+use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::Inbox;
@@ -46,7 +47,7 @@ impl Backlogs {
         let (inbox, queued) = (Arc::clone(inbox), Arc::clone(&queued_blocks));
         threads.spawn("backlog", move || {
             for (cell, file, work) in queue {
-                let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut file = file.lock();
                 match work {
                     BacklogWork::Append(blocks) => {
                         queued.fetch_sub(blocks.len(), Relaxed);

@@ -2,13 +2,14 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::disk::FsDisk;
 use mooseng_env::{Disk as _, Threads};
+use parking_lot::Mutex;
 
 use crate::data_dir::SEGMENT_BYTES;
 use crate::store::FjallStore;
@@ -84,12 +85,12 @@ impl DiskSpace {
         let is_reclaiming = self.is_reclaiming.load(Ordering::Relaxed);
         let store_bytes = FjallStore::open_below(data).iter().map(FjallStore::bytes).max().unwrap_or(0);
         let space = self.latest().next(FsDisk.space(data).unwrap_or_default(), store_bytes, is_reclaiming);
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner) = space;
+        *self.latest.lock() = space;
         if space.free_bytes < space.reserve_bytes + NEAR_BYTES { MEASURE_EVERY.1 } else { MEASURE_EVERY.0 }
     }
 
     pub(super) fn latest(&self) -> Space {
-        *self.latest.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.latest.lock()
     }
 }
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 use mio::{Token, Waker};
@@ -12,6 +11,7 @@ use mooseng_protocol::frame::{self, FLAG_ERROR, Header};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CellId, MasterId};
+use parking_lot::Mutex;
 use prost::Message;
 
 use super::snapshots::Arrived;
@@ -86,7 +86,7 @@ impl Inbox {
 
     pub(super) fn written(&self, written: Written) {
         let Written { batches, holders } = written;
-        let mut all = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.written.lock();
         all.batches.extend(batches);
         all.holders = holders;
         drop(all);
@@ -94,26 +94,26 @@ impl Inbox {
     }
 
     pub(super) fn flushed(&self, cell: CellId) {
-        self.flushed.lock().unwrap_or_else(PoisonError::into_inner).push(cell);
+        self.flushed.lock().push(cell);
         self.wake();
     }
 
     pub(super) fn store_event(&self, cell: CellId, event: StoreEvent) {
-        self.stores.lock().unwrap_or_else(PoisonError::into_inner).push((cell, event));
+        self.stores.lock().push((cell, event));
         self.wake();
     }
 
     pub(super) fn take_store_events(&self) -> Vec<(CellId, StoreEvent)> {
-        std::mem::take(&mut self.stores.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.stores.lock())
     }
 
     pub(super) fn backlog_read(&self, cell: CellId, peer: MasterId, block: Option<Block>) {
-        self.blocks.lock().unwrap_or_else(PoisonError::into_inner).insert((cell, peer), block);
+        self.blocks.lock().insert((cell, peer), block);
         self.wake();
     }
 
     pub(super) fn take_blocks(&self) -> Blocks {
-        std::mem::take(&mut self.blocks.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.blocks.lock())
     }
 
     /// Ends the loop.
@@ -131,7 +131,7 @@ impl Inbox {
     }
 
     fn update_snapshot_events(&self, update: impl FnOnce(&mut SnapshotEvents)) {
-        update(&mut self.snapshots.lock().unwrap_or_else(PoisonError::into_inner));
+        update(&mut self.snapshots.lock());
         self.wake();
     }
 
@@ -152,16 +152,16 @@ impl Inbox {
     }
 
     pub(super) fn take_snapshot_events(&self) -> SnapshotEvents {
-        std::mem::take(&mut self.snapshots.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.snapshots.lock())
     }
 
     pub(super) fn scanned(&self, found: ScanOutcome) {
-        *self.scanned.lock().unwrap_or_else(PoisonError::into_inner) = Some(found);
+        *self.scanned.lock() = Some(found);
         self.wake();
     }
 
     pub(super) fn take_scanned(&self) -> Option<ScanOutcome> {
-        self.scanned.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.scanned.lock().take()
     }
 
     pub(super) fn stopping(&self) -> bool {
@@ -170,16 +170,16 @@ impl Inbox {
 
     /// Returns the log's progress since the last call.
     pub(super) fn take_written(&self) -> Written {
-        std::mem::take(&mut self.written.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.written.lock())
     }
 
     /// Returns the cells whose flush has completed since the last call.
     pub(super) fn take_flushed(&self) -> Vec<CellId> {
-        std::mem::take(&mut self.flushed.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.flushed.lock())
     }
 
     pub(super) fn take_request(&self) -> Option<FacadeRequest> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner).try_recv().ok()
+        self.taken.lock().try_recv().ok()
     }
 }
 

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use mooseng_env::Threads;
+use parking_lot::Mutex;
 
 use super::disk_space::{DiskSpace, Space};
 use crate::store::{FjallStore, ScrubCursor, damage};
@@ -26,14 +27,7 @@ const RECLAIM_PAUSE_FACTOR: u32 = 4;
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The directories of the open stores in which damage was found.
-#[derive(Clone, Debug, Default)]
-struct Damaged(Arc<Mutex<BTreeSet<PathBuf>>>);
-
-impl Damaged {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<PathBuf>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
+type Damaged = Arc<Mutex<BTreeSet<PathBuf>>>;
 
 /// A handle to the thread and to the measurements of the disk. Dropping it stops both.
 #[derive(Debug)]

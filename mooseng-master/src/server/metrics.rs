@@ -6,9 +6,9 @@
 mod cells;
 mod cluster;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::Clock;
@@ -16,6 +16,7 @@ use mooseng_env::metrics::{Daemon, Source};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_types::metrics::{Counter, Histogram, Samples};
+use parking_lot::Mutex;
 use prost::Message;
 
 use crate::core::{MasterCore, Now};
@@ -109,7 +110,7 @@ impl Monitor {
             self.leader_changes.add(1);
         }
         let readiness = readiness(core);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         (state.ticked, state.readiness) = (now.mono, readiness);
         if now.mono >= state.next_report
             && let Some(scrape) = state.wanted.take()
@@ -121,12 +122,8 @@ impl Monitor {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn stall(&self) -> Duration {
-        let ticked = self.lock().ticked;
+        let ticked = self.state.lock().ticked;
         self.clock.monotonic().saturating_sub(ticked)
     }
 }
@@ -146,7 +143,7 @@ fn readiness(core: &MasterCore) -> Result<(), &'static str> {
 impl Source for Monitor {
     fn collect(&self, samples: &mut Samples) {
         let (sender, receiver) = sync_channel(1);
-        self.lock().wanted = Some(sender);
+        self.state.lock().wanted = Some(sender);
         if let Ok(report) = receiver.recv_timeout(STALL_MAX) {
             export_raft(&report, samples);
             export_leases(&report, samples);
@@ -167,7 +164,7 @@ impl Source for Monitor {
     }
 
     fn readiness(&self) -> Result<(), &'static str> {
-        if self.stall() > STALL_MAX { Err("the event loop is stalled") } else { self.lock().readiness }
+        if self.stall() > STALL_MAX { Err("the event loop is stalled") } else { self.state.lock().readiness }
     }
 }
 
@@ -238,7 +235,7 @@ mod tests {
     fn stalled_loop_leaves_the_atomic_counters() {
         let monitor =
             Monitor::new(Arc::new(SystemClock::default()), Arc::default(), Arc::default(), Arc::default());
-        monitor.lock().readiness = Ok(());
+        monitor.state.lock().readiness = Ok(());
         let mut samples = Samples::default();
         monitor.collect(&mut samples);
         assert!(samples.get(LOG_WRITE.name, &[]).is_some() && samples.get(TERM.name, &[]).is_none());

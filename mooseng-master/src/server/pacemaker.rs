@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mio::Registry;
 use mooseng_env::{Clock, Threads};
 use mooseng_types::MasterId;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::peers::Peers;
 use crate::group::{GroupPulse, Groups, PeerMessages};
@@ -36,10 +37,6 @@ struct Shared {
 struct Published {
     at: Duration,
     pulses: Vec<GroupPulse>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Published {
@@ -70,9 +67,9 @@ impl Pacemaker {
             while stopped.recv_timeout(heartbeat / 2) == Err(RecvTimeoutError::Timeout)
                 && let Some(shared) = weak.upgrade()
             {
-                let due = lock(&shared.published).due(clock.monotonic(), heartbeat);
+                let due = shared.published.lock().due(clock.monotonic(), heartbeat);
                 for (to, batch) in due {
-                    let mut peers = lock(&shared.peers);
+                    let mut peers = shared.peers.lock();
                     wire::frames(batch).iter().for_each(|frame| peers.send(to, frame));
                     peers.flush(&registry);
                 }
@@ -83,12 +80,12 @@ impl Pacemaker {
 
     /// Returns the links to the other masters.
     pub(super) fn peers(&self) -> MutexGuard<'_, Peers> {
-        lock(&self.shared.peers)
+        self.shared.peers.lock()
     }
 
     /// Reports that the loop runs, and what to send if it blocks.
     pub(super) fn publish(&self, now: Duration, groups: &Groups) {
-        let mut published = lock(&self.shared.published);
+        let mut published = self.shared.published.lock();
         published.at = now;
         published.pulses.clear();
         published.pulses.extend(groups.iter().flat_map(crate::group::Group::pulses));

@@ -5,11 +5,12 @@
 
 use std::io;
 use std::net::Shutdown;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -82,7 +83,7 @@ impl Gateway {
 
     fn pass_on(&self, link: &Arc<Link>, received: Bytes) -> io::Result<()> {
         let full = || io::Error::other("too many gRPC connections are open");
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.make_room() {
             return Err(full());
         }
@@ -116,7 +117,7 @@ impl Gateway {
 
     /// Lets the calls in flight finish for a moment, closes all connections and waits for the thread.
     pub fn stop(&self) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.running = None;
         let thread = state.thread.take();
         drop(state);
@@ -168,17 +169,13 @@ async fn serve(
     // The end of `incoming` starts the shutdown.
     serving.spawn(server.serve_with_incoming_shutdown(router, incoming, std::future::pending::<()>()));
     while timeout(IDLE_CHECK, &mut stopped).await.is_err() {
-        lock(state).retire_if_idle();
+        state.lock().retire_if_idle();
     }
     match timeout(DRAIN_MAX, serving.join_next()).await {
         Ok(Some(served)) => served?.map_err(io::Error::other),
         // Dropping the runtime closes the remaining connections.
         Ok(None) | Err(_) => Ok(()),
     }
-}
-
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn join(thread: Option<JoinHandle<()>>) {

@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Threads};
 use mooseng_types::CellId;
 use mooseng_types::metrics::Histogram;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::segments::{Holder, Segments};
 use crate::raft::{HardState, Persist};
@@ -161,7 +162,7 @@ impl Log {
     /// Returns a group's last durable hard state. Waits for a write in progress.
     #[must_use]
     pub fn hard_state(&self, cell: CellId) -> HardState {
-        self.segments.lock().unwrap_or_else(PoisonError::into_inner).hard_state(cell)
+        self.segments.lock().hard_state(cell)
     }
 
     /// Returns direct access to the log if the thread is idle and the disk is fast. Only the thread that submits work
@@ -170,7 +171,7 @@ impl Log {
     pub fn direct_writer(&self) -> Option<DirectWriter<'_>> {
         let may =
             self.waiting.load(Ordering::Acquire) == 0 && self.quick.load(Ordering::Relaxed) >= QUICK_BATCHES;
-        let segments = may.then(|| self.segments.try_lock().ok()).flatten()?;
+        let segments = may.then(|| self.segments.try_lock()).flatten()?;
         // Otherwise the writer thread must prepare a spare after each batch.
         segments.is_prepared().then_some(DirectWriter { log: self, segments })
     }
@@ -191,7 +192,7 @@ impl Log {
         let mut purge = BTreeMap::new();
         let mut resets = Vec::new();
         while let Ok(first) = work.recv() {
-            let mut segments = self.segments.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut segments = self.segments.lock();
             let (mut written, mut taken) = (Written::default(), 0);
             for (cell, item) in std::iter::once(first).chain(work.try_iter()) {
                 taken += 1;
