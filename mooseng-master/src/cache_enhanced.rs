@@ -243,7 +243,7 @@ impl<S: MetaStore> MetaStore for CachedStore<S> {
 
     /// Also caches the entries of a listed directory.
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
-        if self.queues.scan(&self.store, (prefix, from), visit) {
+        if self.queues.scan(&self.store, prefix, from, visit) {
             return;
         }
         let is_directory = prefix.len() == DIRECTORY_PREFIX && Table::of(prefix) == Table::Entries;

@@ -166,7 +166,7 @@ impl Server {
     pub fn open(config: &Config, clock: Arc<dyn Clock>, threads: &Arc<Threads>) -> anyhow::Result<Self> {
         let opened = open(config, &SystemEntropy)?;
         let security = Security::open(config)?;
-        Self::start(config, (opened, security), clock, threads).with_context(|| {
+        Self::start(config, opened, security, clock, threads).with_context(|| {
             format!("listen on {}: is the port in use, or the address not of this machine?", config.listen)
         })
     }
@@ -174,7 +174,8 @@ impl Server {
     /// Binds the listener and starts the threads of log, store and snapshots in `threads`.
     fn start(
         config: &Config,
-        (opened, security): (Opened, Security),
+        opened: Opened,
+        security: Security,
         clock: Arc<dyn Clock>,
         threads: &Arc<Threads>,
     ) -> io::Result<Self> {
@@ -209,8 +210,8 @@ impl Server {
         let (metrics, node) = (core.service.metrics(), Arc::clone(security.node()));
         let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);
         let monitor = Monitor::new(Arc::clone(&clock), Arc::clone(&metrics), log.latency(), flushes);
-        let links = (Peers::new(to_peer, Arc::clone(threads)), poll.registry().try_clone()?);
-        let pacemaker = Pacemaker::start(threads, Arc::clone(&clock), links, config.heartbeat)?;
+        let (peers, sockets) = (Peers::new(to_peer, Arc::clone(threads)), poll.registry().try_clone()?);
+        let pacemaker = Pacemaker::start(threads, Arc::clone(&clock), peers, sockets, config.heartbeat)?;
         Ok(Self {
             gateway: Gateway::new(relay),
             metrics,

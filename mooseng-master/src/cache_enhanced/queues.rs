@@ -37,7 +37,8 @@ impl Queues {
     pub(super) fn scan(
         &self,
         store: &dyn MetaStore,
-        (prefix, from): (&[u8], &[u8]),
+        prefix: &[u8],
+        from: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> bool {
         let Some(rows) = self.rows(store, prefix) else { return false };

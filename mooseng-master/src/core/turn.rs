@@ -59,11 +59,13 @@ impl MasterCore {
     /// Whether background work is left that should not wait for the next tick, such as the count of all chunks after an
     /// election.
     #[must_use]
+    #[doc(hidden)]
     pub fn has_spare_work(&self, now: Duration) -> bool {
         self.groups.iter().any(|group| self.service.cells.has_spare_work(group, now))
     }
 
     /// Takes one short step of that work. The caller decides how much of its time that work gets.
+    #[doc(hidden)]
     pub fn catch_up(&mut self, now: Now) {
         let (agreed, reports) = (self.groups.root().agreed(now), self.groups.reports().clone());
         self.groups.each_with_root(|group, root| {

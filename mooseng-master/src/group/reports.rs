@@ -83,6 +83,7 @@ impl CellReport {
 
     /// Returns whether the cell had all its data.
     #[must_use]
+    #[doc(hidden)]
     pub fn completeness(&self) -> Completeness {
         self.chunk_health.as_deref().map_or(Completeness::Unknown, Completeness::of_encoded)
     }
@@ -114,6 +115,7 @@ impl CellReports {
 
     /// Returns whether a cell has all its data, according to a recent report.
     #[must_use]
+    #[doc(hidden)]
     pub fn completeness(&self, cell: CellId, now: Duration) -> Completeness {
         self.fresh(cell, now).map_or(Completeness::Unknown, CellReport::completeness)
     }

@@ -56,7 +56,7 @@ impl<'a> Access<'a> {
             state.attributes(directory).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now))
         };
         let is_new = self.leases.awaits_inherited(now.mono) && is_new();
-        let leased = self.check((directory, is_new), FileKind::Directory);
+        let leased = self.check(directory, is_new, FileKind::Directory);
         if !leased && !self.must_wait() {
             self.leases.record_directory_access(directory, now.mono);
         }
@@ -65,8 +65,8 @@ impl<'a> Access<'a> {
 
     /// Accesses an object's attributes or content; otherwise like [`Access::entries`].
     pub(crate) fn object(&mut self, attr: &Attributes) -> bool {
-        let leased = self
-            .check((attr.inode, may_be_delegated(attr, self.state.format_version(), self.now)), attr.kind);
+        let leased =
+            self.check(attr.inode, may_be_delegated(attr, self.state.format_version(), self.now), attr.kind);
         if !leased && !self.must_wait() && attr.kind == FileKind::File {
             self.leases.record_file_access(attr.inode, self.now.mono);
         }
@@ -91,12 +91,12 @@ impl<'a> Access<'a> {
         Rights::CACHE.when(leased) | delegated
     }
 
-    fn check(&mut self, object: (InodeId, bool), kind: FileKind) -> bool {
+    fn check(&mut self, inode: InodeId, is_new: bool, kind: FileKind) -> bool {
         if self.state.format_version() >= FormatVersion::DELEGATIONS {
-            self.leases.check_conflict(object, self.by, self.now.mono, &mut self.waits);
+            self.leases.check_conflict(inode, is_new, self.by, self.now.mono, &mut self.waits);
         }
         let grant = if kind == FileKind::File { LeaseTable::grant_file } else { LeaseTable::grant };
-        !self.must_wait() && self.by.is_some_and(|by| grant(self.leases, by, object.0, self.now.mono))
+        !self.must_wait() && self.by.is_some_and(|by| grant(self.leases, by, inode, self.now.mono))
     }
 
     /// Whether other sessions may have buffered changes, so that the stored state must not be returned.
@@ -115,14 +115,15 @@ impl LeaseTable {
     /// the acknowledgement to `waits`. `is_new` means that an earlier leader may have delegated the inode.
     pub(crate) fn check_conflict(
         &mut self,
-        (inode, is_new): (InodeId, bool),
+        inode: InodeId,
+        is_new: bool,
         by: Option<SessionId>,
         now: Duration,
         waits: &mut Waits,
     ) {
         match self.delegations.get(inode, now) {
             Some((holder, _)) if Some(holder) == by => {}
-            Some(delegation) => self.recall_delegation(delegation, inode, now, waits),
+            Some((holder, rights)) => self.recall_delegation(holder, rights, inode, now, waits),
             None if is_new && waits.inherited.is_none() => self.wait_for_inherited(waits, by, now),
             None => {}
         }
@@ -133,7 +134,7 @@ impl LeaseTable {
     pub(crate) fn recall_all(&mut self, inodes: &[InodeId], now: Duration) -> bool {
         let (mut waits, is_new) = (Waits::default(), self.awaits_inherited(now));
         for &inode in inodes {
-            self.check_conflict((inode, is_new), None, now, &mut waits);
+            self.check_conflict(inode, is_new, None, now, &mut waits);
         }
         for &inode in inodes.iter().filter(|_| !waits.is_empty()) {
             self.record_directory_access(inode, now);

@@ -86,7 +86,8 @@ impl LeaseTable {
     /// to `waits`.
     pub(super) fn recall_delegation(
         &mut self,
-        (session, rights): (SessionId, Rights),
+        session: SessionId,
+        rights: Rights,
         inode: InodeId,
         now: Duration,
         waits: &mut Waits,
@@ -193,7 +194,7 @@ impl LeaseTable {
     /// Records an acknowledgement of all invalidations up to this number.
     #[cfg(test)]
     pub(crate) fn acknowledge(&mut self, session: SessionId, epoch: u64, number: u64) {
-        self.acknowledge_retaining(session, (epoch, number), &[]);
+        self.acknowledge_retaining(session, epoch, number, &[]);
     }
 
     /// Records an acknowledgement of all invalidations up to `number`. The session keeps the delegations of the `retained` files, so a
@@ -201,7 +202,8 @@ impl LeaseTable {
     pub(crate) fn acknowledge_retaining(
         &mut self,
         session: SessionId,
-        (epoch, number): (u64, u64),
+        epoch: u64,
+        number: u64,
         retained: &[InodeId],
     ) {
         if let Some(client) = self.clients.get_mut(&session).filter(|client| client.epoch == epoch) {

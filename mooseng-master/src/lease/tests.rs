@@ -126,7 +126,7 @@ fn directory_delegation_needs_sole_holder() {
     };
     assert!(is_granted(&mut leases, MS));
     let mut waits = Waits::default();
-    leases.check_conflict((FILE, false), Some(B), MS, &mut waits);
+    leases.check_conflict(FILE, false, Some(B), MS, &mut waits);
     assert_eq!(invalidations(&mut leases, MS), [(A, 1, vec![FILE])]);
     leases.acknowledge(A, 2, 1);
     assert!(leases.is_satisfied(&waits, MS) && leases.grant(B, FILE, MS));

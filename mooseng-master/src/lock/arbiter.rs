@@ -138,7 +138,8 @@ impl Arbiter {
     pub(crate) fn decide(
         &mut self,
         state: &MetaState,
-        (inode, lock): (InodeId, Lock),
+        inode: InodeId,
+        lock: Lock,
         ask: Ask,
         now: Duration,
     ) -> Result<Verdict, FsError> {

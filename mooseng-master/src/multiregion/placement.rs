@@ -130,7 +130,7 @@ pub fn choose(request: &PlacementRequest<'_>) -> Choice {
     if strictness != Strictness::Strict && !must_wait {
         // Any server is better than none. One that violates the goal's separation rule is the last resort.
         for distinguish in [request.goal.distinguish(), None] {
-            substitute(request, (&servers, &topology), distinguish, &mut pairs, &mut rng);
+            substitute(request, &servers, &topology, distinguish, &mut pairs, &mut rng);
         }
     }
     choice::explain(request, &right, choice::Outcome { pairs, matched, must_wait }, &mut rng)
@@ -139,7 +139,8 @@ pub fn choose(request: &PlacementRequest<'_>) -> Choice {
 /// Assigns any available server to the copies that have none.
 fn substitute(
     request: &PlacementRequest<'_>,
-    (servers, topology): (&[Candidate<'_>], &Topology),
+    servers: &[Candidate<'_>],
+    topology: &Topology,
     distinguish: Option<&Distinguish>,
     pairs: &mut Pairs,
     rng: &mut Rng,

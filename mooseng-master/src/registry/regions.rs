@@ -40,7 +40,8 @@ impl Registry {
     pub(crate) fn survives(
         &self,
         rule: Protection<'_>,
-        (chunk, layout): (ChunkId, &Layout),
+        chunk: ChunkId,
+        layout: &Layout,
         is_present: impl Fn(ServerId, ReplicaId) -> bool,
     ) -> bool {
         let present = layout.replicas(chunk).filter(|(server, replica)| is_present(*server, *replica));

@@ -91,6 +91,7 @@ impl Registry {
 
     /// Returns what a server has reported of a replica.
     #[must_use]
+    #[doc(hidden)]
     pub fn copy(&self, id: ServerId, replica: ReplicaId) -> Option<Copy> {
         let mut replicas = self.copies.of(replica.chunk());
         replicas.find(|(on, index, _)| (*on, *index) == (id, replica.index())).map(|(.., copy)| copy)

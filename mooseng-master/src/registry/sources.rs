@@ -14,7 +14,8 @@ impl Registry {
     pub(crate) fn extent_source(
         &self,
         state: &MetaState,
-        (chunk, row): (ChunkId, &ChunkRow),
+        chunk: ChunkId,
+        row: &ChunkRow,
         now: Duration,
     ) -> Option<ExtentSource> {
         let (length, mut patch) = (row.valid_length, None);
@@ -46,7 +47,8 @@ impl Registry {
     /// A server leaves a chain only with a new version, so its copy has all that was acknowledged up to its own.
     pub(crate) fn unlisted_copy(
         &self,
-        (chunk, row): (ChunkId, &ChunkRow),
+        chunk: ChunkId,
+        row: &ChunkRow,
         from: ChunkVersion,
         now: Duration,
     ) -> Option<ServerId> {

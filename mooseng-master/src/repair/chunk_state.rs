@@ -74,8 +74,7 @@ impl Inspector<'_> {
         let patch = state.patch_over(chunk, &row).map(|(_, patch)| patch);
         let rule = state.regions().protection();
         let shards = || {
-            let mut view =
-                shard_view((registry, state.home_region()), ledger, (chunk, &row), &goal, &replicas);
+            let mut view = shard_view(registry, state.home_region(), ledger, chunk, &row, &goal, &replicas);
             if let Some(rule) = rule {
                 view.apply_protection(rule, registry);
             }
@@ -117,11 +116,11 @@ impl Inspector<'_> {
         let leaving: Vec<_> =
             reported.iter().filter(|(_, copy)| copy.leaving).map(|(server, _)| *server).collect();
         view.find_moves(|listed, unlisted| {
-            let moves = Moves::of(&full, listed, unlisted, &leaving, (registry, state.home_region()));
+            let moves = Moves::of(&full, listed, unlisted, &leaving, registry, state.home_region());
             let moves =
                 moves.or_transfer(transfer(registry, ledger, chunk, &replicas), wanted, listed, unlisted);
             rule.into_iter()
-                .fold(moves, |moves, rule| moves.across_regions((rule, registry), &full, listed, unlisted))
+                .fold(moves, |moves, rule| moves.across_regions(rule, registry, &full, listed, unlisted))
         });
         let shards = has_shards.then(|| Box::new(shards()));
         ChunkState::Known { row, view: Box::new(view), shards }
@@ -192,9 +191,11 @@ fn transfer<'a>(
 
 /// Combines a chunk's row with all reported replicas.
 fn shard_view(
-    (registry, home): (&Registry, &str),
+    registry: &Registry,
+    home: &str,
     ledger: &Ledger,
-    (chunk, row): (ChunkId, &ChunkRow),
+    chunk: ChunkId,
+    row: &ChunkRow,
     goal: &Goal,
     replicas: &[(ServerId, u8, Copy)],
 ) -> ShardView {

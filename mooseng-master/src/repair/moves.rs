@@ -41,7 +41,8 @@ impl Moves {
         listed: &[ServerId],
         unlisted: &[ServerId],
         drained: &[ServerId],
-        (registry, home): (&Registry, &str),
+        registry: &Registry,
+        home: &str,
     ) -> Self {
         let mode = |server: &ServerId| registry.get(*server).map(|known| known.mode_for(home));
         let is_drained =
@@ -135,7 +136,8 @@ pub(crate) fn is_shard_no_worse(
     goal: &Goal,
     code: Code,
     listed: &[ServerId],
-    (index, to): (u8, ServerId),
+    index: u8,
+    to: ServerId,
     registry: &Registry,
 ) -> bool {
     let is_moved = |at: &u8| *at == index;
@@ -237,7 +239,7 @@ mod tests {
         let all = registry(&[("A", ServerMode::Draining), ("A", NORMAL), ("B", NORMAL), ("A", NORMAL)]);
         let moves = |goal: &str, listed: &[u32], unlisted: &[u32]| {
             let moves =
-                Moves::of(&goal.parse().unwrap(), &servers(listed), &servers(unlisted), &[], (&all, ""));
+                Moves::of(&goal.parse().unwrap(), &servers(listed), &servers(unlisted), &[], &all, "");
             (moves.leaving, moves.welcome, moves.only_matching)
         };
         let none = Vec::new;
@@ -258,7 +260,8 @@ mod tests {
             &servers(&[1, 3]),
             &servers(&[2, 4]),
             &servers(&[1, 4]),
-            (&all, ""),
+            &all,
+            "",
         );
         assert_eq!((moves.leaving, moves.welcome), (servers(&[1]), servers(&[2])));
         assert!(!moves.only_matching, "it moves even if no server matches");
@@ -302,7 +305,7 @@ mod tests {
         let all = Registry::of(&(1..).zip(hosts).map(row).collect::<Vec<_>>());
         let suits = |goal: &str, to: u32| {
             let goal: Goal = goal.parse().unwrap();
-            is_shard_no_worse(&goal, goal.code().unwrap(), &servers(&[1, 2, 3]), (1, server(to)), &all)
+            is_shard_no_worse(&goal, goal.code().unwrap(), &servers(&[1, 2, 3]), 1, server(to), &all)
         };
         assert_eq!([suits("@2+1", 4), suits("@2+1", 5)], [false, true]);
         assert_eq!([suits("@2+1,A", 4), suits("@2+1,A", 5)], [false, false]);
@@ -313,7 +316,7 @@ mod tests {
         let all = registry(&[("B", NORMAL), ("A", NORMAL), ("A", NORMAL), ("A", ServerMode::Draining)]);
         let first = |goal: &str, good: &[u32]| {
             let good = servers(good);
-            Moves::of(&goal.parse().unwrap(), &good, &[], &[], (&all, "")).first_to_remove(&good)
+            Moves::of(&goal.parse().unwrap(), &good, &[], &[], &all, "").first_to_remove(&good)
         };
         assert_eq!(first("2A", &[1, 2, 3]), Some(server(1)));
         assert_eq!(first("2A", &[4, 1, 2, 3]), Some(server(4)));

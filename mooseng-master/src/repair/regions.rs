@@ -11,9 +11,11 @@ use crate::registry::Registry;
 /// Whether a chunk would not survive the loss of some region. A briefly absent server counts as having its copy.
 /// For a server that is up, `has_copy` decides, given the version that the server has reported.
 pub(crate) fn is_dependent(
-    (rule, registry): (Protection<'_>, &Registry),
+    rule: Protection<'_>,
+    registry: &Registry,
     availability: impl Fn(ServerId) -> Availability,
-    (chunk, row): (ChunkId, &ChunkRow),
+    chunk: ChunkId,
+    row: &ChunkRow,
     has_copy: impl Fn(ServerId, Option<ChunkVersion>) -> bool,
 ) -> bool {
     // The writer of new shards may commit without some of them.
@@ -27,7 +29,7 @@ pub(crate) fn is_dependent(
         }
         Availability::Serving | Availability::Away => true,
     };
-    !registry.survives(rule, (chunk, &row.layout), is_present)
+    !registry.survives(rule, chunk, &row.layout, is_present)
 }
 
 /// Returns the servers that take new data when they are up.
@@ -40,7 +42,8 @@ impl Moves {
     /// needs, and a chunk in one region moves a copy to another.
     pub(super) fn across_regions(
         mut self,
-        (rule, registry): (Protection<'_>, &Registry),
+        rule: Protection<'_>,
+        registry: &Registry,
         goal: &Goal,
         listed: &[ServerId],
         unlisted: &[ServerId],

@@ -35,7 +35,7 @@ impl Inspector<'_> {
             .collect();
         let is_exposed = state.regions().protection().is_some_and(|rule| {
             *rule.state == RegionState::Recovering
-                && !registry.survives(rule, (chunk, &row.layout), |_, _| true)
+                && !registry.survives(rule, chunk, &row.layout, |_, _| true)
         });
         let blocks_drain = is_exposed
             || row.layout.replicas(chunk).any(|(server, replica)| {

@@ -171,7 +171,7 @@ impl Link {
     pub(super) fn event(&mut self, event: &Event, registry: &Registry, own: &dyn Fn() -> LocalState) {
         let Some(connection) = &mut self.connection else { return };
         let mut welcome = None;
-        let advanced = connection.advance(event, registry, (&self.address, own), &mut welcome);
+        let advanced = connection.advance(event, registry, &self.address, own, &mut welcome);
         if let Some(reply) = welcome {
             self.logged_unreachable = false;
             self.peer_hello = Some(PeerHello {
@@ -254,7 +254,8 @@ impl Connection {
         &mut self,
         event: &Event,
         registry: &Registry,
-        (peer, own): (&str, &dyn Fn() -> LocalState),
+        peer: &str,
+        own: &dyn Fn() -> LocalState,
         welcome: &mut Option<pb::HelloReply>,
     ) -> Result<(), CallError> {
         let failed = |source| TransportError::Io { action: "connect to", peer: peer.to_owned(), source };

@@ -56,7 +56,8 @@ impl Pacemaker {
     pub(super) fn start(
         threads: &Threads,
         clock: Arc<dyn Clock>,
-        (peers, registry): (Peers, Registry),
+        peers: Peers,
+        registry: Registry,
         heartbeat: Duration,
     ) -> io::Result<Self> {
         let (stop, stopped) = sync_channel::<()>(0);

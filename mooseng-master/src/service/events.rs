@@ -177,7 +177,7 @@ impl Service {
                 // A recovery must not end before the chunk's assessment is due.
                 if let Some(rule) = group.state().regions().protection().filter(|rule| !rule.is_protected())
                     && let Some(row) = group.state().chunk(*chunk)
-                    && !self.cluster.registry.survives(rule, (*chunk, &row.layout), |_, _| true)
+                    && !self.cluster.registry.survives(rule, *chunk, &row.layout, |_, _| true)
                 {
                     cell.ledger.dependent.insert(*chunk);
                 }

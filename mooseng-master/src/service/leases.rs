@@ -49,7 +49,7 @@ pub(super) fn delegation_conflicts(
     let mut access = |inode| {
         let is_new =
             || state.attributes(inode).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
-        leases.check_conflict((inode, awaits_inherited && is_new()), by, now.mono, &mut waits);
+        leases.check_conflict(inode, awaits_inherited && is_new(), by, now.mono, &mut waits);
     };
     command.each_object(&mut access);
     command.each_name(&mut |directory, name| {

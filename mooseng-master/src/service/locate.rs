@@ -115,6 +115,6 @@ impl Locator<'_> {
     fn substitute(&self, chunk: ChunkId, row: &ChunkRow) -> Option<ServerId> {
         let is_missed = |server: &ServerId| self.ledger.availabilities.of(*server) >= Availability::Missed;
         let is_needed = row.layout.copies().ok()?.iter().all(is_missed);
-        is_needed.then(|| self.cluster.registry.unlisted_copy((chunk, row), row.committed, self.now.mono))?
+        is_needed.then(|| self.cluster.registry.unlisted_copy(chunk, row, row.committed, self.now.mono))?
     }
 }

@@ -94,8 +94,8 @@ impl Change for pb::SetLockRequest {
         let verdict = match ticket {
             _ if self.unlock => Ok(Verdict::Free),
             _ if state.locks().is_revoked(session) => Ok(Verdict::Pending),
-            0 => arbiter.decide(state, (inode, lock), Ask::Try, call.now.mono),
-            _ => arbiter.decide(state, (inode, lock), Ask::Wait(ticket), call.now.mono),
+            0 => arbiter.decide(state, inode, lock, Ask::Try, call.now.mono),
+            _ => arbiter.decide(state, inode, lock, Ask::Wait(ticket), call.now.mono),
         };
         let command = match verdict {
             Ok(Verdict::Free)
@@ -140,9 +140,9 @@ impl Operation for pb::QueryLockRequest {
                 Verdict::Free
             }
             _ if state.locks().is_revoked(session) => return Err(FsError::LocksRevoked.into()),
-            pb::LockQuery::Test => locks.arbiter.decide(state, (inode, lock), Ask::Test, call.now.mono)?,
+            pb::LockQuery::Test => locks.arbiter.decide(state, inode, lock, Ask::Test, call.now.mono)?,
             pb::LockQuery::Wait => {
-                locks.arbiter.decide(state, (inode, lock), Ask::Wait(ticket), call.now.mono)?
+                locks.arbiter.decide(state, inode, lock, Ask::Wait(ticket), call.now.mono)?
             }
         };
         // The sweep covers a waiter that only repeats its request.

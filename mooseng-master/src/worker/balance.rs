@@ -218,7 +218,7 @@ fn target(
             let suits = |to| {
                 !listed.contains(&to)
                     && has_space(to)
-                    && is_shard_no_worse(&goal, code, &listed, (index, to), registry)
+                    && is_shard_no_worse(&goal, code, &listed, index, to, registry)
             };
             fills.target(from, bytes, percent, suits).map(|to| (to, bytes))
         }

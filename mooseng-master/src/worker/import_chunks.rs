@@ -205,8 +205,7 @@ impl View<'_, '_> {
         let round = &*self.round;
         let mut readable =
             chunks.iter().filter(|(chunk, _)| readability(round, *chunk) == Readability::Readable);
-        readable
-            .find_map(|(chunk, row)| round.registry.extent_source(round.state(), (*chunk, row), round.now))
+        readable.find_map(|(chunk, row)| round.registry.extent_source(round.state(), *chunk, row, round.now))
     }
 
     fn extents(&self) -> StagedExtents<'_> {

@@ -44,7 +44,8 @@ impl Feed {
     pub(crate) fn advance(
         &mut self,
         round: &impl RoundExtents,
-        (records, is_complete): (u64, bool),
+        records: u64,
+        is_complete: bool,
         importer: &mut Importer,
     ) -> bool {
         if self.exhausted_at != Some(records) && self.backlog.len() + READ_MAX <= BACKLOG_MAX {

@@ -157,7 +157,7 @@ impl Job {
         absent.retain(|server| !self.avoid.contains(server));
         if !present.is_empty() {
             self.account(now, link, true);
-            self.spread(now, chunk, (present, &absent), plan);
+            self.spread(now, chunk, present, &absent, plan);
         } else if unknown.is_empty() {
             self.copying_since = None;
             let current = self.running.as_ref().map(|it| it.server);
@@ -165,7 +165,7 @@ impl Job {
                 self.stop(now, link);
             }
             match absent.first() {
-                Some(server) => self.clone_to(now, (*server, chunk), view, link, plan),
+                Some(server) => self.clone_to(now, *server, chunk, view, link, plan),
                 None => self.allocate(now, view, link, plan),
             }
         }
@@ -210,7 +210,8 @@ impl Job {
     fn clone_to(
         &mut self,
         now: Duration,
-        (server, chunk): (ServerId, ChunkId),
+        server: ServerId,
+        chunk: ChunkId,
         view: &impl ImportView,
         link: &mut Link,
         plan: &mut Plan,
@@ -275,7 +276,8 @@ impl Job {
         &mut self,
         now: Duration,
         chunk: ChunkId,
-        (present, absent): (Vec<ServerId>, &[ServerId]),
+        present: Vec<ServerId>,
+        absent: &[ServerId],
         plan: &mut Plan,
     ) {
         (self.problem, self.locate_at) = (None, None);

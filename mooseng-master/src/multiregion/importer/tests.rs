@@ -168,7 +168,7 @@ fn lost_chunk_is_fetched_again_before_publication() {
     let (mut world, mut feed) = (World::default(), Feed::default());
     let mut is_ready = |world: &mut World, is_complete| {
         world.turn();
-        feed.advance(&Round(&extents, &world.cell), (9, is_complete), world.imports.of(CellId::from_raw(1)))
+        feed.advance(&Round(&extents, &world.cell), 9, is_complete, world.imports.of(CellId::from_raw(1)))
     };
     assert!(!(0..40).any(|_| is_ready(&mut world, false)));
     assert_eq!(world.importer().status().done, extents.len() as u64, "over 50 a turn");

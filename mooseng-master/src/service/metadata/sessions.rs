@@ -220,7 +220,7 @@ impl Operation for pb::AcknowledgeForgetRequest {
             here.sessions.open(session, InodeId::from_raw(*raw), self.open_number);
         }
         let retained: Vec<InodeId> = self.still_delegated.iter().copied().map(InodeId::from_raw).collect();
-        here.leases.acknowledge_retaining(session, (self.read_epoch, self.number), &retained);
+        here.leases.acknowledge_retaining(session, self.read_epoch, self.number, &retained);
         here.invalidator(call.out).poll_invalidations(now.mono);
         respond(&pb::Empty {})
     }

@@ -283,7 +283,7 @@ impl SubscriberHandler<'_> {
                 };
                 // A check that cannot lead to a publication would be wasted.
                 let is_complete = round.phase == InboundPhase::Staged && inbound.pending == 0;
-                is_fetched = progress.feed.advance(&extents, (round.position.records, is_complete), importer);
+                is_fetched = progress.feed.advance(&extents, round.position.records, is_complete, importer);
             }
             locate = progress.locate(importer, now.mono);
         }

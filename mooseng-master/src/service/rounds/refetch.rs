@@ -147,7 +147,7 @@ impl Refetcher<'_> {
             let mut readable =
                 chunks.iter().filter(|it| self.readability(state, it.0, now) == Readability::Readable);
             let source =
-                readable.find_map(|(chunk, row)| self.registry.extent_source(state, (*chunk, row), now))?;
+                readable.find_map(|(chunk, row)| self.registry.extent_source(state, *chunk, row, now))?;
             lost.extent.as_mut()?.source = Some(messages::extent_source(source));
             Some(lost)
         };

@@ -26,7 +26,7 @@ fn source(
     now: Duration,
 ) -> Option<ExtentSource> {
     let row = extent.apply_to(state.chunk(extent.chunk)?);
-    let mut source = registry.extent_source(state, (extent.chunk, &row), now)?;
+    let mut source = registry.extent_source(state, extent.chunk, &row, now)?;
     if let (SourceReplicas::Shards { patch: Some(patch), .. }, Some((_, length))) =
         (&mut source.replicas, &extent.below)
     {

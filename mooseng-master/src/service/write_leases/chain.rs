@@ -84,7 +84,7 @@ impl Placer<'_> {
         if it.is_empty() || !listed.iter().any(has_failed) || !up.iter().all(has_failed) {
             return None;
         }
-        let server = self.cluster.registry.unlisted_copy((it.chunk, it.row), from, now)?;
+        let server = self.cluster.registry.unlisted_copy(it.chunk, it.row, from, now)?;
         Some(Remedy::Join(server, ReplicaId::full_copy(it.chunk)))
     }
 

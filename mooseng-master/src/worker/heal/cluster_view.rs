@@ -23,6 +23,16 @@ pub(super) struct RoundView<'a, 'b> {
     placements: usize,
 }
 
+/// The shards of a chunk that need servers.
+struct Shards<'a> {
+    chunk: ChunkId,
+    goal: &'a Goal,
+    strictness: Strictness,
+    indexes: &'a [u8],
+    /// The servers of its other shards.
+    staying: &'a [ServerId],
+}
+
 impl<'a, 'b> RoundView<'a, 'b> {
     pub(super) fn new(round: &'a Round<'b>) -> Self {
         Self { round, runs: None, placements: 0 }
@@ -93,11 +103,12 @@ impl<'a, 'b> RoundView<'a, 'b> {
     /// Lost shards exceed that limit if they must and may: they move again when a region has room.
     fn place_within_limits(
         &self,
-        (chunk, code, may_exceed): (ChunkId, Code, bool),
-        (goal, strictness): (&Goal, Strictness),
-        indexes: &[u8],
-        (mut free, staying): (Vec<Candidate<'a>>, &[ServerId]),
+        shards: Shards<'_>,
+        code: Code,
+        may_exceed: bool,
+        mut free: Vec<Candidate<'a>>,
     ) -> Vec<(u8, ServerId)> {
+        let Shards { chunk, goal, strictness, indexes, staying } = shards;
         let Some(rule) = self.round.state().regions().protection() else { return Vec::new() };
         let (mut room, mut taken) = (ShardRoom::new(rule, code), self.known(staying.iter().copied()));
         for shard in &taken {
@@ -132,13 +143,8 @@ impl<'a, 'b> RoundView<'a, 'b> {
     }
 
     /// Chooses servers for these shards. Those with the same placement requirements are placed in one selection.
-    fn place_by_group(
-        &self,
-        chunk: ChunkId,
-        (goal, strictness): (&Goal, Strictness),
-        indexes: &[u8],
-        (candidates, staying): (&[Candidate<'_>], &[ServerId]),
-    ) -> Vec<(u8, ServerId)> {
+    fn place_by_group(&self, shards: Shards<'_>, candidates: &[Candidate<'_>]) -> Vec<(u8, ServerId)> {
+        let Shards { chunk, goal, strictness, indexes, staying } = shards;
         let mut places: Vec<(u8, ServerId)> = Vec::new();
         for (goal, now) in group_by_requirement(goal, indexes.to_vec()) {
             let taken = self.known(staying.iter().copied().chain(places.iter().map(|(_, server)| *server)));
@@ -284,14 +290,13 @@ impl ClusterView for RoundView<'_, '_> {
                 .iter()
                 .filter(|(_, state)| view.code.is_some() && !are_lost && state.may_return());
             let staying: Vec<ServerId> = staying.into_iter().chain(away.map(|(server, _)| *server)).collect();
-            return self.place_within_limits(
-                (chunk, code, are_lost),
-                (&goal, strictness),
-                indexes,
-                (candidates, &staying),
-            );
+            let shards = Shards { chunk, goal: &goal, strictness, indexes, staying: &staying };
+            return self.place_within_limits(shards, code, are_lost, candidates);
         }
-        self.place_by_group(chunk, (&goal, strictness), indexes, (&candidates, &staying))
+        self.place_by_group(
+            Shards { chunk, goal: &goal, strictness, indexes, staying: &staying },
+            &candidates,
+        )
     }
 
     fn distance(&self, from: ServerId, to: ServerId) -> Duration {

@@ -49,7 +49,7 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
             Job::Build { server, index, build, others } => {
                 let (version, replace) = (build.version, build.replaces);
                 let awaited = round.ledger.is_decode_wanted(chunk);
-                let source = source(round, chunk, (server, index), build, &others);
+                let source = source(round, chunk, server, index, build, &others);
                 if let (Some(replica), Some(source)) = (replica_at(index), source) {
                     round.registry.record_assignment(server);
                     others.iter().for_each(|(_, other)| round.registry.record_assignment(*other));

@@ -52,12 +52,7 @@ pub(super) fn note_dependence(
     };
     let (registry, lag) = (&*round.registry, round.limits.report_lag);
     let check = |has_copy: &dyn Fn(ServerId, Option<ChunkVersion>) -> bool| {
-        is_dependent(
-            (rule, registry),
-            |server| round.ledger.availabilities.of(server),
-            (chunk, row),
-            has_copy,
-        )
+        is_dependent(rule, registry, |server| round.ledger.availabilities.of(server), chunk, row, has_copy)
     };
     let is_recent = |server: ServerId| {
         let heard =
@@ -87,7 +82,7 @@ pub(super) fn permitted(round: &Round<'_>, chunk: ChunkId, step: Step) -> Option
     let rule = round.state().regions().protection().filter(|rule| rule.is_protected() && step.is_change());
     let Some(rule) = rule else { return Some(step) };
     let survives =
-        |layout: &Layout, gone| round.registry.survives(rule, (chunk, layout), |on, _| Some(on) != gone);
+        |layout: &Layout, gone| round.registry.survives(rule, chunk, layout, |on, _| Some(on) != gone);
     match &step {
         Step::Remove { server } => {
             survives(&round.state().chunk(chunk)?.layout, Some(*server)).then_some(step)

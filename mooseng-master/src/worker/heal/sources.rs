@@ -10,7 +10,8 @@ use crate::worker::{Patch, Round, Source};
 pub(super) fn source(
     round: &Round<'_>,
     chunk: ChunkId,
-    (target, index): (ServerId, u8),
+    target: ServerId,
+    index: u8,
     build: Build,
     others: &[(u8, ServerId)],
 ) -> Option<Source> {
