@@ -18,6 +18,7 @@ mod link;
 mod method;
 mod relay;
 mod router;
+mod server;
 #[cfg(test)]
 mod tests;
 
@@ -27,3 +28,5 @@ pub use gateway::{Gateway, is_http2};
 pub use method::{ADMIN, CHUNKSERVER_ADMIN, METADATA, Method};
 pub use relay::{CELL_HEADER, Relay};
 pub use router::{Backend, Handler, Router};
+#[doc(hidden)]
+pub use server::serve_listener;

@@ -5,25 +5,17 @@
 //! The authenticated service on the master's own port is [`mooseng_protocol::grpc::Gateway`].
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use mooseng_protocol::grpc::{ADMIN, Backend, Handler, METADATA, Method, Relay, Router, status_of};
+use mooseng_protocol::grpc::{ADMIN, Backend, Handler, METADATA, Method, Relay, serve_listener, status_of};
 use mooseng_protocol::status::CallError;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpListener;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio_stream::StreamExt as _;
-use tokio_stream::wrappers::TcpListenerStream;
+use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
-use tonic::transport::Server;
-use tonic::transport::server::Connected;
 
+use super::Inbox;
 use super::capacity::Capacity;
-use crate::server::Inbox;
 
 /// How logs name a caller.
 pub(super) const CALLER: &str = "a caller at grpc_listen";
@@ -76,69 +68,16 @@ impl Backend for Facade {
     }
 }
 
-/// A connection that counts against the facade's limit.
-struct Counted<S> {
-    stream: S,
-    _slot: OwnedSemaphorePermit,
-}
-
-impl<S> Connected for Counted<S> {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) {}
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, into)
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
-}
-
-/// Serves gRPC on a bound listener until `stop` fires. It uses its own async runtime on the calling thread, so that
-/// slow calls affect nothing else.
+/// Serves gRPC on a bound listener until `stop` fires.
 pub(crate) fn serve(
     listener: std::net::TcpListener,
     inbox: Arc<Inbox>,
     relay: Arc<Relay>,
     stop: oneshot::Receiver<()>,
-) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async move {
-        listener.set_nonblocking(true)?;
-        // Anyone on the machine can connect, and must not take the descriptors of the master's own port.
-        let slots =
-            Arc::new(Semaphore::new(Capacity::of(mooseng_env::daemon::open_files_limit()).unauthenticated));
-        let counted =
-            move |stream| Some(Counted { stream, _slot: Arc::clone(&slots).try_acquire_owned().ok()? });
-        let incoming = TcpListenerStream::new(TcpListener::from_std(listener)?)
-            .filter_map(move |accepted| accepted.map(&counted).transpose());
-        let router = Router::new(Arc::new(Facade { inbox, relay })).await?;
-        // A dropped sender also means stop.
-        let stopped = async move { drop(stop.await) };
-        Ok(Server::builder().serve_with_incoming_shutdown(router, incoming, stopped).await?)
-    })
+) -> io::Result<()> {
+    // Anyone on the machine can connect, and must not take the descriptors of the master's own port.
+    let connections_max = Capacity::of(mooseng_env::daemon::open_files_limit()).unauthenticated;
+    serve_listener(listener, Arc::new(Facade { inbox, relay }), connections_max, stop)
 }
 
 /// Binds the facade's address.

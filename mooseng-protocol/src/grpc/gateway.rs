@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,7 +19,7 @@ use tonic::transport::Server;
 
 use super::link::{Link, LinkStream};
 use super::relay::Relay;
-use super::router::Router;
+use super::server::{block_on, serve_links};
 use crate::transport::Socket;
 
 /// The open connections. One more displaces the oldest that has made no authenticated call.
@@ -31,8 +30,6 @@ const STREAMS_MAX: u32 = 32;
 const WINDOW_BYTES: u32 = 256 << 10;
 /// The interval at which the thread checks whether any connection is left.
 const IDLE_CHECK: Duration = Duration::from_secs(5);
-/// How long a stopping daemon waits for replies to reach their callers.
-const DRAIN_MAX: Duration = Duration::from_secs(1);
 
 /// Whether these first bytes of a connection begin the HTTP/2 preface (RFC 9113, section 3.4). No frame does.
 #[must_use]
@@ -105,9 +102,7 @@ impl Gateway {
         state.thread = Some(std::thread::Builder::new().name("grpc".into()).spawn(move || {
             // The caller may be an event loop, so it is this thread that waits for its predecessor.
             join(previous);
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let served =
-                runtime.and_then(|runtime| runtime.block_on(serve(relay, &shared, incoming, stopped)));
+            let served = block_on(serve(relay, &shared, incoming, stopped));
             if let Err(error) = served {
                 tracing::warn!(%error, "failed to serve gRPC; closing its connections");
             }
@@ -161,21 +156,15 @@ async fn serve(
     incoming: mpsc::Receiver<Accepted>,
     mut stopped: oneshot::Receiver<()>,
 ) -> io::Result<()> {
-    let router = Router::new(relay).await?;
     let incoming = ReceiverStream::new(incoming).map(|(link, received)| LinkStream::new(link, received));
     let server =
         Server::builder().max_concurrent_streams(STREAMS_MAX).initial_connection_window_size(WINDOW_BYTES);
-    let mut serving = JoinSet::new();
-    // The end of `incoming` starts the shutdown.
-    serving.spawn(server.serve_with_incoming_shutdown(router, incoming, std::future::pending::<()>()));
-    while timeout(IDLE_CHECK, &mut stopped).await.is_err() {
-        state.lock().retire_if_idle();
-    }
-    match timeout(DRAIN_MAX, serving.join_next()).await {
-        Ok(Some(served)) => served?.map_err(io::Error::other),
-        // Dropping the runtime closes the remaining connections.
-        Ok(None) | Err(_) => Ok(()),
-    }
+    let stopping = async {
+        while timeout(IDLE_CHECK, &mut stopped).await.is_err() {
+            state.lock().retire_if_idle();
+        }
+    };
+    serve_links(server, relay, incoming, stopping).await
 }
 
 fn join(thread: Option<JoinHandle<()>>) {
