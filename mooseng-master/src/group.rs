@@ -15,6 +15,7 @@ mod event;
 mod flush;
 mod groups;
 mod install;
+mod invariants;
 mod leaderless;
 mod membership;
 mod message;

@@ -27,6 +27,7 @@ mod counts;
 mod delegations;
 mod grant;
 mod holder;
+mod invariants;
 mod pushes;
 mod recall;
 mod reservations;

@@ -1,6 +1,7 @@
 //! The master: replicates the namespace with Raft and tracks the location of every chunk.
 //!
 //! The modules, from the lowest layer up. Imports run one way, which `cargo xtask tidy` checks:
+//! - `invariants`: support for the checks of debug builds.
 //! - [`raft`]: the replicated log.
 //! - [`store`] and [`cache_enhanced`]: the namespace's rows on disk and in memory.
 //! - [`snapshot`]: transfers all rows from one master to another.
@@ -33,6 +34,7 @@ pub mod daemon;
 mod data_dir;
 mod debris;
 pub mod group;
+mod invariants;
 mod lease;
 mod lock;
 pub mod multiregion;

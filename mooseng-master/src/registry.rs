@@ -8,6 +8,7 @@ mod cells;
 mod chunkserver;
 mod congestion;
 mod copies;
+mod invariants;
 pub(crate) mod lag;
 pub(crate) mod log_probes;
 mod outlier;

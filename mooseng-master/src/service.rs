@@ -80,7 +80,8 @@ use mooseng_protocol::pb;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::token::TokenKey;
-use mooseng_types::{CellId, ChunkId, ClusterId};
+use mooseng_types::validate::{Validate as _, Violation};
+use mooseng_types::{CellId, ChunkId, ClusterId, invariant};
 
 use self::cell_messages::CellMessages;
 use self::cells::{CellState, Cells};
@@ -93,7 +94,7 @@ use self::restore::Timelines;
 use self::rounds::RoundHandler;
 use self::scans::Scans;
 use crate::conn::ConnId;
-use crate::group::{Groups, Now};
+use crate::group::{Group, Groups, Now};
 
 pub use self::cell_messages::Recipient;
 pub use self::effect::Effect;
@@ -262,5 +263,17 @@ impl Service {
         self.cells.remove(cell);
         self.timelines.cell_stopped(cell);
         self.out.cut_cell(cell);
+    }
+
+    /// Checks the invariants of what a group's turn may have changed, once all its events are handled.
+    pub(crate) fn validate_cell(&self, group: &Group) -> Result<(), Violation> {
+        self.cluster.registry.validate()?;
+        self.pending.validate()?;
+        let Some(cell) = self.cells.get(group.cell()) else { return Ok(()) };
+        invariant!(
+            cell.leads == group.leads() || group.is_removed(),
+            "the service has missed a change of the leader"
+        );
+        cell.validate()
     }
 }

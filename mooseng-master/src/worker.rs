@@ -17,6 +17,7 @@ mod heal;
 mod import_chunks;
 mod index_chunks;
 mod inherit;
+mod invariants;
 mod members;
 mod reap_orphans;
 mod record_events;

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use mooseng_types::validate::Validate as _;
 use mooseng_types::{CellId, MasterId};
 
 use super::{Group, MasterCore, Now};
@@ -49,6 +50,8 @@ impl MasterCore {
                     break;
                 }
             }
+            group.debug_validate();
+            debug_assert_eq!(self.service.validate_cell(group), Ok(()));
             self.drain(cell);
         }
         self.stop_failed_groups(now);

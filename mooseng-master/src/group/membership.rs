@@ -72,7 +72,7 @@ pub(crate) struct MembershipState {
     pub(super) join_requests: BTreeMap<u64, JoinRequest>,
     /// While this master has no group: the members that other masters have reported.
     pub(super) reported_members: Vec<(MasterId, String)>,
-    bootstrapping: bool,
+    pub(super) bootstrapping: bool,
     /// Whether it has been logged that no joining master may bootstrap a group.
     logged_lost: bool,
     /// The masters removed while this one was a member, by number. They must be notified.

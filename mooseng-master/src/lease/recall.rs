@@ -39,6 +39,7 @@ impl LeaseTable {
             }
         }
         self.wait_for_inherited(&mut waits, by, now);
+        debug_assert_eq!(self.validate_change(inodes, by, &waits, now), Ok(()));
         waits
     }
 

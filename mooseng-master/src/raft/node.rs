@@ -10,6 +10,7 @@
 
 mod backlog;
 mod group;
+mod invariants;
 mod lease;
 mod output;
 mod pulse;

@@ -165,6 +165,11 @@ impl Copies {
         }
         (found, chunks.end)
     }
+
+    /// Iterates over the servers that have reported, each with whether its latest report still counts.
+    pub(super) fn reporters(&self) -> impl DoubleEndedIterator<Item = (ServerId, bool)> {
+        self.latest.iter().map(|(server, report)| (*server, self.owners[*report as usize] == Some(*server)))
+    }
 }
 
 #[cfg(test)]

@@ -6,10 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use mooseng_types::{ChunkId, ChunkVersion, Code, ServerId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{ChunkId, ChunkVersion, Code, ServerId, invariant};
 
 use super::{Availabilities, Condition, Pace, Quiescer, Scope, Sweeps, Tally, Transfer, Urgency};
 use crate::chunk_table::{ChunkSet, ChunkTable};
+use crate::invariants::sample;
 use crate::multiregion::failover::Failover;
 
 /// The longest delay before a constantly changing chunk is assessed, regardless of later marks.
@@ -321,9 +323,30 @@ impl Ledger {
     }
 }
 
+impl Validate for Ledger {
+    fn validate(&self) -> Result<(), Violation> {
+        let (counted, assessed) = (self.matrix.values().sum::<u64>(), self.tallies.len());
+        invariant!(counted == assessed as u64, "the matrix counts {counted} of {assessed} chunks");
+        invariant!(self.due.len() == self.by_time.len(), "marked chunks are not scheduled exactly once");
+        for (at, chunk) in sample(&self.by_time) {
+            invariant!(
+                self.due.get(chunk).is_some_and(|mark| mark.due() == *at),
+                "{chunk} is scheduled against its mark"
+            );
+        }
+        for (condition, chunks) in &self.by_condition {
+            let Some(chunk) = chunks.iter_after(None).next() else { continue };
+            let applies = self.tallies.get(chunk).any(|tally| tally.conditions().any(|it| it == *condition));
+            invariant!(applies, "{chunk} is listed as {condition:?} against its tally");
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::invariants::assert_violates;
 
     fn chunk(raw: u64) -> ChunkId {
         ChunkId::from_raw(raw)
@@ -383,5 +406,16 @@ mod tests {
         assert!(ledger.is_complete() && ledger.is_due(Duration::ZERO), "time passes all the while");
         finish(&mut ledger);
         assert!(!ledger.is_due(Duration::MAX));
+    }
+
+    #[test]
+    fn lost_mark_and_wrong_count_are_detected() {
+        let mut ledger = Ledger::default();
+        ledger.mark(ChunkId::from_raw(1), Duration::ZERO);
+        assert_eq!(ledger.validate(), Ok(()));
+        ledger.by_time.clear();
+        assert_violates(ledger.validate(), "not scheduled");
+        ledger.matrix.insert((2, 2), 1);
+        assert_violates(ledger.validate(), "the matrix");
     }
 }

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use mooseng_types::{CellId, ServerId, SessionId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{CellId, ServerId, SessionId, invariant};
 
 use super::chunkserver::ReportScope;
 use super::cluster::Cluster;
@@ -232,5 +233,15 @@ impl CellState {
             search: rounds.search.as_ref(),
             leads: *leads,
         }
+    }
+}
+
+impl Validate for CellState {
+    fn validate(&self) -> Result<(), Violation> {
+        invariant!(self.leads || self.waiters.replies.len() == 0, "a follower holds back replies");
+        self.leases.validate()?;
+        self.recalls.validate()?;
+        self.parked.validate()?;
+        self.ledger.validate()
     }
 }

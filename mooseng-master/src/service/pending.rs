@@ -6,13 +6,15 @@ use std::time::Duration;
 use mooseng_meta::Command;
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, InodeId, SessionId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{CellId, InodeId, SessionId, invariant};
 
 use super::dispatch::Context;
 use super::outbox::Outbox;
 use super::rounds::Purpose;
 use crate::conn::ConnId;
 use crate::group::{Ticket, Unready};
+use crate::invariants::sample;
 use crate::worker::WorkerId;
 
 /// The originator of a pending proposal.
@@ -135,12 +137,25 @@ impl From<Unready> for CallError {
     }
 }
 
+impl Validate for PendingProposals {
+    fn validate(&self) -> Result<(), Violation> {
+        for (inode, _, ticket) in sample(&self.changing) {
+            invariant!(
+                self.waiting.contains_key(ticket),
+                "an ended proposal keeps {inode} from being delegated"
+            );
+        }
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use mooseng_meta::AttrCommand;
     use mooseng_types::SetAttr;
 
     use super::*;
+    use crate::invariants::assert_violates;
 
     #[test]
     fn object_is_changed_by_other_until_the_proposal_leaves() {
@@ -159,5 +174,12 @@ mod tests {
         pending.leave(tickets[0]);
         pending.leave(tickets[2]);
         assert!(pending.changing.is_empty());
+    }
+
+    #[test]
+    fn change_without_a_proposal_is_detected() {
+        let mut pending = PendingProposals::default();
+        pending.changing.insert((InodeId::from_raw(2), None, Ticket(1)));
+        assert_violates(pending.validate(), "an ended proposal");
     }
 }

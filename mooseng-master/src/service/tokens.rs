@@ -74,6 +74,7 @@ impl Tokens {
             session,
             expiry_unix_s: expiry(now),
         };
+        debug_assert!(token.base_version <= token.version, "no copy could take part in {token:?}");
         let origin = if token.create { state.origin_of(grant.chunk) } else { 0 };
         Bytes::copy_from_slice(&self.key.sign_with_origin(&token, origin))
     }

@@ -199,6 +199,7 @@ impl Supervisor {
                 continue;
             }
             call(slot, &mut round);
+            debug_assert_eq!(round.jobs.validate(group.state(), round.sessions, round.ledger), Ok(()));
             let Jobs { commands, server_commands } = std::mem::take(&mut round.jobs);
             slot.status.pending += commands.len() as u64;
             slot.status.commands_sent += server_commands.len() as u64;

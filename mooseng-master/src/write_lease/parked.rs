@@ -5,11 +5,13 @@
 use std::time::Duration;
 
 use mooseng_meta::{ChunkRow, Command, ContentCommand, LeaseConflict, MetaState};
-use mooseng_types::{ChunkId, FormatVersion, SessionId};
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{ChunkId, FormatVersion, SessionId, invariant};
 
 use super::cut::Cutter;
 use super::shortages::Shortages;
 use crate::group::{Proposal, Ticket};
+use crate::invariants::sample;
 use crate::repair::Quiescer;
 
 /// The longest time a request is parked, further limited to half of its sender's deadline. It is then refused, and the
@@ -138,5 +140,16 @@ pub(crate) fn chunk_to_decode(state: &MetaState, chunk: ChunkId, row: &ChunkRow)
         None => {
             (row.layout.code().is_some() && state.format_version() < FormatVersion::PATCHES).then_some(chunk)
         }
+    }
+}
+
+impl Validate for Parked {
+    fn validate(&self) -> Result<(), Violation> {
+        invariant!(self.requests.len() <= PARKED_MAX, "{} requests are parked", self.requests.len());
+        for Waiting { proposal, lease, .. } in sample(&self.requests) {
+            // Parking ends with a refusal, which only a numbered request may safely repeat.
+            invariant!(proposal.request.is_some(), "a proposal without a request waits for {lease:?}");
+        }
+        Ok(())
     }
 }

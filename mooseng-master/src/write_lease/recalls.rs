@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use mooseng_meta::{LeaseChanges, LeaseConflict, MetaState};
 use mooseng_protocol::recall::{Recall, Recalled};
-use mooseng_types::SessionId;
+use mooseng_types::validate::{Validate, Violation};
+use mooseng_types::{SessionId, invariant};
 
 use crate::conn::ConnId;
+use crate::invariants::sample;
 
 /// The resend interval of an unacknowledged recall. The holder's queue may be full, or it may have reconnected.
 pub(crate) const RESEND_EVERY: Duration = Duration::from_millis(250);
@@ -165,4 +167,36 @@ impl Recalls {
 pub(crate) fn is_held(state: &MetaState, lease: LeaseConflict) -> bool {
     let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
     found.iter().any(|(_, _, row)| row.lease == Some(lease.holder))
+}
+
+impl Validate for Recalls {
+    fn validate(&self) -> Result<(), Violation> {
+        invariant!(self.out.len() <= RECALLS_MAX, "{} recalls are outstanding", self.out.len());
+        for (what, out) in sample(&self.out) {
+            invariant!(out.number <= self.last, "the number of the recall of {what:?} will be used again");
+            invariant!(
+                out.sent.is_some() || !out.acknowledged,
+                "an unsent recall of {what:?} is acknowledged"
+            );
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::{ChunkIndex, InodeId};
+
+    use super::*;
+    use crate::invariants::assert_violates;
+
+    #[test]
+    fn reuse_of_a_number_is_detected() {
+        let mut recalls = Recalls::default();
+        let what = Recalled::Chunk { inode: InodeId::from_raw(2), index: ChunkIndex::from_raw(0) };
+        recalls.want(what, SessionId::from_raw(1), Duration::ZERO);
+        assert_eq!(recalls.validate(), Ok(()));
+        recalls.last = 0;
+        assert_violates(recalls.validate(), "used again");
+    }
 }

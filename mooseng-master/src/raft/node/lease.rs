@@ -14,7 +14,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_types::MasterId;
+use mooseng_types::validate::Violation;
+use mooseng_types::{MasterId, invariant};
 use raft::{CAMPAIGN_TRANSFER, eraftpb};
 
 use super::{Node, Role};
@@ -95,6 +96,19 @@ impl Lease {
     fn is_promised(&self, now: Duration) -> bool {
         now < self.promised_until
             || self.last_contact.is_some_and(|last_contact| now < last_contact + self.length)
+    }
+
+    /// As leader: checks that a majority of the voters has made promises that last as long as the renewed lease.
+    fn validate_renewal(&self, voters: usize) -> Result<(), Violation> {
+        let covers = |it: &&Confirmation| {
+            it.request.0 == self.term && it.request.1.saturating_add(it.promise) >= self.until
+        };
+        let promised = 1 + self.confirmations.values().filter(covers).count();
+        invariant!(
+            2 * promised > voters,
+            "the lease outlasts the promises of all but {promised} of {voters} voters"
+        );
+        Ok(())
     }
 }
 
@@ -216,6 +230,7 @@ impl Node {
         let Some(promised) = promises.get(self.raw.store().conf_state.voters.len() / 2) else { return };
         self.lease.term = term;
         self.lease.until = at + self.lease.length.min(*promised) * 9 / 10;
+        debug_assert_eq!(self.lease.validate_renewal(self.raw.store().conf_state.voters.len()), Ok(()));
     }
 }
 
@@ -227,6 +242,7 @@ mod tests {
 
     use super::super::testing::{NOW, campaign, drain_output, from, node};
     use super::*;
+    use crate::invariants::assert_violates;
     use crate::raft::{Message, Timers};
 
     /// Counts the heartbeats that a node has to send to master 3.
@@ -360,5 +376,15 @@ mod tests {
         assert_eq!(votes(&mut node), [0; 0]);
         node.step(Duration::from_millis(600), from(3, MessageType::MsgRequestVote, 3));
         assert_eq!(votes(&mut node), [3]);
+    }
+
+    #[test]
+    fn lease_beyond_a_promise_is_detected() {
+        let promise = Duration::from_secs(1);
+        let mut lease = Lease { until: promise, ..Lease::new(promise) };
+        lease.confirmations.insert(2, Confirmation { request: (0, Duration::ZERO), promise });
+        assert_eq!(lease.validate_renewal(3), Ok(()));
+        lease.until *= 2;
+        assert_violates(lease.validate_renewal(3), "outlasts");
     }
 }

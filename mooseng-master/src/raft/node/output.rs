@@ -93,6 +93,7 @@ impl Node {
         if !self.is_persisting() {
             output.messages.extend(self.release(number));
         }
+        debug_assert_eq!(self.validate_immediate(&output.messages), Ok(()));
         Some(output)
     }
 
