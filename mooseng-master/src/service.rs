@@ -10,7 +10,7 @@
 //! - `pending`: the proposals in flight; `reply`: builds their replies.
 //! - `metadata`, `chunkserver` and `admin`: the handlers for clients, chunkservers and administrators; `scans`: full scans.
 //! - `leases` and `write_leases`: connect requests to inode leases and to chunk write leases.
-//! - `placement`: the servers of new chunks and of write chains.
+//! - `placement`: the servers of new chunks and of write chains; `locate`: those from which a session reads.
 //! - `binding`: the Hello, which binds a connection to a cell, and redirects to that cell's masters.
 //! - `locks`: file locks; `confine`: screens the requests of an export's clients.
 //! - `cell_messages`: messages between masters about cells; `cell_reports`: the reports of their leaders.
@@ -24,7 +24,7 @@
 //! - `snapshots`: cuts, and clones of pinned chunks.
 //! - `restore`: detects that a cell is behind the chunkservers.
 //! - `storage`: the masters' full disks and damaged stores.
-//! - `report`: the state that monitoring exports.
+//! - `report`: the state that monitoring exports; `trace`: spans, and warnings about slow requests.
 //! - `space`: free-space checks; `tokens`: chunk access tokens; `outbox`: outgoing frames.
 
 mod admin;
@@ -69,6 +69,7 @@ mod storage;
 #[cfg(test)]
 pub(crate) mod tests;
 mod tokens;
+mod trace;
 mod write_leases;
 
 use std::sync::Arc;

@@ -153,13 +153,18 @@ impl LeaseTable {
 
     /// Whether everything in `waits` has been acknowledged or has expired.
     pub(crate) fn is_satisfied(&self, waits: &Waits, now: Duration) -> bool {
-        let is_acknowledged = |&(session, epoch, number): &(SessionId, u64, u64)| {
+        self.blockers(waits, now).next().is_none()
+    }
+
+    /// Iterates over the sessions for which `waits` still waits.
+    pub(crate) fn blockers(&self, waits: &Waits, now: Duration) -> impl Iterator<Item = SessionId> {
+        let is_acknowledged = move |&(session, epoch, number): &(SessionId, u64, u64)| {
             let client =
                 self.clients.get(&session).filter(|client| client.epoch == epoch && client.is_live(now));
             client.and_then(|client| client.pending.front()).is_none_or(|first| first.number > number)
         };
-        waits.acks.iter().all(is_acknowledged)
-            && waits.inherited.is_none_or(|but| !self.has_inherited(but, now))
+        let silent = waits.acks.iter().filter(move |it| !is_acknowledged(it)).map(|it| it.0);
+        silent.chain(waits.inherited.into_iter().flat_map(move |but| self.inheritors(but, now)))
     }
 
     /// Returns the invalidations to send now. `conn` maps a session to its connection.

@@ -162,7 +162,13 @@ impl LeaseTable {
     }
 
     pub(super) fn has_inherited(&self, but: SessionId, now: Duration) -> bool {
-        now < self.inherited_until && self.inherited.iter().any(|session| *session != but)
+        self.inheritors(but, now).next().is_some()
+    }
+
+    /// Iterates over the other sessions that may hold leases from an earlier leader.
+    pub(super) fn inheritors(&self, but: SessionId, now: Duration) -> impl Iterator<Item = SessionId> {
+        let unexpired = (now < self.inherited_until).then_some(&self.inherited);
+        unexpired.into_iter().flatten().copied().filter(move |session| *session != but)
     }
 
     /// Continues a sweep, and keeps the total of read leases within its limit.

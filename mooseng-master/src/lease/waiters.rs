@@ -67,6 +67,11 @@ impl<T> WaitQueue<Waiter<T>> {
         self.0.push(waiter);
     }
 
+    /// Returns what the request with this number on a connection waits for.
+    pub(crate) fn waits_of(&self, conn: ConnId, request: u64) -> Option<&Waits> {
+        self.0.iter().find(|it| (it.conn, it.header.request) == (conn, request)).map(|it| &it.waits)
+    }
+
     /// Removes and returns the waiters whose acknowledgements have arrived or are no longer needed.
     pub(crate) fn take_ready(&mut self, leases: &LeaseTable, now: Duration) -> Vec<Waiter<T>> {
         self.0.extract_if(.., |waiter| leases.is_satisfied(&waiter.waits, now)).collect()

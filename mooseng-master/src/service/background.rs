@@ -5,6 +5,7 @@ use std::time::Duration;
 use mooseng_meta::{ClusterCommand, Command};
 
 use super::chunkserver::commands::send_command;
+use super::cluster::Cluster;
 use super::leases::delegation_conflicts;
 use super::overview::Overview;
 use super::pending::Proposer;
@@ -51,12 +52,8 @@ impl Service {
                 self.cluster.started = now.mono;
             }
             self.cluster.registry.debris.tick();
-            self.cluster.security.tick(
-                &mut self.cluster.registry.credentials,
-                &mut self.cell_messages,
-                group,
-                now,
-            );
+            let Cluster { security, registry, .. } = &mut self.cluster;
+            security.tick(&mut registry.credentials, &mut self.cell_messages, group, now);
             self.audit.tick(&*self.cluster.entropy, &mut self.cell_messages, &mut self.out, group, now);
             probe_logs(&mut self.cell(group.cell()).log_probes, group, now.mono);
         }
@@ -74,6 +71,10 @@ impl Service {
         cell.recaller(out).poll_recalls(now.mono);
         cell.invalidator(out).poll_invalidations(now.mono);
         cell.follower_reads.tick(out, &self.metrics, group, now.mono);
+        if let Some(slow) = out.unanswered.poll(group, now.mono) {
+            let peer = self.cluster.registry.credentials.peers.get(&slow.conn);
+            slow.warn(group.cell(), peer, &slow.cause(group, cell, &self.pending, now.mono));
+        }
         if group.leads() {
             cell.commits.sample(now.mono, group.node().commit_index());
         }
@@ -108,7 +109,7 @@ impl Service {
         }
     }
 
-    /// Takes one short step of that work.
+    /// Takes one short step of the workers' spare work.
     pub(crate) fn catch_up(
         &mut self,
         group: &mut Group,

@@ -200,6 +200,7 @@ impl Service {
                 self.cells.state(group.cell()).invalidator(&mut self.out).defer_request(now.mono, request);
             }
             Some(Proposer::Client { conn, header, mut context }) => {
+                let _span = self.out.unanswered.span(conn, header).entered();
                 confine_reply(
                     &self.metrics,
                     group.state(),

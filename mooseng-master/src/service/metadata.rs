@@ -24,6 +24,7 @@ use self::call::Call;
 use self::changes::session;
 use self::operation::Operation;
 use super::dispatch::{Action, decode, rejected, require_version};
+use super::trace::record_session;
 
 macro_rules! routes {
     ($($kind:literal $request:ident $roles:tt => $reply:ident $(as $operation:ident)?,)*) => {
@@ -60,6 +61,7 @@ const fn is_operation<R: Rpc>() -> bool {
 /// Serves an operation, unless its cell's format version is too low.
 fn operation<R: Operation>(call: &mut Call<'_>, body: Bytes) -> Result<Action, CallError> {
     let request: R = decode(body)?;
+    record_session(request.session());
     let cell = match request.session() {
         0 => call.out.cell_of(call.conn),
         raw => session(raw).cell(),

@@ -12,6 +12,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::CellId;
 use prost::Message;
 
+use super::trace::Unanswered;
 use super::{Effect, Scan};
 use crate::conn::ConnId;
 
@@ -19,6 +20,7 @@ use crate::conn::ConnId;
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     effects: Vec<Effect>,
+    pub(super) unanswered: Unanswered,
     /// The cell of each connection that is bound to another than the root cell.
     bound: BTreeMap<ConnId, CellId>,
     /// The connections whose replies end with their cell's log position.
@@ -29,6 +31,7 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     pub(super) fn reply(&mut self, conn: ConnId, to: Header, result: Result<&[u8], &CallError>) {
+        self.unanswered.answered(conn, to, result.err());
         if to.flags & FLAG_ONE_WAY == 0 {
             let cell = self.cell_of(conn);
             let index = self.indexes.get(&cell).filter(|_| self.indexed.contains(&(cell, conn)));
@@ -64,6 +67,7 @@ impl Outbox {
     /// Closes the connections that are bound to a cell whose group has stopped.
     pub(super) fn cut_cell(&mut self, cell: CellId) {
         self.indexes.remove(&cell);
+        self.unanswered.cell_stopped(cell);
         let bound = self.bound.iter().filter(|(_, to)| **to == cell);
         self.effects.extend(bound.map(|(conn, _)| Effect::Cut(*conn)));
     }
@@ -71,6 +75,7 @@ impl Outbox {
     pub(super) fn disconnected(&mut self, conn: ConnId) {
         let cell = self.bound.remove(&conn).unwrap_or(CellId::ROOT);
         self.indexed.remove(&(cell, conn));
+        self.unanswered.disconnected(conn);
     }
 
     pub(super) fn push<R: Rpc>(&mut self, conn: ConnId, message: &R) {

@@ -120,6 +120,14 @@ impl PendingProposals {
             out.reply(conn, header, Err(error));
         }
     }
+
+    /// Whether a proposal stems from the request with this number on a connection.
+    pub(super) fn is_request(&self, ticket: Ticket, on: ConnId, request: u64) -> bool {
+        let Some((Proposer::Client { conn, header, .. }, _)) = self.waiting.get(&ticket) else {
+            return false;
+        };
+        (*conn, header.request) == (on, request)
+    }
 }
 
 impl From<Unready> for CallError {

@@ -28,7 +28,8 @@ use crate::repair::Ledger;
 use crate::write_lease::shortages::{Shortages, Wait};
 use crate::write_lease::{NO_SESSION, chunk_to_decode};
 
-/// Decides a cell's write grants. `write_leases::chain` repairs their chains, and `protection` applies the rule of regions.
+/// Decides a cell's write grants. `write_leases::chain` repairs their chains, and `protection`
+/// applies the rule of regions.
 pub(super) struct Placer<'a> {
     pub(super) cluster: &'a mut Cluster,
     pub(super) ledger: &'a mut Ledger,

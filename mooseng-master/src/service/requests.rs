@@ -15,6 +15,7 @@ use prost::Message as _;
 use super::dispatch::{self, Action, Context, Envelope};
 use super::leases::delegation_conflicts;
 use super::pending::Proposer;
+use super::trace::request_span;
 use super::{Service, audit, confine, join, security, storage};
 use crate::conn::ConnId;
 use crate::group::{Group, Groups, Now, Proposal};
@@ -32,17 +33,26 @@ impl Service {
         header: Header,
         body: Bytes,
     ) -> Option<CellId> {
+        let envelope = Envelope { from, conn, header, cell: self.out.cell_of(conn), now };
+        let span = request_span(envelope).entered();
         let may = from
             .may_send(header.kind)
             .inspect_err(|error| self.metrics.rejections().forbidden(&from.name, error));
-        let envelope = Envelope { from, conn, header, cell: self.out.cell_of(conn), now };
         let dispatch = |()| match from.export() {
             None => dispatch::dispatch(self, groups, envelope, body.clone()),
             Some(export) => confine::dispatch(self, groups, envelope, export, body.clone()),
         };
         let result =
             may.and_then(dispatch).and_then(|action| self.timelines.in_timeline(groups, now.mono, action));
-        match result.map(|action| self.audit.audited(groups, &mut self.cells, envelope, &body, action)) {
+        let result =
+            result.map(|action| self.audit.audited(groups, &mut self.cells, envelope, &body, action));
+        if let Ok(
+            Action::Await(cell, _) | Action::Propose { cell, .. } | Action::MembershipChange(cell, ..),
+        ) = &result
+        {
+            self.out.unanswered.watch(*cell, envelope, &span);
+        }
+        match result {
             Ok(Action::Reply(body)) => {
                 self.out.reply(conn, header, Ok(&body));
                 None

@@ -28,11 +28,8 @@ impl Change for pb::SetAttrRequest {
         let change = SetAttr::try_from(&self)?;
         let context = change.size.map_or(Context::Attr, |size| Context::Resized(inode(self.inode), size));
         let session = self.meta.map(|meta| session(meta.session));
-        Ok(ChangeRequest::new(
-            self.meta,
-            AttrCommand::SetAttr { inode: inode(self.inode), change, session },
-            context,
-        ))
+        let command = AttrCommand::SetAttr { inode: inode(self.inode), change, session };
+        Ok(ChangeRequest::new(self.meta, command, context))
     }
 }
 
@@ -115,11 +112,8 @@ impl Change for pb::SetFlagsRequest {
         let flags = InodeFlags::NONE
             .with(InodeFlags::IMMUTABLE, self.immutable)
             .with(InodeFlags::APPEND, self.append_only);
-        Ok(ChangeRequest::new(
-            self.meta,
-            AttrCommand::SetFlags { inode: inode(self.inode), flags },
-            Context::Attr,
-        ))
+        let command = AttrCommand::SetFlags { inode: inode(self.inode), flags };
+        Ok(ChangeRequest::new(self.meta, command, Context::Attr))
     }
 }
 

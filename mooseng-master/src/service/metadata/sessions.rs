@@ -172,11 +172,8 @@ impl Change for pb::CloseSessionRequest {
 
     fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
         let session = session_of(self.meta);
-        Ok(ChangeRequest::new(
-            self.meta,
-            ClusterCommand::CloseSession { session },
-            Context::ClosedSession(session),
-        ))
+        let command = ClusterCommand::CloseSession { session };
+        Ok(ChangeRequest::new(self.meta, command, Context::ClosedSession(session)))
     }
 }
 

@@ -1,0 +1,212 @@
+//! Traces requests: gives each a span, and finds those that wait too long for their reply.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::Member;
+use mooseng_protocol::frame::Header;
+use mooseng_protocol::principal::Principal;
+use mooseng_protocol::rpc;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, SessionId};
+use tracing::{Level, Span, field};
+
+use super::cells::CellState;
+use super::dispatch::Envelope;
+use super::pending::PendingProposals;
+use crate::conn::ConnId;
+use crate::group::Group;
+use crate::registry::sessions::display_name;
+use crate::write_lease::NO_SESSION;
+
+/// The wait after which a request is slow. It is below the time for which a request is parked.
+const SLOW_AFTER: Duration = Duration::from_millis(750);
+/// The round trips between regions that a request may take in addition: a recall and two commits.
+const ROUND_TRIPS: u32 = 3;
+/// The interval at which a cell's requests are checked.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// The shortest time between two warnings about a cell.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+/// The most requests that are watched. Further ones are served all the same.
+const WATCHED_MAX: usize = 16_384;
+/// The most sessions that a warning names.
+const NAMED_MAX: usize = 3;
+
+/// Returns the span of a request. Its id is the frame's request number, which is unique on its connection.
+pub(super) fn request_span(envelope: Envelope<'_>) -> Span {
+    let Envelope { from, conn, header, .. } = envelope;
+    tracing::debug_span!(
+        "request",
+        id = header.request,
+        kind = rpc::name(header.kind),
+        ?conn,
+        peer = %from,
+        session = field::Empty
+    )
+}
+
+/// Adds the session to the span of the current request, unless it is 0.
+pub(super) fn record_session(session: u64) {
+    if session != 0 && tracing::span_enabled!(Level::DEBUG) {
+        Span::current().record("session", session);
+    }
+}
+
+#[derive(Debug)]
+struct Watched {
+    cell: CellId,
+    header: Header,
+    since: Duration,
+    span: Span,
+}
+
+/// The requests that wait for the log or for other clients.
+///
+/// Scans, evictions, restarts and follower reads wait by design, and are not watched. A wait for a file lock keeps no
+/// request open.
+#[derive(Debug, Default)]
+pub(super) struct Unanswered {
+    requests: BTreeMap<(ConnId, u64), Watched>,
+    next_check: BTreeMap<CellId, Duration>,
+}
+
+/// The request of a cell that has waited longest.
+#[derive(Debug)]
+pub(super) struct SlowRequest {
+    pub(super) conn: ConnId,
+    header: Header,
+    waited: Duration,
+    /// The number of other slow requests.
+    others: usize,
+}
+
+impl Unanswered {
+    /// Watches a request until it is answered. One that is dispatched again keeps its start.
+    pub(super) fn watch(&mut self, cell: CellId, envelope: Envelope<'_>, span: &Span) {
+        let Envelope { conn, header, now, .. } = envelope;
+        if self.requests.len() < WATCHED_MAX {
+            let watched = || Watched { cell, header, since: now.mono, span: span.clone() };
+            self.requests.entry((conn, header.request)).or_insert_with(watched);
+        }
+    }
+
+    /// Returns the span of a request, in which its work continues.
+    pub(super) fn span(&self, conn: ConnId, header: Header) -> Span {
+        let watched =
+            tracing::span_enabled!(Level::DEBUG).then(|| self.requests.get(&(conn, header.request)));
+        watched.flatten().map_or_else(Span::none, |it| it.span.clone())
+    }
+
+    pub(super) fn answered(&mut self, conn: ConnId, header: Header, error: Option<&CallError>) {
+        let error = error.map(field::display);
+        match self.requests.remove(&(conn, header.request)) {
+            Some(watched) => tracing::trace!(parent: &watched.span, error, "replied"),
+            None => tracing::trace!(id = header.request, error, "replied"),
+        }
+    }
+
+    pub(super) fn disconnected(&mut self, conn: ConnId) {
+        self.requests.extract_if((conn, 0)..=(conn, u64::MAX), |_, _| true).for_each(drop);
+    }
+
+    pub(super) fn cell_stopped(&mut self, cell: CellId) {
+        self.requests.retain(|_, it| it.cell != cell);
+        self.next_check.remove(&cell);
+    }
+
+    /// Returns the slowest request of a group's cell, if a warning is due.
+    pub(super) fn poll(&mut self, group: &Group, now: Duration) -> Option<SlowRequest> {
+        let next_check = self.next_check.entry(group.cell()).or_default();
+        if now < *next_check {
+            return None;
+        }
+        *next_check = now + CHECK_EVERY;
+        let limit = SLOW_AFTER + ROUND_TRIPS * group.rtt_max();
+        let slow = self.requests.iter().filter(|(_, it)| it.cell == group.cell() && now >= it.since + limit);
+        let (&(conn, _), slowest) = slow.clone().min_by_key(|(_, it)| it.since)?;
+        *next_check = now + WARN_EVERY;
+        Some(SlowRequest {
+            conn,
+            header: slowest.header,
+            waited: now - slowest.since,
+            others: slow.count() - 1,
+        })
+    }
+}
+
+impl SlowRequest {
+    /// Says what or whom the request waits for now.
+    pub(super) fn cause(
+        &self,
+        group: &Group,
+        cell: &CellState,
+        pending: &PendingProposals,
+        now: Duration,
+    ) -> String {
+        let (conn, request) = (self.conn, self.header.request);
+        if let Some(waits) = cell.waiters.requests.waits_of(conn, request) {
+            return format!("write-back by {}", name_sessions(group, cell.leases.blockers(waits, now)));
+        }
+        if let Some(waits) = cell.waiters.replies.waits_of(conn, request) {
+            return format!(
+                "cache invalidation by {}",
+                name_sessions(group, cell.leases.blockers(waits, now))
+            );
+        }
+        let parked =
+            cell.parked.requests.iter().find(|it| pending.is_request(it.proposal.ticket, conn, request));
+        match parked.map(|it| it.lease) {
+            Some(lease) if lease.holder == NO_SESSION => {
+                format!("a snapshot or the repair of a chunk of inode {}", lease.inode.raw())
+            }
+            Some(lease) => format!(
+                "the write lease of {} on inode {}",
+                name_sessions(group, [lease.holder]),
+                lease.inode.raw()
+            ),
+            None => describe_log(group),
+        }
+    }
+
+    pub(super) fn warn(&self, cell: CellId, peer: Option<&Principal>, cause: &str) {
+        tracing::warn!(
+            id = self.header.request,
+            kind = rpc::name(self.header.kind),
+            conn = ?self.conn,
+            peer = peer.map(field::display),
+            cell = cell.raw(),
+            waited_ms = self.waited.as_millis() as u64,
+            waits_for = cause,
+            others = self.others,
+            "a request is slow"
+        );
+    }
+}
+
+fn name_sessions(group: &Group, sessions: impl IntoIterator<Item = SessionId>) -> String {
+    let rows = group.state().sessions();
+    let name = |session: SessionId| {
+        let name = rows.iter().find(|row| row.session == session).map_or("", |row| display_name(&row.name));
+        format!("session {} ({name})", session.raw())
+    };
+    let names: Vec<_> = sessions.into_iter().take(NAMED_MAX).map(name).collect();
+    if names.is_empty() { "a session that has just answered or timed out".into() } else { names.join(", ") }
+}
+
+/// Says what keeps a group from completing its proposals.
+fn describe_log(group: &Group) -> String {
+    let node = group.node();
+    let lags = |it: &&Member| it.voter && node.matched(it.id) < node.last_index();
+    let lagging: Vec<_> = group.members().members.iter().filter(lags).map(|it| it.name.as_str()).collect();
+    match () {
+        () if !group.leads() || node.is_handing_over() => "a change of the leader".into(),
+        () if group.has_unapplied() => "this master to apply earlier entries".into(),
+        () if lagging.is_empty() || node.commit_index() == node.last_index() => {
+            format!("the log of {}", group.config().name)
+        }
+        () => format!("the log of {}", lagging.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests;
