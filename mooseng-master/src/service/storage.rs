@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use mooseng_meta::{AttrCommand, ClusterCommand, Command, MetaState, NameCommand};
+use mooseng_meta::{ClusterCommand, Command};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, InodeId, MasterId};
+use mooseng_types::{CellId, MasterId};
 
 use super::audit::AuditState;
 use super::cell_messages::CellMessages;
@@ -139,29 +139,6 @@ impl StorageReports {
 
 /// Returns the command to propose for a request: its own, or its refusal if the masters have no space for it.
 pub(super) fn admit(group: &Group, command: Command) -> Command {
-    let is_refused = group.refuses_growth() && is_refusable(group.state(), &command);
+    let is_refused = group.refuses_growth() && group.state().is_refusable_growth(&command);
     if is_refused { ClusterCommand::RefuseGrowth.into() } else { command }
-}
-
-/// Whether a command adds rows, and a program still waits for its result. Contents and delegated operations have been
-/// accepted by a mount, and so has what it saves in `lost+found`. Mounts refuse further contents themselves.
-fn is_refusable(state: &MetaState, command: &Command) -> bool {
-    match command {
-        // An existing name gives `EEXIST`, on which `mkdir -p` and `O_CREAT` rely.
-        Command::Name(
-            NameCommand::Create { parent, name, .. }
-            | NameCommand::Link { new_parent: parent, new_name: name, .. },
-        ) => *parent != InodeId::LOST_AND_FOUND && state.attributes_at(*parent, name).is_err(),
-        Command::Name(NameCommand::CreateUnnamed { .. }) | Command::Attr(AttrCommand::SetXattr { .. }) => {
-            true
-        }
-        Command::Lock(command) => command.change().is_some_and(|change| is_refusable(state, change)),
-        Command::Batch(batch) => {
-            let is_accepted =
-                |it: &Command| it.is_delegated() || matches!(it, Command::Late(_) | Command::Content(_));
-            !batch.changes().iter().any(is_accepted)
-                && batch.changes().iter().any(|it| is_refusable(state, it))
-        }
-        _ => false,
-    }
 }
