@@ -297,6 +297,11 @@ fn states_of_the_regions_are_reported_and_recorded() {
 #[test]
 fn decoding_keeps_its_copies_until_one_is_in_another_region() {
     let mut sites = Sites::stretched("aabc", LossPolicy::Auto);
+    // A reservation that is returned unused leaves ids that are issued and have no rows.
+    let reserve = pb::ReserveChunksRequest { meta: sites.meta(), count: 128, ..Default::default() };
+    let returned = vec![pb::ReturnedChunks { first: sites.leader.call(1, &reserve).unwrap().first, used: 0 }];
+    let give_back = pb::ReserveChunksRequest { meta: sites.meta(), returned, ..Default::default() };
+    sites.leader.call(1, &give_back).unwrap();
     // Chunk 99 is the file's second, with a shard in each region (docs/formats/metadata-rows.md). Its class wants copies.
     let file = [&b"f"[..], &sites.inode.to_be_bytes(), &1u32.to_be_bytes()].concat();
     let chunk = [&b"c"[..], &99u64.to_be_bytes()].concat();
