@@ -33,7 +33,7 @@ fn main() -> anyhow::Result<()> {
     let caller = Caller::new(hello, PrincipalKey::new(Secret::load(Path::new(key), USAGE)?.bytes()), nonce);
     let (limit, begun) = (Duration::from_secs(seconds.context(USAGE)?), Instant::now());
     let times = std::thread::scope(|scope| {
-        let ask = || ask(masters, &caller, (first, count), limit);
+        let ask = || ask(masters, &caller, first, count, limit);
         let threads: Vec<_> = (0..callers.context(USAGE)?.clamp(1, 256)).map(|_| scope.spawn(ask)).collect();
         let mut times = Vec::new();
         for thread in threads {
@@ -53,7 +53,8 @@ fn main() -> anyhow::Result<()> {
 fn ask(
     masters: &str,
     caller: &Caller,
-    (first, count): (u64, u64),
+    first: u64,
+    count: u64,
     limit: Duration,
 ) -> anyhow::Result<Vec<Duration>> {
     let mut stream = leader(masters, caller)?;

@@ -41,11 +41,13 @@ fn contain(on_panic: &dyn Fn(), body: impl FnOnce()) {
 
 impl Threads {
     /// Creates a set whose threads call `on_panic` instead of aborting. It must take their state out of use.
+    #[doc(hidden)]
     pub fn with_panic_handler(on_panic: impl Fn() + Send + Sync + 'static) -> Self {
         Self { handles: Mutex::default(), on_panic: Arc::new(on_panic) }
     }
 
     /// Runs `body` on this thread, and treats a panic like one in a thread of the set.
+    #[doc(hidden)]
     pub fn contain(&self, body: impl FnOnce()) {
         contain(&*self.on_panic, body);
     }

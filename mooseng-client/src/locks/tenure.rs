@@ -11,6 +11,7 @@ use crate::program::Program;
 /// Whether a cell's locks exclude the writers of its directory, according to a client's cell map.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub enum Tenure {
     /// They do, in this generation of its junction.
     Serving(u64),
@@ -23,6 +24,7 @@ pub enum Tenure {
 impl Locks {
     /// Records the cell's tenure. When one ends, waiting calls fail, and all locks are released and their holders fenced.
     /// Returns the files that were locked.
+    #[doc(hidden)]
     pub fn follow(&mut self, tenure: Tenure, now: Conditions) -> Vec<InodeId> {
         let mut locked = Vec::new();
         if !matches!(self.tenure.replace(tenure), Some(old @ Tenure::Serving(_)) if old != tenure) {

@@ -63,6 +63,7 @@ pub fn grant(
 
 /// Adds a report about the chain to a write lease request.
 #[must_use]
+#[doc(hidden)]
 pub fn with_chain_report(request: pb::GrantWriteRequest, report: &ChainReport) -> pb::GrantWriteRequest {
     pb::GrantWriteRequest {
         full_servers: report.full.iter().map(|server| server.raw()).collect(),

@@ -96,7 +96,8 @@ impl Process {
     pub(super) fn names_changed(
         &self,
         names: &[(u64, &str, Option<u64>)],
-        (directories, delegated): (Option<pb::Directories>, bool),
+        directories: Option<pb::Directories>,
+        delegated: bool,
         made: Option<&pb::AttrReply>,
         begun: RequestStamp,
     ) {

@@ -82,7 +82,7 @@ impl Caller {
         let inode = reply.and_then(|reply| reply.attr).map(|attr| attr.inode);
         let directories = reply.and_then(|reply| reply.directories.clone());
         let delegated = reply.is_some_and(|reply| reply.names_delegated);
-        self.process.names_changed(&[(parent, name, inode)], (directories, delegated), reply, begun);
+        self.process.names_changed(&[(parent, name, inode)], directories, delegated, reply, begun);
         Ok(answer.map(|reply| reply.attr.unwrap_or_default()))
     }
 
@@ -109,7 +109,7 @@ impl Caller {
         let directories = answer.as_ref().ok().and_then(|reply| reply.directories.clone());
         let directories = directories.filter(|left| !left.others.is_empty());
         let delegated = answer.as_ref().is_ok_and(|reply| reply.names_delegated);
-        self.process.names_changed(names, (directories, delegated), None, begun);
+        self.process.names_changed(names, directories, delegated, None, begun);
         Ok(answer.map(drop))
     }
 
@@ -128,7 +128,7 @@ impl Caller {
     pub(crate) async fn create_with(&self, parent: u64, name: &str, dir: bool, mode: u32) -> Replied<Attr> {
         let place = (parent, name);
         let kind = if dir { FileKind::Directory } else { FileKind::File };
-        if let Some(attr) = self.process.create_delegated(place, (kind, mode), None) {
+        if let Some(attr) = self.process.create_delegated(place, kind, mode, None) {
             return self.finish_delegated(attr).await;
         }
         let name = Bytes::copy_from_slice(name.as_bytes());
@@ -286,7 +286,7 @@ impl Caller {
             let has_moved = |left: &pb::Directories| moved.is_some_and(|moved| left.others.contains(&moved));
             let names = [(old.0, old.1, None), (new.0, new.1, moved)];
             let delegated = answer.as_ref().is_ok_and(|reply| reply.names_delegated);
-            self.process.names_changed(&names, (left.filter(has_moved), delegated), None, begun);
+            self.process.names_changed(&names, left.filter(has_moved), delegated, None, begun);
         }
         Ok(answer?.map(drop))
     }

@@ -35,7 +35,8 @@ impl Process {
     pub(super) fn create_delegated(
         &self,
         place: (u64, &str),
-        (kind, mode): (FileKind, u32),
+        kind: FileKind,
+        mode: u32,
         open: Option<u64>,
     ) -> Option<Attr> {
         let (place, mode) = (place_of(place)?, u16::try_from(mode).ok()?);

@@ -79,7 +79,7 @@ impl Client {
     ) -> Result<Option<ClosedFile>, Expired> {
         let process = self.call.process.clone();
         let (number, asked) = (process.begin_create(), process.stamp());
-        let made = match process.create_delegated((place, name), (FileKind::File, 0o644), Some(number)) {
+        let made = match process.create_delegated((place, name), FileKind::File, 0o644, Some(number)) {
             Some(attr) => Ok(Ok(attr)),
             None => self.call.create_open(place, name, number).await,
         };

@@ -289,8 +289,8 @@ impl RangeRead {
             return Some(None);
         };
         // A copy in another region is worth asking only once the wait exceeds its distance.
-        let asked = self.outstanding.iter().map(|outstanding| hedging.delay_of(outstanding.holder.server));
-        let delay = asked.fold(hedging.delay_of(next.server), Duration::max);
+        let delays = self.outstanding.iter().map(|outstanding| hedging.delay_of(outstanding.holder.server));
+        let delay = delays.fold(hedging.delay_of(next.server), Duration::max);
         let at = *self.more_at.get_or_insert(now + delay);
         if now < at {
             return Some(Some(at - now));

@@ -133,7 +133,7 @@ impl ChangeLog {
         }
         (0..2).any(|client| {
             (0..self.changes[client].len()).any(|at| {
-                self.apply_next(namespace, done, (client, at))
+                self.apply_next(namespace, done, client, at)
                     .is_some_and(|(namespace, done)| self.search(namespace, &done, claim))
             })
         })
@@ -144,7 +144,8 @@ impl ChangeLog {
         &self,
         namespace: Namespace,
         done: &Done,
-        (client, at): (usize, usize),
+        client: usize,
+        at: usize,
     ) -> Option<(Namespace, Done)> {
         let change = &self.changes[client][at];
         // After a crash, no change may follow a lost one.

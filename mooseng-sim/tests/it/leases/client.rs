@@ -142,7 +142,8 @@ impl Client {
 
     pub(super) fn send<R: Rpc>(
         &mut self,
-        (what, asked): (CallKind, RequestStamp),
+        what: CallKind,
+        asked: RequestStamp,
         make: impl Fn(pb::RequestMeta) -> R + 'static,
     ) {
         let make: Make = Rc::new(move |meta| make(meta).encode_to_vec());
@@ -184,8 +185,8 @@ impl Client {
             changes.reverse();
         }
         let changes: Vec<pb::BatchChange> = changes.iter().map(delegated_op).collect();
-        let call = (CallKind::Flush, self.timestamp());
-        self.send(call, move |meta| pb::BatchRequest { meta: Some(meta), changes: changes.clone() });
+        let (kind, begun) = (CallKind::Flush, self.timestamp());
+        self.send(kind, begun, move |meta| pb::BatchRequest { meta: Some(meta), changes: changes.clone() });
     }
 
     fn is_in_flight(&self, what: impl Fn(&CallKind) -> bool) -> bool {

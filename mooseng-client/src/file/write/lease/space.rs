@@ -26,6 +26,7 @@ pub(super) enum Shortage {
 /// What a grant request says about the chain, besides its [`GrantParams`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
+#[doc(hidden)]
 pub struct ChainReport {
     /// Servers that have no space for the chunk.
     pub full: Vec<ServerId>,
@@ -36,6 +37,7 @@ pub struct ChainReport {
 impl File {
     /// Returns the report to send with the [`Action::Grant`](crate::file::Action::Grant) of this lease.
     #[must_use]
+    #[doc(hidden)]
     pub fn chain_report(&self, key: LeaseKey) -> ChainReport {
         let lease = self.leases.get(&key.index).filter(|lease| lease.number == key.number);
         lease.map_or_else(ChainReport::default, |lease| {

@@ -119,27 +119,27 @@ impl Client {
     /// Asks the masters.
     pub(super) fn send_op(&mut self, op: Op, begun: RequestStamp) {
         let inode = |which: usize| DIRECTORIES[which].raw();
-        let (what, name) = ((CallKind::Op(op), begun), Bytes::from_static(NAME));
+        let (what, name) = (CallKind::Op(op), Bytes::from_static(NAME));
         match op {
-            Op::Lookup(which) => self.send(what, move |meta| pb::LookupRequest {
+            Op::Lookup(which) => self.send(what, begun, move |meta| pb::LookupRequest {
                 parent: inode(which),
                 name: name.clone(),
                 session: meta.session,
                 content: false,
             }),
-            Op::List(which) => self.send(what, move |meta| pb::ReaddirRequest {
+            Op::List(which) => self.send(what, begun, move |meta| pb::ReaddirRequest {
                 inode: inode(which),
                 entries_max: 9,
                 plus: true,
                 session: meta.session,
                 ..Default::default()
             }),
-            Op::Stat(which) => self.send(what, move |meta| pb::GetAttrRequest {
+            Op::Stat(which) => self.send(what, begun, move |meta| pb::GetAttrRequest {
                 inode: inode(which),
                 session: meta.session,
                 delegate: false,
             }),
-            Op::Create(which) => self.send(what, move |meta| pb::CreateRequest {
+            Op::Create(which) => self.send(what, begun, move |meta| pb::CreateRequest {
                 meta: Some(meta),
                 parent: inode(which),
                 name: name.clone(),
@@ -148,7 +148,7 @@ impl Client {
                 delegate_names: true,
                 ..Default::default()
             }),
-            Op::Unlink(which) => self.send(what, move |meta| pb::UnlinkRequest {
+            Op::Unlink(which) => self.send(what, begun, move |meta| pb::UnlinkRequest {
                 meta: Some(meta),
                 parent: inode(which),
                 name: name.clone(),
@@ -160,7 +160,7 @@ impl Client {
                     LookupResult::Found(known) => Some(known.attr.inode),
                     LookupResult::Absent | LookupResult::Unknown => None,
                 };
-                self.send(what, move |meta| pb::RenameRequest {
+                self.send(what, begun, move |meta| pb::RenameRequest {
                     meta: Some(meta),
                     parent: inode(which),
                     name: name.clone(),
@@ -170,7 +170,7 @@ impl Client {
                     ..Default::default()
                 });
             }
-            Op::Chmod(which, mode) => self.send(what, move |meta| {
+            Op::Chmod(which, mode) => self.send(what, begun, move |meta| {
                 let change = SetAttr { mode: Some(mode), ..SetAttr::default() };
                 pb::SetAttrRequest::new(meta, DIRECTORIES[which], change)
             }),

@@ -22,8 +22,8 @@ impl Client {
         let delegated: Vec<u64> =
             directories.filter(|_| lists && self.bug != Some(Bug::HideDelegation)).collect();
         self.must_resume = false;
-        let call = (CallKind::Resume { under }, self.timestamp());
-        self.send(call, move |meta| pb::ResumeSessionRequest {
+        let (kind, begun) = (CallKind::Resume { under }, self.timestamp());
+        self.send(kind, begun, move |meta| pb::ResumeSessionRequest {
             session: meta.session,
             list_follows: lists,
             read_epoch: epoch,
@@ -34,8 +34,8 @@ impl Client {
 
     pub(super) fn open(&mut self, read_epoch: u64) {
         let client_id = Bytes::from(vec![self.number as u8 + 1; 16]);
-        let call = (CallKind::Open, self.timestamp());
-        self.send(call, move |_| pb::OpenSessionRequest {
+        let (kind, begun) = (CallKind::Open, self.timestamp());
+        self.send(kind, begun, move |_| pb::OpenSessionRequest {
             client_id: client_id.clone(),
             read_epoch,
             ..Default::default()
@@ -62,7 +62,7 @@ impl Client {
             let (epoch, now) = (self.cache.epoch(), self.timestamp());
             let term = reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into()));
             self.cache.renewed(epoch, call.asked.at, term, now.stamp);
-            return self.send((CallKind::Reserve, now), |meta| pb::ReserveInodesRequest { meta: Some(meta) });
+            return self.send(CallKind::Reserve, now, |meta| pb::ReserveInodesRequest { meta: Some(meta) });
         }
         std::mem::take(&mut self.awaiting_session).into_iter().for_each(|call| self.send_renumbered(call));
     }
