@@ -212,7 +212,7 @@ fn read_index(file: &dyn DiskFile, name: Name, length: u64) -> io::Result<Option
     let found = read_entries(file, name, end - (count * ENTRY_SIZE) as u64, end)?;
     let receipts = found.into_iter().filter(|(_, kind, _)| *kind == Kind::Receipt);
     let entries: Vec<_> = receipts.map(|(.., entry)| entry).collect();
-    Ok((entries.len() == count).then_some(entries))
+    Ok((entries.len() == count && entries.is_sorted_by(|a, b| a.slot < b.slot)).then_some(entries))
 }
 
 /// Returns every record that a valid entry describes, in the order of their slots, and the position up to which the
