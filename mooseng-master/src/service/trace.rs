@@ -135,7 +135,7 @@ impl Unanswered {
 }
 
 impl SlowRequest {
-    /// Says what or whom the request waits for now.
+    /// Says what or whom the request is waiting for.
     pub(super) fn cause(
         &self,
         group: &Group,
