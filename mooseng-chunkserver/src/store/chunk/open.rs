@@ -64,8 +64,13 @@ impl Chunk {
             if state.packed {
                 self.unpack(state)?;
             }
+            let listed = state.version;
             self.load(state)?;
             self.open_copies.opened(self);
+            if state.version != listed {
+                // The caller has checked its request against the catalogue's wrong version.
+                return Err(StoreError::Stale { part: self.id(), have: state.version, need: listed });
+            }
         }
         state.open.as_deref_mut().ok_or(StoreError::NotFound { part: self.id() })
     }

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_env::disk::OpenMode;
 use mooseng_protocol::checksum;
 use proptest::prelude::*;
 
@@ -52,6 +53,30 @@ fn catalogue_is_ignored_for_changed_copies() {
             store.list().iter().map(|copy| (copy.replica, copy.version.raw(), copy.in_doubt)).collect();
         assert_eq!(found, [(id(1), 2, loses_power), (id(3), 1, false), (id(0x102), 1, loses_power)]);
     }
+}
+
+#[test]
+fn copy_that_is_older_than_its_catalogue_entry_joins_no_lease() {
+    let (_, disk, store, _) = memory(u64::MAX);
+    let [sidecar, aside] = ["01/0000000000000001.meta", "aside"].map(|name| Path::new(ROOT).join(name));
+    for at in [1, 3] {
+        let chunk = store.find_or_place(id(1)).unwrap();
+        put(&chunk, &token(id(1), 1, at, true), 0, b"bytes").unwrap();
+        chunk.clean_if_idle(Duration::ZERO, Duration::ZERO).unwrap();
+        if at == 1 {
+            let file = disk.open(&sidecar, OpenMode::Read).unwrap();
+            let mut old = vec![0; file.len().unwrap() as usize];
+            file.read_exact_at(&mut old, 0).unwrap();
+            disk.write_whole(&aside, &old).unwrap();
+        }
+    }
+    store.close(Duration::ZERO);
+    drop(store);
+    disk.rename(&aside, &sidecar).unwrap();
+    let (store, _) = open(&disk, Path::new(ROOT));
+    assert_eq!(store.list()[0].version, version(3));
+    assert!(put(&store.find(id(1)).unwrap(), &token(id(1), 3, 4, false), 0, b"x").is_err());
+    assert_eq!(store.list()[0].version, version(1));
 }
 
 #[test]
