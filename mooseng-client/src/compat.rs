@@ -4,7 +4,7 @@
 //! without a key. Pass the result of [`ClientConfig::read_key`](crate::ClientConfig::read_key).
 
 pub(crate) mod aliases;
-pub(crate) mod attr;
+mod attr;
 mod methods;
 #[doc(hidden)]
 pub mod session;

@@ -6,17 +6,15 @@ mod convert;
 use std::ops::Range;
 use std::time::Duration;
 
-use mooseng_protocol::convert::BadMessage;
-use mooseng_protocol::pb;
 use mooseng_types::{Attr, FileName, InodeId, NewObject, SetAttr};
 
 use crate::cache::{
     AttrReply, CachedAttr, Dentry, KernelLease, LookupResult, MetaCache, OpTime, PostOpAttrs, RequestStamp,
 };
-use crate::chunk::{Granted, Located, Opened};
+use crate::chunk::Opened;
 use crate::file::{DataMap, Event, EventTime, File, PackedJob, SmallOutcome};
 use crate::writeback::OpQueue;
-use crate::{ClientError, DirPage, messages};
+use crate::{ClientError, DirPage};
 
 impl MetaCache {
     /// Caches an object's attributes from a reply to a request made at `requested_at`.
@@ -205,21 +203,6 @@ impl DataMap {
     pub fn attr(&self) -> Attr {
         self.attributes().into()
     }
-}
-
-/// Parses the lease in a reply.
-pub fn granted(reply: pb::GrantWriteReply) -> Result<Granted, BadMessage> {
-    messages::parse_grant(reply).map(Granted::convert)
-}
-
-/// Parses the file state and chunk locations in a reply.
-pub fn located(reply: pb::LocateReply) -> Result<(Opened, Vec<Located>), BadMessage> {
-    messages::parse_locate(reply).map(|(opened, chunks)| (opened.convert(), chunks))
-}
-
-/// Parses the reply to an open.
-pub fn opened(reply: pb::OpenReply) -> Result<Opened, BadMessage> {
-    messages::parse_open(reply).map(Opened::convert)
 }
 
 impl<T> OpQueue<T> {

@@ -25,7 +25,6 @@ use crate::file::{ChainReport, GrantParams, InlineJob, LocateJob, ReadRequest, S
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]
 pub use crate::compat::aliases::{WriteHow, sync_part, write_part};
-pub use crate::compat::attr::{granted, located, opened};
 
 /// The shard index that denotes a full copy.
 const WHOLE: u32 = 0;
@@ -75,6 +74,21 @@ pub fn with_chain_report(request: pb::GrantWriteRequest, report: &ChainReport) -
 /// Fails if the reply is from a master of an earlier release, which does nothing about the reported full servers.
 pub(crate) fn check_space(reply: &pb::GrantWriteReply, report: &ChainReport) -> Result<(), FsError> {
     if report.full.is_empty() || reply.handles_full_servers { Ok(()) } else { Err(FsError::NoSpace) }
+}
+
+/// Parses the lease in a reply.
+pub fn granted(reply: pb::GrantWriteReply) -> Result<Granted, BadMessage> {
+    parse_grant(reply).map(Granted::convert)
+}
+
+/// Parses the file state and chunk locations in a reply.
+pub fn located(reply: pb::LocateReply) -> Result<(Opened, Vec<Located>), BadMessage> {
+    parse_locate(reply).map(|(opened, chunks)| (opened.convert(), chunks))
+}
+
+/// Parses the reply to an open.
+pub fn opened(reply: pb::OpenReply) -> Result<Opened, BadMessage> {
+    parse_open(reply).map(Opened::convert)
 }
 
 /// Parses the lease in a reply.

@@ -10,7 +10,7 @@ const BELOW_SIM: &[&str] =
     &["types", "history", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client", "cli"];
 
 /// Each crate with what it may import; a crate of ours that is not here is a finding.
-const LAYERS: [(&str, &[&str]); 14] = [
+const LAYERS: [(&str, &[&str]); 15] = [
     ("mooseng-types", &[]),
     ("mooseng-commit", &[]),
     ("mooseng-history", &["types"]),
@@ -24,6 +24,7 @@ const LAYERS: [(&str, &[&str]); 14] = [
     ("mooseng-cli", BELOW_CLI),
     ("mooseng-sim", BELOW_SIM),
     ("mooseng-scale", &["types", "env", "protocol"]),
+    ("mooseng-script", &["env", "client"]),
     ("xtask", &["types", "history"]),
 ];
 

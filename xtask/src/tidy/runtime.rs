@@ -3,14 +3,16 @@
 use super::Finding;
 use super::source::{Tree, has_word};
 
-const PURE: [&str; 8] = [
+const PURE: [&str; 10] = [
     "mooseng-types/",
     "mooseng-meta/",
     "mooseng-client/src/rpc",
     "mooseng-client/src/lease",
     "mooseng-client/src/cache",
     "mooseng-client/src/writeback",
-    "mooseng-client/src/file",
+    "mooseng-client/src/file.rs",
+    "mooseng-client/src/file/",
+    "mooseng-client/src/file_request.rs",
     "mooseng-master/src/lease",
 ];
 const FORBIDDEN: [&str; 5] = ["tokio", "std::fs", "std::net", "Instant::now", "SystemTime::now"];

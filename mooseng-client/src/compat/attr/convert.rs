@@ -36,13 +36,13 @@ impl LookupResult<Attributes> {
 }
 
 impl<A> Opened<A> {
-    pub(super) fn convert<B: From<A>>(self) -> Opened<B> {
+    pub(crate) fn convert<B: From<A>>(self) -> Opened<B> {
         Opened { attr: self.attr.into(), inline: self.inline }
     }
 }
 
 impl<A> Granted<A> {
-    pub(super) fn convert<B: From<A>>(self) -> Granted<B> {
+    pub(crate) fn convert<B: From<A>>(self) -> Granted<B> {
         let Self { grant, valid_length, inline, fresh, attr, below } = self;
         Granted { grant, valid_length, inline, fresh, attr: attr.map(Into::into), below }
     }
