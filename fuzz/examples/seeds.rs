@@ -12,10 +12,11 @@ use mooseng_env::{Disk, MemoryDisk};
 use mooseng_master::raft::log::{LogOptions, Segments};
 use mooseng_master::raft::{HardState, LogEntry, Persist};
 use mooseng_meta::{Command, ContentCommand, Entry, Grant, NameCommand, Request, Response};
+use mooseng_protocol::join::{JoinToken, Roles};
 use mooseng_protocol::recall::{Recall, Recalled};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::token::{Token, TokenKey};
-use mooseng_protocol::{frame, pb};
+use mooseng_protocol::{checksum, frame, pb};
 use mooseng_types::{
     Attr, CellId, ChunkId, ChunkIndex, ChunkVersion, ClusterId, FileKind, FileName, FsError, InodeId,
     MasterId, ReplicaId, RequestId, ServerId, SessionId, SetAttr, SetTime, TimeNs,
@@ -33,6 +34,10 @@ fn main() -> io::Result<()> {
     write(&corpus, "log_entry", log_entries())?;
     write(&corpus, "log_segment", log_segments()?)?;
     write(&corpus, "chunk_sidecar", sidecars())?;
+    write(&corpus, "container", containers())?;
+    write(&corpus, "tls_record", tls_records())?;
+    write(&corpus, "join_token", join_tokens())?;
+    write(&corpus, "mfsexports", mfsexports())?;
     write(&corpus, "config", configs())
 }
 
@@ -411,5 +416,57 @@ fn configs() -> Vec<(&'static str, Vec<u8>)> {
         ("master", input(&[0], master.as_bytes())),
         ("chunkserver", input(&[1], chunkserver.as_bytes())),
         ("mount", input(&[2], mount.as_bytes())),
+    ]
+}
+
+fn containers() -> Vec<(&'static str, Vec<u8>)> {
+    let head = [&b"\0MNGPACKS\x01"[..], &[0; 7], &[1; 16], &[0; 8]].concat();
+    let content = [5; 28];
+    let entry = |tag: &[u8], slot: u16| {
+        let (offset, chunk) = (8192 + 64 * u32::from(slot), 7 + u64::from(slot));
+        let sizes = [1, content.len() as u32].map(u32::to_le_bytes).concat();
+        [tag, &slot.to_le_bytes(), &offset.to_le_bytes(), &chunk.to_le_bytes(), &sizes, &[0; 8]].concat()
+    };
+    let record = |slot: u16| {
+        let crc =
+            checksum::of_section(ReplicaId::full_copy(ChunkId::from_raw(7 + u64::from(slot))), 0, &content);
+        [&entry(b"RH", slot)[..], &crc.to_le_bytes(), &content].concat()
+    };
+    let unsynced = [head, record(0), record(1)].concat();
+    let synced = [unsynced.clone(), entry(b"RC", 0), entry(b"RC", 1)].concat();
+    let repeated = [unsynced.clone(), entry(b"RC", 0), entry(b"RC", 0), entry(b"RT", 2)].concat();
+    vec![
+        ("repeated_slot", repeated),
+        ("sealed", input(&synced, &entry(b"RT", 2))),
+        ("synced", synced),
+        ("unsynced", unsynced),
+    ]
+}
+
+fn tls_records() -> Vec<(&'static str, Vec<u8>)> {
+    let record = |inner: &[u8]| input(&[1, inner.len() as u8], inner);
+    let between =
+        |side, middle| [vec![side, 3, 2], record(b"one\x17"), middle, record(b"two\x17\0\0")].concat();
+    vec![
+        ("long", between(0, input(&[128, 128], &[23; 128]))),
+        ("unprotected", between(0, vec![0, 6, 23, 3, 3, 0, 1, 0])),
+        ("close", between(0, record(&[1, 0, 21]))),
+        ("key_update", between(1, [record(&[24, 0, 22]), record(&[0, 1, 1, 22])].concat())),
+        ("ticket", between(1, record(&[4, 0, 0, 14, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 9, 0, 0, 22]))),
+    ]
+}
+
+fn join_tokens() -> Vec<(&'static str, Vec<u8>)> {
+    let masters = "10.0.0.1:9421,[fd00::1]:7,master.example";
+    let token = JoinToken::with_secret(&[1; 16], 7, Roles::ALL, vec![masters.into()]).expect("16 bytes");
+    let offer = pb::JoinOffer { token: 7, allowed: 7, wanted: 1, host: "a".into(), ..Default::default() };
+    vec![("token", token.text().into()), ("addresses", masters.into()), ("offer", offer.encode_to_vec())]
+}
+
+fn mfsexports() -> Vec<(&'static str, Vec<u8>)> {
+    vec![
+        ("all", "# all\n* / rw,alldirs,admin,maproot=0:0\n* . rw\n".into()),
+        ("defaults", "DEFAULTS ro,$\n10.0.0.1 - 10.0.0.9 /a/./b mapall = www:staff#x\n".into()),
+        ("networks", "10.1.0.0 / 255.255.0.0 a rw,mingoal=2,$\nfd00::/16 /b maproot=www\n".into()),
     ]
 }

@@ -1,12 +1,10 @@
-//! Fuzzes chunk tokens, join tokens and the bearer tokens of gRPC. No token made without the key is accepted; a validly
+//! Fuzzes chunk tokens and the bearer tokens of gRPC. No token made without the key is accepted; a validly
 //! signed chunk token must round-trip.
 #![no_main]
 
 use hmac::{Hmac, Mac};
 use libfuzzer_sys::fuzz_target;
 use mooseng_protocol::grpc::bearer::{self, BearerError};
-use mooseng_protocol::join::{Issuer, JoinToken};
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Keyring;
 use mooseng_protocol::token::{TOKEN_SIZE, TokenError, TokenKey};
 use sha2::Sha256;
@@ -28,11 +26,6 @@ fuzz_target!(|data: &[u8]| {
     let admitted = bearer::verify(&Keyring::derive(&SECRET), Some(&header), "Check", 0);
     assert!(matches!(admitted, Err(BearerError::Malformed | BearerError::Forged)), "{admitted:?}");
     let key = TokenKey::new(&SECRET);
-    if let Ok(token) = JoinToken::parse(&format!("mng1-{}", String::from_utf8_lossy(data))) {
-        assert_eq!(JoinToken::parse(&token.text()).map(|again| again.text()), Ok(token.text()));
-    }
-    let request = pb::JoinClusterRequest { offer: data.to_vec().into(), ..Default::default() };
-    assert!(Issuer::new(&key, false).verify(&request).is_err());
     let Some((now, bytes)) = data.split_first_chunk::<8>() else { return };
     let now = u64::from_le_bytes(*now);
     // The seeds are signed with another key, so a token is never guessed.
