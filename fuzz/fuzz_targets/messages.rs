@@ -20,42 +20,21 @@ fn survives<M: Message + Default>(bytes: &[u8]) -> Option<M> {
 }
 
 macro_rules! by_kind {
-    ($kind:expr, $bytes:expr, $($request:ident)*) => {
-        match $kind {
-            $(<pb::$request as Rpc>::KIND => {
-                survives::<pb::$request>($bytes);
-                survives::<<pb::$request as Rpc>::Reply>($bytes);
-                true
-            })*
-            _ => false,
+    ($($kind:literal $request:ident $roles:tt => $reply:ident $(as $operation:ident)?,)*) => {
+        fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
+            match kind {
+                $($kind => {
+                    survives::<pb::$request>(bytes);
+                    survives::<<pb::$request as Rpc>::Reply>(bytes);
+                    true
+                })*
+                _ => false,
+            }
         }
     };
 }
 
-fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
-    by_kind!(kind, bytes,
-        Hello Proof OpenSessionRequest ResumeSessionRequest CloseSessionRequest LookupRequest GetAttrRequest SetAttrRequest
-        CreateRequest LinkRequest UnlinkRequest RmdirRequest RenameRequest ReaddirRequest ReadlinkRequest
-        SetAclRequest SetFlagsRequest
-        SetXattrRequest RemoveXattrRequest GetXattrRequest ListXattrRequest StatFsRequest OpenRequest ReleaseRequest
-        LocateRequest GrantWriteRequest CommitWriteRequest WriteInlineRequest ReleaseLeaseRequest AcknowledgeRecallRequest AcknowledgeForgetRequest Forget
-        Recall BatchRequest ReserveInodesRequest LeaderChanged RaftFrame SnapshotBegin SnapshotRows SnapshotEnd RegisterServerRequest HeartbeatRequest ChunkReportRequest DeleteChunks CopyChunk
-        QuarantineChunks VerifyChunks ListQuarantineRequest RestoreQuarantinedRequest ScrubRequest
-        ListDisksRequest SetDiskStateRequest
-        CreateUnnamedRequest WhiteoutRequest SetAccessTimesRequest GetParentRequest
-        ReserveChunksRequest
-        FallocateRequest CheckSpaceRequest MapDataRequest
-        DeliverPartRequest CopyRangeRequest WritePackedRequest WriteExtentsRequest EchoRequest
-        WriteChunkRequest SyncChunkRequest TruncateChunkRequest ReadChunkRequest ClusterStatusRequest CheckRequest
-        AddMasterRequest RemoveMasterRequest TransferLeaderRequest UpgradeRequest FindNamesRequest BalanceStatusRequest RescueChunkRequest
-        ListTrashRequest RestoreTrashRequest PurgeTrashRequest
-        ChunkHealthRequest ListChunksRequest ListClassesRequest PutClassRequest RemoveClassRequest SetClassRequest
-        ExplainClassRequest SetServerModeRequest ForgetServerRequest SettleChunk ListSettingsRequest ChangeSettingRequest
-        GetTopologyRequest SetTopologyRequest ListCellsRequest CreateCellRequest RemoveCellRequest
-        AddMirrorRequest SetMirrorRequest PromoteRequest GetRoleRequest
-        AwaitRoundRequest ListConflictsRequest ResolveConflictRequest
-    )
-}
+mooseng_protocol::with_requests!(by_kind);
 
 fn conversions(bytes: &[u8]) {
     if let Some(wire) = survives::<pb::Attr>(bytes)
