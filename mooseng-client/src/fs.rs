@@ -30,5 +30,6 @@ mod writer;
 pub(crate) use self::admission::export::root_in;
 pub use self::client::Client;
 pub(crate) use self::client::{START_TIMEOUT, no_thread};
+#[cfg(feature = "fuse")]
 pub(crate) use self::dirs::FetchedPage;
 pub(crate) use self::resources::Resources;
