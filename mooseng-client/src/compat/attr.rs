@@ -186,7 +186,7 @@ impl File {
         self.finish_packed(job, outcome.convert(), at)
     }
 
-    /// Applies the masters' reply to the request that followed [`PauseWrites`], which made `hole` a hole.
+    /// Applies the masters' reply to the request that followed `PauseWrites`, which made `hole` a hole.
     pub fn fallocated(
         &mut self,
         result: Result<Attr, ClientError>,

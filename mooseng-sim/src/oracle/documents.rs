@@ -3,7 +3,7 @@
 //!
 //! *The masters never apply a rename that replaces a file before they have the new content. They apply no other rename
 //! or unlink before it either*, unless the client has lost that content or has waited [`REPLACE_WAIT`] for it
-//! (docs/design/write-back.md). This is observed in the masters' state, so a violation needs no crash to show.
+//! (docs/semantics.md). This is observed in the masters' state, so a violation needs no crash to show.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
