@@ -28,7 +28,7 @@ use mooseng_types::FsError;
 pub use mooseng_types::lock::LockMode;
 pub use mooseng_types::{Acl, AclKind, FileKind, InodeFlags};
 
-use self::connection::Connection;
+use self::connection::{Connection, Owner};
 pub use self::credentials::Credentials;
 pub use self::dir::{Entry, ReadDir};
 pub use self::file::File;
@@ -59,6 +59,8 @@ pub use crate::types::{FsStats, RenameMode, XattrMode};
 #[derive(Debug, Clone)]
 pub struct FileSystem {
     connection: Arc<Connection>,
+    /// `None` in the views of workers.
+    _owner: Option<Arc<Owner>>,
     credentials: Credentials,
     subtree: Option<Subtree>,
     limits: Limits,
@@ -82,9 +84,10 @@ impl FileSystem {
 
     /// Connects with these settings. Fails if no leader answers within about 10 s.
     pub fn connect_with(options: ClientOptions) -> io::Result<Self> {
-        let credentials = Credentials::of_process()?;
+        let (credentials, connection) = (Credentials::of_process()?, Connection::open(options)?);
         Ok(Self {
-            connection: Connection::open(options)?,
+            _owner: Some(Arc::new(Owner(Arc::clone(&connection)))),
+            connection,
             credentials,
             subtree: None,
             limits: Limits::default(),
@@ -145,8 +148,9 @@ impl FileSystem {
     }
 
     /// Like [`FileSystem::sync_all`], and then ends the connection for all its views and files. Dropping the last of
-    /// them does the same, but can only log an error.
+    /// them does the same, but has no time limit and can only log an error.
     pub fn close(self) -> io::Result<()> {
+        self.connection.begin_closing();
         self.finish("close", |fs| Ok(fs.connection.close()?))
     }
 

@@ -33,11 +33,6 @@ impl Interrupt {
         self.0.load(Ordering::Acquire)
     }
 
-    /// Whether both are the token of the same call.
-    pub(crate) fn is(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.0, &other.0)
-    }
-
     /// Runs `call` on this thread under the token.
     pub(crate) fn run<T>(&self, call: impl FnOnce() -> T) -> T {
         with_token(Some(self.clone()), call)

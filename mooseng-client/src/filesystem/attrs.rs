@@ -47,7 +47,7 @@ impl FileSystem {
                 drop(cell.client.admission.writable()?);
                 object.flags().check_mutable().map_err(ClientError::from)?;
             }
-            // Even root executes only a file that somebody may execute.
+            // Even root executes only a file that has an execute bit.
             ensure(
                 wanted & SEARCH == 0 || object.kind == FileKind::Directory || object.mode & 0o111 != 0,
                 libc::EACCES,

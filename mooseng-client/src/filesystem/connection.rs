@@ -1,9 +1,9 @@
 //! What the views of a file system share: the namespace, its cells, and the threads for locks and limited calls.
 
-use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, OnceLock};
+use std::{fmt, io};
 
 use mooseng_env::Threads;
 use mooseng_types::InodeId;
@@ -12,7 +12,7 @@ use super::changes::Changes;
 use super::error;
 use crate::config::{ClientOptions, discovery};
 use crate::interrupt::{self, POLL_INTERVAL};
-use crate::posix::{CellFs, Cells, Duties, FrontEnd, Outage, Scope, Unreported};
+use crate::posix::{CellFs, Cells, Duties, FrontEnd, Name, Outage, Scope, Unreported};
 use crate::program::Program;
 use crate::runtime::workers::Workers;
 use crate::{ClientError, Namespace, Result};
@@ -25,7 +25,6 @@ struct NoCaches;
 
 impl FrontEnd for NoCaches {}
 
-#[derive(Debug)]
 pub(super) struct Connection {
     pub(super) namespace: Arc<Namespace>,
     pub(super) outage: Outage,
@@ -98,12 +97,14 @@ impl Connection {
         Ok(cell)
     }
 
-    /// Changes up to two objects of one cell, unless the program is fenced or the call is abandoned.
+    /// Changes up to two objects of one cell, and those that lose the `removed` names,
+    /// unless the program is fenced or the call is abandoned.
     pub(super) fn change<T>(
         &self,
         program: Program,
         objects: [InodeId; 2],
-        change: impl FnOnce(&Arc<CellFs>) -> Result<T>,
+        removed: &[Name<'_>],
+        change: impl FnOnce(&Arc<CellFs>, &[InodeId]) -> Result<T>,
     ) -> Result<T> {
         let cell = self.cell(objects[0])?;
         if self.namespace.map().has_cells() {
@@ -112,8 +113,17 @@ impl Connection {
                 other.check_tenure(&self.namespace, || program, holds_lock)?;
             }
         }
-        let _running = self.changes.admit(objects)?;
-        self.guarded(|| cell.under_fence(program, || change(&cell))?)?
+        let mut running = self.changes.lock(&objects)?;
+        loop {
+            let found = removed.iter().filter_map(|name| cell.target(*name).transpose());
+            let named = found.map(|attr| Ok(attr?.inode)).collect::<Result<Vec<_>>>()?;
+            if named.is_empty() || running.try_extend(&named) {
+                interrupt::check()?;
+                return self.guarded(|| cell.under_fence(program, || change(&cell, &named))?)?;
+            }
+            drop(running);
+            running = self.changes.lock(&[&objects[..], &named].concat())?;
+        }
     }
 
     /// Returns the result of a sync that its caller has waited for. The client reports a loss only once, perhaps to a
@@ -124,14 +134,19 @@ impl Connection {
 
     pub(super) fn sync(&self) -> Result<()> {
         self.changes.await_abandoned(|_| true)?;
-        let _running = self.changes.admit([Changes::NO_OBJECT; 2])?;
+        let _running = self.changes.begin_sync(Changes::NO_OBJECT)?;
         self.namespace.sync_all().inspect_err(|error| self.unreported.keep(Scope::Mount, error.clone()))
+    }
+
+    /// Refuses further calls. Returns whether the connection was open.
+    pub(super) fn begin_closing(&self) -> bool {
+        !self.is_closing.swap(true, Ordering::AcqRel)
     }
 
     /// Saves everything and ends the sessions. Every caller waits for that, and gets the same result.
     pub(super) fn close(&self) -> Result<()> {
         let close = || {
-            self.is_closing.store(true, Ordering::Release);
+            self.begin_closing();
             let closed = self.changes.await_abandoned(|_| true).and(self.namespace.close());
             self.stop_timers.try_send(()).ok();
             self.threads.join();
@@ -139,15 +154,39 @@ impl Connection {
         };
         self.closed.get_or_init(|| interrupt::detached(close)).clone()
     }
+
+    fn close_or_log(&self) {
+        if let Err(error) = self.close() {
+            tracing::error!(%error, "failed to save everything; call `FileSystem::close` to receive such errors");
+        }
+    }
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection")
+            .field("masters", &self.namespace.config().masters)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        if self.closed.get().is_none()
-            && let Err(error) = self.close()
-        {
-            tracing::error!(%error, "failed to save everything; call `FileSystem::close` to receive such errors");
+        if self.closed.get().is_none() {
+            self.close_or_log();
         }
         self.workers.close();
+    }
+}
+
+/// Closes the connection with the program's last view. An abandoned call may outlast that view, but not the process.
+#[derive(Debug)]
+pub(super) struct Owner(pub(super) Arc<Connection>);
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        if self.0.begin_closing() {
+            self.0.close_or_log();
+        }
     }
 }

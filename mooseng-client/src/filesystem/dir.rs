@@ -119,7 +119,7 @@ impl FileSystem {
     pub fn sync_dir(&self, path: impl AsRef<Path>) -> io::Result<()> {
         let (directory, synced) = self.query("sync_dir", path.into(), |fs, cell, directory| {
             ensure(directory.kind == FileKind::Directory, libc::ENOTDIR)?;
-            let _running = fs.connection.changes.admit([directory.inode; 2])?;
+            let _running = fs.connection.changes.begin_sync(directory.inode)?;
             let synced = cell.client.sync_directory(directory.inode);
             Ok((
                 directory.inode,
@@ -154,9 +154,7 @@ impl FileSystem {
                     unless_gone(cell.check_access(self.ids(), directory, READ))?;
                     open.push((parent, name, Listing::new(directory)));
                 }
-                Some((parent, name, ..)) => {
-                    unless_gone(self.change([parent; 2], |cell| cell.unlink(self.ids(), (parent, &name))))?
-                }
+                Some((parent, name, ..)) => unless_gone(self.remove((parent, &name), false))?,
                 None => {}
             }
             let Some((parent, name, listing)) = open.last_mut() else { return Ok(()) };
@@ -167,7 +165,7 @@ impl FileSystem {
                 }
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 _ => {
-                    unless_gone(self.change([*parent; 2], |cell| cell.rmdir(self.ids(), (*parent, name))))?;
+                    unless_gone(self.remove((*parent, name), true))?;
                     open.pop();
                 }
             }

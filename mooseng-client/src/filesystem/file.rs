@@ -140,7 +140,7 @@ impl File {
         let handle = Arc::clone(self.handle());
         let synced = self.fs.run(name, move |fs| {
             let cell = handle.enter()?;
-            let _running = fs.connection.changes.admit([handle.file.inode(); 2])?;
+            let _running = fs.connection.changes.begin_sync(handle.file.inode())?;
             Ok(sync(&cell, &handle.file).inspect_err(|error| handle.keep(error)))
         })?;
         self.fs.connection.deliver(self.handle().scope(), synced)

@@ -1,5 +1,6 @@
 //! An open file's state, which its abandoned calls keep alive. It is released once, when the last of them has ended.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -17,7 +18,6 @@ pub(super) fn unique_number() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-#[derive(Debug)]
 pub(super) struct Handle {
     pub(super) cell: Arc<CellFs>,
     pub(super) file: Arc<OpenFile>,
@@ -26,6 +26,12 @@ pub(super) struct Handle {
     /// Whether it has asked for a lock on the whole file, and for one on a range.
     pub(super) has_locked: [AtomicBool; 2],
     pub(super) connection: Arc<Connection>,
+}
+
+impl fmt::Debug for Handle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Handle").field("inode", &self.file.inode()).finish_non_exhaustive()
+    }
 }
 
 impl Handle {
@@ -76,7 +82,7 @@ impl Handle {
         let (changes, inode) = (&self.connection.changes, self.file.inode());
         self.connection.check_open()?;
         interrupt::detached(|| changes.await_abandoned(|it| it == inode))?;
-        let _running = changes.begin([inode; 2]);
+        let _running = changes.begin_close(inode);
         interrupt::detached(|| {
             let flushed =
                 if self.mode.writes() { self.cell.client.flush(&self.file) } else { self.file.check_fence() };

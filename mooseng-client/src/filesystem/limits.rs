@@ -100,10 +100,11 @@ impl FileSystem {
             return call(self);
         }
         let (token, (sender, receiver)) = (Interrupt::default(), sync_channel(0));
-        let (view, for_worker) = (Self { limits: Limits::default(), ..self.clone() }, token.clone());
+        let (view, for_worker) =
+            (Self { limits: Limits::default(), _owner: None, ..self.clone() }, token.clone());
         let job = move || {
             let result = for_worker.run(|| call(&view));
-            // The caller's view must be the last, so that dropping it waits until the connection has saved everything.
+            // The caller's view should be the last, so that dropping it joins this thread.
             drop(view);
             drop(sender.send(result));
         };

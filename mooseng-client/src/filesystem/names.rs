@@ -104,7 +104,7 @@ impl FileSystem {
         self.walk("remove_file", move |walk| {
             let (fs, place) = (walk.fs, walk.resolve(&path, LastLink::Keep)?);
             let (name, _) = (place.named(libc::EISDIR)?, place.existing()?);
-            Ok(fs.change([name.0; 2], |cell| cell.unlink(fs.ids(), name))?)
+            Ok(fs.remove(name, false)?)
         })
     }
 
@@ -114,7 +114,7 @@ impl FileSystem {
         self.walk("remove_dir", move |walk| {
             let (fs, place) = (walk.fs, walk.resolve(&path, LastLink::Keep)?);
             let (name, _) = (place.named(libc::EINVAL)?, place.existing()?);
-            Ok(fs.change([name.0; 2], |cell| cell.rmdir(fs.ids(), name))?)
+            Ok(fs.remove(name, true)?)
         })
     }
 
@@ -137,16 +137,22 @@ impl FileSystem {
             check_same_cell(from.directory.inode.cell(), to.directory.inode.cell())?;
             let old = from.named(libc::EBUSY)?;
             let new = to.named(if mode == RenameMode::NoReplace { libc::EEXIST } else { libc::EBUSY })?;
-            if check_rename(&from, &to, mode)? {
-                fs.change([old.0, new.0], |cell| cell.rename(fs.ids(), old, new, mode, None))?;
-            }
-            Ok(())
+            check_rename(&from, &to, mode)?;
+            Ok(fs.connection.change(
+                fs.credentials.program(),
+                [old.0, new.0],
+                &[old, new],
+                |cell, named| match named {
+                    [source, target] if source == target && mode != RenameMode::NoReplace => Ok(()),
+                    _ => cell.rename(fs.ids(), old, new, mode, None),
+                },
+            )?)
         })
     }
 }
 
-/// Makes the checks that precede those of permissions. Returns whether the rename changes anything.
-fn check_rename(from: &Place, to: &Place, mode: RenameMode) -> io::Result<bool> {
+/// Makes the checks that precede those of permissions.
+fn check_rename(from: &Place, to: &Place, mode: RenameMode) -> io::Result<()> {
     let source = from.existing()?;
     match mode {
         RenameMode::NoReplace if to.object.is_some() => return Err(os(libc::EEXIST)),
@@ -154,10 +160,6 @@ fn check_rename(from: &Place, to: &Place, mode: RenameMode) -> io::Result<bool> 
         _ => ensure(!to.has_trailing_slash || source.kind == FileKind::Directory, libc::ENOTDIR)?,
     }
     ensure(!to.is_below(&source), libc::EINVAL)?;
-    let Some(target) = to.object else { return Ok(true) };
-    ensure(
-        !from.is_below(&target),
-        if mode == RenameMode::Exchange { libc::EINVAL } else { libc::ENOTEMPTY },
-    )?;
-    Ok(source.inode != target.inode)
+    let Some(target) = to.object else { return Ok(()) };
+    ensure(!from.is_below(&target), if mode == RenameMode::Exchange { libc::EINVAL } else { libc::ENOTEMPTY })
 }

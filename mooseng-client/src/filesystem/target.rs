@@ -11,7 +11,7 @@ use super::handle::Handle;
 use super::walk::{Walk, stale_if_gone};
 use super::{File, FileSystem};
 use crate::Result;
-use crate::posix::CellFs;
+use crate::posix::{CellFs, Name};
 
 /// A path or a `&File`. Both convert to it, so `fs.set_mode("/a", 0o600)` and `fs.set_mode(&file, 0o600)` both work.
 #[derive(Debug)]
@@ -87,6 +87,13 @@ impl FileSystem {
         objects: [InodeId; 2],
         change: impl FnOnce(&Arc<CellFs>) -> Result<T>,
     ) -> Result<T> {
-        self.connection.change(self.credentials.program(), objects, change)
+        self.connection.change(self.credentials.program(), objects, &[], |cell, _| change(cell))
+    }
+
+    /// Removes a name, which is a directory's if `is_directory`.
+    pub(super) fn remove(&self, name: Name<'_>, is_directory: bool) -> Result<()> {
+        self.connection.change(self.credentials.program(), [name.0; 2], &[name], |cell, _| {
+            if is_directory { cell.rmdir(self.ids(), name) } else { cell.unlink(self.ids(), name) }
+        })
     }
 }

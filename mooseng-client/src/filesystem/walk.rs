@@ -143,7 +143,15 @@ pub(super) fn path_bytes(path: &Path) -> io::Result<&[u8]> {
 }
 
 impl Walk<'_> {
+    /// Resolves a path. The result shows the outcome of the abandoned calls on its object.
     pub(super) fn resolve(self, path: &Path, last_link: LastLink) -> io::Result<Place> {
+        let changes = &self.fs.connection.changes;
+        let (ended, place) = (changes.abandoned_ends(), self.follow(path, last_link)?);
+        changes.await_abandoned(|it| place.object.is_some_and(|object| object.inode == it))?;
+        if changes.abandoned_ends() == ended { Ok(place) } else { self.follow(path, last_link) }
+    }
+
+    fn follow(self, path: &Path, last_link: LastLink) -> io::Result<Place> {
         let (path, root) = (Bytes::copy_from_slice(path_bytes(path)?), self.root()?);
         let has_trailing_slash = path.ends_with(b"/");
         let mut place =

@@ -11,7 +11,7 @@ pub(crate) type Name<'a> = (InodeId, &'a FileName);
 
 impl CellFs {
     /// Returns the object that has a name, if any.
-    pub(super) fn target(&self, (parent, name): Name<'_>) -> Result<Option<Attributes>> {
+    pub(crate) fn target(&self, (parent, name): Name<'_>) -> Result<Option<Attributes>> {
         match self.client.dirs.lookup_current(parent, name) {
             Err(error) if error.is(FsError::NotFound) => Ok(None),
             found => Ok(Some(found?.0)),

@@ -49,13 +49,17 @@ impl Outage {
         let now = || namespace.clock().monotonic();
         while !self.is_lost(namespace, cell) {
             let begun = now();
-            if interrupt::within(patience, &mut attempt) || interrupt::check().is_err() {
+            if interrupt::within(patience, &mut attempt) {
                 return Asked::Finished;
             }
             let waited = now().saturating_sub(begun);
             if waited < patience || leader_silence(namespace, cell) >= waited {
                 tracing::debug!(%cell, "the cell does not answer; the cell map may answer instead");
                 self.begin(cell, now());
+            }
+            // Checked only now, so that callers whose limit is shorter than the patience also reveal an outage.
+            if interrupt::check().is_err() {
+                return Asked::Finished;
             }
             if waited < patience && !self.is_lost(namespace, cell) {
                 return Asked::Failed;

@@ -76,3 +76,16 @@ fn last_file_keeps_the_connection_and_then_ends_its_session() {
     assert!(world.take_log().contains(&"CloseSessionRequest"));
     assert_eq!(connect(&world).read("file").unwrap(), b"dropped");
 }
+
+#[test]
+fn drop_saves_everything_although_a_call_was_abandoned() {
+    let world = World::new(1);
+    let fs = connect(&world);
+    let mut file = fs.create("file").unwrap();
+    file.write_all(&[1; 500_000]).unwrap();
+    assert!(format!("{file:?}").len() < 1000);
+    file.set_view(&fs.with_deadline(Instant::now()));
+    drop((file, fs));
+    assert!(world.take_log().contains(&"CloseSessionRequest"));
+    assert_eq!(connect(&world).read("file").unwrap().len(), 500_000);
+}

@@ -194,6 +194,7 @@ fn cells(script: &Script, cluster: &Cluster) -> Result<()> {
         eventually("the root cell's leases to end", || {
             script.refuses(json!({"path": ["/closed", {"metadata": true}]}), Errno::TIMEDOUT)
         })?;
+        eventually("a short timeout to suffice", || Ok(script.read("/sites/solo/before")?))?;
         script.view("/", Some(LONG_MS))?;
         script
             .write("/sites/solo/../solo/during", &script.read("/sites/solo/before")?)
