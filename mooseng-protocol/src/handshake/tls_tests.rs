@@ -296,15 +296,38 @@ fn admin_key_reaches_a_master_whose_certificate_has_expired() {
 
 #[test]
 fn master_replaces_a_certificate_from_a_clock_that_was_ahead() {
-    let (ca, master) = (authority(), Endpoint::new(NodeTls::in_memory()));
-    adopt(&master, policy(&ca, 1, TlsMode::Required));
-    let (client, registrar) = (certified(&ca, Role::Client, 0, TlsMode::Required), registrar(ca));
-    let connects =
-        || call(&caller(Role::Client, &client, false), server(&master, pb::HelloReply::default())).0.is_ok();
-    assert!(registrar.renew_own(master.node(), "m", "", in_days(365)).unwrap());
-    assert!(connects() && master.node().renewal_due(tls::now()));
-    assert!(registrar.renew_own(master.node(), "m", "", tls::now()).unwrap());
-    assert!(connects() && !master.node().renewal_due(tls::now()));
+    for (days, is_tolerated) in [(89, true), (365, false)] {
+        let (ca, master) = (authority(), Endpoint::new(NodeTls::in_memory()));
+        adopt(&master, policy(&ca, 1, TlsMode::Required));
+        let (client, registrar) = (certified(&ca, Role::Client, 0, TlsMode::Required), registrar(ca));
+        let connects = || {
+            call(&caller(Role::Client, &client, false), server(&master, pb::HelloReply::default())).0.is_ok()
+        };
+        assert!(registrar.renew_own(master.node(), "m", "", in_days(days)).unwrap());
+        assert!(connects() == is_tolerated && master.node().renewal_due(tls::now()));
+        assert!(registrar.renew_own(master.node(), "m", "", tls::now()).unwrap());
+        assert!(connects() && !master.node().renewal_due(tls::now()));
+    }
+}
+
+#[test]
+fn key_admits_a_node_whose_certificate_is_far_ahead() {
+    let (ca, node) = (authority(), NodeTls::in_memory());
+    let request = Request::parse(&node.key().request("").unwrap()).unwrap();
+    let subject = Subject {
+        cluster: CLUSTER,
+        role: Role::Client,
+        name: "n".into(),
+        export: 0,
+        enrolled_with: SharedKey::None,
+    };
+    let chain = ca.issue(&request, &subject, DAY, in_days(365)).unwrap();
+    node.adopt(Update { chain, policy: Some(policy(&ca, 1, TlsMode::Required)), token_key: None }).unwrap();
+    let (client, master) = (Endpoint::new(node), certified(&ca, Role::Master, 0, TlsMode::Required));
+    let connects = |has_key| {
+        call(&caller(Role::Client, &client, has_key), server(&master, pb::HelloReply::default())).0.is_ok()
+    };
+    assert_eq!([false, true].map(connects), [false, true]);
 }
 
 #[test]
