@@ -66,6 +66,10 @@ impl FuseFs {
             if pages != Pages::Right && !self.features.writes_back && self.kernel.has_shorter(&attr) {
                 self.refresh_length(&file);
             }
+            if self.features.writes_back && !only_reads && attr.blocks() == 0 {
+                // The kernel would keep `st_blocks` at 0 while it has dirty pages.
+                self.kernel.invalidate_own_change(attr.inode);
+            }
             // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted
             // there.
             let noted = self.client.stale_pages.is_noted(attr.inode);

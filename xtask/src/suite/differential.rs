@@ -142,7 +142,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     for variant in (0..rounds(context)).flat_map(|_| &VARIANTS).filter(is_chosen) {
         ext4.set_atime(variant.atime)?;
         let bench = Bench { cluster: &cluster, ext4: &ext4, script: &script, variant, is_shrinking: false };
-        let programs: Vec<Program> = (0..variant.programs).map(|_| variant.program(random.next())).collect();
+        let programs: Vec<Program> = (0..variant.programs)
+            .map(|_| variant.program(random.next()))
+            .chain([generate::write_after_stat()])
+            .collect();
         for (program, failure) in bench.run_batch(&programs, &mut coverage)? {
             failed += 1;
             if kinds.len() < FAILURES_MAX && kinds.insert(kind(&failure)) {
