@@ -135,8 +135,10 @@ impl AttrWriter {
             true => core.attrs.may_defer_while_queued(&change, &reply),
             false => core.attrs.may_defer(&change, &reply),
         });
-        if may_wait && self.meta_cache.are_leased() && self.admission.may_defer_changes() {
-            let now = self.clock.wall();
+        let now = self.clock.wall();
+        // A pending modification time also raises the change time, which must not lie in the future.
+        let is_future = matches!(change.mtime, Some(SetTime::At(mtime)) if mtime > now);
+        if may_wait && !is_future && self.meta_cache.are_leased() && self.admission.may_defer_changes() {
             core.attrs.add(change, now);
             match change.mtime {
                 Some(SetTime::At(mtime)) => core.file.set_mtime(mtime),

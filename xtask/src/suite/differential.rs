@@ -144,7 +144,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         let bench = Bench { cluster: &cluster, ext4: &ext4, script: &script, variant, is_shrinking: false };
         let programs: Vec<Program> = (0..variant.programs)
             .map(|_| variant.program(random.next()))
-            .chain([generate::write_after_stat()])
+            .chain(generate::directed())
             .collect();
         for (program, failure) in bench.run_batch(&programs, &mut coverage)? {
             failed += 1;

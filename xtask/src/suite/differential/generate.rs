@@ -59,12 +59,20 @@ pub(super) fn program(seed: u64, length: usize, fills: bool) -> Program {
     Program { steps, is_watched }
 }
 
-/// Returns a program that random ones rarely resemble: it writes a file whose attributes are cached from when it was empty.
-pub(super) fn write_after_stat() -> Program {
+/// Returns programs that random ones rarely resemble. One writes a file whose attributes are cached from when it was
+/// empty, and the other a new file whose times lie in the future.
+pub(super) fn directed() -> [Program; 2] {
     let open = |slot, flags| Call::Path("c", PathCall::Open { slot, flags, mode: Bits(0o666) });
     let write = Call::File(1, FileCall::Write { offset: 4097, length: 128, seed: 1 });
-    let calls = [open(0, OFlags::CREATE | OFlags::EXCL), open(1, OFlags::RDWR), write];
-    Program { steps: calls.map(|call| Step { process: 0, user: ROOT, call }).to_vec(), is_watched: true }
+    let future = Call::Path("c", PathCall::SetTimes(Some((TIMES[2], TIMES[2]))));
+    let programs = [
+        vec![open(0, OFlags::CREATE | OFlags::EXCL), open(1, OFlags::RDWR), write],
+        vec![open(1, OFlags::CREATE | OFlags::RDWR), write, future, Call::File(1, FileCall::Fsync), write],
+    ];
+    programs.map(|calls| Program {
+        steps: calls.into_iter().map(|call| Step { process: 0, user: ROOT, call }).collect(),
+        is_watched: true,
+    })
 }
 
 struct Generator {
