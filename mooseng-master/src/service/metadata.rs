@@ -1,4 +1,4 @@
-//! The metadata operations. Each is declared in one place, by the traits of [`operation`], and is routed from the
+//! The metadata operations. Each is declared in one place, by the traits of [`mod@operation`], and is routed from the
 //! protocol's table of requests. Those on file locks are in [`super::locks`].
 
 mod attributes;
