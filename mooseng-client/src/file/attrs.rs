@@ -56,6 +56,10 @@ impl File {
     #[must_use]
     pub(crate) fn attributes(&self) -> Option<Attributes> {
         let mut attr = self.content.attr()?;
+        if let Some((deferred, ..)) = &self.deferred_reply {
+            // Its permissions show already.
+            attr.ctime = attr.ctime.max(deferred.ctime);
+        }
         if !self.is_clean() {
             let size = attr.size.max(self.size);
             attr = attr.with(|it| it.size = size).with_allocated(self.allocated_with_dirty(&attr, size));

@@ -139,10 +139,11 @@ fn chmod_during_write_back_survives_either_order_of_replies() {
             panic!("nothing is written back");
         };
         let written = cluster.execute(1, action);
-        let changed = Attr { mode: 0o4755, ctime: mooseng_types::TimeNs::from_raw(2), ..cluster.attr() };
+        let changed =
+            Attr { mode: 0o4755, ctime: file.visible().unwrap().ctime.plus_ms(1), ..cluster.attr() };
         if chmod_replies_first {
             file.apply_attr(changed, 0, 0);
-            assert_eq!(file.visible().unwrap().mode, 0o4755);
+            assert_eq!(file.visible().map(|it| (it.mode, it.ctime)), Some((0o4755, changed.ctime)));
             cluster.apply(&mut file, written);
         } else {
             cluster.apply(&mut file, written);
