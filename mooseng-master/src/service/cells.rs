@@ -238,7 +238,7 @@ impl CellState {
 
 impl Validate for CellState {
     fn validate(&self) -> Result<(), Violation> {
-        invariant!(self.leads || self.waiters.replies.len() == 0, "a follower holds back replies");
+        invariant!(self.leads || self.waiters.replies.len() == 0, "a follower has pending replies");
         self.leases.validate()?;
         self.recalls.validate()?;
         self.parked.validate()?;
