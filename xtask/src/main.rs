@@ -105,19 +105,18 @@ fn main() -> ExitCode {
 
 fn run(task: Task) -> Result<ExitCode> {
     wait::catch_signals()?;
-    let root = root()?;
     match task {
-        Task::Verify => verify::verify(&root)?,
-        Task::Fix => verify::fix(&root)?,
-        Task::Tidy => tidy::run(&root)?,
+        Task::Verify => verify::verify(&root()?)?,
+        Task::Fix => verify::fix(&root()?)?,
+        Task::Tidy => tidy::run(&root()?)?,
         Task::LockAgent => suite::locks::agent::serve()?,
-        Task::Test(args) => test::run(&root, &args)?,
-        Task::Bench(args) => bench::run(&root, &args, test::run_timed)?,
-        Task::Fuzz(args) => fuzz::run(&root, &args)?,
-        Task::Dist(args) => dist::run(&root, &args)?,
-        Task::Fixture { release } => fixture::write(&root, &release)?,
+        Task::Test(args) => test::run(&root()?, &args)?,
+        Task::Bench(args) => bench::run(&root()?, &args, test::run_timed)?,
+        Task::Fuzz(args) => fuzz::run(&root()?, &args)?,
+        Task::Dist(args) => dist::run(&root()?, &args)?,
+        Task::Fixture { release } => fixture::write(&root()?, &release)?,
         Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, steps, full }) => {
-            let context = Context { root, binary, scratch, port_base, full, rounds, seed, steps };
+            let context = Context { root: root()?, binary, scratch, port_base, full, rounds, seed, steps };
             if let Outcome::Skipped(reason) = suite::run(&context, &name)? {
                 println!("{name}: SKIPPED: {reason}");
                 return Ok(ExitCode::from(suite::SKIPPED));
@@ -127,8 +126,10 @@ fn run(task: Task) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// The root of the repository: where the workspace's manifest is.
+/// The root of the repository around the working directory. A compiled-in path would be wrong once cargo reuses a
+/// build from another checkout.
 fn root() -> Result<PathBuf> {
-    let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    Ok(here.parent().context("xtask is a directory of the workspace")?.to_owned())
+    let here = std::env::current_dir().context("read the working directory")?;
+    let root = here.ancestors().find(|directory| directory.join("xtask/Cargo.toml").is_file());
+    root.map(Path::to_owned).with_context(|| format!("{} is not in a checkout of MooseNG", here.display()))
 }

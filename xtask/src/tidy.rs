@@ -22,7 +22,7 @@ mod words;
 use std::fmt;
 use std::path::Path;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use self::source::Tree;
 
@@ -76,6 +76,7 @@ const RULES: [(&str, Rule); 14] = [
 /// Runs every rule over the tree at `root` and fails if one of them finds something.
 pub(crate) fn run(root: &Path) -> Result<()> {
     let tree = Tree::read(root)?;
+    ensure!(tree.len() > 0, "tidy: git lists no files in {}", root.display());
     let mut count = 0_usize;
     for (name, rule) in RULES {
         let mut findings = rule(&tree);
@@ -90,4 +91,18 @@ pub(crate) fn run(root: &Path) -> Result<()> {
     }
     println!("tidy: {} rules, {} files, nothing found", RULES.len(), tree.len());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    #[test]
+    fn empty_tree_fails() {
+        let root = tempfile::tempdir().unwrap();
+        crate::shell::stdout(Command::new("git").arg("init").arg(root.path())).unwrap();
+        assert!(run(root.path()).unwrap_err().to_string().contains("no files"));
+    }
 }
