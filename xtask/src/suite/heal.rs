@@ -68,8 +68,8 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     cluster.remount()?;
     tree::expect_equal("files whose copies were all lost once", &written, &tree::digest(&files)?)?;
 
-    // A server declared lost returns with all its data. The first server has received much of what the others lost.
-    let server = "chunkserver-1".to_owned();
+    // A server declared lost returns with all its data.
+    let server = fullest_server(&cluster)?;
     cluster.kill(&server)?;
     wait_until(&cluster, "the loss to be detected", |now| now.count("endangered") > 0)?;
     wait_until(&cluster, "re-replication", Chunks::is_at_goal)?;
@@ -98,6 +98,14 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     }
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     Ok(Outcome::Passed)
+}
+
+/// Names the server with the most copies. Repair places small chunks in batches, so a given server may have none.
+fn fullest_server(cluster: &Cluster) -> Result<String> {
+    let listed = shell::stdout(&mut cluster.mooseng(&["cluster", "status", "--json"]))?;
+    let status: serde_json::Value = serde_json::from_str(&listed)?;
+    let fullest = status["servers"].as_array().into_iter().flatten().max_by_key(|it| it["chunks"].as_u64());
+    Ok(fullest.and_then(|it| it["name"].as_str()).context("the status lists no server")?.to_owned())
 }
 
 fn disk(cluster: &Cluster, server: &str) -> PathBuf {
