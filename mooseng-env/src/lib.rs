@@ -16,6 +16,8 @@ pub mod host;
 pub mod http;
 pub mod metrics;
 #[doc(hidden)]
+pub mod owner;
+#[doc(hidden)]
 pub mod reserved_port;
 pub mod restart;
 pub mod secret;

@@ -9,6 +9,7 @@ use anyhow::{Context as _, bail};
 use clap::Parser;
 use mooseng_env::daemon::{DirLock, disable_huge_pages, notify, raise_open_files, start_logging};
 use mooseng_env::metrics::{Daemon, Endpoint};
+use mooseng_env::owner::AsOwner;
 use mooseng_env::restart;
 use mooseng_env::{Clock, SystemClock, Threads};
 use signal_hook::iterator::Signals;
@@ -113,11 +114,12 @@ fn serve_once(config: &Config, endpoint: &Endpoint) -> anyhow::Result<Ended> {
     served.context("serve")
 }
 
-/// Locks the data directory for this process.
-pub(crate) fn claim(dir: &Path) -> anyhow::Result<DirLock> {
+/// Locks the data directory for this process. While it is locked, the files that root creates belong to its owner.
+pub(crate) fn claim(dir: &Path) -> anyhow::Result<(DirLock, AsOwner)> {
+    let owner = AsOwner::of(dir).with_context(|| format!("act for the owner of {}", dir.display()))?;
     std::fs::create_dir_all(dir).with_context(|| format!("create the data directory {}", dir.display()))?;
     match DirLock::take(dir) {
-        Ok(lock) => Ok(lock),
+        Ok(lock) => Ok((lock, owner)),
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
             bail!("{} is in use by another process: stop that one first", dir.display())
         }

@@ -7,6 +7,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use mooseng_env::metrics::{Daemon, Endpoint};
+use mooseng_env::owner::AsOwner;
 use mooseng_env::restart;
 use signal_hook::iterator::Signals;
 
@@ -71,6 +72,7 @@ fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
         return Ok(());
     }
     mooseng_env::daemon::start_logging(config.json_logs);
+    let _owner = AsOwner::of(&config.data).map_err(StartError::io("act for the owner of `data`"))?;
     let signals = restart::enable().and_then(|()| Signals::new(restart::SIGNALS));
     let mut signals = signals.map_err(StartError::io("listen for signals"))?;
     let endpoint = Endpoint::start(Daemon::Chunkserver, &config.name, &config.metrics_listen);
