@@ -5,6 +5,7 @@ use std::fmt;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use mooseng_env::excerpt;
 use serde::Serialize;
 
 use crate::output;
@@ -76,12 +77,17 @@ pub(crate) fn parse<T: clap::Parser>(args: impl IntoIterator<Item = OsString>) -
     let wants_json = args.iter().take_while(|word| *word != "--").any(|word| word == "--json");
     WANTS_JSON.store(wants_json, Ordering::Relaxed);
     T::try_parse_from(args).map_err(|error| {
-        // The reader may have closed the pipe.
-        drop(error.print());
+        let whole = error.to_string();
+        let text = excerpt::lines(&whole);
+        if error.use_stderr() && text != whole {
+            output::note(text.trim_start_matches("error: ").trim_end());
+        } else {
+            // The reader may have closed the pipe.
+            drop(error.print());
+        }
         if !error.use_stderr() {
             return Exit::Done.into();
         }
-        let text = error.to_string();
         let first: Vec<&str> = text.lines().take_while(|line| !line.is_empty()).map(str::trim).collect();
         report(first.join(" ").trim_start_matches("error: "), Exit::Usage)
     })
@@ -91,7 +97,7 @@ pub(crate) fn parse<T: clap::Parser>(args: impl IntoIterator<Item = OsString>) -
 pub(crate) fn finish(done: anyhow::Result<ExitCode>) -> ExitCode {
     done.unwrap_or_else(|error| {
         output::error(&error);
-        report(&format!("{error:#}"), Exit::of(&error))
+        report(&excerpt::lines(&format!("{error:#}")), Exit::of(&error))
     })
 }
 

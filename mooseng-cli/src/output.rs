@@ -32,7 +32,7 @@ pub(crate) fn line(text: &str) {
 
 /// Prints an error.
 pub(crate) fn error(error: &anyhow::Error) {
-    note(&format!("{error:#}"));
+    note(&mooseng_env::excerpt::lines(&format!("{error:#}")));
 }
 
 /// Prints a notice to standard error.

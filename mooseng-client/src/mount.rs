@@ -90,7 +90,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 fn report_error(error: &anyhow::Error, code: u8) -> ExitCode {
     // If stderr is unwritable, only the exit code reports the error.
-    drop(writeln!(io::stderr(), "mooseng-mount: {error:#}"));
+    drop(writeln!(io::stderr(), "mooseng-mount: {}", mooseng_env::excerpt::lines(&format!("{error:#}"))));
     ExitCode::from(code)
 }
 

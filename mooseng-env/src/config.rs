@@ -92,17 +92,16 @@ impl std::error::Error for ConfigError {}
 
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
+        let text = match self {
             Self::Syntax { line, problem } if problem.contains("missing field") => {
-                write!(f, "line {line}: {problem}: add the key")
+                format!("line {line}: {problem}: add the key")
             }
-            Self::Syntax { line, problem } => {
-                write!(f, "line {line}: {problem}: correct it or remove the key")
-            }
-            Self::Value { key, problem } => write!(f, "{key}: {problem}"),
-            Self::Other { wrong, remedy } => write!(f, "{wrong}: {remedy}"),
-            Self::InFile { file, error } => write!(f, "{}: {error}", file.display()),
-        }
+            Self::Syntax { line, problem } => format!("line {line}: {problem}: correct it or remove the key"),
+            Self::Value { key, problem } => format!("{key}: {problem}"),
+            Self::Other { wrong, remedy } => format!("{wrong}: {remedy}"),
+            Self::InFile { file, error } => return write!(f, "{}: {error}", file.display()),
+        };
+        f.write_str(&crate::excerpt::message(&text))
     }
 }
 
@@ -167,6 +166,7 @@ pub fn print(config: &impl Serialize) {
 
 /// Reports a doubtful setting in the log, or on standard error if there is no log yet.
 pub fn warn(message: &str) {
+    let message = crate::excerpt::message(message);
     if tracing::dispatcher::has_been_set() {
         tracing::warn!("{message}");
     } else {

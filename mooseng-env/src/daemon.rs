@@ -79,7 +79,7 @@ pub fn disable_huge_pages() {
 /// A lock on a data directory, released however the process ends.
 #[derive(Debug)]
 pub struct DirLock {
-    _file: File,
+    file: File,
 }
 
 impl DirLock {
@@ -90,7 +90,14 @@ impl DirLock {
         file.try_lock()?;
         file.set_len(0)?;
         writeln!(file, "{}", std::process::id())?;
-        Ok(Self { _file: file })
+        Ok(Self { file })
+    }
+}
+
+impl Drop for DirLock {
+    fn drop(&mut self) {
+        // Closing alone would leave the lock with a child that is being started.
+        drop(self.file.unlock());
     }
 }
 

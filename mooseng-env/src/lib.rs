@@ -11,10 +11,16 @@ pub mod config;
 pub mod daemon;
 pub mod disk;
 pub mod entropy;
+#[doc(hidden)]
+pub mod excerpt;
 pub mod fd_passing;
 pub mod host;
 pub mod http;
+#[doc(hidden)]
+pub mod late_address;
 pub mod metrics;
+#[doc(hidden)]
+pub mod mounts;
 #[doc(hidden)]
 pub mod owner;
 #[doc(hidden)]
@@ -30,6 +36,7 @@ pub mod threads;
 #[doc(hidden)]
 pub mod version;
 pub mod waits;
+mod warning_limit;
 
 pub use buffer::{Buffer, BufferPool};
 pub use clock::{Clock, SystemClock};
@@ -40,6 +47,8 @@ pub use entropy::{Entropy, SystemEntropy, nonce};
 pub use signal::Signal;
 pub use standby::Standby;
 pub use threads::Threads;
+#[doc(hidden)]
+pub use warning_limit::WarningLimit;
 
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]

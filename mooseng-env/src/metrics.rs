@@ -3,10 +3,11 @@
 //! It starts before the daemon opens its data, and never prevents the daemon from starting. The daemon attaches a
 //! [`Source`] once it serves.
 
+mod listen;
 mod process;
 mod text;
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use axum::Router;
@@ -19,6 +20,7 @@ use parking_lot::Mutex;
 use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use tokio::sync::Semaphore;
 
+use self::listen::{LateServer, serve};
 use self::process::Process;
 use crate::config::{self, ConfigError};
 use crate::http::HttpServer;
@@ -81,6 +83,7 @@ pub trait Source: Send + Sync {
 pub struct Endpoint {
     shared: Arc<Shared>,
     server: Option<HttpServer>,
+    _late: Option<LateServer>,
 }
 
 struct Shared {
@@ -99,7 +102,8 @@ impl std::fmt::Debug for Endpoint {
 
 impl Endpoint {
     /// Starts the endpoint of the daemon with this name. `listen` is the value of `metrics_listen`; an empty one
-    /// disables the endpoint. If the address is unavailable, a free port on loopback is used and logged.
+    /// disables the endpoint. It waits for an address that the machine lacks; if the port is taken, a free one on
+    /// loopback is used and logged.
     #[must_use]
     pub fn start(daemon: Daemon, name: &str, listen: &str) -> Self {
         let assigned = std::env::var(LISTEN_VARIABLE).ok().filter(|_| listen == daemon.default_listen());
@@ -111,7 +115,7 @@ impl Endpoint {
             checks: Arc::new(Semaphore::new(1)),
         });
         if listen.is_empty() {
-            return Self { shared, server: None };
+            return Self { shared, server: None, _late: None };
         }
         let router = Router::new()
             .route("/metrics", get(metrics))
@@ -119,20 +123,11 @@ impl Endpoint {
             .route("/readyz", get(readyz))
             .fallback(async || (StatusCode::NOT_FOUND, "not found; try /metrics, /livez or /readyz\n"))
             .with_state(Arc::clone(&shared));
-        let listener = TcpListener::bind(listen).or_else(|error| {
-            tracing::warn!(%error, listen, "cannot serve metrics there, so a free port is used; set metrics_listen to another address");
-            TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
-        });
-        let server = listener.and_then(|listener| HttpServer::start("metrics", listener, router));
-        match &server {
-            Ok(server) => {
-                tracing::info!(url = %format_args!("http://{}/metrics", server.address()), "metrics are available")
-            }
-            Err(error) => {
-                tracing::warn!(%error, "failed to start the metrics endpoint; continuing without it")
-            }
-        }
-        Self { shared, server: server.ok() }
+        let Err(error) = config::check_local("metrics_listen", listen) else {
+            return Self { shared, server: serve(listen, router), _late: None };
+        };
+        tracing::warn!(%error, "the metrics endpoint waits for its address");
+        Self { shared, server: None, _late: Some(LateServer::start(listen.to_owned(), router)) }
     }
 
     /// Changes the daemon's name, for one that finds it only in its data.
@@ -200,7 +195,7 @@ async fn readyz(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
 #[cfg(test)]
 mod tests {
     use std::io::{Read as _, Write as _};
-    use std::net::TcpStream;
+    use std::net::{TcpListener, TcpStream};
     use std::sync::Barrier;
 
     use super::*;
@@ -229,12 +224,12 @@ mod tests {
 
     #[test]
     fn daemon_is_live_before_it_is_ready() {
-        let endpoint = Endpoint::start(Daemon::Mount, "a\"b\\c\nd", "127.0.0.1:0");
+        let endpoint = Endpoint::start(Daemon::Mount, "a\"b\\c\nd\r\u{1b}\u{9b}", "127.0.0.1:0");
         assert!(fetch(&endpoint, "/livez").starts_with("HTTP/1.1 200"));
         assert!(fetch(&endpoint, "/readyz?verbose").starts_with("HTTP/1.1 503"));
         assert!(fetch(&endpoint, "/other").starts_with("HTTP/1.1 404"));
         let metrics = fetch(&endpoint, "/metrics");
-        assert!(metrics.contains(r#"name="a\"b\\c\nd""#), "{metrics}");
+        assert!(metrics.contains(r#"name="a\"b\\c\nd\\x0d\\x1b\\x9b""#), "{metrics}");
         assert!(metrics.contains("\nmooseng_ready{daemon=\"mount\"} 0\n"), "{metrics}");
     }
 

@@ -10,8 +10,8 @@ use clap::Parser;
 use mooseng_env::daemon::{DirLock, disable_huge_pages, notify, raise_open_files, start_logging};
 use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::owner::AsOwner;
-use mooseng_env::restart;
 use mooseng_env::{Clock, SystemClock, Threads};
+use mooseng_env::{excerpt, late_address, restart};
 use signal_hook::iterator::Signals;
 use tokio::sync::oneshot;
 
@@ -60,6 +60,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Err(error) => return fail(&error.into(), 2),
     };
     start_logging(config.json_logs);
+    let config = late_address::wait(config, |it| &it.listen, || Config::load(&args.config));
     config.warn_of_addresses();
     match serve(&config).and_then(|()| restart::finish().context("restart")) {
         Ok(()) => ExitCode::SUCCESS,
@@ -70,7 +71,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 #[expect(clippy::print_stderr, reason = "the final error of an exiting process")]
 fn fail(error: &anyhow::Error, code: u8) -> ExitCode {
-    eprintln!("mooseng-master: {error:#}");
+    eprintln!("mooseng-master: {}", excerpt::lines(&format!("{error:#}")));
     ExitCode::from(code)
 }
 

@@ -157,7 +157,7 @@ fn check_format_file(data: &Path) -> anyhow::Result<bool> {
             bail!(
                 "{} says {:?}, this release supports {:?}; {UNREADABLE}",
                 path.display(),
-                found.trim(),
+                mooseng_env::excerpt::first_line(&found),
                 FORMAT.trim()
             )
         }
@@ -290,7 +290,7 @@ fn refuse_if_out_of_service(data: &Path) -> anyhow::Result<()> {
     match std::fs::read_to_string(&path) {
         Ok(why) => bail!(
             "{}; to let it come back as a new master, move {} away (docs/operations.md)",
-            why.trim(),
+            mooseng_env::excerpt::message(why.trim()),
             data.display()
         ),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -2,13 +2,13 @@
 
 use std::ffi::OsString;
 use std::io::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Parser;
 use mooseng_env::metrics::{Daemon, Endpoint};
 use mooseng_env::owner::AsOwner;
-use mooseng_env::restart;
+use mooseng_env::{excerpt, late_address, restart};
 use signal_hook::iterator::Signals;
 
 use crate::config::Config;
@@ -22,11 +22,17 @@ use crate::runtime::server::ChunkServer;
 #[command(name = "mooseng-chunkserver", version = mooseng_env::version::text())]
 struct Arguments {
     /// Read the configuration from this TOML file
-    #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/mooseng-chunkserver.toml")]
+    #[arg(long, value_name = "FILE", default_value = default_config())]
     config: PathBuf,
     /// Check the configuration file, print its effective values and exit
     #[arg(long)]
     check_config: bool,
+}
+
+/// Returns the file that `mooseng join` writes, unless there is one with the default name of earlier releases.
+fn default_config() -> &'static str {
+    const EARLIER: &str = "/etc/mooseng/mooseng-chunkserver.toml";
+    if Path::new(EARLIER).exists() { EARLIER } else { "/etc/mooseng/chunkserver.toml" }
 }
 
 /// Describes the daemon's command line, for its manual page.
@@ -50,7 +56,11 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     match serve_until_signal(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            drop(writeln!(std::io::stderr(), "mooseng-chunkserver: {error}"));
+            drop(writeln!(
+                std::io::stderr(),
+                "mooseng-chunkserver: {}",
+                excerpt::message(&error.to_string())
+            ));
             ExitCode::from(if matches!(error, StartError::Config(_) | StartError::Named { .. }) {
                 2
             } else {
@@ -72,6 +82,7 @@ fn serve_until_signal(arguments: &Arguments) -> Result<(), StartError> {
         return Ok(());
     }
     mooseng_env::daemon::start_logging(config.json_logs);
+    let config = late_address::wait(config, |it| &it.listen, || Config::read(&arguments.config));
     let _owner = AsOwner::of(&config.data).map_err(StartError::io("act for the owner of `data`"))?;
     let signals = restart::enable().and_then(|()| Signals::new(restart::SIGNALS));
     let mut signals = signals.map_err(StartError::io("listen for signals"))?;

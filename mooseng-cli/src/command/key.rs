@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
 use clap::{Args, Subcommand, ValueEnum};
+use mooseng_env::owner::AsOwner;
 use mooseng_env::secret::{self, Secret};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::change_security_request::Change;
@@ -12,6 +13,7 @@ use mooseng_protocol::principal::{Keyring, Role};
 
 use super::tls::ChangeArgs;
 use crate::command::confirm::confirm;
+use crate::machine::Machine;
 use crate::{Target, admin, output};
 
 /// The role of a derived key.
@@ -132,6 +134,10 @@ fn derive(args: &KeyArgs) -> anyhow::Result<ExitCode> {
             "{to} exists with different content: choose another file with --to, or overwrite it with --force"
         );
     }
+    // The web view reads the installed admin key as the user who owns the cluster key.
+    let machine = Machine::this();
+    let is_installed = std::path::absolute(path)? == machine.key(Role::Admin);
+    let _owner = is_installed.then(|| AsOwner::of(&machine.key(Role::Master))).transpose()?;
     key.save(path).with_context(|| format!("write {to}"))?;
     output::note(&format!("wrote the {role} key to {to}"));
     Ok(ExitCode::SUCCESS)

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use mooseng_env::Clock;
+use mooseng_env::{Clock, WarningLimit};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::rpc_metrics::{self, ByteCounters, Outcome, Snapshot};
@@ -11,7 +11,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Mux;
 use parking_lot::Mutex;
 
-use super::trace::{Link, Trace, WarningLimit};
+use super::trace::{Link, Trace};
 
 /// RPC metrics and traces.
 #[derive(Debug)]

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use mooseng_env::WarningLimit;
 use mooseng_protocol::rpc_metrics::{InFlight, Outcome};
 use mooseng_protocol::transport::{FrameStream, Socket};
 use parking_lot::Mutex;
@@ -14,8 +15,6 @@ use tracing::field::{DisplayValue, Empty, display};
 
 /// A wait of this length is slow, even for a hard disk or another region.
 const SLOW: Duration = Duration::from_secs(1);
-/// The least time between two warnings, since one slow server delays many requests.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The server of a request, and its connection if the caller holds it.
 #[derive(Clone, Copy)]
@@ -83,24 +82,5 @@ impl Trace {
         let (id, kind, server, local) = (self.id, self.kind, link.server, link.local());
         let (waited_ms, pending) = (waited.as_millis() as u64, outcome.is_none());
         tracing::warn!(id, kind, server, local, waited_ms, pending, suppressed, "slow request");
-    }
-}
-
-/// Limits the rate of warnings about slow requests.
-#[derive(Debug, Default)]
-pub(super) struct WarningLimit {
-    next: Duration,
-    suppressed: u64,
-}
-
-impl WarningLimit {
-    /// If a warning is due, returns how many were suppressed since the last one.
-    fn admit(&mut self, now: Duration) -> Option<u64> {
-        if now < self.next {
-            self.suppressed += 1;
-            return None;
-        }
-        self.next = now + WARNING_INTERVAL;
-        Some(std::mem::take(&mut self.suppressed))
     }
 }

@@ -30,12 +30,24 @@ impl Collector for Scrape {
             let mut family = encoder.encode_descriptor(name, metric.help, None, kind)?;
             for (values, value) in series {
                 let labels: Vec<_> =
-                    metric.labels.iter().copied().zip(values.iter().map(String::as_str)).collect();
+                    metric.labels.iter().copied().zip(values.iter().map(|value| printable(value))).collect();
                 encode_value(family.encode_family(&labels)?, metric.kind, value)?;
             }
         }
         Ok(())
     }
+}
+
+/// Spells control characters as `\xHH`. The encoder escapes only the line feed.
+fn printable(value: &str) -> String {
+    let mut shown = String::with_capacity(value.len());
+    for letter in value.chars() {
+        match letter.is_control() && letter != '\n' {
+            true => shown.push_str(&format!("\\x{:02x}", u32::from(letter))),
+            false => shown.push(letter),
+        }
+    }
+    shown
 }
 
 fn encode_value(mut encoder: MetricEncoder, kind: Kind, value: &Value) -> fmt::Result {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use clap::{Args, ValueEnum};
+use mooseng_env::owner::AsOwner;
 use mooseng_protocol::pb;
 use mooseng_protocol::tls::{self, Identity, IdentityFile, NodeKey};
 use mooseng_types::time;
@@ -111,6 +112,9 @@ pub(super) fn issue(masters: &Masters, args: &IssueArgs) -> anyhow::Result<()> {
         ensure!(has_ca, "the cluster has no CA yet; `mooseng tls status` shows the next step");
         None
     } else {
+        // A chunkserver must be able to read a new file in its data directory.
+        let output = std::path::absolute(&args.output)?;
+        let _owner = (args.role == CertRole::Chunkserver).then(|| AsOwner::of(&output)).transpose()?;
         let issued = issue_to(masters, request, args.host.as_deref().unwrap_or_default(), &args.output)?;
         if args.role == CertRole::Chunkserver {
             admin::provision::fetch_token_key(&args.output, &masters.addresses)?;

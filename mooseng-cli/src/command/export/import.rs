@@ -78,6 +78,7 @@ pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
         matches!(directory::state(&cells, it), Ok(State::InPlace) | Err(_))
     });
     plan::warn_of_precedence(&lines, &planned, &mut warnings);
+    warnings.iter_mut().for_each(|it| it.message = mooseng_env::excerpt::lines(&it.message));
     warnings.sort_by_key(|warning| warning.line);
     check_limits(&planned, &existing)?;
     check_directories(&masters, &cells, &mut planned, &shown)?;

@@ -1,0 +1,83 @@
+//! The mount points of this machine, to tell a disk from the empty directory that it should be mounted on.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+
+/// What is mounted, and what should be.
+#[derive(Debug)]
+pub struct Mounts {
+    mounted: Vec<PathBuf>,
+    planned: Vec<PathBuf>,
+}
+
+impl Mounts {
+    /// Reads the mount table of this process, and `/etc/fstab`. A file that cannot be read has no entries.
+    #[must_use]
+    pub fn read() -> Self {
+        let [mounted, fstab] =
+            ["/proc/self/mounts", "/etc/fstab"].map(|it| std::fs::read(it).unwrap_or_default());
+        Self::parse(&mounted, &fstab)
+    }
+
+    /// Parses two tables in the format of `fstab(5)`.
+    #[must_use]
+    pub fn parse(mounted: &[u8], fstab: &[u8]) -> Self {
+        let points =
+            |table: &[u8]| table.split(|byte| *byte == b'\n').filter_map(mount_point).collect::<Vec<_>>();
+        // The table of a process in a chroot lacks its root.
+        Self { mounted: [points(mounted), vec!["/".into()]].concat(), planned: points(fstab) }
+    }
+
+    /// Returns the mount point of the file system that holds `path`.
+    #[must_use]
+    pub fn point_of(&self, path: &Path) -> PathBuf {
+        let path = resolve(path);
+        self.mounted.iter().filter(|point| path.starts_with(point)).max().cloned().unwrap_or_default()
+    }
+
+    /// Returns the mount point at or above `path` that lacks the file system which `fstab` names, or which was there
+    /// `before`.
+    #[must_use]
+    pub fn missing(&self, path: &Path, before: Option<&Path>) -> Option<PathBuf> {
+        let (now, path) = (self.point_of(path), resolve(path));
+        let mut expected = self.planned.iter().map(PathBuf::as_path).chain(before);
+        expected.find(|point| path.starts_with(point) && !now.starts_with(point)).map(Path::to_owned)
+    }
+}
+
+/// Follows the symbolic links in the part of `path` that exists.
+fn resolve(path: &Path) -> PathBuf {
+    let through = |start: &Path| Some(start.canonicalize().ok()?.join(path.strip_prefix(start).ok()?));
+    path.ancestors().find_map(through).unwrap_or_else(|| path.to_owned())
+}
+
+fn mount_point(line: &[u8]) -> Option<PathBuf> {
+    let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
+    fields.next().filter(|source| !source.starts_with(b"#"))?;
+    let (mut rest, mut point) = (fields.next()?, Vec::new());
+    while let [first, tail @ ..] = rest {
+        let digits = tail.get(..3).filter(|_| *first == b'\\');
+        let escaped = digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok());
+        point.push(escaped.unwrap_or(*first));
+        rest = if escaped.is_some() { &tail[3..] } else { tail };
+    }
+    Some(OsString::from_vec(point).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bare_mount_point_is_recognized() {
+        let fstab = b"a /bay/1/ xfs\r\n  b\t/bay/no\\0402 xfs\n#c /bay/3 xfs\nd none swap\n\n";
+        let mounts = Mounts::parse(b"z /bay xfs\na /bay/1 xfs\n", fstab);
+        let missing = |path, before: Option<&str>| mounts.missing(Path::new(path), before.map(Path::new));
+        assert_eq!(mounts.point_of(Path::new("/bay/1/chunks")), Path::new("/bay/1"));
+        assert_eq!(missing("/bay/1/chunks", Some("/bay")), None);
+        assert_eq!(missing("/bay/no 2/chunks", None), Some("/bay/no 2".into()));
+        assert_eq!(missing("/bay/3", None), None);
+        assert_eq!(missing("/bay/3", Some("/bay/3")), Some("/bay/3".into()));
+    }
+}
