@@ -11,6 +11,8 @@ use mooseng_env::secret::{self, Secret};
 use mooseng_types::address::CHUNKSERVER_PORT;
 use mooseng_types::{ClusterId, FormatVersions, Label, Labels};
 
+use crate::per_disk::DISKS_MAX;
+
 /// The configuration of a chunkserver; `examples/mooseng-chunkserver.toml` explains each key.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Deserialize, serde::Serialize)]
 #[serde(deny_unknown_fields, default)]
@@ -141,8 +143,8 @@ impl Config {
         if self.name.len() > 255 {
             return bad("name", "give a name of at most 255 bytes".into());
         }
-        if self.disks.is_empty() || self.disks.len() > 256 {
-            return bad("disks", "name 1 to 256 directories for chunks".into());
+        if self.disks.is_empty() || self.disks.len() > DISKS_MAX {
+            return bad("disks", format!("name 1 to {DISKS_MAX} directories for chunks"));
         }
         for (i, disk) in self.disks.iter().enumerate() {
             if !disk.is_absolute() {

@@ -3,22 +3,29 @@
 //! The states are stored in the server's own directory, keyed by disk id: a removed disk cannot record its own removal,
 //! and an empty mount point must not be mistaken for a new disk.
 
+mod mount_points;
+
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use mooseng_env::daemon::DirLock;
+use mooseng_env::mounts::Mounts;
 use mooseng_env::{Disk, Entropy};
 use mooseng_types::ClusterId;
 use parking_lot::Mutex;
 
+use self::mount_points::MountPoints;
 use crate::error::StartError;
 use crate::identity::{Identity, read_disk_id};
-use crate::store::DiskState;
+use crate::store::{DiskState, IDENTITY_FILE};
 
 /// The file in the server's directory.
 const FILE: &str = "disks";
 const FIRST_LINE: &str = "mooseng disks, format 1";
+/// The advice for a directory that cannot be claimed. The command checks the mount before it changes the owner.
+const REMEDY: &str = "mount a working disk there, and run `mooseng disk add` on its machine";
 const STATE_NAMES: [(DiskState, &str); 4] = [
     (DiskState::ReadWrite, "read-write"),
     (DiskState::ReadOnly, "read-only"),
@@ -45,14 +52,30 @@ pub(crate) struct DiskSet {
 #[derive(Debug)]
 struct State {
     /// Holds the lock on the server's own directory; `None` once the server has stopped.
-    identity: Option<Identity>,
+    identity: Option<Arc<Identity>>,
     /// Read-write disks have no record.
     records: Vec<DiskRecord>,
     locks: Vec<(PathBuf, DirLock)>,
+    mount_points: MountPoints,
+    missing: BTreeMap<PathBuf, Missing>,
+}
+
+/// A disk without which the server has started.
+#[derive(Debug)]
+struct Missing {
+    reason: String,
+    /// The disk that was last seen in its directory.
+    tried: Option<ClusterId>,
+}
+
+/// Describes a mount point without its file system.
+pub(crate) fn not_mounted(point: &Path) -> String {
+    format!("{} is not mounted: mount the disk there", point.display())
 }
 
 impl DiskSet {
-    /// Locks the directories of all disks except removed ones. `data` is the server's own directory.
+    /// Locks the directories of all disks except removed ones. `data` is the server's own directory. A disk that
+    /// [is missing](Self::why_missing) is returned as removed, so that the store does not access it.
     pub(crate) fn open(
         identity: Identity,
         disk: Arc<dyn Disk>,
@@ -61,36 +84,120 @@ impl DiskSet {
         roots: &[PathBuf],
     ) -> Result<(Self, Vec<DiskState>), StartError> {
         let path = data.join(FILE);
-        let records = read(&*disk, &path)?;
-        let (mut locks, mut states) = (Vec::new(), Vec::new());
-        for root in roots {
-            let id = read_disk_id(&*disk, root);
-            let removed = |it: &&DiskRecord| it.state == DiskState::Removed && it.root == *root;
-            // A disk with a different id is a replacement, not an empty mount point.
-            if records.iter().filter(removed).any(|it| id.is_none_or(|id| id == it.disk)) {
-                states.push(DiskState::Removed);
-                continue;
-            }
-            locks.push((root.clone(), identity.claim_disk(&*disk, entropy, root)?));
-            let known = records.iter().find(|it| Some(it.disk) == id && it.state != DiskState::Removed);
-            states.push(known.map_or(DiskState::ReadWrite, |it| it.state));
+        let state = State {
+            identity: Some(Arc::new(identity)),
+            records: read(&*disk, &path)?,
+            locks: Vec::new(),
+            mount_points: MountPoints::load(&*disk, data, roots),
+            missing: BTreeMap::new(),
+        };
+        let set = Self { disk, path, inner: Mutex::new(state) };
+        let states = roots.iter().map(|root| set.open_disk(entropy, root)).collect::<Result<_, _>>()?;
+        Ok((set, states))
+    }
+
+    fn open_disk(&self, entropy: &dyn Entropy, root: &Path) -> Result<DiskState, StartError> {
+        let id = read_disk_id(&*self.disk, root);
+        // A disk with a different id is a replacement, not an empty mount point.
+        let is_removed = |it: &DiskRecord| {
+            it.state == DiskState::Removed && it.root == root && id.is_none_or(|id| id == it.disk)
+        };
+        if self.inner.lock().records.iter().any(is_removed) {
+            return Ok(DiskState::Removed);
         }
-        let inner = Mutex::new(State { identity: Some(identity), records, locks });
-        Ok((Self { disk, path, inner }, states))
+        let reason = match self.why_absent(root) {
+            Some(reason) => reason,
+            None => match self.lock(entropy, root) {
+                Ok(()) => return Ok(self.state_of(id)),
+                Err(error @ StartError::Io { .. }) => format!("{error}: {REMEDY}"),
+                Err(error) => return Err(error),
+            },
+        };
+        tracing::error!(disk = %root.display(), reason, "starting without a disk");
+        self.inner.lock().missing.insert(root.to_owned(), Missing { reason, tried: id });
+        Ok(DiskState::Removed)
+    }
+
+    /// Returns why a start must not make a new disk of this directory.
+    fn why_absent(&self, root: &Path) -> Option<String> {
+        if self.disk.read_whole(&root.join(IDENTITY_FILE)).is_ok_and(|mark| mark.starts_with(b"mooseng")) {
+            return None;
+        }
+        let before = self.inner.lock().mount_points.of(root);
+        if let Some(point) = Mounts::read().missing(root, before.as_deref()) {
+            return Some(not_mounted(&point));
+        }
+        // A deleted directory is no mount point, and is created again.
+        let is_deleted = self.disk.device(root).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let reason = "the disk is not mounted or cannot be read: mount it, or mount a new one and run `mooseng disk replace`";
+        (before.is_some() && !is_deleted).then(|| reason.to_owned())
+    }
+
+    fn state_of(&self, id: Option<ClusterId>) -> DiskState {
+        let inner = self.inner.lock();
+        let known = inner.records.iter().find(|it| Some(it.disk) == id && it.state != DiskState::Removed);
+        known.map_or(DiskState::ReadWrite, |it| it.state)
+    }
+
+    /// Returns why the server has started without this disk.
+    pub(crate) fn why_missing(&self, root: &Path) -> Option<String> {
+        self.inner.lock().missing.get(root).map(|it| it.reason.clone())
+    }
+
+    /// Returns the state of a missing disk that is now mounted; once per mount, since a scan that fails is not cheap.
+    pub(crate) fn appeared(&self, root: &Path) -> Option<DiskState> {
+        self.why_missing(root)?;
+        let id = read_disk_id(&*self.disk, root);
+        let tried = std::mem::replace(&mut self.inner.lock().missing.get_mut(root)?.tried, id);
+        (id.is_some() && id != tried).then(|| self.state_of(id))
+    }
+
+    /// Fails if the directory is missing or, without `force`, looks like a mount point without its disk.
+    pub(crate) fn check_mounted(&self, root: &Path, force: bool) -> Result<(), String> {
+        let shown = root.display();
+        self.disk.device(root).map_err(|error| format!("{shown}: {error}: mount the disk there first"))?;
+        if force || read_disk_id(&*self.disk, root).is_some() {
+            return Ok(());
+        }
+        let before = self.inner.lock().mount_points.of(root);
+        let mounts = Mounts::read();
+        match mounts.missing(root, before.as_deref()) {
+            Some(point) => Err(not_mounted(&point)),
+            None if mounts.point_of(root).parent().is_none()
+                && self.inner.lock().mount_points.avoid_root() =>
+            {
+                Err(format!(
+                    "{shown} is on the root file system, unlike the other disks: mount the disk there first"
+                ))
+            }
+            None => Ok(()),
+        }
     }
 
     /// Locks the directory of a removed or failed disk, which may have been replaced.
     pub(crate) fn claim(&self, entropy: &dyn Entropy, root: &Path) -> Result<(), StartError> {
         // A missing directory is created only at startup.
-        self.disk.list(root).map_err(|error| {
-            StartError::named(format!("{}: {error}: mount the disk there first", root.display()))
-        })?;
-        let mut inner = self.inner.lock();
-        inner.locks.retain(|(other, _)| other != root);
-        let identity =
-            inner.identity.as_ref().ok_or_else(|| StartError::named("the server is stopping".into()))?;
+        self.check_mounted(root, true).map_err(StartError::named)?;
+        self.release(root);
+        self.lock(entropy, root).map_err(|error| match &error {
+            StartError::Io { source, .. } if source.kind() == io::ErrorKind::ReadOnlyFilesystem => {
+                StartError::named(format!(
+                    "{error}: mount the disk for writing, and outside /usr, /boot and /etc"
+                ))
+            }
+            StartError::Io { .. } => StartError::named(format!("{error}: {REMEDY}")),
+            _ => error,
+        })
+    }
+
+    /// Claims a directory. The disk may hang, so the state stays unlocked meanwhile.
+    fn lock(&self, entropy: &dyn Entropy, root: &Path) -> Result<(), StartError> {
+        let identity = self.inner.lock().identity.clone();
+        let identity = identity.ok_or_else(|| StartError::named("the server is stopping".into()))?;
         let lock = identity.claim_disk(&*self.disk, entropy, root)?;
+        let mut inner = self.inner.lock();
         inner.locks.push((root.to_owned(), lock));
+        inner.mount_points.record(&*self.disk, root);
         Ok(())
     }
 
@@ -111,9 +218,11 @@ impl DiskSet {
         if root.to_str().is_none_or(|root| root.contains('\n')) {
             return Err(io::Error::other("the directory's name is not one line of UTF-8"));
         }
+        let id = read_disk_id(&*self.disk, root);
         let mut inner = self.inner.lock();
+        inner.missing.remove(root);
         let earlier = inner.records.iter().find(|it| it.root == root).map(|it| it.disk);
-        let id = read_disk_id(&*self.disk, root).or(earlier);
+        let id = id.or(earlier);
         let mut records = inner.records.clone();
         records.retain(|it| it.root != root && Some(it.disk) != id);
         if state != DiskState::ReadWrite {

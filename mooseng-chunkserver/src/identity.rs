@@ -3,12 +3,13 @@
 
 pub(crate) mod first_start;
 mod legacy;
+pub(crate) mod owner;
 
 use std::io;
 use std::path::Path;
 
 use mooseng_env::daemon::DirLock;
-use mooseng_env::{Disk, Entropy};
+use mooseng_env::{Disk, Entropy, excerpt};
 use mooseng_types::ClusterId;
 
 use crate::error::StartError;
@@ -68,7 +69,7 @@ impl Identity {
         entropy: &dyn Entropy,
         root: &Path,
     ) -> Result<DirLock, StartError> {
-        let lock = lock(disk, root)?;
+        let lock = lock_disk(disk, root)?;
         mark_disk(disk, entropy, root, self.cluster, self.uuid)?;
         Ok(lock)
     }
@@ -94,9 +95,7 @@ fn choose_cluster(
 
 /// Returns the disk's id, or `None` if the disk is unmarked or unreadable.
 pub(crate) fn read_disk_id(disk: &dyn Disk, root: &Path) -> Option<ClusterId> {
-    let mark = disk.read_whole(&root.join(IDENTITY_FILE)).ok()?;
-    let line = std::str::from_utf8(&mark).ok()?.lines().find_map(|line| line.strip_prefix("disk "))?;
-    ClusterId::parse(line)
+    owner::marked_id(disk, root, "disk")
 }
 
 /// Marks a new chunk directory with its cluster, its server and a new disk id. An existing mark must match the cluster
@@ -115,7 +114,7 @@ pub(crate) fn mark_disk(
         let mut number = [0; 16];
         entropy.fill(&mut number);
         let mark = format!("{mine}{}\n", ClusterId::from_bytes(number));
-        disk.write_whole(&path, mark.as_bytes()).map_err(|error| path_error(root, &error))
+        disk.write_whole(&path, mark.as_bytes()).map_err(disk_error(root))
     };
     let shown = root.display();
     match disk.read_whole(&path) {
@@ -129,7 +128,7 @@ pub(crate) fn mark_disk(
         Ok(found) => {
             let found = String::from_utf8_lossy(&found);
             let format = found.lines().next().and_then(|line| line.strip_prefix("mooseng chunks, format "));
-            if let Some(format) = format.filter(|format| *format != "1") {
+            if let Some(format) = format.filter(|format| *format != "1").map(excerpt::first_line) {
                 return Err(StartError::named(format!(
                     "disks: {shown} has format {format}, this release supports format 1: run the release that wrote it"
                 )));
@@ -142,39 +141,45 @@ pub(crate) fn mark_disk(
                 "belongs to another cluster"
             };
             Err(StartError::named(format!(
-                "disks: {shown} {problem}: name the right directory, or one that is empty"
+                "disks: {shown} {problem}: mount the right disk, or correct the path"
             )))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let entries = disk.list(root).map_err(|error| path_error(root, &error))?;
-            let foreign = entries.iter().find(|entry| {
-                !["lock", "lost+found", "identity.tmp"].iter().any(|known| entry.ends_with(known))
-            });
-            if let Some(foreign) = foreign {
-                return Err(StartError::named(format!(
-                    "disks: {shown} is not empty ({}) and is not a chunk directory: use an empty directory",
-                    foreign.display()
-                )));
-            }
+            owner::check_empty(disk, root)?;
             write_mark()
         }
-        Err(error) => Err(path_error(&path, &error)),
+        Err(error) => Err(disk_error(root)(error)),
     }
 }
 
-fn lock(disk: &dyn Disk, directory: &Path) -> Result<DirLock, StartError> {
-    disk.create_dir_all(directory).map_err(|error| path_error(directory, &error))?;
-    DirLock::take(directory).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => StartError::named(format!(
-            "{} is in use by another process: stop that one, or name another directory",
-            directory.display()
-        )),
-        _ => path_error(directory, &error),
+/// Locks the server's own directory.
+fn lock(disk: &dyn Disk, data: &Path) -> Result<DirLock, StartError> {
+    lock_disk(disk, data).map_err(|error| match error {
+        StartError::Io { source, .. } => path_error(data, &source),
+        error => error,
     })
 }
 
+fn lock_disk(disk: &dyn Disk, root: &Path) -> Result<DirLock, StartError> {
+    disk.create_dir_all(root).and_then(|()| DirLock::take(root)).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StartError::named(format!(
+            "{} is in use by another process: stop that one, or name another directory",
+            root.display()
+        )),
+        _ => disk_error(root)(error),
+    })
+}
+
+/// An I/O error takes only its disk out of service.
+fn disk_error(root: &Path) -> impl FnOnce(io::Error) -> StartError {
+    move |source| StartError::Io { action: root.display().to_string(), source }
+}
+
 fn path_error(path: &Path, error: &io::Error) -> StartError {
-    StartError::named(format!("{}: {error}: make it a directory that this user may write to", path.display()))
+    StartError::named(format!(
+        "{}: {error}: check that its file system is mounted and has space, and that the server runs as its owner",
+        path.display()
+    ))
 }
 
 fn read_id(disk: &dyn Disk, path: &Path) -> Result<Option<ClusterId>, StartError> {
@@ -186,7 +191,7 @@ fn read_id(disk: &dyn Disk, path: &Path) -> Result<Option<ClusterId>, StartError
             id.map(Some).ok_or_else(|| {
                 let shown = path.display();
                 StartError::named(format!(
-                    "{shown} is damaged: restore it from a backup, or set up a new server"
+                    "{shown} is damaged: remove it, and the server takes the id from cluster_id or its disks"
                 ))
             })
         }

@@ -20,7 +20,10 @@ mod erasure;
 mod erasure_storage;
 mod error;
 mod identity;
+#[doc(hidden)]
+pub mod local;
 mod mmap;
+mod per_disk;
 mod placement;
 mod repair;
 mod runtime;

@@ -12,6 +12,7 @@ pub(crate) mod dispatch;
 pub(crate) mod fetcher;
 pub(crate) mod housekeeping;
 pub(crate) mod io_pool;
+mod local_admin;
 pub(crate) mod master_link;
 mod metrics;
 pub(crate) mod outbox;

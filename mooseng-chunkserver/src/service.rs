@@ -6,6 +6,7 @@ pub(crate) mod completion;
 pub(crate) mod copy;
 mod digests;
 pub(crate) mod disk_admin;
+pub(crate) mod disk_changes;
 mod gathered;
 pub(crate) mod request;
 pub(crate) mod short_circuit;

@@ -37,6 +37,7 @@ use mooseng_types::{ChunkId, ChunkVersion, ClusterId, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::copy_events::{CopyEvent, CopyEvents};
+use crate::per_disk::{DISKS_MAX, PerDisk};
 use crate::placement::{self, Space};
 
 pub(crate) use arrivals::Arrival;
@@ -94,7 +95,8 @@ impl CopyInfo {
 /// Every copy of this server.
 #[derive(Debug)]
 pub(crate) struct Store {
-    disks: Vec<Arc<ChunkDisk>>,
+    disks: PerDisk<Arc<ChunkDisk>>,
+    cluster: ClusterId,
     index: Mutex<Index>,
     open_copies: Arc<OpenCopies<Chunk>>,
     events: Arc<CopyEvents>,
@@ -150,9 +152,10 @@ impl Store {
         {
             return Err(error);
         }
-        let failure_reported = Mutex::new(vec![false; opened.len()]);
+        let failure_reported = Mutex::new(vec![false; DISKS_MAX]);
         Ok(Self {
-            disks: opened,
+            disks: opened.into_iter().collect(),
+            cluster,
             index: Mutex::new(index),
             open_copies,
             events,
@@ -161,8 +164,8 @@ impl Store {
         })
     }
 
-    /// The disks, in the order of the configuration.
-    pub(crate) fn disks(&self) -> &[Arc<ChunkDisk>] {
+    /// The disks, in the order of the configuration, and then those added since.
+    pub(crate) fn disks(&self) -> &PerDisk<Arc<ChunkDisk>> {
         &self.disks
     }
 
@@ -316,7 +319,8 @@ impl Store {
         paged(move |after| self.lock().ids_after(number, after, WALK_STEP), |replica| *replica)
     }
 
-    fn number(&self, disk: &Arc<ChunkDisk>) -> usize {
+    /// Returns the index of a disk in [`Store::disks`].
+    pub(crate) fn number(&self, disk: &Arc<ChunkDisk>) -> usize {
         self.disks.iter().position(|other| Arc::ptr_eq(other, disk)).unwrap_or(0)
     }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod address;
 pub(crate) mod certificates;
+pub(crate) mod disks;
 pub(crate) mod files;
 pub(crate) mod service;
 pub(crate) mod setup;

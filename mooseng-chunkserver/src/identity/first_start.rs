@@ -4,11 +4,16 @@
 use std::io;
 use std::path::Path;
 
+use mooseng_env::mounts::Mounts;
 use mooseng_env::{Disk, Entropy, host};
 use mooseng_types::ClusterId;
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
+use super::owner::{common_server, marked_id};
 use super::{
-    CLUSTER_ID_FILE, EPOCH_FILE, Identity, SERVER_UUID_FILE, ServerUuid, lock, path_error, read_id, write_id,
+    CLUSTER_ID_FILE, EPOCH_FILE, Identity, SERVER_UUID_FILE, ServerUuid, lock, lock_disk, path_error,
+    read_id, write_id,
 };
 use crate::config::Config;
 use crate::error::StartError;
@@ -33,6 +38,7 @@ pub(crate) fn open(
             let name = format!("{}-{:06x}\n", host::name(), entropy.next_u64() >> 40);
             let path = config.data.join(NAME_FILE);
             disk.write_whole(&path, name.as_bytes()).map_err(|error| path_error(&path, &error))?;
+            inherit_from_disks(disk, config, configured)?;
         }
         Some(server) => {
             if let Some((known, configured)) =
@@ -48,6 +54,40 @@ pub(crate) fn open(
     let identity = Identity::load(disk, entropy, &config.data, configured)?;
     fill_name(disk, config)?;
     Ok(identity)
+}
+
+/// Makes a server without an id the one that its disks belong to. Its own directory was lost, or stayed on another
+/// machine.
+fn inherit_from_disks(
+    disk: &dyn Disk,
+    config: &Config,
+    configured: Option<ClusterId>,
+) -> Result<(), StartError> {
+    let Some((root, server)) = common_server(disk, &config.disks)? else { return check_some_disk(config) };
+    let cluster = configured.or(read_id(disk, &config.data.join(CLUSTER_ID_FILE))?);
+    // Fail before the server has an id, which would not match the disks after a correction.
+    if let Some(other) = marked_id(disk, root, "cluster").filter(|marked| Some(*marked) != cluster) {
+        return Err(StartError::named(format!(
+            "disks: {} belongs to another cluster, {other}: correct cluster_id, or mount the right disk",
+            root.display()
+        )));
+    }
+    if let Err(in_use @ StartError::Named { .. }) = lock_disk(disk, root) {
+        return Err(in_use);
+    }
+    tracing::warn!(%server, "the data directory is new; continuing as the server that the disks belong to");
+    write_id(disk, &config.data.join(SERVER_UUID_FILE), server)
+}
+
+/// Fails if all disks are out of reach. They may carry an id, so the server must not draw another.
+fn check_some_disk(config: &Config) -> Result<(), StartError> {
+    let mounts = Mounts::read();
+    let is_closed = |root: &Path| access(root, Access::WRITE_OK) == Err(Errno::ACCESS);
+    if config.disks.iter().all(|root| mounts.missing(root, None).is_some() || is_closed(root)) {
+        let why = "none is mounted and belongs to this user: mount them, and check the owner of the mounted file systems";
+        return Err(StartError::io("disks")(io::Error::other(why)));
+    }
+    Ok(())
 }
 
 /// Fills in the stored name and cluster id, and fails if a start would refuse the cluster id. Changes no file.

@@ -24,7 +24,7 @@ pub(crate) struct FetchQueue<O> {
     running: BTreeSet<ReplicaId>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Lane {
     /// Writers wait for these.
     awaited: VecDeque<ReplicaId>,
@@ -42,9 +42,7 @@ pub(crate) struct QueueFull;
 impl<O> FetchQueue<O> {
     /// Creates a queue with one lane per disk.
     pub(crate) fn new(disks: usize) -> Self {
-        let lane =
-            || Lane { awaited: VecDeque::new(), waiting: VecDeque::new(), running: 0, is_claimed: false };
-        let lanes = std::iter::repeat_with(lane).take(disks).collect();
+        let lanes = std::iter::repeat_with(Lane::default).take(disks).collect();
         let (waiting, running) = (BTreeMap::new(), BTreeSet::new());
         Self { lanes, waiting, next_disk: 0, running }
     }
@@ -70,7 +68,9 @@ impl<O> FetchQueue<O> {
             }
             return Ok(());
         }
-        let lane = self.lanes.get_mut(disk).ok_or(QueueFull)?;
+        // The disk may have been added since.
+        self.lanes.resize_with(self.lanes.len().max(disk + 1), Lane::default);
+        let lane = &mut self.lanes[disk];
         let queue = if awaited { &mut lane.awaited } else { &mut lane.waiting };
         if queue.len() >= WAITING_MAX {
             return Err(QueueFull);

@@ -1,13 +1,13 @@
 //! Serves one connection. Its reader receives requests and payloads, forwards them down the chain and queues the work
-//! on the disk's threads. The reader blocks on a full queue and for a server-side copy, never on other disk I/O.
-//! Request semantics are in `service/request.rs`.
+//! on the disk's threads. The reader blocks on a full queue, a server-side copy and a change of a disk's state, never on
+//! other disk I/O. Request semantics are in `service/request.rs`.
 
 use std::cell::Cell;
 use std::io::IoSlice;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
-use mooseng_env::{Clock, Threads, nonce};
+use mooseng_env::{Clock, Threads, WarningLimit, nonce};
 use mooseng_protocol::frame::Frame;
 use mooseng_protocol::grpc::{Gateway, is_http2};
 use mooseng_protocol::handshake::Verifier;
@@ -23,6 +23,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
+use crate::per_disk::PerDisk;
 use crate::repair::client_latency::ClientLatency;
 use crate::runtime::audit::{self, AuditLog};
 use crate::runtime::cluster_clock::ClusterClock;
@@ -34,13 +35,14 @@ use crate::runtime::outbox::{InFlight, Outbox, Reply};
 use crate::runtime::peer_probes::{self, PeerProbes};
 use crate::runtime::pending_reply::{DiskReplies, PendingReply, check_responsive};
 use crate::runtime::round_trip::RoundTrip;
-use crate::runtime::trace::{Awaited, Trace, WarningLimit};
+use crate::runtime::trace::{Awaited, Trace};
 use crate::runtime::write_chain::WriteChain;
 use crate::scrub::scrubber::Scrubbers;
 use crate::service::admin::{self, Admin, AdminReply};
 use crate::service::change::Change;
 use crate::service::completion::fault;
 use crate::service::disk_admin::{DiskAdmin, DiskReply};
+use crate::service::disk_changes::DiskChanges;
 use crate::service::request::{Read, Request, Tokens, Work};
 use crate::service::short_circuit::ShortCircuitRequest;
 use crate::store::{Chunk, ReadBytes, ReadResult, Store};
@@ -57,9 +59,9 @@ pub(crate) struct Service {
     pub(crate) events: Arc<CopyEvents>,
     pub(crate) scrubbers: Arc<Scrubbers>,
     /// In the order of the store's disks.
-    pub(crate) pools: Vec<IoPool>,
+    pub(crate) pools: PerDisk<IoPool>,
     /// In the same order.
-    pub(crate) replies: Vec<DiskReplies>,
+    pub(crate) replies: PerDisk<DiskReplies>,
     pub(crate) chain: WriteChain,
     pub(crate) copier: Copier,
     pub(crate) peer_probes: PeerProbes,
@@ -86,6 +88,16 @@ impl Service {
     /// Returns the thread pool of a chunk's disk.
     pub(crate) fn pool(&self, chunk: &Chunk) -> Option<&IoPool> {
         self.pools.get(self.store.disk_index(chunk))
+    }
+
+    /// Returns the parts that take disks into and out of service.
+    pub(crate) fn disk_changes(&self) -> DiskChanges<'_> {
+        DiskChanges {
+            store: &self.store,
+            scrubbers: &self.scrubbers,
+            disk_set: &self.disk_set,
+            clock: &*self.clock,
+        }
     }
 
     /// Returns the monotonic time and the masters' wall time.
@@ -269,7 +281,7 @@ impl Connection {
             return Ok(admin.and_then(|admin| self.administer(in_flight, admin)));
         }
         if let Some(admin) = DiskAdmin::decode(frame.header.kind, &frame.body) {
-            return Ok(admin.and_then(|admin| self.administer_disk(in_flight, admin)));
+            return Ok(admin.and_then(|admin| self.administer_disk(in_flight, &admin)));
         }
         let now = self.service.now().unix_s;
         let (store, tokens) = (&self.service.store, &mut self.tokens);
@@ -374,24 +386,21 @@ impl Connection {
         self.run_on_disk(disk, job)
     }
 
-    fn administer_disk(&self, in_flight: InFlight, admin: DiskAdmin) -> Result<(), CallError> {
-        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
-        let disk = admin.disk(&service.store)?;
-        let action =
-            admin.describe().map(|what| audit::action(&service.greeting.name, &self.principal, &what));
-        let job = move || match admin.execute(&service.store, &service.scrubbers, &service.disk_set) {
-            Ok(DiskReply::Done) => {
-                service.audit.record(action);
-                outbox.reply(in_flight, Reply::Done);
-            }
-            Ok(DiskReply::List(mut list)) => {
+    /// Runs on this thread, because a removal waits for the jobs on the disk's threads.
+    fn administer_disk(&self, in_flight: InFlight, admin: &DiskAdmin) -> Result<(), CallError> {
+        let service = &self.service;
+        let reply = match admin.execute(service.disk_changes())? {
+            DiskReply::Done => Reply::Done,
+            DiskReply::List(mut list) => {
                 list.rpc_metrics = Some((&service.rpc_metrics.snapshot()).into());
                 list.repair = Some(service.counters.repair());
-                outbox.reply(in_flight, Reply::Disks(list));
+                Reply::Disks(list)
             }
-            Err(error) => outbox.refuse(in_flight, &error),
         };
-        self.run_on_disk(disk, job)
+        let action = |what: String| audit::action(&service.greeting.name, &self.principal, &what);
+        service.audit.record(admin.describe().map(action));
+        self.outbox.reply(in_flight, reply);
+        Ok(())
     }
 
     /// Runs a job on a disk's threads, or inline if it accesses no disk.

@@ -47,7 +47,7 @@ impl Dispatcher {
     pub(crate) fn apply_settings(&self, reply: &pb::HeartbeatReply) {
         self.learn_regions(reply.regions.as_ref());
         self.service.peer_probes.set_peers(&reply.probe_peers);
-        for (number, disk) in (0..).zip(self.service.store.disks()) {
+        for (number, disk) in (0..).zip(self.service.store.disks().iter()) {
             disk.latency().is_slow = reply.slow_disks.contains(&number);
         }
         self.service.balance_percent.store(reply.balance_percent, Ordering::Relaxed);

@@ -32,13 +32,14 @@ struct RunningTasks {
 
 /// Runs housekeeping until shutdown.
 pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections, events: &CopyEvents) {
-    let running: Vec<RunningTasks> = service.pools.iter().map(|_| RunningTasks::default()).collect();
+    let mut running = Vec::new();
     let mut balance = DiskBalancer::default();
     // After an unclean shutdown the catalogue may be missing. Write it soon, but not during startup.
     for round in (ROUNDS_PER_CATALOGUE - 30).. {
         if events.stopping() {
             return;
         }
+        running.resize_with(service.store.disks().len(), RunningTasks::default);
         for (number, running) in running.iter().enumerate() {
             probe_and_purge(service, number, running);
             start_compaction(service, number, &running.compacting);
@@ -50,14 +51,18 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
                 queue_catalogue_rewrite(service, number);
             }
         }
-        service.replies.iter().zip(service.store.disks()).for_each(|(replies, disk)| replies.watch(disk));
+        service
+            .replies
+            .iter()
+            .zip(service.store.disks().iter())
+            .for_each(|(replies, disk)| replies.watch(disk));
         clean_idle(service);
         connections.expire(service.clock.monotonic());
         service.store.report_failed_disks();
         let percent = service.balance_percent.load(Ordering::Relaxed);
         balance.step(&service.store, service.clock.monotonic(), (percent > 0).then_some(percent));
         service.copier.trim(service.clock.monotonic());
-        for pool in &service.pools {
+        for pool in service.pools.iter() {
             pool.write_buffers.trim();
             pool.read_buffers.trim();
         }
@@ -65,7 +70,7 @@ pub(crate) fn run_housekeeping(service: &Arc<Service>, connections: &Connections
     }
 }
 
-/// Probes a disk and purges its expired files.
+/// Probes a disk and purges its expired files, or tends it if it is out of service.
 fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks) {
     let (Some(disk), Some(pool)) = (service.store.disks().get(number), service.pools.get(number)) else {
         return;
@@ -87,11 +92,13 @@ fn probe_and_purge(service: &Arc<Service>, number: usize, running: &RunningTasks
     }
     if !running.purging.swap(true, Ordering::AcqRel) {
         let (disk, done) = (Arc::clone(disk), Arc::clone(&running.purging));
-        let (store, now) = (Arc::clone(&service.store), service.now());
+        let (for_job, now) = (Arc::clone(service), service.now());
         let deletion_time = service.cluster_clock.deletion_time(&*service.clock);
         let purge = move || {
-            store.expire_deliveries(now.mono, &disk);
-            if !disk.failed() {
+            for_job.store.expire_deliveries(now.mono, &disk);
+            if disk.failed() {
+                for_job.disk_changes().tend(&disk);
+            } else {
                 disk.purge_quarantine(deletion_time.map_or(0, |time| disk.expiry_time(time)));
             }
             done.store(false, Ordering::Release);

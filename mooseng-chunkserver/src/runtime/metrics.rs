@@ -87,7 +87,11 @@ impl Source for Monitor {
 impl Monitor {
     fn collect_disks(&self, samples: &mut Samples) {
         let Service { store, scrubbers, .. } = &*self.service;
-        for (status, disk) in disk_status(store, scrubbers).iter().zip(store.disks()) {
+        for (status, disk) in disk_status(store, scrubbers)
+            .iter()
+            .zip(store.disks().iter())
+            .filter(|(_, disk)| !disk.is_retired())
+        {
             if status.state() == pb::DiskState::Removed {
                 continue;
             }

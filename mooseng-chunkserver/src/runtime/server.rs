@@ -25,6 +25,7 @@ use crate::copy_events::CopyEvents;
 use crate::disk_set::DiskSet;
 use crate::error::StartError;
 use crate::identity::{ServerUuid, first_start};
+use crate::per_disk::PerDisk;
 use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::connection::Service;
 use crate::runtime::connection_table::Connections;
@@ -36,6 +37,7 @@ use crate::runtime::dispatch::Dispatcher;
 use crate::runtime::fetcher::Fetcher;
 use crate::runtime::housekeeping::run_housekeeping;
 use crate::runtime::io_pool::IoPool;
+use crate::runtime::local_admin::LocalAdmin;
 use crate::runtime::master_link::{self, LinkContext};
 use crate::runtime::metrics::Monitor;
 use crate::runtime::round_trip::RoundTrip;
@@ -57,6 +59,7 @@ pub struct ChunkServer {
     fetcher: Arc<Fetcher>,
     connections: Arc<Connections>,
     listener: Arc<TcpListener>,
+    local_admin: Option<Arc<LocalAdmin>>,
     address: SocketAddr,
     heartbeat: Duration,
     threads: Threads,
@@ -86,7 +89,7 @@ impl ChunkServer {
         let descriptors = claim_descriptors();
 
         let events = Arc::<CopyEvents>::default();
-        let store = Arc::new(open_store(&config, states, &disk, cluster, Arc::clone(&events))?);
+        let store = Arc::new(open_store(&config, &disk_set, states, &disk, cluster, Arc::clone(&events))?);
         store.limit_open_copies(descriptors.open_copies);
         let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
         let (hello, greeting) = introductions(&config, cluster)?;
@@ -135,6 +138,7 @@ impl ChunkServer {
             fetcher,
             connections: Arc::new(Connections::new(descriptors.connections)),
             listener: Arc::new(listener),
+            local_admin: LocalAdmin::bind(&config, &context),
             address,
             heartbeat: context.heartbeat,
             threads: Threads::default(),
@@ -173,9 +177,10 @@ impl ChunkServer {
         self.service.gateway.stop();
         self.fetcher.stop();
         self.events.stop();
+        self.local_admin.iter().for_each(|admin| admin.stop());
         self.threads.join();
         self.service.chain.close();
-        for pool in &self.service.pools {
+        for pool in self.service.pools.iter() {
             pool.stop();
         }
         self.fetcher.clear();
@@ -207,6 +212,9 @@ impl ChunkServer {
         self.threads.spawn("peer-probes", move || {
             service.peer_probes.run(&caller, &*service.clock, &service.events)
         })?;
+        if let Some(admin) = self.local_admin.clone() {
+            self.threads.spawn("local-admin", move || admin.run())?;
+        }
         for _ in 0..fetches {
             let fetcher = Arc::clone(&self.fetcher);
             self.threads.spawn("fetch", move || fetcher.work())?;
@@ -268,17 +276,24 @@ fn reporter(service: &Service, config: &Config, uuid: ServerUuid, address: Socke
 
 fn open_store(
     config: &Config,
+    disk_set: &DiskSet,
     states: Vec<DiskState>,
     disk: &Arc<dyn Disk>,
     cluster: ClusterId,
     events: Arc<CopyEvents>,
 ) -> Result<Store, StartError> {
     let disks = config.disks.iter().zip(states).map(|(root, state)| (Arc::clone(disk), root.clone(), state));
-    Store::open_as(disks.collect(), cluster, config.reserve_bytes, events)
-        .map_err(StartError::io("open the disks"))
+    let store = Store::open_as(disks.collect(), cluster, config.reserve_bytes, events)
+        .map_err(StartError::io("open the disks"))?;
+    for disk in store.disks().iter() {
+        if let Some(reason) = disk_set.why_missing(disk.root()) {
+            disk.set_unusable(DiskState::ReadWrite, &reason);
+        }
+    }
+    Ok(store)
 }
 
-fn start_pools(config: &Config) -> Result<Vec<IoPool>, StartError> {
+fn start_pools(config: &Config) -> Result<PerDisk<IoPool>, StartError> {
     (0..config.disks.len())
         .map(|number| IoPool::start(&format!("disk{number}"), config.io_threads_per_disk))
         .collect::<Result<_, _>>()
@@ -287,13 +302,11 @@ fn start_pools(config: &Config) -> Result<Vec<IoPool>, StartError> {
 
 fn listen(address: &str) -> Result<TcpListener, StartError> {
     let deepen = |listener| Ok(rustix::net::listen(&listener, BACKLOG).map(|()| listener)?);
-    mooseng_env::config::listen_address(address).and_then(TcpListener::bind).and_then(deepen).map_err(
-        |error| {
-            StartError::named(format!(
-                "listen: {address}: {error}: stop what uses the port, or choose another address"
-            ))
-        },
-    )
+    let bound = mooseng_env::config::listen_address(address).and_then(TcpListener::bind).and_then(deepen);
+    // A later attempt may succeed, so this is not a configuration error.
+    bound.map_err(StartError::io(&format!(
+        "listen on {address} (stop what uses the port, or choose another address)"
+    )))
 }
 
 fn accept(service: &Arc<Service>, connections: &Arc<Connections>, listener: &TcpListener) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_env::Clock;
+use mooseng_env::{Clock, WarningLimit};
 use mooseng_protocol::frame::Header;
 use mooseng_protocol::rpc;
 use parking_lot::Mutex;
@@ -13,27 +13,6 @@ use tracing::Span;
 
 /// A wait of this length is slow, even for a hard disk or another region.
 const SLOW: Duration = Duration::from_secs(1);
-/// The least time between two warnings, since one slow disk delays many requests.
-const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Limits the rate of a server's warnings about slow requests.
-#[derive(Debug, Default)]
-pub(crate) struct WarningLimit {
-    next: Duration,
-    suppressed: u64,
-}
-
-impl WarningLimit {
-    /// If a warning is due, returns how many were suppressed since the last one.
-    fn admit(&mut self, now: Duration) -> Option<u64> {
-        if now < self.next {
-            self.suppressed += 1;
-            return None;
-        }
-        self.next = now + WARNING_INTERVAL;
-        Some(std::mem::take(&mut self.suppressed))
-    }
-}
 
 /// What a request waits for.
 #[derive(Clone, Copy)]
@@ -172,8 +151,10 @@ mod tests {
     #[test]
     fn slow_waits_are_named_at_a_limited_rate() {
         let (disk, next) = (Awaited::Disk(Path::new("/d")), Awaited::NextServer(7));
-        let log =
-            log_of(Level::INFO, &[(disk, SLOW / 2), (disk, SLOW), (disk, SLOW), (next, WARNING_INTERVAL)]);
+        let log = log_of(
+            Level::INFO,
+            &[(disk, SLOW / 2), (disk, SLOW), (disk, SLOW), (next, WarningLimit::INTERVAL)],
+        );
         let [first, second] = &log[..] else { panic!("{log:?}") };
         assert!(first.contains("id=2 ") && first.ends_with("disk /d waited_ms=1000 suppressed=0"), "{first}");
         assert!(

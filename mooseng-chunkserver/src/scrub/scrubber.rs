@@ -10,6 +10,7 @@ use mooseng_types::ReplicaId;
 use parking_lot::Mutex;
 
 use crate::copy_events::{CopyEvent, CopyEvents};
+use crate::per_disk::PerDisk;
 use crate::scrub::checkpoint;
 use crate::scrub::schedule::{Progress, ScrubSchedule, ScrubStep};
 use crate::store::{ChunkDisk, Store, StoreError, Verification, VerifyStatus};
@@ -24,7 +25,7 @@ const CHECKPOINT_FILE: &str = "scrub";
 
 /// The scrubbers of all disks, in store order.
 #[derive(Debug, Default)]
-pub(crate) struct Scrubbers(Vec<Scrubber>);
+pub(crate) struct Scrubbers(PerDisk<Scrubber>);
 
 impl Scrubbers {
     /// Creates scrubbers that complete a pass per `period`, if set, resuming from their checkpoints.
@@ -35,11 +36,16 @@ impl Scrubbers {
         Self(store.disks().iter().enumerate().map(scrubber).collect())
     }
 
+    /// Appends the scrubber of a new disk.
+    pub(crate) fn append(&self, period: Option<Duration>) {
+        self.0.push(Scrubber::new(self.0.len(), ScrubSchedule::new(period, Progress::default())));
+    }
+
     pub(crate) fn get(&self, disk: usize) -> Option<&Scrubber> {
         self.0.get(disk)
     }
 
-    pub(crate) fn iter(&self) -> std::slice::Iter<'_, Scrubber> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Scrubber> {
         self.0.iter()
     }
 }
@@ -102,6 +108,12 @@ impl Scrubber {
         }
         state.requested.insert(replica);
         Ok(())
+    }
+
+    /// Drops the verifications in progress, which hold files open.
+    pub(crate) fn close_files(&self) {
+        let mut state = self.state.lock();
+        (state.verifying, state.scrubbed) = (None, None);
     }
 
     /// Reloads the checkpoint, because the disk may have been replaced.

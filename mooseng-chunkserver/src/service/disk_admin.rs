@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mooseng_env::SystemEntropy;
 use mooseng_protocol::pb;
-use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
 
-use crate::disk_set::DiskSet;
 use crate::scrub::scrubber::{Scrubber, Scrubbers};
+use crate::service::admin::decode;
+use crate::service::disk_changes::{DiskChanges, rejection};
 use crate::store::{ChunkDisk, DiskState, Store};
 
 /// A disk admin request.
@@ -47,17 +47,9 @@ impl DiskAdmin {
             Ok(pb::DiskState::ReadOnly) => DiskState::ReadOnly,
             Ok(pb::DiskState::Draining) => DiskState::Draining,
             Ok(pb::DiskState::Removed) => DiskState::Removed,
-            Err(_) => return rejected("this server does not support the requested disk state".into()),
+            Err(_) => return Err(rejection("this server does not support the requested disk state")),
         };
         Ok(Self::Set { root: request.disk, state, force: request.force })
-    }
-
-    /// Returns the store index of the disk whose threads run the request, or `None` if it does no disk I/O.
-    pub(crate) fn disk(&self, store: &Store) -> Result<Option<usize>, CallError> {
-        match self {
-            Self::List => Ok(None),
-            Self::Set { root, .. } => find(store, root).map(|(number, _)| Some(number)),
-        }
     }
 
     /// Describes the change for the event log; `None` for a query.
@@ -73,94 +65,31 @@ impl DiskAdmin {
     }
 
     /// Executes the request.
-    pub(crate) fn execute(
-        &self,
-        store: &Store,
-        scrubbers: &Scrubbers,
-        disk_set: &DiskSet,
-    ) -> Result<DiskReply, CallError> {
+    pub(crate) fn execute(&self, changes: DiskChanges<'_>) -> Result<DiskReply, CallError> {
         let Self::Set { root, state, force } = self else {
             // The runtime adds its counters.
-            let list = pb::ListDisksReply { disks: disk_status(store, scrubbers), ..Default::default() };
-            return Ok(DiskReply::List(list));
+            let disks = listed_disks(changes.store, changes.scrubbers);
+            return Ok(DiskReply::List(pb::ListDisksReply { disks, ..Default::default() }));
         };
-        let (number, disk) = find(store, root)?;
-        let scrubber = scrubbers.get(number);
-        match state {
-            DiskState::Removed => remove(store, disk_set, disk, *force)?,
-            DiskState::ReadWrite if disk.failed() => add(store, scrubber, disk_set, disk)?,
-            _ if disk.failed() => {
-                let reason =
-                    if disk.state() == DiskState::Removed { "removed".into() } else { disk.reason() };
-                return rejected(format!(
-                    "{root} is out of use ({reason}): it can only be removed or enabled"
-                ));
-            }
-            state => {
-                save_state(disk_set, disk, *state)?;
-                store.set_disk_state(disk, *state);
-            }
-        }
-        tracing::info!(disk = root, ?state, force, "an administrator changed the state of a disk");
-        Ok(DiskReply::Done)
+        changes.set(find(changes.store, root)?, *state, *force).map(|()| DiskReply::Done)
     }
 }
 
-fn remove(store: &Store, disk_set: &DiskSet, disk: &Arc<ChunkDisk>, force: bool) -> Result<(), CallError> {
-    store.remove_disk(disk, force).map_err(|error| {
-        let root = disk.root().display();
-        CallError::Rejected { message: format!("cannot remove {root}: {error}") }
-    })?;
-    // Record the state before releasing the lock, while the disk's id is still readable.
-    save_state(disk_set, disk, DiskState::Removed)?;
-    disk_set.release(disk.root());
-    Ok(())
-}
-
-/// Brings the disk currently mounted at this directory into service.
-fn add(
-    store: &Store,
-    scrubber: Option<&Scrubber>,
-    disk_set: &DiskSet,
-    disk: &Arc<ChunkDisk>,
-) -> Result<(), CallError> {
-    if disk.state() != DiskState::Removed {
-        remove(store, disk_set, disk, true)?;
-    }
-    let rejection = |message: String| CallError::Rejected { message };
-    disk_set.claim(&SystemEntropy, disk.root()).map_err(|error| rejection(error.to_string()))?;
-    store.add_disk(disk).map_err(|error| rejection(format!("{}: {error}", disk.root().display())))?;
-    scrubber.into_iter().for_each(|scrubber| scrubber.reload_checkpoint(disk));
-    save_state(disk_set, disk, DiskState::ReadWrite)
-}
-
-fn save_state(disk_set: &DiskSet, disk: &ChunkDisk, state: DiskState) -> Result<(), CallError> {
-    disk_set.save_state(disk.root(), state).map_err(|error| {
-        let message = format!("failed to store the state of {}: {error}", disk.root().display());
-        CallError::Rejected { message }
+fn find<'a>(store: &'a Store, root: &str) -> Result<&'a Arc<ChunkDisk>, CallError> {
+    let disks = || store.disks().iter().filter(|disk| !disk.is_retired());
+    disks().find(|disk| disk.root().display().to_string() == root).ok_or_else(|| {
+        let all: Vec<_> = disks().map(|disk| disk.root().display().to_string()).collect();
+        rejection(format!("this server has no disk {root}; its disks are {}", all.join(", ")))
     })
 }
 
-fn find<'a>(store: &'a Store, root: &str) -> Result<(usize, &'a Arc<ChunkDisk>), CallError> {
-    let disks = || store.disks().iter().enumerate();
-    let found = disks().find(|(_, disk)| disk.root().display().to_string() == root);
-    found.ok_or_else(|| {
-        let all: Vec<_> = disks().map(|(_, disk)| disk.root().display().to_string()).collect();
-        CallError::Rejected {
-            message: format!("this server has no disk {root}; its disks are {}", all.join(", ")),
-        }
-    })
+/// Returns the status of the disks that are not retired.
+pub(crate) fn listed_disks(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskStatus> {
+    let all = disk_status(store, scrubbers).into_iter().zip(store.disks().iter());
+    all.filter(|(_, disk)| !disk.is_retired()).map(|(status, _)| status).collect()
 }
 
-fn decode<R: Rpc>(body: &Bytes) -> Result<R, CallError> {
-    R::decode(body.clone()).map_err(|error| CallError::Rejected { message: format!("{}: {error}", R::NAME) })
-}
-
-fn rejected<T>(message: String) -> Result<T, CallError> {
-    Err(CallError::Rejected { message })
-}
-
-/// Returns the status of each disk, in configuration order.
+/// Returns the status of each disk, in the store's order.
 pub(crate) fn disk_status(store: &Store, scrubbers: &Scrubbers) -> Vec<pb::DiskStatus> {
     let status = |(number, disk): (usize, &Arc<ChunkDisk>)| {
         let state = match disk.state() {

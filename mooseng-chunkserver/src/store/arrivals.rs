@@ -41,7 +41,7 @@ impl Store {
     /// Durably publishes copies of distinct chunks, and returns the result of each.
     pub(crate) fn publish_all(&self, arrivals: Vec<Arrival>) -> Vec<Result<(), StoreError>> {
         let mut is_published = vec![false; arrivals.len()];
-        for disk in &self.disks {
+        for disk in self.disks.iter() {
             let mut here: Vec<_> = arrivals.iter().zip(&mut is_published).collect();
             here.retain(|(arrival, _)| Arc::ptr_eq(arrival.staged.chunk().disk(), disk));
             here.sort_unstable_by_key(|(arrival, _)| arrival.staged.chunk().id());
@@ -78,7 +78,7 @@ impl Store {
 
     fn quarantine_replaced(&self, mut replaced: Vec<(&Relocation, MutexGuard<'_, State>)>) {
         let until_unix_s = replaced.iter().map(|(old, _)| old.until_unix_s).max().unwrap_or(0);
-        for disk in &self.disks {
+        for disk in self.disks.iter() {
             let here = replaced.extract_if(.., |(old, _)| Arc::ptr_eq(old.chunk.disk(), disk));
             let mut here: Vec<Locked<'_>> = here.map(|(old, state)| (&old.chunk, state)).collect();
             bundle(disk, &mut here, until_unix_s);

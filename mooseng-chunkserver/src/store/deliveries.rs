@@ -85,10 +85,10 @@ impl DeliveryReceiver {
         StagedCopy::begin(Arc::clone(chunk))
     }
 
-    /// Removes a disk's timed-out deliveries and returns their chunks.
+    /// Removes a disk's timed-out deliveries, or all if it is out of service, and returns their chunks.
     pub(super) fn expire(&self, now: Duration, disk: &Arc<ChunkDisk>) -> Vec<Arc<Chunk>> {
         let is_expired = |_: &ReplicaId, it: &mut PartialDelivery| {
-            Arc::ptr_eq(&it.chunk.disk, disk) && now >= it.last_piece_at + TIMEOUT
+            Arc::ptr_eq(&it.chunk.disk, disk) && (disk.failed() || now >= it.last_piece_at + TIMEOUT)
         };
         let expired: Vec<_> = self.0.lock().extract_if(.., is_expired).collect();
         expired.into_iter().map(|(_, it)| it.chunk).inspect(|chunk| chunk.cancel_placement()).collect()

@@ -11,6 +11,7 @@ mod latency;
 mod mount_marker;
 mod packs;
 mod purge;
+mod removal;
 mod space;
 mod unsynced;
 
@@ -18,6 +19,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
 
 use mooseng_env::{Disk, disk::OpenMode};
 use mooseng_types::ClusterId;
@@ -71,6 +73,11 @@ pub(crate) struct ChunkDisk {
     state: AtomicU8,
     failed: AtomicBool,
     stalled: AtomicBool,
+    retired: AtomicBool,
+    /// Held while the disk enters or leaves service.
+    pub(crate) changing: Mutex<()>,
+    /// Until when a local reader may hold a descriptor.
+    passed_until: Mutex<Duration>,
     /// For how many more probes it reports that space is being freed.
     freeing_probes: AtomicU8,
     /// Why it has failed.
@@ -139,6 +146,9 @@ impl ChunkDisk {
             state: AtomicU8::new(0),
             failed: AtomicBool::new(false),
             stalled: AtomicBool::new(false),
+            retired: AtomicBool::new(false),
+            changing: Mutex::default(),
+            passed_until: Mutex::default(),
             freeing_probes: AtomicU8::new(0),
             reason: Mutex::default(),
             fingerprint: Mutex::default(),
@@ -155,6 +165,7 @@ impl ChunkDisk {
 
     /// Creates missing directories and measures free space. `recovery/scan.rs` scans the contents next.
     pub(super) fn prepare(&self) -> io::Result<()> {
+        self.anchored.allow_access();
         let fingerprint = self.read_fingerprint()?;
         let identity = fingerprint.identity.clone();
         *self.lock_fingerprint() = Some(fingerprint);

@@ -4,13 +4,18 @@
 //! hole. A fetched copy goes to another disk.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
+
+use mooseng_env::Disk;
 
 use super::chunk::{Chunk, Phase};
 use super::disk::anchor::out_of_files;
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
 use super::index::Index;
+use super::open_copies::Closable as _;
 use super::sorted::WALK_STEP;
 use super::{Store, index_damaged, index_disk};
 use crate::copy_events::CopyEvent;
@@ -79,20 +84,46 @@ impl Store {
                 Phase::Absent | Phase::Gone => index.remove(chunk.id()),
             }
         }
-        disk.create_log.close();
-        disk.packs.close();
-        disk.anchored.detach();
+        if has_failed {
+            self.close_disk(disk);
+        }
         disk.set_state(DiskState::Removed);
         disk.set_offline(true);
+        self.close_disk(disk);
         disk.reset_copy_count();
         Ok(())
     }
 
+    /// Closes the files of a disk that is out of service, except those of requests in progress. None opens again.
+    pub(crate) fn close_disk(&self, disk: &Arc<ChunkDisk>) {
+        self.expire_deliveries(Duration::ZERO, disk);
+        disk.close();
+        if disk.anchored.has_open_files() {
+            for chunk in self.open_copies.list().iter().filter(|chunk| Arc::ptr_eq(chunk.disk(), disk)) {
+                chunk.try_close();
+            }
+        }
+    }
+
+    /// Appends a retired disk, for [`Self::add_disk`]. The conditions of `PerDisk::push` apply.
+    pub(crate) fn append_disk(&self, disk: Arc<dyn Disk>, root: PathBuf, reserve_bytes: u64) {
+        let disk =
+            Arc::new(ChunkDisk::new(disk, root, self.cluster, reserve_bytes, Arc::clone(&self.events)));
+        disk.set_unusable(DiskState::Removed, "");
+        disk.set_retired(true);
+        if self.is_packing() {
+            disk.packs.allow();
+        }
+        self.open_copies.add_disk();
+        self.lock().append_disk(Arc::clone(&disk));
+        self.disks.push(disk);
+    }
+
     /// Returns a removed disk and its copies to service. A duplicate of a copy in use on another local disk is moved
     /// aside.
-    pub(crate) fn add_disk(&self, disk: &Arc<ChunkDisk>) -> io::Result<()> {
+    pub(crate) fn add_disk(&self, disk: &Arc<ChunkDisk>, state: DiskState) -> io::Result<()> {
         disk.reset_copy_count();
-        let mut found = Index::new(&self.disks, &self.open_copies);
+        let mut found = Index::new(&Vec::from_iter(self.disks.iter().cloned()), &self.open_copies);
         let scanned = disk.prepare().and_then(|()| {
             // This allows recovery of its copies; new copies wait for the state change below.
             disk.set_offline(false);
@@ -105,8 +136,7 @@ impl Store {
             } else {
                 disk.fail(&error)
             }
-            disk.packs.close();
-            disk.anchored.detach();
+            disk.close();
             return Err(error);
         }
         while let page @ [_, ..] = &found.ids_after(self.number(disk), None, WALK_STEP)[..] {
@@ -116,7 +146,10 @@ impl Store {
             }
         }
         index_damaged(disk, &self.open_copies, &mut self.lock());
-        disk.set_state(DiskState::ReadWrite);
+        match state {
+            DiskState::Draining => self.set_disk_state(disk, state),
+            _ => disk.set_state(state),
+        }
         Ok(())
     }
 

@@ -42,6 +42,12 @@ impl Index {
         }
     }
 
+    /// Appends a disk without copies.
+    pub(super) fn append_disk(&mut self, disk: Arc<ChunkDisk>) {
+        self.entries.insert(self.disks.len(), SortedSet::default());
+        self.disks.push(disk);
+    }
+
     /// Returns a copy's chunk, making it if the copy is idle.
     pub(super) fn get(&mut self, replica: ReplicaId) -> Option<Arc<Chunk>> {
         if let Some(chunk) = self.chunks.get(&replica) {

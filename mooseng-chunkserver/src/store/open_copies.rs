@@ -45,6 +45,12 @@ impl<C: Closable> OpenCopies<C> {
         Self { max: max.into(), hard_max: usize::MAX.into(), copies: Mutex::default() }
     }
 
+    /// Raises the limit for one more disk, as far as the descriptors allow.
+    pub(super) fn add_disk(&self) {
+        let max = self.max.load(Ordering::Relaxed) + OPEN_PER_DISK;
+        self.max.store(max.min(self.hard_max.load(Ordering::Relaxed)), Ordering::Relaxed);
+    }
+
     /// Lowers the limit to `max`, for a process that has few descriptors.
     pub(super) fn limit(&self, max: usize) {
         self.max.fetch_min(max, Ordering::Relaxed);

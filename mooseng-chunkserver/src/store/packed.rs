@@ -155,7 +155,7 @@ impl Store {
         let mut chunks: Vec<_> = replicas.iter().filter_map(|replica| self.find(*replica)).collect();
         chunks.sort_unstable_by_key(|chunk| chunk.id());
         chunks.dedup_by_key(|chunk| chunk.id());
-        for disk in &self.disks {
+        for disk in self.disks.iter() {
             let here: Vec<_> =
                 chunks.iter().filter(|chunk| Arc::ptr_eq(chunk.disk(), disk)).cloned().collect();
             if let Err(error) = delete_packed(disk, &here) {

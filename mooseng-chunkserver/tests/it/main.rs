@@ -6,6 +6,7 @@ mod certificates;
 mod chain;
 mod clone;
 mod descriptors;
+mod disks;
 mod faults;
 mod fetch;
 mod gathered;

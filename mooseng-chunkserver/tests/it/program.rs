@@ -53,7 +53,7 @@ fn bad_config_prints_one_line_and_exits_2() {
         assert_eq!(stderr_text(&output).lines().count(), 1, "{}", stderr_text(&output));
     }
     let output = command(dir.path(), &good.replace("127.0.0.1:0", &busy)).output().unwrap();
-    assert_eq!(output.status.code(), Some(2), "{}", stderr_text(&output));
+    assert_eq!(output.status.code(), Some(1), "a later start may succeed: {}", stderr_text(&output));
     assert!(stderr_text(&output).lines().last().unwrap().contains("choose another address"));
     std::fs::write(dir.path().join("data/masters-epoch"), "1\n").unwrap();
     let other = good.replace(CLUSTER, &"ab".repeat(16));

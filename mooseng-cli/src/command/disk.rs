@@ -2,6 +2,7 @@
 
 mod drain;
 mod list;
+mod local;
 mod set;
 
 use std::path::Path;
@@ -23,6 +24,12 @@ pub(crate) enum DiskCommand {
     List(list::ListArgs),
     /// Show the details of one disk
     Show(list::ShowArgs),
+    /// Add a disk to the running chunkserver of this machine
+    Add(local::AddArgs),
+    /// Replace a working or failed disk of this machine with a new one
+    Replace(local::ReplaceArgs),
+    /// Drain a disk of this machine, and remove it from the chunkserver and its configuration
+    Retire(local::RetireArgs),
     /// Stop placing new copies on a disk; existing copies stay readable and writable
     Readonly(set::SetArgs),
     /// Move all copies off a disk so that it can be pulled
@@ -37,6 +44,9 @@ pub(crate) fn run(target: &Target, command: &DiskCommand) -> anyhow::Result<Exit
     match command {
         DiskCommand::List(args) => list::run(target, args),
         DiskCommand::Show(args) => list::show(target, args),
+        DiskCommand::Add(args) => local::add(args),
+        DiskCommand::Replace(args) => local::replace(args),
+        DiskCommand::Retire(args) => local::retire(args),
         DiskCommand::Readonly(args) => set::run(target, args, pb::DiskState::ReadOnly),
         DiskCommand::Drain(args) => drain::run(target, args),
         DiskCommand::Remove(args) => set::remove(target, args),
@@ -94,6 +104,10 @@ impl Disk {
             damaged_found: status.damaged_found,
             last_scrub_unix_s: status.last_complete_unix_s,
         }
+    }
+
+    fn is_in_service(&self) -> bool {
+        !matches!(self.state, "failed" | "removed")
     }
 
     /// Describes its state for display.

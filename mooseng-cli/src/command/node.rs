@@ -57,7 +57,7 @@ pub(crate) struct NodeArgs {
     /// Port of the daemon; with both, the chunkserver takes the next [default: 9421 and 9422]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_535))]
     port: Option<u16>,
-    /// Empty directory for chunks; repeat it for each disk [default: /var/lib/mooseng/chunks]
+    /// Directory for chunks, empty or from a reinstalled server; repeat it for each disk [default: /var/lib/mooseng/chunks]
     #[arg(long, value_name = "DIR")]
     disk: Vec<PathBuf>,
     /// Region of this machine

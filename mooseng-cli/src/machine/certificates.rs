@@ -90,6 +90,10 @@ impl Setup {
                 token_key: token_key.transpose().context("the grant lacks the token key")?,
             };
             let path = self.machine.configured_certificate(role)?;
+            // A chunkserver that has lost its data directory continues from its disks.
+            if let Some(dir) = path.parent().filter(|_| role == Role::Chunkserver) {
+                files::create_dir(dir, 0o700, self.user)?;
+            }
             file.store(&path)?;
             if role == Role::Client {
                 self.use_client_certificate()?;

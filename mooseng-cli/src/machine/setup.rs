@@ -11,6 +11,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
+use mooseng_chunkserver::local;
 use mooseng_env::config::{self, FILE_BYTES_MAX};
 use mooseng_env::secret::Secret;
 use mooseng_env::{nonce, text};
@@ -107,10 +108,24 @@ impl Setup {
             if config.exists() {
                 continue;
             }
-            self.directories(node, role).iter().try_for_each(|dir| ensure_empty(dir))?;
+            if role == Role::Chunkserver {
+                self.check_disks(&node.disks)?;
+            }
+            ensure_empty(&self.machine.data(role))?;
             TcpListener::bind(listen(address)).with_context(|| {
                 format!("the {role} cannot listen on {address} (choose another --address or --port)")
             })?;
+        }
+        Ok(())
+    }
+
+    /// Accepts empty disks and, except for a new cluster, those of one earlier server.
+    fn check_disks(&self, disks: &[PathBuf]) -> anyhow::Result<()> {
+        disks.iter().try_for_each(|disk| local::check_mounted(disk))?;
+        if local::owner_of(disks)?.is_some() && self.pending.ends_with("init.pending") {
+            bail!(
+                "a disk is not empty, but has the chunks of a cluster: join or restore that one, or give other disks"
+            );
         }
         Ok(())
     }
@@ -172,6 +187,15 @@ impl Setup {
 
     /// Writes the configurations that do not exist, and creates their directories.
     pub(crate) fn write_configs(&self, node: &Node, cluster: &Membership) -> anyhow::Result<()> {
+        if node.chunkserver.is_some()
+            && let Ok(Some((other, _))) = local::owner_of(&node.disks)
+        {
+            let is_ours = other.to_string() == cluster.cluster_id;
+            ensure!(
+                is_ours,
+                "the disks belong to another cluster, {other}: repeat this command with other disks"
+            );
+        }
         for (role, address) in
             [(Role::Client, None)].into_iter().chain(node.daemons().map(|(a, b)| (a, Some(b))))
         {
@@ -184,7 +208,9 @@ impl Setup {
             }
             if address.is_some() {
                 files::create_dir(&self.machine.state_dir(), 0o750, self.user)?;
-                self.directories(node, role).iter().try_for_each(|dir| files::private_dir(dir, self.user))?;
+                self.directories(node, role)
+                    .iter()
+                    .try_for_each(|dir| super::disks::hand_over(dir, self.user))?;
             }
             files::create(&path, &self.config_text(node, cluster, role, address)?, 0o644, None)?;
         }

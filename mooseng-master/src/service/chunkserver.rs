@@ -40,7 +40,7 @@ pub(super) fn register(
     // The location cannot be stored below the format version of storage classes.
     let place = (group.state().format_version() >= FormatVersion::CLASSES).then_some(place);
     let known = group.state().servers().into_iter().find(|row| row.uuid == uuid);
-    if let Some(row) = known
+    if let Some(row) = &known
         && row.name == it.name
         && row.address == it.address
         && place.as_ref().is_none_or(|place| *place == row.place)
@@ -48,6 +48,15 @@ pub(super) fn register(
         return Ok(Action::Reply(registered(registry, group, now, conn, &it, row.server)));
     }
     group.must_lead()?;
+    // A new server takes its id from its disks, which may be only some of those of a server that still runs.
+    if let Some(row) = known.filter(|row| row.name != it.name && row.address != it.address)
+        && registry.get(row.server).is_some_and(|other| other.is_up(now) && other.conn != Some(conn))
+    {
+        let (name, address) = (row.name, row.address);
+        let message =
+            format!("its disks belong to {name}, which runs at {address}: stop one of the two servers");
+        return Err(CallError::Rejected { message });
+    }
     let (name, address) = (it.name.clone(), it.address.clone());
     let command = ClusterCommand::RegisterServer { uuid, name, address, place }.into();
     let (command, context) = (Box::new(command), Context::Registered(Box::new(it)));

@@ -229,6 +229,7 @@ impl Chunk {
         let fd = fd.ok_or(StoreError::Busy { part: self.id(), why: "being written" })?;
         // Reopen the file because the existing descriptor is writable.
         let opened = File::open(format!("/proc/self/fd/{}", fd.as_raw_fd()));
+        self.disk.descriptor_passed(now);
         let Plan { version, copy_length, checksums, permit, .. } = plan;
         drop(permit);
         let file = opened.map_err(|source| self.read_failed(source))?;

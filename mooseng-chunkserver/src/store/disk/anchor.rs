@@ -1,11 +1,13 @@
-//! Syncs directories even when the process is out of file descriptors.
+//! All access to one disk. It knows the open files, refuses access while the disk is detached, and syncs directories
+//! even when the process is out of file descriptors.
 //!
 //! A directory sync has to open the directory. It usually follows a rename that cannot be undone, so it can neither fail nor be
 //! put off. Each disk therefore keeps one file open, and on `EMFILE` or `ENFILE` syncs the whole file system through it (`syncfs(2)`).
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
 use mooseng_env::disk::OpenMode;
 use mooseng_env::{Disk, DiskFile};
@@ -21,11 +23,14 @@ pub(in crate::store) fn out_of_files(error: &io::Error) -> bool {
 pub(in crate::store) struct AnchoredDisk {
     disk: Arc<dyn Disk>,
     anchor: Mutex<Option<Arc<dyn DiskFile>>>,
+    detached: AtomicBool,
+    /// The open files, and some that have been closed.
+    opened: Mutex<Vec<Weak<dyn DiskFile>>>,
 }
 
 impl AnchoredDisk {
     pub(in crate::store) fn new(disk: Arc<dyn Disk>) -> Self {
-        Self { disk, anchor: Mutex::default() }
+        Self { disk, anchor: Mutex::default(), detached: false.into(), opened: Mutex::default() }
     }
 
     /// Keeps the file at `path` open.
@@ -34,9 +39,26 @@ impl AnchoredDisk {
         Ok(())
     }
 
-    /// Closes the file, so that the disk can be unmounted.
+    /// Closes the file, and refuses further access: the path may soon be a bare mount point.
     pub(in crate::store) fn detach(&self) {
+        self.detached.store(true, Ordering::Release);
         self.set(None);
+    }
+
+    /// Ends the refusals of [`Self::detach`].
+    pub(super) fn allow_access(&self) {
+        self.detached.store(false, Ordering::Release);
+    }
+
+    pub(in crate::store) fn has_open_files(&self) -> bool {
+        self.opened.lock().iter().any(|file| file.strong_count() > 0)
+    }
+
+    fn attached(&self) -> io::Result<&dyn Disk> {
+        match self.detached.load(Ordering::Acquire) {
+            true => Err(io::Error::other("the disk is out of service")),
+            false => Ok(&*self.disk),
+        }
     }
 
     fn set(&self, anchor: Option<Arc<dyn DiskFile>>) {
@@ -65,19 +87,28 @@ impl Disk for AnchoredDisk {
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        self.disk.open(path, mode)
+        let file = self.attached()?.open(path, mode)?;
+        let mut opened = self.opened.lock();
+        if opened.len() == opened.capacity() {
+            opened.retain(|file| file.strong_count() > 0);
+            // As many opens again pass before the next sweep.
+            let open = opened.len();
+            opened.reserve(open);
+        }
+        opened.push(Arc::downgrade(&file));
+        Ok(file)
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.disk.create_dir_all(path)
+        self.attached()?.create_dir_all(path)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.disk.remove(path)
+        self.attached()?.remove(path)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.rename(from, to)
+        self.attached()?.rename(from, to)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<PathBuf>> {

@@ -154,6 +154,11 @@ impl ChangeLog {
         Ok(())
     }
 
+    /// Closes the logs of a disk that accepts no more changes.
+    pub(in crate::store) fn close(&self) {
+        self.write().clear();
+    }
+
     fn drop_catalogue(&self) -> io::Result<()> {
         match self.disk.remove(&self.catalogue()) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

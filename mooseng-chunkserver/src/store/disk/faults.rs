@@ -47,7 +47,7 @@ impl ChunkDisk {
             }
             tracing::error!(
                 disk = %self.root.display(), error = %source,
-                "disk failed and is out of use: replace it, then `mooseng disk enable`"
+                "disk failed and is out of use: mount a new one, then run `mooseng disk replace`"
             );
         }
     }

@@ -115,7 +115,7 @@ fn disk_removal_needs_drain_or_force_and_is_reversible() {
     assert!(recreated.is_err(), "{recreated:?}");
     write(&store, 2, b"elsewhere");
 
-    store.add_disk(&disk).unwrap();
+    store.add_disk(&disk, DiskState::ReadWrite).unwrap();
     assert_eq!(
         events.take(9),
         PendingReport::Incremental(vec![(id(1), present_event(1, false)), (id(2), present_event(1, false))])
@@ -142,7 +142,7 @@ fn failed_disk_is_replaced_without_restart() {
     {
         memory[0].remove(&path).unwrap();
     }
-    store.add_disk(&disk).unwrap();
+    store.add_disk(&disk, DiskState::ReadWrite).unwrap();
     assert!(!disk.failed() && disk.accepts_new_copies() && disk.copies() == 0);
     let recreated = put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 5, b"x");
     assert!(

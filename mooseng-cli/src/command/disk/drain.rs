@@ -11,11 +11,12 @@ use serde::Serialize;
 
 use super::{Disk, DiskSelector, disks, find, look_up, set_state};
 use crate::Target;
-use crate::admin::{Masters, Server};
 use crate::output::{self, Progress};
 
 /// The progress polling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Polls without progress before the user is told. A busy chunk moves after 30 s.
+const POLLS_UNTIL_NOTE: u64 = 60;
 
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
@@ -48,7 +49,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     if !args.dry_run {
         set_state(&masters, server, &disk, pb::DiskState::Draining, false)?;
         disk = if args.wait {
-            wait(&masters, server, &args.selector)?
+            wait(|| find(&masters, server, &args.selector))?
         } else {
             find(&masters, server, &args.selector)?
         };
@@ -84,11 +85,11 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
 }
 
 /// Waits until the disk is safe to pull.
-fn wait(masters: &Masters, server: &Server, selector: &DiskSelector) -> anyhow::Result<Disk> {
+pub(super) fn wait(query: impl Fn() -> anyhow::Result<Disk>) -> anyhow::Result<Disk> {
     let (clock, mut progress) = (SystemClock::default(), Progress::new("draining", "copies"));
-    let mut first = None;
+    let (mut first, mut unchanged) = (None, (0, 0));
     loop {
-        let disk = find(masters, server, selector)?;
+        let disk = query()?;
         if disk.state != "draining" {
             bail!("{} is no longer draining; its state is {}", disk.disk, disk.describe_state());
         }
@@ -100,6 +101,12 @@ fn wait(masters: &Masters, server: &Server, selector: &DiskSelector) -> anyhow::
         }
         let first = *first.get_or_insert(disk.copies);
         progress.update(first.saturating_sub(disk.copies), Some(first));
+        unchanged = (disk.copies, if unchanged.0 == disk.copies { unchanged.1 + 1 } else { 0 });
+        if unchanged.1 == POLLS_UNTIL_NOTE {
+            output::note(
+                "the drain makes no progress; it needs a leader and space on other disks: see `mooseng status`",
+            );
+        }
         clock.sleep(INTERVAL);
     }
 }

@@ -74,7 +74,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
     set_state(&masters, server, &disk, pb::DiskState::Removed, args.force)?;
     let disk = find(&masters, server, &args.selector)?;
     let text = format!(
-        "{0} can be pulled; when another disk is mounted there: mooseng disk enable {1} {0}",
+        "{0} can be pulled; when another disk is mounted there, run on the machine of {1}: mooseng disk add {0}",
         disk.disk, disk.name
     );
     print_result(args.json, false, &disk, &text)

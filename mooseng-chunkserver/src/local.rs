@@ -1,0 +1,115 @@
+//! What commands on a chunkserver's own machine use: the socket in its data directory, and checks of its disks.
+//!
+//! A connection carries one request and its reply, each a protobuf message up to the end of the stream.
+
+use std::fs::File;
+use std::io::{self, Read as _, Write as _};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use mooseng_env::FsDisk;
+use mooseng_env::mounts::Mounts;
+use mooseng_protocol::pb;
+use mooseng_types::ClusterId;
+use prost::Message;
+
+use crate::disk_set::not_mounted;
+use crate::error::StartError;
+use crate::identity::owner::{check_empty, common_server, marked_id};
+
+/// The socket's name in the data directory.
+pub(crate) const SOCKET: &str = "admin.sock";
+/// Enough for the status of all disks.
+const MESSAGE_BYTES_MAX: u64 = 4 << 20;
+
+/// What to do with a disk.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
+pub enum Action {
+    /// Nothing.
+    List = 0,
+    /// Refuse a directory that cannot be added, whoever owns it.
+    Check = 1,
+    /// Take it into full service.
+    Add = 2,
+    /// Move its copies away.
+    Drain = 3,
+    /// Remove it, and list it no longer.
+    Retire = 4,
+}
+
+/// A request.
+#[derive(Clone, Message)]
+pub struct Request {
+    /// What to do.
+    #[prost(enumeration = "Action", tag = "1")]
+    pub action: i32,
+    /// The disk's directory.
+    #[prost(string, tag = "2")]
+    pub disk: String,
+    /// Accept a directory that looks like a bare mount point, or give up the copies of a retired disk.
+    #[prost(bool, tag = "3")]
+    pub force: bool,
+    /// The device and inode numbers of a new directory, because the server may have another mount namespace.
+    #[prost(uint64, repeated, tag = "4")]
+    pub seen_as: Vec<u64>,
+}
+
+/// The server's state after a request.
+#[derive(Clone, Message)]
+pub struct Reply {
+    /// Why the request failed.
+    #[prost(string, optional, tag = "1")]
+    pub refusal: Option<String>,
+    /// The server's number; 0 until it has registered.
+    #[prost(uint32, tag = "2")]
+    pub server: u32,
+    /// Its name.
+    #[prost(string, tag = "3")]
+    pub name: String,
+    /// The id with which it marks its disks.
+    #[prost(bytes = "vec", tag = "4")]
+    pub uuid: Vec<u8>,
+    /// Its disks.
+    #[prost(message, repeated, tag = "5")]
+    pub disks: Vec<pb::DiskStatus>,
+}
+
+/// Sends a request to the server with this data directory. The reply takes as long as the scan of an added disk.
+pub fn call(data: &Path, request: &Request) -> io::Result<Reply> {
+    let stream = at_socket(data, UnixStream::connect)?;
+    send(&stream, request)?;
+    let reply: Reply = receive(&stream)?;
+    if reply.uuid.is_empty() { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(reply) }
+}
+
+/// Checks that each directory is empty or a disk of the same server. Returns the ids of that cluster and server.
+pub fn owner_of(roots: &[PathBuf]) -> Result<Option<(ClusterId, ClusterId)>, StartError> {
+    let mut unmarked = roots.iter().filter(|root| marked_id(&FsDisk, root, "server").is_none());
+    unmarked.try_for_each(|root| check_empty(&FsDisk, root))?;
+    let found = common_server(&FsDisk, roots)?;
+    Ok(found.and_then(|(root, server)| Some((marked_id(&FsDisk, root, "cluster")?, server))))
+}
+
+/// Fails if `/etc/fstab` has a file system for this directory that is not mounted.
+pub fn check_mounted(root: &Path) -> Result<(), StartError> {
+    Mounts::read().missing(root, None).map_or(Ok(()), |point| Err(StartError::named(not_mounted(&point))))
+}
+
+/// Calls `act` with a path of the socket that fits the 107 bytes of an address.
+pub(crate) fn at_socket<T>(data: &Path, act: impl FnOnce(String) -> io::Result<T>) -> io::Result<T> {
+    let directory = File::open(data)?;
+    act(format!("/proc/self/fd/{}/{SOCKET}", directory.as_raw_fd()))
+}
+
+pub(crate) fn send(mut stream: &UnixStream, message: &impl Message) -> io::Result<()> {
+    stream.write_all(&message.encode_to_vec())?;
+    stream.shutdown(Shutdown::Write)
+}
+
+pub(crate) fn receive<M: Message + Default>(stream: &UnixStream) -> io::Result<M> {
+    let mut bytes = Vec::new();
+    stream.take(MESSAGE_BYTES_MAX).read_to_end(&mut bytes)?;
+    M::decode(&bytes[..]).map_err(io::Error::other)
+}

@@ -1,0 +1,215 @@
+//! Serves the socket on which root and the server's own user change its disks (`local.rs`).
+
+use std::fs::{self, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use mooseng_env::{FsDisk, Threads};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use parking_lot::Mutex;
+
+use crate::config::Config;
+use crate::local::{self, Action, Reply, Request, SOCKET};
+use crate::per_disk::DISKS_MAX;
+use crate::runtime::connection::Service;
+use crate::runtime::io_pool::IoPool;
+use crate::runtime::master_link::LinkContext;
+use crate::service::disk_admin::listed_disks;
+use crate::service::disk_changes::rejection;
+use crate::store::{ChunkDisk, DiskState};
+
+/// The most requests in progress. Each has a thread, because it may block on its disk.
+const REQUESTS_MAX: usize = 16;
+/// The limit for receiving a request, and for sending its reply.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failed accept, whose likely cause is a lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(200);
+
+/// The listening socket.
+#[derive(Debug)]
+pub(crate) struct LocalAdmin {
+    listener: UnixListener,
+    context: Arc<LinkContext>,
+    config: Config,
+    requests: AtomicUsize,
+    /// Held while the lists of disks grow.
+    growing: Mutex<()>,
+}
+
+impl LocalAdmin {
+    /// Creates the socket; the caller has locked the data directory. The server also works without one.
+    pub(crate) fn bind(config: &Config, context: &Arc<LinkContext>) -> Option<Arc<Self>> {
+        let bound = local::at_socket(&config.data, |path| {
+            // A killed server leaves its socket behind. If that stays, the next call fails.
+            drop(fs::remove_file(&path));
+            let listener = UnixListener::bind(&path)?;
+            fs::set_permissions(&path, Permissions::from_mode(0o600)).map(|()| listener)
+        });
+        let listener = bound
+            .inspect_err(
+                |error| tracing::warn!(%error, "failed to create {SOCKET}; adding a disk needs a restart"),
+            )
+            .ok()?;
+        let (context, config) = (Arc::clone(context), config.clone());
+        Some(Arc::new(Self { listener, context, config, requests: 0.into(), growing: Mutex::default() }))
+    }
+
+    /// Serves requests until the server stops.
+    pub(crate) fn run(self: &Arc<Self>) {
+        let (threads, events) = (Threads::default(), &self.service().events);
+        while !events.stopping() {
+            let Ok((stream, _)) = self.listener.accept() else {
+                events.wait_for_stop(ACCEPT_PAUSE);
+                continue;
+            };
+            let this = Arc::clone(self);
+            let serve = move || {
+                if let Err(error) = this.serve(&stream) {
+                    tracing::info!(%error, "a connection to {SOCKET} ended early");
+                }
+                this.requests.fetch_sub(1, Ordering::Relaxed);
+            };
+            if self.requests.fetch_add(1, Ordering::Relaxed) >= REQUESTS_MAX
+                || threads.spawn("local-request", serve).is_err()
+            {
+                self.requests.fetch_sub(1, Ordering::Relaxed);
+            }
+        }
+        threads.join();
+    }
+
+    /// Wakes [`Self::run`] once the server is stopping, and removes the socket.
+    pub(crate) fn stop(&self) {
+        let woken =
+            rustix::net::shutdown(&self.listener, rustix::net::Shutdown::Both).map_err(io::Error::from);
+        if let Err(error) = woken.and_then(|()| fs::remove_file(self.config.data.join(SOCKET))) {
+            tracing::debug!(%error, "failed to remove {SOCKET}; the next start replaces it");
+        }
+    }
+
+    fn service(&self) -> &Service {
+        self.context.dispatcher.service()
+    }
+
+    fn serve(&self, stream: &UnixStream) -> io::Result<()> {
+        let user = rustix::net::sockopt::socket_peercred(stream)?.uid;
+        if !user.is_root() && user != rustix::process::geteuid() {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        stream.set_read_timeout(Some(TRANSFER_TIMEOUT))?;
+        stream.set_write_timeout(Some(TRANSFER_TIMEOUT))?;
+        let (request, reporter): (Request, _) = (local::receive(stream)?, &self.context.reporter);
+        let refusal = match self.execute(&request) {
+            Ok(done) => {
+                let how = if request.force { " by force" } else { "" };
+                self.service().audit.record(done.map(|done| pb::AdminAction {
+                    subject: reporter.name.clone(),
+                    message: format!("{}: disk {} was {done}{how}", reporter.name, request.disk),
+                    actor: format!("user {} on {}", user.as_raw(), reporter.name),
+                }));
+                None
+            }
+            Err(CallError::Rejected { message }) => Some(message),
+            Err(error) => Some(error.to_string()),
+        };
+        let reply = Reply {
+            refusal,
+            server: reporter.number.load(Ordering::Relaxed),
+            name: reporter.name.clone(),
+            uuid: reporter.uuid.to_vec(),
+            disks: listed_disks(&reporter.store, &reporter.scrubbers),
+        };
+        local::send(stream, &reply)
+    }
+
+    /// Returns what has happened to the disk, if anything.
+    fn execute(&self, request: &Request) -> Result<Option<&'static str>, CallError> {
+        let (root, changes) = (Path::new(&request.disk), self.service().disk_changes());
+        let known =
+            || self.find(root).ok_or_else(|| rejection(format!("this server has no disk {}", request.disk)));
+        let unknown = |_| rejection("the chunkserver runs an earlier release: restart it");
+        match Action::try_from(request.action).map_err(unknown)? {
+            Action::List => Ok(None),
+            Action::Check => self.check(request).map(|()| None),
+            Action::Add => {
+                self.check(request)?;
+                let disk = self.find_or_append(root)?;
+                let added = changes.set(disk, DiskState::ReadWrite, request.force);
+                disk.set_retired(disk.is_retired() && disk.failed());
+                added.map(|()| Some("added"))
+            }
+            Action::Drain => changes.set(known()?, DiskState::Draining, false).map(|()| Some("set to drain")),
+            Action::Retire => {
+                changes.set(known()?, DiskState::Removed, request.force)?;
+                known()?.set_retired(true);
+                Ok(Some("retired"))
+            }
+        }
+    }
+
+    fn find(&self, root: &Path) -> Option<&Arc<ChunkDisk>> {
+        self.service().store.disks().iter().find(|disk| disk.root() == root)
+    }
+
+    fn check(&self, request: &Request) -> Result<(), CallError> {
+        let (root, shown) = (Path::new(&request.disk), &request.disk);
+        if !root.is_absolute() || shown.contains(char::is_control) {
+            return Err(rejection("give an absolute path without control characters"));
+        }
+        let unreachable = |error| {
+            rejection(format!(
+                "the chunkserver cannot reach {shown}: {error}: let its user search the parent directories"
+            ))
+        };
+        let (found, real) =
+            root.metadata().and_then(|it| Ok((it, root.canonicalize()?))).map_err(unreachable)?;
+        if request.seen_as != [found.dev(), found.ino()] {
+            return Err(rejection(format!(
+                "the mount of {shown} has not reached the chunkserver's mount namespace: restart the chunkserver, and repeat this command"
+            )));
+        }
+        let others = self.service().store.disks().iter().filter(|it| !it.is_retired() && it.root() != root);
+        let overlaps = |other: &&Path| {
+            [root, &real].iter().any(|path| path.starts_with(other) || other.starts_with(path))
+        };
+        let data = Some(&self.config.data).map(PathBuf::as_path).filter(|data| data.starts_with(&real));
+        if self.find(root).is_none()
+            && let Some(other) = others.map(|it| it.root()).find(overlaps).or(data)
+        {
+            return Err(rejection(format!(
+                "{shown} overlaps {}: give a separate directory",
+                other.display()
+            )));
+        }
+        self.service().disk_set.check_mounted(root, request.force).map_err(rejection)
+    }
+
+    /// Returns the disk with this directory. A new one begins as retired.
+    fn find_or_append(&self, root: &Path) -> Result<&Arc<ChunkDisk>, CallError> {
+        let _growing = self.growing.lock();
+        let (Service { store, pools, replies, scrubbers, .. }, config) = (self.service(), &self.config);
+        let number = store.disks().len();
+        match self.find(root) {
+            Some(disk) => return Ok(disk),
+            None if number < DISKS_MAX => {}
+            None => {
+                return Err(rejection(format!(
+                    "a server has at most {DISKS_MAX} disks: retire one, and restart the server"
+                )));
+            }
+        }
+        let pool = IoPool::start(&format!("disk{number}"), config.io_threads_per_disk);
+        pools.push(pool.map_err(|error| rejection(format!("failed to start the disk's threads: {error}")))?);
+        replies.push(Default::default());
+        scrubbers.append(config.scrub_period());
+        // The store comes last, because the other lists are indexed by its numbers.
+        store.append_disk(Arc::new(FsDisk), root.to_owned(), config.reserve_bytes);
+        Ok(&store.disks()[number])
+    }
+}
