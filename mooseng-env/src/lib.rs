@@ -17,6 +17,8 @@ pub mod fd_passing;
 pub mod host;
 pub mod http;
 #[doc(hidden)]
+pub mod known_masters;
+#[doc(hidden)]
 pub mod late_address;
 pub mod metrics;
 #[doc(hidden)]

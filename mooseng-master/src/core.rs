@@ -120,10 +120,18 @@ impl MasterCore {
     /// Advances timers. Must be called at least every 10 ms.
     pub fn tick(&mut self, now: Now) {
         self.poll_hosting(now);
-        self.service.send_reports(&mut self.groups, now);
+        // A copy of a cell's only voter must not act as its leader beside the original.
+        let awaits_move = self.groups.root().awaits_move();
+        if !awaits_move {
+            self.service.send_reports(&mut self.groups, now);
+        }
+        self.service.cell_messages.claim_address(self.groups.root_mut(), now.mono);
         let (rtt, agreed) = (self.groups.root().rtt_max(), self.groups.root().agreed(now));
         let reports = self.groups.reports().clone();
         self.groups.each_with_root(|group, root| {
+            if root.is_some() && awaits_move {
+                return;
+            }
             if group.cell() != CellId::ROOT {
                 group.inherit_rtt(rtt);
             }
@@ -189,6 +197,7 @@ impl MasterCore {
         let links = self.links();
         if self.linked != links {
             self.linked.clone_from(&links);
+            self.groups.root_mut().linked(&links);
             self.effects.push(Effect::Link(links));
         }
     }

@@ -3,6 +3,7 @@
 //! ```text
 //! DATA/cluster.id       the cluster and this master's id: its number, and the incarnation of this directory
 //! DATA/format           the format of the directory
+//! DATA/known-masters    the members' addresses, unless the configuration has always had them
 //! DATA/log/             the Raft log
 //! DATA/store*           the namespace's rows
 //! DATA/cell-XXXX/       the stores of a cell other than the root cell
@@ -25,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
+use mooseng_env::known_masters::KnownMasters;
 use mooseng_env::{Disk, Entropy, FsDisk};
 use mooseng_meta::MetaState;
 use mooseng_meta::legacy::LoggedEntry;
@@ -88,7 +90,7 @@ pub(crate) fn open(config: &Config, entropy: &dyn Entropy) -> anyhow::Result<Ope
     }
     identity::release_if_unused(config, entropy)?;
     match try_open(config, entropy) {
-        Err(error) if config.peers.len() > 1 && is_damage(&error) => {
+        Err(error) if has_peers(config) && is_damage(&error) => {
             let aside = move_aside(data).context("move a damaged log and its store aside")?;
             tracing::error!(
                 error = format!("{error:#}"),
@@ -106,6 +108,11 @@ pub(crate) fn open_undamaged(config: &Config, entropy: &dyn Entropy) -> anyhow::
     refuse_if_out_of_service(&config.data)?;
     let mut opened = try_open(config, entropy)?;
     opened.damaged.pop().map_or(Ok(opened), |store| Err(store.into()))
+}
+
+/// Whether other masters are known, without the store.
+fn has_peers(config: &Config) -> bool {
+    config.peers.len() > 1 || KnownMasters::in_data(&config.data).read(&FsDisk).len() > 1
 }
 
 fn is_damage(error: &anyhow::Error) -> bool {
@@ -249,7 +256,7 @@ fn open_replica(
         Ok(state) => return reconcile_log(&config.data, config.levels, state, segments, recovered),
         Err(error) => error.downcast()?,
     };
-    let log = recovered.remove(&store.cell).filter(|_| config.peers.len() > 1 || store.cell != CellId::ROOT);
+    let log = recovered.remove(&store.cell).filter(|_| has_peers(config) || store.cell != CellId::ROOT);
     let Some(replica) = log.and_then(|log| storeless(store.cell, log)) else { return Err(store.into()) };
     tracing::error!(dir = %store.dir.display(), why = store.why, "the metadata store is damaged; waiting for a copy from the leader. If there is none, see docs/masters.md");
     damaged.push(store);

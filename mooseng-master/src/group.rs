@@ -19,6 +19,7 @@ mod invariants;
 mod leaderless;
 mod membership;
 mod message;
+mod moves;
 mod peer;
 mod propose;
 mod pulse;
@@ -26,6 +27,7 @@ mod read_index;
 mod regions;
 mod reports;
 mod role_report;
+mod routes;
 mod storage;
 mod supersede;
 #[cfg(test)]
@@ -61,6 +63,7 @@ pub(crate) use self::membership::change::known_group;
 pub(crate) use self::membership::{JoinRequest, MembershipState};
 pub(crate) use self::propose::{ENTRY_MAX, Proposal, Ticket};
 pub(crate) use self::pulse::GroupPulse;
+pub(crate) use self::routes::AddressClaim;
 pub(crate) use self::storage::Impairment;
 pub(crate) use self::supersede::first_term;
 
@@ -71,6 +74,7 @@ use self::flush::Flushing;
 use self::install::Received;
 use self::leaderless::Leaderless;
 use self::regions::Regional;
+use self::routes::Routes;
 use self::storage::Storage;
 use crate::raft::{Message, Node, Output, Recovered, Role};
 
@@ -117,6 +121,10 @@ pub struct Group {
     /// Its members, as of the last entry applied.
     members: Membership,
     membership: MembershipState,
+    /// Only the root group has routes.
+    routes: Routes,
+    /// When this master may next claim its address.
+    next_claim: Duration,
     node: Node,
     state: MetaState,
     entropy: Arc<dyn Entropy>,
@@ -179,6 +187,8 @@ impl Group {
             config,
             members,
             membership: MembershipState::default(),
+            routes: Routes::default(),
+            next_claim: now + moves::PATIENCE,
             node,
             state,
             entropy,
@@ -201,6 +211,7 @@ impl Group {
             recovered_epoch: 0,
         };
         group.storage.is_storeless = is_storeless;
+        group.poll_routes(now);
         group.relink();
         group
     }
@@ -216,6 +227,7 @@ impl Group {
         }
         self.check_leader(now.mono);
         self.poll_membership(now.mono);
+        self.poll_routes(now.mono);
         self.flush_if_due(now.mono);
     }
 
@@ -253,6 +265,9 @@ impl Group {
     /// Reports that the connection to another master broke.
     pub fn peer_lost(&mut self, now: Duration, peer: MasterId) {
         self.node.peer_lost(now, peer);
+        if self.routes.disconnected(peer.number()) && !self.membership.join_requests.is_empty() {
+            self.relink();
+        }
     }
 
     /// Reports that the log is durable up to this batch.

@@ -31,6 +31,7 @@ mod outgoing;
 mod pacemaker;
 mod peers;
 mod ready;
+mod remembered;
 mod scan;
 mod security;
 mod snapshots;
@@ -70,6 +71,7 @@ use self::maintenance::Maintenance;
 use self::metrics::Monitor;
 use self::pacemaker::Pacemaker;
 use self::peers::Peers;
+use self::remembered::Remembered;
 use self::security::Security;
 use self::snapshots::{Incoming, Snapshots};
 use self::stores::Stores;
@@ -110,6 +112,7 @@ pub struct Server {
     connections: Connections,
     security: Security,
     pacemaker: Pacemaker,
+    remembered: Remembered,
     /// Until when clients wait for a lease after a long turn.
     renewing_until: Duration,
     backlogs: Backlogs,
@@ -206,6 +209,7 @@ impl Server {
         let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
         let mut core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
         core.enable_authority(config.secret.bytes());
+        core.service.cluster.daemons.host = mooseng_env::host::name();
         closed.into_iter().for_each(|cell| core.store_closed(Now { mono: now, wall: clock.wall() }, cell));
         let (metrics, node) = (core.service.metrics(), Arc::clone(security.node()));
         let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);
@@ -223,6 +227,7 @@ impl Server {
             connections: Connections::new(FIRST_CONNECTION, Capacity::of(open_files_limit())),
             security,
             pacemaker,
+            remembered: Remembered::new(config),
             renewing_until: Duration::ZERO,
             backlogs: Backlogs::start(threads, &inbox, config.data.clone())?,
             log,

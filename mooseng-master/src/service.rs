@@ -37,6 +37,7 @@ mod cells;
 mod chunkserver;
 mod cluster;
 mod confine;
+mod daemons;
 mod dependencies;
 mod dispatch;
 mod effect;
@@ -190,6 +191,7 @@ impl Service {
 
     /// Handles a closed connection.
     pub(crate) fn closed(&mut self, now: Duration, conn: ConnId) {
+        self.cluster.daemon_departs(conn);
         self.cluster.registry.closed(conn);
         self.timelines.disconnected(conn);
         let credential = self.cluster.registry.credentials.peers.remove(&conn).map(|peer| peer.credential);

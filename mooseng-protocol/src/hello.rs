@@ -18,6 +18,8 @@ impl pb::Hello {
             protocol_version: PROTOCOL_VERSION,
             role: role.into(),
             name: name.to_owned(),
+            version: String::new(),
+            host: String::new(),
             epoch: 0,
             node_id: 0,
             level_lowest: versions.lowest().raw().into(),

@@ -128,7 +128,7 @@ impl ChunkServer {
             leader: Mutex::default(),
             heartbeat: Duration::from_millis(config.heartbeat_ms),
             configured: config.masters.iter().cloned().collect(),
-            discovered: Mutex::new(MasterList::load(Arc::clone(&disk), &config.data)),
+            discovered: Mutex::new(MasterList::load(Arc::clone(&disk), &config.data, &config.masters)),
             cell_epochs: CellEpochs::load(disk, &config.data)?,
             epoch,
         });
@@ -235,7 +235,11 @@ fn introductions(config: &Config, cluster: ClusterId) -> Result<(pb::Hello, pb::
     let (levels, region) = (config.levels()?, || config.region.clone());
     let hello = pb::Hello::new(pb::Role::Chunkserver, &config.name, Some(cluster), levels);
     let greeting = pb::HelloReply::new(&config.name, cluster, levels);
-    Ok((pb::Hello { region: region(), ..hello }, pb::HelloReply { region: region(), ..greeting }))
+    let (version, host) = (mooseng_env::version::text().into(), mooseng_env::host::name());
+    Ok((
+        pb::Hello { region: region(), version, host, ..hello },
+        pb::HelloReply { region: region(), ..greeting },
+    ))
 }
 
 fn open_credentials(config: &Config) -> Result<Credentials, StartError> {

@@ -14,7 +14,7 @@ use mooseng_meta::{Member, Membership};
 use mooseng_protocol::limits::TEXT_MAX;
 use mooseng_types::{CellId, MasterId};
 
-use super::{Effect, Group, Join, PeerMessages, View};
+use super::{AddressClaim, Effect, Group, Join, PeerMessages, View};
 use crate::raft::{HardState, Persist, Recovered, Role};
 
 /// The interval between join requests.
@@ -106,6 +106,7 @@ impl Group {
     }
 
     pub(super) fn poll_membership(&mut self, now: Duration) {
+        self.forget_absent_successors(now);
         if self.storage.is_storeless {
             // The replies name all masters, which this one must reach.
             if self.cell() == CellId::ROOT {
@@ -117,6 +118,27 @@ impl Group {
                 self.bootstrap_unless_lost(now);
             }
         }
+    }
+
+    /// Drops the expired requests of masters that wanted to replace a member at another address, to dial that again.
+    fn forget_absent_successors(&mut self, now: Duration) {
+        let (members, requests) = (&self.members, &mut self.membership.join_requests);
+        let before = requests.len();
+        requests.retain(|number, it| {
+            now.saturating_sub(it.received_at) < JOIN_EXPIRY
+                || members.get(it.id).is_some()
+                || members.by_number(*number).is_none_or(|member| member.address == it.address)
+        });
+        if requests.len() < before {
+            self.relink();
+        }
+    }
+
+    /// Whether the sender of a join request is dialled. It must not cut off a member that answers elsewhere.
+    fn is_dialled(&self, request: &JoinRequest) -> bool {
+        let predecessor = self.members.by_number(request.id.number());
+        self.members.get(request.id).is_some()
+            || predecessor.is_none_or(|old| old.address == request.address || !self.routes.is_connected(old))
     }
 
     fn send_join_requests(&mut self, now: Duration) {
@@ -227,6 +249,14 @@ impl Group {
         }
         let fresh =
             self.membership.join_requests.get(&id.number()).is_none_or(|known| known.address != join.address);
+        // A learner that was admitted at a wrong address knows no member to send a claim to. It has no vote to protect.
+        if self.members.get(id).is_some_and(|member| !member.voter) {
+            self.receive_claim(
+                id,
+                AddressClaim { address: join.address.clone(), last_index: u64::MAX, follows: false },
+                now,
+            );
+        }
         let (name, address, lost_group) = (join.name, join.address, join.lost_group);
         let join_request = JoinRequest { id, name, address, lost_group, received_at: now };
         self.membership.join_requests.insert(id.number(), join_request);
@@ -267,6 +297,13 @@ impl Group {
         match () {
             () if view.epoch > self.members.epoch => self.log_claimed_epoch(view.epoch),
             () if later && !there => self.leave_permanently(view.epoch),
+            () if later
+                && self.cell() == CellId::ROOT
+                && self.routes.later.as_ref().is_none_or(|known| known.index < view.index) =>
+            {
+                self.routes.later = Some(view.clone());
+                self.relink();
+            }
             () => {}
         }
     }
@@ -317,6 +354,13 @@ impl Group {
     /// Handles another master's reply to this master's Hello. It is trusted only if it comes from a master's address in
     /// the membership or configuration, since an incoming connection could claim anything.
     pub fn hello_received(&mut self, hello: &PeerHello) {
+        if self.cell() == CellId::ROOT {
+            self.routes.connected(hello.number, &hello.address);
+            // It may have missed changes of the group or lost its directory, and so know no address to reply to.
+            if let Some(member) = self.members.by_number(hello.number).filter(|_| !self.is_removed()) {
+                self.send_view(member.id);
+            }
+        }
         let at = |number: u64, address: &str| (number, address) == (hello.number, hello.address.as_str());
         let known = self.members.members.iter().any(|member| at(member.id.number(), &member.address))
             || self.config.peers.iter().any(|peer| at(peer.id, &peer.address));
@@ -374,14 +418,18 @@ impl Group {
         // The cell map may name a master that has left the cluster, and so has no address.
         let reachable = self.config.peers.iter().filter(|peer| !peer.address.is_empty());
         let configured = reachable.map(|peer| (peer.id, peer.id, peer.address.clone()));
-        let of = |id: MasterId, address: &String| (id.number(), id.raw(), address.clone());
+        let of = |id: MasterId, address: &String| {
+            (id.number(), id.raw(), self.routes.address(id).unwrap_or(address).clone())
+        };
         let join_requests = self
             .membership
             .join_requests
             .values()
+            .filter(|join_request| self.is_dialled(join_request))
             .map(|join_request| of(join_request.id, &join_request.address));
         let received_at = self.membership.reported_members.iter().map(|(id, address)| of(*id, address));
-        let members = self.members.members.iter().map(|member| of(member.id, &member.address));
+        let later = self.routes.later.iter().flat_map(|view| &view.members);
+        let members = self.members.members.iter().chain(later).map(|member| of(member.id, &member.address));
         let left = self.membership.left.values().map(|(id, address)| of(*id, address));
         let by_number: BTreeMap<u64, (u64, String)> = configured
             .chain(received_at)

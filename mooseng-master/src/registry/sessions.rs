@@ -334,6 +334,11 @@ impl Sessions {
         self.sessions.get(&id)?.conn
     }
 
+    /// Returns the connections of all sessions that have one.
+    pub(crate) fn conns(&self) -> impl Iterator<Item = ConnId> {
+        self.sessions.values().filter_map(|session| session.conn)
+    }
+
     /// Sessions that are to end: those that another mount has replaced, those that are silent and lapsed more than `reclaim` ago, and the
     /// oldest of too many lapsed ones.
     pub fn due_to_end(&self, now: Duration, timeout: Duration, reclaim: Duration) -> Vec<SessionId> {

@@ -16,6 +16,8 @@ use crate::registry::sessions::Sessions;
 
 /// The maximum number of nodes named as blocking an upgrade. The others are only counted.
 const NAMED_MAX: usize = 20;
+/// The bytes that are kept of a stated release or host name.
+const ORIGIN_MAX: usize = 96;
 /// How long the bootstrap waits for chunkservers whose format versions are not in the survey.
 const BOOTSTRAP_GRACE: Duration = Duration::from_secs(10);
 
@@ -30,6 +32,9 @@ struct Node {
     address: Option<IpAddr>,
     /// The region that it named; empty if none.
     region: String,
+    /// Its release and its host name; empty if it has not stated them.
+    version: String,
+    host: String,
 }
 
 /// The connections that have sent Hello.
@@ -88,7 +93,15 @@ impl NodeVersions {
     ) {
         self.0.insert(
             conn,
-            Node { name: name.to_owned(), master, levels, address: None, region: String::new() },
+            Node {
+                name: name.to_owned(),
+                master,
+                levels,
+                address: None,
+                region: String::new(),
+                version: String::new(),
+                host: String::new(),
+            },
         );
     }
 
@@ -104,6 +117,39 @@ impl NodeVersions {
         if let Some(node) = self.0.get_mut(&conn) {
             region.clone_into(&mut node.region);
         }
+    }
+
+    /// Records the release and the host name that a node stated in its Hello.
+    pub(crate) fn set_origin(&mut self, conn: ConnId, version: &str, host: &str) {
+        let cut = |text: &str| text[..text.floor_char_boundary(ORIGIN_MAX)].to_owned();
+        if let Some(node) = self.0.get_mut(&conn) {
+            (node.version, node.host) = (cut(version), cut(host));
+        }
+    }
+
+    /// Returns a node's name and host name.
+    pub(crate) fn names(&self, conn: ConnId) -> Option<(&str, &str)> {
+        self.0.get(&conn).map(|node| (node.name.as_str(), node.host.as_str()))
+    }
+
+    /// Describes a node's release.
+    pub(crate) fn version(&self, conn: ConnId) -> Option<String> {
+        let Node { version, levels, .. } = self.0.get(&conn)?;
+        Some(if version.is_empty() {
+            format!("earlier release (format version {})", levels.highest().raw())
+        } else {
+            version.clone()
+        })
+    }
+
+    /// Returns the id of the master at the other end of a connection.
+    pub(crate) fn master(&self, conn: ConnId) -> Option<MasterId> {
+        self.0.get(&conn)?.master
+    }
+
+    /// Returns the connections of other masters, the oldest first.
+    pub(crate) fn masters(&self) -> impl Iterator<Item = (MasterId, ConnId)> {
+        self.0.iter().filter_map(|(conn, node)| Some((node.master?, *conn)))
     }
 
     /// Returns the region that a node named in its Hello; empty if none.

@@ -86,6 +86,8 @@ pub(super) struct Link {
     /// When to dial, or to dial again, unless it is connected.
     try_again: Duration,
     lost: bool,
+    /// Whether the last attempt reached another master, which a quick retry would too.
+    is_mistaken: bool,
     logged_unreachable: bool,
 }
 
@@ -101,6 +103,7 @@ impl Link {
             next_attempt: None,
             try_again: Duration::ZERO,
             lost: false,
+            is_mistaken: false,
             logged_unreachable: false,
         }
     }
@@ -117,7 +120,7 @@ impl Link {
             self.close(registry);
         }
         if self.lost {
-            self.try_again = now + RETRY;
+            self.try_again = now + if std::mem::take(&mut self.is_mistaken) { DIAL_MAX } else { RETRY };
         }
         std::mem::take(&mut self.lost)
     }
@@ -173,6 +176,12 @@ impl Link {
         let mut welcome = None;
         let advanced = connection.advance(event, registry, &self.address, own, &mut welcome);
         if let Some(reply) = welcome {
+            // After a renumbering, one master may have the former address of another.
+            if ![0, self.id.number()].contains(&reply.master_number) {
+                self.log_unreachable(&format!("master {} has that address", reply.master_number));
+                self.is_mistaken = true;
+                return self.close(registry);
+            }
             self.logged_unreachable = false;
             self.peer_hello = Some(PeerHello {
                 number: self.id.number(),

@@ -28,7 +28,13 @@ const FIRST_TOKEN: usize = 1 << 48;
 pub(super) fn caller(config: &Config, id: MasterId, security: &Security) -> Caller {
     let hello = pb::Hello::new(pb::Role::Master, &config.name, Some(config.cluster), config.levels);
     Caller::with_endpoint(
-        pb::Hello { node_id: id.raw(), region: config.region.clone(), ..hello },
+        pb::Hello {
+            node_id: id.raw(),
+            region: config.region.clone(),
+            version: mooseng_env::version::text().into(),
+            host: mooseng_env::host::name(),
+            ..hello
+        },
         Some(security.keys.of(Role::Master).clone()),
         Arc::clone(&security.endpoint),
         nonce,

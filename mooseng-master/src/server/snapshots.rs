@@ -134,7 +134,7 @@ impl Snapshots {
         if !leads || applied_index_of(&*view) != message.snapshot_index() {
             return false;
         }
-        let Some(address) = group.links().remove(&to).or_else(|| core.links().remove(&to)) else {
+        let Some(address) = core.links().remove(&to).or_else(|| group.links().remove(&to)) else {
             return false;
         };
         self.send(cell, to, address, view, message, group.rtt_max())

@@ -174,6 +174,7 @@ impl Server {
         }
         self.cache_checked = now;
         self.security.renew(&mut self.core);
+        self.remembered.follow(self.core.groups().root());
         let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
         self.cache.resize((wanted > 0).then_some(wanted));
     }

@@ -44,6 +44,7 @@ pub(super) fn welcome(
     if let Some(levels) = FormatVersions::from_wire(hello.level_lowest, hello.level_highest) {
         cluster.versions.connected(conn, &hello.name, is_master.then_some(id), levels);
         cluster.versions.set_region(conn, &hello.region);
+        cluster.versions.set_origin(conn, &hello.version, &hello.host);
     }
     out.bind(conn, cell, hello.wants_index);
     let acknowledged = |group: &Group| {
@@ -60,6 +61,7 @@ pub(super) fn welcome(
         leader_address: leader.unwrap_or_default(),
         epoch,
         acknowledged: acknowledged(root),
+        master_number: root.config().id.number(),
         acknowledged_cells: groups.others().filter_map(acknowledged).collect(),
         region: root.config().region.clone(),
         regions,
@@ -92,7 +94,9 @@ pub(super) fn must_host(
 /// Returns the group of a cell, if this master is one of its members.
 fn hosted(groups: &Groups, cell: CellId) -> Option<&Group> {
     let is_member = |group: &&Group| !group.is_removed() && !group.members().members.is_empty();
-    groups.get(cell).filter(|group| cell == CellId::ROOT || is_member(group))
+    groups
+        .get(cell)
+        .filter(|group| cell == CellId::ROOT || (is_member(group) && !groups.root().awaits_move()))
 }
 
 /// Fails unless a cell is known to exist. The error is final only if the cell was removed or the local map is current.

@@ -1,6 +1,7 @@
 //! Cell messages: one-way messages between the services of masters. They may be lost, duplicated or reordered.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::pb;
@@ -9,7 +10,7 @@ use mooseng_types::{CellId, MasterId};
 use prost::Message as _;
 
 use super::cell_reports;
-use crate::group::Groups;
+use crate::group::{AddressClaim, Group, Groups};
 
 /// The maximum size of an encoded message.
 const MESSAGE_MAX: usize = 1 << 20;
@@ -40,6 +41,13 @@ impl CellMessages {
     pub(super) fn send(&mut self, to: Recipient, body: Body) {
         if self.queued.len() < QUEUE_MAX {
             self.queued.push((to, body));
+        }
+    }
+
+    /// Sends this master's address to the others, if that is due.
+    pub(crate) fn claim_address(&mut self, root: &mut Group, now: Duration) {
+        if let Some(AddressClaim { address, last_index, follows }) = root.take_claim(now) {
+            self.send(Recipient::All, Body::Address(pb::AddressClaim { address, last_index, follows }));
         }
     }
 

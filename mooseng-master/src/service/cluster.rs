@@ -9,6 +9,7 @@ use mooseng_protocol::token::TokenKey;
 use mooseng_types::Tuning;
 
 use super::ServiceConfig;
+use super::daemons::Daemons;
 use super::security::SecurityWork;
 use super::tokens::Tokens;
 use crate::conn::ConnId;
@@ -25,6 +26,7 @@ pub(crate) struct Cluster {
     pub(super) config: ServiceConfig,
     pub(crate) registry: Registry,
     pub(crate) versions: NodeVersions,
+    pub(crate) daemons: Daemons,
     pub(super) security: SecurityWork,
     pub(super) tokens: Tokens,
     pub(super) entropy: Arc<dyn Entropy>,
@@ -44,6 +46,7 @@ impl Cluster {
             config,
             registry: Registry::of_state(root),
             versions: NodeVersions::default(),
+            daemons: Daemons::default(),
             security: SecurityWork::default(),
             tokens: Tokens::new(key, root.format_version()),
             entropy,

@@ -18,7 +18,7 @@ use super::pending::Proposer;
 use super::trace::request_span;
 use super::{Service, audit, confine, join, security, storage};
 use crate::conn::ConnId;
-use crate::group::{Group, Groups, Now, Proposal};
+use crate::group::{AddressClaim, Group, Groups, Now, Proposal};
 use crate::lease::{WaitingRequest, Waits};
 
 impl Service {
@@ -184,6 +184,9 @@ impl Service {
             }
             Body::Actions(batch) => {
                 self.audit.record_actions(groups.root_mut(), now.mono, audit::master_subject(from), &batch);
+            }
+            Body::Address(pb::AddressClaim { address, last_index, follows }) => {
+                groups.root_mut().receive_claim(from, AddressClaim { address, last_index, follows }, now.mono)
             }
             Body::Storage(report) => self.storage.record(from, report, now.mono),
             Body::Report(report) => self.cell_messages.record_report(groups, now.mono, report),

@@ -136,7 +136,9 @@ impl Supervisor {
             self.turns += 1;
         }
         // Restoring a missing master takes priority over all other work.
-        if !group.node().may_serve_reads(now.mono) || !group.reconcile_membership(now.mono) {
+        if !group.node().may_serve_reads(now.mono)
+            || !group.reconcile_membership(context.root.map(|root| root.group), now.mono)
+        {
             return Work::default();
         }
         let bootstrapped = group.state().settings().is_some();

@@ -69,6 +69,16 @@ impl TestCluster {
         self.ports.push(port);
     }
 
+    /// Gives a master another address, in the configuration of all that start later.
+    pub(crate) fn set_address(&mut self, id: u64, address: String) {
+        self.peers.iter_mut().find(|peer| peer.id == id).unwrap().address = address;
+    }
+
+    pub(crate) fn unused_address(&mut self) -> String {
+        self.ports.push(ReservedPort::new().unwrap());
+        self.ports.last().unwrap().address()
+    }
+
     pub(crate) fn data(&self, id: u64) -> PathBuf {
         self.dir.path().join(format!("master-{id}"))
     }

@@ -9,7 +9,7 @@ use crate::cluster::{Client, TestCluster};
 use crate::failover::{mkdir, names, open_session};
 
 /// Creates a cell with these voters, and waits until it is active.
-fn create(cluster: &TestCluster, path: &'static str, masters: &[u64]) -> u16 {
+pub(crate) fn create(cluster: &TestCluster, path: &'static str, masters: &[u64]) -> u16 {
     let request = pb::CreateCellRequest { path: path.into(), masters: masters.into(), ..Default::default() };
     let trial = pb::CreateCellRequest { dry_run: true, ..request.clone() };
     let created = OnceCell::new();
@@ -31,7 +31,7 @@ fn root_of(cell: u16) -> u64 {
 }
 
 /// Creates a directory in a cell, and returns all names in the cell's root directory.
-fn add(cluster: &TestCluster, cell: u16, name: &str) -> Vec<String> {
+pub(crate) fn add(cluster: &TestCluster, cell: u16, name: &str) -> Vec<String> {
     let mut client = cluster.client().in_cell(cell);
     let id = name.as_bytes()[0];
     client.become_client(id);
@@ -47,7 +47,7 @@ fn add(cluster: &TestCluster, cell: u16, name: &str) -> Vec<String> {
 }
 
 /// Waits until the group has exactly these members, all of them current voters.
-fn await_voters(client: &mut Client, numbers: &[u64]) {
+pub(crate) fn await_voters(client: &mut Client, numbers: &[u64]) {
     client.wait_for("the voters are current", |status| {
         let commit = status.masters.iter().map(|it| it.commit_index).max().unwrap();
         let mut found: Vec<u64> = status.masters.iter().map(|it| it.id).collect();

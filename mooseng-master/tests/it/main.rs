@@ -11,6 +11,7 @@ mod facade;
 mod failover;
 mod group;
 mod hosting;
+mod moves;
 mod recover;
 mod rpc_metrics;
 mod slowness;

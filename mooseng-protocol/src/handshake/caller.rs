@@ -56,6 +56,9 @@ impl Caller {
     /// Makes it ask masters for a certificate whenever one is due. `host` is a server's announced host, or empty.
     #[must_use]
     pub fn enrolling(self, host: &str) -> Self {
+        if let Some(node) = self.node() {
+            node.expect_host(host);
+        }
         Self { enrol_as: Some(host.to_owned()), ..self }
     }
 

@@ -12,6 +12,17 @@ use crate::status::{CallError, TransportError};
 use crate::tls::{self, NodeTls, Peer, PolicyVersion, Refusal, Rejection, Update};
 use crate::token::TokenKey;
 
+const NOT_TRUSTED: &str = "is not trusted";
+
+impl CallError {
+    /// Whether the caller has refused the server's certificate, so that it should turn to another server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_untrusted(&self) -> bool {
+        matches!(self, Self::Unavailable { message } if message.contains(NOT_TRUSTED))
+    }
+}
+
 /// One way of opening a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Attempt {
@@ -232,7 +243,7 @@ fn explain(peer: &str, error: CallError) -> CallError {
             let message = format!("{peer} refused this node's certificate: {rejection}");
             CallError::Denied { reason: reason.label().into(), message }
         }
-        Some(refusal) => CallError::Unavailable { message: format!("{peer} is not trusted: {refusal}") },
+        Some(refusal) => CallError::Unavailable { message: format!("{peer} {NOT_TRUSTED}: {refusal}") },
         None => error,
     }
 }
@@ -240,7 +251,7 @@ fn explain(peer: &str, error: CallError) -> CallError {
 /// Another server may be trusted, and this one once it has renewed its certificate, so the error is not final.
 pub(crate) fn untrusted(socket: &Socket, refusal: &Refusal) -> CallError {
     let peer = socket.peer_address().map_or_else(|_| "the server".into(), |address| address.to_string());
-    CallError::Unavailable { message: format!("{peer} is not trusted: {refusal}") }
+    CallError::Unavailable { message: format!("{peer} {NOT_TRUSTED}: {refusal}") }
 }
 
 fn no_credential(node: Option<&NodeTls>) -> CallError {

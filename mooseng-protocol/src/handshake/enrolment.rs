@@ -78,12 +78,13 @@ impl Registrar {
     /// Issues the master's own certificate if it has none that will do, and returns whether it did.
     pub fn renew_own(&self, node: &NodeTls, name: &str, host: &str, now: TimeNs) -> Result<bool, PkiError> {
         let Some(authority) = self.trusted_authority(node) else { return Ok(false) };
+        node.expect_host(host);
         let is_due = node.identity().is_none_or(|own| {
             let is_first =
                 |policy: &tls::Policy| policy.message().authorities.first() == Some(authority.certificate());
             let is_superseded = own.authority != tls::fingerprint(authority.certificate())
                 && node.policy().is_some_and(|policy| is_first(&policy));
-            now >= own.renew_at() || own.is_premature(now) || is_superseded
+            now >= own.renew_at() || own.is_premature(now) || is_superseded || node.is_misnamed()
         });
         if !is_due || node.policy().is_some_and(|policy| policy.is_revoked(node.key().node())) {
             return Ok(false);

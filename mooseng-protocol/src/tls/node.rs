@@ -79,6 +79,8 @@ pub struct NodeTls {
     /// Serializes changes, so that readers never wait for the disk. True while the file lacks one of them.
     changing: Mutex<bool>,
     subscribers: Mutex<Vec<Subscriber>>,
+    /// The certificate with which the node started, if that is for another host.
+    misnamed: OnceLock<Option<Chain>>,
 }
 
 impl NodeTls {
@@ -103,6 +105,7 @@ impl NodeTls {
             generation: AtomicU64::new(0),
             changing: Mutex::new(false),
             subscribers: Mutex::default(),
+            misnamed: OnceLock::new(),
         }))
     }
 
@@ -197,6 +200,20 @@ impl NodeTls {
             .identity
             .as_ref()
             .is_none_or(|identity| identity.renewal_due(state.trust.policy.as_deref(), now))
+            || self.is_misnamed()
+    }
+
+    /// Makes renewal due if the certificate does not name this host. Only the first call counts, because the CA's name
+    /// constraints may exclude the host.
+    pub(crate) fn expect_host(&self, host: &str) {
+        let lacks_host =
+            |chain: &Chain| chain.first().is_some_and(|own| super::x509::names_host(own, host) == Ok(false));
+        self.misnamed.get_or_init(|| Some(self.chain()).filter(lacks_host));
+    }
+
+    /// Whether the certificate is still that of the node's former address.
+    pub(crate) fn is_misnamed(&self) -> bool {
+        self.misnamed.get().and_then(Option::as_ref).is_some_and(|old| *old == self.snapshot().state.chain)
     }
 
     /// A number that increases after every change. Reading it takes no lock.

@@ -156,6 +156,13 @@ fn time(unix_s: i64) -> der::Result<Time> {
     UtcTime::from_unix_duration(at).map(Time::UtcTime).or_else(general)
 }
 
+/// Whether a certificate has the names that one for the announced host would get.
+pub(super) fn names_host(certificate: &[u8], announced: &str) -> der::Result<bool> {
+    let names = Certificate::from_der(certificate)?.tbs_certificate.get::<SubjectAltName>()?;
+    let names = names.map(|(_, names)| names.0).unwrap_or_default();
+    Ok(host_names(announced)?.iter().all(|name| names.contains(name)))
+}
+
 /// The alternative names for `HOST` or `HOST:PORT`; none if it is neither.
 fn host_names(announced: &str) -> der::Result<Vec<GeneralName>> {
     let host = match announced.strip_prefix('[') {

@@ -17,12 +17,23 @@ use crate::raft::{LogEntry, MembershipChange, Node, NodeConfig, Recovered, Role}
 
 impl Group {
     /// Proposes one change toward the desired membership. Returns whether there is nothing to do.
-    pub(crate) fn reconcile_membership(&mut self, now: Duration) -> bool {
+    pub(crate) fn reconcile_membership(&mut self, root: Option<&Self>, now: Duration) -> bool {
         if self.waiting.values().any(|(_, ticket)| ticket.is_none()) {
             return false;
         }
-        let Some((change, member)) = self.next_change(now) else { return true };
-        tracing::info!(?change, name = member.name, "changing the group membership");
+        // Adding a member again in its role changes only its details, in every release.
+        let again = |it: Member| {
+            (if it.voter { MembershipChange::Voter(it.id) } else { MembershipChange::Learner(it.id) }, it)
+        };
+        let Some((change, member)) = self.next_move(root).map(again).or_else(|| self.next_change(now)) else {
+            return true;
+        };
+        tracing::info!(
+            ?change,
+            name = member.name,
+            address = member.address,
+            "changing the group membership"
+        );
         // A change that is refused now is found again later.
         drop(self.propose_change(change, &member, None));
         false

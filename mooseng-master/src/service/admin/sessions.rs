@@ -64,6 +64,7 @@ fn status(
         address: address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
         region: conn.map_or("", |conn| cluster.versions.region(conn)).into(),
         state: state.into(),
+        certificate: conn.map(|conn| cluster.certificate_of(conn)).unwrap_or_default(),
         idle_ms: u64::try_from(sessions.idle(session, now).as_millis()).unwrap_or(u64::MAX),
         open_files: sessions.open_files(session).map(|files| files.len() as u64),
         read_leases: cell.leases.read_leases(session, now) as u64,

@@ -1,0 +1,101 @@
+//! The host, release and certificate of each master and chunkserver, and the releases of the mounts.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{Principal, Role};
+
+use super::cluster::Cluster;
+use crate::conn::ConnId;
+use crate::group::Group;
+
+/// The most daemons that are remembered after their connections have closed.
+const DEPARTED_MAX: usize = 1024;
+/// The most releases of mounts in a reply. Clients state them as free text.
+const VERSIONS_MAX: usize = 64;
+
+/// What the open connections do not show.
+#[derive(Debug, Default)]
+pub(crate) struct Daemons {
+    /// This master's host name.
+    pub(crate) host: String,
+    /// By role and number. Retiring a dead host needs them.
+    departed: BTreeMap<(Role, u64), pb::DaemonInfo>,
+}
+
+impl Cluster {
+    /// Returns the node id of a connection's certificate; empty if it has none.
+    pub(super) fn certificate_of(&self, conn: ConnId) -> Bytes {
+        let node = self.registry.credentials.peers.get(&conn).and_then(Principal::node_id);
+        node.map(|node| Bytes::copy_from_slice(&node)).unwrap_or_default()
+    }
+
+    fn describe(&self, (role, id): (Role, u64), conn: ConnId) -> Option<pb::DaemonInfo> {
+        let (name, host) = self.versions.names(conn)?;
+        Some(pb::DaemonInfo {
+            role: role.name().into(),
+            id,
+            name: name.into(),
+            host: host.into(),
+            version: self.versions.version(conn)?,
+            certificate: self.certificate_of(conn),
+            connected: true,
+        })
+    }
+
+    /// Remembers the daemon of a connection that is closing.
+    pub(super) fn daemon_departs(&mut self, conn: ConnId) {
+        let key = match self.registry.credentials.peers.get(&conn).map(|peer| peer.role) {
+            Some(Role::Master) => self.versions.master(conn).map(|id| (Role::Master, id.number())),
+            Some(Role::Chunkserver) => {
+                let server = self.registry.iter().find(|(_, server)| server.conn == Some(conn));
+                server.map(|(id, _)| (Role::Chunkserver, id.raw().into()))
+            }
+            Some(Role::Client | Role::Admin) | None => None,
+        };
+        let Some((key, info)) = key.and_then(|key| Some((key, self.describe(key, conn)?))) else { return };
+        if self.daemons.departed.len() >= DEPARTED_MAX {
+            self.daemons.departed.pop_first();
+        }
+        self.daemons.departed.insert(key, pb::DaemonInfo { connected: false, ..info });
+    }
+
+    /// Describes this master, and every daemon that has connected to it.
+    pub(super) fn daemons(&self, root: &Group) -> Vec<pb::DaemonInfo> {
+        let members = self.versions.masters().filter(|(id, _)| {
+            root.members().by_number(id.number()).is_none() || root.members().get(*id).is_some()
+        });
+        let masters = members.map(|(id, conn)| ((Role::Master, id.number()), conn));
+        let servers = self
+            .registry
+            .iter()
+            .filter_map(|(id, it)| Some(((Role::Chunkserver, id.raw().into()), it.conn?)));
+        let mut all = self.daemons.departed.clone();
+        all.extend(masters.chain(servers).filter_map(|(key, conn)| Some((key, self.describe(key, conn)?))));
+        let own = pb::DaemonInfo {
+            role: Role::Master.name().into(),
+            id: root.config().id.number(),
+            name: root.config().name.clone(),
+            host: self.daemons.host.clone(),
+            version: mooseng_env::version::text().into(),
+            certificate: Bytes::new(),
+            connected: true,
+        };
+        all.insert((Role::Master, own.id), own);
+        all.into_values().collect()
+    }
+
+    /// Counts connections by release.
+    pub(super) fn count_versions(&self, conns: impl Iterator<Item = ConnId>) -> Vec<pb::VersionCount> {
+        let mut counts = BTreeMap::new();
+        for version in conns.filter_map(|conn| self.versions.version(conn)) {
+            *counts.entry(version).or_default() += 1;
+        }
+        counts
+            .into_iter()
+            .take(VERSIONS_MAX)
+            .map(|(version, count)| pb::VersionCount { version, count })
+            .collect()
+    }
+}
