@@ -23,6 +23,7 @@ pub(crate) mod metrics;
 pub(crate) mod op_queue;
 pub(crate) mod queues;
 pub(crate) mod recall;
+pub(crate) mod remembered;
 pub(crate) mod reservations;
 pub(crate) mod revocations;
 mod scoped;

@@ -55,6 +55,9 @@ pub struct ClientOptions {
     pub certificate_file: PathBuf,
     /// A PEM file with the CA certificates against which servers are verified; empty for those that the masters name.
     pub ca_file: PathBuf,
+    /// The configuration file, beside which the masters are remembered.
+    #[serde(skip)]
+    pub(crate) source_file: Option<PathBuf>,
 }
 
 impl From<ClientConfig> for ClientOptions {
@@ -72,6 +75,7 @@ impl From<ClientConfig> for ClientOptions {
             mirrors: true,
             certificate_file: PathBuf::new(),
             ca_file: PathBuf::new(),
+            source_file: None,
             metrics_listen: Daemon::Mount.default_listen().into(),
         }
     }
@@ -113,10 +117,18 @@ impl ClientOptions {
         #[derive(Deserialize)]
         struct Named {
             name: Option<String>,
+            #[serde(default)]
+            masters: Vec<String>,
         }
         let parse = |text: &str| {
             let mut options = Self::parse_with(text, overrides)?;
             options.config.name = config::parse_with::<Named>(text, overrides)?.name.unwrap_or_default();
+            // Overrides that name only other masters may mean another cluster.
+            let in_file =
+                config::parse::<Named>(text).and_then(|it| config::masters(&it.masters)).unwrap_or_default();
+            let is_same = options.config.masters.iter().any(|master| in_file.contains(master));
+            options.source_file =
+                file.filter(|path| is_same && path.is_file()).and_then(|path| std::path::absolute(path).ok());
             Ok(options)
         };
         match file {

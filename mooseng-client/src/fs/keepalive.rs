@@ -146,6 +146,9 @@ pub(crate) fn run(
             masters.contents.lock().trim(now);
             client.queues.reservations.maintain();
             masters.close_idle_connections(now);
+            if masters.leader_silence() > masters.session().timeout / 2 {
+                masters.watch().add_masters(masters.credentials().remembered.reload());
+            }
             client.chunks.trim();
             client.inodes.trim_memory();
         }
@@ -346,5 +349,8 @@ fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, 
     client.masters.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
     client.set_timers(client.masters.timers_for(reply.regions.as_ref()));
     client.masters.watch().set_masters(&reply.masters);
+    if client.cell() == CellId::ROOT {
+        client.masters.credentials().remembered.learn(&reply.masters);
+    }
     client.queues.dirty_files.set_reserved(reply.write_back_bytes);
 }

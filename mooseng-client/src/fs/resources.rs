@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, OnceLock};
 
-use mooseng_env::{BufferPool, Clock, Entropy};
+use mooseng_env::{BufferPool, Clock, Entropy, known_masters};
 use mooseng_protocol::principal::PrincipalKey;
+use mooseng_protocol::transport::prefer_responding;
 
 use super::START_TIMEOUT;
 use crate::config::{ClientOptions, WRITE_BUFFER_MIN};
@@ -61,6 +62,9 @@ impl Resources {
             .map_err(|error| ClientError::Rejected { what: "configuration", message: error.to_string() })?;
         let (write_bytes, read_bytes) = (options.config.write_buffer_bytes, options.config.read_ahead_bytes);
         let identity = Identity::of(&options, Credentials::open(&options, key)?, &*entropy);
+        if known_masters::extend(&mut options.config.masters, identity.credentials.remembered.reload()) {
+            prefer_responding(&mut options.config.masters, &identity.caller_of_masters(0, 0));
+        }
         identity
             .credentials
             .start_agent(identity.caller_of_masters(0, 0), &identity.failure)

@@ -176,7 +176,8 @@ fn follow(
             }
             (true, None)
         }
-        CallError::Denied { .. } => {
+        // A retired master may keep running, with a revoked certificate.
+        _ if matches!(error, CallError::Denied { .. }) || error.is_untrusted() => {
             hint.pass(term, now);
             (false, None)
         }
@@ -194,6 +195,15 @@ mod tests {
 
     fn liveness() -> CallError {
         TransportError::TimedOut { peer: "a".into(), deadline_ms: 1 }.into()
+    }
+
+    #[test]
+    fn untrusted_master_is_passed_over() {
+        let mut hint = LeaderHint::new(&["a".into(), "b".into()]);
+        let (view, error) =
+            (hint.now(), CallError::Unavailable { message: "a is not trusted: revoked".into() });
+        follow(&mut hint, &view, &error, false, Duration::ZERO);
+        assert_eq!(&*hint.now().leader, "b");
     }
 
     #[test]

@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::failure::{Failure, PanicGuard};
 use super::lockout::Lockout;
+use super::remembered::Remembered;
 use crate::config::ClientOptions;
 use crate::{ClientError, Result};
 
@@ -22,6 +23,7 @@ pub(crate) struct Credentials {
     key: Option<PrincipalKey>,
     endpoint: Arc<Endpoint>,
     pub(crate) lockout: Lockout,
+    pub(crate) remembered: Remembered,
     masters: Arc<Mutex<KnownMasters>>,
     agent: OnceLock<Agent>,
 }
@@ -60,6 +62,7 @@ impl Credentials {
             key,
             endpoint: Endpoint::new(node),
             lockout: Lockout::default(),
+            remembered: Remembered::new(options),
             masters: Arc::new(Mutex::new(masters)),
             agent: OnceLock::new(),
         }))

@@ -83,6 +83,7 @@ impl Identity {
             node_id: session,
             client_id,
             wants_index,
+            version: mooseng_env::version::text().into(),
             cell: self.cell.id.raw().into(),
             ..self.hello()
         };

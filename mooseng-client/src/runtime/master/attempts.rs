@@ -223,7 +223,7 @@ impl MasterClient {
         let dialed = self
             .metrics
             .pass::<pb::Hello, _>(&view.leader, || dial::dial(&view.leader, &caller, SLICE, keep_waiting));
-        if matches!(dialed, Err(CallError::Unavailable { .. })) {
+        if matches!(&dialed, Err(error @ CallError::Unavailable { .. }) if !error.is_untrusted()) {
             slot.refused(&view.leader, self.now() + self.jittered(REFUSED_PAUSE));
         }
         let (stream, reply) = dialed?;

@@ -171,7 +171,7 @@ impl Shared {
         if let Some(peer) = state.peers.iter_mut().find(|peer| peer.address == address) {
             *peer = Peer { address: address.to_owned(), stream, latency, is_busy: false, round };
         }
-        state.list_peers(&self.configured);
+        state.list_peers(&[self.configured.clone(), self.identity.credentials.remembered.learned()].concat());
         drop(state);
         self.answered.notify_all();
     }

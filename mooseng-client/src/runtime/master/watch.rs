@@ -83,6 +83,15 @@ impl Watch {
         self.hint.lock().set_masters(addresses);
     }
 
+    /// Adds addresses to try until a leader reports the masters.
+    pub(crate) fn add_masters(&self, addresses: Vec<String>) {
+        let mut hint = self.hint.lock();
+        let mut all = hint.masters().iter().map(ToString::to_string).collect();
+        if mooseng_env::known_masters::extend(&mut all, addresses) {
+            hint.set_masters(&all);
+        }
+    }
+
     /// Records the masters that the cell map lists.
     pub(crate) fn set_configured(&self, addresses: &[String]) {
         self.hint.lock().set_configured(addresses);
