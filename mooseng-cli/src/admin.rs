@@ -26,12 +26,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use mooseng_env::{Clock as _, SystemClock};
+use mooseng_env::{Clock as _, SystemClock, known_masters};
 use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{PrincipalKey, Role};
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::transport::prefer_responding;
 use mooseng_types::CellId;
 use mooseng_types::address::{self, MASTER_PORT};
 
@@ -58,7 +59,7 @@ pub(crate) use parallel::in_parallel;
 pub(crate) use paths::{from_root, is_at_or_below, is_on_mount};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use scans::call_scan;
-pub(crate) use status::{ClusterStatus, Master, Server, cluster_status, quick_status};
+pub(crate) use status::{ClusterStatus, Master, Server, cluster_status, quick_status, replies};
 pub(crate) use transport::Transport;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -190,13 +191,18 @@ fn bound_cell(caller: &Caller) -> CellId {
 
 /// The masters that the command line names, for the root cell whatever `--cell` selects.
 pub(crate) fn masters(target: &Target) -> anyhow::Result<Masters> {
-    let addresses = if target.master.is_empty() {
+    let mut addresses = if target.master.is_empty() {
         known_masters(target)?
     } else {
         address::parse_list(&target.master, MASTER_PORT)
             .map_err(|error| Exit::Usage.error(anyhow::anyhow!("--master: {error}")))?
     };
-    Ok(Masters::with_caller(addresses, credentials::caller_of(target)?).over(target.transport))
+    let caller = credentials::caller_of(target)?;
+    let is_installed = target.master.is_empty() && target.data.is_none();
+    if is_installed && known_masters::extend(&mut addresses, Machine::this().remembered()) {
+        prefer_responding(&mut addresses, &caller.clone().to(Role::Master));
+    }
+    Ok(Masters::with_caller(addresses, caller).over(target.transport))
 }
 
 /// The masters of the cluster in `--data`, or else those that this machine has joined.

@@ -6,13 +6,16 @@
 pub(crate) mod address;
 pub(crate) mod certificates;
 pub(crate) mod disks;
+pub(crate) mod edit;
 pub(crate) mod files;
 pub(crate) mod service;
 pub(crate) mod setup;
 
 use std::path::{Path, PathBuf};
 
-use mooseng_env::config;
+use anyhow::Context as _;
+use mooseng_env::known_masters::{self, KnownMasters};
+use mooseng_env::{FsDisk, config};
 use mooseng_protocol::principal::Role;
 use mooseng_types::address::{MASTER_PORT, parse_list};
 use serde::Deserialize;
@@ -134,7 +137,20 @@ impl Machine {
         Ok(path.exists().then(|| config::load(&path, config::parse)).transpose()?)
     }
 
-    /// The masters that this machine knows; none if it is not set up.
+    /// The masters that this machine has learned of, beside the configured ones.
+    pub(crate) fn remembered(&self) -> Vec<String> {
+        known_masters::of_host(&self.config(Role::Client))
+    }
+
+    /// Stores the current masters for commands and mounts, also for running ones.
+    pub(crate) fn remember(&self, masters: &[String]) -> anyhow::Result<()> {
+        let stored = KnownMasters::beside(&self.config(Role::Client)).update(&FsDisk, &[], masters);
+        stored.with_context(|| {
+            format!("store the list of masters in {}", crate::output::path(&self.config_dir()))
+        })
+    }
+
+    /// The masters in this machine's configuration; none if it is not set up.
     pub(crate) fn masters(&self) -> anyhow::Result<Vec<String>> {
         Ok(parse_list(&self.configured(Role::Client)?.unwrap_or_default().masters, MASTER_PORT)?)
     }

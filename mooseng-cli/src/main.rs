@@ -72,6 +72,9 @@ enum Command {
     Cluster(command::cluster::ClusterCommand),
     /// Add this machine to a cluster, with a token
     Join(command::join::JoinArgs),
+    /// Change this host's address, point it at other masters, or retire a host
+    #[command(subcommand)]
+    Host(command::host::HostCommand),
     /// Stretch the cluster over regions, show their state, and fail over
     #[command(subcommand)]
     Region(command::region::RegionCommand),
@@ -249,6 +252,7 @@ fn main() -> ExitCode {
         Command::Mount(args) => command::mount::start::run(&cli.target, &args),
         Command::Sync(args) => command::mount::sync(&cli.target, &args),
         Command::Umount(args) => command::mount::umount(&args),
+        Command::Host(command) => command::host::run(&cli.target, &command),
         Command::Join(args) => command::join::run(&cli.target, &args),
         Command::Debug(command) => command::debug::run(&cli.target, &command),
         Command::Fsck(args) => command::fsck::run(&cli.target, &args),

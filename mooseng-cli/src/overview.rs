@@ -4,6 +4,7 @@ mod cells;
 mod replication;
 mod screen;
 mod tls;
+mod versions;
 
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
@@ -17,6 +18,7 @@ use serde::Serialize;
 pub(crate) use self::cells::Cell;
 pub(crate) use self::replication::Replication;
 pub(crate) use self::tls::Tls;
+use self::versions::Versions;
 use crate::admin::{self, ChunkHealth, ClusterStatus, Finding, Masters, RegionStatus, Severity};
 use crate::exit::Exit;
 use crate::output;
@@ -49,6 +51,7 @@ pub(crate) struct Overview {
     pub(crate) leader: Option<String>,
     pub(crate) capacity: Capacity,
     pub(crate) tls: Tls,
+    versions: Versions,
     pub(crate) activity: Vec<Activity>,
     /// The worst first.
     pub(crate) findings: Vec<Finding>,
@@ -145,6 +148,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
             file_bytes: cluster.used_bytes,
         },
         tls: Tls::of(&cluster),
+        versions: Versions::of(&cluster),
         activity: activity(&cluster, chunks.as_ref(), &cells),
         findings,
         incomplete,

@@ -31,6 +31,9 @@ pub(crate) struct Session {
     pub(crate) recent_losses: u64,
     #[serde(skip)]
     pub(crate) traffic: Option<pb::Traffic>,
+    /// The id of its certificate; empty if it has none or is not connected.
+    #[serde(skip)]
+    pub(crate) certificate: String,
 }
 
 /// A file that a session has open or is writing.
@@ -58,6 +61,7 @@ pub(crate) struct Event {
 impl From<pb::SessionStatus> for Session {
     fn from(it: pb::SessionStatus) -> Self {
         Self {
+            certificate: super::security::hex(&it.certificate),
             id: it.session,
             cell: SessionId::from_raw(it.session).cell().raw(),
             name: it.name,

@@ -5,6 +5,7 @@
 
 use anyhow::Context as _;
 use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
 use mooseng_types::{ClusterId, FormatVersion};
 use serde::Serialize;
 
@@ -44,6 +45,9 @@ pub(crate) struct ClusterStatus {
     /// The most authoritative reply. Its members are the first of `masters`, in the same order.
     #[serde(skip)]
     pub(crate) reply: pb::ClusterStatusReply,
+    /// What any of the masters knows about each daemon.
+    #[serde(skip)]
+    pub(crate) daemons: Vec<pb::DaemonInfo>,
 }
 
 /// The counters of one kind of background work since the leader's process started.
@@ -216,6 +220,11 @@ impl ClusterStatus {
         if self.leader().is_some() { error } else { Exit::NoLeader.error(error.context("no leader")) }
     }
 
+    /// Returns the host, release and certificate of a daemon, if it has connected to a master that reports them.
+    pub(crate) fn daemon(&self, role: Role, id: u64) -> Option<&pb::DaemonInfo> {
+        self.daemons.iter().find(|it| it.id == id && it.role == role.name())
+    }
+
     /// Returns the addresses of all masters.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.masters.iter().map(|master| master.address.clone()).collect()
@@ -261,6 +270,11 @@ pub(crate) fn cluster_status(masters: &Masters) -> anyhow::Result<ClusterStatus>
 /// The same within about a second of the first reply. A slow master may be shown as unreachable.
 pub(crate) fn quick_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
     status_with(masters, Patience::Quick)
+}
+
+/// Returns each master's own reply, with the address at which it was reached.
+pub(crate) fn replies(masters: &Masters) -> anyhow::Result<Vec<(String, pb::ClusterStatusReply)>> {
+    survey(masters, Patience::Full)
 }
 
 fn status_with(masters: &Masters, patience: Patience) -> anyhow::Result<ClusterStatus> {
@@ -331,7 +345,16 @@ fn merge(replies: &[MasterReply]) -> Option<ClusterStatus> {
             .filter(|_| has_reports),
         free_bytes: known(best.free_bytes.unwrap_or_else(|| sum(|it| it.free_bytes))).filter(|_| has_reports),
         reply: best.clone(),
+        daemons: daemons(replies),
     })
+}
+
+/// Prefers an open connection to a closed one, and then a description with a certificate.
+fn daemons(replies: &[MasterReply]) -> Vec<pb::DaemonInfo> {
+    let mut all: Vec<_> = replies.iter().flat_map(|it| &it.reply.daemons).collect();
+    all.sort_by_key(|it| (&it.role, it.id, !it.connected, it.certificate.is_empty()));
+    all.dedup_by_key(|it| (&it.role, it.id));
+    all.into_iter().cloned().collect()
 }
 
 fn server(s: &pb::ServerStatus, is_confined: bool) -> Server {

@@ -2,7 +2,7 @@
 
 mod confirm_restore;
 mod init;
-mod members;
+pub(super) mod members;
 mod recover;
 mod refresh;
 mod restart;

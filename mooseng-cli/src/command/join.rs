@@ -23,7 +23,7 @@ use crate::admin;
 use crate::exit::Exit;
 use crate::machine::certificates::KeyPairs;
 use crate::machine::setup::{Membership, Node, Setup};
-use crate::machine::{Machine, address};
+use crate::machine::{Machine, address, service};
 use crate::{Target, output};
 
 /// The limit for connecting to one master, and for its reply.
@@ -115,6 +115,7 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
     }
     setup.write_configs(&node, &membership)?;
     setup.write_granted(&keys, &grant)?;
+    service::enable_renewal(&machine);
     // The files that were just written authenticate the calls, unless an administrator's certificate is given.
     let master = grant.masters.iter().map(|master| master.address.clone()).collect();
     let own = Target { master, data: None, key_file: None, cell: None, ..target.clone() };
@@ -194,7 +195,7 @@ fn print(joined: &Joined, roles: Roles) {
     match joined.masters.len() {
         _ if !roles.has(Role::Master) => output::line("mount the file system with: mooseng mount DIR"),
         2 => output::line("both masters must now run: add a third, so that one may fail"),
-        _ => output::line("on the machines that were set up earlier, run: mooseng cluster refresh"),
+        _ => {}
     }
 }
 

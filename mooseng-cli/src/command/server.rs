@@ -1,6 +1,6 @@
 //! `mooseng server`: lists chunkservers and changes their mode.
 
-mod drain;
+pub(super) mod drain;
 mod list;
 mod maintenance;
 mod remove;

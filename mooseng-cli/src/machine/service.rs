@@ -1,13 +1,16 @@
-//! Starts an installed daemon: through systemd where that runs and has the unit, else in the background.
+//! Starts and stops an installed daemon: through systemd where that runs and has the unit, else in the background.
 
 use std::fs::{self, File};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::principal::Role;
+use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use super::Machine;
@@ -17,6 +20,8 @@ use crate::output;
 /// The user that the package creates for the daemons.
 const SERVICE_USER: &str = "mooseng";
 const RENEWAL_TIMER: &str = "mooseng-renew.timer";
+/// How long a daemon may take to stop; systemd's default.
+const STOP_MAX: Duration = Duration::from_secs(90);
 
 /// A daemon that was started, or found running.
 #[derive(Debug, Serialize)]
@@ -47,8 +52,8 @@ pub(super) fn service_user(machine: &Machine) -> Option<Owner> {
     Some(Owner { uid: id("-u")?, gid: id("-g")? })
 }
 
-/// Enables the timer that renews the client certificate, where systemd has it.
-pub(super) fn enable_renewal(machine: &Machine) {
+/// Enables the timer that renews the client certificate and remembers the masters, where systemd has it.
+pub(crate) fn enable_renewal(machine: &Machine) {
     if has_unit(machine, RENEWAL_TIMER)
         && let Err(error) = run("systemctl", &["enable", "--now", RENEWAL_TIMER])
     {
@@ -76,6 +81,42 @@ impl Service {
         Ok(Self { role: role.name(), unit: Some(unit), config, log, stop, child: None })
     }
 
+    /// Stops the daemon if it runs, and waits for its end.
+    pub(crate) fn stop(machine: &Machine, role: Role) -> anyhow::Result<()> {
+        let unit = format!("mooseng-{role}.service");
+        if has_unit(machine, &unit) {
+            return run("systemctl", &["stop", &unit]).map(drop);
+        }
+        let (config, clock) = (machine.config(role), SystemClock::default());
+        let started = started(&machine.run_dir().join(format!("{role}.pid")), &config);
+        let pids = fs::read_dir("/proc")?.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok());
+        for pid in pids
+            .filter_map(Pid::from_raw)
+            .filter(|pid| is_daemon(*pid, role, &config) || started == Some(*pid))
+        {
+            kill_process(pid, Signal::TERM).with_context(|| format!("stop the {role}"))?;
+            while !has_exited(pid) {
+                ensure!(
+                    clock.monotonic() < STOP_MAX,
+                    "the {role}, process {pid}, does not stop: see its log"
+                );
+                clock.sleep(Duration::from_millis(20));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops the daemon, or for a client the timer, and keeps it from starting at boot.
+    pub(crate) fn disable(machine: &Machine, role: Role) -> anyhow::Result<()> {
+        let unit =
+            if role == Role::Client { RENEWAL_TIMER.into() } else { format!("mooseng-{role}.service") };
+        if has_unit(machine, &unit) {
+            run("systemctl", &["disable", "--now", &unit]).map(drop)
+        } else {
+            Self::stop(machine, role)
+        }
+    }
+
     fn spawn(machine: &Machine, role: Role) -> anyhow::Result<Self> {
         let (config, log) = (machine.config(role), machine.log_dir().join(format!("{role}.log")));
         let pid_file = machine.run_dir().join(format!("{role}.pid"));
@@ -87,7 +128,7 @@ impl Service {
             stop: format!("kill $(cat {})", quoted(&output::json_path(&pid_file))),
             child: None,
         };
-        if is_running(&pid_file, &config) {
+        if started(&pid_file, &config).is_some() {
             return Ok(service);
         }
         files::create_dir(&machine.log_dir(), 0o755, None)?;
@@ -131,11 +172,34 @@ impl Service {
     }
 }
 
-/// Whether the process in the pid file uses this configuration. Its pid may have been reused.
-fn is_running(pid_file: &Path, config: &Path) -> bool {
-    let pid = fs::read_to_string(pid_file).ok().and_then(|text| text.trim().parse::<u32>().ok());
-    let command = pid.and_then(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok()).unwrap_or_default();
-    command.split(|byte| *byte == 0).any(|word| word == config.as_os_str().as_encoded_bytes())
+/// Returns the process in the pid file, if it uses this configuration. Its pid may have been reused.
+fn started(pid_file: &Path, config: &Path) -> Option<Pid> {
+    let pid = fs::read_to_string(pid_file).ok()?.trim().parse::<u32>().ok()?;
+    let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+    command.split(|byte| *byte == 0).find(|word| *word == config.as_os_str().as_encoded_bytes())?;
+    Pid::from_raw(pid.try_into().ok()?)
+}
+
+/// Whether a process is the daemon with this configuration. One that was started by hand has no pid file, and one in a
+/// container has another file at the same path.
+fn is_daemon(pid: Pid, role: Role, config: &Path) -> bool {
+    let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+    let path = match command.split_terminator('\0').collect::<Vec<_>>()[..] {
+        [_, "daemon", name, "--config", path] if name == role.name() => path,
+        [program, "--config", path] if program.ends_with(&format!("mooseng-{role}")) => path,
+        _ => return false,
+    };
+    let identity = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+    let base = if path.starts_with('/') { "root" } else { "cwd" };
+    identity(config)
+        .is_some_and(|own| identity(Path::new(&format!("/proc/{pid}/{base}/{path}"))) == Some(own))
+}
+
+/// Whether a process has released its files. Its parent may not have reaped it.
+fn has_exited(pid: Pid) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/status"))
+        .ok()
+        .is_none_or(|it| it.contains("State:\tZ") && it.contains("Threads:\t1\n"))
 }
 
 /// Quotes a word for a shell, if it needs that.

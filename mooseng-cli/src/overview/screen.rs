@@ -29,6 +29,7 @@ impl Overview {
             row("servers", &servers(cluster)),
         ];
         lines.extend(self.tls.exceptions().map(|text| row("tls", &text)));
+        lines.extend(self.versions.mixture().iter().flat_map(|text| two_rows("versions", text)));
         if let Some(regions) = &self.regions {
             let names: Vec<&str> = regions.regions.iter().map(|it| it.name.as_str()).collect();
             lines.push(row("regions", &format!("{}: {}", regions.state, names.join(", "))));
@@ -72,14 +73,19 @@ impl Overview {
         texts.iter().enumerate().map(|(at, text)| row(if at == 0 { "running" } else { "" }, text)).collect()
     }
 
+    /// Mixed versions take the rows of one finding.
+    fn findings_max(&self) -> usize {
+        FINDINGS_MAX - usize::from(self.versions.mixed)
+    }
+
     fn finding_lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        for it in self.findings.iter().take(FINDINGS_MAX) {
+        for it in self.findings.iter().take(self.findings_max()) {
             let severity = if it.severity == Severity::Error { "ERROR" } else { "warning" };
             lines.extend(two_rows(severity, &format!("{}: {}", it.id, it.message)));
             lines.push(format!("  next   {}", output::printable(&it.command)));
         }
-        let more = self.findings.len().saturating_sub(FINDINGS_MAX);
+        let more = self.findings.len().saturating_sub(self.findings_max());
         if let Some(why) = &self.incomplete {
             lines.push(row("warning", &format!("incomplete: {why}")));
         }

@@ -94,3 +94,18 @@ fn absent_master_catches_up_after_its_authority_was_retired() {
     cluster.stop(1);
     cluster.client().leader();
 }
+
+#[test]
+fn certificate_follows_a_new_address() {
+    let mut cluster = TestCluster::new(1);
+    cluster.until("it has a certificate", || stored(&cluster, 1).is_some());
+    cluster.stop(1);
+    cluster.set_address(1, cluster.address(1).replace("127.0.0.1", "127.0.0.2"));
+    cluster.start(1);
+    // An `iPAddress` among the alternative names, in DER.
+    let name = [0x87, 4, 127, 0, 0, 2];
+    cluster.until("it names the address", || {
+        let file = IdentityFile::load(&cluster.data(1).join("node.pem")).unwrap().unwrap();
+        file.chain[0].windows(name.len()).any(|bytes| bytes == name)
+    });
+}

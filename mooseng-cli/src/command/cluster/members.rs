@@ -269,7 +269,11 @@ pub(super) fn transfer(target: &Target, args: &TransferArgs) -> anyhow::Result<E
 }
 
 /// Transfers leadership to `to` or the best candidate. Returns the new leader and the time taken.
-fn transfer_leadership(masters: &Masters, to: &str, dry_run: bool) -> anyhow::Result<(String, Duration)> {
+pub(crate) fn transfer_leadership(
+    masters: &Masters,
+    to: &str,
+    dry_run: bool,
+) -> anyhow::Result<(String, Duration)> {
     let request = pb::TransferLeaderRequest { master: to.to_owned(), dry_run };
     let clock = SystemClock::default();
     let to = admin::call_leader(masters, &request)?.to;

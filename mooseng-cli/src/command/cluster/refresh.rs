@@ -11,17 +11,15 @@ use mooseng_env::text;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use serde::Serialize;
-use toml::{Spanned, Table, Value};
 
 use crate::admin::provision;
 use crate::exit::Exit;
-use crate::machine::setup::master_list;
-use crate::machine::{Machine, files};
+use crate::machine::{Machine, edit, files};
 use crate::{Target, admin, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct RefreshArgs {
-    /// Update only the client certificate and the CA file, and leave the configurations as they are
+    /// Update only the client certificate, the CA file and the remembered masters, and leave the configurations as they are
     #[arg(long)]
     certificates: bool,
     /// Print JSON
@@ -59,22 +57,24 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
             continue;
         }
         let old = text::read(&path, FILE_BYTES_MAX).with_context(|| format!("read {shown}"))?;
-        let (key, list) = master_list(role, &peers);
-        let new = with_value(&old, key, &list).with_context(|| format!("set `{key}` in {shown} by hand"))?;
+        let new = edit::with_members(&old, role, &peers)
+            .with_context(|| format!("set the masters in {shown} by hand"))?;
         changes.extend((new != old).then_some((path, new)));
     }
     changes.iter().try_for_each(|(path, text)| files::replace(path, text))?;
     let mut changed: Vec<_> = changes.into_iter().map(|(path, _)| path).collect();
+    let addresses: Vec<_> = peers.iter().map(|peer| peer.address.clone()).collect();
+    machine.remember(&addresses)?;
     let client = machine.configured_certificate(Role::Client)?;
     if client.exists() {
         if provision::write_authorities(&masters, &machine.authorities())? {
             changed.push(machine.authorities());
         }
-        let addresses: Vec<_> = peers.iter().map(|peer| peer.address.clone()).collect();
+
         changed.extend(provision::renew_client(&client, &addresses)?.then_some(client));
     }
     let refreshed = Refreshed {
-        masters: peers.into_iter().map(|peer| peer.address).collect(),
+        masters: addresses,
         changed: changed.iter().map(|path| output::json_path(path)).collect(),
     };
     if args.json {
@@ -84,29 +84,4 @@ pub(super) fn run(target: &Target, args: &RefreshArgs) -> anyhow::Result<ExitCod
         output::line(&format!("this machine knows the masters {}", refreshed.masters.join(", ")));
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Replaces the value of a top-level key, and keeps all other text. Returns `None` if that changes anything else.
-fn with_value(text: &str, key: &str, value: &str) -> Option<String> {
-    let span = toml::from_str::<BTreeMap<String, Spanned<Value>>>(text).ok()?.get(key)?.span();
-    let new = format!("{}{value}{}", text.get(..span.start)?, text.get(span.end..)?);
-    let mut wanted: Table = text.parse().ok()?;
-    wanted.extend(format!("{key} = {value}").parse::<Table>().ok()?);
-    (new.parse::<Table>().ok()? == wanted).then_some(new)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_value_changes() {
-        let text = "# ours\nmasters = [\n  'a', # old\n] # list\nname = 'x'\n";
-        assert_eq!(
-            with_value(text, "masters", "[\"b\"]").unwrap(),
-            "# ours\nmasters = [\"b\"] # list\nname = 'x'\n"
-        );
-        assert_eq!(with_value(text, "peers", "[]"), None);
-        assert_eq!(with_value("[[peers]]\nid = 1\n", "peers", "[{ id = 2 }]"), None);
-    }
 }

@@ -113,7 +113,7 @@ fn silent_cells(masters: &Masters, status: &admin::ClusterStatus) -> anyhow::Res
 }
 
 /// Waits until no chunk counts a copy on the server.
-fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
+pub(crate) fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
     let (clock, mut progress) = (SystemClock::default(), Progress::new("draining", "copies"));
     let (mut first, mut all_answered) = (None, Duration::ZERO);
     loop {

@@ -31,6 +31,8 @@ const EXEMPT: &[&str] = &[
     "cluster recover",
     "cluster init",
     "cluster refresh",
+    "host set-address",
+    "host set-masters",
     "join",
     "web",
 ];
@@ -42,6 +44,7 @@ const SCRIPTS: &[&str] = &[
      0,4: status
      0,4: health
      top --once
+     1: host retire none --dry-run
      events --kind leader
      session list
      1: session evict 999999 --yes

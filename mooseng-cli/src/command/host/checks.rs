@@ -1,0 +1,117 @@
+//! Refuses a retirement that would lose data or a majority, or could not finish. Changes nothing.
+
+use std::time::Duration;
+
+use anyhow::{anyhow, bail, ensure};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
+
+use super::poll;
+use super::selection::Selection;
+use crate::admin::{self, Cells, ChunkHealth, ClusterStatus, Masters};
+use crate::exit::Exit;
+
+/// How long an election is waited for.
+const ELECTION_MAX: Duration = Duration::from_secs(10);
+/// How long a leader may take to count the copies.
+const COUNT_MAX: Duration = Duration::from_secs(60);
+
+/// Returns the status of a cell once it has a leader.
+pub(super) fn led_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
+    let no_leader =
+        || Exit::NoLeader.error(anyhow!("{} has no leader: see `mooseng status`", masters.cell_name()));
+    poll(ELECTION_MAX, || {
+        Some(admin::quick_status(masters)?).filter(|it| it.leader().is_some()).ok_or_else(no_leader)
+    })
+}
+
+/// Checks every cell. Returns notes on those that lose a voter.
+pub(super) fn check(cells: &Cells, host: &Selection) -> anyhow::Result<Vec<String>> {
+    let (root, mut notes) = (led_status(&cells.chosen())?, Vec::new());
+    for masters in cells.covered().into_iter().map(|cell| cells.masters(cell)) {
+        notes.extend(check_voters(&masters, &led_status(&masters)?, host)?);
+        check_chunks(&masters, &root, host)?;
+        check_mounts(&masters, host)?;
+    }
+    for server in
+        root.servers.iter().filter(|it| host.has(Role::Chunkserver, it.id.into()) && it.mode != "draining")
+    {
+        let warnings = admin::call_leader(&cells.chosen(), &drain_request(server.id, true))?.warnings;
+        ensure!(
+            warnings.is_empty(),
+            "{} cannot be drained: {}; add a chunkserver first",
+            server.name,
+            warnings.join("; ")
+        );
+    }
+    Ok(notes)
+}
+
+pub(super) fn drain_request(server: u32, dry_run: bool) -> pb::SetServerModeRequest {
+    pb::SetServerModeRequest { server, mode: pb::ServerMode::Draining.into(), dry_run, ..Default::default() }
+}
+
+fn check_voters(
+    masters: &Masters,
+    status: &ClusterStatus,
+    host: &Selection,
+) -> anyhow::Result<Option<String>> {
+    let (leaving, staying): (Vec<_>, Vec<_>) =
+        status.masters.iter().filter(|it| it.voter).partition(|it| host.has(Role::Master, it.id));
+    let (cell, voters) = (masters.cell_name(), staying.len());
+    let remedy = match masters.cell().raw() {
+        0 => "join another master".to_owned(),
+        number => format!("add a voter with `mooseng --cell {number} cluster add-master NAME`"),
+    };
+    let up = staying.iter().filter(|it| it.role != "unreachable").count();
+    ensure!(voters > 0, "{cell} would have no master left: first {remedy}");
+    ensure!(
+        up > voters / 2,
+        "{cell} would lose its majority, with {up} of {voters} voters up: start or retire the others first"
+    );
+    Ok((!leaving.is_empty() && up == voters / 2 + 1)
+        .then(|| format!("without this host, {cell} survives no further failure of a master: {remedy}")))
+}
+
+fn check_chunks(masters: &Masters, root: &ClusterStatus, host: &Selection) -> anyhow::Result<()> {
+    let (leaving, staying): (Vec<_>, Vec<_>) =
+        root.servers.iter().partition(|it| host.has(Role::Chunkserver, it.id.into()));
+    if leaving.iter().all(|it| it.empty == Some(true)) {
+        return Ok(());
+    }
+    let chunks = poll(COUNT_MAX, || {
+        let reply = admin::call_leader(masters, &pb::ChunkHealthRequest {})?;
+        ensure!(
+            reply.complete || reply.is_counted,
+            "the leader is still counting the copies: try again later"
+        );
+        Ok(ChunkHealth::from(reply))
+    })?;
+    let missing = chunks.count("missing");
+    if let Some(down) = leaving.iter().find(|it| it.state != "up" && missing > 0) {
+        bail!(
+            "{missing} chunks are missing, and {} may have their only copies: bring it back, or give them up (`mooseng chunk list --missing`, `mooseng file repair`)",
+            down.name
+        );
+    }
+    let left = staying.iter().filter(|it| it.state == "up" && it.mode != "draining").count();
+    let wanted =
+        chunks.matrix.iter().filter(|it| it.chunks > 0).map(|it| it.wanted as usize).max().unwrap_or(1);
+    ensure!(
+        left >= wanted,
+        "chunks need {wanted} chunkservers, and {left} would be left: add a chunkserver first, or lower the goal"
+    );
+    Ok(())
+}
+
+/// Fails if a mount uses one of the host's certificates.
+pub(super) fn check_mounts(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
+    for session in admin::sessions(masters)?.iter().filter(|it| it.state == "active") {
+        ensure!(
+            host.certificates.iter().all(|it| it.id != session.certificate),
+            "{} is mounted, and would lose its unwritten data: run `mooseng umount` there; if the host is dead, repeat the command when its session has lapsed",
+            session.name
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,343 @@
+//! `mooseng host set-address` and `set-masters`: edit this host's configuration, and restart its daemons.
+//!
+//! The masters record a new address by themselves. The commands only make sure that the daemons can find them.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
+use mooseng_env::config::{self, FILE_BYTES_MAX};
+use mooseng_env::{host, known_masters, text};
+use mooseng_protocol::health::leading_report;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
+use mooseng_types::address::{self, Address, MASTER_PORT};
+use mooseng_types::{ClusterId, time};
+use serde::Serialize;
+
+use super::poll;
+use crate::admin::{self, Masters};
+use crate::command::node::usage;
+use crate::machine::edit::{self, Location};
+use crate::machine::service::Service;
+use crate::machine::setup::Setup;
+use crate::machine::{Machine, files};
+use crate::{Target, output};
+
+#[derive(Debug, Args)]
+pub(crate) struct AddressArgs {
+    /// Address or host name at which the other machines now reach this one
+    #[arg(value_name = "HOST", value_parser = |text: &str| Address::parse(text, 0))]
+    address: Address,
+    /// Port of the daemon; with both, the chunkserver takes the next [default: unchanged]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..65_535))]
+    port: Option<u16>,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MastersArgs {
+    /// Addresses of the masters, separated by commas
+    #[arg(value_name = "ADDR", required = true, value_delimiter = ',', value_parser = address::master)]
+    masters: Vec<String>,
+    #[command(flatten)]
+    options: Options,
+}
+
+#[derive(Debug, Args)]
+struct Options {
+    /// Skip the checks of the addresses and of the masters' majority
+    #[arg(long)]
+    force: bool,
+    /// Wait at most this long for the daemons to serve
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = time::parse)]
+    timeout: Duration,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Report {
+    masters: Vec<String>,
+    /// The address of each restarted daemon.
+    daemons: BTreeMap<&'static str, String>,
+    /// Whether the cluster has a leader, which knows those addresses.
+    serving: bool,
+}
+
+/// The status of the masters that reply, by address.
+type Replies = Vec<(String, pb::ClusterStatusReply)>;
+
+/// This host, with the addresses that it is to have.
+struct Host {
+    setup: Setup,
+    /// The configuration files.
+    texts: BTreeMap<Role, String>,
+    daemons: BTreeMap<Role, Location>,
+    masters: Vec<String>,
+}
+
+pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result<()> {
+    if args.address.is_wildcard() {
+        return Err(usage("HOST must name this machine"));
+    }
+    let named = address::parse_list(&target.master, MASTER_PORT)
+        .map_err(|error| usage(&format!("--master: {error}")))?;
+    let mut host = Host::open(target)?;
+    let old = host.daemons.clone();
+    ensure!(
+        !old.is_empty() || !named.is_empty(),
+        "this host runs no server, so its address may change freely; if the masters have moved, run `mooseng host set-masters`"
+    );
+    let port = args.port.or(Some(args.address.port()).filter(|port| *port > 0));
+    for (role, location) in &mut host.daemons {
+        let offset = u16::from(*role == Role::Chunkserver && old.contains_key(&Role::Master));
+        let port = port.map_or(location.announced.port(), |port| port.saturating_add(offset));
+        *location = location.moved_to(args.address.with_port(port))?;
+        if !args.options.force {
+            check_local(location, &old).with_context(|| format!("the {role} cannot serve on {}: give this machine the address first, or choose another --port", location.announced))?;
+        }
+    }
+    if !named.is_empty() {
+        host.masters = named;
+    } else if let Some(own) = old.get(&Role::Master) {
+        if !args.options.force {
+            check_majority(&host.client(target)?, own.id, &host.daemons[&Role::Master].announced)?;
+        }
+        host.masters.retain(|it| *it != own.announced.to_string());
+    }
+    host.apply(target, &args.options)
+}
+
+pub(super) fn set_masters(target: &Target, args: &MastersArgs) -> anyhow::Result<()> {
+    let masters = address::parse_list(&args.masters, MASTER_PORT)?;
+    let host = Host { masters, ..Host::open(target)? };
+    if host.daemons.contains_key(&Role::Master) && !args.options.force {
+        admin::replies(&host.client(target)?).context("nothing was changed")?;
+    }
+    host.apply(target, &args.options)
+}
+
+/// Fails unless a daemon could listen at its new location once those at the `old` ones have stopped.
+fn check_local(new: &Location, old: &BTreeMap<Role, Location>) -> std::io::Result<()> {
+    match new.announced.ip() {
+        Some(ip) => drop(TcpListener::bind((ip, 0))?),
+        None => drop(host::resolve(&new.announced.to_string())?),
+    }
+    let holds = |it: &Location| {
+        it.listen.port() == new.listen.port()
+            && (it.listen == new.listen || it.listen.is_wildcard() || new.listen.is_wildcard())
+    };
+    match TcpListener::bind(new.listen.to_string()) {
+        Err(error) if error.kind() == ErrorKind::AddrInUse && old.values().any(holds) => Ok(()),
+        bound => bound.map(drop),
+    }
+}
+
+/// Refuses the move of one master if that would stop a cluster that serves.
+fn check_majority(masters: &Masters, id: u64, to: &Address) -> anyhow::Result<()> {
+    let Some(status) = admin::cluster_status(masters).ok().filter(|it| it.leader().is_some()) else {
+        return Ok(());
+    };
+    let others =
+        status.masters.iter().filter(|it| it.id != id && it.voter && it.role != "unreachable").count() as u64;
+    let is_recorded = status.masters.iter().any(|it| it.id == id && it.address == to.to_string());
+    ensure!(
+        is_recorded || status.voters <= 2 || others > status.voters / 2,
+        "the other masters have no majority to accept the move: start or retire those that are down"
+    );
+    Ok(())
+}
+
+impl Host {
+    fn open(target: &Target) -> anyhow::Result<Self> {
+        let machine = Machine::this();
+        let roles = [Role::Client, Role::Chunkserver, Role::Master]
+            .into_iter()
+            .filter(|role| machine.config(*role).exists());
+        ensure!(target.data.is_none(), "this command changes an installed host, not the cluster in --data");
+        ensure!(roles.clone().next().is_some(), "this machine is not set up: see `mooseng join --help`");
+        let setup = Setup::open(machine.clone(), "host")?;
+        let mut host =
+            Self { setup, texts: BTreeMap::new(), daemons: BTreeMap::new(), masters: machine.remembered() };
+        for role in roles {
+            let path = machine.config(role);
+            let text = text::read(&path, FILE_BYTES_MAX).with_context(|| output::path(&path))?;
+            if role != Role::Client {
+                host.daemons.insert(role, Location::of(&text, role).with_context(|| output::path(&path))?);
+            }
+            known_masters::extend(
+                &mut host.masters,
+                config::masters(&machine.configured(role)?.unwrap_or_default().masters)?,
+            );
+            host.texts.insert(role, text);
+        }
+        Ok(host)
+    }
+
+    fn client(&self, target: &Target) -> anyhow::Result<Masters> {
+        let own = self
+            .daemons
+            .get(&Role::Master)
+            .map(|it| it.announced.to_string())
+            .filter(|_| self.masters.is_empty());
+        admin::masters(&Target {
+            master: self.masters.iter().cloned().chain(own).collect(),
+            ..target.clone()
+        })
+    }
+
+    fn apply(mut self, target: &Target, options: &Options) -> anyhow::Result<()> {
+        let own = self.daemons.get(&Role::Master).map(|it| it.announced.to_string());
+        known_masters::extend(&mut self.masters, own.iter().cloned().collect());
+        let masters = self.client(target)?;
+        let replies =
+            match admin::replies(&masters) {
+                Err(error) if own.is_none() && !options.force => return Err(error.context(
+                    "nothing was changed; move the masters first and name their addresses, or use --force",
+                )),
+                replies => replies.unwrap_or_default(),
+            };
+        for (_, reply) in &replies {
+            self.setup.check_cluster(&ClusterId::from_bytes(reply.cluster_id[..].try_into()?).to_string())?;
+        }
+        let edit = |role: &Role| {
+            Ok((
+                *role,
+                self.edited(*role, &replies).with_context(|| {
+                    format!("nothing was changed: {}", output::path(&self.setup.machine.config(*role)))
+                })?,
+            ))
+        };
+        let texts = self.texts.keys().map(edit).collect::<anyhow::Result<_>>()?;
+        self.texts = texts;
+        let serving = self
+            .restart(&masters, options.timeout)
+            .context("the change is incomplete; repeat the command")?;
+        let daemons = self.daemons.iter().map(|(role, it)| (role.name(), it.announced.to_string())).collect();
+        let report = Report { masters: self.masters, daemons, serving };
+        if options.json {
+            return output::json(&report);
+        }
+        report
+            .daemons
+            .iter()
+            .for_each(|(role, address)| output::line(&format!("the {role} runs on {address}")));
+        output::line(&format!("this machine knows the masters {}", report.masters.join(", ")));
+        if !serving {
+            output::line(
+                "too few masters reply so far: continue on their hosts, and name all new addresses with --master",
+            );
+        } else if let (Some(own), [_]) = (own, &report.masters[..]) {
+            output::line(&format!("on every other host, run: mooseng host set-masters {own}"));
+        }
+        Ok(())
+    }
+
+    /// Returns a configuration with the new addresses. A master's also gets those at which the others have replied.
+    fn edited(&self, role: Role, replies: &Replies) -> anyhow::Result<String> {
+        let Some(own) = self.daemons.get(&role) else {
+            return edit::with_masters(&self.texts[&role], &self.masters);
+        };
+        let text = edit::with_location(&self.texts[&role], own)?;
+        if role != Role::Master {
+            return edit::with_masters(&text, &self.masters);
+        }
+        let found = replies.iter().map(|(address, reply)| (reply.master_number, address.clone()));
+        let all: BTreeMap<_, _> =
+            found.filter(|(id, _)| *id > 0).chain([(own.id, own.announced.to_string())]).collect();
+        let peer = |(id, address)| pb::JoinPeer { id, name: format!("master-{id}"), address };
+        edit::with_peers(&text, &all.into_iter().map(peer).collect::<Vec<_>>())
+    }
+
+    /// Writes the files and restarts the daemons. Returns whether enough masters reply for the cluster to serve.
+    fn restart(&self, masters: &Masters, timeout: Duration) -> anyhow::Result<bool> {
+        let machine = &self.setup.machine;
+        self.texts.iter().try_for_each(|(role, text)| files::replace(&machine.config(*role), text))?;
+        machine.remember(&self.masters)?;
+        self.daemons.keys().try_for_each(|role| Service::stop(machine, *role))?;
+        let start = |role: &Role| Ok((*role, Service::start(machine, *role)?));
+        let mut services = self.daemons.keys().map(start).collect::<anyhow::Result<BTreeMap<_, _>>>()?;
+        let mut text = self.texts.get(&Role::Master).cloned();
+        // An inner error ends the wait.
+        poll(timeout, || {
+            if let Err(error) = services.values_mut().try_for_each(Service::ensure_alive) {
+                return Ok(Err(error));
+            }
+            let replies = admin::replies(masters).unwrap_or_default();
+            if let Some((own, text)) = self.daemons.get(&Role::Master).zip(text.as_mut()) {
+                ensure!(
+                    replies.iter().any(|(_, it)| it.master_number == own.id),
+                    "the master does not reply"
+                );
+                // Masters that move at the same moment have not found each other before their start.
+                let current = self.edited(Role::Master, &replies)?;
+                if current != *text
+                    && !replies.iter().any(|(_, it)| {
+                        it.master_number == own.id && it.masters.iter().any(|it| it.role == "leader")
+                    })
+                {
+                    files::replace(&machine.config(Role::Master), &current)?;
+                    Service::stop(machine, Role::Master)?;
+                    services.extend([start(&Role::Master)?]);
+                    *text = current;
+                    bail!("the master restarts to find the others");
+                }
+            }
+            if !has_majority(&replies) {
+                return Ok(Ok(false));
+            }
+            self.check_recorded(masters).map(|()| Ok(true))
+        })?
+    }
+
+    /// Fails until the leaders know this host's daemons at their addresses.
+    fn check_recorded(&self, masters: &Masters) -> anyhow::Result<()> {
+        let status = admin::quick_status(masters)?;
+        status.leader().context(
+            "the masters have no leader: a move needs a majority that has moved, or one that has not",
+        )?;
+        if let Some(own) = self.daemons.get(&Role::Master) {
+            let address = own.announced.to_string();
+            let is_member = status
+                .reply
+                .masters
+                .iter()
+                .any(|it| it.id == own.id && it.address == address && it.role != "unreachable");
+            ensure!(
+                is_member,
+                "the leader does not reach the master at {address}: check the network, that no copy runs at the old address, and that all masters are upgraded"
+            );
+            let map = admin::map_after(masters, &status)?;
+            let mut members = map.cells.iter().filter_map(leading_report).flat_map(|report| &report.masters);
+            ensure!(
+                members.all(|it| it.number != own.id || it.address == address),
+                "a cell has not recorded {address}"
+            );
+        }
+        if let Some(own) = self.daemons.get(&Role::Chunkserver).filter(|it| !it.announced.is_wildcard()) {
+            let is_up =
+                status.servers.iter().any(|it| it.address == own.announced.to_string() && it.state == "up");
+            ensure!(is_up, "the chunkserver has not registered with the masters: see its log");
+        }
+        Ok(())
+    }
+}
+
+/// Whether most voters have replied, in the view of any of them.
+fn has_majority(replies: &Replies) -> bool {
+    let has_replied = |it: &&pb::MasterStatus| {
+        replies.iter().any(|(address, reply)| {
+            reply.master_number == it.id || (reply.master_number == 0 && *address == it.address)
+        })
+    };
+    replies.iter().any(|(_, reply)| {
+        let voters = || reply.masters.iter().filter(|it| it.voter);
+        voters().filter(has_replied).count() > voters().count() / 2
+    })
+}

@@ -1,0 +1,208 @@
+//! Changes addresses in the text of a configuration file, and keeps its comments and other keys. Pure.
+
+use anyhow::Context as _;
+use mooseng_env::config::{self, Spanned};
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
+use mooseng_types::address::{Address, CHUNKSERVER_PORT, MASTER_PORT};
+use serde::Deserialize;
+use toml::Value;
+
+use super::setup::master_list;
+
+/// The keys that hold addresses, and their places.
+#[derive(Deserialize)]
+struct Addresses {
+    id: Option<u64>,
+    listen: Option<Spanned<String>>,
+    advertise: Option<Spanned<String>>,
+    masters: Option<Spanned<Vec<String>>>,
+    peers: Option<Spanned<Vec<Peer>>>,
+}
+
+#[derive(Deserialize)]
+struct Peer {
+    id: u64,
+    #[serde(default)]
+    name: String,
+    address: Spanned<String>,
+}
+
+/// Where a daemon is.
+#[derive(Clone, Debug)]
+pub(crate) struct Location {
+    /// The number of a master.
+    pub(crate) id: u64,
+    pub(crate) listen: Address,
+    pub(crate) announced: Address,
+}
+
+impl Location {
+    pub(crate) fn of(text: &str, role: Role) -> anyhow::Result<Self> {
+        let file: Addresses = config::parse(text)?;
+        let (id, port) =
+            (file.id.unwrap_or(1), if role == Role::Master { MASTER_PORT } else { CHUNKSERVER_PORT });
+        let listen = Address::parse(file.listen.as_ref().map_or("127.0.0.1", |it| it.get_ref()), port)?;
+        let own = file.peers.iter().flat_map(Spanned::get_ref).find(|peer| peer.id == id);
+        let announced = match (own, file.advertise.filter(|it| !it.get_ref().is_empty())) {
+            (Some(own), _) => Address::parse(own.address.get_ref(), port)?,
+            (None, Some(advertise)) => Address::parse(advertise.get_ref(), listen.port())?,
+            (None, None) => listen.clone(),
+        };
+        Ok(Self { id, listen, announced })
+    }
+
+    /// Returns the location at another address. A daemon that listens on all addresses goes on doing so.
+    pub(crate) fn moved_to(&self, announced: Address) -> anyhow::Result<Self> {
+        let is_ipv6 = |address: &Address| address.ip().is_some_and(|ip| ip.is_ipv6());
+        let port =
+            if announced.port() == self.announced.port() { self.listen.port() } else { announced.port() };
+        let listen = match announced.ip() {
+            _ if self.listen.is_wildcard() && (is_ipv6(&self.listen) || !is_ipv6(&announced)) => {
+                self.listen.with_port(port)
+            }
+            Some(_) => announced.with_port(port),
+            None => Address::parse("0.0.0.0", port)?,
+        };
+        Ok(Self { id: self.id, listen, announced })
+    }
+}
+
+/// Replaces the value at `place`, or adds the key before any table.
+fn set<T>(text: &str, key: &str, place: Option<&Spanned<T>>, value: &str) -> String {
+    let mut new = text.to_owned();
+    if let Some(place) = place {
+        new.replace_range(place.span(), value);
+    } else {
+        let comments =
+            text.split_inclusive('\n').take_while(|line| line.starts_with('#') && line.ends_with('\n'));
+        new.insert_str(comments.map(str::len).sum(), &format!("{key} = {value}\n"));
+    }
+    new
+}
+
+fn quoted(text: &impl ToString) -> String {
+    Value::from(text.to_string()).to_string()
+}
+
+/// Sets `listen`, and `advertise` if it is there or needed.
+pub(crate) fn with_location(text: &str, to: &Location) -> anyhow::Result<String> {
+    let text = set(text, "listen", config::parse::<Addresses>(text)?.listen.as_ref(), &quoted(&to.listen));
+    Ok(match config::parse::<Addresses>(&text)?.advertise {
+        None if to.listen == to.announced => text,
+        place => set(&text, "advertise", place.as_ref(), &quoted(&to.announced)),
+    })
+}
+
+/// Sets `masters`. Comments within the list stay there.
+pub(crate) fn with_masters(text: &str, masters: &[String]) -> anyhow::Result<String> {
+    let place = config::parse::<Addresses>(text)?.masters;
+    if place.as_ref().is_some_and(|it| it.get_ref() == masters) {
+        return Ok(text.to_owned());
+    }
+    Ok(set_list(text, "masters", place.as_ref(), &Value::from(masters.to_vec()).to_string()))
+}
+
+/// Makes a role's list of masters name exactly these. Fails for `[[peers]]` tables.
+pub(crate) fn with_members(text: &str, role: Role, members: &[pb::JoinPeer]) -> anyhow::Result<String> {
+    if role != Role::Master {
+        return with_masters(text, &members.iter().map(|it| it.address.clone()).collect::<Vec<_>>());
+    }
+    let (place, (key, list)) = (config::parse::<Addresses>(text)?.peers, master_list(role, members));
+    let has_tables = place.as_ref().is_some_and(|it| text[it.span().start..].starts_with("[["));
+    anyhow::ensure!(!has_tables, "`peers` is written as tables");
+    Ok(set_list(text, key, place.as_ref(), &list))
+}
+
+fn set_list<T>(text: &str, key: &str, place: Option<&Spanned<T>>, list: &str) -> String {
+    let lines = place.iter().flat_map(|it| text[it.span()].lines());
+    let comments: String =
+        lines.filter_map(|line| Some(format!("  #{}\n", line.split_once('#')?.1))).collect();
+    set(text, key, place, &list.replacen('[', &format!("[{comments}"), 1))
+}
+
+/// Gives these `peers` their addresses, adds those that are missing, and drops others that had one of the addresses.
+pub(crate) fn with_peers(text: &str, wanted: &[pb::JoinPeer]) -> anyhow::Result<String> {
+    let mut text = text.to_owned();
+    for peer in wanted {
+        let place = config::parse::<Addresses>(&text)?.peers;
+        let (id, name, address) = (peer.id, quoted(&peer.name), quoted(&peer.address));
+        let entry = format!("\n  {{ id = {id}, name = {name}, address = {address} }},");
+        match (&place, place.iter().flat_map(Spanned::get_ref).find(|it| it.id == id)) {
+            (_, Some(known)) => text.replace_range(known.address.span(), &address),
+            (Some(list), None) if text[list.span().start..].starts_with("[[") => {
+                text = format!("{text}\n[[peers]]\nid = {id}\nname = {name}\naddress = {address}\n")
+            }
+            (Some(list), None) => text.insert_str(list.span().start + 1, &entry),
+            (None, None) => text = set(&text, "peers", place.as_ref(), &format!("[{entry}\n]")),
+        }
+    }
+    let place = config::parse::<Addresses>(&text)?.peers.context("`peers` is missing")?;
+    let is_displaced = |it: &Peer| {
+        let address = mooseng_types::address::master(it.address.get_ref()).unwrap_or_default();
+        wanted.iter().any(|other| other.id != it.id && other.address == address)
+    };
+    if place.get_ref().iter().any(is_displaced) {
+        let peer = |it: &Peer| pb::JoinPeer {
+            id: it.id,
+            name: it.name.clone(),
+            address: it.address.get_ref().clone(),
+        };
+        let kept: Vec<_> = place.get_ref().iter().filter(|it| !is_displaced(it)).map(peer).collect();
+        text = with_members(&text, Role::Master, &kept)
+            .context("another of the `peers` has the new address: remove that entry")?;
+    }
+    Ok(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn location_changes_and_comments_stay() {
+        for (old, to, new) in [
+            ("# a\nlisten = '10.0.0.1:7' # b\n", "10.0.0.2:7", "# a\nlisten = \"10.0.0.2:7\" # b\n"),
+            ("# a\n[backup]\n", "b:7", "# a\nadvertise = \"b:7\"\nlisten = \"0.0.0.0:7\"\n[backup]\n"),
+            (
+                "listen = '0.0.0.0:7'\nadvertise = 'a'",
+                "10.0.0.2:7",
+                "listen = \"0.0.0.0:7\"\nadvertise = \"10.0.0.2:7\"",
+            ),
+        ] {
+            let to =
+                Location::of(old, Role::Master).unwrap().moved_to(Address::parse(to, 0).unwrap()).unwrap();
+            assert_eq!(with_location(old, &to).unwrap(), new);
+        }
+        let masters = with_masters("masters = [\n'a', # rack 1\n] # all\n", &["b:1".into()]).unwrap();
+        assert_eq!(masters, "masters = [  # rack 1\n\"b:1\"] # all\n");
+    }
+
+    #[test]
+    fn members_replace_a_list_but_no_tables() {
+        let members = [pb::JoinPeer { id: 2, name: "b".into(), address: "b:1".into() }];
+        let new = with_members("peers = [{ id = 1, address = 'a' }] # all", Role::Master, &members).unwrap();
+        assert_eq!(new, "peers = [\n  { id = 2, name = \"b\", address = \"b:1\" },\n] # all");
+        with_members("[[peers]]\nid = 1\naddress = 'a'", Role::Master, &members).unwrap_err();
+    }
+
+    #[test]
+    fn peers_change_in_every_spelling() {
+        let wanted = [1, 2].map(|id| pb::JoinPeer { id, name: String::new(), address: format!("new:{id}") });
+        for old in [
+            "# kept\n",
+            "peers = [{ id = 1, address = 'a' }, # kept\n]",
+            "peers = [{ id = 1, address = 'a' }, # kept\n{ id = 3, address = 'new:1' }]",
+            "[[peers]]\nid = 1\naddress = 'a' # kept",
+        ] {
+            let new = with_peers(old, &wanted).unwrap();
+            let peers = mooseng_master::config::ConfigFile::parse(&new).unwrap().peers;
+            assert!(
+                peers.len() == 2 && peers.iter().all(|it| it.address == format!("new:{}", it.id)),
+                "{new}"
+            );
+            assert!(new.contains("# kept"), "{new}");
+            assert_eq!(with_peers(&new, &wanted).unwrap(), new);
+        }
+    }
+}
