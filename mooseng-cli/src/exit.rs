@@ -76,9 +76,10 @@ pub(crate) fn parse<T: clap::Parser>(args: impl IntoIterator<Item = OsString>) -
     let args: Vec<OsString> = args.into_iter().collect();
     let wants_json = args.iter().take_while(|word| *word != "--").any(|word| word == "--json");
     WANTS_JSON.store(wants_json, Ordering::Relaxed);
-    T::try_parse_from(args).map_err(|error| {
+    T::try_parse_from(&args).map_err(|error| {
         let whole = error.to_string();
-        let text = excerpt::lines(&whole);
+        let has_lines = args.iter().any(|word| word.as_encoded_bytes().contains(&b'\n'));
+        let text = if has_lines { excerpt::message(&whole) } else { excerpt::lines(&whole) };
         if error.use_stderr() && text != whole {
             output::note(text.trim_start_matches("error: ").trim_end());
         } else {

@@ -45,13 +45,15 @@ impl Drop for AsOwner {
 fn switch((uid, gid): Ids) -> io::Result<Ids> {
     // The kernel resets both when the ids change.
     let (rights, dumpable) = (capabilities(None)?, dumpable_behavior()?);
-    // SAFETY: the calls take integers and access no memory.
-    let before = unsafe { (libc::setfsuid(uid), libc::setfsgid(gid)) };
+    // SAFETY: the call takes an integer and accesses no memory.
+    let user = unsafe { libc::setfsuid(uid) };
+    // SAFETY: the same holds for this one.
+    let group = unsafe { libc::setfsgid(gid) };
     set_capabilities(None, rights)?;
     if dumpable_behavior()? != dumpable {
         set_dumpable_behavior(dumpable)?;
     }
-    Ok((before.0.cast_unsigned(), before.1.cast_unsigned()))
+    Ok((user.cast_unsigned(), group.cast_unsigned()))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -178,7 +178,7 @@ impl LocalAdmin {
         let overlaps = |other: &&Path| {
             [root, &real].iter().any(|path| path.starts_with(other) || other.starts_with(path))
         };
-        let data = Some(&self.config.data).map(PathBuf::as_path).filter(|data| data.starts_with(&real));
+        let data = Some(self.config.data.as_path()).filter(|data| data.starts_with(&real));
         if self.find(root).is_none()
             && let Some(other) = others.map(|it| it.root()).find(overlaps).or(data)
         {

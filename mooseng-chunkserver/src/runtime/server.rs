@@ -84,8 +84,7 @@ impl ChunkServer {
         let (uuid, cluster) = (identity.uuid, identity.cluster);
         let (disk_set, states) =
             DiskSet::open(identity, Arc::clone(&disk), &SystemEntropy, &config.data, &config.disks)?;
-        let listener = listen(&config.listen)?;
-        let address = listener.local_addr().map_err(StartError::io("get the listen address"))?;
+        let (listener, address) = listen(&config.listen)?;
         let descriptors = claim_descriptors();
 
         let events = Arc::<CopyEvents>::default();
@@ -304,9 +303,10 @@ fn start_pools(config: &Config) -> Result<PerDisk<IoPool>, StartError> {
         .map_err(StartError::io("start the disks' threads"))
 }
 
-fn listen(address: &str) -> Result<TcpListener, StartError> {
+fn listen(address: &str) -> Result<(TcpListener, SocketAddr), StartError> {
     let deepen = |listener| Ok(rustix::net::listen(&listener, BACKLOG).map(|()| listener)?);
     let bound = mooseng_env::config::listen_address(address).and_then(TcpListener::bind).and_then(deepen);
+    let bound = bound.and_then(|listener| listener.local_addr().map(|own| (listener, own)));
     // A later attempt may succeed, so this is not a configuration error.
     bound.map_err(StartError::io(&format!(
         "listen on {address} (stop what uses the port, or choose another address)"

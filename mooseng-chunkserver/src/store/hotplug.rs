@@ -15,7 +15,6 @@ use super::disk::anchor::out_of_files;
 use super::disk::{ChunkDisk, DiskState};
 use super::error::StoreError;
 use super::index::Index;
-use super::open_copies::Closable as _;
 use super::sorted::WALK_STEP;
 use super::{Store, index_damaged, index_disk};
 use crate::copy_events::CopyEvent;
@@ -99,9 +98,7 @@ impl Store {
         self.expire_deliveries(Duration::ZERO, disk);
         disk.close();
         if disk.anchored.has_open_files() {
-            for chunk in self.open_copies.list().iter().filter(|chunk| Arc::ptr_eq(chunk.disk(), disk)) {
-                chunk.try_close();
-            }
+            self.open_copies.close_if(|chunk| Arc::ptr_eq(chunk.disk(), disk));
         }
     }
 

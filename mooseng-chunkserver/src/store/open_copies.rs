@@ -91,6 +91,13 @@ impl<C: Closable> OpenCopies<C> {
         by_age.iter().filter(|other| other.try_close()).take(batch).for_each(drop);
     }
 
+    /// Closes the chosen copies, except those in use.
+    pub(super) fn close_if(&self, is_chosen: impl Fn(&C) -> bool) {
+        for copy in self.list().iter().filter(|copy| is_chosen(copy)) {
+            copy.try_close();
+        }
+    }
+
     /// Removes a closed copy.
     pub(super) fn closed(&self, copy: &C) {
         self.copies.lock().remove(&address(copy));

@@ -94,7 +94,7 @@ fn read(path: &Path) -> anyhow::Result<Vec<Definition>> {
     );
     let canonical = |(number, it): (usize, Definition)| {
         ensure!(!it.name.is_empty(), "{shown}: [[class]] number {number} has no name");
-        let what = format!("{shown}: class {:.64}", it.name);
+        let what = format!("{shown}: class {:.64}", output::name(&it.name));
         it.canonical().context(what)
     };
     (1..).zip(class).map(canonical).collect()
