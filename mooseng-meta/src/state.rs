@@ -426,7 +426,9 @@ impl MetaState {
         let passes_fence = matches!(
             entry.command,
             Command::Lock(LockCommand::Acknowledge { .. })
-                | Command::Cluster(ClusterCommand::CloseSession { .. })
+                | Command::Cluster(
+                    ClusterCommand::CloseSession { .. } | ClusterCommand::RestartSession { .. }
+                )
         );
         let response = if !passes_fence && lock::is_fenced(&self.tables, id) {
             Reply::Refused(FsError::LocksRevoked)

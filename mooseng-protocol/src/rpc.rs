@@ -92,6 +92,7 @@ macro_rules! with_requests {
             0x011d ReserveInodesRequest [Client] => ReserveInodesReply as operation,
             0x011e FollowerReadRequest [Client] => FollowerReadReply,
             0x0120 ReserveChunksRequest [Client] => ReserveChunksReply as operation,
+            0x0121 RestartSessionRequest [Client] => Empty as operation,
             0x0140 FallocateRequest [Client] => AttrReply as operation,
             0x0141 CheckSpaceRequest [Client] => Empty as operation,
             0x0142 MapDataRequest [Client] => MapDataReply as operation,

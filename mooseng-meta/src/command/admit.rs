@@ -48,7 +48,10 @@ impl View<'_> {
             Command::Late(deferred) => unchanged(
                 self.check_command(deferred.change()).and_then(|()| self.check_own_time(deferred.change())),
             ),
-            Command::Batch(_) | Command::Cluster(ClusterCommand::CloseSession { .. }) => unchanged(Ok(())),
+            Command::Batch(_)
+            | Command::Cluster(ClusterCommand::CloseSession { .. } | ClusterCommand::RestartSession { .. }) => {
+                unchanged(Ok(()))
+            }
             Command::Cluster(ClusterCommand::ReserveInodes | ClusterCommand::RefuseGrowth) => {
                 unchanged(self.check_writable())
             }

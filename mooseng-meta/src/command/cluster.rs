@@ -145,6 +145,11 @@ pub enum ClusterCommand {
         /// The steady time at the entry's stamp.
         steady: TimeNs,
     },
+    /// Ends the write leases and chunk reservations of a session that a new process continues.
+    RestartSession {
+        /// The session.
+        session: SessionId,
+    },
 }
 
 impl From<ClusterCommand> for Command {
@@ -186,7 +191,7 @@ impl ClusterCommand {
             Self::Timeline(_) => FormatVersion::RESILIENCE,
             Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
-            Self::RefuseGrowth => FormatVersion::RESILIENCE,
+            Self::RefuseGrowth | Self::RestartSession { .. } => FormatVersion::RESILIENCE,
             Self::LapseSession { .. } | Self::RevokeLease { .. } => FormatVersion::RECLAIM,
             Self::Region(_) | Self::AdjustClock { .. } => FormatVersion::REGIONS,
             Self::RecordEvents { .. } => FormatVersion::OPERATIONS,
@@ -202,9 +207,11 @@ impl ClusterCommand {
     pub(super) fn lease_changes(&self) -> LeaseChanges {
         match self {
             // The end of a snapshot releases its pins.
-            Self::CloseSession { .. } | Self::Role(_) | Self::Timeline(_) | Self::Snapshot(_) => {
-                LeaseChanges::Any
-            }
+            Self::RestartSession { .. }
+            | Self::CloseSession { .. }
+            | Self::Role(_)
+            | Self::Timeline(_)
+            | Self::Snapshot(_) => LeaseChanges::Any,
             Self::Pin(command) => command.lease_changes(),
             // A former primary may still have leases on the chunks that a round replaces.
             Self::Install(_) => LeaseChanges::Any,
@@ -254,6 +261,7 @@ impl ClusterCommand {
             Self::Bootstrap { cluster, copies } => member::bootstrap(t, stamp, *cluster, *copies),
             Self::OpenSession { client, name } => member::open_session(t, client, name),
             Self::CloseSession { session } => Ok(member::close_session(t, *session)),
+            Self::RestartSession { session } => Ok(member::restart_session(t, *session)),
             Self::LapseSession { session } => Ok(lapse::begin(t, stamp, *session)),
             Self::RevokeLease { inode, index } => Ok(lapse::revoke(t, *inode, *index)),
             Self::RegisterServer { uuid, name, address, place } => {
@@ -305,6 +313,7 @@ impl ClusterCommand {
                 w.bytes(name.as_bytes());
             }
             Self::CloseSession { session } => encode_session(w, tag::CLOSE_SESSION, *session),
+            Self::RestartSession { session } => encode_session(w, tag::RESTART_SESSION, *session),
             Self::LapseSession { session } => encode_session(w, tag::LAPSE_SESSION, *session),
             Self::RevokeLease { inode, index } => {
                 w.u8(tag::REVOKE_LEASE);
@@ -382,6 +391,7 @@ impl ClusterCommand {
             tag::BOOTSTRAP => Self::Bootstrap { cluster: ClusterId::from_bytes(r.array()?), copies: r.u8()? },
             tag::OPEN_SESSION => Self::OpenSession { client: r.array()?, name: r.text()? },
             tag::CLOSE_SESSION => Self::CloseSession { session: r.session()? },
+            tag::RESTART_SESSION => Self::RestartSession { session: r.session()? },
             tag::LAPSE_SESSION => Self::LapseSession { session: r.session()? },
             tag::REVOKE_LEASE => {
                 Self::RevokeLease { inode: r.inode()?, index: ChunkIndex::from_raw(r.narrow()?) }

@@ -35,6 +35,7 @@ pub(super) const PUT_EXPORT: u8 = 36;
 pub(super) const REMOVE_EXPORT: u8 = 37;
 pub(super) const CONFINE_SESSION: u8 = 41;
 pub(super) const RECORD_LINKS: u8 = 42;
+pub(super) const RESTART_SESSION: u8 = 43;
 pub(super) const CREATE_CLASS: u8 = 48;
 pub(super) const CHANGE_CLASS: u8 = 49;
 pub(super) const REMOVE_CLASS: u8 = 50;

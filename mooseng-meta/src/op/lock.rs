@@ -109,7 +109,7 @@ pub(crate) fn revoke(t: &mut Tables, inode: InodeId, session: SessionId, force: 
 }
 
 /// Ends a session's write leases in one of its locked files, or in all of them.
-fn end_write_leases(t: &mut Tables, session: SessionId, only: Option<InodeId>) {
+pub(super) fn end_write_leases(t: &mut Tables, session: SessionId, only: Option<InodeId>) {
     let chunk = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
     for chunk in t.rows.collect(&key::leases(session), &[], usize::MAX, chunk) {
         let Some(mut row) = t.chunk(chunk) else { continue };

@@ -6,6 +6,7 @@ use mooseng_types::{
 };
 
 use super::{class, lease};
+use crate::ChunkRow;
 use crate::codec::v1::row::{self, Number};
 use crate::inode::InodeRow;
 use crate::key;
@@ -72,20 +73,33 @@ pub(crate) fn open_session(t: &mut Tables, client: &[u8; 16], name: &str) -> Res
     Ok(Reply::Session(session))
 }
 
-/// Ends a session with its leases, reservations and stored replies. Succeeds if the session is already gone.
-pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Reply {
-    let Some(record) = t.row::<SessionRecord>(&key::session(session)) else { return Reply::Done };
-    super::lock::end_session(t, session);
-    super::confine::end_session(t, session);
+/// Ends what the session's previous process was writing. Its successor does not know what the copies have received.
+pub(crate) fn restart_session(t: &mut Tables, session: SessionId) -> Reply {
+    super::lock::end_write_leases(t, session, None);
+    end_writes(t, session, lease::skip_version);
+    Reply::Done
+}
+
+/// Ends a session's reservations and write leases, after `prepare` has seen each leased chunk.
+fn end_writes(t: &mut Tables, session: SessionId, prepare: fn(&mut ChunkRow)) {
     super::chunk_reservation::end_session(t, session);
     let leases = t
         .rows
         .collect(&key::leases(session), &[], usize::MAX, |key, _| ChunkId::from_raw(key::number_at(key, 9)));
     for chunk in leases {
-        let Some(row) = t.chunk(chunk) else { continue };
+        let Some(mut row) = t.chunk(chunk) else { continue };
         let file_size = t.inode(row.inode).map_or(0, |file| file.size);
+        prepare(&mut row);
         lease::end_with_session(t, chunk, row, file_size);
     }
+}
+
+/// Ends a session with its leases, reservations and stored replies. Succeeds if the session is already gone.
+pub(crate) fn close_session(t: &mut Tables, session: SessionId) -> Reply {
+    let Some(record) = t.row::<SessionRecord>(&key::session(session)) else { return Reply::Done };
+    super::lock::end_session(t, session);
+    super::confine::end_session(t, session);
+    end_writes(t, session, |_| {});
     for key in t.rows.collect(&key::responses(session), &[], usize::MAX, |key, _| key.to_vec()) {
         t.rows.delete_written_once(&key);
     }

@@ -177,6 +177,24 @@ impl Change for pb::CloseSessionRequest {
     }
 }
 
+impl Change for pb::RestartSessionRequest {
+    const SINCE: FormatVersion = FormatVersion::RESILIENCE;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    /// It affects only what its session holds.
+    fn confine(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+        Ok(())
+    }
+
+    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        let command = ClusterCommand::RestartSession { session: session_of(self.meta) };
+        Ok(ChangeRequest::new(self.meta, command, Context::Empty))
+    }
+}
+
 impl Operation for pb::AcknowledgeRecallRequest {
     const SINCE: FormatVersion = FormatVersion::FIRST;
 

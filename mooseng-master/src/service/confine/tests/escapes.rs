@@ -217,6 +217,10 @@ fn other_clients_sessions_are_out_of_reach() {
     assert_ne!(rig.session(thief), rig.session(victim));
     for session in [rig.session(victim), rig.session(GUEST), rig.session(thief) + 1] {
         let meta = Some(pb::RequestMeta { session, seq: 1, acked_below: 0 });
+        assert!(matches!(
+            rig.call(thief, &pb::RestartSessionRequest { meta }),
+            Err(Failure::Rejected { .. })
+        ));
         assert!(matches!(rig.call(thief, &pb::CloseSessionRequest { meta }), Err(Failure::Rejected { .. })));
         let resume = pb::ResumeSessionRequest { session, ..Default::default() };
         assert!(matches!(rig.call(thief, &resume), Err(Failure::Rejected { .. })));

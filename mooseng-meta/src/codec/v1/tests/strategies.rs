@@ -148,6 +148,7 @@ fn cluster_commands() -> impl Strategy<Value = Command> {
         }
         .into()),
         sessions().prop_map(|session| ClusterCommand::CloseSession { session }.into()),
+        sessions().prop_map(|session| ClusterCommand::RestartSession { session }.into()),
         (any::<[u8; 16]>(), ".{0,20}", ".{0,20}").prop_map(|(uuid, name, address)| {
             ClusterCommand::RegisterServer { uuid, name, address, place: None }.into()
         }),
