@@ -136,6 +136,8 @@ enum Command {
     Sync(command::mount::SyncArgs),
     /// Make everything written through a mount durable, and unmount it
     Umount(command::mount::MountArgs),
+    /// Move live mounts to the installed program, without disturbing their applications
+    UpgradeMount(command::mount::upgrade::UpgradeArgs),
     /// Check the consistency of the metadata
     Fsck(command::fsck::FsckArgs),
     /// Collect information for a bug report
@@ -251,6 +253,7 @@ fn main() -> ExitCode {
         Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),
         Command::Mount(args) => command::mount::start::run(&cli.target, &args),
         Command::Sync(args) => command::mount::sync(&cli.target, &args),
+        Command::UpgradeMount(args) => command::mount::upgrade::run(&args),
         Command::Umount(args) => command::mount::umount(&args),
         Command::Host(command) => command::host::run(&cli.target, &command),
         Command::Join(args) => command::join::run(&cli.target, &args),
@@ -269,7 +272,7 @@ fn run_daemon(daemon: Daemon) -> ExitCode {
     match daemon {
         Daemon::Master(args) => mooseng_master::run(with_name("mooseng-master", args)),
         Daemon::Chunkserver(args) => mooseng_chunkserver::run(with_name("mooseng-chunkserver", args)),
-        Daemon::Mount(args) => mooseng_client::run(with_name("mooseng-mount", args)),
+        Daemon::Mount(args) => mooseng_client::run_supervised(with_name("mooseng-mount", args)),
     }
 }
 

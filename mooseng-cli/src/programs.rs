@@ -26,7 +26,11 @@ static ALL: [Program; 5] = [
         run: mooseng_chunkserver::run,
         command: mooseng_chunkserver::command,
     },
-    Program { names: &["mooseng-mount"], run: mooseng_client::run, command: mooseng_client::command },
+    Program {
+        names: &["mooseng-mount"],
+        run: mooseng_client::run_supervised,
+        command: mooseng_client::command,
+    },
     Program {
         names: &["mount.mooseng", "mount.fuse.mooseng"],
         run: mount_tools::mount,

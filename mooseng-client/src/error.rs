@@ -30,6 +30,9 @@ pub enum Loss {
         "the change conflicts with one that another client made while this client was cut off; see /lost+found"
     )]
     Conflict,
+    /// An earlier process of the mount ended before it had saved a change or reported its loss.
+    #[error("an earlier process of the mount ended with changes that were not durable")]
+    Restarted,
 }
 
 /// Why a range of a file cannot be read.

@@ -31,6 +31,7 @@ mod short_read;
 mod sparse;
 mod squash;
 mod stale;
+pub(crate) mod succession;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -46,7 +47,6 @@ use self::bypass::Bypass;
 use self::calls::{Call, Request};
 pub(crate) use self::calls::{Calls, Phase};
 use self::dir::OpenDir;
-use self::dispatch::Dispatcher;
 pub(crate) use self::features::BACKGROUND_MAX;
 use self::features::Features;
 use self::handles::Handles;
@@ -55,8 +55,9 @@ use self::junctions::Junctions;
 use self::listings::Listings;
 use self::locks::LockUsers;
 use self::reply::Reply;
-pub(crate) use self::router::Router;
+pub(crate) use self::router::{Mounted, Router};
 use self::stale::StaleRetries;
+use self::succession::Succession;
 use crate::fs::Client;
 use crate::fs::inode::OpenFile;
 use crate::posix::{CellFs, Duties, FrontEnd, Ids, Root};
@@ -81,7 +82,7 @@ struct FuseFs {
     entry_timeout: Duration,
     kernel: Arc<Kernel>,
     stale_retries: Arc<StaleRetries>,
-    dispatcher: Arc<Dispatcher>,
+    succession: Arc<Succession>,
     unreported: Arc<Unreported>,
     features: Features,
     /// A query was answered since the kernel's leases on a lagging mirror were last ended.
@@ -106,10 +107,10 @@ impl FuseFs {
             root: router.root_for(client.cell()),
             has_answered: AtomicBool::new(false),
             junctions: Arc::clone(&router.junctions),
-            files: Handles::new(client.cell(), OpenFile::check_fence),
+            files: Handles::new(OpenFile::check_fence),
             dirs: Arc::clone(&router.dirs),
             listings: Listings::default(),
-            lock_users: LockUsers::new(Arc::clone(&client.locks)),
+            lock_users: LockUsers::new(Arc::clone(&client.locks), router.namespace.ledger().clone()),
             killable: killable::Killable::default(),
             bypass: Mutex::default(),
             page_writers: sparse::PageWriters::default(),
@@ -117,7 +118,7 @@ impl FuseFs {
             entry_timeout: Duration::from_millis(client.config().entry_timeout_ms),
             kernel: Arc::clone(&router.kernel),
             stale_retries,
-            dispatcher: Arc::clone(&router.dispatcher),
+            succession: Arc::clone(&router.succession),
             unreported: router.unreported(),
             features: router.features(),
             client,
@@ -131,6 +132,10 @@ impl FuseFs {
 
     /// Runs the handler of a request that changes names, attributes or data.
     fn change<R: Reply>(&self, request: &Request, call: &Call<'_, R>, handler: impl FnOnce(&Self)) {
+        let _begun = match self.succession.begin_change(request.id) {
+            Ok(begun) => begun,
+            Err(error) => return call.fail(error),
+        };
         if let Err(error) = self.posix.under_fence(self.program(request), || handler(self)) {
             call.fail(error);
         }

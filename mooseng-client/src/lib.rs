@@ -41,6 +41,7 @@ mod fs;
 mod fuse;
 mod interrupt;
 pub mod lease;
+mod ledger;
 pub mod locks;
 #[cfg(feature = "fuse")]
 mod mount;
@@ -66,7 +67,10 @@ pub use fs::inode::OpenFile;
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 #[doc(hidden)]
 #[cfg(feature = "fuse")]
-pub use mount::{MOUNTED, UnmountMode, command, mount_source, unmount_unsynced};
+pub use mount::{
+    MOUNTED, UnmountMode, command, mount_points, mount_source, run_supervised, unmount_unsynced,
+    upgrade_mount,
+};
 pub use namespace::Namespace;
 pub use runtime::messages;
 pub use types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};

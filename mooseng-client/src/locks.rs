@@ -6,6 +6,7 @@
 mod file;
 mod job;
 mod programs;
+mod records;
 mod remote;
 mod surplus;
 mod tenure;
@@ -19,6 +20,7 @@ use mooseng_types::lock::{DELEGATIONS_MAX, Lock, LockKind, LockOwner, LockRange,
 
 use self::file::{FileLocks, Place, Totals};
 pub use self::job::{Action, CallKind, Conditions, Effect, Job, Outcome, Query};
+pub(crate) use self::records::Fate;
 pub use self::tenure::Tenure;
 use crate::Result;
 use crate::program::Program;
@@ -49,6 +51,8 @@ pub struct Locks {
     forfeited: BTreeSet<(InodeId, LockOwner)>,
     tenure: Option<Tenure>,
     totals: Totals,
+    /// The files whose records may have changed, if a ledger follows them.
+    touched: Option<Vec<InodeId>>,
 }
 
 impl Locks {
@@ -202,6 +206,7 @@ impl Locks {
 
     /// Lets one file make progress, and drops it if nothing is left.
     fn step(&mut self, inode: InodeId, now: Conditions) {
+        self.touched.iter_mut().for_each(|touched| touched.push(inode));
         let may_delegate = self.totals.delegations < DELEGATIONS_MAX
             && !self
                 .active_files()

@@ -2,42 +2,51 @@
 
 mod args;
 mod background;
+mod channel;
 mod control;
 mod metrics;
 mod options;
 mod point;
+mod server;
+mod setup;
 mod source;
 mod stop;
+mod successor;
+mod supervisor;
 mod table;
 
-use std::ffi::OsString;
+use std::ffi::{CString, OsString};
 use std::io::{self, Write as _};
-use std::os::fd::AsFd as _;
+use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow};
 use clap::{CommandFactory as _, Parser as _};
-use fuser::{MountOption, Session, SessionACL};
+use fuser::{MountOption, Session};
 use mooseng_env::metrics::{Daemon, Endpoint};
-use mooseng_env::{Clock as _, SystemClock, Threads, config, daemon};
+use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy, config, daemon};
 use mooseng_protocol::principal::PrincipalKey;
-use parking_lot::Mutex;
-use signal_hook::consts::{SIGINT, SIGTERM};
+use prost::Message as _;
 
 use self::args::{Args, Settings};
 pub use self::background::MOUNTED;
-pub use self::control::{ControlError, UnmountMode, mount_source, sync_mount, unmount, unmount_unsynced};
-use self::metrics::Monitor;
+use self::channel::{Channel, Kind, Message};
+pub use self::control::{
+    ControlError, UnmountMode, mount_points, mount_source, sync_mount, unmount, unmount_unsynced,
+    upgrade_mount,
+};
 pub use self::point::is_dead_mount;
+use self::server::Server;
+use self::setup::Setup;
 use self::source::Source;
-use self::stop::{Event, Mount};
+use self::table::Place;
 use crate::config::{ClientConfig, ClientOptions, MountFlag};
 use crate::error::ClientError;
-use crate::fuse::{Adapter, Router};
+use crate::fuse::{Adapter, Mounted};
+use crate::ledger::{Ledger, Memory};
 use crate::namespace::Namespace;
 use crate::posix::Root;
 
@@ -61,14 +70,53 @@ pub fn command() -> clap::Command {
 /// Runs the mount daemon with these arguments (the first is the program's name). Exits with 0 after a clean shutdown, 1
 /// if it could not mount or save everything, and 2 for invalid arguments or settings.
 pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let args = match Args::try_parse_from(args) {
-        Ok(args) => args,
+    match Args::try_parse_from(args) {
+        Ok(args) => mount_and_serve(&args, None),
         Err(error) => {
             drop(error.print());
-            return ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2));
+            ExitCode::from(u8::try_from(error.exit_code()).unwrap_or(2))
         }
+    }
+}
+
+/// Like [`run`], but serves from a child process, so that the mount survives its upgrade and its crash. The executable
+/// must call this function when it is started under the name `mooseng-mount`.
+#[doc(hidden)]
+pub fn run_supervised(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let words: Vec<OsString> = args.into_iter().collect();
+    let outcome = match Args::try_parse_from(&words) {
+        Ok(args @ Args { worker: Some(channel), .. }) => work(&args, channel),
+        // Without `/proc` a process cannot start its own program.
+        Ok(args) if !args.check_config && std::env::current_exe().is_ok() => {
+            supervisor::run(words.into_iter().skip(1).collect(), args.detach)
+        }
+        _ => return run(words),
     };
-    let (settings, key) = match configure(&args) {
+    outcome.unwrap_or_else(|error| report_error(&error, 1))
+}
+
+/// Runs a worker, which ends with its supervisor and has its name.
+fn work(args: &Args, channel: i32) -> anyhow::Result<ExitCode> {
+    let supervisor = Arc::new(Channel::inherit(channel).context("reach the supervisor")?);
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+    if supervisor::worker::has_own_proc()
+        && let Ok(name) = std::fs::read(format!("/proc/{}/comm", std::os::unix::process::parent_id()))
+    {
+        rustix::thread::set_name(&CString::new(name.trim_ascii_end())?)?;
+    }
+    // `pkill` sends the supervisor's signal for an upgrade to both.
+    signal_hook::flag::register(signal_hook::consts::SIGUSR2, Arc::default())?;
+    let (message, files) = supervisor.receive().context("the supervisor has ended")?;
+    if message.kind() == Kind::Mount {
+        return Ok(mount_and_serve(args, Some(&supervisor)));
+    }
+    successor::run(&supervisor, message, files, args.stop_timeout())
+        .inspect_err(|error| supervisor.tell(Kind::Refused, &format!("{error:#}")))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn mount_and_serve(args: &Args, supervisor: Option<&Arc<Channel>>) -> ExitCode {
+    let (settings, key) = match configure(args) {
         Ok(configured) => configured,
         Err(error) => return report_error(&error, 2),
     };
@@ -80,7 +128,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     daemon::start_logging(settings.client.config.json_logs);
     daemon::raise_open_files();
     let detach = settings.detach;
-    match serve(settings, key.as_ref()) {
+    match serve(settings, key.as_ref(), supervisor) {
         Ok(()) => ExitCode::SUCCESS,
         // `mooseng mount` has an exit code for it.
         Err(error) if detach && error.is::<NoLeader>() => report_error(&error, 3),
@@ -104,7 +152,11 @@ fn configure(args: &Args) -> anyhow::Result<(Settings, Option<PrincipalKey>)> {
     Ok((settings, key))
 }
 
-fn serve(settings: Settings, key: Option<&PrincipalKey>) -> anyhow::Result<()> {
+fn serve(
+    settings: Settings,
+    key: Option<&PrincipalKey>,
+    supervisor: Option<&Arc<Channel>>,
+) -> anyhow::Result<()> {
     let Settings { client: mut options, source, log_file, mount_timeout, stop_timeout, detach } = settings;
     let config = &mut options.config;
     config.mount_point = point::check(&config.mount_point)?;
@@ -116,28 +168,63 @@ fn serve(settings: Settings, key: Option<&PrincipalKey>) -> anyhow::Result<()> {
     let start_endpoint = || Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);
     // The endpoint logs its address, so it waits until a log file is in use.
     let endpoint = log.is_none().then(start_endpoint);
-    let namespace = connect(&options, key, mount_timeout)?;
-    namespace.resources().failure.abort_on_panic();
-    let (events, received) = sync_channel(stop::EVENTS_MAX);
-    let threads = Threads::default();
+    let ledger =
+        supervisor.and_then(|_| new_ledger().inspect_err(warn_of_no_successor).ok()).unwrap_or_default();
+    let namespace = connect(&options, key, mount_timeout, &ledger)?;
     let started = source.resolve(&namespace).and_then(|root| {
-        let signals = watch_signals(&threads, events.clone())?;
-        Ok((signals, start_session(&namespace, &source, Root(root), &threads, events.clone())?))
+        let mounted = Mounted::new(&namespace, Root(root));
+        let server = Server::new(&namespace, mounted, supervisor)?;
+        Ok((mount(&server, &source)?, server, mounted))
     });
-    let (signals, mount) = started.inspect_err(|_| drop(namespace.close()))?;
-    let detached = if detach { background::detach() } else { Ok(()) };
+    let (mut session, server, mounted) = started.inspect_err(|_| namespace.abort_start())?;
+    let config = namespace.config();
+    let place = Place {
+        point: config.mount_point.clone(),
+        device: table::at(&config.mount_point).map(|it| it.device),
+    };
+    place.device.iter().for_each(|device| point::raise_read_ahead(device));
+    let bequest = ledger.client_id().zip(server.router.offer.get()).map(|(client_id, offer)| {
+        let (protocol, device) =
+            (offer.accepted(&options, mounted.kernel_checks)?, session.as_fd().try_clone_to_owned()?);
+        protocol.attach(&mut session, device.as_fd())?;
+        Ok((Setup::new(&options, key, client_id, &place, mounted, protocol)?, device))
+    });
+    let bequest = bequest.and_then(|it| it.inspect_err(warn_of_no_successor).ok());
+    let leave = if supervisor.is_some() { background::leave_caller } else { background::detach };
+    let detached = if detach { leave() } else { Ok(()) };
     if let Err(error) = log.as_ref().map_or(Ok(()), background::redirect_log).and(detached) {
         tracing::error!(%error, "failed to go to the background; unmounting");
-        drop(events.try_send(Event::Signal));
+        server.stop();
     }
     let endpoint = endpoint.unwrap_or_else(start_endpoint);
-    endpoint.attach(Arc::new(Monitor { namespace: Arc::clone(&namespace), calls: Arc::clone(&mount.calls) }));
-    let config = namespace.config();
     tracing::info!(source = source.name(&config.masters), mount_point = %config.mount_point.display(), "mounted");
-    daemon::notify("READY=1");
-    let outcome = mount.wait_and_stop(&threads, events, &received, stop_timeout);
-    signals.close();
-    outcome
+    match supervisor {
+        Some(supervisor) => report_mounted(supervisor, bequest, &ledger),
+        None => daemon::notify("READY=1"),
+    }
+    server.start(session, String::new()).inspect_err(|_| namespace.abort_start())?;
+    server.wait(place, &endpoint, stop_timeout)
+}
+
+fn new_ledger() -> anyhow::Result<Ledger> {
+    let mut client_id = [0; 16];
+    SystemEntropy.fill(&mut client_id);
+    Ok(Ledger::adopt(Memory::create().context("create shared memory")?, client_id, 0)?)
+}
+
+fn warn_of_no_successor(error: &anyhow::Error) {
+    tracing::warn!("{error:#}; this mount cannot be upgraded or survive a crash");
+}
+
+/// Gives the supervisor the log, and the setup and the device if the mount can have a successor.
+fn report_mounted(supervisor: &Channel, bequest: Option<(Setup, OwnedFd)>, ledger: &Ledger) {
+    let (log, mut message) = (io::stderr(), Message::new(Kind::Mounted, ""));
+    let mut files = vec![log.as_fd()];
+    if let Some(((setup, device), [records, pages])) = bequest.as_ref().zip(ledger.files()) {
+        message.setup = setup.encode_to_vec();
+        files.extend([device.as_fd(), records, pages]);
+    }
+    supervisor.send(&message, &files);
 }
 
 /// Connects, and tries again until `timeout` while there is no leader.
@@ -145,11 +232,12 @@ fn connect(
     options: &ClientOptions,
     key: Option<&PrincipalKey>,
     timeout: Duration,
+    ledger: &Ledger,
 ) -> anyhow::Result<Arc<Namespace>> {
     let clock = SystemClock::default();
     let deadline = clock.monotonic().saturating_add(timeout);
     loop {
-        let error = match Namespace::connect_as(options.clone(), key.cloned()) {
+        let error = match Namespace::connect_with_ledger(options.clone(), key.cloned(), ledger.clone()) {
             Ok(namespace) => return Ok(namespace),
             Err(error @ ClientError::Denied { .. }) => return Err(error.into()),
             Err(error) => error,
@@ -174,57 +262,16 @@ fn instance(mount_point: &Path) -> String {
     format!("{}:{} {}", uname.nodename().to_string_lossy(), mount_point.display(), machine.trim())
 }
 
-fn watch_signals(
-    threads: &Threads,
-    events: SyncSender<Event>,
-) -> anyhow::Result<signal_hook::iterator::Handle> {
-    let mut signals = signal_hook::iterator::Signals::new([SIGTERM, SIGINT]).context("watch signals")?;
-    let handle = signals.handle();
-    threads.spawn("signals", move || {
-        for _ in signals.forever() {
-            // If the queue is full, enough signals are already pending.
-            drop(events.try_send(Event::Signal));
-        }
-    })?;
-    Ok(handle)
-}
-
-fn start_session(
-    namespace: &Arc<Namespace>,
-    source: &Source,
-    mounted: Root,
-    threads: &Threads,
-    events: SyncSender<Event>,
-) -> anyhow::Result<Mount> {
-    let config = namespace.config();
-    let mount_point = &config.mount_point;
-    let root = rustix::process::geteuid().is_root();
-    let mut options = fuser::Config::default();
-    let router = Router::new(Arc::clone(namespace), mounted);
-    let is_read_only = config.read_only || namespace.export().is_some_and(|export| export.read_only);
-    options.mount_options = mount_options(config, is_read_only, router.kernel_checks);
+/// Mounts, and returns a session that is not running yet.
+fn mount(server: &Server, source: &Source) -> anyhow::Result<Session<Adapter>> {
+    let (config, mut options) = (server.namespace.config(), server.session_config());
+    let is_read_only = config.read_only || server.namespace.export().is_some_and(|export| export.read_only);
+    options.mount_options = mount_options(config, is_read_only, server.router.kernel_checks);
     let release = rustix::system::uname().release().to_string_lossy().into_owned();
     options.mount_options.extend(name_options(source.name(&config.masters), &release));
-    options.acl = if root || config.allow_other { SessionACL::All } else { SessionACL::Owner };
-    // The additional thread keeps reading while all others wait for servers.
-    options.n_threads = Some(config.threads + 1);
-    options.clone_fd = true;
-    let (calls, unreported) = (router.calls(), router.unreported());
-    let mut session = Session::new(Adapter::new(Arc::clone(&router)), mount_point, &options)
-        .map_err(|error| point::explain(mount_point, &error, config.allow_other && !root))?;
-    router.connect(session.as_fd())?;
-    let monitored = Arc::clone(&router);
-    threads.spawn("fuse-monitor", move || monitored.monitor())?;
-    let unmounter = Mutex::new(session.unmount_callable());
-    let entry = table::at(mount_point);
-    entry.iter().for_each(|entry| point::raise_read_ahead(&entry.device));
-    threads.spawn("fuse", move || {
-        let outcome = session.run();
-        router.stop();
-        // The receiver may be gone after a stop signal.
-        drop(events.send(Event::Unmounted(outcome)));
-    })?;
-    Ok(Mount { namespace: Arc::clone(namespace), calls, unreported, unmounter, entry })
+    let wants_allow_other = config.allow_other && !rustix::process::geteuid().is_root();
+    Session::new(Adapter::new(Arc::clone(&server.router)), &config.mount_point, &options)
+        .map_err(|error| point::explain(&config.mount_point, &error, wants_allow_other))
 }
 
 /// Returns the options that set the source and the type in the mount table.

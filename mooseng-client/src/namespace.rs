@@ -19,6 +19,7 @@ use self::watcher::Watcher;
 use crate::cell_map::CellMap;
 use crate::config::{ClientConfig, ClientOptions};
 use crate::fs::{Client, Resources, START_TIMEOUT};
+use crate::ledger::Ledger;
 use crate::runtime::master::MapReader;
 use crate::{ClientError, Result, interrupt};
 
@@ -72,8 +73,17 @@ impl Namespace {
     }
 
     pub(crate) fn connect_as(options: ClientOptions, key: Option<PrincipalKey>) -> Result<Arc<Self>> {
+        Self::connect_with_ledger(options, key, Ledger::default())
+    }
+
+    pub(crate) fn connect_with_ledger(
+        options: ClientOptions,
+        key: Option<PrincipalKey>,
+        ledger: Ledger,
+    ) -> Result<Arc<Self>> {
         let resources =
-            Resources::new(options, key, Arc::new(SystemClock::default()), Arc::new(SystemEntropy))?;
+            Resources::new(options, key, Arc::new(SystemClock::default()), Arc::new(SystemEntropy))?
+                .with_ledger(ledger);
         let reader = MapReader::new(
             &resources.options.config.masters,
             &resources.options.region,
@@ -89,7 +99,7 @@ impl Namespace {
             clients: Clients::default(),
             watcher: Arc::default(),
         });
-        namespace.start().inspect_err(|_| drop(namespace.close()))?;
+        namespace.start().inspect_err(|_| namespace.abort_start())?;
         Ok(namespace)
     }
 
@@ -115,6 +125,17 @@ impl Namespace {
             }
             opened => opened,
         }
+    }
+
+    /// Closes a namespace that will not be used. Inherited sessions stay, because programs hold their locks.
+    pub(crate) fn abort_start(&self) {
+        if !self.ledger().is_inherited() {
+            drop(self.close());
+        }
+    }
+
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.resources.identity.ledger
     }
 
     /// Returns all settings.

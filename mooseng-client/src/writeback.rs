@@ -17,3 +17,4 @@ pub use self::dirty_files::DirtyFiles;
 pub use self::op::{DelegatedOp, EntryName, OpKind, OpResult, RejectedOp};
 pub(crate) use self::op_queue::CONTENT_WAIT;
 pub use self::op_queue::{Entry, Goal, Needs, OpQueue, Step};
+pub(crate) use self::rejections::Rejections;

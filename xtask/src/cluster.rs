@@ -134,6 +134,11 @@ impl Cluster {
         pids
     }
 
+    /// Like `pids`, with the processes that do the work, for measurements.
+    pub(crate) fn serving_pids(&self) -> BTreeMap<String, u32> {
+        self.pids().into_iter().map(|(name, pid)| (name, shell::serving(pid))).collect()
+    }
+
     pub(crate) fn pid(&self, name: &str) -> Result<u32> {
         self.pids().get(name).copied().with_context(|| format!("{name} is not running"))
     }
@@ -141,8 +146,11 @@ impl Cluster {
     /// Kills one daemon with `kill -9`.
     pub(crate) fn kill(&self, name: &str) -> Result<()> {
         let pid = self.pid(name)?;
+        let worker = shell::serving(pid);
         shell::signal(pid, Signal::KILL);
-        wait::until(STOP_LIMIT, &format!("{name} to die"), || Ok(!shell::is_alive(pid)))
+        wait::until(STOP_LIMIT, &format!("{name} to die"), || {
+            Ok(!shell::is_alive(pid) && !shell::is_alive(worker))
+        })
     }
 
     /// Stops one daemon cleanly.

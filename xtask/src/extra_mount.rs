@@ -93,6 +93,11 @@ impl ExtraMount {
         &self.point
     }
 
+    /// Returns the id of its supervisor.
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Sends it a signal.
     pub(crate) fn signal(&self, signal: Signal) {
         shell::signal(self.child.id(), signal);

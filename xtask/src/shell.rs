@@ -159,8 +159,24 @@ pub(crate) fn kill_group(child: &mut Child) {
     child.wait().ok();
 }
 
-/// Sends a signal to one process, which may have exited.
+/// Returns the process that does a daemon's work: the worker of a mount's supervisor, or else the daemon itself.
+pub(crate) fn serving(pid: u32) -> u32 {
+    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let mut children = children.split_whitespace().filter_map(|child| child.parse().ok());
+    children
+        .find(|child| {
+            command_line(*child).starts_with("mooseng-mount") && command_line(*child).contains("--worker=")
+        })
+        .unwrap_or(pid)
+}
+
+/// Sends a signal to one process, which may have exited. A mount is frozen and killed with its worker.
 pub(crate) fn signal(pid: u32, signal: Signal) {
+    let worker = [Signal::STOP, Signal::CONT, Signal::KILL].contains(&signal).then(|| serving(pid));
+    std::iter::once(pid).chain(worker.filter(|worker| *worker != pid)).for_each(|pid| send(pid, signal));
+}
+
+fn send(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         rustix::process::kill_process(pid, signal).ok();
     }

@@ -54,6 +54,7 @@ mod sparse;
 mod sparse_file;
 mod steps;
 mod stream;
+mod surviving_mount;
 mod syscall;
 mod testbed;
 mod tls;
@@ -184,13 +185,14 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 51] = [
+pub(crate) const SUITES: [Suite; 52] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
     suite("bit_rot", Busy, |_| minutes(12), bit_rot::run),
     suite("signals", Busy, |_| minutes(8), signals::run),
+    suite("surviving_mount", Busy, |_| minutes(10), surviving_mount::run),
     suite("erasure_coding", Busy, |_| minutes(8), erasure_coding::run),
     suite("shard_loss", Busy, |_| minutes(12), shard_loss::run),
     suite(

@@ -2,6 +2,7 @@
 
 mod remote;
 pub(crate) mod start;
+pub(crate) mod upgrade;
 
 use std::path::PathBuf;
 use std::process::ExitCode;

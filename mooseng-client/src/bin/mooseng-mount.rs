@@ -8,5 +8,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     mooseng_env::version::set_commit(mooseng_commit::hash!());
-    mooseng_client::run(std::env::args_os())
+    mooseng_client::run_supervised(std::env::args_os())
 }

@@ -206,6 +206,25 @@ impl MetaCache {
         }
     }
 
+    /// Continues the epochs of an earlier process, which stayed below `epoch`.
+    pub(crate) fn continue_from(&mut self, epoch: u64) {
+        self.epoch += epoch;
+    }
+
+    /// Returns an upper bound on the number of objects and names that the kernel may cache.
+    pub(crate) fn kernel_entries_max(&self) -> usize {
+        2 * (self.kernel_leases + self.ended_entries) + self.entry_count
+    }
+
+    /// Visits each such object without a name, each listing as `.`, and each name.
+    pub(crate) fn visit_kernel_entries(&self, mut visit: impl FnMut(InodeId, &[u8])) {
+        let leased = self.objects.iter().filter(|(_, object)| !object.kernel_leased_at.is_zero());
+        for (inode, object) in leased.chain(self.ended.iter().map(|it| (&it.inode, &it.object))) {
+            visit(*inode, if object.directory.is_some() { b"." } else { b"" });
+            object.directory.iter().flat_map(|it| it.names.keys()).for_each(|name| visit(*inode, name));
+        }
+    }
+
     /// Whether there is something for [`MetaCache::take_ended`].
     #[must_use]
     pub fn has_ended(&self) -> bool {

@@ -146,6 +146,19 @@ impl Handles {
         self.open_with(inode, 1).map_err(|error| if is_gone(&error) { FsError::Stale.into() } else { error })
     }
 
+    /// Returns a handle that an earlier process has opened. The file is loaded, with its attributes unless it is gone.
+    pub(crate) fn inherit(&self, inode: InodeId) -> Arc<OpenFile> {
+        let held = self.inodes.load(inode);
+        let mut core = held.lock();
+        held.may_be_capable.store(core.visible().is_some_and(|attr| !attr.no_xattrs), Ordering::Release);
+        held.was_read.store(true, Ordering::Relaxed);
+        core.file.opened(None);
+        let cursor = core.file.error_cursor();
+        drop(core);
+        self.inodes.opens().end_local(inode, true);
+        OpenFile::new(held, cursor, None)
+    }
+
     /// Opens a file from the cache; returns `None` if the masters must be asked.
     fn open_cached(&self, inode: InodeId) -> Option<Result<Arc<OpenFile>>> {
         // Register the open before checking the read lease, so that a later recall finds the file open.

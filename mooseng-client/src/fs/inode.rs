@@ -12,9 +12,11 @@ use mooseng_types::{Attributes, FsError, InodeId};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::services::Services;
+use crate::Loss;
 use crate::Result;
 use crate::file::read::ahead::ReadAhead;
 use crate::file::{ErrorCursor, File, Pages, Syscall};
+use crate::ledger::{Ledger, Risks, Slot};
 use crate::runtime::budget::{Account, Permit};
 use crate::runtime::failure::{Failure, PanicGuard};
 use crate::runtime::flusher::{Rescue, WriteBackQueue};
@@ -82,6 +84,8 @@ pub(crate) struct Core {
     pub(crate) last_used: Duration,
     /// Whether the file is in the write-back queue.
     pub(crate) is_scheduled: bool,
+    /// What the ledger says about the file.
+    recorded: (Risks, Option<Slot>),
 }
 
 /// A guard for the locked core. Dropping it releases unused buffer budget and logs data losses.
@@ -100,6 +104,7 @@ impl Inode {
             permit,
             last_used: Duration::ZERO,
             is_scheduled: false,
+            recorded: Default::default(),
         };
         let id = core.file.id();
         Arc::new(Self {
@@ -157,7 +162,17 @@ impl Core {
         self.permit.merge(permit);
     }
 
+    fn record(&mut self, ledger: &Ledger) {
+        let risks = self.file.risks() | (Risks::FSYNC | Risks::SYNC).when(!self.attrs.is_sent());
+        if risks != self.recorded.0 {
+            self.recorded = (risks, risks.of(self.file.id()).map(|it| ledger.keep(it)));
+        }
+    }
+
     fn leave(&mut self, context: &InodeContext) {
+        if context.masters.ledger().is_on() {
+            self.record(context.masters.ledger());
+        }
         let now = context.clock.monotonic();
         if !self.is_scheduled && self.file.buffered() > 0 {
             self.is_scheduled = true;
@@ -236,6 +251,8 @@ pub struct OpenFile {
     /// Whether this handle has writes that no flush or sync of it has covered.
     wrote: AtomicBool,
     is_released: AtomicBool,
+    /// It lost data or a lock under an earlier process of the mount.
+    pub(crate) is_lost: AtomicBool,
     /// The inode's count of fences at open time.
     fences: u64,
     /// The kernel does not report the closes of this handle.
@@ -267,6 +284,7 @@ impl OpenFile {
             at_open,
             wrote,
             is_released: AtomicBool::new(false),
+            is_lost: AtomicBool::new(false),
         })
     }
 
@@ -301,8 +319,16 @@ impl OpenFile {
         core.file.report_error(&mut self.cursor.lock(), syscall).and(self.check_fence())
     }
 
-    /// Fails if the file's locks were revoked since it was opened.
+    /// Whether its next sync reports a write-back error.
+    pub(crate) fn has_error(&self) -> bool {
+        self.inode.lock().file.has_error_for(*self.cursor.lock())
+    }
+
+    /// Fails if the handle is lost, or the file's locks were revoked since it was opened.
     pub(crate) fn check_fence(&self) -> Result<()> {
+        if self.is_lost.load(Ordering::Relaxed) {
+            return Err(Loss::Restarted.into());
+        }
         let is_fenced = self.inode.fences() != self.fences;
         if is_fenced { Err(FsError::LocksRevoked.into()) } else { Ok(()) }
     }

@@ -15,6 +15,7 @@ use crate::config::{ClientConfig, FsyncMode};
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::file::{File, FileOptions, KeptLosses};
 use crate::lease::{OpenFiles, OpenList};
+use crate::ledger::Record;
 use crate::runtime::budget::SharedBudget;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
@@ -46,8 +47,16 @@ pub(crate) struct InodeTable {
 
 impl InodeTable {
     pub(super) fn new(shared: &Resources, services: &Services) -> Arc<Self> {
+        let ledger = services.masters.ledger();
+        let mut opens = OpenFiles::after(ledger.first_number());
+        // The first keep-alive lists the open files, and the masters delete the unlinked ones that it omits.
+        for record in ledger.inherited(Some(services.masters.cell().id)) {
+            if let Record::Handle(handle) = record {
+                opens.begin(handle.inode);
+            }
+        }
         Arc::new(Self {
-            opens: Arc::default(),
+            opens: Arc::new(Mutex::new(opens)),
             files: Mutex::default(),
             kept_losses: Mutex::default(),
             remembered: Mutex::default(),
@@ -86,7 +95,7 @@ impl InodeTable {
     }
 
     /// Locks the write-back errors of evicted files.
-    pub(super) fn kept_losses(&self) -> MutexGuard<'_, KeptLosses> {
+    pub(crate) fn kept_losses(&self) -> MutexGuard<'_, KeptLosses> {
         self.kept_losses.lock()
     }
 

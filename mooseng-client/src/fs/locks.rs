@@ -12,12 +12,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_env::Clock;
+use mooseng_types::lock::LockOwner;
 use mooseng_types::lock::{DELEGATIONS_MAX, Lock};
 use mooseng_types::{FsError, InodeId};
 use parking_lot::Mutex;
 
 use self::caches::LockCaches;
 use self::closes::MayBeClosed;
+use crate::ledger::{Ledger, Record, Records, Slot};
+use crate::locks::Fate;
 use crate::locks::{Action, CallKind, Conditions, Effect, Job, Locks};
 use crate::program::Program;
 use crate::runtime::master::MasterClient;
@@ -44,6 +47,22 @@ pub(crate) type IsDeferred = Box<dyn Fn(InodeId) -> bool + Send + Sync>;
 struct State {
     locks: Locks,
     calls: HashMap<u64, (InodeId, Done)>,
+    records: HashMap<InodeId, Records>,
+    /// The record of the session that has the locks.
+    session: Slot,
+}
+
+impl State {
+    /// Brings the ledger up to date. That precedes every reply and request.
+    fn record(&mut self, ledger: &Ledger) {
+        while let Some(inode) = self.locks.pop_touched() {
+            let records = self.records.entry(inode).or_default();
+            records.set(ledger, self.locks.records(inode));
+            if records.is_empty() {
+                self.records.remove(&inode);
+            }
+        }
+    }
 }
 
 /// The locks of a mount.
@@ -69,8 +88,9 @@ impl std::fmt::Debug for LockService {
 
 impl LockService {
     pub(super) fn new(masters: Arc<MasterClient>, clock: Arc<dyn Clock>, retry_ms: u64) -> Arc<Self> {
+        let locks = if masters.ledger().is_on() { Locks::recorded() } else { Locks::default() };
         Arc::new(Self {
-            state: Mutex::default(),
+            state: Mutex::new(State { locks, ..State::default() }),
             mount: OnceLock::new(),
             workers: Workers::new("lock", WORKERS_MAX, JOBS_MAX, masters.failure()),
             may_be_closed: OnceLock::new(),
@@ -130,6 +150,22 @@ impl LockService {
         self.update(|state, now| state.locks.tick(now));
     }
 
+    /// As [`Locks::inherit`].
+    pub(crate) fn inherit(self: &Arc<Self>, records: &[Record], fate: impl Fn(InodeId, LockOwner) -> Fate) {
+        self.update(|state, now| state.locks.inherit(records, fate, now));
+    }
+
+    /// Records that no lock is from an earlier session than the present one.
+    fn record_session(&self) {
+        let record = Record::Session(self.masters.cell().id, self.masters.session().id);
+        self.state.lock().session = self.masters.ledger().keep(record);
+    }
+
+    /// Blocks every further change, so that the process does not end in the middle of one.
+    pub(crate) fn freeze(&self) {
+        std::mem::forget(self.state.lock());
+    }
+
     /// Reads the state.
     pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Locks) -> T) -> T {
         read(&self.state.lock().locks)
@@ -187,6 +223,7 @@ impl LockService {
         };
         let since = revocations.fences();
         let result = change(&mut state, now);
+        state.record(self.masters.ledger());
         self.has_fenced_processes.store(state.locks.fenced_processes().next().is_some(), Ordering::Release);
         let (mut replies, mut jobs) = (Vec::new(), Vec::new());
         for effect in state.locks.take_effects() {

@@ -8,6 +8,7 @@ use mooseng_protocol::transport::prefer_responding;
 
 use super::START_TIMEOUT;
 use crate::config::{ClientOptions, WRITE_BUFFER_MIN};
+use crate::ledger::Ledger;
 use crate::runtime::budget::SharedBudget;
 use crate::runtime::credentials::Credentials;
 use crate::runtime::data_cache::DataCache;
@@ -47,6 +48,13 @@ impl Resources {
             self.export.get_or_init(|| Arc::new(confinement));
         }
         Ok(())
+    }
+
+    /// Makes the clients continue the sessions of a ledger, and record their state in it.
+    pub(crate) fn with_ledger(mut self, ledger: Ledger) -> Self {
+        self.identity.client_id = ledger.client_id().unwrap_or(self.identity.client_id);
+        self.identity.ledger = ledger;
+        self
     }
 
     /// Fails if the options are invalid.

@@ -53,7 +53,8 @@ impl Services {
         let (config, clock) = (shared.options.config.clone(), Arc::clone(&shared.clock));
         let begun = clock.unsuspended();
         let (identity, metrics) = (Identity { cell, ..shared.identity.clone() }, Arc::clone(&shared.metrics));
-        let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
+        let meta_cache =
+            Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)).with_ledger(&identity.ledger));
         let op_queue = SharedOpQueue::new(config.name_delay(), Arc::clone(&meta_cache), Arc::clone(&clock));
         let masters = Arc::new(MasterClient::connect(
             &options,

@@ -17,6 +17,7 @@ use super::writer::Writer;
 use crate::Result;
 use crate::runtime::flusher::WriteBackQueue;
 use crate::runtime::master::MasterClient;
+use crate::runtime::parallel;
 use crate::runtime::write_gate::Flushed;
 
 /// Saves everything that the client has accepted, and reports what it has lost.
@@ -77,6 +78,20 @@ impl Syncer {
             }
         }
         outcome.and_then(|()| self.access_times.save())
+    }
+
+    /// Saves everything and releases the write leases, so that the process can end at no cost.
+    pub(crate) fn save_for_successor(&self) -> Result<()> {
+        self.closed_files.flush_contents(None)?;
+        self.masters.flush_ops()?;
+        let mut unsaved = self.inodes.all();
+        unsaved.retain(|inode| !inode.lock().is_evictable());
+        parallel::try_for_each(&unsaved, |inode| {
+            self.executor.flush_and_commit(inode, true)?;
+            self.executor.release_leases(inode)
+        })?;
+        self.save_rescued();
+        self.save_all()
     }
 
     /// Saves the fenced data that waits for a write-back thread.

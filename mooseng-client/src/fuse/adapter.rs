@@ -2,6 +2,7 @@
 //!
 //! The file is long because the trait has one function per request type and its implementation cannot be split.
 
+mod close;
 mod make;
 mod opendir;
 mod xattr;
@@ -30,7 +31,6 @@ use super::files::Write;
 use super::flags::Ioctl;
 use super::junctions::is_cell_root;
 use super::locks::{self, LockRequest};
-use super::reply::Sent;
 use super::{FuseFs, Router, pinned, short_read};
 use crate::Result;
 use crate::posix::Scope;
@@ -169,11 +169,6 @@ impl Filesystem for Adapter {
         kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        let truncated =
-            fh.filter(|_| size.is_some()).and_then(|fh| Some(self.cell_of_open(ino)?.files.get(fh)));
-        if let Some(Err(error)) = truncated {
-            return self.reject(reply, convert::errno(&error));
-        }
         let mode = mode.map(|mode| (mode & 0o7777) as u16);
         let change = SetAttr { mode, uid, gid, size, atime: atime.map(set_time), mtime: mtime.map(set_time) };
         let ids = self.0.ids(req);
@@ -183,6 +178,9 @@ impl Filesystem for Adapter {
         let is_write_back = self.0.features().writes_back && sets_only_mtime;
         let kind = if is_write_back { Kind::WriteBack } else { Kind::Change };
         self.0.serve(self.on(req, kind, ino), reply, [], move |fs, call, []| {
+            if let Some(Err(error)) = fh.filter(|_| size.is_some()).map(|fh| fs.files.get(fh)) {
+                return call.fail(error);
+            }
             let inode = fs.id(ino);
             let result = match is_write_back {
                 true => fs.write_back_time(inode, change),
@@ -350,7 +348,7 @@ impl Filesystem for Adapter {
     fn open(&self, req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         let ids = self.0.ids(req);
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
-            let opened = fs.open_file(ino, flags, ids);
+            let opened = fs.open_file(ino, flags, ids, call.id);
             if let Some(Ok((handle, _))) =
                 call.deliver(opened, |reply, (handle, how)| reply.opened(handle, how))
             {
@@ -379,14 +377,14 @@ impl Filesystem for Adapter {
             move |fs, call, [name]| {
                 let node = node(owner, FileKind::File, mode);
                 let created = file_name(name).and_then(|name| {
-                    fs.create_file(ids, (fs.id(parent), &name), node, umask as u16, OpenFlags(flags))
+                    fs.create_file(ids, (fs.id(parent), &name), node, umask as u16, OpenFlags(flags), call.id)
                 });
                 fs.names_changed(parent);
                 let late = call.deliver(created, |reply, (attr, handle, how)| {
                     // The kernel takes one timeout for both.
                     let (of_attributes, of_name) =
                         fs.timeouts(&attr, Some((fs.id(parent), name)), Duration::MAX);
-                    let generation = convert::generation(&attr);
+                    let generation = fs.generation(&attr);
                     reply.created(
                         &of_attributes.min(of_name),
                         &fs.record_attr(&attr),
@@ -484,18 +482,7 @@ impl Filesystem for Adapter {
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, owner: LockOwner, reply: ReplyEmpty) {
-        let Some(users) = self.0.lock_users(self.cell(ino)) else { return self.reject(reply, Errno::ESTALE) };
-        let unlocking = users.flush(self.0.current_root().inode(ino), fh, locks::owner(owner, false));
-        let Some(_) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
-        self.0.serve(self.on(req, Kind::Flush, ino), reply, [], move |fs, call, []| {
-            // The client itself repeats the error of a close at the handle's next close or sync.
-            let flushed = fs
-                .files
-                .get_unchecked(fh)
-                .and_then(|file| fs.client.flush(&file).map(|()| fs.refresh_blocks(&file)))
-                .and(unlocking.wait());
-            empty(flushed.and_then(|()| fs.unreported.peek(Scope::Handle(fh.0))), call);
-        });
+        self.close_descriptor(req, ino, fh, owner, reply);
     }
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
@@ -515,17 +502,7 @@ impl Filesystem for Adapter {
         _flush: bool,
         reply: ReplyEmpty,
     ) {
-        if let Some(users) = self.0.lock_users(self.cell(ino)) {
-            users.release(self.0.current_root().inode(ino), fh);
-        }
-        if self.cell_of_open(ino).is_none() {
-            let _guard = self.0.dispatcher.begin_request();
-            self.0.unreported.release(fh.0);
-            return reply.ok();
-        }
-        // No program waits for it, and an unanswered release takes a place in the kernel's background queue.
-        reply.ok();
-        self.0.serve(self.on(req, Kind::Release, ino), Sent, [], move |fs, _, []| fs.release(fh, flags));
+        self.release_handle(req, ino, fh, flags, reply);
     }
 
     fn getlk(
@@ -540,8 +517,10 @@ impl Filesystem for Adapter {
         pid: u32,
         reply: ReplyLock,
     ) {
-        let Some(fs) = self.cell_of_open(ino) else { return self.reject(reply, Errno::ESTALE) };
-        fs.test_lock(LockRequest::record(req, fh, owner, (start, end), typ, pid), reply);
+        let request = LockRequest::record(req, fh, owner, (start, end), typ, pid);
+        self.0.with_locks(self.on(req, Kind::Query, ino), reply, move |_, fs, reply| {
+            fs.test_lock(request, reply)
+        });
     }
 
     fn setlk(
@@ -558,7 +537,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let request = LockRequest::record(req, fh, owner, (start, end), typ, pid);
-        self.0.set_lock(self.cell(ino), request, sleep, reply);
+        self.0.set_lock(self.on(req, Kind::Query, ino), request, sleep, reply);
     }
 
     fn flock(
@@ -574,7 +553,7 @@ impl Filesystem for Adapter {
     ) {
         let whole = LockRequest::record(req, fh, owner, (0, u64::MAX), typ, pid);
         let request = LockRequest { owner: locks::owner(owner, true), ..whole };
-        self.0.set_lock(self.cell(ino), request, sleep, reply);
+        self.0.set_lock(self.on(req, Kind::Query, ino), request, sleep, reply);
     }
 
     fn fallocate(
@@ -670,7 +649,7 @@ impl Filesystem for Adapter {
         self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
             let listed = fs.list((ids, ino, fh), offset, true, |entry| {
                 let Some(attr) = &entry.attr else { return false };
-                let (name, generation) = (OsStr::from_bytes(entry.name), convert::generation(attr));
+                let (name, generation) = (OsStr::from_bytes(entry.name), fs.generation(attr));
                 let add = |reply: &mut ReplyDirectoryPlus| {
                     // The attributes at a junction are not the cell's answer.
                     let attr = if is_cell_root(attr.inode) {

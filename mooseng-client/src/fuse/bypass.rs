@@ -32,6 +32,14 @@ impl Bypass {
         bypasses
     }
 
+    /// Registers a handle of an earlier process. They must come in the order of their opens.
+    pub(super) fn inherit(&mut self, inode: InodeId, access: OpenAccMode, bypasses: bool) {
+        self.open(inode, access);
+        if !bypasses {
+            self.0.entry(inode).or_default().writers = 0;
+        }
+    }
+
     /// Whether writes to the file bypass the cache.
     pub(super) fn is_bypassed(&self, inode: InodeId) -> bool {
         self.0.get(&inode).is_some_and(|handles| handles.writers > 0)

@@ -60,6 +60,7 @@ struct State {
 
 /// The right to run a request.
 pub(super) struct Ticket {
+    id: u64,
     key: Key,
     token: Interrupt,
     is_blocked: bool,
@@ -71,6 +72,8 @@ pub(super) struct Ticket {
 
 /// A handler's access to its reply of type `R`.
 pub(super) struct Call<'a, R> {
+    /// The kernel's id of the request.
+    pub(super) id: u64,
     calls: &'a Calls,
     key: Key,
     is_abandoned: Cell<bool>,
@@ -133,13 +136,14 @@ impl Calls {
             reply.error(Errno::EACCES);
             return None;
         }
-        let (class, received) = (class_of(&request.kind, &reply), now);
+        let (id, class, received) = (request.id, class_of(&request.kind, &reply), now);
         let (key, token) = state.table.insert(request, reply, now);
         loop {
             match state.table.admit(key, bytes, now) {
                 Ok(place) => {
                     let is_blocked = state.table.is_blocked(key);
                     return Some(Ticket {
+                        id,
                         key,
                         token,
                         is_blocked,
@@ -164,7 +168,14 @@ impl Calls {
                 if ticket.is_blocked { self.wait_while(|table| table.is_blocked(key)) } else { Ok(()) };
             if unblocked.and_then(|()| interrupt::check()).is_ok() {
                 let (is_abandoned, is_tentative) = Default::default();
-                handler(&Call { calls: self, key, is_abandoned, is_tentative, reply: PhantomData });
+                handler(&Call {
+                    id: ticket.id,
+                    calls: self,
+                    key,
+                    is_abandoned,
+                    is_tentative,
+                    reply: PhantomData,
+                });
             }
         });
         let unsent = self.state.lock().table.remove(key);

@@ -15,6 +15,9 @@ pub(crate) const STATUS: &str = "system.mooseng.status";
 /// Below a junction it covers only that cell.
 pub(crate) const SYNC: &str = "system.mooseng.sync";
 pub(crate) const SYNCED: &str = "ok";
+/// Reading it moves the mount to the installed program. The value is [`UPGRADED`] and its version, or an error message.
+pub(crate) const UPGRADE: &str = "system.mooseng.upgrade";
+pub(crate) const UPGRADED: &str = "ok ";
 /// No value is longer, in bytes.
 pub(crate) const VALUE_MAX: usize = 1024;
 
@@ -53,7 +56,8 @@ impl Router {
     pub(super) fn status(&self, cell: Option<CellId>) -> String {
         let (received, in_progress) =
             cell.map_or_else(|| self.calls.counts(), |cell| self.calls.counts_for(cell));
-        let open_files = self.cells.all().iter().map(|fs| fs.files.count() as u64).sum();
+        let open_files = self.cells.all().iter().map(|fs| fs.files.count() as u64).sum::<u64>()
+            + self.succession.handles_to_restore();
         Status { received, in_progress: in_progress as u64, open_files }.encode()
     }
 
@@ -69,6 +73,7 @@ impl Router {
     }
 
     fn sync_only(&self, cell: Option<CellId>) -> Result<()> {
+        self.succession.await_restored(cell)?;
         self.calls.await_write_backs_in(cell)?;
         match cell {
             Some(cell) => self.namespace.client(cell)?.sync_all()?,

@@ -11,6 +11,7 @@ use fuser::{FileHandle, INodeNo};
 use mooseng_env::waits;
 use mooseng_types::permission::READ;
 use mooseng_types::{Attributes, FileKind, InodeFlags, InodeId};
+use parking_lot::Mutex;
 
 use super::FuseFs;
 use super::caller::Ids;
@@ -132,7 +133,9 @@ impl FuseFs {
             self.client.access_times.record_read(directory);
         }
         if !self.features.kernel_leases {
-            return self.list_from(&mut self.dirs.get(handle)?.lock(), offset, plus, add);
+            // The state begins with the first read, so a successor needs no record of the handle.
+            let dir = self.dirs.get_or_insert(handle, || Mutex::new(OpenDir::new(directory)));
+            return self.list_from(&mut dir.lock(), offset, plus, add);
         }
         let dir = self.listings.get(thread, directory);
         let mut dir = dir.lock();
@@ -147,8 +150,7 @@ impl FuseFs {
         // The kernel caches the listing. It is invalidated when the directory changes, or at once if there is no lease.
         match &dir.page {
             Some(Page { follower_until: Some(_), .. }) => {
-                let now = self.client.meta_cache.now();
-                self.client.meta_cache.enter().forget_kernel_listing(directory, now);
+                self.client.meta_cache.forget_kernel_listing(directory);
             }
             Some(page) => self.client.meta_cache.kernel_lease_listing(directory, page.listed),
             None => {}

@@ -9,7 +9,7 @@ use mooseng_types::{Attributes, FileKind, FsError, InodeFlags, InodeId};
 use super::FuseFs;
 use super::caller::{self, Ids};
 use super::calls::Call;
-use super::convert::{file_attr, file_name, generation};
+use super::convert::{file_attr, file_name};
 use super::pinned::reply_cell_root;
 use super::stale::RetryPath;
 use crate::cache::KernelLease;
@@ -66,7 +66,7 @@ impl FuseFs {
                 return;
             }
             return call.finish(found, |reply, (attr, ttl)| {
-                let (file_attr, generation) = (self.record_attr(&attr), generation(&attr));
+                let (file_attr, generation) = (self.record_attr(&attr), self.generation(&attr));
                 let of_name = if self.may_cache_names(self.id(parent)) { ttl } else { Duration::ZERO };
                 reply.entry_with_ttls(&ttl.max(ENTRY_ATTR_TTL_MIN), &of_name, &file_attr, generation);
             });
@@ -281,7 +281,7 @@ impl FuseFs {
             let (of_attributes, of_name) = self.timeouts(&attr, Some((self.id(parent), name)), ttl);
             let of_attributes = if self.may_cache_old_acl(&attr) { Duration::ZERO } else { of_attributes };
             let file_attr = self.record_attr(&attr);
-            let generation = generation(&attr);
+            let generation = self.generation(&attr);
             // A cached name would expose these attributes to the next program too.
             let at_least = if of_name == KERNEL_LEASE_TTL { Duration::ZERO } else { ENTRY_ATTR_TTL_MIN };
             reply.entry_with_ttls(&of_attributes.max(at_least), &of_name, &file_attr, generation);

@@ -7,17 +7,22 @@ use fuser::{FileAttr, Generation, INodeNo, ReplyEntry};
 use mooseng_types::{Attributes, FsError};
 
 use super::calls::Call;
-use super::convert::generation;
 use super::junctions::is_cell_root;
 use super::{FuseFs, Root};
 use crate::Result;
 
 /// Replies to a lookup of `.` or `..`. The attributes get no time in the kernel's cache, so they need no kernel lease.
-pub(super) fn reply_handle(reply: ReplyEntry, root: Root, attr: &Attributes, converted: FileAttr) {
+pub(super) fn reply_handle(
+    reply: ReplyEntry,
+    root: Root,
+    attr: &Attributes,
+    converted: FileAttr,
+    generation: Generation,
+) {
     match attr.inode == root.0 {
         // fuser takes the node id from `ino`. The next `stat` fetches the real number.
         true => reply.entry(&Duration::ZERO, &FileAttr { ino: INodeNo::ROOT, ..converted }, Generation(0)),
-        false => reply.entry(&Duration::ZERO, &converted, generation(attr)),
+        false => reply.entry(&Duration::ZERO, &converted, generation),
     }
 }
 
@@ -27,7 +32,9 @@ impl FuseFs {
         let found = if is_parent { self.parent(node) } else { self.object(node) };
         let found =
             found.map_err(|error| if error.is(FsError::NotFound) { FsError::Stale.into() } else { error });
-        call.finish(found, |reply, attr| reply_handle(reply, self.root, &attr, self.record_attr(&attr)));
+        call.finish(found, |reply, attr| {
+            reply_handle(reply, self.root, &attr, self.record_attr(&attr), self.generation(&attr))
+        });
     }
 
     /// Returns the object with this node id, if it has a name in this mount. The masters may still have a deleted one,

@@ -12,15 +12,15 @@ use mooseng_types::{Attributes, FsError, InodeFlags, InodeId};
 use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
-use super::convert::generation;
 use super::stale::RetryPath;
 use crate::file::Pages;
 use crate::fs::inode::OpenFile;
+use crate::ledger::Handle;
 use crate::posix::Scope;
 use crate::posix::{Cause, Name, OpenMode};
 use crate::runtime::kernel_leases::KernelCache as _;
 use crate::types::NewNode;
-use crate::{Result, interrupt};
+use crate::{Loss, Result, interrupt};
 
 /// How long an open waits for old pages to be dropped. That can take as long as another file's stalled write.
 const PAGES_WAIT: Duration = Duration::from_secs(1);
@@ -56,6 +56,7 @@ impl FuseFs {
         ino: INodeNo,
         flags: OpenFlags,
         ids: Ids,
+        request: u64,
     ) -> Result<(FileHandle, FopenFlags)> {
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let _change = (!only_reads).then(|| self.client.admission.writable()).transpose()?;
@@ -96,7 +97,7 @@ impl FuseFs {
             file.inode.has_skipped_flush.store(true, Ordering::Relaxed);
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
-        Ok(self.add_handle(file, open_flags))
+        Ok(self.add_handle(file, flags, open_flags, request))
     }
 
     /// Tells the kernel that a file which is being opened has grown.
@@ -121,12 +122,12 @@ impl FuseFs {
         call: &Call<'_, ReplyCreate>,
     ) {
         let opened = created.map(|(attr, file)| {
-            let (handle, how) = self.add_handle(file, self.cache_flags(attr.inode, flags));
+            let (handle, how) = self.add_handle(file, flags, self.cache_flags(attr.inode, flags), call.id);
             (attr, handle, how)
         });
         let late = call.deliver(opened, |reply, (attr, handle, how)| {
             let ttl = self.timeouts(&attr, None, Duration::MAX).0;
-            reply.created(&ttl, &self.record_attr(&attr), generation(&attr), handle, how);
+            reply.created(&ttl, &self.record_attr(&attr), self.generation(&attr), handle, how);
         });
         if let Some(Ok((attr, handle, _))) = late {
             self.undo_open(attr.inode, handle, flags);
@@ -150,15 +151,60 @@ impl FuseFs {
         node: NewNode,
         umask: u16,
         flags: OpenFlags,
+        request: u64,
     ) -> Result<(Attributes, FileHandle, FopenFlags)> {
         let (attr, file) = self.posix.create(ids, name, node, umask, OpenMode(flags.0))?;
-        let (handle, how) = self.add_handle(file, self.cache_flags(attr.inode, flags));
+        let (handle, how) = self.add_handle(file, flags, self.cache_flags(attr.inode, flags), request);
         Ok((attr, handle, how))
     }
 
-    fn add_handle(&self, file: Arc<OpenFile>, how: FopenFlags) -> (FileHandle, FopenFlags) {
+    fn add_handle(
+        &self,
+        file: Arc<OpenFile>,
+        flags: OpenFlags,
+        how: FopenFlags,
+        request: u64,
+    ) -> (FileHandle, FopenFlags) {
         file.bypasses_pages.store(how.contains(FopenFlags::FOPEN_DIRECT_IO), Ordering::Relaxed);
-        (self.files.add(file), how)
+        let (handle, inode) = (self.succession.new_handle(), file.inode());
+        self.files.insert(handle, file);
+        let (number, flags, is_fenced, has_error) = (handle.0, flags.0, false, false);
+        self.succession.record_handle(Handle {
+            inode,
+            number,
+            request,
+            flags,
+            how: how.bits(),
+            is_fenced,
+            has_error,
+        });
+        (handle, how)
+    }
+
+    /// Adds a handle that an earlier process has opened.
+    pub(super) fn inherit_handle(&self, handle: Handle) {
+        let (file, how) =
+            (self.client.handles.inherit(handle.inode), FopenFlags::from_bits_retain(handle.how));
+        let (skips_flush, bypasses) =
+            (how.contains(FopenFlags::FOPEN_NOFLUSH), how.contains(FopenFlags::FOPEN_DIRECT_IO));
+        file.skips_flush.store(skips_flush, Ordering::Relaxed);
+        file.inode.has_skipped_flush.fetch_or(skips_flush, Ordering::Relaxed);
+        file.bypasses_pages.store(bypasses, Ordering::Relaxed);
+        file.is_lost.store(handle.is_fenced, Ordering::Relaxed);
+        if handle.has_error {
+            self.unreported.keep(Scope::Handle(handle.number), Loss::Restarted.into());
+        }
+        let access = OpenFlags(handle.flags).acc_mode();
+        self.add_page_writer(handle.inode, access);
+        if self.may_bypass() {
+            self.bypass.lock().inherit(handle.inode, access, bypasses);
+        }
+        self.files.insert(FileHandle(handle.number), file);
+        self.succession.record_handle(handle);
+    }
+
+    fn may_bypass(&self) -> bool {
+        self.features.direct_maps && !self.features.writes_back && !self.client.config().cache_writes
     }
 
     /// Honours `O_SYNC` and `O_DSYNC` after a write. The kernel does so only for handles that use its page cache.
@@ -177,8 +223,7 @@ impl FuseFs {
         if self.features.writes_back {
             return FopenFlags::empty();
         }
-        let may_bypass = self.features.direct_maps && !self.client.config().cache_writes;
-        let bypasses = may_bypass && self.bypass.lock().open(inode, flags.acc_mode());
+        let bypasses = self.may_bypass() && self.bypass.lock().open(inode, flags.acc_mode());
         if bypasses || flags.0 & libc::O_APPEND != 0 {
             FopenFlags::FOPEN_DIRECT_IO
         } else {
@@ -256,6 +301,7 @@ impl FuseFs {
     }
 
     pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
+        self.succession.forget_handle(handle);
         if let Some(file) = self.files.remove(handle) {
             self.bypass.lock().close(file.inode(), flags.acc_mode());
             self.remove_page_writer(file.inode(), flags.acc_mode());

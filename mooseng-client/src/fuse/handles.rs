@@ -2,10 +2,9 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use fuser::FileHandle;
-use mooseng_types::{CellId, FsError};
+use mooseng_types::FsError;
 use parking_lot::RwLock;
 
 use crate::{ClientError, Result};
@@ -14,21 +13,21 @@ use crate::{ClientError, Result};
 #[derive(Debug)]
 pub(super) struct Handles<T> {
     open: RwLock<HashMap<u64, Arc<T>>>,
-    next: AtomicU64,
     /// Fails for an object that must not be used any more.
     check: fn(&T) -> Result<()>,
 }
 
 impl<T> Handles<T> {
-    /// Handle numbers carry the cell as inode numbers do, so they are unique in the mount.
-    pub(super) fn new(cell: CellId, check: fn(&T) -> Result<()>) -> Self {
-        Self { open: RwLock::default(), next: AtomicU64::new(cell.root().raw()), check }
+    pub(super) fn new(check: fn(&T) -> Result<()>) -> Self {
+        Self { open: RwLock::default(), check }
     }
 
-    pub(super) fn add(&self, thing: Arc<T>) -> FileHandle {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        self.open.write().insert(number, thing);
-        FileHandle(number)
+    pub(super) fn insert(&self, handle: FileHandle, thing: Arc<T>) {
+        self.open.write().insert(handle.0, thing);
+    }
+
+    pub(super) fn get_or_insert(&self, handle: FileHandle, new: impl FnOnce() -> T) -> Arc<T> {
+        Arc::clone(self.open.write().entry(handle.0).or_insert_with(|| Arc::new(new())))
     }
 
     pub(super) fn get(&self, handle: FileHandle) -> Result<Arc<T>> {

@@ -81,6 +81,11 @@ impl Kernel {
         Ok(())
     }
 
+    /// Records that an earlier process may have sent any attributes, which the kernel caches until then.
+    pub(super) fn inherit(&self, until: Duration) {
+        self.shards.iter().for_each(|shard| shard.lock().unknown_until = until);
+    }
+
     fn shard(&self, inode: InodeId) -> &Mutex<Shard> {
         &self.shards[inode.raw() as usize % SHARDS]
     }

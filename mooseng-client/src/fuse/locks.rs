@@ -7,6 +7,7 @@
 mod cells;
 mod descriptor;
 mod processes;
+mod records;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,12 +27,13 @@ use super::convert::errno;
 use crate::fs::inode::OpenFile;
 use crate::fs::locks::{Done, LockService};
 use crate::interrupt::{self, POLL_INTERVAL};
+use crate::ledger::{Ledger, Records};
 use crate::locks::CallKind;
 use crate::program::Program;
 use crate::{ClientError, Result};
 
-/// Ids of the calls that closes make. The kernel's request ids stay below.
-const FIRST_CLOSE_ID: u64 = 1 << 63;
+/// Ids of the calls that closes make. The kernel's request ids stay below, or have the top bit when resent.
+const FIRST_CLOSE_ID: u64 = 1 << 62;
 
 /// A lock request of the kernel.
 #[derive(Clone, Copy, Debug)]
@@ -60,6 +62,7 @@ struct Use {
     is_flushed: bool,
     /// Only the handle's `RELEASE` shows that it was closed.
     closes_silently: bool,
+    records: Records,
 }
 
 type Files = BTreeMap<InodeId, Vec<Use>>;
@@ -75,6 +78,7 @@ pub(crate) struct LockUsers {
     next_id: AtomicU64,
     processes: Processes,
     service: Arc<LockService>,
+    ledger: Ledger,
 }
 
 /// Returns the owner of `flock` locks or of record locks. FUSE does not mark those of an open file description.
@@ -139,10 +143,15 @@ impl Unlocking {
 }
 
 impl LockUsers {
-    pub(super) fn new(service: Arc<LockService>) -> Arc<Self> {
+    pub(super) fn new(service: Arc<LockService>, ledger: Ledger) -> Arc<Self> {
         let next_id = AtomicU64::new(FIRST_CLOSE_ID);
-        let users =
-            Arc::new(Self { files: Mutex::default(), next_id, processes: Processes::default(), service });
+        let users = Arc::new(Self {
+            files: Mutex::default(),
+            next_id,
+            processes: Processes::default(),
+            service,
+            ledger,
+        });
         let weak = Arc::downgrade(&users);
         users.service.watch_closes(Box::new(move |inode, wanted| {
             weak.upgrade().is_some_and(|users| users.may_be_closed(inode, wanted))
@@ -218,7 +227,9 @@ impl LockUsers {
         match uses.iter_mut().find(|it| (it.owner, it.handle) == (owner, handle)) {
             Some(known) => known.is_flushed = false,
             None => {
-                uses.push(Use { owner, handle, descriptor, siblings, is_flushed: false, closes_silently })
+                let mut new = Use { descriptor, siblings, ..Use::new(owner, handle, closes_silently) };
+                new.record(inode, &self.ledger);
+                uses.push(new);
             }
         }
         self.service.call(request.id, request.program(), inode, kind, wanted, done);
@@ -240,8 +251,10 @@ impl LockUsers {
         // Another thread of the process may be about to get a lock, which the next close must release.
         if self.service.inspect(|locks| locks.may_hold_later(inode, owner)) {
             let uses = files.get_mut(&inode).into_iter().flatten();
-            uses.filter(|it| it.owner == owner)
-                .for_each(|it| (it.descriptor, it.siblings) = (None, Vec::new()));
+            for it in uses.filter(|it| it.owner == owner) {
+                (it.descriptor, it.siblings) = (None, Vec::new());
+                it.record(inode, &self.ledger);
+            }
             return self.unlock(inode, owner, done);
         }
         forget(files, inode, |it| it.owner == owner);
@@ -313,7 +326,6 @@ impl FuseFs {
 
     /// Answers `F_GETLK`. With `F_UNLCK` an open file description asks for its own locks.
     pub(super) fn test_lock(&self, request: LockRequest, reply: ReplyLock) {
-        let _guard = self.dispatcher.begin_request();
         let done = move |result: Result<Option<Lock>>| match result {
             Ok(Some(Lock { mode, range, pid, .. })) => {
                 let typ = if mode == LockMode::Shared { libc::F_RDLCK } else { libc::F_WRLCK };

@@ -104,7 +104,9 @@ impl Router {
     pub(super) fn send_pinned_entry(&self, found: Found, call: &Call<'_, ReplyEntry>) {
         let Some(reply) = call.take() else { return };
         match found {
-            Found::Handle(attr) => reply_handle(reply, self.root, &attr, self.record_attr(&attr)),
+            Found::Handle(attr) => {
+                reply_handle(reply, self.root, &attr, self.record_attr(&attr), generation(&attr))
+            }
             Found::CellRoot(attr) => reply_cell_root(reply, &attr),
             Found::Directory(attr) => {
                 // Only a refresh of the attributes makes the kernel drop a cached ACL.

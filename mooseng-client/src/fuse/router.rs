@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use fuser::KernelConfig;
+use fuser::{FileHandle, KernelConfig, OpenFlags};
 use mooseng_env::Threads;
 use mooseng_types::{CellId, Consistency, FsError, Squash};
 use parking_lot::Mutex;
@@ -21,11 +21,27 @@ use super::handles::Handles;
 use super::invalidate::{Kernel, pages};
 use super::junctions::Junctions;
 use super::reply::Reply;
+use super::succession::{Protocol, Succession};
 use super::{FuseFs, Root, Unreported, caller, entry};
 use crate::Namespace;
 use crate::fs::Client;
 use crate::posix::{Cells, Outage};
 use crate::runtime::kernel_leases::{KernelCache as _, KernelLeases};
+
+/// What is decided when a file system is mounted, and holds for all its processes. See the fields of [`Router`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Mounted {
+    pub(crate) root: Root,
+    pub(crate) junction_of_root: Option<u32>,
+    pub(crate) kernel_checks: bool,
+}
+
+impl Mounted {
+    pub(crate) fn new(namespace: &Namespace, root: Root) -> Self {
+        let kernel_checks = namespace.export().is_none_or(|export| export.squash != Squash::All);
+        Self { root, junction_of_root: root.junction_to_follow(&namespace.map()), kernel_checks }
+    }
+}
 
 /// A mounted namespace.
 #[derive(Debug)]
@@ -47,11 +63,15 @@ pub(crate) struct Router {
     pub(super) calls: Arc<Calls>,
     pub(super) unreported: Arc<Unreported>,
     features: OnceLock<Features>,
+    /// What the kernel has offered.
+    pub(crate) offer: OnceLock<Protocol>,
+    pub(crate) succession: Arc<Succession>,
     pub(super) cells: Cells<FuseFs>,
 }
 
 impl Router {
-    pub(crate) fn new(namespace: Arc<Namespace>, root: Root) -> Arc<Self> {
+    pub(crate) fn new(namespace: Arc<Namespace>, mounted: Mounted) -> Arc<Self> {
+        let Mounted { root, junction_of_root, kernel_checks } = mounted;
         let (options, clock) = (namespace.options(), namespace.clock());
         let config = &options.config;
         let attr_timeout = Duration::from_millis(config.attr_timeout_ms);
@@ -62,11 +82,13 @@ impl Router {
         Arc::new(Self {
             root,
             cell_of_root: AtomicU16::new(root.0.cell().raw()),
-            junction_of_root: root.junction_to_follow(&namespace.map()),
+            junction_of_root,
             junctions: Arc::new(Junctions::new(Arc::clone(&namespace), root)),
-            kernel_checks: namespace.export().is_none_or(|export| export.squash != Squash::All),
+            kernel_checks,
+            succession: Arc::new(Succession::new(namespace.ledger().clone(), config.exclusive)),
+            offer: OnceLock::new(),
             outage: Outage::default(),
-            dirs: Arc::new(Handles::new(CellId::ROOT, |_| Ok(()))),
+            dirs: Arc::new(Handles::new(|_| Ok(()))),
             kernel: Arc::new(Kernel::new(root, longest_ttl, Arc::clone(clock))),
             dispatcher: Dispatcher::new(polling, dispatch::STUCK),
             calls: Calls::new(config.threads, Arc::clone(clock)),
@@ -94,7 +116,13 @@ impl Router {
         self.kernel.connect(device)?;
         self.dispatcher.connect(device)?;
         let (kernel, calls) = (Arc::clone(&self.kernel), Arc::clone(&self.calls));
-        self.namespace.on_open(Box::new(move |client| attach(client, &kernel, &calls)))
+        let succession = Arc::clone(&self.succession);
+        self.namespace.on_open(Box::new(move |client| {
+            if !succession.is_restoring(client.cell()) {
+                start_locks(client, &kernel)?;
+            }
+            attach(client, &kernel, &calls)
+        }))
     }
 
     /// Records an interrupt from the kernel. Returns `false` if that request is not recorded yet.
@@ -110,6 +138,8 @@ impl Router {
                 .set_locked_out(self.namespace.resources().identity.credentials.lockout.check().is_err());
             self.junctions.follow_map();
             self.follow_root();
+            self.record_errors();
+            self.record_masters();
             self.cells.tick(|fs| self.invalidate_removed(fs), |fs| fs.lock_users.tick());
             for fs in self.cells.all() {
                 for id in fs.killable.killed(caller::is_killed) {
@@ -129,6 +159,7 @@ impl Router {
     }
 
     pub(super) fn negotiate(&self, config: &mut KernelConfig) {
+        self.offer.get_or_init(|| Protocol::offered(config));
         self.features
             .get_or_init(|| Features::negotiate(self.namespace.options(), self.kernel_checks, config));
     }
@@ -170,6 +201,15 @@ impl Router {
         handler: impl FnOnce(&Self, &Request, &Call<'_, R>, [&[u8]; N]) + Send + 'static,
     ) {
         let _guard = self.dispatcher.begin_request();
+        let handler =
+            |router: &Self, request: &Request, call: &Call<'_, R>, arguments: [&[u8]; N]| match router
+                .succession
+                .gate
+                .pass(&request.kind)
+            {
+                Ok(_passing) => handler(router, request, call, arguments),
+                Err(error) => call.fail(error),
+            };
         let bytes = arguments.iter().map(|argument| argument.len()).sum();
         let Some(ticket) = self.calls.admit(request.clone(), reply.into_any(), bytes) else { return };
         if !ticket.needs_worker {
@@ -204,6 +244,9 @@ impl Router {
         if self.turns_walk_away(request) {
             return call.fail(FsError::Io.into());
         }
+        if let Err(error) = self.succession.await_restored(Some(request.cell())) {
+            return call.fail(error);
+        }
         let opened;
         let fs = match self.cells.root().filter(|_| request.cell() == CellId::ROOT) {
             Some(fs) => fs,
@@ -215,6 +258,9 @@ impl Router {
                 Err(error) => return call.fail(error),
             },
         };
+        if let Some(handle) = self.succession.undelivered_handle(request.id) {
+            fs.undo_open(handle.inode, FileHandle(handle.number), OpenFlags(handle.flags));
+        }
         if request.kind == Kind::Query && request.cell() != CellId::ROOT {
             if let Err(error) = self.cells.await_mirror(fs) {
                 return call.fail(error);
@@ -232,13 +278,18 @@ impl Router {
     }
 }
 
-/// Starts the threads that pass a client's revocations and invalidations to the kernel. They end with the client.
-fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io::Result<()> {
-    let (threads, for_locks) = (Threads::default(), Arc::clone(kernel));
-    threads.spawn(
+/// Enables a client's locks, and starts the thread that handles their revocations.
+pub(super) fn start_locks(client: &Client, kernel: &Arc<Kernel>) -> io::Result<()> {
+    let kernel = Arc::clone(kernel);
+    Threads::default().spawn(
         "revocations",
-        client.lock_caches.start_locks(Box::new(move |inode| for_locks.is_deferred(inode))),
-    )?;
+        client.lock_caches.start_locks(Box::new(move |inode| kernel.is_deferred(inode))),
+    )
+}
+
+/// Starts the threads that pass a client's invalidations to the kernel. They end with the client.
+fn attach(client: &Arc<Client>, kernel: &Arc<Kernel>, calls: &Arc<Calls>) -> io::Result<()> {
+    let threads = Threads::default();
     let leases = KernelLeases::start(Arc::clone(kernel) as _, Arc::clone(&client.stale_pages))?;
     client.meta_cache.attach_kernel(leases);
     let meta_cache = Arc::clone(&client.meta_cache);

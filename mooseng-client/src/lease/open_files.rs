@@ -77,6 +77,11 @@ pub struct OpenFiles {
 }
 
 impl OpenFiles {
+    /// Returns a table whose numbers follow `last`.
+    pub(crate) fn after(last: u64) -> Self {
+        Self { last, ..Self::default() }
+    }
+
     /// Starts an open and returns its number.
     pub fn begin(&mut self, inode: InodeId) -> u64 {
         let entry = self.open.entry(inode).or_default();

@@ -21,6 +21,10 @@ pub(super) struct Programs {
 }
 
 impl Programs {
+    pub(super) fn add(&mut self, owner: LockOwner, program: Program) {
+        self.by_owner.insert((owner, program));
+    }
+
     /// Ends an owner whose file was closed. The kernel gives its number to other programs.
     pub(super) fn closed(&mut self, owner: LockOwner) {
         self.former.extend(self.by_owner.extract_if(.., |it| it.0 == owner).map(|(_, program)| program));

@@ -36,7 +36,10 @@ pub(super) struct Args {
     stop_timeout: Duration,
     /// Leave the terminal once mounted; for `mooseng mount`.
     #[arg(long, hide = true)]
-    detach: bool,
+    pub(super) detach: bool,
+    /// Serve for the supervisor behind this descriptor.
+    #[arg(long, hide = true, value_parser = clap::value_parser!(i32).range(3..))]
+    pub(super) worker: Option<i32>,
     /// Directory to mount on; overrides `mount_point` in the configuration file.
     mount_point: Option<PathBuf>,
 }
@@ -53,6 +56,10 @@ pub(super) struct Settings {
 }
 
 impl Args {
+    pub(super) fn stop_timeout(&self) -> Option<Duration> {
+        Some(self.stop_timeout).filter(|timeout| !timeout.is_zero())
+    }
+
     pub(super) fn settings(&self) -> anyhow::Result<Settings> {
         let mut options = Options::parse(&self.options)?;
         let source = self.source.clone().unwrap_or_default();
@@ -86,7 +93,7 @@ impl Args {
             source,
             mount_timeout: options.mount_timeout(),
             log_file: options.log_file,
-            stop_timeout: Some(self.stop_timeout).filter(|timeout| !timeout.is_zero()),
+            stop_timeout: self.stop_timeout(),
             detach: self.detach,
         })
     }

@@ -52,10 +52,15 @@ fn log_name(mount_point: &Path) -> String {
     name + ".log"
 }
 
-/// Leaves the caller's session and directory, and reports success. Fails if the caller has stopped waiting.
-pub(super) fn detach() -> io::Result<()> {
+/// Leaves the caller's session and directory.
+pub(super) fn leave_caller() -> io::Result<()> {
     rustix::process::setsid()?;
-    std::env::set_current_dir("/")?;
+    std::env::set_current_dir("/")
+}
+
+/// Leaves the caller, and reports success. Fails if the caller has stopped waiting.
+pub(super) fn detach() -> io::Result<()> {
+    leave_caller()?;
     io::stderr().write_all(&[MOUNTED])
 }
 

@@ -17,7 +17,7 @@ use rustix::mount::{OpenTreeFlags, UnmountFlags};
 
 use super::table;
 use crate::fuse::BACKGROUND_MAX;
-use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, VALUE_MAX};
+use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, UPGRADE, UPGRADED, VALUE_MAX};
 
 /// How often a mount with a long queue of requests is checked.
 const PROBE_INTERVAL: Duration = Duration::from_millis(20);
@@ -47,6 +47,9 @@ pub enum ControlError {
     /// A system call has failed.
     #[error(transparent)]
     Io(#[from] io::Error),
+    /// The mount goes on with its old program, for the given reason.
+    #[error("{0}")]
+    NotUpgraded(String),
 }
 
 impl From<Errno> for ControlError {
@@ -141,6 +144,27 @@ pub fn mount_source(path: &Path) -> Option<(OsString, PathBuf)> {
     Some((entry.source, point))
 }
 
+/// Moves the mount that holds `path` to the installed program, and returns the version of that.
+#[doc(hidden)]
+pub fn upgrade_mount(path: &Path) -> Result<String> {
+    let outcome = match read_attribute(&open_path(&locate(path)?.1)?, UPGRADE) {
+        Err(ControlError::Unsupported) => {
+            "this daemon cannot hand its mount over; unmount and mount it again".into()
+        }
+        outcome => outcome?,
+    };
+    outcome.strip_prefix(UPGRADED).map(str::to_owned).ok_or(ControlError::NotUpgraded(outcome))
+}
+
+/// Returns one mount point of each MooseNG file system.
+#[doc(hidden)]
+pub fn mount_points() -> Result<Vec<PathBuf>> {
+    let (entries, mut devices) = (table::read()?, std::collections::BTreeSet::new());
+    let is_on_top = |entry: &table::Entry| entries.iter().rfind(|it| it.point == entry.point) == Some(entry);
+    let ours = entries.iter().filter(|it| it.is_mooseng && is_on_top(it) && devices.insert(&it.device));
+    Ok(ours.map(|it| it.point.clone()).collect())
+}
+
 /// The canonical form of `path`, and its mount point.
 fn locate(path: &Path) -> Result<(PathBuf, PathBuf)> {
     let file = open_path(path)?;
@@ -214,7 +238,7 @@ fn read_attribute(directory: &OwnedFd, name: &str) -> Result<String> {
 }
 
 /// Unmounts lazily.
-fn detach(point: &Path) -> Result<()> {
+pub(super) fn detach(point: &Path) -> Result<()> {
     unmount_with(point, UnmountFlags::DETACH)
 }
 
@@ -224,7 +248,8 @@ fn unmount_with(point: &Path, flags: UnmountFlags) -> Result<()> {
         detached => return Ok(detached?),
     }
     let how = if flags.contains(UnmountFlags::DETACH) { "-uz" } else { "-u" };
-    let run = Command::new("fusermount3").args([how, "--"]).arg(point).stdin(Stdio::null()).output();
+    let run = |program| Command::new(program).args([how, "--"]).arg(point).stdin(Stdio::null()).output();
+    let run = run("fusermount3").or_else(|_| run("/bin/fusermount3")).or_else(|_| run("fusermount"));
     let output = run.map_err(|error| io::Error::other(format!("run fusermount3: {error}")))?;
     if output.status.success() {
         return Ok(());

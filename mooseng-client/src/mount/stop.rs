@@ -8,12 +8,12 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
-use fuser::SessionUnmounter;
 use mooseng_env::{Threads, daemon};
 use mooseng_types::InodeId;
-use parking_lot::Mutex;
 
-use super::table::{self, Entry};
+use super::channel::{Channel, Kind};
+use super::control;
+use super::table::Place;
 use crate::fuse::{Calls, Phase, Scope, Unreported};
 use crate::{Client, Namespace};
 
@@ -48,9 +48,18 @@ pub(super) struct Mount {
     pub(super) namespace: Arc<Namespace>,
     pub(super) calls: Arc<Calls>,
     pub(super) unreported: Arc<Unreported>,
-    pub(super) unmounter: Mutex<SessionUnmounter>,
-    /// Its line of the mount table, if `/proc` is there.
-    pub(super) entry: Option<Entry>,
+    pub(super) place: Place,
+    pub(super) supervisor: Option<Arc<Channel>>,
+}
+
+/// Unmounts lazily, so that open files leave no dead mount point behind.
+pub(super) fn detach(place: &Place) {
+    if place.is_replaced() {
+        return tracing::info!("the mount point no longer leads to this file system; leaving it alone");
+    }
+    if let Err(error) = control::detach(&place.point) {
+        tracing::warn!(%error, "failed to unmount; run fusermount3 -uz on the mount point");
+    }
 }
 
 /// When the daemon exits whether or not the steps have ended. Pure.
@@ -107,7 +116,10 @@ impl Mount {
                 Err(_) => return saved.unwrap_or_else(|| mount.give_up()).and(served),
             }
             if let Some((events, connection)) = unstarted.take() {
-                daemon::notify("STOPPING=1");
+                match &mount.supervisor {
+                    Some(supervisor) => supervisor.tell(Kind::Stopping, ""),
+                    None => daemon::notify("STOPPING=1"),
+                }
                 mount.calls.enter(Phase::ReadOnly);
                 let (mount, is_mounted) = (Arc::clone(&mount), deadline.first_signal.is_some());
                 threads.spawn("stop", move || {
@@ -122,7 +134,7 @@ impl Mount {
     fn save(&self, is_mounted: bool, connection: &Receiver<()>) -> Result<()> {
         let mut collected = Ok(());
         if is_mounted {
-            self.detach();
+            detach(&self.place);
             // The wait ends early when the kernel closes the connection.
             connection.recv_timeout(LINGER).ok();
             self.calls.enter(Phase::Draining);
@@ -133,18 +145,6 @@ impl Mount {
         self.namespace.sync_all()?;
         self.unreported.take(Scope::Mount)?;
         collected
-    }
-
-    /// Unmounts lazily, so that open files leave no dead mount point behind.
-    fn detach(&self) {
-        // fuser unmounts by path. After a lazy unmount, another file system may be mounted there.
-        let is_replaced = |own: &Entry| table::at(&own.point).is_none_or(|top| top.device != own.device);
-        if self.entry.as_ref().is_some_and(is_replaced) {
-            return tracing::info!("the mount point no longer leads to this file system; leaving it alone");
-        }
-        if let Err(error) = self.unmounter.lock().unmount() {
-            tracing::warn!(%error, "failed to unmount; run fusermount3 -uz on the mount point");
-        }
     }
 
     /// Invalidates the dirty pages of mappings and of an exclusive mount, so that the kernel writes them back.

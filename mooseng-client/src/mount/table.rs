@@ -20,6 +20,21 @@ pub(super) struct Entry {
     pub(super) is_automount: bool,
 }
 
+/// Where a file system was mounted.
+#[derive(Debug, Clone)]
+pub(super) struct Place {
+    pub(super) point: PathBuf,
+    /// See [`Entry::device`]; `None` without `/proc`.
+    pub(super) device: Option<String>,
+}
+
+impl Place {
+    /// Whether the path leads elsewhere. After a lazy unmount, another file system may be mounted there.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.device.is_some() && at(&self.point).map(|top| top.device) != self.device
+    }
+}
+
 /// The topmost mount at a canonical path.
 pub(super) fn at(point: &Path) -> Option<Entry> {
     read().ok()?.into_iter().rfind(|entry| entry.point == point)
@@ -32,7 +47,7 @@ pub(super) fn of(file: BorrowedFd<'_>) -> io::Result<Option<Entry>> {
     Ok(read()?.into_iter().find(|entry| Some(entry.id) == id))
 }
 
-fn read() -> io::Result<Vec<Entry>> {
+pub(super) fn read() -> io::Result<Vec<Entry>> {
     Ok(fs::read("/proc/self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(parse).collect())
 }
 

@@ -6,6 +6,7 @@ use ahash::HashMap;
 use mooseng_types::{CellId, InodeId};
 use parking_lot::Mutex;
 
+use crate::ledger::{Record, Risks};
 use crate::{ClientError, Result};
 
 /// Directories and closed handles with an error. Further errors are reported for their cell or the mount only.
@@ -49,6 +50,17 @@ impl Unreported {
     /// Returns the error of `scope` and keeps it for the next sync.
     pub(crate) fn peek(&self, scope: Scope) -> Result<()> {
         self.errors.lock().get(&scope).cloned().map_or(Ok(()), Err)
+    }
+
+    /// Describes the errors of all scopes but open handles. `root` is the root of the mount.
+    pub(crate) fn records(&self, root: InodeId) -> Vec<Record> {
+        let record = |scope: &Scope| match *scope {
+            Scope::Handle(_) => None,
+            Scope::Directory(inode) => Risks::FSYNC.of(inode),
+            Scope::Cell(cell) => Risks::SYNC.of(cell.root()),
+            Scope::Closed(_) | Scope::Mount => Risks::SYNC.of(root),
+        };
+        self.errors.lock().keys().filter_map(record).collect()
     }
 
     /// Returns and clears the error of `scope`.

@@ -10,6 +10,11 @@ pub struct RequestIds {
 }
 
 impl RequestIds {
+    /// Returns the numbers that follow `last`.
+    pub(crate) fn after(last: u64) -> Self {
+        Self { last, in_flight: BTreeSet::new() }
+    }
+
     /// Returns the number for a new request, counting from 1.
     pub fn begin(&mut self) -> u64 {
         self.last += 1;

@@ -18,6 +18,7 @@ mod names;
 mod pool;
 mod relay;
 mod reservations;
+mod restart;
 mod watch;
 
 #[cfg(test)]
@@ -45,7 +46,6 @@ use super::op_queue::SharedOpQueue;
 use super::revocations::Revocations;
 use super::timers::SharedTimers;
 use super::wire::Identity;
-use crate::cache::MetaCache;
 use crate::cache::inline::Contents;
 use crate::config::ClientOptions;
 use crate::rpc::{Kind, ReadRouter, RequestIds, Timers};
@@ -169,7 +169,7 @@ impl MasterClient {
         if client.cell().is_local() {
             client.set_timers(Timers::default());
         }
-        client.open_session(MetaCache::FIRST_EPOCH)?;
+        client.start_session()?;
         client.kept_alive();
         client.retry = Duration::from_millis(config.retry_ms);
         client.set_timers(client.session().timers);
@@ -351,7 +351,7 @@ impl MasterClient {
             read_lease: reply.read_lease_ms.map(|ms| Duration::from_millis(ms.into())),
             write_back_bytes: reply.write_back_bytes,
             timers: self.timers_for(reply.regions.as_ref()),
-            ids: Mutex::default(),
+            ids: Mutex::new(RequestIds::after(self.ledger().first_number())),
         };
         tracing::info!(session = %session.id, timeout_ms = reply.timeout_ms, "session opened");
         *self.session.write() = Arc::new(session);

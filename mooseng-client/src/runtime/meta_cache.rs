@@ -10,7 +10,9 @@ use mooseng_types::{Attributes, InodeId};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::kernel_leases::KernelLeases;
+use super::kernel_log::KernelLog;
 use crate::cache::{AttrReply, Dentry, EndedLease, KernelLease, MetaCache, PostOpAttrs, RequestStamp};
+use crate::ledger::Ledger;
 
 /// Maximum wait before rechecking read lease expiry: a wait is extended while the machine is suspended, but leases are
 /// not.
@@ -32,6 +34,9 @@ pub(crate) struct SharedCache {
     /// Set while the file system is mounted.
     kernel_leases: OnceLock<Arc<KernelLeases>>,
     closed: AtomicBool,
+    pub(super) ledger: Ledger,
+    /// Locked after `cache`.
+    kernel_log: Mutex<KernelLog>,
 }
 
 /// A lock guard for the cache.
@@ -75,7 +80,15 @@ impl SharedCache {
             pass_ended: Condvar::default(),
             kernel_leases: OnceLock::new(),
             closed: AtomicBool::new(false),
+            ledger: Ledger::default(),
+            kernel_log: Mutex::new(KernelLog::new(&Ledger::default())),
         }
+    }
+
+    /// Records kernel leases and delegated operations in a ledger.
+    pub(crate) fn with_ledger(self, ledger: &Ledger) -> Self {
+        self.enter().continue_from(ledger.first_number());
+        Self { ledger: ledger.clone(), kernel_log: Mutex::new(KernelLog::new(ledger)), ..self }
     }
 
     /// Enables kernel leases based on this client's read leases.
@@ -99,7 +112,15 @@ impl SharedCache {
     /// Records that the kernel is receiving these attributes and, optionally, their name.
     pub(crate) fn kernel_lease(&self, attr: &Attributes, name: Option<(InodeId, &[u8])>) -> KernelLease {
         let now = self.now();
-        self.enter().lease_to_kernel(attr, name, now)
+        let lease = self.enter().lease_to_kernel(attr, name, now);
+        let mut log = self.kernel_log.lock();
+        if lease.attributes || lease.attributes_briefly {
+            log.push(attr.inode, b"");
+        }
+        if let Some((directory, name)) = name.filter(|_| lease.name) {
+            log.push(directory, name);
+        }
+        lease
     }
 
     /// Records a local change to a directory's names. Returns whether the kernel may be about to cache older
@@ -113,19 +134,34 @@ impl SharedCache {
     pub(crate) fn kernel_lease_listing(&self, directory: InodeId, requested_at: RequestStamp) {
         let now = self.now();
         self.enter().kernel_lease_listing(directory, requested_at, now);
+        self.kernel_log.lock().push(directory, b".");
+    }
+
+    /// Records that the kernel is caching a listing that no lease covers.
+    pub(crate) fn forget_kernel_listing(&self, directory: InodeId) {
+        let now = self.now();
+        self.enter().forget_kernel_listing(directory, now);
+        self.kernel_log.lock().push(directory, b".");
     }
 
     /// Records that the kernel is receiving a negative entry.
     pub(crate) fn kernel_lease_negative(&self, directory: InodeId, name: &[u8]) -> bool {
         let (now, wall) = (self.now(), self.clock.wall());
-        self.enter().kernel_lease_negative(directory, name, now, wall)
+        let is_leased = self.enter().kernel_lease_negative(directory, name, now, wall);
+        if is_leased {
+            self.kernel_log.lock().push(directory, name);
+        }
+        is_leased
     }
 
     /// Records that the kernel has renamed entries to these names, keeping their timeouts.
     pub(crate) fn kernel_lease_renamed(&self, names: &[(InodeId, &[u8])]) {
         let now = self.now();
         let mut cache = self.enter();
-        names.iter().for_each(|(directory, name)| cache.kernel_lease_renamed(*directory, name, now));
+        for (directory, name) in names {
+            cache.kernel_lease_renamed(*directory, name, now);
+            self.kernel_log.lock().push(*directory, name);
+        }
     }
 
     /// Waits, at most until `due`, for kernel leases to invalidate. Returns `None` after close.
@@ -137,6 +173,7 @@ impl SharedCache {
             }
             let now = self.now();
             cache.lapse(now);
+            self.kernel_log.lock().trim(&self.ledger, &cache, now);
             if cache.has_ended() || due.is_some_and(|due| due <= now) {
                 self.passes_begun.fetch_add(1, Ordering::AcqRel);
                 return Some(cache.take_ended());

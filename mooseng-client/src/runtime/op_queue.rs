@@ -2,7 +2,7 @@
 
 mod contents;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -16,9 +16,11 @@ use super::meta_cache::SharedCache;
 use super::revocations::Revocations;
 use super::small_file::SmallFile;
 use crate::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
+use crate::ledger::{Record, Risks, Slot};
 use crate::program::Program;
 use crate::rpc::Timers;
 use crate::types::NewNode;
+use crate::writeback::Rejections;
 use crate::writeback::{DelegatedOp, Goal, OpKind, OpQueue, OpResult, RejectedOp, Step};
 use crate::{Loss, Result};
 
@@ -37,6 +39,14 @@ struct State {
     /// Background flushing is suspended until this time.
     paused_until: Duration,
     closed: bool,
+    /// The record of each unsent operation, with the queue's count after it.
+    records: VecDeque<(u64, Slot)>,
+}
+
+impl State {
+    fn drop_sent_records(&mut self) {
+        while self.records.pop_front_if(|(count, _)| self.changes.is_sent(*count)).is_some() {}
+    }
 }
 
 /// The queue of delegated operations, shared by all threads.
@@ -80,6 +90,7 @@ impl SharedOpQueue {
             ready: BTreeMap::new(),
             paused_until: Duration::ZERO,
             closed: false,
+            records: VecDeque::new(),
         });
         Arc::new(Self {
             state,
@@ -193,7 +204,10 @@ impl SharedOpQueue {
             return None;
         }
         let (change, result) = change(&mut cache, &state.changes, when)?;
+        let slot = self.meta_cache.ledger.keep(Record::AtRisk(change.objects(), Risks::FSYNC | Risks::SYNC));
         let is_sooner = state.changes.changed_by(Revocations::program(), change, when.asked.at);
+        let count = state.changes.count();
+        state.records.push_back((count, slot));
         drop((state, cache));
         if is_sooner {
             self.due.notify_all();
@@ -234,6 +248,11 @@ impl SharedOpQueue {
         if is_rejected { Err(Loss::Conflict.into()) } else { Ok(()) }
     }
 
+    /// Reads or changes the rejections that no sync has reported.
+    pub(crate) fn with_rejections<T>(&self, access: impl FnOnce(&mut Rejections) -> T) -> T {
+        access(self.state.lock().changes.rejections())
+    }
+
     /// As [`OpQueue::drop_numbers`].
     pub(crate) fn drop_numbers(&self) {
         self.state.lock().changes.drop_numbers();
@@ -249,9 +268,10 @@ impl SharedOpQueue {
         let refused = {
             let mut cache = self.meta_cache.enter();
             let now = self.meta_cache.stamp();
-            let changes = &mut self.state.lock().changes;
-            let refused = changes.on_reply(&mut cache, results, begun, now);
-            changes.drop_fenced(&mut cache, now.at);
+            let mut state = self.state.lock();
+            let refused = state.changes.on_reply(&mut cache, results, begun, now);
+            state.changes.drop_fenced(&mut cache, now.at);
+            state.drop_sent_records();
             refused
         };
         if let Some(RejectedOp { change, error, is_lost }) = refused {
@@ -305,8 +325,9 @@ impl SharedOpQueue {
     fn notify_progress(&self) {
         self.batch_done.notify_all();
         let (confirmed, has_steps) = {
-            let changes = &mut self.state.lock().changes;
-            (changes.take_ready_acks(), changes.orders_contents())
+            let mut state = self.state.lock();
+            state.drop_sent_records();
+            (state.changes.take_ready_acks(), state.changes.orders_contents())
         };
         if has_steps {
             self.due.notify_all();

@@ -25,6 +25,7 @@ use super::failure::Failure;
 use super::metrics::RpcMetrics;
 use super::trace::{Link, Trace};
 use crate::config::ClientOptions;
+use crate::ledger::Ledger;
 
 /// The identity that this client presents to its peers.
 #[derive(Debug, Clone)]
@@ -42,6 +43,7 @@ pub(crate) struct Identity {
     /// The cell to which its connections to masters are bound.
     pub(crate) cell: Arc<CellLink>,
     pub(crate) failure: Arc<Failure>,
+    pub(crate) ledger: Ledger,
 }
 
 impl Identity {
@@ -60,6 +62,7 @@ impl Identity {
             client_id,
             cell: CellLink::new(CellId::ROOT),
             failure: Arc::default(),
+            ledger: Ledger::default(),
         }
     }
 

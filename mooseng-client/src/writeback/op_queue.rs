@@ -218,6 +218,10 @@ impl<T> OpQueue<T> {
         self.rejections.take_any()
     }
 
+    pub(crate) fn rejections(&mut self) -> &mut Rejections {
+        &mut self.rejections
+    }
+
     /// Whether an operation may be made locally.
     #[must_use]
     pub fn may_change(&self, now: Duration) -> bool {

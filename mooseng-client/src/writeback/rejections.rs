@@ -9,6 +9,7 @@ use std::collections::{BTreeSet, VecDeque};
 use mooseng_types::{FsError, InodeId};
 
 use super::op::{DelegatedOp, OpKind, RejectedOp};
+use crate::ledger::{Record, Risks};
 
 /// The most inodes whose next `fsync` fails. Beyond it every `fsync` fails once.
 const FAILED_MAX: usize = 1 << 16;
@@ -88,6 +89,17 @@ impl Rejections {
         } else {
             self.has_overflowed = true;
         }
+    }
+
+    /// Fails the next `fsync` of an object whose change an earlier process has not saved.
+    pub(crate) fn inherit(&mut self, inode: InodeId) {
+        self.failed.insert(inode);
+    }
+
+    /// Describes the pending errors of the cell with this root.
+    pub(crate) fn records(&self, root: InodeId) -> Vec<Record> {
+        let failed = self.failed.iter().filter_map(|inode| Risks::FSYNC.of(*inode));
+        failed.chain(Risks::SYNC.when(self.is_unreported).of(root)).collect()
     }
 
     /// Whether an `fsync` of the inode has to fail. It does so once.

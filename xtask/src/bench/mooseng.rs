@@ -100,7 +100,7 @@ impl Target for MooseNg {
 
     fn pids(&self) -> Pids {
         let (clients, servers): (Vec<_>, Vec<_>) =
-            self.cluster.pids().into_iter().partition(|(name, _)| name == "mount");
+            self.cluster.serving_pids().into_iter().partition(|(name, _)| name == "mount");
         let numbers = |pids: Vec<(String, u32)>| pids.into_iter().map(|(_, pid)| pid).collect();
         Pids { servers: numbers(servers), clients: numbers(clients) }
     }

@@ -6,7 +6,7 @@
 mod fault;
 mod promotion;
 mod site;
-mod workload;
+pub(super) mod workload;
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;

@@ -44,7 +44,7 @@ fn check(context: &Context, cluster: &mut Cluster) -> Result<Outcome> {
 /// Returns the daemons that have the gateway's thread.
 fn serving_grpc(cluster: &Cluster) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    for (name, pid) in cluster.pids() {
+    for (name, pid) in cluster.serving_pids() {
         let mut threads = fs::read_dir(format!("/proc/{pid}/task"))?.flatten();
         if threads.any(|it| fs::read_to_string(it.path().join("comm")).is_ok_and(|name| name == "grpc\n")) {
             names.push(name);

@@ -129,7 +129,7 @@ fn local_reads(cluster: &mut Cluster, files: &mut Files) -> Result<()> {
             Ok(lent()? > before)
         })
     };
-    let process = format!("/proc/{}", cluster.pid("mount")?);
+    let process = format!("/proc/{}", crate::shell::serving(cluster.pid("mount")?));
     read_ordinary()?;
     let before = lent()?;
     for name in &names {

@@ -118,12 +118,12 @@ fn all(cluster: &Cluster) -> Result<BTreeMap<String, ResourceUsage>> {
         let (descriptors, threads) = (count(pid, "fd")?, count(pid, "task")?);
         Ok((name, ResourceUsage { memory_mib, descriptors, threads }))
     };
-    cluster.pids().into_iter().map(usage).collect()
+    cluster.serving_pids().into_iter().map(usage).collect()
 }
 
 /// Checks that all processes become idle once copies have been verified and made clean.
 fn is_idle(cluster: &Cluster) -> Result<()> {
-    let pids = cluster.pids();
+    let pids = cluster.serving_pids();
     let mut busy = Vec::new();
     let idle = wait::until(IDLE_LIMIT, "all processes to be idle", || {
         let before: Vec<_> = pids.values().map(|pid| processor_time(*pid)).collect();
@@ -137,7 +137,7 @@ fn is_idle(cluster: &Cluster) -> Result<()> {
 
 /// Writes heavily under a small memory limit for servers and writer, including page cache. No process may hang or die.
 fn share(cluster: &Cluster, group: &Group) -> Result<()> {
-    let pids = cluster.pids();
+    let pids = cluster.serving_pids();
     pids.values().try_for_each(|pid| group.take(*pid))?;
     let (file, started) = (cluster.mount_point().join("much"), Instant::now());
     let write = format!(
@@ -147,7 +147,11 @@ fn share(cluster: &Cluster, group: &Group) -> Result<()> {
     );
     let written = shell::stdout_within(Command::new("sh").args(["-c", &write]), WRITE_LIMIT);
     written.with_context(|| format!("write with {SHARED_MIB} MiB for all\n{}", cluster.log_tails()))?;
-    ensure!(cluster.pids() == pids, "a process has died: {:?} are left of {pids:?}", cluster.pids());
+    ensure!(
+        cluster.serving_pids() == pids,
+        "a process has died: {:?} are left of {pids:?}",
+        cluster.serving_pids()
+    );
     ensure!(fs::metadata(&file)?.len() == WRITTEN_MIB << 20, "the file is not as long as it was written");
     tree::file_hash(&file)?;
     println!(

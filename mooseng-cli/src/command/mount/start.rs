@@ -87,7 +87,7 @@ pub(crate) fn run(target: &Target, args: &StartArgs) -> anyhow::Result<ExitCode>
     options.extend_from_slice(&args.options);
     let request = Request { source: &source, mount_point: &args.mount_point, options: &options };
     if args.foreground {
-        return Ok(mooseng_client::run(std::iter::once(DAEMON.into()).chain(request.arguments())));
+        return Ok(mooseng_client::run_supervised(std::iter::once(DAEMON.into()).chain(request.arguments())));
     }
     request.mount()?;
     Ok(ExitCode::SUCCESS)

@@ -11,7 +11,9 @@ use std::time::Duration;
 use mooseng_types::InodeId;
 
 use crate::ClientError;
+use crate::Loss;
 use crate::file::File;
+use crate::ledger::{Record, Risks};
 
 /// Losses of one file are logged at most this often, with a count.
 const LOG_EVERY: Duration = Duration::from_secs(1);
@@ -48,6 +50,19 @@ impl KeptLosses {
             self.0.pop_first();
         }
         self.0.insert(file.id, std::mem::take(&mut file.losses));
+    }
+
+    /// Keeps a loss of an earlier process, which the caller logs and reports for the mount.
+    pub(crate) fn inherit(&mut self, inode: InodeId, is_unreported: bool, is_damaged: bool) {
+        let (last, carried) = (Some(Loss::Restarted.into()), u64::from(!is_unreported));
+        self.0.insert(
+            inode,
+            Losses { last, count: 1, carried, reported: 1, is_damaged, logged: 1, logged_at: None },
+        );
+    }
+
+    pub(crate) fn records(&self) -> Vec<Record> {
+        self.0.iter().filter_map(|(inode, losses)| losses.risks().of(*inode)).collect()
     }
 
     /// Whether no file has an error.
@@ -98,7 +113,32 @@ pub enum Syscall {
     Sync,
 }
 
+impl File {
+    /// Returns what the end of the process would mean for the file.
+    pub(crate) fn risks(&self) -> Risks {
+        let is_dirty = !self.is_clean() && !self.owes_only_deferred_commit();
+        let is_unsynced = self.options.durable && self.leases.values().any(|lease| lease.is_unsynced());
+        let unsaved = if is_dirty {
+            Risks::DIRTY | Risks::SYNC
+        } else {
+            (Risks::FSYNC | Risks::SYNC).when(is_unsynced)
+        };
+        unsaved | self.losses.risks() | Risks::LEASED.when(!self.leases.is_empty())
+    }
+
+    /// Whether the next sync with this cursor fails.
+    pub(crate) fn has_error_for(&self, cursor: ErrorCursor) -> bool {
+        cursor.sync != self.losses.count
+    }
+}
+
 impl Losses {
+    fn risks(&self) -> Risks {
+        Risks::UNREPORTED.when(self.are_unreported())
+            | Risks::DAMAGED.when(self.is_damaged)
+            | Risks::SYNC.when(self.reported.max(self.carried) < self.count)
+    }
+
     pub(crate) fn note(&mut self, error: impl Into<ClientError>) {
         self.last = Some(error.into());
         self.count += 1;

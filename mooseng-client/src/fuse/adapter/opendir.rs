@@ -1,16 +1,12 @@
 //! Opens directories. Without an export this needs no client, or the kernel handles it.
 
-use std::sync::Arc;
-
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo, ReplyOpen, Request};
 use mooseng_types::Squash;
 use mooseng_types::permission::READ;
-use parking_lot::Mutex;
 
 use super::Adapter;
 use crate::fuse::Router;
 use crate::fuse::calls::Kind;
-use crate::fuse::dir::OpenDir;
 
 impl Adapter {
     pub(super) fn open_directory(&self, req: &Request, ino: INodeNo, reply: ReplyOpen) {
@@ -24,7 +20,7 @@ impl Adapter {
                 move |router, request, call, []| {
                     router.in_cell(request, call, |fs| {
                         let checked = fs.posix.check_access(ids, fs.id(ino), READ);
-                        call.finish(checked, |reply, ()| opened(router, ino, true, reply));
+                        call.finish(checked, |reply, ()| opened(router, true, reply));
                     });
                 },
             );
@@ -35,16 +31,15 @@ impl Adapter {
             // The kernel then opens directories by itself and caches their listings.
             return reply.error(Errno::ENOSYS);
         }
-        opened(&self.0, ino, ids.squash == Squash::None, reply);
+        opened(&self.0, ids.squash == Squash::None, reply);
     }
 }
 
 /// Replies with a handle. Only a caller that `is_checked` may read the listing from the kernel's cache.
-fn opened(router: &Router, ino: INodeNo, is_checked: bool, reply: ReplyOpen) {
+fn opened(router: &Router, is_checked: bool, reply: ReplyOpen) {
     if router.features().kernel_leases {
         let cached = if is_checked { FopenFlags::FOPEN_CACHE_DIR } else { FopenFlags::empty() };
         return reply.opened(FileHandle(0), FopenFlags::FOPEN_KEEP_CACHE | cached);
     }
-    let dir = OpenDir::new(router.current_root().inode(ino));
-    reply.opened(router.dirs.add(Arc::new(Mutex::new(dir))), FopenFlags::empty());
+    reply.opened(router.succession.new_handle(), FopenFlags::empty());
 }

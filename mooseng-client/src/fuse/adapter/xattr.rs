@@ -25,7 +25,7 @@ impl Adapter {
         flags: i32,
         reply: ReplyEmpty,
     ) {
-        if name == control::STATUS || name == control::SYNC {
+        if name == control::STATUS || name == control::SYNC || name == control::UPGRADE {
             return self.reject(reply, Errno::EOPNOTSUPP);
         }
         let ids = self.0.ids(req);
@@ -64,6 +64,10 @@ impl Adapter {
                     call,
                 );
             });
+        }
+        if name == control::UPGRADE {
+            let _guard = self.0.dispatcher.begin_request();
+            return self.0.succession.upgrades.request(req, size, reply);
         }
         if name == control::SYNC {
             return self.sync(req, ino, size, reply);

@@ -13,6 +13,7 @@ pub(crate) const EXPIRES_SINCE: (u32, u32) = (7, 38);
 const FUSE_NOTIFY_INVAL_INODE: i32 = 2;
 const FUSE_NOTIFY_INVAL_ENTRY: i32 = 3;
 const FUSE_NOTIFY_STORE: i32 = 4;
+const FUSE_NOTIFY_RESEND: i32 = 7;
 const FUSE_EXPIRE_ONLY: u32 = 1;
 /// `struct fuse_out_header`.
 const HEADER_BYTES: usize = 16;
@@ -56,6 +57,11 @@ pub(crate) fn extend(device: impl AsFd, inode: INodeNo, length: u64) {
     ];
     // SAFETY: the call only reads, `parts` and `message` outlive it, and the kernel checks every address.
     unsafe { libc::writev(device.as_fd().as_raw_fd(), parts.as_ptr(), 2) };
+}
+
+/// Queues the requests again that were read but not answered (Linux 6.9).
+pub(crate) fn resend(device: impl AsFd) -> io::Result<()> {
+    send(device, &begin(FUSE_NOTIFY_RESEND, 0))
 }
 
 fn send(device: impl AsFd, message: &[u8]) -> io::Result<()> {

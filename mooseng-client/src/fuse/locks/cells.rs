@@ -9,22 +9,41 @@ use mooseng_types::{CellId, FsError, InodeId};
 use super::{LockRequest, LockUsers};
 use crate::Result;
 use crate::fuse::calls::Request;
-use crate::fuse::{FuseFs, Router};
+use crate::fuse::{FuseFs, Reply, Router};
 use crate::locks::Locks;
 
 impl Router {
     /// Sets or removes a lock, under the cell's present tenure.
     pub(in crate::fuse) fn set_lock(
-        &self,
-        cell: CellId,
+        self: &Arc<Self>,
+        call: Request,
         request: LockRequest,
         waits: bool,
         reply: ReplyEmpty,
     ) {
+        self.with_locks(call, reply, move |router, fs, reply| {
+            fs.posix.prepare_lock(&router.namespace, request.typ == libc::F_WRLCK);
+            fs.set_lock(request, waits, reply);
+        });
+    }
+
+    /// Starts a lock call, which keeps its own reply. It waits only for a cell that is being restored.
+    pub(in crate::fuse) fn with_locks<R: Reply>(
+        self: &Arc<Self>,
+        request: Request,
+        reply: R,
+        start: impl FnOnce(&Self, &FuseFs, R) + Send + 'static,
+    ) {
+        if self.succession.is_restoring(request.cell()) {
+            return self.dispatch(request, reply, [], |router, request, call, []| {
+                router.in_cell(request, call, |fs| call.finish(Ok(()), |reply, ()| start(router, fs, reply)));
+            });
+        }
         let _guard = self.dispatcher.begin_request();
-        let Some(fs) = self.cells.get(cell) else { return reply.error(Errno::ESTALE) };
-        fs.posix.prepare_lock(&self.namespace, request.typ == libc::F_WRLCK);
-        fs.set_lock(request, waits, reply);
+        match self.cells.get(request.cell()) {
+            Some(fs) => start(self, &fs, reply),
+            None => reply.into_any().error(Errno::ESTALE),
+        }
     }
 
     /// Fails for a program that has lost a lock in any cell.

@@ -14,11 +14,19 @@ const SEARCHED_MAX: usize = 4096;
 pub(super) struct Descriptor {
     process: u32,
     number: u64,
-    /// What identifies the open file.
-    identity: String,
+    /// The checksum of what identifies the open file.
+    identity: u32,
 }
 
 impl Descriptor {
+    pub(super) fn encode(&self) -> [u64; 2] {
+        [u64::from(self.process) << 32 | self.number, self.identity.into()]
+    }
+
+    pub(super) fn decode([place, identity]: [u64; 2]) -> Self {
+        Self { process: (place >> 32) as u32, number: place & u64::from(u32::MAX), identity: identity as u32 }
+    }
+
     /// Returns the descriptor of the `fcntl` call that `thread` waits in. `None` for an open file description lock, which
     /// outlives the descriptor, and if `/proc` does not tell.
     pub(super) fn of_call(process: u32, thread: u32) -> Option<Self> {
@@ -43,7 +51,7 @@ impl Descriptor {
             (mode == libc::O_RDONLY && identity(&info) == self.identity).then(|| Self {
                 process: self.process,
                 number,
-                identity: self.identity.clone(),
+                identity: self.identity,
             })
         };
         entries.take(SEARCHED_MAX).filter_map(sibling).collect()
@@ -75,8 +83,10 @@ fn posix_lock_call(line: &str) -> Option<u64> {
         .then_some(descriptor & u64::from(u32::MAX))
 }
 
-fn identity(info: &str) -> String {
-    info.lines().filter(|line| line.starts_with("mnt_id:") || line.starts_with("ino:")).collect()
+fn identity(info: &str) -> u32 {
+    info.lines()
+        .filter(|line| line.starts_with("mnt_id:") || line.starts_with("ino:"))
+        .fold(0, |sum, line| crc32c::crc32c_append(sum, line.as_bytes()))
 }
 
 #[cfg(test)]

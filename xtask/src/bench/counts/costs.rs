@@ -220,7 +220,7 @@ impl<'a> Counter<'a> {
 
 /// Returns the pids of each of [`COMPONENTS`].
 fn component_pids(cluster: &Cluster, status: &Status) -> Result<[Vec<u32>; 4]> {
-    let pids = cluster.pids();
+    let pids = cluster.serving_pids();
     let leader = status.leader.as_deref().context("no leader")?;
     let component_of = |name: &str| match name {
         "mount" => "client",

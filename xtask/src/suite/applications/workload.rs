@@ -115,7 +115,7 @@ impl Worker {
 
 /// The running applications.
 #[derive(Default)]
-pub(super) struct Workload {
+pub(in crate::suite) struct Workload {
     local: PathBuf,
     stopping: Arc<AtomicBool>,
     workers: Vec<Worker>,
@@ -123,7 +123,7 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    pub(super) fn start(mounts: [&Path; 2], local: &Path) -> Result<Self> {
+    pub(in crate::suite) fn start(mounts: [&Path; 2], local: &Path) -> Result<Self> {
         let mut workload = Self::default();
         local.clone_into(&mut workload.local);
         for application in &APPLICATIONS {
@@ -140,7 +140,7 @@ impl Workload {
     }
 
     /// Starts the servers and workers on these mounts. Each worker continues after its last step.
-    pub(super) fn resume(&mut self, mounts: [&Path; 2]) -> Result<()> {
+    pub(in crate::suite) fn resume(&mut self, mounts: [&Path; 2]) -> Result<()> {
         self.stopping.store(false, SeqCst);
         let mut counts = std::mem::take(&mut self.workers).into_iter().map(|worker| worker.steps);
         for application in &APPLICATIONS {
@@ -159,18 +159,18 @@ impl Workload {
     }
 
     /// Completes the current steps. The servers keep running.
-    pub(super) fn pause(&mut self) -> Result<()> {
+    pub(in crate::suite) fn pause(&mut self) -> Result<()> {
         self.stopping.store(true, SeqCst);
         self.workers.iter_mut().try_for_each(Worker::join)
     }
 
     /// Ends the servers without a shutdown, so that their next start is a recovery.
-    pub(super) fn abort_servers(&mut self) -> Result<()> {
+    pub(in crate::suite) fn abort_servers(&mut self) -> Result<()> {
         self.servers.drain(..).try_for_each(|mut server| end(&mut server, Signal::QUIT).map(drop))
     }
 
     /// Waits until every worker has begun and completed another step. Fails if one has met an error.
-    pub(super) fn wait_for_progress(&mut self) -> Result<()> {
+    pub(in crate::suite) fn wait_for_progress(&mut self) -> Result<()> {
         let goals: Vec<u64> = self.workers.iter().map(|worker| worker.steps.load(SeqCst) + 2).collect();
         self.workers.iter_mut().zip(goals).try_for_each(|(worker, goal)| {
             wait::until(LIMIT, &format!("{} to make progress", worker.name), || {
@@ -183,7 +183,7 @@ impl Workload {
     }
 
     /// Completes the current steps, and shuts the servers down.
-    pub(super) fn stop(&mut self) -> Result<()> {
+    pub(in crate::suite) fn stop(&mut self) -> Result<()> {
         self.pause()?;
         for server in &mut self.servers {
             ensure!(end(server, Signal::TERM)?.success(), "an application's server has failed");
@@ -192,7 +192,7 @@ impl Workload {
     }
 
     /// Checks the data of the stopped applications through this mount.
-    pub(super) fn check(&self, mount: &Path) -> Result<()> {
+    pub(in crate::suite) fn check(&self, mount: &Path) -> Result<()> {
         for application in &APPLICATIONS {
             let workers = self.workers.iter().filter(|worker| worker.name == application.name);
             let steps: Vec<String> = workers.map(|worker| worker.steps.load(SeqCst).to_string()).collect();

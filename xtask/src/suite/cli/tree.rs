@@ -150,6 +150,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("trash restore", "/none", Leader, 1),
     ("umount", "MOUNT/tree", Mount, 1),
     ("up", "", NoJson, 0),
+    ("upgrade-mount", "SCRATCH", Nothing, 1),
     ("web", "", NoJson, 0),
 ];
 

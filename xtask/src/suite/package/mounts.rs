@@ -102,6 +102,9 @@ fn ordinary_user(machine: &Machine) -> Result<()> {
         ("mooseng mount localhost:/ann files", "umount -c /mnt/ann/files".into()),
     ] {
         machine.run(&format!("{AS_USER} {mount}; {AS_USER} cp /run/sample files"))?;
+        if crate::suite::surviving_mount::can_resend() {
+            machine.run(&format!("{AS_USER} mooseng upgrade-mount files; mooseng upgrade-mount --all"))?;
+        }
         machine.expect("findmnt -nro SOURCE,FSTYPE /mnt/ann/files", "localhost:/ann fuse.mooseng")?;
         machine.run(&format!("{unmount}; ! findmnt /mnt/ann/files"))?;
         machine.run("cmp /run/sample /mnt/all/ann/sample; rm /mnt/all/ann/sample")?;

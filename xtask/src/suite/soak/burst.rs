@@ -19,7 +19,7 @@ const SOCKETS_MAX: usize = 10;
 const LIMIT: Duration = Duration::from_secs(90);
 
 pub(super) fn run(cluster: &Cluster) -> Result<()> {
-    let pid = cluster.pid("mount")?;
+    let pid = crate::shell::serving(cluster.pid("mount")?);
     in_parallel(0..CALLERS, |caller| {
         let mut file = File::create(cluster.mount_point().join(format!("burst-{caller}")))?;
         file.write_all(&vec![1; 300_000])?;

@@ -32,7 +32,7 @@ fn progress(load: &mut Load) -> Result<()> {
 
 /// Every daemon outlives a short certificate under load. Then all certificates expire while the cluster is stopped.
 pub(super) fn renewal(bed: &mut Bed<'_>) -> Result<()> {
-    let (pids, mut load) = (bed.cluster.pids(), bed.load()?);
+    let (pids, mut load) = (bed.cluster.serving_pids(), bed.load()?);
     let old = bed.wait_for("master-1", |_| true)?.authority;
     bed.cluster.admin(&["config", "set", "certificate_lifetime", &format!("{LIFETIME_S}s")])?;
     // A new CA makes every node replace its long-lived certificate.
@@ -45,7 +45,7 @@ pub(super) fn renewal(bed: &mut Bed<'_>) -> Result<()> {
     }
     progress(&mut load)?;
     load.finish()?;
-    ensure!(bed.cluster.pids() == pids, "a daemon has restarted");
+    ensure!(bed.cluster.serving_pids() == pids, "a daemon has restarted");
 
     let content = Random::seeded(bed.seed).bytes(300_000);
     write_synced(&bed.mounted("before"), &content)?;
@@ -98,7 +98,7 @@ pub(super) fn switch(bed: &mut Bed<'_>) -> Result<()> {
     }
     bed.cluster.launch()?;
     bed.wait_for_status(&format!("format version {BEFORE_TLS}, TLS off"))?;
-    let (pids, mut load) = (bed.cluster.pids(), bed.load()?);
+    let (pids, mut load) = (bed.cluster.serving_pids(), bed.load()?);
     progress(&mut load)?;
     bed.cluster.admin_eventually(&["cluster", "upgrade"])?;
     for mode in ["off", "optional", "required"] {
@@ -108,6 +108,6 @@ pub(super) fn switch(bed: &mut Bed<'_>) -> Result<()> {
     }
     daemons().try_for_each(|name| bed.wait_for(&name, |it| it.connected).map(drop))?;
     load.finish()?;
-    ensure!(bed.cluster.pids() == pids, "a daemon has restarted");
+    ensure!(bed.cluster.serving_pids() == pids, "a daemon has restarted");
     Ok(())
 }

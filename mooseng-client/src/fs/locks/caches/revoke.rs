@@ -20,6 +20,7 @@ impl LockCaches {
         self.locks.mount.get_or_init(|| (Weak::clone(&weak), is_deferred));
         masters.revocations.serve(true);
         let mut sessions_lost = masters.sessions_lost();
+        self.locks.record_session();
         move || {
             while let Some((heard, this)) = masters.revocations.next().zip(weak.upgrade()) {
                 match this.handle_revocations(&mut sessions_lost) {
@@ -57,6 +58,7 @@ impl LockCaches {
         let lost = self.masters.sessions_lost();
         if std::mem::replace(sessions_lost, lost) != lost {
             self.locks.inspect(Locks::of_session).into_iter().for_each(|inode| self.fence(inode));
+            self.locks.record_session();
         }
         let mut revoked = Vec::new();
         loop {

@@ -1,0 +1,166 @@
+//! The succession of a mount's processes: what one records about the kernel's handles and requests, and what the next
+//! makes of it (docs/design/surviving-mount.md).
+
+mod caches;
+mod connection;
+mod gate;
+mod pause;
+mod restore;
+mod upgrades;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use fuser::FileHandle;
+use mooseng_env::Condvar;
+use mooseng_types::CellId;
+use parking_lot::Mutex;
+
+use self::caches::Renewed;
+pub(crate) use self::caches::invalidate_inherited;
+pub(crate) use self::connection::Protocol;
+use self::gate::Gate;
+use self::upgrades::Upgrades;
+use super::Router;
+use crate::interrupt::{self, POLL_INTERVAL};
+use crate::ledger::{Handle, Ledger, Log, Record, Records, Slot, Topic};
+use crate::{Loss, Result};
+
+/// The bit that the kernel adds to the id of a request when it resends it.
+const RESENT: u64 = 1 << 63;
+
+/// A process's place in the succession.
+#[derive(Debug)]
+pub(crate) struct Succession {
+    ledger: Ledger,
+    pub(super) gate: Gate,
+    pub(crate) upgrades: Upgrades,
+    next_handle: AtomicU64,
+    renewed: Renewed,
+    handles: Mutex<HashMap<u64, (Handle, Slot)>>,
+    /// The errors that no file in use holds.
+    errors: Mutex<Records>,
+    masters: Mutex<Option<(Vec<Arc<str>>, Log)>>,
+    /// The changes that earlier processes had begun.
+    in_doubt: BTreeSet<u64>,
+    /// The handles of earlier processes, by the requests that opened them.
+    opened_by: HashMap<u64, Handle>,
+    /// The cells whose handles and locks are not restored yet.
+    restoring: Mutex<BTreeSet<CellId>>,
+    is_restored: AtomicBool,
+    restored: Condvar,
+}
+
+impl Succession {
+    pub(super) fn new(ledger: Ledger, is_exclusive: bool) -> Self {
+        let (mut in_doubt, mut restoring) = (BTreeSet::new(), BTreeSet::new());
+        let mut opened_by = HashMap::new();
+        for record in ledger.inherited(None) {
+            restoring.extend(record.cell());
+            match record {
+                Record::Begun(request) => drop(in_doubt.insert(request)),
+                Record::Handle(handle) => drop(opened_by.insert(handle.request | RESENT, handle)),
+                _ => {}
+            }
+        }
+        Self {
+            gate: Gate::default(),
+            renewed: Renewed::new(&ledger, is_exclusive),
+            upgrades: Upgrades::default(),
+            next_handle: AtomicU64::new(ledger.first_number() + 1),
+            handles: Mutex::default(),
+            errors: Mutex::default(),
+            masters: Mutex::default(),
+            in_doubt,
+            opened_by,
+            is_restored: AtomicBool::new(restoring.is_empty()),
+            restoring: Mutex::new(restoring),
+            restored: Condvar::default(),
+            ledger,
+        }
+    }
+
+    /// Returns a number that no process of the mount has used.
+    pub(super) fn new_handle(&self) -> FileHandle {
+        FileHandle(self.next_handle.fetch_add(1, Ordering::Relaxed))
+    }
+
+    pub(super) fn record_handle(&self, handle: Handle) {
+        self.handles.lock().insert(handle.number, (handle, self.ledger.keep(Record::Handle(handle))));
+    }
+
+    pub(super) fn forget_handle(&self, handle: FileHandle) {
+        self.handles.lock().remove(&handle.0);
+    }
+
+    /// Returns the handle that an earlier process opened for this request, without a reply.
+    pub(super) fn undelivered_handle(&self, request: u64) -> Option<Handle> {
+        (request & RESENT != 0).then(|| self.opened_by.get(&request).copied())?
+    }
+
+    /// Records a change until it is answered. Fails if an earlier process may have applied it.
+    pub(super) fn begin_change(&self, request: u64) -> Result<Slot> {
+        match self.in_doubt.contains(&(request & !RESENT)) {
+            true => Err(Loss::Restarted.into()),
+            false => Ok(self.ledger.keep(Record::Begun(request & !RESENT))),
+        }
+    }
+
+    pub(super) fn is_restoring(&self, cell: CellId) -> bool {
+        !self.is_restored.load(Ordering::Acquire) && self.restoring.lock().contains(&cell)
+    }
+
+    pub(super) fn handles_to_restore(&self) -> u64 {
+        self.opened_by.values().filter(|it| self.is_restoring(it.inode.cell())).count() as u64
+    }
+
+    /// Waits until a cell is restored, or all are.
+    pub(super) fn await_restored(&self, cell: Option<CellId>) -> Result<()> {
+        if self.is_restored.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let mut restoring = self.restoring.lock();
+        while cell.map_or(!restoring.is_empty(), |cell| restoring.contains(&cell)) {
+            interrupt::check()?;
+            self.restored.wait_for(&mut restoring, POLL_INTERVAL);
+        }
+        Ok(())
+    }
+
+    fn end_restoring(&self, cell: CellId) {
+        self.ledger.drop_inherited(|record| record.cell() == Some(cell));
+        let mut restoring = self.restoring.lock();
+        restoring.remove(&cell);
+        self.is_restored.store(restoring.is_empty(), Ordering::Release);
+        self.restored.notify_all();
+    }
+}
+
+impl Router {
+    /// Records the errors that wait for a sync.
+    pub(super) fn record_errors(&self) {
+        let mut errors = self.succession.errors.lock();
+        let mut records = self.unreported.records(self.current_root().0);
+        for client in self.namespace.clients() {
+            records.extend(client.inodes.kept_losses().records());
+            records.extend(client.masters.op_queue().with_rejections(|it| it.records(client.cell().root())));
+        }
+        errors.set(&self.succession.ledger, records);
+    }
+
+    /// Records the masters, which may all have been replaced since the settings were read.
+    pub(super) fn record_masters(&self) {
+        let clients = self.namespace.clients();
+        let Some(client) = clients.first() else { return };
+        // The last is tried first, so that a master that is down does not prolong the pause.
+        let masters = [client.masters.watch().masters(), vec![client.masters.leader().0]].concat();
+        let (mut recorded, ledger) = (self.succession.masters.lock(), &self.succession.ledger);
+        if recorded.as_ref().is_none_or(|(known, _)| *known != masters) {
+            let mut log = ledger.log(Topic::Masters);
+            (0..).zip(masters.iter().rev()).for_each(|(rank, address)| log.push(rank, address.as_bytes()));
+            *recorded = Some((masters, log));
+            ledger.drop_inherited_entries(Topic::Masters);
+        }
+    }
+}

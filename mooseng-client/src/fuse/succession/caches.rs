@@ -1,0 +1,94 @@
+//! Invalidates what the kernel has cached under an earlier process. This needs no server, so it also works in an outage.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use fuser::Generation;
+use mooseng_env::{Clock as _, SystemClock, Threads};
+use mooseng_types::{Attributes, InodeId};
+
+use crate::cache::IN_FLIGHT;
+use crate::fuse::invalidate::Kernel;
+use crate::fuse::{FuseFs, Root, convert};
+use crate::ledger::{Ledger, Record, Risks, Slot, Topic};
+use crate::runtime::kernel_leases::KernelCache as _;
+
+/// How long to wait for names and pages. A program may hold their locks until this process answers it.
+const WAIT_MAX: Duration = Duration::from_millis(50);
+
+/// The files that have lost data on an exclusive mount. Its kernel accepts a shorter length only for a new generation.
+#[derive(Debug)]
+pub(in crate::fuse) struct Renewed(BTreeMap<InodeId, (u16, Slot)>);
+
+impl Renewed {
+    pub(super) fn new(ledger: &Ledger, is_exclusive: bool) -> Self {
+        let renewal = |record| match record {
+            Record::Renewed(inode, by) => Some((inode, by)),
+            Record::AtRisk([inode, ..], risks) if is_exclusive && risks.has_any(Risks::DIRTY) => {
+                Some((inode, ledger.generation()))
+            }
+            _ => None,
+        };
+        // In this order the latest renewal of a file replaces the others.
+        let all: BTreeSet<_> = ledger.inherited(None).into_iter().filter_map(renewal).collect();
+        Self(
+            all.into_iter()
+                .map(|(inode, by)| (inode, (by, ledger.keep(Record::Renewed(inode, by)))))
+                .collect(),
+        )
+    }
+}
+
+impl FuseFs {
+    /// Returns the generation by which the kernel knows an object.
+    pub(in crate::fuse) fn generation(&self, attr: &Attributes) -> Generation {
+        let by = self.succession.renewed.0.get(&attr.inode).map_or(0, |it| it.0);
+        Generation(convert::generation(attr).0.wrapping_add(by.into()))
+    }
+}
+
+/// Invalidates the attributes among `entries` at once, and starts on the names and on the pages of open files.
+pub(crate) fn invalidate_inherited(
+    device: BorrowedFd<'_>,
+    root: Root,
+    ledger: &Ledger,
+    entries: Vec<(u64, Vec<u8>)>,
+) -> io::Result<()> {
+    let kernel = Arc::new(Kernel::new(root, Duration::ZERO, Arc::new(SystemClock::default())));
+    kernel.connect(device)?;
+    let file = |record| if let Record::Handle(handle) = record { Some(handle.inode) } else { None };
+    let open: BTreeSet<InodeId> = ledger.inherited(None).into_iter().filter_map(file).collect();
+    let objects: BTreeSet<InodeId> =
+        entries.iter().map(|it| InodeId::from_raw(it.0)).chain(open.iter().copied()).collect();
+    objects.iter().for_each(|object| kernel.invalidate_own_change(*object));
+    let (threads, (working, ended)) = (Threads::default(), sync_channel::<()>(0));
+    let (for_pages, on_pages, ledger) = (Arc::clone(&kernel), working.clone(), ledger.clone());
+    threads.spawn("inval-pages", move || {
+        open.into_iter().for_each(|file| for_pages.invalidate_content(file));
+        drop(on_pages);
+    })?;
+    threads.spawn("inval-names", move || {
+        invalidate_names(&kernel, &entries);
+        drop(working);
+        // The kernel may apply the predecessor's last replies late.
+        SystemClock::default().sleep(IN_FLIGHT);
+        objects.iter().for_each(|object| kernel.invalidate_own_change(*object));
+        invalidate_names(&kernel, &entries);
+        ledger.drop_inherited_entries(Topic::KernelCache);
+    })?;
+    ended.recv_timeout(WAIT_MAX).ok();
+    Ok(())
+}
+
+fn invalidate_names(kernel: &Kernel, entries: &[(u64, Vec<u8>)]) {
+    for (directory, _) in entries.iter().filter(|(_, name)| name == b".") {
+        kernel.invalidate_listing(InodeId::from_raw(*directory));
+    }
+    for (directory, name) in entries.iter().filter(|(_, name)| !matches!(&name[..], b"" | b".")) {
+        kernel.invalidate_name(InodeId::from_raw(*directory), name);
+    }
+}

@@ -1,0 +1,87 @@
+//! The gate at which changes wait while a process prepares to hand its mount over. The kernel resends them to the successor.
+
+use std::time::Duration;
+
+use mooseng_env::Condvar;
+use parking_lot::Mutex;
+
+use crate::Result;
+use crate::fuse::calls::Kind;
+use crate::interrupt::{self, POLL_INTERVAL};
+
+#[derive(Debug, Default)]
+struct Lane {
+    is_closed: bool,
+    passing: usize,
+}
+
+/// The lanes of programs' requests and of the kernel's write-back, for which the former may wait.
+#[derive(Debug, Default)]
+pub(in crate::fuse) struct Gate {
+    lanes: Mutex<[Lane; 2]>,
+    changed: Condvar,
+}
+
+/// A request that has passed, until it is answered.
+pub(in crate::fuse) struct Passing<'a>(&'a Gate, usize);
+
+impl Gate {
+    /// Waits while the gate is closed. A request that can simply be repeated needs no gate.
+    pub(in crate::fuse) fn pass(&self, kind: &Kind) -> Result<Option<Passing<'_>>> {
+        let lane = match kind {
+            // A sync consumes errors.
+            Kind::Change | Kind::Sync => 0,
+            Kind::WriteBack => 1,
+            _ => return Ok(None),
+        };
+        let mut lanes = self.lanes.lock();
+        while lanes[lane].is_closed {
+            interrupt::check()?;
+            self.changed.wait_for(&mut lanes, POLL_INTERVAL);
+        }
+        lanes[lane].passing += 1;
+        Ok(Some(Passing(self, lane)))
+    }
+
+    /// Closes the lanes in turn. Returns whether the requests that had passed each have ended within `limit`.
+    pub(super) fn close(&self, limit: Duration) -> bool {
+        let mut lanes = self.lanes.lock();
+        (0..2).all(|lane| {
+            lanes[lane].is_closed = true;
+            self.changed.wait_while_for(&mut lanes, |lanes| lanes[lane].passing > 0, limit);
+            lanes[lane].passing == 0
+        })
+    }
+
+    pub(super) fn open(&self) {
+        self.lanes.lock().iter_mut().for_each(|lane| lane.is_closed = false);
+        self.changed.notify_all();
+    }
+}
+
+impl Drop for Passing<'_> {
+    fn drop(&mut self) {
+        let lane = &mut self.0.lanes.lock()[self.1];
+        lane.passing -= 1;
+        if lane.is_closed {
+            self.0.changed.notify_all();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_back_passes_until_changes_have_ended() {
+        let gate = Gate::default();
+        let passes = |kind| interrupt::within(Duration::ZERO, || gate.pass(&kind).map(drop)).is_ok();
+        let change = gate.pass(&Kind::Change).unwrap();
+        assert!(!gate.close(Duration::ZERO) && !passes(Kind::Change) && passes(Kind::WriteBack));
+        drop(change);
+        assert!(gate.close(Duration::ZERO) && !passes(Kind::WriteBack) && passes(Kind::Query));
+        gate.open();
+        assert!(passes(Kind::Change));
+    }
+}

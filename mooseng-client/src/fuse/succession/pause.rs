@@ -1,0 +1,86 @@
+//! Brings a process to a point at which its end costs nothing.
+
+use std::sync::Arc;
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use fuser::FileHandle;
+use mooseng_env::Threads;
+
+use crate::fs::Client;
+use crate::fuse::{Phase, Router, Scope};
+use crate::interrupt;
+use crate::ledger::Record;
+use crate::runtime::parallel;
+
+/// How long each cell's leader may take to answer.
+const CONTACT_MAX: Duration = Duration::from_secs(10);
+/// How long saving may take while programs go on.
+const SAVE_MAX: Duration = Duration::from_secs(30);
+/// How long saving the rest may take while they wait.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The waits for changes in progress, in milliseconds. One may need a page that a request at the gate has locked, so the
+/// gate opens in between.
+const DRAINS_MS: [u64; 4] = [400, 800, 1600, 5000];
+const BETWEEN_DRAINS: Duration = Duration::from_millis(100);
+
+impl Router {
+    /// Saves everything and stops all changes. The process must then end; after an error it serves as before.
+    pub(crate) fn pause(self: &Arc<Self>) -> Result<()> {
+        interrupt::within(CONTACT_MAX, || self.succession.await_restored(None))
+            .map_err(|_| anyhow!("a cell has not answered since the last restart; see `mooseng health`"))?;
+        self.in_all_cells(CONTACT_MAX, |client| {
+            interrupt::within(CONTACT_MAX, || client.statfs().map(drop))
+        })?;
+        self.in_all_cells(SAVE_MAX, |client| {
+            client.syncer.save_for_successor()?;
+            // The successor then finds little in the kernel that other clients may have changed.
+            client.meta_cache.enter().new_epoch();
+            client.meta_cache.await_pass(client.meta_cache.pass_needed(), CONTACT_MAX);
+            Ok(())
+        })?;
+        self.save_behind_gate().inspect_err(|_| self.succession.gate.open())?;
+        self.record_errors();
+        self.record_errors_of_handles();
+        self.succession.ledger.drop_inherited(|record| matches!(record, Record::Begun(_)));
+        self.namespace.clients().iter().for_each(|client| client.locks.freeze());
+        Ok(())
+    }
+
+    fn save_behind_gate(&self) -> Result<()> {
+        let drain = |limit_ms| {
+            self.succession.gate.open();
+            self.namespace.clock().sleep(BETWEEN_DRAINS);
+            self.succession.gate.close(Duration::from_millis(limit_ms))
+        };
+        ensure!(DRAINS_MS.into_iter().any(drain), "calls are waiting for the servers; see `mooseng health`");
+        self.in_all_cells(PAUSE_MAX, |client| client.syncer.save_for_successor())?;
+        ensure!(self.calls.phase() == Phase::Serving, "the mount is stopping");
+        Ok(())
+    }
+
+    /// Runs `work` on other threads, because not every wait for a server can be interrupted.
+    fn in_all_cells(&self, limit: Duration, work: fn(&Arc<Client>) -> crate::Result<()>) -> Result<()> {
+        let (clients, (sender, receiver)) = (self.namespace.clients(), sync_channel(1));
+        Threads::default()
+            .spawn("hand-over", move || drop(sender.send(parallel::try_for_each(&clients, work))))?;
+        match receiver.recv_timeout(limit) {
+            Ok(Err(crate::ClientError::Interrupted)) | Err(_) => {
+                Err(anyhow!("the servers did not answer in time; see `mooseng health`"))
+            }
+            Ok(done) => done.context("save the written data"),
+        }
+    }
+
+    fn record_errors_of_handles(&self) {
+        for (handle, slot) in self.succession.handles.lock().values_mut() {
+            let Some(fs) = self.cells.get(handle.inode.cell()) else { continue };
+            let Ok(file) = fs.files.get_unchecked(FileHandle(handle.number)) else { continue };
+            handle.is_fenced = file.check_fence().is_err();
+            handle.has_error =
+                file.has_error() || self.unreported.peek(Scope::Handle(handle.number)).is_err();
+            *slot = self.succession.ledger.keep(Record::Handle(*handle));
+        }
+    }
+}

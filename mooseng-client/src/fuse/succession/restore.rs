@@ -1,0 +1,203 @@
+//! Restores the handles, locks and errors of an earlier process. Each cell has a thread, so that none waits for another.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fuser::{OpenAccMode, OpenFlags};
+use mooseng_types::{CellId, FsError, InodeId};
+use parking_lot::Mutex;
+
+use crate::fuse::router::start_locks;
+use crate::fuse::{FuseFs, Router, Scope};
+use crate::ledger::{Handle, LockUse, Record, Risks};
+use crate::locks::Fate;
+use crate::runtime::parallel;
+use crate::{ClientError, Loss, Result, interrupt};
+
+/// How long requests stay unread for the cells. Later ones occupy a thread each while they wait.
+const HEAD_START: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How often, and at which interval, to look for the first read leases.
+const LEASE_CHECKS: (usize, Duration) = (100, Duration::from_millis(2));
+
+/// The records of one cell. A process that died while it restored them has left some twice.
+#[derive(Default)]
+struct Inheritance {
+    handles: BTreeMap<u64, Handle>,
+    risks: BTreeMap<InodeId, Risks>,
+    lock_uses: Vec<LockUse>,
+}
+
+impl Inheritance {
+    fn new(fs: &FuseFs, records: &[Record]) -> Self {
+        let mut all = Self::default();
+        for record in records {
+            match *record {
+                Record::Handle(handle) => match all.handles.get_mut(&handle.number) {
+                    Some(known) => {
+                        known.is_fenced |= handle.is_fenced;
+                        known.has_error |= handle.has_error;
+                        // The client has begun an open for each record.
+                        fs.client.inodes.opens().end_local(handle.inode, false);
+                    }
+                    None => drop(all.handles.insert(handle.number, handle)),
+                },
+                Record::AtRisk(objects, risks) => {
+                    for object in objects {
+                        all.risks.entry(object).and_modify(|it| *it = *it | risks).or_insert(risks);
+                    }
+                }
+                Record::LockUse(used) => all.lock_uses.push(used),
+                _ => {}
+            }
+        }
+        all.lock_uses.retain(|it| all.handles.contains_key(&it.handle));
+        all
+    }
+
+    /// Fences the writers of lost data, and has every other loss reported by the next sync.
+    fn report_losses(&mut self, fs: &FuseFs) {
+        let (mut with_writers, queue) = (BTreeSet::new(), fs.client.masters.op_queue());
+        for handle in
+            self.handles.values_mut().filter(|it| OpenFlags(it.flags).acc_mode() != OpenAccMode::O_RDONLY)
+        {
+            handle.is_fenced |= self.risks.get(&handle.inode).is_some_and(|it| it.has_any(Risks::DIRTY));
+            with_writers.extend((handle.is_fenced || handle.has_error).then_some(handle.inode));
+        }
+        for (&inode, risks) in &self.risks {
+            let is_unreported =
+                risks.has_any(Risks::DIRTY | Risks::UNREPORTED) && !with_writers.contains(&inode);
+            let is_damaged = risks.has_any(Risks::DIRTY | Risks::DAMAGED);
+            if is_unreported || is_damaged {
+                fs.client.inodes.kept_losses().inherit(inode, is_unreported, is_damaged);
+            } else if risks.has_any(Risks::FSYNC) {
+                queue.with_rejections(|it| it.inherit(inode));
+            }
+            if risks.has_any(Risks::SYNC) {
+                tracing::error!(%inode, "the previous process had not saved all changes; they may be lost");
+                queue.incidents.add(fs.now());
+                fs.unreported.keep(Scope::Cell(inode.cell()), Loss::Restarted.into());
+            }
+        }
+    }
+
+    /// Reads the attributes of the open files, and fences the handles of those that are gone.
+    fn load_files(&mut self, fs: &FuseFs) -> Result<()> {
+        let (client, gone) = (&fs.client, Mutex::new(BTreeSet::new()));
+        let files = Vec::from_iter(BTreeSet::from_iter(self.handles.values().map(|it| it.inode)));
+        let is_leased = (0..LEASE_CHECKS.0).any(|_| {
+            client.clock.sleep(LEASE_CHECKS.1);
+            client.meta_cache.are_leased()
+        });
+        parallel::try_for_each(&files, |&inode| {
+            client.inodes.load(inode);
+            match client.attrs.fetch_attr(inode) {
+                Err(ClientError::Refused(FsError::NotFound | FsError::Stale | FsError::AccessDenied)) => {
+                    gone.lock().insert(inode);
+                }
+                fetched => drop(fetched?),
+            }
+            client.stale_pages.note(inode);
+            Ok(())
+        })?;
+        if !is_leased {
+            // The kernel caches their pages, so they need read leases. A new epoch requests them.
+            client.meta_cache.enter().new_epoch();
+        }
+        self.handles.values_mut().for_each(|it| it.is_fenced |= gone.lock().contains(&it.inode));
+        Ok(())
+    }
+
+    /// Keeps the locks of owners that have lost nothing, and fences the handles of the others.
+    fn restore_locks(&mut self, fs: &FuseFs, records: &[Record]) {
+        let session = fs.client.masters.session().id;
+        let has_ended = records.iter().any(|it| matches!(it, Record::Session(_, id) if *id != session));
+        let lost_file = |record: &Record| match *record {
+            Record::Torn(inode) => Some(inode),
+            Record::Locked { inode, is_local: false, .. } if has_ended => Some(inode),
+            _ => None,
+        };
+        let (lost, mut fates) = (BTreeSet::from_iter(records.iter().filter_map(lost_file)), BTreeMap::new());
+        for used in &self.lock_uses {
+            let fate = fates.entry((used.inode, used.owner)).or_insert(Fate::Kept);
+            if lost.contains(&used.inode) || self.handles[&used.handle].is_fenced {
+                *fate = Fate::Lost;
+            }
+        }
+        fs.client
+            .locks
+            .inherit(records, |inode, owner| *fates.get(&(inode, owner)).unwrap_or(&Fate::Released));
+        for used in &self.lock_uses {
+            fs.lock_users.inherit(*used);
+            if fs.client.locks.inspect(|locks| locks.has_lost(used.inode, used.owner)) {
+                tracing::error!(inode = %used.inode, "a program has lost its lock, and must close the file");
+                self.handles.entry(used.handle).and_modify(|it| it.is_fenced = true);
+            }
+        }
+    }
+}
+
+impl Router {
+    /// Starts to restore every cell, and waits briefly for them.
+    pub(crate) fn restore(self: &Arc<Self>) -> io::Result<()> {
+        let options = self.namespace.options();
+        let from_followers_ms = if options.consistency == mooseng_types::Consistency::Strong {
+            0
+        } else {
+            options.max_staleness_ms
+        };
+        let cached = Duration::from_millis(options.config.attr_timeout_ms.max(from_followers_ms));
+        self.kernel.inherit(self.namespace.clock().monotonic() + cached);
+        self.follow_root();
+        let cells = self.succession.restoring.lock().clone();
+        for cell in cells {
+            let router = Arc::clone(self);
+            self.namespace.resources().failure.threads().spawn("restore", move || {
+                router.restore_cell(cell);
+                router.record_errors();
+                router.succession.end_restoring(cell);
+            })?;
+        }
+        drop(interrupt::within(HEAD_START, || self.succession.await_restored(None)));
+        Ok(())
+    }
+
+    fn restore_cell(&self, cell: CellId) {
+        let records = self.succession.ledger.inherited(Some(cell));
+        let Some(client) = self.retry(cell, || self.namespace.client(cell)) else {
+            if records.iter().any(|it| matches!(it, Record::AtRisk(_, risks) if risks.has_any(Risks::SYNC))) {
+                self.unreported.keep(Scope::Mount, Loss::Restarted.into());
+            }
+            return;
+        };
+        // No timer sees the cell before it is complete.
+        let fs = FuseFs::new(client, self);
+        let mut inheritance = Inheritance::new(&fs, &records);
+        inheritance.report_losses(&fs);
+        if self.retry(cell, || inheritance.load_files(&fs)).is_none() {
+            return;
+        }
+        inheritance.restore_locks(&fs, &records);
+        inheritance.handles.into_values().for_each(|handle| fs.inherit_handle(handle));
+        self.retry(cell, || start_locks(&fs.client, &self.kernel).map_err(crate::fs::no_thread));
+        // The masters may have revoked locks while no process was listening.
+        fs.client.masters.revocations.heard();
+        fs.client.locks.tick();
+        // This fails only for a cell that has just been removed.
+        drop(self.cells.enter(cell, |_| fs));
+    }
+
+    /// Repeats a step until it succeeds. Returns `None` if the cell is removed, or the mount stops.
+    fn retry<T>(&self, cell: CellId, mut step: impl FnMut() -> Result<T>) -> Option<T> {
+        loop {
+            match step() {
+                Ok(done) => return Some(done),
+                Err(ClientError::Closed | ClientError::Refused(FsError::Stale)) => return None,
+                Err(error) => tracing::warn!(%cell, %error, "failed to restore open files; trying again"),
+            }
+            self.namespace.clock().sleep(RETRY_PAUSE);
+        }
+    }
+}

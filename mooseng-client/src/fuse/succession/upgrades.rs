@@ -1,0 +1,62 @@
+//! Requests for an upgrade. One stays unanswered until the upgrade has failed, or the kernel resends it to the successor.
+
+use std::sync::OnceLock;
+
+use fuser::{Errno, ReplyXattr, Request};
+use parking_lot::Mutex;
+
+use super::RESENT;
+use crate::fuse::control::VALUE_MAX;
+
+/// The requests that may wait for the same upgrade.
+const WAITING_MAX: usize = 64;
+
+/// Asks the supervisor for an upgrade.
+type Ask = Box<dyn Fn() + Send + Sync>;
+
+#[derive(Default)]
+pub(crate) struct Upgrades {
+    /// With the answer for those who asked the predecessor.
+    supervisor: OnceLock<(Ask, String)>,
+    waiting: Mutex<Vec<ReplyXattr>>,
+}
+
+impl std::fmt::Debug for Upgrades {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Upgrades").finish_non_exhaustive()
+    }
+}
+
+fn answer(reply: ReplyXattr, text: &str) {
+    reply.data(&text.as_bytes()[..text.len().min(VALUE_MAX)]);
+}
+
+impl Upgrades {
+    pub(crate) fn connect(&self, ask: Ask, outcome: String) {
+        self.supervisor.get_or_init(|| (ask, outcome));
+    }
+
+    pub(in crate::fuse) fn request(&self, request: &Request, size: u32, reply: ReplyXattr) {
+        let Some((ask, outcome)) = self.supervisor.get() else { return reply.error(Errno::EOPNOTSUPP) };
+        let mut waiting = self.waiting.lock();
+        if size == 0 {
+            reply.size(VALUE_MAX as u32);
+        } else if (size as usize) < VALUE_MAX {
+            reply.error(Errno::ERANGE);
+        } else if ![Some(0), Some(rustix::process::geteuid().as_raw())].contains(&request.uid()) {
+            answer(reply, "only root and the user who mounted may upgrade a mount");
+        } else if request.request_id().0 & RESENT != 0 {
+            answer(reply, outcome);
+        } else if waiting.len() >= WAITING_MAX {
+            answer(reply, "an upgrade is in progress");
+        } else {
+            waiting.push(reply);
+            ask();
+        }
+    }
+
+    /// Tells those who wait why this process goes on.
+    pub(crate) fn refuse(&self, reason: &str) {
+        self.waiting.lock().drain(..).for_each(|reply| answer(reply, reason));
+    }
+}

@@ -1,0 +1,122 @@
+//! Serves a FUSE connection until the mount ends, or a successor takes over.
+
+use std::os::fd::AsFd as _;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use fuser::{Session, SessionACL};
+use mooseng_env::Threads;
+use mooseng_env::metrics::Endpoint;
+use rustix::process::{Signal, getpid, kill_process};
+use signal_hook::consts::{SIGINT, SIGTERM};
+use signal_hook::iterator::{Handle, Signals};
+
+use super::channel::{Channel, Kind};
+use super::metrics::Monitor;
+use super::stop::{self, Event, Mount};
+use super::table::Place;
+use crate::fuse::{Adapter, Mounted, Router};
+use crate::namespace::Namespace;
+
+/// The serving side of a mount.
+pub(super) struct Server {
+    pub(super) namespace: Arc<Namespace>,
+    pub(super) router: Arc<Router>,
+    supervisor: Option<Arc<Channel>>,
+    threads: Threads,
+    events: SyncSender<Event>,
+    received: Receiver<Event>,
+    signals: Handle,
+}
+
+impl Server {
+    /// From here on, a signal stops the mount cleanly.
+    pub(super) fn new(
+        namespace: &Arc<Namespace>,
+        mounted: Mounted,
+        supervisor: Option<&Arc<Channel>>,
+    ) -> Result<Self> {
+        namespace.resources().failure.abort_on_panic();
+        let (threads, (events, received)) = (Threads::default(), sync_channel(stop::EVENTS_MAX));
+        let mut watched = Signals::new([SIGTERM, SIGINT]).context("watch signals")?;
+        let (signals, sender) = (watched.handle(), events.clone());
+        // If the queue is full, enough signals are already pending.
+        threads
+            .spawn("signals", move || watched.forever().for_each(|_| drop(sender.try_send(Event::Signal))))?;
+        let (router, namespace) = (Router::new(Arc::clone(namespace), mounted), Arc::clone(namespace));
+        Ok(Self { namespace, router, supervisor: supervisor.cloned(), threads, events, received, signals })
+    }
+
+    pub(super) fn session_config(&self) -> fuser::Config {
+        let (config, mut session) = (self.namespace.config(), fuser::Config::default());
+        let is_shared = rustix::process::geteuid().is_root() || config.allow_other;
+        session.acl = if is_shared { SessionACL::All } else { SessionACL::Owner };
+        // The additional thread keeps reading while all others wait for servers.
+        session.n_threads = Some(config.threads + 1);
+        session
+    }
+
+    /// Starts to read requests. `outcome` is the answer for those who asked the predecessor for an upgrade.
+    pub(super) fn start(&self, session: Session<Adapter>, outcome: String) -> Result<()> {
+        self.router.connect(session.as_fd())?;
+        if self.namespace.ledger().is_inherited() {
+            self.router.restore()?;
+        }
+        if let Some(supervisor) = self.supervisor.clone() {
+            let (asked, router) = (Arc::clone(&supervisor), Arc::clone(&self.router));
+            router.succession.upgrades.connect(Box::new(move || asked.tell(Kind::Upgrade, "")), outcome);
+            supervisor.tell(Kind::Serving, "");
+            self.threads.spawn("supervised", move || obey(&supervisor, &router))?;
+        }
+        let (monitored, router, events) =
+            (Arc::clone(&self.router), Arc::clone(&self.router), self.events.clone());
+        self.threads.spawn("fuse-monitor", move || monitored.monitor())?;
+        Ok(self.threads.spawn("fuse", move || {
+            let outcome = session.run();
+            router.stop();
+            // The receiver may be gone after a stop signal.
+            drop(events.send(Event::Unmounted(outcome)));
+        })?)
+    }
+
+    /// Has the mount stop as after a signal.
+    pub(super) fn stop(&self) {
+        drop(self.events.try_send(Event::Signal));
+    }
+
+    /// Returns when the mount has ended.
+    pub(super) fn wait(
+        self,
+        place: Place,
+        endpoint: &Endpoint,
+        stop_timeout: Option<Duration>,
+    ) -> Result<()> {
+        let Self { namespace, router, supervisor, .. } = self;
+        endpoint.attach(Arc::new(Monitor { namespace: Arc::clone(&namespace), calls: router.calls() }));
+        let mount =
+            Mount { namespace, calls: router.calls(), unreported: router.unreported(), place, supervisor };
+        let outcome = mount.wait_and_stop(&self.threads, self.events, &self.received, stop_timeout);
+        self.signals.close();
+        outcome
+    }
+}
+
+fn obey(supervisor: &Channel, router: &Arc<Router>) {
+    while let Some((message, _)) = supervisor.receive() {
+        match message.kind() {
+            Kind::Refused => router.succession.upgrades.refuse(&message.text),
+            Kind::HandOver => match router.pause() {
+                Ok(()) => {
+                    supervisor.tell(Kind::HandedOver, "");
+                    break;
+                }
+                Err(error) => supervisor.tell(Kind::Refused, &format!("{error:#}")),
+            },
+            _ => {}
+        }
+    }
+    // No destructor may answer a request, erase a record or unmount.
+    kill_process(getpid(), Signal::KILL).ok();
+}

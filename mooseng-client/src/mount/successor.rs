@@ -1,0 +1,91 @@
+//! A worker that continues a mount: after a crash, or after it has shown that it can replace a running one.
+
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use mooseng_env::metrics::{Daemon, Endpoint};
+use mooseng_env::{Clock as _, SystemClock, daemon, version};
+use rustix::process::{Pid, test_kill_process};
+
+use super::channel::{Channel, Kind, Message};
+use super::server::Server;
+use super::setup::Setup;
+use super::supervisor::worker::Program;
+use super::{connect, instance};
+use crate::config::ClientOptions;
+use crate::fuse::Adapter;
+use crate::fuse::control::UPGRADED;
+use crate::fuse::succession::invalidate_inherited;
+use crate::ledger::{Ledger, Memory, Topic};
+
+/// The masters that a successor starts with: the leader, and then the most recently learnt.
+const MASTERS_MAX: usize = 16;
+/// How long the predecessor's last threads may keep the port of the metrics.
+const EXIT_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Follows the supervisor's first message, and returns when the mount has ended.
+pub(super) fn run(
+    supervisor: &Arc<Channel>,
+    mut message: Message,
+    files: Vec<OwnedFd>,
+    stop_timeout: Option<Duration>,
+) -> Result<()> {
+    let setup = Setup::read(&message.setup)?;
+    let [device, records, pages] = files.try_into().map_err(|_| anyhow!("the supervisor sent no ledger"))?;
+    let (memory, mut options) = (Memory::open([records, pages])?, setup.options()?);
+    daemon::start_logging(options.config.json_logs);
+    daemon::raise_open_files();
+    let mut masters: Vec<String> = Vec::new();
+    let learnt = memory.entries(Topic::Masters).into_iter().filter_map(|it| String::from_utf8(it.1).ok());
+    for master in learnt.chain(options.config.masters) {
+        masters.extend((masters.len() < MASTERS_MAX && !masters.contains(&master)).then_some(master));
+    }
+    options.config.masters = masters;
+    if message.kind() == Kind::Prepare {
+        memory.check()?;
+        rehearse(&setup, &options)?;
+        supervisor.send(&Message::new(Kind::Prepared, ""), &[Program::own()?.0.as_fd()]);
+    }
+    while message.kind() != Kind::TakeOver {
+        message = supervisor.receive().context("the supervisor has ended")?.0;
+    }
+    options.config.instance = instance(&options.config.mount_point);
+    let generation =
+        message.generation.try_into().context("the mount has restarted too often; mount it again")?;
+    let cached = memory.entries(Topic::KernelCache);
+    let ledger = Ledger::adopt(memory, setup.client_id[..].try_into()?, generation)?;
+    setup.protocol.requeue(device.as_fd()).context("have the kernel resend its requests")?;
+    invalidate_inherited(device.as_fd(), setup.mounted().root, &ledger, cached)?;
+    let namespace = connect(&options, setup.key().as_ref(), Duration::MAX, &ledger)?;
+    let server = Server::new(&namespace, setup.mounted(), Some(supervisor))?;
+    let mut session =
+        setup.protocol.resume(Adapter::new(Arc::clone(&server.router)), server.session_config())?;
+    setup.protocol.attach(&mut session, device.as_fd())?;
+    let version = version::text();
+    server.start(
+        session,
+        if message.text.is_empty() { format!("{UPGRADED}{version}") } else { message.text },
+    )?;
+    tracing::info!(version, "took over the mount");
+    await_exit(message.predecessor);
+    let endpoint = Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);
+    server.wait(setup.place(), &endpoint, stop_timeout)
+}
+
+/// Tries everything that leaves the running worker undisturbed.
+fn rehearse(setup: &Setup, options: &ClientOptions) -> Result<()> {
+    ensure!(setup.protocol.can_resend, "upgrading a live mount needs Linux 6.9; unmount and mount it again");
+    let accepted = setup.protocol.accepted(options, setup.mounted().kernel_checks)?;
+    ensure!(accepted == setup.protocol, "the installed program lacks a FUSE feature in use; mount it again");
+    Ok(connect(options, setup.key().as_ref(), Duration::ZERO, &Ledger::default())?.close()?)
+}
+
+fn await_exit(process: u32) {
+    let (clock, pid) = (SystemClock::default(), Pid::from_raw(process.cast_signed()));
+    while pid.is_some_and(|pid| test_kill_process(pid).is_ok()) && clock.monotonic() < EXIT_MAX {
+        clock.sleep(POLL_INTERVAL);
+    }
+}

@@ -1,0 +1,93 @@
+//! A worker process, as its supervisor sees it.
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::mount::channel::{Channel, Message};
+
+/// An executable that stays usable when its file is replaced.
+pub(in crate::mount) struct Program(pub(in crate::mount) OwnedFd);
+
+impl Program {
+    /// Returns the one that this process runs.
+    pub(in crate::mount) fn own() -> io::Result<Self> {
+        File::options()
+            .read(true)
+            .custom_flags(libc::O_PATH)
+            .open("/proc/self/exe")
+            .map(|file| Self(file.into()))
+    }
+
+    pub(super) fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
+    }
+}
+
+/// Whether `/proc` shows the process ids of this namespace.
+pub(in crate::mount) fn has_own_proc() -> bool {
+    fs::read_link("/proc/self").is_ok_and(|id| id == Path::new(&std::process::id().to_string()))
+}
+
+pub(super) struct Worker {
+    child: Child,
+    pub(super) channel: Channel,
+    /// It has closed the channel, so it is about to end.
+    pub(super) is_silent: bool,
+}
+
+impl Worker {
+    pub(super) fn spawn(program: &Path, arguments: &[OsString]) -> io::Result<Self> {
+        let (channel, other) = Channel::pair()?;
+        let mut command = Command::new(program);
+        command.arg0("mooseng-mount").arg(format!("--worker={}", other.as_raw_fd())).args(arguments);
+        Ok(Self { child: command.env_remove("NOTIFY_SOCKET").spawn()?, channel, is_silent: false })
+    }
+
+    pub(super) fn id(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(super) fn signal(&mut self, signal: Signal) {
+        // The id of a process that has been waited for may be another's.
+        if self.status().is_none() {
+            kill_process(Pid::from_child(&self.child), signal).ok();
+        }
+    }
+
+    /// Returns a message that has arrived.
+    pub(super) fn receive(&mut self) -> Option<(Message, Vec<OwnedFd>)> {
+        let is_ready = || poll(&mut [PollFd::new(&self.channel, PollFlags::IN)], Some(&Timespec::default()));
+        rustix::io::retry_on_intr(is_ready).ok().filter(|ready| *ready > 0)?;
+        let received = self.channel.receive();
+        self.is_silent = received.is_none();
+        received
+    }
+
+    pub(super) fn status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().ok().flatten()
+    }
+
+    /// Whether it runs no code any more.
+    ///
+    /// A thread that invalidates a name or a page may wait in the kernel for a program, which waits for the successor.
+    /// Until then a killed process has no exit status, and its descriptors stay open.
+    pub(super) fn has_ended(&mut self) -> bool {
+        let state =
+            |task: &Path| fs::read_to_string(task.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next();
+        let process = PathBuf::from(format!("/proc/{}", self.id()));
+        let tasks = || fs::read_dir(process.join("task")).into_iter().flatten().flatten();
+        self.status().is_some()
+            || state(&process) == Some('Z')
+                && has_own_proc()
+                && tasks().all(|task| !matches!(state(&task.path()), Some('R' | 'S')))
+    }
+}
