@@ -195,6 +195,7 @@ mod tests {
         let voters = masters.iter().filter(|it| it.voter).count() as u64;
         let reachable = masters.iter().filter(|it| it.voter && it.role != "unreachable").count() as u64;
         ClusterStatus {
+            daemons: Vec::new(),
             cluster_id: String::new(),
             epoch: 1,
             level: 1,

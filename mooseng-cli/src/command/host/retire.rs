@@ -74,7 +74,7 @@ pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
     }
     let name = args.names.join(", ");
     if host.daemons.is_empty() && host.certificates.is_empty() {
-        say(&format!("nothing is left to retire of {name}"));
+        say(&format!("{name} is retired already"));
     } else if args.dry_run {
         say("dry run: nothing was changed");
     } else {
