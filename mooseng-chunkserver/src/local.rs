@@ -29,7 +29,7 @@ const MESSAGE_BYTES_MAX: u64 = 4 << 20;
 pub enum Action {
     /// Nothing.
     List = 0,
-    /// Refuse a directory that cannot be added, whoever owns it.
+    /// Refuse a directory that cannot be added, regardless of its owner.
     Check = 1,
     /// Take it into full service.
     Add = 2,

@@ -15,7 +15,7 @@ use crate::output::{self, Progress};
 
 /// The progress polling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Polls without progress before the user is told. A busy chunk moves after 30 s.
+/// Polls without progress before a notice. A busy chunk moves after 30 s.
 const POLLS_UNTIL_NOTE: u64 = 60;
 
 #[derive(Debug, Args)]
