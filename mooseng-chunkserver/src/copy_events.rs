@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_protocol::pb;
 use mooseng_types::{ChunkId, ChunkVersion, ReplicaId};
 use parking_lot::{Condvar, Mutex};
 
@@ -18,6 +19,8 @@ const EVENTS_MAX: usize = 1_000_000;
 const FAILURES_MAX: usize = 100_000;
 /// Maximum number of imports whose traffic is unreported. The leader charges any others in full.
 const IMPORTS_MAX: usize = 4096;
+/// Maximum number of unreported descriptions of shards. The leader asks again for any others.
+const DESCRIBED_MAX: usize = 16_384;
 
 /// A change in the state of a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -93,6 +96,7 @@ struct Inbox {
     by_replica: BTreeMap<ReplicaId, CopyEvent>,
     failed: BTreeMap<ReplicaId, FailedFetch>,
     imported: BTreeMap<ChunkId, u64>,
+    described: Vec<pb::DescribedShard>,
     overflowed: bool,
     /// Whether an event must be reported before the next heartbeat.
     urgent: bool,
@@ -163,6 +167,14 @@ impl CopyEvents {
         }
     }
 
+    /// Records the answer to a `DescribeShards` command.
+    pub(crate) fn described(&self, shard: pb::DescribedShard) {
+        self.for_all(|inbox| {
+            inbox.described.extend((inbox.described.len() < DESCRIBED_MAX).then_some(shard));
+            inbox.urgent = true;
+        });
+    }
+
     /// Subscribes a master to future events.
     pub(crate) fn subscribe(self: &Arc<Self>) -> Subscription {
         let mut state = self.state.lock();
@@ -230,6 +242,11 @@ impl Subscription {
     /// Takes the traffic of the imports that have ended.
     pub(crate) fn take_imported(&self) -> BTreeMap<ChunkId, u64> {
         self.inbox(|inbox| std::mem::take(&mut inbox.imported))
+    }
+
+    /// Takes the descriptions of shards.
+    pub(crate) fn take_described(&self) -> Vec<pb::DescribedShard> {
+        self.inbox(|inbox| std::mem::take(&mut inbox.described))
     }
 
     /// Requeues unreported failures. Newer records win.

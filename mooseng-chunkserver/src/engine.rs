@@ -150,6 +150,10 @@ impl ChunkEngine {
                 command::reconcile(store, events, copy, now.mono);
                 None
             }
+            Command::Describe(shards) => {
+                command::describe_all(store, events, &shards);
+                None
+            }
             Command::Verify(replicas) => {
                 for replica in replicas {
                     command::verify(store, events, &self.reporter.scrubbers, replica);
@@ -216,6 +220,7 @@ impl ChunkEngine {
         };
         Ok(match admin?.execute(&self.reporter.store, &self.reporter.scrubbers, now)? {
             AdminReply::List(list) => list.encode_to_vec().into(),
+            AdminReply::Measured(total) => total.encode_to_vec().into(),
             AdminReply::Done => Bytes::new(),
         })
     }

@@ -3,6 +3,7 @@
 //! - `chunk_state` and `view`: a chunk's row combined with its servers' reports; `moves`: misplaced copies; `assess`: its
 //!   condition and the next step toward its goal.
 //! - `shards`: the same for chunks that are or should be erasure-coded.
+//! - `lost_history`: finds what became of a chunk after the backup from which its row was restored.
 //! - `regions`: which chunks depend on one region, and the moves that end that.
 //! - `ledger`: the state of all chunks of a cell, updated incrementally so that queries need no scan.
 //! - `sweeps`: the reassessments of many chunks, and their order.
@@ -20,6 +21,7 @@ mod chunk_state;
 mod ledger;
 mod limits;
 mod load;
+mod lost_history;
 mod moves;
 mod plan;
 mod quiesce;
@@ -39,6 +41,7 @@ pub(crate) use self::chunk_state::{ChunkState, Inspector};
 pub(crate) use self::ledger::{Ledger, Mark, ReservedVersion};
 pub use self::limits::Limits;
 pub(crate) use self::limits::is_small;
+pub(crate) use self::lost_history::{Encoding, Search};
 #[cfg(test)]
 pub(crate) use self::moves::Moves;
 pub(crate) use self::moves::{is_no_worse, is_shard_no_worse};

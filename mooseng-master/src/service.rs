@@ -58,7 +58,7 @@ mod protection;
 mod reply;
 mod report;
 mod requests;
-mod restore;
+pub(crate) mod restore;
 mod role_reports;
 mod roles;
 mod rounds;

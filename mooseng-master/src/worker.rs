@@ -140,6 +140,8 @@ pub(crate) enum ServerCommand {
     Clone(ServerId, CloneChunk),
     /// Make this server's copy authoritative among copies that may differ, and give it this version.
     Reconcile(ServerId, ReplicaId, ChunkVersion),
+    /// Report the encodings of these shards.
+    Describe(ServerId, Vec<ReplicaId>),
     /// Read and verify every block of these copies.
     Verify(ServerId, Vec<ReplicaId>),
     /// Quarantine these copies, at these versions, for this many seconds before deleting them.
@@ -154,6 +156,7 @@ impl ServerCommand {
             | Self::Fetch(server, _)
             | Self::Clone(server, _)
             | Self::Reconcile(server, ..)
+            | Self::Describe(server, _)
             | Self::Verify(server, _)
             | Self::Quarantine(server, ..) => *server,
         }
@@ -177,8 +180,10 @@ pub(crate) struct Fetch {
 /// The source of a copy or shard.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Source {
-    /// The server at this address has the same copy or shard.
+    /// The server at this address has the same copy.
     Same(String),
+    /// Like `Same`, for a shard of this code.
+    Shard { address: String, code: Code },
     /// Like `Same`, for a copy of about this length, which is fetched in a batch with others.
     Small { address: String, length: u32 },
     /// Like `Same`, for a chunk that is being written. The new copy needs the origin of the writer's tokens.

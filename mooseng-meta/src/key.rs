@@ -40,6 +40,7 @@
 //! Ss                         snapshots and subscribers        Si snapshot key  before-image of a row
 //! Fp source inode index      staged chunk      Fc chunk   tag of an imported chunk      Ft tag chunk   the reverse
 //! Hc                         current timeline                 Hp number        past timeline
+//! Hf inode                   file that a lost history has changed
 //! E                          confined sessions, and the places of objects; see `confinement::rows`
 //! M                          map of a shared directory; see `shared`
 //! P, T                       pins and content tags; see `pin`
@@ -119,6 +120,13 @@ pub fn cookie(name: &FileName) -> u64 {
 
 pub(crate) fn past_timeline(number: u64) -> NameKey {
     named(b"Hp", &number.to_be_bytes())
+}
+
+/// The key prefix of the files that a lost history has changed.
+pub(crate) const CHANGED_FILES: &[u8] = b"Hf";
+
+pub(crate) fn changed_file(inode: InodeId) -> NameKey {
+    named(CHANGED_FILES, &inode.raw().to_be_bytes())
 }
 
 pub(crate) fn inode(inode: InodeId) -> [u8; 9] {

@@ -2,6 +2,7 @@
 //! change.
 
 pub(crate) mod acl;
+pub(crate) mod adopt;
 pub(crate) mod allocation;
 mod as_of;
 pub(crate) mod attr;
@@ -38,6 +39,7 @@ pub(crate) mod places;
 mod protection;
 pub(crate) mod reap;
 pub(crate) mod region;
+pub(crate) mod reinstate;
 pub(crate) mod rename;
 pub(crate) mod replica;
 pub(crate) mod reserve;

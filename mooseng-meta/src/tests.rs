@@ -30,6 +30,7 @@ mod patch;
 mod pin;
 mod protection;
 mod region;
+mod reinstate;
 mod replica_index;
 mod security;
 mod setting;

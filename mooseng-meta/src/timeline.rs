@@ -4,6 +4,10 @@
 //! keep a [`Mark`] of the latest state that they have seen. A mark outside the state's history proves a *rollback*.
 
 use mooseng_types::id::ID_COUNT_MAX;
+use mooseng_types::{ChunkVersion, Export};
+
+use crate::layout::Layout;
+use crate::security::Security;
 
 /// The number of entries in [`Issued`].
 pub(crate) const ID_KINDS: usize = 8;
@@ -38,6 +42,22 @@ pub struct Timeline {
     /// The next version of a chunk with a count below `floor_below` is at least this.
     pub(crate) version_floor: u64,
     pub(crate) floor_below: u64,
+    pub(crate) restore: Restore,
+}
+
+/// The latest restore or forced recovery.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Restore {
+    /// The timeline that began to hold deletions; 0 if none has.
+    pub(crate) number: u64,
+    /// The number of the newest security policy from before the restore that the state has.
+    pub(crate) known_policy: u64,
+    /// The next export id of that policy.
+    pub(crate) known_exports: u64,
+    /// The policy's number after the last step of the restore. Higher ones are the administrators' changes.
+    pub(crate) own_policy: u64,
+    /// Whether such a change may have preceded that step.
+    pub(crate) is_amended: bool,
 }
 
 /// A point in a cell's history. The default precedes every history.
@@ -69,4 +89,40 @@ pub enum Start {
     Unwitnessed,
     /// Chunkservers have seen a later state, with these counters.
     Rollback(Mark),
+    /// The same, proved only after the group had begun to serve.
+    LateRollback(Mark),
+}
+
+impl Start {
+    /// Whether chunkservers have seen a later state.
+    #[must_use]
+    pub fn is_rollback(self) -> bool {
+        matches!(self, Self::Rollback(_) | Self::LateRollback(_))
+    }
+}
+
+/// The security policy and the exports at a point in the root cell's history.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(hidden)]
+pub struct PolicyRows {
+    pub(crate) mark: Mark,
+    pub(crate) security: Security,
+    pub(crate) exports: Vec<Export>,
+}
+
+impl PolicyRows {
+    /// The longest encoding, which leaves room for the rest of a log entry.
+    pub const BYTES_MAX: usize = 250 << 10;
+}
+
+/// The copies or shards that a lost history has made of a chunk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(hidden)]
+pub struct Adoption {
+    /// Their version.
+    pub version: ChunkVersion,
+    /// Their servers.
+    pub layout: Layout,
+    /// Whether their bytes may differ from those at the time of the backup.
+    pub is_changed: bool,
 }

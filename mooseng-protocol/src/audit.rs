@@ -39,6 +39,7 @@ macro_rules! table {
 
 table! {
     Query:
+        RestoreReportRequest MeasureCopiesRequest
         ListQuarantineRequest ListDisksRequest ClusterStatusRequest CheckRequest ChunkHealthRequest ListChunksRequest
         FindNamesRequest BalanceStatusRequest ListClassesRequest ExplainClassRequest ListTrashRequest
         ListSettingsRequest GetTopologyRequest ListRegionsRequest ListSessionsRequest ListEventsRequest

@@ -32,6 +32,7 @@ impl pb::Hello {
             certificate_request: None,
             policy: None,
             wants_proof: false,
+            policy_record: Bytes::new(),
         }
     }
 }

@@ -44,6 +44,8 @@ pub const MESSAGE_MAX: usize = 1024;
 pub const INVALIDATE_MAX: usize = 4096;
 /// Files whose content comes with one `ReaddirReply`.
 pub const CONTENTS_MAX: u32 = 512;
+/// Copies of one `MeasureCopiesRequest`.
+pub const MEASURED_MAX: usize = 256;
 /// Extents of one `WriteExtentsRequest`.
 pub const EXTENTS_MAX: usize = 256;
 /// The payload of one `WriteExtentsRequest`.

@@ -60,6 +60,7 @@ macro_rules! with_requests {
             0x0001 Hello [] => Challenge,
             0x0002 Proof [] => Welcome,
             0x0010 JoinClusterRequest [] => JoinReply,
+            0x0018 OfferPolicyRequest [] => Empty,
 
             0x0101 OpenSessionRequest [Client] => OpenSessionReply,
             0x0102 ResumeSessionRequest [Client] => ResumeSessionReply as operation,
@@ -126,6 +127,7 @@ macro_rules! with_requests {
             0x0382 QuarantineChunks [Master] => Empty,
             0x0383 VerifyChunks [Master] => Empty,
             0x0384 SettleChunk [Master] => Empty,
+            0x0388 DescribeShards [Master] => Empty,
 
             0x0401 WriteChunkRequest [Client Chunkserver] => WriteChunkReply,
             0x0402 SyncChunkRequest [Client Chunkserver] => SyncChunkReply,
@@ -142,6 +144,7 @@ macro_rules! with_requests {
             0x040d WritePackedRequest [Client Chunkserver] => WritePackedReply,
             0x040e WriteExtentsRequest [Client Chunkserver] => WriteChunkReply,
             0x0410 EchoRequest [Chunkserver] => EchoReply,
+            0x0428 MeasureCopiesRequest [Admin] => MeasureCopiesReply,
 
             0x0501 ClusterStatusRequest [Client Admin] => ClusterStatusReply,
             0x0502 CheckRequest [Client Admin] => CheckReply,
@@ -175,6 +178,7 @@ macro_rules! with_requests {
             0x0591 EvictSessionRequest [Admin] => Empty,
             0x0592 ListEventsRequest [Admin] => ListEventsReply,
             0x0598 ConfirmRestoreRequest [Admin] => Empty,
+            0x0599 RestoreReportRequest [Admin] => RestoreReportReply,
             0x05b0 CreateJoinTokenRequest [Admin] => JoinTokenStatus,
             0x05b1 ListJoinTokensRequest [Admin] => ListJoinTokensReply,
             0x05b2 RevokeJoinTokenRequest [Admin] => JoinTokenStatus,

@@ -17,6 +17,8 @@ mod key;
 mod node;
 mod pem;
 mod policy;
+#[doc(hidden)]
+pub mod record;
 mod refusal;
 mod signatures;
 #[cfg(test)]

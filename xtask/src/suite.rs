@@ -41,6 +41,7 @@ mod prometheus;
 mod regions;
 mod release_data;
 mod restart;
+mod restored;
 mod rolling_upgrade;
 mod script;
 mod shard_loss;
@@ -185,7 +186,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 52] = [
+pub(crate) const SUITES: [Suite; 53] = [
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
@@ -207,6 +208,7 @@ pub(crate) const SUITES: [Suite; 52] = [
     suite("copy_range", Busy, |_| minutes(10), copy_range::run),
     suite("acl", Busy, |_| minutes(10), acl::run),
     suite("membership", Busy, |_| minutes(5), membership::run),
+    suite("restored", Busy, |_| minutes(6), restored::run),
     suite("upgrade", Busy, |_| minutes(4), upgrade::run),
     suite("full_disk", Busy, |_| minutes(5), full_disk::run),
     suite("full_masters", Busy, |_| minutes(6), full_masters::run),

@@ -20,6 +20,7 @@ pub(crate) enum Command {
     /// The copies and their retention time in seconds.
     Quarantine(Vec<QuarantineTarget>, u64),
     Verify(Vec<ReplicaId>),
+    Describe(Vec<ReplicaId>),
     Reconcile(ReconcileTarget),
     Copy(ReplicaId, Box<pb::CopyChunk>),
 }
@@ -46,6 +47,7 @@ impl Command {
             pb::DeleteChunks::KIND => Self::decode_delete(body),
             pb::QuarantineChunks::KIND => Self::decode_quarantine(body),
             pb::VerifyChunks::KIND => Self::decode_verify(body),
+            pb::DescribeShards::KIND => Self::decode_describe(body),
             pb::SettleChunk::KIND => Self::decode_reconcile(body),
             pb::CopyChunk::KIND => Self::decode_copy(body),
             _ => return None,
@@ -59,7 +61,9 @@ impl Command {
     pub(crate) fn limited_to(mut self, is_obeyed: impl Fn(CellId) -> bool) -> Option<Self> {
         let is_kept = |replica: &ReplicaId| is_obeyed(replica.chunk().cell());
         match &mut self {
-            Self::Delete(replicas) | Self::Verify(replicas) => replicas.retain(is_kept),
+            Self::Delete(replicas) | Self::Verify(replicas) | Self::Describe(replicas) => {
+                replicas.retain(is_kept)
+            }
             Self::Quarantine(copies, _) => copies.retain(|copy| is_kept(&copy.replica)),
             Self::Reconcile(ReconcileTarget { replica, .. }) | Self::Copy(replica, _) => {
                 return is_kept(replica).then_some(self);
@@ -89,6 +93,12 @@ impl Command {
         let command = pb::VerifyChunks::decode(body.clone()).map_err(malformed)?;
         let replicas = command.parts.into_iter().map(ReplicaId::try_from);
         Ok(Self::Verify(replicas.collect::<Result<_, _>>()?))
+    }
+
+    fn decode_describe(body: &Bytes) -> Result<Self, CallError> {
+        let command = pb::DescribeShards::decode(body.clone()).map_err(malformed)?;
+        let shards = command.shards.into_iter().filter(|it| it.index > 0).map(ReplicaId::try_from);
+        Ok(Self::Describe(shards.collect::<Result<_, _>>()?))
     }
 
     fn decode_reconcile(body: &Bytes) -> Result<Self, CallError> {
@@ -151,6 +161,19 @@ pub(crate) fn reconcile(store: &Store, events: &CopyEvents, copy: ReconcileTarge
     let Some(chunk) = store.find(copy.replica) else { return events.record(copy.replica, CopyEvent::Lost) };
     if let Err(error) = chunk.reconcile(now, copy.version) {
         tracing::warn!(%error, "failed to reconcile a copy; the leader will resend the command");
+    }
+}
+
+/// Reports the encodings of shards.
+pub(crate) fn describe_all(store: &Store, events: &CopyEvents, shards: &[ReplicaId]) {
+    for &id in shards {
+        match store.find(id).map(|chunk| chunk.describe()) {
+            Some(Ok(shard)) => events.described(shard),
+            Some(Err(error)) => {
+                tracing::warn!(%error, "failed to describe a shard; the leader will ask again")
+            }
+            None => events.record(id, CopyEvent::Lost),
+        }
     }
 }
 

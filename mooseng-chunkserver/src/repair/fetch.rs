@@ -159,6 +159,7 @@ impl Fetch {
     pub(crate) fn open(&mut self) -> Result<(), FetchError> {
         let origin = mooseng_protocol::token::origin(&self.command.token);
         let incoming = StagedCopy::begin(Arc::clone(&self.chunk)).and_then(|it| it.with_origin(origin));
+        let incoming = incoming.map(|it| it.with_encoding(self.command.encoding.unwrap_or_default()));
         self.incoming = Some(incoming.map_err(|error| self.report_failure(error.into()))?);
         Ok(())
     }

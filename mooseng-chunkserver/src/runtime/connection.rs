@@ -380,6 +380,7 @@ impl Connection {
                 service.audit.record(action);
                 outbox.reply(in_flight, Reply::Done);
             }
+            Ok(AdminReply::Measured(total)) => outbox.reply(in_flight, Reply::Measured(total)),
             Ok(AdminReply::List(list)) => outbox.reply(in_flight, Reply::Quarantine(list)),
             Err(error) => outbox.refuse(in_flight, &error),
         };

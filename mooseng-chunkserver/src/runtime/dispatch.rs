@@ -83,6 +83,9 @@ impl Dispatcher {
                 self.run_per_disk(&packed, SHARED_BATCH, |copy| copy.replica, act);
                 self.run_per_disk(&others, QUARANTINE_BATCH, |copy| copy.replica, act);
             }
+            Some(Command::Describe(shards)) => {
+                self.run_per_disk(&shards, QUARANTINE_BATCH, |shard| *shard, command::describe_all)
+            }
             Some(Command::Verify(replicas)) => {
                 let Service { store, events, scrubbers, .. } = &*self.service;
                 let queued = replicas

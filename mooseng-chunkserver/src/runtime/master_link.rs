@@ -12,7 +12,7 @@ use mooseng_protocol::handshake::Caller;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::Agent;
-use mooseng_protocol::transport::Mux;
+use mooseng_protocol::transport::{FrameStream, Mux};
 use parking_lot::Mutex;
 
 use crate::control::cell_epochs::{CellEpochs, StatedEpochs};
@@ -119,7 +119,13 @@ fn run(context: &Arc<LinkContext>, master: &str) {
                 reconnect.connection_ended(clock.monotonic().saturating_sub(connected));
                 ended
             }
-            Err(error) => Err(error),
+            Err(error) => {
+                let node = context.dispatcher.service().credentials.endpoint.node();
+                if FrameStream::offer_policy(master, node, &error, CONNECT_TIMEOUT) {
+                    reconnect = Reconnect::default();
+                }
+                Err(error)
+            }
         };
         let Err(error) = reason else { continue };
         let foreign = matches!(error, CallError::Rejected { .. });

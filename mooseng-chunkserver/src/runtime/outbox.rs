@@ -110,6 +110,8 @@ pub(crate) enum Reply {
     Done,
     /// To a quarantine listing.
     Quarantine(pb::ListQuarantineReply),
+    /// To a measurement of copies.
+    Measured(pb::MeasureCopiesReply),
     /// To a restart request.
     Restart(pb::RestartReply),
     /// To a peer's probe.
@@ -342,6 +344,7 @@ impl Outbox {
             Reply::Sync => self.lock_writer().send(header, &pb::SyncChunkReply {}, &[]),
             Reply::Truncate => self.lock_writer().send(header, &pb::TruncateChunkReply {}, &[]),
             Reply::Done => self.lock_writer().send(header, &pb::Empty {}, &[]),
+            Reply::Measured(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Quarantine(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Echo(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Copy(reply) => self.lock_writer().send(header, &reply, &[]),
@@ -455,6 +458,7 @@ impl Reply {
             | Self::Sync
             | Self::Truncate
             | Self::Done
+            | Self::Measured(_)
             | Self::Quarantine(_)
             | Self::Disks(_)
             | Self::Restart(_)

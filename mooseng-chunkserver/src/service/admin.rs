@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use mooseng_protocol::convert;
+use mooseng_protocol::limits::MEASURED_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
@@ -22,6 +23,8 @@ const SCRUB_BYTES_PER_S: u64 = 100 << 20;
 pub(crate) enum Admin {
     /// Lists the quarantined copies.
     List { after: Option<SortKey>, limit: usize },
+    /// Adds up the lengths of copies.
+    Measure(Vec<ReplicaId>),
     /// Restores a copy from quarantine.
     Restore { replica: ReplicaId, version: ChunkVersion },
     /// Restarts, pauses or resumes scrubbing of one disk or all disks.
@@ -36,6 +39,8 @@ type SortKey = (ReplicaId, ChunkVersion, u64, String);
 pub(crate) enum AdminReply {
     /// A quarantine listing.
     List(pb::ListQuarantineReply),
+    /// The length of some copies.
+    Measured(pb::MeasureCopiesReply),
     /// The request succeeded.
     Done,
 }
@@ -46,6 +51,7 @@ impl Admin {
         match kind {
             pb::ListQuarantineRequest::KIND => Some(decode(body).and_then(Self::list)),
             pb::RestoreQuarantinedRequest::KIND => Some(decode(body).and_then(Self::restore)),
+            pb::MeasureCopiesRequest::KIND => Some(decode(body).and_then(Self::measure)),
             pb::ScrubRequest::KIND => Some(decode(body).and_then(Self::scrub)),
             _ => None,
         }
@@ -58,6 +64,15 @@ impl Admin {
         };
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit != 0).unwrap_or(LIST_MAX);
         Ok(Self::List { after: request.after.map(key).transpose()?, limit: limit.min(LIST_MAX) })
+    }
+
+    fn measure(request: pb::MeasureCopiesRequest) -> Result<Self, CallError> {
+        if request.copies.len() > MEASURED_MAX {
+            return Err(CallError::Rejected {
+                message: format!("a request measures at most {MEASURED_MAX} copies"),
+            });
+        }
+        Ok(Self::Measure(request.copies.into_iter().map(ReplicaId::try_from).collect::<Result<_, _>>()?))
     }
 
     fn restore(request: pb::RestoreQuarantinedRequest) -> Result<Self, CallError> {
@@ -78,7 +93,7 @@ impl Admin {
     /// Returns the store index of the disk that the request accesses, if any.
     pub(crate) fn disk(&self, store: &Store) -> Result<Option<usize>, CallError> {
         match self {
-            Self::List { .. } | Self::Scrub { .. } => Ok(None),
+            Self::List { .. } | Self::Measure(_) | Self::Scrub { .. } => Ok(None),
             Self::Restore { replica, version } => Ok(Some(store.find_quarantined(*replica, *version)?.0)),
         }
     }
@@ -86,7 +101,7 @@ impl Admin {
     /// Describes the change for the event log; `None` for a query.
     pub(crate) fn describe(&self) -> Option<String> {
         match self {
-            Self::List { .. } => None,
+            Self::List { .. } | Self::Measure(_) => None,
             Self::Restore { replica, version } => {
                 Some(format!("version {version} of {replica} was restored from quarantine"))
             }
@@ -109,6 +124,10 @@ impl Admin {
         now: Now,
     ) -> Result<AdminReply, CallError> {
         match self {
+            Self::Measure(copies) => {
+                let bytes = copies.iter().filter_map(|id| store.find(*id)?.measure().ok()).sum();
+                Ok(AdminReply::Measured(pb::MeasureCopiesReply { bytes }))
+            }
             Self::List { after, limit } => Ok(AdminReply::List(list(store, after.as_ref(), *limit))),
             Self::Restore { replica, version } => {
                 store.restore(*replica, *version)?;

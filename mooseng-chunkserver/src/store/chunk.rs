@@ -5,6 +5,7 @@
 //! behind it.
 
 pub(super) mod bundling;
+mod describe;
 mod failure;
 pub(super) mod idle;
 mod open;

@@ -1,6 +1,7 @@
 //! The sidecar format: identity and state in one sector, block checksums in a separate page.
 //! `docs/formats/chunk-file.md` gives the layout and rationale.
 
+use mooseng_protocol::pb::ShardEncoding;
 use mooseng_types::{BLOCKS_PER_CHUNK, ChunkId, ChunkVersion, ClusterId, ReplicaId};
 
 /// Bytes of the header; one sector, so that a write of it is never torn.
@@ -19,6 +20,7 @@ const DIRTY: u16 = 1;
 const INTERRUPTED: u16 = 2;
 const IN_DOUBT: u16 = 4;
 const ORIGIN_AT: usize = 52;
+const ENCODING_AT: usize = 56;
 const CRC_AT: usize = HEADER_SIZE - 4;
 
 /// The first sector of a sidecar.
@@ -82,6 +84,11 @@ impl Header {
 
     /// Encodes the sector with the origin from the token that created the copy.
     pub(super) fn encode_with_origin(&self, origin: u32) -> [u8; HEADER_SIZE] {
+        self.encode_fetched(origin, ShardEncoding::default())
+    }
+
+    /// Also stores how a shard was made. A committed shard never changes, so no later header has to keep that.
+    pub(super) fn encode_fetched(&self, origin: u32, encoding: ShardEncoding) -> [u8; HEADER_SIZE] {
         let mut out = [0; HEADER_SIZE];
         out[0..8].copy_from_slice(MAGIC);
         let format = if self.part.is_full_copy() { FORMAT_FULL } else { FORMAT_SHARD };
@@ -97,6 +104,9 @@ impl Header {
         out[32..48].copy_from_slice(&self.cluster.bytes());
         out[48..52].copy_from_slice(&self.table_crc.to_le_bytes());
         out[ORIGIN_AT..ORIGIN_AT + 4].copy_from_slice(&origin.to_le_bytes());
+        out[ENCODING_AT] = encoding.data_shards.try_into().unwrap_or(0);
+        out[ENCODING_AT + 1] = encoding.parity_shards.try_into().unwrap_or(0);
+        out[ENCODING_AT + 4..ENCODING_AT + 8].copy_from_slice(&encoding.chunk_length.to_le_bytes());
         let crc = crc32c::crc32c(&out[..CRC_AT]);
         out[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
         out
@@ -136,6 +146,15 @@ impl Header {
 /// Returns the origin in a valid or unwritten header; 0 if it has none.
 pub(super) fn origin(sector: &[u8; HEADER_SIZE]) -> u32 {
     u32::from_le_bytes(std::array::from_fn(|at| sector[ORIGIN_AT + at]))
+}
+
+/// Returns the encoding in a valid header.
+pub(super) fn encoding(sector: &[u8; HEADER_SIZE]) -> ShardEncoding {
+    ShardEncoding {
+        data_shards: sector[ENCODING_AT].into(),
+        parity_shards: sector[ENCODING_AT + 1].into(),
+        chunk_length: u32::from_le_bytes(std::array::from_fn(|at| sector[ENCODING_AT + 4 + at])),
+    }
 }
 
 /// Encodes a checksum table.

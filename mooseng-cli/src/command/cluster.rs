@@ -6,6 +6,8 @@ pub(super) mod members;
 mod recover;
 mod refresh;
 mod restart;
+mod restore_policy;
+pub(crate) mod restore_report;
 mod status;
 mod token;
 mod topology;
@@ -43,6 +45,10 @@ pub(crate) enum ClusterCommand {
     Topology(topology::TopologyCommand),
     /// Force-recover the group from one stopped master's data directory after a lost majority or a restore
     Recover(recover::RecoverArgs),
+    /// List the files that are missing or have changed since the restored backup; exit with 1 if any may be missing
+    RestoreReport(restore_report::ReportArgs),
+    /// Give restored masters the security policy of a chunkserver that no longer trusts them
+    RestorePolicy(restore_policy::PolicyArgs),
     /// Accept restored or force-recovered metadata, so that the masters resume deleting
     ConfirmRestore(confirm_restore::ConfirmArgs),
 }
@@ -60,6 +66,8 @@ pub(crate) fn run(target: &Target, command: &ClusterCommand) -> anyhow::Result<E
         ClusterCommand::Upgrade(args) => upgrade::run(target, args),
         ClusterCommand::Topology(command) => topology::run(target, command),
         ClusterCommand::Recover(args) => recover::run(target, args),
+        ClusterCommand::RestoreReport(args) => restore_report::run(target, args),
+        ClusterCommand::RestorePolicy(args) => restore_policy::run(args),
         ClusterCommand::ConfirmRestore(args) => confirm_restore::run(target, args),
     }
 }

@@ -7,10 +7,11 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::tls::{Authority, Identity};
-use mooseng_types::FormatVersion;
+use mooseng_types::{FormatVersion, TimeNs};
 
-use super::{ConnId, MasterCore};
+use super::{ConnId, MasterCore, Now};
 use crate::service;
+use crate::service::restore;
 
 impl MasterCore {
     /// Lets this master create certificate authorities and issue certificates. Without it the core creates no random
@@ -36,6 +37,28 @@ impl MasterCore {
     #[must_use]
     pub fn policy(&self) -> Option<pb::SecurityPolicy> {
         service::security::policy(&self.service.cluster, self.state())
+    }
+
+    /// Returns the policy with its record, as chunkservers receive it.
+    pub(crate) fn recorded_policy(&self, now: TimeNs) -> Option<pb::SecurityPolicy> {
+        let policy = self.policy()?;
+        let record = restore::policy::record(&self.service.cluster, self.state(), now).unwrap_or_default();
+        Some(pb::SecurityPolicy { record, ..policy })
+    }
+
+    /// Refuses a caller that has to wait until a policy which a restore has lost is reinstated.
+    pub(crate) fn admit_after_restore(&self, now: Duration, hello: &pb::Hello) -> Result<(), CallError> {
+        restore::policy::admit(&self.service.cluster, self.state(), now, hello)
+    }
+
+    /// Handles the offer of such a policy.
+    pub(crate) fn policy_offered(
+        &mut self,
+        now: Now,
+        offer: &pb::OfferPolicyRequest,
+    ) -> Result<(), CallError> {
+        self.touched.insert(self.groups.root().cell());
+        restore::policy::offered(&mut self.service.cluster, self.groups.root_mut(), now, offer)
     }
 
     /// Unseals the authority that issues certificates.

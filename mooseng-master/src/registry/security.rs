@@ -1,7 +1,8 @@
 //! What this master knows about its peers' credentials, and the key that seals certificate authorities. Soft state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
+use std::time::Duration;
 
 use mooseng_meta::MetaState;
 use mooseng_meta::security::{Authority, NodeCertificate, NodeId, Security};
@@ -27,6 +28,10 @@ pub(crate) struct Credentials {
     pub(crate) confirmed: BTreeMap<ServerId, (u64, u64)>,
     /// Certificates that this master has issued or seen, until its copy of the root cell has them.
     unrecorded: BTreeMap<NodeId, NodeCertificate>,
+    /// The digests of the policy records that were offered after a restore, and had nothing to reinstate.
+    pub(crate) dismissed: VecDeque<tls::Fingerprint>,
+    /// When a lost policy may be proposed again.
+    pub(crate) next_reinstatement: Duration,
 }
 
 impl fmt::Debug for Credentials {
@@ -44,6 +49,11 @@ impl Credentials {
     /// Whether this master can create and use certificate authorities.
     pub(crate) fn has_cluster_key(&self) -> bool {
         self.cluster_key.is_some()
+    }
+
+    /// Returns the key that seals authorities and policy records.
+    pub(crate) fn cluster_key(&self) -> Option<&[u8; 32]> {
+        self.cluster_key.as_ref().map(PrincipalKey::bytes)
     }
 
     /// Converts an authority to its replicated form; `None` without the cluster key.

@@ -7,6 +7,7 @@
 use mooseng_types::{ChunkVersion, ServerId};
 
 use mooseng_meta::Layout;
+use mooseng_meta::timeline::Adoption;
 
 use super::{Availability, Build, ChunkView, CopyState, Job, ReservedVersion};
 
@@ -71,6 +72,13 @@ pub(crate) enum Step {
         /// The server and shard index of each replica; index 0 is a full copy.
         copies: Vec<(ServerId, u8)>,
     },
+    /// Ask for the encoding of shards that a lost history has made.
+    Describe {
+        /// The server and index of each.
+        shards: Vec<(ServerId, u8)>,
+    },
+    /// Point the row at the replicas of a lost history.
+    Adopt(Adoption),
     /// Have servers create shards of a chunk, or decode its shards into full copies.
     Build(Build),
     /// Replace the row's layout with this one.
@@ -240,14 +248,8 @@ fn reconcile_on(view: &ChunkView, server: ServerId, is_verified: bool) -> Step {
     }
 }
 
-/// Adopts an unlisted copy when the row has no good readable one, unless a listed copy may hold uncommitted data. An
-/// administrator's choice comes first.
+/// Adopts an unlisted copy when the row has no good readable one, unless a listed copy may hold uncommitted data.
 fn adopt(view: &ChunkView) -> Option<Step> {
-    if let Some(accepted) = view.unlisted.iter().find(|(server, _)| view.accepted == Some(*server))
-        && view.is_from_lost_history(accepted.1)
-    {
-        return Some(add_once_verified(view, *accepted));
-    }
     let has_more = |state: &CopyState| matches!(state, CopyState::InDoubt { .. }) && !view.is_quiet();
     let is_hope = view.listed.iter().any(|(_, state)| state.may_return() || has_more(state));
     if is_hope { None } else { add_unlisted(view, |_| true).or_else(|| add_dropped(view)) }
@@ -399,6 +401,7 @@ impl Step {
         matches!(
             self,
             Self::Add { .. }
+                | Self::Adopt(_)
                 | Self::Remove { .. }
                 | Self::BeginReconcile { .. }
                 | Self::EndReconcile { .. }
@@ -415,6 +418,9 @@ impl Step {
             Self::Verify { copies } => {
                 copies.retain(|&(server, index)| jobs.contains(&Job::Verify { server, index }))
             }
+            Self::Describe { shards } => {
+                shards.retain(|&(server, index)| jobs.contains(&Job::Describe { server, index }))
+            }
             Self::Quarantine { copies } => copies.retain(|&(server, index, version)| {
                 jobs.contains(&Job::Quarantine { server, index, version })
             }),
@@ -426,7 +432,8 @@ impl Step {
     /// Whether the commands for `self` still cover the current step.
     pub(crate) fn covers(&self, now: &Self) -> bool {
         match (self, now) {
-            (Self::Verify { copies }, Self::Verify { copies: left }) => {
+            (Self::Verify { copies }, Self::Verify { copies: left })
+            | (Self::Describe { shards: copies }, Self::Describe { shards: left }) => {
                 left.iter().all(|copy| copies.contains(copy))
             }
             (Self::Build(build), Self::Build(left)) => {

@@ -109,7 +109,6 @@ impl Inspector<'_> {
         let (wanted, reserved) = (full.copies().len(), ledger.reserved(chunk));
         let mut view =
             ChunkView::new(&row, servers, wanted, reserved, &reported, |server| availabilities.of(server));
-        distrust_lost_writes(state, chunk, &mut view);
         view.accepted = ledger.accepted(chunk);
         view.salvage = Salvage::of_copies(&damaged, row.committed);
         view.salvage.target = salvage_target(registry, &view);
@@ -122,6 +121,7 @@ impl Inspector<'_> {
             rule.into_iter()
                 .fold(moves, |moves, rule| moves.across_regions(rule, registry, &full, listed, unlisted))
         });
+        distrust_lost_writes(state, chunk, &mut view);
         let shards = has_shards.then(|| Box::new(shards()));
         ChunkState::Known { row, view: Box::new(view), shards }
     }
@@ -162,9 +162,15 @@ fn distrust_lost_writes(state: &MetaState, chunk: ChunkId, view: &mut ChunkView)
     }
     // Until the rollback was detected, a rewrite may have repeated a version of the lost history.
     let may_be_repeated = committed.raw() > 1 && unlisted.contains(&committed);
-    let is_uneven = listed.iter().any(is_lost) && listed.iter().min() != listed.iter().max();
+    // Repair makes and moves only copies of the committed version.
+    let good = view.listed.iter().filter(|(_, copy)| matches!(copy, CopyState::Good { .. })).count();
+    let needs_repair = good < view.wanted.max(listed.len())
+        || !view.moves.leaving.is_empty()
+        || !view.moves.inside.is_empty();
+    let is_urgent =
+        listed.iter().any(is_lost) && (needs_repair || listed.iter().min() != listed.iter().max());
     let may_overwrite = !state.timeline().holds_deletions && listed.iter().chain(&unlisted).any(is_lost);
-    view.differs |= !listed.is_empty() && !view.leased && (may_be_repeated || is_uneven || may_overwrite);
+    view.differs |= !listed.is_empty() && !view.leased && (may_be_repeated || is_urgent || may_overwrite);
 }
 
 /// Returns the server in the row that rebuilds a copy from damaged ones. One that reports a damaged copy is preferred,
@@ -205,9 +211,14 @@ fn shard_view(
     for (server, replica) in row.layout.replicas(chunk) {
         let reported =
             replicas.iter().find(|(other, index, _)| (*other, *index) == (server, replica.index()));
-        let state = CopyState::from_report(reported.map(|(.., copy)| *copy), row.committed)
-            .or_away(availability(server));
-        listed.push((server, state));
+        let state = match reported.map(|(.., copy)| *copy) {
+            // Only a lost history gives a listed shard a newer version. It belongs to another stripe.
+            Some(Copy { version, .. }) if !replica.is_full_copy() && version > row.committed => {
+                CopyState::Stale { version }
+            }
+            reported => CopyState::from_report(reported, row.committed),
+        };
+        listed.push((server, state.or_away(availability(server))));
         unlisted.retain(|(other, index, _)| (*other, *index) != (server, replica.index()));
     }
     unlisted.retain(|(server, ..)| availability(*server) == Availability::Serving);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{ChunkId, ChunkVersion, Code, ServerId, invariant};
 
-use super::{Availabilities, Condition, Pace, Quiescer, Scope, Sweeps, Tally, Transfer, Urgency};
+use super::{Availabilities, Condition, Encoding, Pace, Quiescer, Scope, Sweeps, Tally, Transfer, Urgency};
 use crate::chunk_table::{ChunkSet, ChunkTable};
 use crate::invariants::sample;
 use crate::multiregion::failover::Failover;
@@ -42,6 +42,12 @@ pub(crate) struct Ledger {
     pub(crate) holds_deletions: bool,
     /// A chunkserver may already store the next chunk ids.
     pub(crate) awaits_timeline: bool,
+    /// Whether the running servers have had the time to connect, and have reported.
+    pub(crate) has_reports: bool,
+    /// The chunks that repair is finding on other servers, or under other versions, than their rows have.
+    pub(crate) sought: ChunkSet,
+    /// The encodings of their shards, until the chunk is readable.
+    encodings: BTreeMap<ChunkId, BTreeMap<ChunkVersion, Encoding>>,
     /// The standing of each server at the last check.
     pub(crate) availabilities: Availabilities,
     /// The latest position of the root cell whose rows this cell is known to have inherited.
@@ -95,8 +101,9 @@ pub(crate) struct ReservedVersion {
 impl Ledger {
     /// Empties the ledger when a term begins or ends. Returns an iterator that frees the old tables piece by piece.
     pub(crate) fn reset(&mut self) -> impl Iterator<Item = ()> + use<> {
-        let Self { tallies, dependent, by_condition, unknown, todo, due, by_time, .. } = std::mem::take(self);
-        let sets = by_condition.into_values().chain(todo.into_values()).chain([dependent, unknown]);
+        let Self { tallies, dependent, by_condition, unknown, sought, todo, due, by_time, .. } =
+            std::mem::take(self);
+        let sets = by_condition.into_values().chain(todo.into_values()).chain([dependent, unknown, sought]);
         let marks = due.into_iter().map(drop).chain(by_time.into_iter().map(drop));
         tallies.into_debris().chain(sets.flat_map(ChunkSet::into_debris)).chain(marks)
     }
@@ -202,11 +209,28 @@ impl Ledger {
         self.accepted.get(&chunk).copied()
     }
 
+    /// Returns what the shards of a version have said of their encoding.
+    pub(crate) fn encoding(&self, chunk: ChunkId, version: ChunkVersion) -> Encoding {
+        self.encodings.get(&chunk).and_then(|all| all.get(&version)).copied().unwrap_or_default()
+    }
+
+    /// Returns the same for an update, if the chunk is sought.
+    pub(crate) fn encoding_mut(&mut self, chunk: ChunkId, version: ChunkVersion) -> Option<&mut Encoding> {
+        self.sought
+            .contains(chunk)
+            .then(|| self.encodings.entry(chunk).or_default().entry(version).or_default())
+    }
+
     /// Records a chunk's tally, or `None` if it is not counted, and the urgency of its next step, or `None` if there is
     /// none.
     pub(crate) fn note(&mut self, chunk: ChunkId, tally: Option<Tally>, urgency: Option<Urgency>) {
         if tally.is_none_or(|tally| tally.live > 0) {
             self.accepted.remove(&chunk);
+        }
+        if tally.is_none_or(|tally| tally.conditions().all(|it| it != Condition::Missing))
+            && !self.sought.contains(chunk)
+        {
+            self.encodings.remove(&chunk);
         }
         let before = self.tallies.update(chunk, |tallies| {
             let before = tallies.pop();
@@ -295,6 +319,11 @@ impl Ledger {
     /// Returns the number of chunks that servers have but that have no row.
     pub(crate) fn unknown(&self) -> u64 {
         self.unknown.len() as u64
+    }
+
+    /// Returns those chunks after `after`.
+    pub(crate) fn unknown_after(&self, after: ChunkId) -> impl Iterator<Item = ChunkId> {
+        self.unknown.iter_after(Some(after))
     }
 
     /// Whether every row has been assessed under this leader, and only periodic sweeps are pending.

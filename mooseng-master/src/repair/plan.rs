@@ -6,6 +6,7 @@ use std::time::Duration;
 use mooseng_types::{ChunkId, ChunkVersion, ServerId};
 
 use mooseng_meta::Layout;
+use mooseng_meta::timeline::Adoption;
 
 use super::load::{Load, Task, Work};
 use super::{Build, Ledger, Limits, Origin, Step, Urgency};
@@ -53,6 +54,10 @@ pub(crate) enum Job {
     Reshape { version: ChunkVersion, layout: Layout },
     /// Point the row at this server's shard.
     MoveShard { index: u8, server: ServerId, version: ChunkVersion },
+    /// Have a server report the encoding of its shard.
+    Describe { server: ServerId, index: u8 },
+    /// Point the row at the replicas of a lost history.
+    Adopt(Adoption),
     /// Have a server verify its copy or shard.
     Verify { server: ServerId, index: u8 },
     /// Have a server quarantine its copy or shard.
@@ -143,9 +148,13 @@ fn is_transfer(tasks: &[(ServerId, Task)]) -> bool {
     tasks.iter().any(|(_, task)| task.work == Work::Fetch)
 }
 
-/// Whether a step waits for the confirmation of a restore.
+/// Whether a step waits for the confirmation of a restore, or for servers that may have newer replicas.
 fn is_held(ledger: &Ledger, step: &Step) -> bool {
-    ledger.holds_deletions && matches!(step, Step::Quarantine { .. })
+    match step {
+        Step::Quarantine { .. } => ledger.holds_deletions,
+        Step::Adopt(_) | Step::Describe { .. } => !ledger.has_reports,
+        _ => false,
+    }
 }
 
 impl Jobs {
@@ -400,6 +409,11 @@ impl Jobs {
             }
             &Step::MoveShard { index, server, version } => {
                 Some((vec![Job::MoveShard { index, server, version }], Vec::new()))
+            }
+            Step::Adopt(found) => Some((vec![Job::Adopt(found.clone())], Vec::new())),
+            Step::Describe { shards } => {
+                let describe = |&(server, index): &(ServerId, u8)| (server, Job::Describe { server, index });
+                all(shards.iter().map(describe).collect(), Work::Verification)
             }
             Step::Build(build) => self.assign_build(chunk, build, bytes, limits, cluster),
             Step::Verify { copies } => {

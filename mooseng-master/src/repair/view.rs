@@ -167,11 +167,6 @@ impl ChunkView {
         Self { listed: self.listed.iter().map(reported).collect(), ..self.clone() }
     }
 
-    /// Whether a copy has a version that these masters never granted, because they were restored from a backup.
-    pub(crate) fn is_from_lost_history(&self, copy: CopyState) -> bool {
-        copy.version().is_some_and(|version| version > self.granted)
-    }
-
     /// Whether all good copies are identical and stay so: nothing was written since the commit, and no client can
     /// write.
     pub(crate) fn is_quiet(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Serves a connection until its peer is authenticated: the handshake, or a request to join.
+//! Serves a connection until its peer is authenticated: the handshake, a request to join, or the offer of a policy.
 
 use std::sync::Arc;
 
@@ -18,6 +18,9 @@ use crate::service::reply_frame;
 impl Server {
     /// Handles a frame from an unauthenticated peer.
     pub(super) fn authenticate(&mut self, now: Now, token: Token, frame: &Frame) {
+        if frame.header.kind == pb::OfferPolicyRequest::KIND {
+            return self.receive_offer(now, token, frame);
+        }
         let Some(connection) = self.connections.get(token) else { return };
         let verifier = self.security.verifier();
         let step = if frame.header.kind == pb::JoinClusterRequest::KIND && connection.begin_join() {
@@ -45,9 +48,23 @@ impl Server {
         }
     }
 
+    /// Handles the offer of a policy that a restore may have lost. The connection ends with the second frame.
+    fn receive_offer(&mut self, now: Now, token: Token, frame: &Frame) {
+        let offer = pb::OfferPolicyRequest::decode(frame.body.clone()).unwrap_or_default();
+        let result = self.core.policy_offered(now, &offer);
+        self.send(token, &reply_frame(frame.header, result.as_ref().map(|()| &[][..])));
+        let Some(connection) = self.connections.get(token) else { return };
+        if !connection.begin_offer() || result.is_err() {
+            connection.close_when_sent();
+        }
+    }
+
     /// Admits an authenticated peer. Returns the body of the handshake's last frame.
     fn welcome(&mut self, token: Token, proven: &Proven) -> Result<Vec<u8>, CallError> {
         let (hello, conn, node) = (proven.hello(), conn_of(token), Arc::clone(self.security.node()));
+        self.core.admit_after_restore(self.clock.monotonic(), hello)?;
+        // A policy that has just been reinstated must apply to this caller.
+        self.security.load(&mut self.core);
         // Until a new master has joined its group, it does not know whether the cluster will have a policy.
         let predates_tls = self.core.predates_security();
         let mut admitted = self.security.verifier().admit(proven, predates_tls)?;

@@ -15,6 +15,7 @@ use mooseng_protocol::handshake::{Acceptor, Admitted, HandshakeStep, OPENING_MAX
 use mooseng_protocol::principal::{Principal, Role};
 use mooseng_protocol::rpc_metrics::RejectionCounters;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::tls::record::OFFER_MAX;
 use mooseng_protocol::transport::Socket;
 
 use super::in_flight::InFlight;
@@ -45,6 +46,8 @@ pub(super) struct Connection {
     postponed: Option<ReadState>,
     /// Whether the peer has sent a join request instead of authenticating.
     joining: bool,
+    /// Whether it has offered a policy instead, whose record may follow.
+    offering: bool,
     /// Whether its refusal has been counted with a reason.
     denied: bool,
     ending: bool,
@@ -75,6 +78,7 @@ impl Connection {
             is_queued: false,
             postponed: None,
             joining: false,
+            offering: false,
             denied: false,
             ending: false,
             broken: false,
@@ -149,9 +153,14 @@ impl Connection {
         !std::mem::replace(&mut self.joining, true)
     }
 
+    /// Notes the offer of a policy. Returns `false` for any but the first.
+    pub(super) fn begin_offer(&mut self) -> bool {
+        !std::mem::replace(&mut self.offering, true)
+    }
+
     /// Whether the peer has neither authenticated, nor asked to join, nor been counted as denied.
     pub(super) fn is_unidentified(&self) -> bool {
-        self.principal.is_none() && !self.joining && !self.denied
+        self.principal.is_none() && !self.joining && !self.offering && !self.denied
     }
 
     /// Whether the handshake has timed out.
@@ -212,7 +221,13 @@ impl Connection {
         if self.broken || self.ending {
             return None;
         }
-        let body_max = if self.principal.is_some() { BODY_MAX } else { OPENING_MAX };
+        let body_max = if self.principal.is_some() {
+            BODY_MAX
+        } else if self.offering {
+            OFFER_MAX
+        } else {
+            OPENING_MAX
+        };
         match self.stream.next_frame(body_max) {
             Ok(Some(frame)) if frame.payload_length == 0 => Some(frame),
             Ok(Some(_)) => {

@@ -83,7 +83,7 @@ impl Security {
         if std::mem::replace(&mut self.loaded, version) == version {
             return;
         }
-        let policy = core.policy();
+        let policy = core.recorded_policy(tls::now());
         let has_authority = policy.as_ref().is_some_and(|policy| !policy.authorities.is_empty());
         self.registrar.lifetime = core.certificate_lifetime();
         self.registrar.authority = core

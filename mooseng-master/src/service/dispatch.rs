@@ -219,12 +219,7 @@ pub(super) fn dispatch(
             let Service { cluster, audit, timelines, .. } = service;
             chunkserver::heartbeat(cluster, audit, timelines, groups, now, conn, decode(body)?)
         }
-        pb::ChunkReportRequest::KIND => {
-            let report: pb::ChunkReportRequest = decode(body)?;
-            let scope = chunkserver::report(&mut service.cluster.registry, groups, now.mono, &report)?;
-            service.cells.chunks_reported(now.mono, ServerId::from_raw(report.server), &scope);
-            respond(&pb::ChunkReportReply {})
-        }
+        pb::ChunkReportRequest::KIND => receive_report(service, groups, now, &decode(body)?),
         pb::RegisterServerRequest::KIND => {
             let it: pb::RegisterServerRequest = decode(body)?;
             service.timelines.witness(conn, &it.marks)?;
@@ -308,6 +303,7 @@ fn ask_group(
         pb::EvictSessionRequest::KIND => {
             super::eviction::begin(&mut service.cells, groups, now.mono, (conn, header), &decode(body)?)
         }
+        pb::RestoreReportRequest::KIND => super::restore::report::page(view, group, now.mono, &decode(body)?),
         pb::ConfirmRestoreRequest::KIND => super::restore::confirm(group, now.mono),
         pb::ListEventsRequest::KIND => admin::event_log::list(group, now.mono, &decode(body)?),
         pb::PromoteRequest::KIND => super::roles::promote(groups, group, now, &decode(body)?),
@@ -327,6 +323,19 @@ fn ask_group(
         }
         kind => classes::dispatch_for_objects(view.cluster, group, now.mono, kind, body),
     }
+}
+
+/// Passes a chunkserver's report to the registry and the cells.
+fn receive_report(
+    service: &mut Service,
+    groups: &Groups,
+    now: Now,
+    report: &pb::ChunkReportRequest,
+) -> Result<Action, CallError> {
+    let scope = chunkserver::report(&mut service.cluster.registry, groups, now.mono, report)?;
+    service.cells.chunks_reported(now.mono, ServerId::from_raw(report.server), &scope);
+    super::restore::chunks::described(&mut service.cells, now.mono, &report.described);
+    respond(&pb::ChunkReportReply {})
 }
 
 /// Whether [`dispatch_in_cell`] routes a request.
@@ -351,6 +360,7 @@ fn is_in_cell(kind: u16) -> bool {
             | pb::ListChunksRequest::KIND
             | pb::ListSessionsRequest::KIND
             | pb::EvictSessionRequest::KIND
+            | pb::RestoreReportRequest::KIND
             | pb::ConfirmRestoreRequest::KIND
             | pb::ListEventsRequest::KIND
             | pb::ListLocksRequest::KIND

@@ -65,6 +65,16 @@ impl Service {
             Ok(Action::Propose { cell, request, command, context }) => {
                 let by = request.map(|request| request.id.session);
                 let state = groups.get(cell)?.state();
+                if super::restore::chunks::must_wait(
+                    &self.cluster,
+                    &self.cells.state(cell).ledger,
+                    state,
+                    now,
+                    &command,
+                ) {
+                    self.out.reply(conn, header, Err(&CallError::Refused(FsError::LeaseHeld)));
+                    return None;
+                }
                 let waits = delegation_conflicts(&mut self.cell(cell).leases, state, &command, by, now);
                 if !waits.is_empty() {
                     self.defer(cell, envelope, body, waits);
@@ -131,7 +141,10 @@ impl Service {
 
     /// Handles a join request from an unauthenticated peer.
     pub(crate) fn join(&mut self, group: &mut Group, now: Now, conn: ConnId, header: Header, body: Bytes) {
-        let decided = join::decide(&mut self.cluster, group, now, body);
+        // A history that the chunkservers have yet to prove lost may have spent the token.
+        let is_early = self.timelines.awaits_timeline(group, now.mono);
+        let decided = join::decide(&mut self.cluster, group, now, body)
+            .and_then(|it| if is_early { Err(super::restore::just_started()) } else { Ok(it) });
         if let Some(error) = decided.as_ref().err().filter(|error| !error.is_retryable()) {
             self.metrics.rejections().unauthenticated(&"a joining machine", error);
         }

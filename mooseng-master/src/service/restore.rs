@@ -1,6 +1,10 @@
 //! Detects that a cell was restored from a backup, by comparing its state with what the chunkservers have seen
 //! (`docs/design/restore.md`).
 
+pub(super) mod chunks;
+pub(crate) mod policy;
+pub(super) mod report;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -50,6 +54,19 @@ fn has_timelines(group: &Group) -> bool {
     group.state().format_version() >= FormatVersion::RESILIENCE && group.state().settings().is_some()
 }
 
+/// Whether most chunkservers are connected.
+fn has_witnesses(cluster: &Cluster) -> bool {
+    let connected = cluster.registry.iter().filter(|(_, server)| server.conn.is_some()).count();
+    let absent = cluster.registry.iter().count() - connected;
+    absent == 0 || connected > absent
+}
+
+/// The refusal of a request that has to wait for the chunkservers' evidence.
+pub(super) fn just_started() -> CallError {
+    let message = "the masters have just started, and compare their state with the chunkservers'".into();
+    CallError::Unavailable { message }
+}
+
 impl Timelines {
     pub(super) fn disconnected(&mut self, conn: ConnId) {
         for witnesses in self.witnesses.values_mut() {
@@ -81,10 +98,15 @@ impl Timelines {
             .reduce(Mark::merge)
     }
 
+    fn is_running(&self, group: &Group) -> bool {
+        self.starts.get(&group.cell()).is_some_and(|start| start.is_running)
+    }
+
     /// Whether a leader must begin a timeline before it issues an id.
     pub(super) fn awaits_timeline(&self, group: &Group, now: Duration) -> bool {
-        let is_running = self.starts.get(&group.cell()).is_some_and(|start| start.is_running);
-        group.leads() && has_timelines(group) && (!is_running || self.rollback(group, now).is_some())
+        group.leads()
+            && has_timelines(group)
+            && (!self.is_running(group) || self.rollback(group, now).is_some())
     }
 
     /// Whether a cell is known to be behind the chunkservers, and no operator has confirmed that.
@@ -112,8 +134,7 @@ impl Timelines {
             ) => true,
             _ => request.is_some(),
         };
-        let message = "the masters have just started, and compare their state with the chunkservers'".into();
-        if issues_ids { Err(CallError::Unavailable { message }) } else { Ok(action) }
+        if issues_ids { Err(just_started()) } else { Ok(action) }
     }
 
     /// Returns the marks of the cells that this master serves. They replace the server's, which are checked by then.
@@ -159,7 +180,7 @@ impl Timelines {
         check.is_running |= !has_timelines(group);
         let Some(start) = start.filter(|_| now >= check.next_proposal) else { return };
         check.next_proposal = now + PROPOSE_EVERY;
-        let is_ended = |session: &SessionId| matches!(start, Start::Rollback(_)) && *session <= last_old;
+        let is_ended = |session: &SessionId| start.is_rollback() && *session <= last_old;
         let ended = sessions().filter(is_ended).take(ENDED_MAX).collect();
         let (number, id) = (state.timeline().number + 1, cluster.entropy.next_u64());
         let command = TimelineCommand::Begin { number, id, start, ended }.into();
@@ -171,11 +192,10 @@ impl Timelines {
         if !self.awaits_timeline(group, now) {
             return None;
         }
-        let connected = cluster.registry.iter().filter(|(_, server)| server.conn.is_some()).count();
-        let absent = cluster.registry.iter().count() - connected;
         match self.rollback(group, now) {
+            Some(seen) if self.is_running(group) => Some(Start::LateRollback(seen)),
             Some(seen) => Some(Start::Rollback(seen)),
-            None if absent == 0 || connected > absent => Some(Start::Witnessed),
+            None if has_witnesses(cluster) => Some(Start::Witnessed),
             None => (!cluster.is_young(now)).then_some(Start::Unwitnessed),
         }
     }
@@ -192,16 +212,21 @@ impl Timelines {
         let start = self.starts.entry(group.cell()).or_default();
         let shows_running = match command {
             Command::Cluster(ClusterCommand::Timeline(command)) => match &**command {
-                TimelineCommand::Begin { ended, .. } => {
+                TimelineCommand::Begin { ended, start: how, .. } => {
+                    if how.is_rollback() {
+                        // More versions now belong to the lost history.
+                        cell.ledger.sweep_rows();
+                    }
                     ended.iter().for_each(|session| cell.session_closed(*session));
                     start.next_proposal = Duration::ZERO;
                     true
                 }
-                _ => {
+                TimelineCommand::Confirm => {
                     // Repair has deferred some of its work.
                     cell.ledger.sweep_rows();
                     false
                 }
+                _ => false,
             },
             Command::Cluster(ClusterCommand::Bootstrap { .. }) => true,
             Command::Cluster(ClusterCommand::Inherit(command)) => {

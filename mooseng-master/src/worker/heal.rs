@@ -74,6 +74,7 @@ impl Heal {
         round.ledger.places = round.registry.iter().filter(takes_copies).count();
         self.awaits_reports = round.registry.is_receiving_reports(now)
             || (until < led_since + FOUND_WITHIN && round.ledger.availabilities.away() > 0);
+        round.ledger.has_reports = !self.awaits_reports && until >= led_since + FOUND_WITHIN;
         let places = round.registry.placement_version();
         if self.places != Some(places) {
             self.places = Some(places);

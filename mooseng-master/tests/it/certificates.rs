@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use mooseng_master::recover;
 use mooseng_protocol::handshake::{Caller, Endpoint};
 use mooseng_protocol::pb::{self, change_security_request::Change};
 use mooseng_protocol::principal::{Keyring, Role};
@@ -108,4 +109,61 @@ fn certificate_follows_a_new_address() {
         let file = IdentityFile::load(&cluster.data(1).join("node.pem")).unwrap().unwrap();
         file.chain[0].windows(name.len()).any(|bytes| bytes == name)
     });
+}
+
+#[test]
+fn restored_master_takes_back_the_policy_that_retired_its_authority() {
+    for is_key_revoked in [false, true] {
+        let mut cluster = TestCluster::new(1);
+        let ((revoked, revoked_node), server_node) = (enrolled(&cluster), NodeTls::in_memory());
+        let (address, backup) = (cluster.address(1), cluster.data(1).with_extension("backup"));
+        cluster.stop(1);
+        let copied = std::process::Command::new("cp").arg("-a").args([&cluster.data(1), &backup]).status();
+        assert!(copied.unwrap().success());
+        cluster.start(1);
+
+        let node = revoked_node.key().node().as_bytes().to_vec().into();
+        cluster.client().call(&pb::RevokeCertificateRequest { node, force: true, dry_run: false }).unwrap();
+        change(&cluster, Change::RotateAuthority(pb::NewAuthority::default()));
+        change(&cluster, Change::RetireAuthorities(true));
+        let server = |key| {
+            let endpoint = Endpoint::new(Arc::clone(&server_node));
+            Caller::with_endpoint(hello(Role::Chunkserver), key, endpoint, mooseng_env::nonce).enrolling("")
+        };
+        let with_key = server(Some(Keyring::derive(&CLUSTER_KEY).of(Role::Chunkserver).clone()));
+        cluster.until("the server enrols", || connect(&cluster, 1, &with_key).is_ok());
+        if is_key_revoked {
+            change(&cluster, Change::RevokeKey(pb::SharedKey::Server.into()));
+            connect(&cluster, 1, &server(None)).unwrap();
+        }
+        let ((later, later_node), lost) = (enrolled(&cluster), server_node.policy().unwrap());
+        assert!(
+            later_node.policy().unwrap().message().record.is_empty(),
+            "a client must not get the CA's key"
+        );
+        let send = |policy: &pb::SecurityPolicy| {
+            FrameStream::send_record(&address, &tls::unverified_client_config(), policy, LIMIT)
+        };
+        assert!(matches!(send(lost.message()), Err(CallError::Rejected { .. })), "nothing was restored");
+
+        cluster.stop(1);
+        std::fs::remove_dir_all(cluster.data(1)).unwrap();
+        std::fs::rename(backup, cluster.data(1)).unwrap();
+        recover::recover(&cluster.config(1), &recover::plan(&cluster.config(1)).unwrap()).unwrap();
+        cluster.start(1);
+        cluster.client().leader();
+        let forged = pb::SecurityPolicy { record: vec![1; 100_000].into(), ..lost.message().clone() };
+        assert!(matches!(send(&forged), Err(CallError::Denied { .. })));
+        let untrusted = connect(&cluster, 1, &server(None)).unwrap_err();
+        assert_eq!(FrameStream::offer_policy(&address, &server_node, &untrusted, LIMIT), !is_key_revoked);
+        cluster.until("the policy is reinstated", || {
+            matches!(send(lost.message()), Err(CallError::Rejected { .. }))
+        });
+        for caller in [server(None), later] {
+            cluster.until("a later certificate works", || connect(&cluster, 1, &caller).is_ok());
+        }
+        assert_eq!(server_node.policy().unwrap().message().authorities, lost.message().authorities);
+        let error = connect(&cluster, 1, &revoked).unwrap_err();
+        assert!(matches!(&error, CallError::Denied { reason, .. } if reason == "revoked"), "{error}");
+    }
 }

@@ -138,7 +138,7 @@ pub enum ClusterCommand {
     Install(Box<InstallCommand>),
     /// Maintains the map of a shared directory.
     Merge(Box<MergeCommand>),
-    /// Begins a timeline, or confirms a restore.
+    /// Begins a timeline, or takes a step of a restore.
     Timeline(Box<TimelineCommand>),
     /// Relates the entry's stamp to steady time. This is the only entry whose stamp may set the clock back.
     AdjustClock {
@@ -252,6 +252,7 @@ impl ClusterCommand {
             Self::Install(command) => command.payload(),
             Self::Merge(command) => command.payload(),
             Self::Security(command) => command.payload(),
+            Self::Timeline(command) => command.payload(),
             _ => 0,
         }
     }
@@ -432,7 +433,7 @@ impl ClusterCommand {
             }
             tag::BEGIN_ROUND..=tag::SET_INSTALLED => Self::Install(Box::new(InstallCommand::decode(tag, r)?)),
             tag::MATERIALIZE_PATHS..=tag::MOVE_PATHS => Self::Merge(Box::new(MergeCommand::decode(tag, r)?)),
-            tag::BEGIN_TIMELINE | tag::CONFIRM_RESTORE => {
+            tag::BEGIN_TIMELINE..=tag::REINSTATE_POLICY => {
                 Self::Timeline(Box::new(TimelineCommand::decode(tag, r)?))
             }
             tag::STAGE_CHUNKS => Self::Stage(StageCommand::decode(r)?),

@@ -1,13 +1,13 @@
 //! Commands on a cell's [timelines](crate::timeline).
 
-use mooseng_types::{FsError, SessionId};
+use mooseng_types::{ChunkId, FsError, SessionId};
 
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::timeline;
+use crate::op::{adopt, reinstate, timeline};
 use crate::reply::Reply;
 use crate::tables::Tables;
-use crate::timeline::{Mark, Start};
+use crate::timeline::{Adoption, Mark, PolicyRows, Start};
 
 /// A change to the timelines.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -27,6 +27,10 @@ pub enum TimelineCommand {
     },
     /// Accepts a rollback or a forced recovery, so that deletion resumes.
     Confirm,
+    /// Points a chunk's row at what a lost history has made of it.
+    Adopt(ChunkId, Adoption),
+    /// Takes back the security policy of a lost history.
+    ReinstatePolicy(Box<PolicyRows>),
 }
 
 impl From<TimelineCommand> for Command {
@@ -40,34 +44,66 @@ impl TimelineCommand {
         match self {
             Self::Begin { number, id, start, ended } => timeline::begin(t, *number, *id, *start, ended),
             Self::Confirm => Ok(timeline::confirm(t)),
+            Self::Adopt(chunk, found) => adopt::adopt(t, *chunk, found),
+            Self::ReinstatePolicy(lost) => reinstate::reinstate(t, lost),
         }
+    }
+
+    /// Returns the size of the variable-length payload in bytes.
+    pub(super) fn payload(&self) -> usize {
+        if let Self::ReinstatePolicy(lost) = self { lost.encode().len() } else { 0 }
     }
 
     pub(super) fn encode(&self, w: &mut Writer) {
-        let Self::Begin { number, id, start, ended } = self else { return w.u8(tag::CONFIRM_RESTORE) };
-        w.u8(tag::BEGIN_TIMELINE);
-        w.var(*number);
-        w.var(*id);
-        match start {
-            Start::Witnessed => w.u8(0),
-            Start::Unwitnessed => w.u8(1),
-            Start::Rollback(seen) => {
-                w.u8(2);
-                w.bytes(&seen.encode());
+        match self {
+            Self::Begin { number, id, start, ended } => {
+                w.u8(tag::BEGIN_TIMELINE);
+                w.var(*number);
+                w.var(*id);
+                match start {
+                    Start::Witnessed => w.u8(0),
+                    Start::Unwitnessed => w.u8(1),
+                    Start::Rollback(seen) | Start::LateRollback(seen) => {
+                        w.u8(if matches!(start, Start::Rollback(_)) { 2 } else { 3 });
+                        w.bytes(&seen.encode());
+                    }
+                }
+                w.list(ended, Writer::session);
+            }
+            Self::Confirm => w.u8(tag::CONFIRM_RESTORE),
+            Self::Adopt(chunk, found) => {
+                w.u8(tag::ADOPT_CHUNK);
+                w.chunk(*chunk);
+                w.version(found.version);
+                w.layout(&found.layout);
+                w.u8(found.is_changed.into());
+            }
+            Self::ReinstatePolicy(lost) => {
+                w.u8(tag::REINSTATE_POLICY);
+                w.bytes(&lost.encode());
             }
         }
-        w.list(ended, Writer::session);
     }
 
     pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
-        if tag == tag::CONFIRM_RESTORE {
-            return Ok(Self::Confirm);
-        }
+        Ok(match tag {
+            tag::CONFIRM_RESTORE => Self::Confirm,
+            tag::ADOPT_CHUNK => Self::Adopt(
+                r.chunk()?,
+                Adoption { version: r.version()?, layout: r.layout()?, is_changed: r.bool()? },
+            ),
+            tag::REINSTATE_POLICY => Self::ReinstatePolicy(Box::new(PolicyRows::decode(r.slice()?)?)),
+            _ => Self::decode_begin(r)?,
+        })
+    }
+
+    fn decode_begin(r: &mut Reader<'_>) -> Result<Self, CodecError> {
         let (number, id) = (r.var()?, r.var()?);
         let start = match r.u8()? {
             0 => Start::Witnessed,
             1 => Start::Unwitnessed,
             2 => Start::Rollback(Mark::decode(r.slice()?)?),
+            3 => Start::LateRollback(Mark::decode(r.slice()?)?),
             _ => return Err(CodecError::Value("start")),
         };
         Ok(Self::Begin { number, id, start, ended: r.list(Reader::session)? })

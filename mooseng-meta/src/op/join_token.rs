@@ -68,6 +68,13 @@ pub(crate) fn revoke(t: &mut Tables, id: u64) -> Result<Reply, FsError> {
     Ok(put(t, &JoinToken { revoked: true, ..token }))
 }
 
+/// Revokes every token, because a lost history may have spent or revoked it.
+pub(super) fn revoke_all(t: &mut Tables) {
+    for token in t.join_tokens().into_iter().filter(|it| !it.revoked) {
+        put(t, &JoinToken { revoked: true, ..token });
+    }
+}
+
 fn put(t: &mut Tables, token: &JoinToken) -> Reply {
     t.rows.put(&key::join_token(token.id), token.encode());
     Reply::Done

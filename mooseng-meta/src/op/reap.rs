@@ -88,6 +88,7 @@ fn reap(t: &mut Tables, inode: InodeId, chunks: Option<Vec<ChunkId>>) {
     super::acl::delete(t, inode, &row);
     super::lock::end_file(t, inode);
     super::places::end_deletion(t, inode);
+    super::adopt::end_file(t, inode);
     t.rows.delete(&key::inode(inode));
     t.leave_class(row.class);
     if t.cell == CellId::ROOT {

@@ -104,7 +104,7 @@ pub(crate) fn reshape(
     version: ChunkVersion,
     layout: &Layout,
 ) -> Result<Reply, FsError> {
-    let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
+    let row = t.chunk(chunk).ok_or(FsError::Stale)?;
     // Shards are immutable. Copies must have been identical and quiescent when the version was issued.
     let was_quiescent = row.layout.code().is_some() || row.committed.next() == row.granted;
     let is_untouched = row.lease.is_none() && !row.differs && was_quiescent && row.committed < version;
@@ -120,12 +120,23 @@ pub(crate) fn reshape(
         return Err(FsError::Invalid);
     }
 
+    replace_layout(t, (chunk, row), patch, version, layout)
+}
+
+/// Commits a new layout of a chunk, which includes the bytes of this patch.
+pub(super) fn replace_layout(
+    t: &mut Tables,
+    (chunk, mut row): (ChunkId, ChunkRow),
+    patch: Option<(ChunkId, ChunkRow)>,
+    version: ChunkVersion,
+    layout: &Layout,
+) -> Result<Reply, FsError> {
     let tag = match &patch {
         Some((patch, over)) => t.tag_to_keep(*patch, over),
         None => t.tag_to_keep(chunk, &row),
     };
     change_layout(t, &mut row, layout.clone())?;
-    row.committed = version;
+    (row.committed, row.granted) = (version, version.max(row.granted));
     if let Some((_, over)) = &patch {
         row.valid_length = over.valid_length;
         row.holes.clone_from(&over.holes);

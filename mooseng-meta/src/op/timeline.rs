@@ -2,11 +2,11 @@
 
 use mooseng_types::{CellId, ChunkId, ChunkVersion, FormatVersion, FsError, SessionId};
 
-use super::{chunk_reservation, member};
+use super::{adopt, chunk_reservation, join_token, member};
 use crate::key;
 use crate::reply::Reply;
 use crate::tables::Tables;
-use crate::timeline::{ISSUED_MAX, Issued, Mark, Start, Timeline};
+use crate::timeline::{ISSUED_MAX, Issued, Mark, Restore, Start, Timeline};
 
 /// More versions than a lost history can have given to a chunk.
 const VERSIONS_SKIPPED: u64 = 1 << 24;
@@ -35,11 +35,14 @@ pub(crate) fn begin(
     let (seen, skipped) = match start {
         Start::Witnessed => (Mark::default(), SKIPPED_IF_WITNESSED),
         Start::Unwitnessed => (Mark::default(), SKIPPED_IF_UNWITNESSED),
-        Start::Rollback(seen) => (seen, SKIPPED_ON_ROLLBACK),
+        Start::Rollback(seen) | Start::LateRollback(seen) => (seen, SKIPPED_ON_ROLLBACK),
     };
     let (own, mut limits) = (t.issued(), ISSUED_MAX);
     limits[0] = t.cell_state.last_inode_count();
     t.end_timeline(t.context.index, id);
+    t.note_backup(!matches!(start, Start::LateRollback(_)));
+    // Without a forced recovery, the restored group may have run before this start.
+    t.timeline.restore.is_amended |= !t.timeline.holds_deletions;
     t.raise_issued(std::array::from_fn(|kind| {
         let next = own[kind].max(seen.issued[kind]);
         let least = skipped[kind].min(limits[kind].saturating_sub(next) / REMAINDER_DIVISOR);
@@ -47,12 +50,13 @@ pub(crate) fn begin(
         next + least + id.checked_rem(least).unwrap_or(0)
     }));
     t.timeline.first_chunk = t.counters.next_chunk;
-    if matches!(start, Start::Rollback(_)) {
+    if start.is_rollback() {
         t.timeline.generation = t.timeline.generation.max(seen.generation) + 1;
         t.timeline.last_rollback = number;
         t.distrust_past();
     }
     for &session in ended {
+        adopt::note_writer(t, session);
         member::close_session(t, session);
     }
     t.put_timeline();
@@ -73,10 +77,14 @@ pub(crate) fn force_recover(t: &mut Tables, first_lost: u64) {
     if has_timelines {
         // No mark names this timeline, because the master's start begins another.
         t.end_timeline(first_lost, 0);
+        t.note_backup(true);
     }
     t.counters.skip_ids();
     t.distrust_past();
     if has_timelines {
+        for session in t.windows.keys().copied().collect::<Vec<_>>() {
+            adopt::note_writer(t, session);
+        }
         let [.., floor_max] = ISSUED_MAX;
         t.timeline.first_chunk = t.counters.next_chunk;
         t.timeline.version_floor = (t.timeline.version_floor + VERSIONS_SKIPPED).min(floor_max);
@@ -119,6 +127,26 @@ impl Tables {
         }
     }
 
+    /// Notes the policy with which the group has started, as that of a backup, if `is_start`. A rollback may be proved
+    /// long after the start. Until the confirmation, further ones belong to the same restore.
+    fn note_backup(&mut self, is_start: bool) {
+        if is_start && !self.timeline.holds_deletions {
+            self.timeline.restore = Restore {
+                known_policy: self.security.number,
+                known_exports: self.next_export(),
+                own_policy: self.security.number,
+                is_amended: false,
+                ..self.timeline.restore
+            };
+        }
+        self.timeline.restore.is_amended = self.is_policy_amended();
+    }
+
+    /// Whether an administrator has changed the security policy since the restore.
+    pub(super) fn is_policy_amended(&self) -> bool {
+        self.timeline.restore.is_amended || self.security.number != self.timeline.restore.own_policy
+    }
+
     /// Voids whatever lost entries may have used up or made known to other nodes.
     fn distrust_past(&mut self) {
         self.skip_cell_ids();
@@ -126,8 +154,13 @@ impl Tables {
         self.void_merged_rounds();
         self.void_content_tags();
         chunk_reservation::forget_all(self);
+        join_token::revoke_all(self);
         if self.format_version >= FormatVersion::RESILIENCE {
+            if !self.timeline.holds_deletions {
+                self.timeline.restore.number = self.timeline.number;
+            }
             (self.timeline.holds_deletions, self.timeline.floor_below) = (true, self.counters.next_chunk);
+            self.timeline.restore.own_policy = self.security.number;
         }
     }
 
@@ -138,7 +171,7 @@ impl Tables {
         self.timeline = Timeline { number: ended.number + 1, id, first_index, skipped_chunk, ..ended };
     }
 
-    fn put_timeline(&mut self) {
+    pub(super) fn put_timeline(&mut self) {
         self.rows.put(&key::TIMELINE, self.timeline.encode().into());
     }
 }

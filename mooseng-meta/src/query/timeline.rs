@@ -1,10 +1,14 @@
 //! Queries of the [timelines](crate::timeline).
 
-use mooseng_types::{CellId, ChunkId, ChunkVersion};
+use std::ops::Range;
 
+use mooseng_types::{CellId, ChunkId, ChunkVersion, Export, InodeId};
+
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::{Number, decode};
 use crate::key;
 use crate::state::MetaState;
-use crate::timeline::{ID_KINDS, ISSUED_MAX, Mark, Timeline};
+use crate::timeline::{ID_KINDS, ISSUED_MAX, Mark, PolicyRows, Timeline};
 
 /// The counters that every cell has. The others matter only in the root cell, or change only with the timeline.
 const CELL_ID_KINDS: usize = 3;
@@ -52,6 +56,71 @@ impl MetaState {
     #[must_use]
     pub fn next_version(&self, chunk: ChunkId, granted: ChunkVersion) -> ChunkVersion {
         self.tables.next_version(chunk, granted)
+    }
+
+    /// Whether the cell was ever restored or force-recovered.
+    #[must_use]
+    pub fn was_restored(&self) -> bool {
+        self.timeline().restore.number > 0
+    }
+
+    /// Returns the versions that a lost history may have given to a file's chunk. There are none once the chunk has
+    /// been written or reconciled.
+    #[must_use]
+    pub fn lost_versions(&self, chunk: ChunkId, row: &ChunkRow) -> Range<ChunkVersion> {
+        self.tables.lost_versions(chunk, row)
+    }
+
+    /// Whether the patch over a chunk may have bytes from after the restore.
+    #[must_use]
+    pub fn has_new_patch(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        self.tables.has_new_patch(chunk, row)
+    }
+
+    /// Whether a file is known to have changed in the history that the latest restore has lost.
+    #[must_use]
+    pub fn is_changed_file(&self, inode: InodeId) -> bool {
+        self.tables
+            .row(&key::changed_file(inode))
+            .is_some_and(|Number(it)| it == self.timeline().restore.number)
+    }
+
+    /// Returns up to `limit` files after `after` that a lost history has changed, each with whether the latest restore
+    /// has lost it.
+    #[must_use]
+    pub fn changed_files(&self, after: InodeId, limit: usize) -> Vec<(InodeId, bool)> {
+        let from = key::after(&key::changed_file(after));
+        self.tables.rows.collect(key::CHANGED_FILES, &from, limit, |key, value| {
+            let inode = InodeId::from_raw(key::number_at(key, key::CHANGED_FILES.len()));
+            (inode, decode::<Number>(key, value).0 == self.timeline().restore.number)
+        })
+    }
+
+    /// Returns the rows from which restored masters can reinstate the current policy.
+    #[must_use]
+    pub fn policy_rows(&self) -> PolicyRows {
+        let exports = self.exports().map(|it| Export::clone(it)).collect();
+        let mut rows = PolicyRows { mark: self.mark(), security: self.security().clone(), exports };
+        if rows.encode().len() > PolicyRows::BYTES_MAX {
+            // Paths are only shown.
+            rows.exports.iter_mut().for_each(|it| it.path = b"/...".into());
+        }
+        rows
+    }
+
+    /// Whether an unconfirmed restore may have lost the policy with this epoch and number.
+    #[must_use]
+    pub fn may_lack_policy(&self, epoch: u64, number: u64) -> bool {
+        let Timeline { holds_deletions, restore, .. } = self.tables.timeline;
+        holds_deletions
+            && number > restore.known_policy
+            && (epoch, number) < (self.membership().epoch, restore.own_policy)
+    }
+
+    /// Whether these rows are from a lost history, and newer than all that the state has from it.
+    #[must_use]
+    pub fn lacks_policy(&self, rows: &PolicyRows) -> bool {
+        rows.security.number > self.timeline().restore.known_policy && !self.has_passed(&rows.mark)
     }
 
     fn has_passed(&self, mark: &Mark) -> bool {

@@ -194,14 +194,26 @@ fn commands_round_trip_and_do_not_nest() {
 
 #[test]
 fn restart_ends_write_leases_and_keeps_locks() {
-let (mut world, locked, other) = world();
-let (session, plain) = (world.session, world.make(InodeId::ROOT, "plain", FileKind::File));
-world.done(set(locked, byte(session, 0)));
-let grants = [locked, plain].map(|file| { let grant = world.grant(file, 0); world.attr(world.commit(file, 10, 0, &grant, false)); grant });
-world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
-let restart = ClusterCommand::RestartSession { session };
-assert_eq!(world.numbered(1 << 48, 1 << 48, restart.clone()), Reply::Done);
-for grant in grants { let row = world.state.chunk(grant.chunk).unwrap(); assert!(row.lease.is_none() && row.differs && row.granted > grant.version); }
-world.refused(FsError::WouldBlock, set(locked, byte(other, 0)));
-assert_eq!(world.numbered(1, 1, restart), Reply::Refused(FsError::Invalid), "a request of the predecessor");
-assert_stored(&mut world); }
+    let (mut world, locked, other) = world();
+    let (session, plain) = (world.session, world.make(InodeId::ROOT, "plain", FileKind::File));
+    world.done(set(locked, byte(session, 0)));
+    let grants = [locked, plain].map(|file| {
+        let grant = world.grant(file, 0);
+        world.attr(world.commit(file, 10, 0, &grant, false));
+        grant
+    });
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
+    let restart = ClusterCommand::RestartSession { session };
+    assert_eq!(world.numbered(1 << 48, 1 << 48, restart.clone()), Reply::Done);
+    for grant in grants {
+        let row = world.state.chunk(grant.chunk).unwrap();
+        assert!(row.lease.is_none() && row.differs && row.granted > grant.version);
+    }
+    world.refused(FsError::WouldBlock, set(locked, byte(other, 0)));
+    assert_eq!(
+        world.numbered(1, 1, restart),
+        Reply::Refused(FsError::Invalid),
+        "a request of the predecessor"
+    );
+    assert_stored(&mut world);
+}

@@ -105,6 +105,9 @@ impl Dial {
         let mut hello = pb::Hello { epoch, ..self.caller.hello.clone() };
         if let Some(node) = self.caller.node() {
             hello.policy = node.policy().map(|policy| policy.version().into());
+            if let Some(policy) = node.policy().filter(|_| self.caller.server == Role::Master) {
+                hello.policy_record = tls::record::digest(policy.message());
+            }
             if let Some(session) = socket.tls() {
                 let verified = node.verify_server(&session.peer_certificates, self.caller.server, tls::now());
                 channel.certificate = verified.map_err(|refusal| untrusted(socket, &refusal))?;

@@ -40,8 +40,16 @@ impl Registrar {
         now: TimeNs,
     ) -> Result<(), CallError> {
         let Some(policy) = node.policy().filter(|_| admitted.peer.tls) else { return Ok(()) };
-        if hello.policy.is_none_or(|theirs| PolicyVersion::from(theirs) < policy.version()) {
-            reply.policy = Some(policy.message().clone());
+        // The policy that a machine gets when it joins has no record.
+        let lacks_record = admitted.peer.role == Role::Chunkserver
+            && hello.policy_record.is_empty()
+            && !policy.message().record.is_empty();
+        if lacks_record || hello.policy.is_none_or(|theirs| PolicyVersion::from(theirs) < policy.version()) {
+            let mut policy = policy.message().clone();
+            if !matches!(admitted.peer.role, Role::Chunkserver | Role::Master) {
+                policy.record = Bytes::new();
+            }
+            reply.policy = Some(policy);
         }
         if admitted.peer.role == Role::Chunkserver {
             reply.token_key = Bytes::copy_from_slice(self.token_key.derived());

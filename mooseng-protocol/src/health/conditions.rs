@@ -54,7 +54,7 @@ pub const CONDITIONS: &[Condition] = &[
     Condition {
         id: "METADATA_RESTORED",
         meaning: "The metadata was restored from a backup or force-recovered, and may be behind the chunkservers. The masters delete nothing, so no space is freed.",
-        remedy: "If newer metadata exists, restore that. Otherwise check the files, and confirm.",
+        remedy: "If newer metadata exists, restore that. Otherwise read `mooseng cluster restore-report`, and confirm.",
         command: "mooseng cluster confirm-restore",
     },
     Condition {

@@ -164,15 +164,7 @@ impl Authority {
             body.extend((item.len() as u32).to_le_bytes());
             body.extend(item);
         }
-        let nonce = random::<NONCE_LEN>()?;
-        sealing_key(cluster_key)?
-            .seal_in_place_append_tag(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::from([SEAL_FORMAT]),
-                &mut *body,
-            )
-            .map_err(|_| invalid("cannot encrypt the CA's key"))?;
-        Ok([&[SEAL_FORMAT][..], &nonce, &body].concat())
+        encrypt(SEAL_LABEL, cluster_key, body)
     }
 
     /// Reverses [`Self::seal`].
@@ -183,13 +175,7 @@ impl Authority {
                  the CA with `mooseng cert ca rotate`",
             )
         };
-        let parts =
-            sealed.strip_prefix(&[SEAL_FORMAT]).and_then(|rest| rest.split_first_chunk::<NONCE_LEN>());
-        let (nonce, body) = parts.ok_or_else(failed)?;
-        let mut body = Zeroizing::new(body.to_vec());
-        let plain = sealing_key(cluster_key)?
-            .open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from([SEAL_FORMAT]), &mut body)
-            .map_err(|_| failed())?;
+        let plain = decrypt(SEAL_LABEL, cluster_key, sealed).ok_or_else(failed)?;
         let (issuers, mut rest) = plain.split_first().ok_or_else(failed)?;
         let mut items = std::iter::from_fn(|| {
             let (length, after) = rest.split_first_chunk::<4>()?;
@@ -211,9 +197,32 @@ impl fmt::Debug for Authority {
     }
 }
 
+/// Encrypts `body` under the key that `label` derives from the cluster key.
+pub(super) fn encrypt(
+    label: &[u8],
+    cluster_key: &[u8; 32],
+    mut body: Zeroizing<Vec<u8>>,
+) -> Result<Vec<u8>, PkiError> {
+    let nonce = random::<NONCE_LEN>()?;
+    sealing_key(label, cluster_key)?
+        .seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from([SEAL_FORMAT]), &mut *body)
+        .map_err(|_| invalid("cannot encrypt the CA's key"))?;
+    Ok([&[SEAL_FORMAT][..], &nonce, &body].concat())
+}
+
+/// Reverses [`encrypt`].
+pub(super) fn decrypt(label: &[u8], cluster_key: &[u8; 32], sealed: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+    let (nonce, body) = sealed.strip_prefix(&[SEAL_FORMAT])?.split_first_chunk::<NONCE_LEN>()?;
+    let (key, mut body) = (sealing_key(label, cluster_key).ok()?, Zeroizing::new(body.to_vec()));
+    let nonce = Nonce::assume_unique_for_key(*nonce);
+    let length = key.open_in_place(nonce, Aad::from([SEAL_FORMAT]), &mut body).ok()?.len();
+    body.truncate(length);
+    Some(body)
+}
+
 /// HKDF with a salt of its own, so that neither a role key nor a chunk token reveals it.
-fn sealing_key(cluster_key: &[u8; 32]) -> Result<LessSafeKey, PkiError> {
-    let secret = Zeroizing::new(finish(hmac(SEAL_LABEL).chain_update(cluster_key)));
+fn sealing_key(label: &[u8], cluster_key: &[u8; 32]) -> Result<LessSafeKey, PkiError> {
+    let secret = Zeroizing::new(finish(hmac(label).chain_update(cluster_key)));
     let key = Zeroizing::new(finish(hmac(&secret[..]).chain_update([1])));
     UnboundKey::new(&AES_256_GCM, &key[..])
         .map(LessSafeKey::new)

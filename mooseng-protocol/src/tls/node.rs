@@ -364,7 +364,13 @@ impl State {
         let mut changed = false;
         if let Some(policy) = update.policy {
             let version = policy.version.map(PolicyVersion::from).unwrap_or_default();
-            if self.trust.policy.as_ref().is_none_or(|own| own.version() < version) {
+            let rank = (version, !policy.record.is_empty());
+            if self
+                .trust
+                .policy
+                .as_ref()
+                .is_none_or(|own| (own.version(), !own.message().record.is_empty()) < rank)
+            {
                 self.trust.policy = Some(Arc::new(Policy::new(policy)));
                 changed = true;
             }

@@ -123,7 +123,10 @@ impl Worker {
                         message: format!("{master} lags behind, or issued no certificate"),
                     }
                 }
-                Err(error) => error,
+                Err(error) => {
+                    _ = FrameStream::offer_policy(master, self.endpoint.node(), &error, HANDSHAKE_MAX);
+                    error
+                }
             };
         }
         Err(last)

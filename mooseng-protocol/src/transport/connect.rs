@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 use super::{FrameStream, Socket};
 use crate::handshake::{Caller, CallerStep, Dial, untrusted};
 use crate::pb;
+use crate::principal::Role;
 use crate::rpc::Rpc;
 use crate::status::{CallError, TransportError};
+use crate::tls::{self, NodeTls};
 
 /// How long each step may take.
 struct WaitLimit<'a> {
@@ -51,6 +53,49 @@ impl FrameStream {
                 Err(error) => dial.retry(address, error)?,
             }
         }
+    }
+
+    /// Offers the node's policy record to a master that it has failed to connect to, and that may have been restored
+    /// from a backup. Returns whether the master wanted it, so that another attempt is worthwhile.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn offer_policy(address: &str, node: &NodeTls, failure: &CallError, timeout: Duration) -> bool {
+        let is_refusal = matches!(failure, CallError::Unavailable { .. } | CallError::Denied { .. });
+        let Some(policy) = node.policy().filter(|it| is_refusal && !it.message().record.is_empty()) else {
+            return false;
+        };
+        // The master may have a CA that was retired since. The record gives the current one to a holder of the cluster
+        // key, which is harmless only while that key is accepted anyway.
+        let config = match policy.is_key_revoked(pb::SharedKey::Server) {
+            true => node.client_config(Role::Master, false),
+            false => tls::unverified_client_config(),
+        };
+        Self::send_record(address, &config, policy.message(), timeout).is_ok()
+    }
+
+    /// Hands a policy's record to a master. Fails unless the master wants it, which it does until it has applied it.
+    #[doc(hidden)]
+    pub fn send_record(
+        address: &str,
+        config: &std::sync::Arc<rustls::ClientConfig>,
+        policy: &pb::SecurityPolicy,
+        timeout: Duration,
+    ) -> Result<(), CallError> {
+        let connect = || {
+            let mut limit = WaitLimit { timeout, slice: timeout, keep_waiting: &mut || true };
+            let (socket, resolved) = connect_socket(address, &mut limit)?;
+            socket.start_tls(config, resolved, tls::ALPN_FRAMES)?;
+            socket.handshake_while(timeout, timeout, &mut || true)?;
+            Self::new(socket)
+        };
+        let failed = |source| TransportError::Io { action: "connect to", peer: address.to_owned(), source };
+        let mut stream = connect().map_err(failed)?;
+        let (version, digest) = (policy.version, tls::record::digest(policy));
+        let offer = pb::OfferPolicyRequest { version, digest, ..Default::default() };
+        stream.call(&offer, &[], timeout)?;
+        stream
+            .call(&pb::OfferPolicyRequest { record: policy.record.clone(), ..offer }, &[], timeout)
+            .map(drop)
     }
 
     /// Runs one attempt.

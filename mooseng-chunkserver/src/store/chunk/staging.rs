@@ -7,6 +7,7 @@ use mooseng_env::{DiskFile, disk::OpenMode};
 use mooseng_erasure::Sketcher;
 use mooseng_protocol::checksum;
 use mooseng_protocol::limits::PACKED_BYTES_MAX;
+use mooseng_protocol::pb::ShardEncoding;
 use mooseng_types::{BLOCK_SIZE, CHUNK_SIZE, ChunkVersion};
 
 use super::packed::{Content, Packing, pack};
@@ -33,6 +34,7 @@ pub(crate) struct StagedCopy {
     /// The existing copy's change count when the fetch began.
     changes: u64,
     origin: u32,
+    encoding: ShardEncoding,
 }
 
 impl StagedCopy {
@@ -47,8 +49,18 @@ impl StagedCopy {
         let (changes, may_be_packed) = (state.changes, chunk.may_be_packed(&state));
         drop(state);
         let (sketcher, small, table) = (chunk.sketcher(), Vec::new(), Vec::new());
-        let mut staged =
-            Self { chunk, number, data: None, small, length: 0, table, sketcher, changes, origin: 0 };
+        let mut staged = Self {
+            chunk,
+            number,
+            data: None,
+            small,
+            length: 0,
+            table,
+            sketcher,
+            changes,
+            origin: 0,
+            encoding: ShardEncoding::default(),
+        };
         if !may_be_packed {
             staged.file()?;
         }
@@ -62,6 +74,12 @@ impl StagedCopy {
             self.file()?;
         }
         Ok(self)
+    }
+
+    /// Stores with a shard how it was made.
+    pub(crate) fn with_encoding(mut self, encoding: ShardEncoding) -> Self {
+        self.encoding = encoding;
+        self
     }
 
     /// Returns the staging file, creating it with the bytes received so far if necessary.
@@ -213,7 +231,7 @@ impl StagedCopy {
         meta.set_len(SIDECAR_SIZE)?;
         meta.write_all_at(&table, TABLE_OFFSET)?;
         meta.write_all_at(
-            &chunk.fetched_header(version, &table, self.length).encode_with_origin(self.origin),
+            &chunk.fetched_header(version, &table, self.length).encode_fetched(self.origin, self.encoding),
             0,
         )?;
         Ok(meta)

@@ -1,12 +1,14 @@
 //! `mooseng cluster confirm-restore`: accepts restored metadata, so that the masters resume deleting.
 
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::Args;
 use mooseng_protocol::pb;
 use serde::Serialize;
 
+use super::restore_report::{self, Summary};
 use crate::admin::{self, Cells};
 use crate::exit::Exit;
 use crate::{Target, output};
@@ -27,6 +29,8 @@ struct Confirmed {
     cells: Vec<u16>,
     /// Their chunks that belong to no file.
     unknown_chunks: u64,
+    /// The restore report at the time of the confirmation.
+    report: Option<Summary>,
 }
 
 pub(super) fn run(target: &Target, args: &ConfirmArgs) -> anyhow::Result<ExitCode> {
@@ -34,6 +38,10 @@ pub(super) fn run(target: &Target, args: &ConfirmArgs) -> anyhow::Result<ExitCod
     let unanswered = cells.each(|masters| {
         let health = admin::call_leader(masters, &pb::ChunkHealthRequest {})?;
         if health.holds_deletions {
+            if held.report.is_none() {
+                let report = if args.json { restore_report::summary } else { restore_report::print_summary };
+                held.report = Some(report(&cells, Duration::ZERO)?);
+            }
             if args.yes {
                 admin::call_leader(masters, &pb::ConfirmRestoreRequest {})?;
             }

@@ -83,7 +83,7 @@ pub(crate) fn accept(
 }
 
 /// Chooses the most complete copy. A copy in doubt has all synced data, and the first such copy is the one that readers
-/// get. Otherwise the newest copy is chosen: one that was moved and rewritten before a restore, or a stale one.
+/// get. Otherwise the newest stale copy is chosen.
 fn choose(
     view: &ChunkView,
     force: bool,
@@ -92,9 +92,7 @@ fn choose(
     if view.leased {
         return Err("a client is writing the chunk: repair continues when it has finished".into());
     }
-    let (rewritten, adoptable): (Vec<&(ServerId, CopyState)>, _) =
-        view.unlisted.iter().partition(|(_, state)| view.is_from_lost_history(*state));
-    if view.listed.iter().chain(adoptable).any(|(_, state)| matches!(state, CopyState::Good { .. })) {
+    if view.listed.iter().chain(&view.unlisted).any(|(_, state)| matches!(state, CopyState::Good { .. })) {
         return Err("it has a good copy, and the others are rebuilt from it".into());
     }
     if view.salvage.is_possible() && !force {
@@ -109,7 +107,7 @@ fn choose(
     }
     let first = view.listed.iter().find(|(_, state)| matches!(state, CopyState::InDoubt { .. }));
     let stale = view.listed.iter().filter(|(_, state)| matches!(state, CopyState::Stale { .. }));
-    let left = first.or_else(|| stale.chain(rewritten).max_by_key(|(_, state)| state.version()));
+    let left = first.or_else(|| stale.max_by_key(|(_, state)| state.version()));
     left.copied().ok_or_else(|| match view.salvage.lost_block {
         _ if view.salvage.is_possible() => REBUILDING.into(),
         Some(block) => format!(

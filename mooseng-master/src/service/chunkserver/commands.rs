@@ -39,6 +39,12 @@ pub(crate) fn send_command(cluster: &Cluster, out: &mut Outbox, now: Now, comman
             let (chunk, index) = (replica.chunk().raw(), replica.index().into());
             out.push(conn, &pb::SettleChunk { chunk, index, version: version.raw() });
         }
+        ServerCommand::Describe(_, shards) => {
+            out.push(
+                conn,
+                &pb::DescribeShards { shards: shards.into_iter().map(pb::PartRef::from).collect() },
+            );
+        }
         ServerCommand::Verify(_, replicas) => {
             let parts = replicas.into_iter().map(pb::PartRef::from).collect();
             out.push(conn, &pb::VerifyChunks { parts });
@@ -104,6 +110,20 @@ fn patch_source(tokens: &Tokens, now: Now, patch: Patch) -> pb::PatchSource {
     }
 }
 
+/// Returns what a shard stores so that its layout can be rebuilt after a restore.
+fn encoding(source: &Source) -> Option<pb::ShardEncoding> {
+    let (code, chunk_length) = match source {
+        Source::Copy { code, length_bytes, .. } => (code, u32::try_from(*length_bytes).unwrap_or(0)),
+        Source::Shard { code, .. } | Source::Shards { code, .. } => (code, 0),
+        _ => return None,
+    };
+    Some(pb::ShardEncoding {
+        data_shards: code.data().into(),
+        parity_shards: code.parity().into(),
+        chunk_length,
+    })
+}
+
 fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> pb::CopyChunk {
     let Fetch { replica, version, source, replace, awaited } = fetch;
     let token = |version| tokens.for_reading(now, SessionId::from_raw(0), replica.chunk(), version);
@@ -113,6 +133,7 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> pb::CopyChunk {
         version: version.raw(),
         replace,
         awaited,
+        encoding: encoding(&source).filter(|_| !replica.is_full_copy()),
         ..Default::default()
     };
     let made = |version: ChunkVersion, code: Code| pb::CopyChunk {
@@ -123,7 +144,9 @@ fn copy_command(tokens: &Tokens, now: Now, fetch: Fetch) -> pb::CopyChunk {
         ..command.clone()
     };
     match source {
-        Source::Same(source) => pb::CopyChunk { source, token: token(version), ..command },
+        Source::Same(source) | Source::Shard { address: source, .. } => {
+            pb::CopyChunk { source, token: token(version), ..command }
+        }
         Source::Small { address, length } => {
             pb::CopyChunk { source: address, length, token: token(version), ..command }
         }

@@ -26,6 +26,7 @@ pub(super) fn policy(root: &MetaState, security: &Security, tuning: Tuning) -> O
         revoked_keys: security.revoked_keys.iter().map(|key| key_to_wire(Some(*key)).into()).collect(),
         exports: root.exports().map(|export| pb::ExportAccess::from(&**export)).collect(),
         principal_connections_max: tuning.principal_connections_max,
+        record: Bytes::new(),
     })
 }
 

@@ -182,7 +182,12 @@ impl<'a, 'b> RoundView<'a, 'b> {
 
 impl ClusterView for RoundView<'_, '_> {
     fn step(&mut self, chunk: ChunkId) -> Option<(Step, u64)> {
-        match self.round.inspector().chunk_state(chunk) {
+        let (inspector, row) = (self.round.inspector(), self.round.state().chunk(chunk));
+        if let Some(search) = row.as_ref().and_then(|row| inspector.search(chunk, row)) {
+            // Its steps read no data, and so count as those of a tiny copy.
+            return search.step().map(|(_, step)| (step, 1));
+        }
+        match inspector.chunk_state_of(chunk, row, None) {
             ChunkState::Known { row, view, shards } => {
                 let (_, step) = next_step(self.round, chunk, &view, shards.as_deref()).1?;
                 Some((step, self.round.state().copy_length(&row)))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_meta::RepairCommand;
+use mooseng_meta::{RepairCommand, TimelineCommand};
 use mooseng_types::{ChunkVersion, ReplicaId, ServerId};
 
 use super::sources::source;
@@ -63,6 +63,10 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
             Job::MoveShard { index, server, version } => {
                 round.propose(RepairCommand::MovePart { chunk, version, index, server });
             }
+            Job::Adopt(found) => round.propose(TimelineCommand::Adopt(chunk, found)),
+            Job::Describe { server, index } => {
+                server_commands.describe.entry(server).or_default().extend(replica_at(index));
+            }
             Job::Verify { server, index } => {
                 server_commands.verify.entry(server).or_default().extend(replica_at(index));
             }
@@ -82,6 +86,7 @@ pub(super) fn issue(round: &mut Round<'_>, plan: Plan) {
 /// Batches commands of the same kind for each server.
 #[derive(Default)]
 struct CommandBatches {
+    describe: BTreeMap<ServerId, Vec<ReplicaId>>,
     verify: BTreeMap<ServerId, Vec<ReplicaId>>,
     quarantine: BTreeMap<(ServerId, u64), Vec<(ReplicaId, ChunkVersion)>>,
 }
@@ -91,6 +96,9 @@ impl CommandBatches {
         self.verify
             .into_iter()
             .for_each(|(server, replicas)| round.send_command(ServerCommand::Verify(server, replicas)));
+        for (server, shards) in self.describe {
+            round.send_command(ServerCommand::Describe(server, shards));
+        }
         for ((server, keep_s), copies) in self.quarantine {
             round.send_command(ServerCommand::Quarantine(server, copies, keep_s));
         }

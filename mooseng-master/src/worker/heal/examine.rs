@@ -8,8 +8,8 @@ use mooseng_types::{ChunkId, FormatVersion, Goal, ServerId};
 use super::cluster_view::RoundView;
 use super::regions;
 use crate::repair::{
-    ChunkState, ChunkView, ClusterView, CopyState, Jobs, Mark, ShardView, Step, Tally, Urgency, assess,
-    assess_shards, next_encoding_step,
+    ChunkState, ChunkView, ClusterView, CopyState, Jobs, Mark, Search, ShardView, Step, Tally, Urgency,
+    assess, assess_shards, next_encoding_step,
 };
 use crate::worker::Round;
 
@@ -104,12 +104,19 @@ impl Examiner<'_, '_> {
             return;
         }
         let round = &mut *self.round;
+        let search = row.as_ref().and_then(|row| round.inspector().search(chunk, row));
+        if search.is_some() {
+            round.ledger.sought.insert(chunk);
+        } else if !round.ledger.awaits_report(chunk, round.now) {
+            round.ledger.sought.remove(chunk);
+        }
         let step = match round.inspector().chunk_state_of(chunk, row, self.goal.as_ref()) {
             ChunkState::Known { row, view, shards } => {
                 if view.is_quiet() {
                     round.ledger.release_version(chunk);
                 }
                 let (mut tally, next) = next_step(round, chunk, &view, shards.as_deref());
+                let next = search.map_or(next, Search::step);
                 // The tally is shown to users and allows for pending reports; repair assumes that unreported copies may
                 // be lost.
                 let awaits_report = round.ledger.awaits_report(chunk, round.now);
@@ -142,6 +149,7 @@ impl Examiner<'_, '_> {
                     round.ledger.release_version(chunk);
                 }
                 let (tally, next) = assess_shards(&view, code);
+                let next = search.map_or(next, Search::step);
                 round.ledger.note(
                     chunk,
                     Some(tally).filter(|_| !row.is_detached()),
@@ -160,6 +168,11 @@ impl Examiner<'_, '_> {
                 None
             }
         };
+        let is_finding =
+            matches!(step, Some(Step::Verify { .. } | Step::Add { .. } | Step::MoveShard { .. }));
+        if is_finding && round.ledger.is_missing(chunk) {
+            round.ledger.sought.insert(chunk);
+        }
         self.jobs.follow(chunk, step.as_ref());
     }
 }

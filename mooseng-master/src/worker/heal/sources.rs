@@ -28,7 +28,7 @@ pub(super) fn source(
             Source::Copy { address: address(*servers.get(place)?)?, version, code, length_bytes }
         }
         Origin::Shards(mut shards) => match shards.iter().find(|(_, other)| *other == index) {
-            Some((server, _)) => Source::Same(address(*server)?),
+            Some((server, _)) => Source::Shard { address: address(*server)?, code },
             None => {
                 shards.sort_by_key(|(server, _)| distance(*server));
                 let shards = shards.iter().filter_map(|(server, index)| Some((address(*server)?, *index)));

@@ -1,5 +1,7 @@
 //! Tests of masters that start from a backup. The backup is a second leader that repeats the beginning of the first.
 
+mod lost_history;
+
 use mooseng_meta::RepairCommand;
 
 use super::*;
@@ -133,26 +135,6 @@ fn newest_copy_of_a_lost_history_wins() {
         pass(&mut leader, 10 * SECOND);
         assert_eq!(reconciled_on(&leader), Some(100 + u64::from(newest)));
     }
-}
-
-#[test]
-fn copy_that_a_lost_history_moved_and_rewrote_can_be_accepted() {
-    let (mut lost, inode, old) = with_a_chunk();
-    grant(&mut lost, 2, inode, 0);
-    let mut leader = restart(with_a_chunk().0);
-    connect(&mut leader, &marks(&mut lost), &[]);
-    let (chunk, server) = (ChunkId::from_raw(old.chunk), ServerId::from_raw(2));
-    let command = RepairCommand::RemoveReplica { chunk, server }.into();
-    leader.core.groups.root_mut().enqueue(Proposal { request: None, command, ticket: Ticket::UNAWAITED });
-    leader.call(99, &pb::ConfirmRestoreRequest {}).unwrap();
-    pass(&mut leader, SECOND);
-    report_version(&mut leader, 2, old.chunk, 2);
-    pass_with(&mut leader, &[2], 40 * SECOND);
-    let rescue = |force| pb::RescueChunkRequest { chunk: old.chunk, force, dry_run: false };
-    assert!(leader.call(99, &rescue(false)).unwrap_err().to_string().contains("--force"));
-    assert_eq!((reconciled_on(&leader), leader.call(99, &rescue(true)).unwrap().server), (None, 2));
-    pass_with(&mut leader, &[2], 15 * SECOND);
-    assert_eq!(reconciled_on(&leader), Some(102));
 }
 
 #[test]

@@ -68,6 +68,8 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("cluster refresh", "", Leader, 1),
     ("cluster remove-master", "master-1 --transfer --dry-run", Leader, 0),
     ("cluster restart", "--rolling --dry-run --force", Leader, 0),
+    ("cluster restore-policy", "EMPTY --to 127.0.0.1:1", Nothing, 1),
+    ("cluster restore-report", "", Leader, 0),
     ("cluster status", "", Leader, 0),
     ("cluster token", "--ttl 1m", Leader, 0),
     ("cluster token list", "", Leader, 0),

@@ -23,6 +23,7 @@ const EXEMPT: &[&str] = &[
     "umount",
     "mount",
     "cert show",
+    "cluster restore-policy",
     "grpc",
     "daemon",
     "completions",
@@ -103,6 +104,7 @@ const SCRIPTS: &[&str] = &[
      trash purge --all
      class change default --trash-retention 0",
     "1: cluster upgrade
+     cluster restore-report
      cluster confirm-restore --yes
      cluster topology show
      cluster topology import $TMP/topology --dry-run

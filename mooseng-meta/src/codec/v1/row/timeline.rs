@@ -2,8 +2,9 @@
 
 use super::RowValue;
 use crate::codec::v1::{FORMAT, open};
-use crate::codec::{CodecError, Writer};
-use crate::timeline::{ISSUED_MAX, Issued, Mark, Timeline};
+use crate::codec::{CodecError, Reader, Writer};
+use crate::security::Security;
+use crate::timeline::{ISSUED_MAX, Issued, Mark, PolicyRows, Restore, Timeline};
 
 impl Timeline {
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -18,9 +19,14 @@ impl Timeline {
             self.last_rollback,
             self.version_floor,
             self.floor_below,
+            self.restore.number,
+            self.restore.known_policy,
+            self.restore.known_exports,
+            self.restore.own_policy,
         ] {
             w.var(number);
         }
+        w.u8(self.restore.is_amended.into());
         w.u8(self.holds_deletions.into());
         w.finish()
     }
@@ -39,6 +45,13 @@ impl RowValue for Timeline {
             last_rollback: r.var()?,
             version_floor: r.var()?,
             floor_below: r.var()?,
+            restore: Restore {
+                number: r.var()?,
+                known_policy: r.var()?,
+                known_exports: r.var()?,
+                own_policy: r.var()?,
+                is_amended: r.bool()?,
+            },
             holds_deletions: r.bool()?,
         };
         r.finish(row)
@@ -64,5 +77,25 @@ impl Mark {
             *counter = Some(r.var()?).filter(|it| *it <= max).ok_or(CodecError::Value("counter"))?;
         }
         r.finish(Self { timeline, timeline_id, index, generation, issued })
+    }
+}
+
+impl PolicyRows {
+    /// Returns the bytes that chunkservers keep, and that a log entry carries.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut w = Writer::new(FORMAT, 2048);
+        w.bytes(&self.mark.encode());
+        w.bytes(&self.security.encode());
+        w.each(&self.exports, Writer::export);
+        w.finish()
+    }
+
+    /// Reverses [`Self::encode`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut r = open(bytes)?;
+        let (mark, security) = (Mark::decode(r.slice()?)?, Security::decode(r.slice()?)?);
+        let exports = r.list(Reader::export)?;
+        r.finish(Self { mark, security, exports })
     }
 }

@@ -1,0 +1,146 @@
+//! Finds what a lost history has made of a chunk whose row was restored from a backup (`docs/design/restore.md`).
+//!
+//! A chunk that has only moved keeps its version, and ordinary repair finds it. Here the version has changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mooseng_meta::timeline::Adoption;
+use mooseng_meta::{ChunkRow, Layout, Stripe};
+use mooseng_types::{ChunkId, ChunkVersion, Code, ServerId};
+
+use super::{Availability, Inspector, Step, Urgency};
+use crate::registry::Copy;
+
+/// What the shards of one version have said of their encoding.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Encoding {
+    /// A bit for each shard index that has answered.
+    answered: u64,
+    code: Option<Code>,
+    /// The length of the copy that was encoded; 0 if no shard knows it.
+    chunk_length: u32,
+}
+
+impl Encoding {
+    /// Adds the answer of one shard.
+    pub(crate) fn add(&mut self, index: u8, code: Option<Code>, chunk_length: u32) {
+        self.answered |= 1 << index;
+        self.code = self.code.or(code);
+        self.chunk_length = self.chunk_length.max(chunk_length);
+    }
+}
+
+/// The state of a search that has not ended. Other repair of the chunk waits for it, and so do writers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Search {
+    /// A listed server may yet return with the bytes of the backup.
+    Waiting,
+    /// This step is next.
+    Next(Step),
+}
+
+impl Search {
+    pub(crate) fn step(self) -> Option<(Urgency, Step)> {
+        match self {
+            Self::Waiting => None,
+            Self::Next(step) => Some((Urgency::LastCopy, step)),
+        }
+    }
+}
+
+/// A reported copy or shard, with its server and index.
+type Replica = (ServerId, u8, Copy);
+
+impl Inspector<'_> {
+    /// Returns `None` if the servers have nothing that the row should adopt.
+    pub(crate) fn search(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
+        let lost = self.state.lost_versions(chunk, row);
+        if lost.is_empty() || row.lease.is_some() {
+            return None;
+        }
+        let availability = |server| self.ledger.availabilities.of(server);
+        let (newer, others): (Vec<Replica>, Vec<Replica>) = (self.registry.replicas(chunk).into_iter())
+            .filter(|(server, _, copy)| {
+                copy.version >= row.committed && availability(*server) != Availability::Gone
+            })
+            .partition(|(.., copy)| lost.contains(&copy.version));
+        newer.first()?;
+
+        let listed = row.layout.copies().unwrap_or_default();
+        let is_listed = |(server, index, _): &&Replica| *index == 0 && listed.contains(server);
+        if others.iter().filter(is_listed).any(|(.., copy)| copy.version >= lost.end) {
+            // A writer or a reconciliation has already chosen the bytes.
+            return None;
+        }
+        if newer.iter().any(|it| is_listed(&it)) {
+            let version = newer.iter().filter(|it| it.1 == 0).map(|it| it.2.version).max()?;
+            let has_newest = newer.iter().filter(is_listed).any(|it| it.2.version == version);
+            let is_done = has_newest && row.holes.is_empty() && self.state.is_changed_file(row.inode);
+            return adopt_copies(&newer, version).filter(|_| !is_done).map(Search::Next);
+        }
+        if has_committed_data(row, &others) {
+            return None;
+        }
+
+        let versions: BTreeSet<ChunkVersion> = newer.iter().map(|it| it.2.version).collect();
+        let step = versions.into_iter().rev().find_map(|version| {
+            let copies = adopt_copies(&newer, version).filter(|_| !self.state.has_new_patch(chunk, row));
+            copies.or_else(|| self.adopt_shards(chunk, row, &newer, version))
+        })?;
+        let may_return =
+            |(server, _)| matches!(availability(server), Availability::Away | Availability::Missed);
+        Some(if row.layout.replicas(chunk).any(may_return) { Search::Waiting } else { Search::Next(step) })
+    }
+
+    /// Returns `None` if the shards of this version are too few, or do not know their code.
+    fn adopt_shards(
+        self,
+        chunk: ChunkId,
+        row: &ChunkRow,
+        replicas: &[Replica],
+        version: ChunkVersion,
+    ) -> Option<Step> {
+        let shards = replicas
+            .iter()
+            .filter(|(_, index, copy)| *index > 0 && copy.version == version && !copy.in_doubt);
+        let shards: BTreeMap<u8, ServerId> = shards.map(|(server, index, _)| (*index, *server)).collect();
+        let Encoding { answered, code, chunk_length } = self.ledger.encoding(chunk, version);
+        let silent = shards.iter().filter(|(index, _)| answered & (1 << **index) == 0);
+        let silent: Vec<_> = silent.map(|(index, server)| (*server, *index)).collect();
+        if !silent.is_empty() {
+            return Some(Step::Describe { shards: silent });
+        }
+
+        let code = code.filter(|code| shards.range(..=code.shards()).count() >= code.data().into())?;
+        // A row names a server for every shard. Repair sees that this one lacks it, and rebuilds it.
+        let mut unused =
+            self.registry.iter().map(|(id, _)| id).filter(|id| shards.values().all(|it| it != id));
+        let any = *shards.values().next()?;
+        let servers = (1..=code.shards())
+            .map(|index| shards.get(&index).copied().or_else(|| unused.next()).unwrap_or(any));
+        let layout = Layout::Striped(Stripe::new(code.data(), code.parity(), servers.collect())?);
+        // A write would have taken the next version. A truncation takes none, but shortens what is encoded.
+        let is_unchanged = row.layout.code().is_none()
+            && row.below.is_none()
+            && version == row.committed.next()
+            && u64::from(chunk_length) == self.state.copy_length(row);
+        Some(Step::Adopt(Adoption { version, layout, is_changed: !is_unchanged }))
+    }
+}
+
+/// Whether the chunk can be read as the backup has it, from any servers.
+fn has_committed_data(row: &ChunkRow, replicas: &[Replica]) -> bool {
+    let committed = replicas.iter().filter(|(.., copy)| copy.version == row.committed && !copy.in_doubt);
+    let indexes: BTreeSet<u8> = committed.map(|(_, index, _)| *index).collect();
+    row.layout.code().map_or(indexes.contains(&0), |code| indexes.range(1..).count() >= code.data().into())
+}
+
+fn adopt_copies(replicas: &[Replica], version: ChunkVersion) -> Option<Step> {
+    let copies = replicas.iter().filter(|(_, index, copy)| *index == 0 && copy.version == version);
+    let servers: Vec<ServerId> = copies.map(|(server, ..)| *server).collect();
+    (!servers.is_empty()).then_some(Step::Adopt(Adoption {
+        version,
+        layout: Layout::Copies(servers),
+        is_changed: true,
+    }))
+}

@@ -1,0 +1,101 @@
+//! The restore report: pages of the files that are missing or changed, and a sample of the data of no file.
+
+use std::time::Duration;
+
+use mooseng_meta::{MetaState, ServerMode};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CHUNK_SIZE, ChunkId, InodeId};
+
+use crate::group::Group;
+use crate::registry::Registry;
+use crate::repair::{Availability, Condition, Ledger};
+use crate::service::admin::health::led;
+use crate::service::dispatch::{Action, respond};
+use crate::service::overview::Overview;
+
+/// The entries of one page. Each may cost a few rows that are not cached.
+const PAGE_MAX: usize = 500;
+/// The chunks of no file that are sampled at most. The chunkservers open each of their copies.
+const SAMPLE_MAX: u64 = 2000;
+/// The chunks of no file that one page passes over.
+const SKIPPED_MAX: usize = 100_000;
+
+/// Replies with the state of the search, and one page.
+pub(crate) fn page(
+    view: Overview<'_>,
+    group: &Group,
+    now: Duration,
+    it: &pb::RestoreReportRequest,
+) -> Result<Action, CallError> {
+    let (ledger, registry, state) = (&led(view, group, now)?.ledger, &view.cluster.registry, group.state());
+    if view.timelines.awaits_timeline(group, now) {
+        return Err(super::just_started());
+    }
+    let page = match it.list() {
+        pb::RestoreList::None => pb::RestoreReportReply::default(),
+        pb::RestoreList::Missing => missing(state, ledger, ChunkId::from_raw(it.after)),
+        pb::RestoreList::Changed => changed(state, InodeId::from_raw(it.after)),
+        pb::RestoreList::Unknown => unknown(registry, ledger, ChunkId::from_raw(it.after)),
+    };
+    let absent = || registry.iter().filter(|(id, _)| ledger.availabilities.of(*id) != Availability::Serving);
+    let awaits_server = absent().any(|(id, server)| {
+        let is_excused = matches!(server.mode, ServerMode::Maintenance { .. });
+        server.is_up(now) || (!is_excused && ledger.availabilities.of(id) != Availability::Gone)
+    });
+    respond(&pb::RestoreReportReply {
+        was_restored: state.was_restored(),
+        is_searching: awaits_server
+            || !ledger.has_reports
+            || !ledger.is_complete()
+            || !ledger.sought.is_empty(),
+        absent_servers: absent().map(|(_, server)| server.name.clone()).collect(),
+        unknown_chunks: ledger.unknown(),
+        ..page
+    })
+}
+
+fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId) -> pb::RestoreReportReply {
+    let chunks: Vec<_> = ledger.by_condition(Condition::Missing, Some(after)).take(PAGE_MAX).collect();
+    let file = |chunk: &ChunkId| {
+        let row = state.chunk(*chunk)?;
+        let may_repeat = state.attributes(row.inode).ok()?.size > CHUNK_SIZE
+            || row.below.is_some()
+            || state.patch_over(*chunk, &row).is_some()
+            || state.is_changed_file(row.inode);
+        Some(pb::RestoredFile { inode: row.inode.raw(), may_repeat })
+    };
+    let next = chunks.get(PAGE_MAX - 1).map_or(0, |last| last.raw());
+    pb::RestoreReportReply { files: chunks.iter().filter_map(file).collect(), next, ..Default::default() }
+}
+
+fn changed(state: &MetaState, after: InodeId) -> pb::RestoreReportReply {
+    let rows = state.changed_files(after, PAGE_MAX);
+    let latest = rows.iter().filter(|(_, is_latest)| *is_latest);
+    pb::RestoreReportReply {
+        files: latest.map(|(inode, _)| pb::RestoredFile { inode: inode.raw(), may_repeat: false }).collect(),
+        next: rows.get(PAGE_MAX - 1).map_or(0, |(last, _)| last.raw()),
+        ..Default::default()
+    }
+}
+
+fn unknown(registry: &Registry, ledger: &Ledger, after: ChunkId) -> pb::RestoreReportReply {
+    let stride =
+        usize::try_from(ledger.unknown().div_ceil(SAMPLE_MAX)).unwrap_or(usize::MAX).clamp(1, SKIPPED_MAX);
+    let limit = PAGE_MAX.min(SKIPPED_MAX / stride);
+    let chunks: Vec<_> = ledger.unknown_after(after).skip(stride - 1).step_by(stride).take(limit).collect();
+    let copies = |&chunk: &ChunkId| {
+        registry.replicas(chunk).into_iter().filter_map(move |(id, index, _)| {
+            let server =
+                registry.get(id).filter(|_| ledger.availabilities.of(id) == Availability::Serving)?;
+            let copy = Some(pb::PartRef { chunk: chunk.raw(), index: index.into() });
+            Some(pb::SampledCopy { address: server.address.clone(), copy })
+        })
+    };
+    pb::RestoreReportReply {
+        sampled_chunks: chunks.len() as u64,
+        sample: chunks.iter().flat_map(copies).collect(),
+        next: chunks.get(limit - 1).map_or(0, |last| last.raw()),
+        ..Default::default()
+    }
+}

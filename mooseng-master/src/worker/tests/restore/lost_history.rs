@@ -1,0 +1,235 @@
+//! Tests of the search for chunks that changed after the backup, and of the report.
+
+use mooseng_meta::{Layout, Stripe};
+use mooseng_types::{ChunkVersion, FsError};
+
+use super::*;
+
+/// The backup knows the first two.
+const ALL: [u8; 4] = [1, 2, 3, 4];
+const LENGTH: u32 = 10;
+
+/// A restored leader with one file, and its chunkservers.
+struct Restored {
+    leader: Leader,
+    inode: u64,
+    chunk: u64,
+    /// The connected servers, each with its id.
+    servers: Vec<(u8, u32)>,
+    /// The server, index and version of each replica of the chunk.
+    replicas: Vec<(u8, u32, u32)>,
+    encoding: pb::ShardEncoding,
+}
+
+impl Restored {
+    /// Restores a backup that was taken after `prepare`.
+    fn after(prepare: fn(&mut Leader, u64, u64), servers: &[u8], replicas: &[(u8, u32, u32)]) -> Self {
+        let [(mut lost, ..), (backup, inode, grant)] = [(); 2].map(|()| {
+            let (mut leader, inode, grant) = with_a_chunk();
+            prepare(&mut leader, inode, grant.chunk);
+            (leader, inode, grant)
+        });
+        lost.open(9);
+        let (marks, mut leader, chunk) = (marks(&mut lost), restart(backup), grant.chunk);
+        let mut connect = |&number: &u8| {
+            let (uuid, name, conn) = (vec![number; 16].into(), format!("s{number}"), 100 + u64::from(number));
+            let request = pb::RegisterServerRequest {
+                uuid,
+                address: format!("{name}:1"),
+                name,
+                marks: marks.clone(),
+                ..Default::default()
+            };
+            let server = leader.call(conn, &request).unwrap().server;
+            let own = replicas.iter().filter(|it| it.0 == number);
+            let chunks = own
+                .map(|&(_, part, version)| pb::CopyStatus {
+                    chunk,
+                    part,
+                    version,
+                    verified: true,
+                    ..Default::default()
+                })
+                .collect();
+            leader
+                .call(
+                    conn,
+                    &pb::ChunkReportRequest { server, full: true, last: true, chunks, ..Default::default() },
+                )
+                .unwrap();
+            leader.pass(SECOND / 10);
+            (number, server)
+        };
+        let servers = servers.iter().map(&mut connect).collect();
+        let encoding = pb::ShardEncoding { data_shards: 2, parity_shards: 1, chunk_length: LENGTH };
+        Self { leader, inode, chunk, servers, replicas: replicas.to_vec(), encoding }
+    }
+
+    fn new(replicas: &[(u8, u32, u32)]) -> Self {
+        Self::after(|_, _, _| {}, &ALL, replicas)
+    }
+
+    /// Lets the servers send heartbeats and describe their shards.
+    fn pass(&mut self, seconds: u32) {
+        for _ in 0..2 * seconds {
+            let asked = pushed::<pb::DescribeShards>(&mut self.leader);
+            for &(number, server) in &self.servers {
+                let disks =
+                    vec![pb::DiskStatus { total_bytes: 1 << 40, free_bytes: 1 << 40, ..Default::default() }];
+                let (conn, chunk, encoding) = (100 + u64::from(number), self.chunk, Some(self.encoding));
+                self.leader
+                    .call(conn, &pb::HeartbeatRequest { server, disks, ..Default::default() })
+                    .unwrap();
+                let own = self
+                    .replicas
+                    .iter()
+                    .filter(|it| it.0 == number && asked.iter().any(|(to, _)| *to == u64::from(number)));
+                let described = own
+                    .map(|&(_, index, version)| pb::DescribedShard { chunk, index, version, encoding })
+                    .collect();
+                self.leader
+                    .call(conn, &pb::ChunkReportRequest { server, described, ..Default::default() })
+                    .unwrap();
+            }
+            self.leader.pass(SECOND / 2);
+        }
+    }
+
+    fn report(&mut self, list: pb::RestoreList) -> pb::RestoreReportReply {
+        self.leader.call(99, &pb::RestoreReportRequest { list: list.into(), after: 0 }).unwrap()
+    }
+
+    /// Waits for the end of the search. Returns the file's state, and the version, code and servers that readers get.
+    fn outcome(&mut self) -> String {
+        assert!(self.report(pb::RestoreList::None).is_searching);
+        self.pass(50);
+        assert!(!self.report(pb::RestoreList::None).is_searching);
+        assert_eq!(destructive_commands(&self.leader)[..2], [false; 2]);
+        assert_eq!(mooseng_meta::check(self.leader.core.state()), []);
+        let lists = [(pb::RestoreList::Missing, "missing"), (pb::RestoreList::Changed, "changed")];
+        let state = lists
+            .into_iter()
+            .find(|(list, _)| !self.report(*list).files.is_empty())
+            .map_or("intact", |it| it.1);
+        let locate =
+            pb::LocateRequest { session: self.leader.open(8), inode: self.inode, first_index: 0, count: 1 };
+        let found = self.leader.call(8, &locate).unwrap().chunks.remove(0);
+        assert_eq!((found.chunk, found.below), (self.chunk, None));
+        let mut servers: Vec<_> = found.servers.iter().map(|it| &it.address[1..2]).collect();
+        if found.data_parts == 0 {
+            servers.sort_unstable();
+        }
+        format!("{state} v{} k{} on {}", found.version, found.data_parts, servers.concat())
+    }
+}
+
+/// Turns the chunk into shards 1+1 of version 2.
+fn encode(leader: &mut Leader, _: u64, chunk: u64) {
+    let (chunk, granted) = (ChunkId::from_raw(chunk), ChunkVersion::from_raw(1));
+    let layout = Layout::Striped(Stripe::new(1, 1, [1, 2].map(ServerId::from_raw).into()).unwrap());
+    for command in [
+        RepairCommand::BeginSettle { chunk, granted },
+        RepairCommand::Reshape { chunk, version: granted.next(), layout },
+    ] {
+        let proposal = Proposal { request: None, command: command.into(), ticket: Ticket::UNAWAITED };
+        leader.core.groups.root_mut().enqueue(proposal);
+    }
+    leader.pass(SECOND / 10);
+}
+
+fn encode_and_patch(leader: &mut Leader, inode: u64, chunk: u64) {
+    encode(leader, inode, chunk);
+    let pb::GrantWriteReply { chunk, version, .. } = grant(leader, 2, inode, 0);
+    let written = vec![pb::ByteRange { from: 3, to: 5 }];
+    let chunks = vec![pb::CommittedChunk { chunk, version, release: true, written, ..Default::default() }];
+    let meta = Some(pb::RequestMeta { session: leader.open(2), seq: 2, acked_below: 2 });
+    leader.call(2, &pb::CommitWriteRequest { meta, inode, chunks, ..Default::default() }).unwrap();
+}
+
+#[test]
+fn copies_are_found_on_servers_that_the_backup_does_not_know() {
+    assert_eq!(Restored::new(&[(3, 0, 1), (4, 0, 1)]).outcome(), "intact v1 k0 on 34");
+    assert_eq!(Restored::new(&[(3, 0, 5), (4, 0, 5)]).outcome(), "changed v1 k0 on 34");
+    assert_eq!(Restored::new(&[(1, 0, 5), (2, 0, 5)]).outcome(), "changed v1 k0 on 12");
+    assert_eq!(Restored::new(&[]).outcome(), "missing v1 k0 on 12");
+}
+
+#[test]
+fn overwritten_chunk_is_repaired_before_the_confirmation() {
+    for (replicas, newest) in [(&[(2, 0, 5)][..], 102), (&[(1, 0, 4), (2, 0, 4), (3, 0, 5)], 103)] {
+        let mut restored = Restored::new(replicas);
+        assert!(restored.outcome().starts_with("changed"));
+        assert_eq!(reconciled_on(&restored.leader), Some(newest));
+    }
+}
+
+#[test]
+fn layout_is_rebuilt_from_the_shards() {
+    for (replicas, outcome) in [
+        (&[(4, 1, 2), (1, 2, 2), (3, 3, 2)][..], "intact v2 k2 on 413"),
+        (&[(4, 1, 2), (3, 3, 2)], "intact v2 k2 on 413"),
+        (&[(4, 1, 3), (1, 2, 3), (3, 3, 3)], "changed v3 k2 on 413"),
+        (&[(4, 1, 2), (1, 2, 2), (3, 3, 2), (2, 1, 4)], "intact v2 k2 on 413"),
+        (&[(4, 1, 2), (1, 2, 3)], "missing v1 k0 on 12"),
+        (&[(1, 0, 1), (2, 0, 1), (3, 1, 2), (4, 2, 2)], "intact v1 k0 on 12"),
+    ] {
+        assert_eq!(Restored::new(replicas).outcome(), outcome, "{replicas:?}");
+    }
+}
+
+#[test]
+fn code_is_not_guessed_and_truncation_is_noticed() {
+    let truncated = pb::ShardEncoding { data_shards: 2, parity_shards: 1, chunk_length: LENGTH - 1 };
+    for (encoding, outcome) in
+        [(truncated, "changed v2 k2 on 123"), (Default::default(), "missing v1 k0 on 12")]
+    {
+        assert_eq!(
+            Restored { encoding, ..Restored::new(&[(1, 1, 2), (2, 2, 2), (3, 3, 2)]) }.outcome(),
+            outcome
+        );
+    }
+}
+
+#[test]
+fn decoded_and_re_encoded_chunks_replace_their_shards_and_patch() {
+    for prepare in [encode, encode_and_patch] {
+        let outcome = |replicas| Restored::after(prepare, &ALL, replicas).outcome();
+        assert_eq!(outcome(&[(2, 0, 3), (3, 0, 3)]), "changed v3 k0 on 23");
+        assert_eq!(outcome(&[(1, 1, 4), (2, 2, 4), (3, 3, 4)]), "changed v4 k2 on 123");
+    }
+    assert_eq!(Restored::after(encode, &ALL, &[(1, 1, 4)]).outcome(), "missing v2 k1 on 12");
+}
+
+#[test]
+fn file_that_was_being_written_counts_as_changed() {
+    let lease = |leader: &mut Leader, inode, _| drop(grant(leader, 2, inode, 1));
+    assert_eq!(Restored::after(lease, &ALL, &[(1, 0, 1), (2, 0, 1)]).outcome(), "changed v1 k0 on 12");
+}
+
+#[test]
+fn search_and_writers_wait_for_an_absent_server_for_a_time() {
+    let mut restored = Restored::after(|_, _, _| {}, &[1, 3, 4], &[(3, 0, 5), (4, 0, 5)]);
+    restored.pass(15);
+    let meta = Some(pb::RequestMeta { session: restored.leader.open(5), seq: 1, acked_below: 1 });
+    let refused =
+        restored.leader.call(5, &pb::GrantWriteRequest { meta, inode: restored.inode, ..Default::default() });
+    assert!(matches!(refused, Err(CallError::Refused(FsError::LeaseHeld))), "{refused:?}");
+    assert_eq!(restored.outcome(), "changed v1 k0 on 34");
+    assert_eq!(restored.report(pb::RestoreList::None).absent_servers.len(), 1);
+    assert!(grant(&mut restored.leader, 6, restored.inode, 0).version > 5);
+}
+
+#[test]
+fn chunks_of_no_file_are_sampled_evenly_in_pages() {
+    let mut restored = Restored::new(&[]);
+    let chunks =
+        (100..2200).map(|chunk| pb::CopyStatus { chunk, version: 1, ..Default::default() }).collect();
+    restored.leader.call(101, &pb::ChunkReportRequest { server: 1, chunks, ..Default::default() }).unwrap();
+    restored.pass(2);
+    let first = restored.report(pb::RestoreList::Unknown);
+    let pages = std::iter::successors(Some(first), |page| {
+        let request = pb::RestoreReportRequest { list: pb::RestoreList::Unknown.into(), after: page.next };
+        (page.next != 0).then(|| restored.leader.call(99, &request).unwrap())
+    });
+    assert!(pages.flat_map(|page| page.sample).map(|it| it.copy.unwrap().chunk).eq((101..2200).step_by(2)));
+}

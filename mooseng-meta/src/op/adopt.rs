@@ -1,0 +1,96 @@
+//! Adopts the copies and shards of a lost history, and records the files that it has changed.
+
+use std::ops::Range;
+
+use mooseng_types::{ChunkId, ChunkVersion, FsError, InodeId, SessionId};
+
+use super::{allocation, replica};
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::Number;
+use crate::key;
+use crate::layout::Layout;
+use crate::reply::Reply;
+use crate::tables::Tables;
+use crate::timeline::Adoption;
+
+/// Points a row at the replicas of a lost version, unless the chunk has been written since the restore.
+pub(crate) fn adopt(t: &mut Tables, chunk: ChunkId, found: &Adoption) -> Result<Reply, FsError> {
+    let mut row = t.chunk(chunk).ok_or(FsError::Stale)?;
+    if row.lease.is_some() || !t.lost_versions(chunk, &row).contains(&found.version) {
+        return Err(FsError::Stale);
+    }
+    if found.layout.replicas(chunk).next().is_none() {
+        return Err(FsError::Invalid);
+    }
+
+    let inode = row.inode;
+    if let (Layout::Copies(listed), Layout::Copies(newest)) = (&row.layout, &found.layout) {
+        // Readers accept a newer copy. The committed version stays, so that repair knows to reconcile them.
+        let others = listed.iter().filter(|server| !newest.contains(server));
+        row.layout = Layout::Copies(newest.iter().chain(others).copied().collect());
+        t.put_chunk(chunk, &row);
+    } else {
+        convert(t, chunk, row, found)?;
+    }
+    if found.is_changed {
+        note_changed(t, inode);
+        if let Some(mut row) = t.chunk(chunk).filter(|row| t.patch_over(chunk, row).is_none()) {
+            allocation::forget_holes(t, &mut row);
+            t.put_chunk(chunk, &row);
+        }
+    }
+    Ok(Reply::Done)
+}
+
+/// Adopts a chunk that was encoded or decoded. Decoding has merged any patch that the backup has.
+fn convert(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, found: &Adoption) -> Result<Reply, FsError> {
+    let (is_encoded, has_new_patch) = (found.layout.code().is_some(), t.has_new_patch(chunk, &row));
+    if t.is_layout_pinned(&row) || (has_new_patch && !is_encoded) {
+        return Err(FsError::Stale);
+    }
+    t.must_allow(&found.layout)?;
+    // A patch is encoded only after it has come to cover its underlying chunk.
+    if let Some(below) = row.below.take() {
+        t.kill_base(below.chunk);
+    }
+    // Any version after that of the decoding may be a writer's.
+    row.differs = !is_encoded && found.version > row.committed.next();
+    let merged = t.patch_over(chunk, &row).filter(|_| !has_new_patch);
+    replica::replace_layout(t, (chunk, row), merged, found.version, &found.layout)
+}
+
+/// Records the files that a session was writing at the time of the backup. It went on under the same versions.
+pub(super) fn note_writer(t: &mut Tables, session: SessionId) {
+    let leased = |key: &[u8], _: &[u8]| ChunkId::from_raw(key::number_at(key, 9));
+    for chunk in t.rows.collect(&key::leases(session), &[], usize::MAX, leased) {
+        if let Some(row) = t.chunk(chunk).filter(|row| !row.is_detached()) {
+            note_changed(t, row.inode);
+        }
+    }
+}
+
+fn note_changed(t: &mut Tables, inode: InodeId) {
+    t.rows.put(&key::changed_file(inode), Number(t.timeline.restore.number).encode().into());
+}
+
+/// Drops the record of a file that is deleted.
+pub(super) fn end_file(t: &mut Tables, inode: InodeId) {
+    if t.timeline.restore.number > 0 && t.rows.contains(&key::changed_file(inode)) {
+        t.rows.delete(&key::changed_file(inode));
+    }
+}
+
+impl Tables {
+    /// See [`crate::MetaState::lost_versions`].
+    pub(crate) fn lost_versions(&self, chunk: ChunkId, row: &ChunkRow) -> Range<ChunkVersion> {
+        let first = ChunkVersion::from_raw(row.committed.raw().saturating_add(1));
+        let is_in_file = !row.is_uncommitted() && !row.is_detached();
+        first..if is_in_file { self.next_version(chunk, row.committed) } else { first }
+    }
+
+    /// See [`crate::MetaState::has_new_patch`].
+    pub(crate) fn has_new_patch(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        self.patch_over(chunk, row)
+            .is_some_and(|(patch, over)| over.lease.is_some() || self.lost_versions(patch, &over).is_empty())
+    }
+}

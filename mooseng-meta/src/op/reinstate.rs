@@ -1,0 +1,101 @@
+//! Reinstates the security policy and the exports of a lost history.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mooseng_types::export::EXPORTS_MAX;
+use mooseng_types::{CellId, Export, FsError, Squash};
+
+use crate::codec::v1::row::export;
+use crate::key;
+use crate::reply::Reply;
+use crate::security::{Authority, Security};
+use crate::tables::Tables;
+use crate::timeline::{PolicyRows, Restore};
+
+/// Replaces the policy by a newer one from before the restore. If an administrator has changed it since, the stricter
+/// of the two applies in each respect.
+pub(crate) fn reinstate(t: &mut Tables, lost: &PolicyRows) -> Result<Reply, FsError> {
+    let restore = t.timeline.restore;
+    if t.cell != CellId::ROOT || !t.timeline.holds_deletions || lost.security.number <= restore.known_policy {
+        return Err(FsError::Stale);
+    }
+
+    let is_amended = t.is_policy_amended();
+    let own = std::mem::replace(&mut t.security, lost.security.clone());
+    t.security.number = own.number.max(lost.security.number);
+    if is_amended {
+        tighten(&mut t.security, own, restore.known_policy);
+    }
+    let [.., next_export, _, _] = lost.mark.issued;
+    reinstate_exports(t, &lost.exports, next_export, is_amended);
+    t.raise_policy_version();
+    t.timeline.restore = Restore {
+        known_policy: lost.security.number,
+        known_exports: next_export.max(restore.known_exports),
+        own_policy: t.security.number,
+        is_amended,
+        ..restore
+    };
+    t.put_timeline();
+    Ok(Reply::Done)
+}
+
+/// Adds the restrictions of `own`, which has parted from the policy after the one numbered `common`.
+fn tighten(policy: &mut Security, own: Security, common: u64) {
+    policy.mode = std::cmp::max_by_key(policy.mode, own.mode, |mode| *mode as u8);
+    policy.plaintext_regions.retain(|region| own.plaintext_regions.contains(region));
+    policy.revoked_keys.extend(own.revoked_keys);
+    policy.revoked_nodes.extend(own.revoked_nodes);
+    let has = |all: &[Authority], one: &Authority| all.iter().any(|it| it.certificate == one.certificate);
+    policy.authorities.retain(|it| it.since > common || has(&own.authorities, it));
+    for added in own.authorities.into_iter().rev().filter(|it| it.since > common) {
+        if !has(&policy.authorities, &added) {
+            policy.number += 1;
+            policy.authorities.iter_mut().for_each(|old| old.sealed_key = Bytes::new());
+            policy.authorities.insert(0, Authority { since: policy.number, ..added });
+        }
+    }
+    // Either side may have issued certificates to the nodes that the other had revoked.
+    policy.revoked_nodes.values_mut().for_each(|since| *since = policy.number);
+}
+
+/// `next` is the first id that the lost history has not issued.
+fn reinstate_exports(t: &mut Tables, lost: &[Export], next: u64, is_amended: bool) {
+    let removed = t
+        .exports
+        .keys()
+        .copied()
+        .filter(|id| u64::from(id.raw()) < next && lost.iter().all(|it| it.id != *id));
+    for id in removed.collect::<Vec<_>>() {
+        t.exports.remove(&id);
+        t.rows.delete(&key::export(id));
+    }
+    for lost in lost {
+        let merged = match t.exports.get(&lost.id) {
+            Some(own) if is_amended => stricter(own, lost),
+            Some(own) => Export { path: own.path.clone(), ..lost.clone() },
+            None if u64::from(lost.id.raw()) < t.timeline.restore.known_exports => continue,
+            None if t.exports.len() >= EXPORTS_MAX => continue,
+            None if t.exports.values().any(|it| it.name.eq_ignore_ascii_case(&lost.name)) => continue,
+            None => lost.clone(),
+        };
+        t.rows.put(&key::export(merged.id), export::encode(&merged));
+        t.exports.insert(merged.id, Arc::new(merged));
+    }
+    t.set_next_export(next.max(t.next_export()));
+}
+
+fn stricter(own: &Export, lost: &Export) -> Export {
+    let rank = |it: &&Export| (it.squash == Squash::All, it.squash == Squash::Root);
+    let &Export { squash, anon_uid, anon_gid, .. } = std::cmp::max_by_key(lost, own, rank);
+    // An empty list allows any address, so lists with nothing in common leave the one that was changed more often.
+    let mut networks = own.networks.clone();
+    networks.retain(|it| lost.networks.is_empty() || lost.networks.contains(it));
+    if networks.is_empty() {
+        let latest = if own.networks.is_empty() || lost.generation > own.generation { lost } else { own };
+        networks.clone_from(&latest.networks);
+    }
+    let (read_only, generation) = (own.read_only || lost.read_only, own.generation.max(lost.generation) + 1);
+    Export { read_only, squash, anon_uid, anon_gid, networks, generation, ..own.clone() }
+}
