@@ -48,7 +48,7 @@ impl Descriptor {
             let info = fs::read_to_string(entry.path()).ok()?;
             let flags = info.lines().find_map(|line| line.strip_prefix("flags:"))?;
             let mode = i32::from_str_radix(flags.trim(), 8).ok()? & (libc::O_ACCMODE | libc::O_PATH);
-            (mode == libc::O_RDONLY && identity(&info) == self.identity).then(|| Self {
+            (mode == libc::O_RDONLY && identity(&info) == self.identity).then_some(Self {
                 process: self.process,
                 number,
                 identity: self.identity,
