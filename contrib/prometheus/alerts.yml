@@ -132,6 +132,13 @@ groups:
         annotations:
           summary: "Chunks have fewer copies than their goal."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGBackupOverdue
+        expr: max by (cluster) (mooseng_health_conditions{id="BACKUP_OVERDUE"}) > 0
+        for: 1m
+        labels: {severity: warning, health_id: BACKUP_OVERDUE}
+        annotations:
+          summary: "Scheduled metadata backups fail."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
       - alert: MooseNGMetadataRestored
         expr: max by (cluster) (mooseng_health_conditions{id="METADATA_RESTORED"}) > 0
         for: 1m

@@ -1,6 +1,7 @@
 //! The runtime: the sockets, threads and clocks that drive the rest of the crate.
 
 mod audit;
+mod backups;
 mod cluster_clock;
 pub(crate) mod connection;
 pub(crate) mod connection_table;

@@ -1,6 +1,7 @@
 //! Request handling for clients, other chunkservers and administrators, shared by the runtime and the simulator.
 
 pub(crate) mod admin;
+pub(crate) mod backups;
 pub(crate) mod change;
 pub(crate) mod completion;
 pub(crate) mod copy;

@@ -40,6 +40,7 @@ use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::per_disk::{DISKS_MAX, PerDisk};
 use crate::placement::{self, Space};
 
+pub(crate) use self::disk::backups::BackupDir;
 pub(crate) use arrivals::Arrival;
 pub(crate) use balance::DiskBalancer;
 pub(crate) use chunk::read::{FileBytes, ReadBytes, ReadRequest, ReadResult};

@@ -1,6 +1,7 @@
 //! Calls to the masters, for the commands.
 
 mod activity;
+mod backups;
 mod cells;
 mod chunks;
 mod copies;
@@ -9,7 +10,6 @@ mod disks;
 mod health;
 mod locks;
 mod names;
-mod parallel;
 mod paths;
 pub(crate) mod provision;
 mod regions;
@@ -43,6 +43,7 @@ use crate::machine::Machine;
 use crate::output::{self, Progress};
 
 pub(crate) use activity::{Event, Session, SessionFile, event_page, session, sessions};
+pub(crate) use backups::survey_backups;
 #[cfg(test)]
 pub(crate) use cells::tests::cells as test_cells;
 pub(crate) use cells::{Cells, Unanswered, cell_masters, map_after};
@@ -54,8 +55,8 @@ pub(crate) use credentials::admin_key;
 pub(crate) use disks::{disk_state, probe_server};
 pub(crate) use health::{Finding, Severity, findings};
 pub(crate) use locks::{Lock, locks};
+pub(crate) use mooseng_env::in_parallel;
 pub(crate) use names::{File, find_names};
-pub(crate) use parallel::in_parallel;
 pub(crate) use paths::{from_root, is_at_or_below, is_on_mount};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use scans::call_scan;

@@ -1,5 +1,6 @@
 //! One subcommand per file.
 
+pub(crate) mod backup;
 pub(crate) mod balance;
 pub(crate) mod cell;
 pub(crate) mod cert;

@@ -115,7 +115,7 @@ impl Machine {
         self.root.join("var/lib/mooseng")
     }
 
-    fn data(&self, role: Role) -> PathBuf {
+    pub(crate) fn data(&self, role: Role) -> PathBuf {
         self.state_dir().join(role.name())
     }
 

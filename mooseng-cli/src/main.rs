@@ -112,6 +112,9 @@ enum Command {
     /// List, drain, remove and enable chunkserver disks
     #[command(subcommand)]
     Disk(command::disk::DiskCommand),
+    /// Back up the metadata, and restore it after the loss of all masters
+    #[command(subcommand)]
+    Backup(command::backup::BackupCommand),
     /// Move copies from fuller to emptier chunkservers
     #[command(subcommand)]
     Balance(command::balance::BalanceCommand),
@@ -242,6 +245,7 @@ fn main() -> ExitCode {
         Command::Chunk(command) => command::chunk::run(&cli.target, &command),
         Command::Server(command) => command::server::run(&cli.target, &command),
         Command::Disk(command) => command::disk::run(&cli.target, &command),
+        Command::Backup(command) => command::backup::run(&cli.target, &command),
         Command::Balance(command) => command::balance::run(&cli.target, &command),
         Command::Scrub(command) => command::scrub::run(&cli.target, &command),
         Command::Config(command) => command::config::run(&cli.target, &command),

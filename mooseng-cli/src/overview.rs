@@ -1,5 +1,6 @@
 //! The model of `mooseng status`. It comes from totals that the leader maintains, so the number of files costs nothing.
 
+mod backup;
 mod cells;
 mod replication;
 mod screen;
@@ -52,6 +53,7 @@ pub(crate) struct Overview {
     pub(crate) capacity: Capacity,
     pub(crate) tls: Tls,
     versions: Versions,
+    pub(crate) backup: Option<backup::Backup>,
     pub(crate) activity: Vec<Activity>,
     /// The worst first.
     pub(crate) findings: Vec<Finding>,
@@ -147,6 +149,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
             free_bytes: cluster.free_bytes,
             file_bytes: cluster.used_bytes,
         },
+        backup: backup::Backup::of(&cluster),
         tls: Tls::of(&cluster),
         versions: Versions::of(&cluster),
         activity: activity(&cluster, chunks.as_ref(), &cells),

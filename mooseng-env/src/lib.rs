@@ -21,6 +21,7 @@ pub mod known_masters;
 #[doc(hidden)]
 pub mod late_address;
 pub mod metrics;
+mod parallel;
 #[doc(hidden)]
 pub mod mounts;
 #[doc(hidden)]
@@ -55,3 +56,5 @@ pub use warning_limit::WarningLimit;
 #[expect(deprecated, reason = "re-exports deprecated names")]
 #[doc(hidden)]
 pub use crate::compat::{StandIn, handover, stand_in};
+#[doc(hidden)]
+pub use parallel::in_parallel;

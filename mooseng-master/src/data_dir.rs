@@ -16,6 +16,7 @@
 pub(crate) mod cells;
 mod identity;
 mod legacy;
+mod replace;
 mod stores;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use mooseng_meta::MetaState;
 use mooseng_meta::legacy::LoggedEntry;
 use mooseng_types::{CellId, FormatVersions, MasterId};
 
+pub(crate) use self::replace::replace;
 use self::stores::{open_store, storeless};
 use crate::cache_enhanced::{HotRows, RowCache};
 use crate::config::Config;
@@ -333,9 +335,13 @@ fn has_moved_aside(data: &Path) -> io::Result<bool> {
 
 /// Moves all files of this incarnation aside. Nothing is deleted.
 fn move_aside(data: &Path) -> io::Result<PathBuf> {
+    move_aside_as(data, ASIDE)
+}
+
+fn move_aside_as(data: &Path, prefix: &str) -> io::Result<PathBuf> {
     let mut number = 1;
     let aside = loop {
-        let aside = data.join(format!("{ASIDE}{number}"));
+        let aside = data.join(format!("{prefix}{number}"));
         match std::fs::create_dir(&aside) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
             done => break done.map(|()| aside)?,

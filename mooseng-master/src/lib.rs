@@ -5,6 +5,7 @@
 //! - [`raft`]: the replicated log.
 //! - [`store`] and [`cache_enhanced`]: the namespace's rows on disk and in memory.
 //! - [`snapshot`]: transfers all rows from one master to another.
+//! - `backup` and `backup_plan`: archives of all rows, and their schedule.
 //! - [`group`]: one Raft group: consensus, state, membership, the divergence check and pending proposals. It knows
 //!   nothing of connections or requests.
 //! - [`wire`]: converts peer messages to and from the schema.
@@ -23,6 +24,9 @@
 //! - [`daemon`]: the process.
 //! - [`recover`]: force-recovers the group from one master after the permanent loss of a majority.
 
+#[doc(hidden)]
+pub mod backup;
+mod backup_plan;
 pub mod cache_config;
 pub mod cache_enhanced;
 mod chunk_table;

@@ -17,6 +17,8 @@
 //! other masters as learners, and its base is far beyond `n`, so that its snapshot replaces whatever they have
 //! (`group/supersede.rs`).
 
+mod restore;
+
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::SystemEntropy;
 use mooseng_meta::legacy::LoggedEntry;
@@ -24,6 +26,8 @@ use mooseng_meta::{ClusterCommand, Command, Member, Membership, MetaState};
 use mooseng_protocol::group_entry::MemberNote;
 use mooseng_types::{CellId, ClusterId, MasterId, TimeNs};
 
+#[doc(hidden)]
+pub use self::restore::restore;
 use crate::config::Config;
 use crate::daemon::claim;
 use crate::data_dir::{Opened, open_undamaged};
@@ -223,6 +227,10 @@ fn write_new_group(
         membership.put(Member { voter: false, ..other.clone() });
     }
     state.force_recover(index, term, membership);
+    flush(state)
+}
+
+fn flush(state: &mut MetaState) -> anyhow::Result<()> {
     let Some(batch) = state.freeze() else { bail!("failed to flush the recovered state") };
     state.store().write(&batch);
     state.flushed();

@@ -10,6 +10,8 @@
 
 mod authentication;
 mod backlogs;
+mod backup_views;
+mod backups;
 mod capacity;
 mod connection;
 mod connections;
@@ -61,6 +63,8 @@ use mooseng_protocol::token::TokenKey;
 use mooseng_types::CellId;
 
 use self::backlogs::Backlogs;
+use self::backup_views::BackupViews;
+use self::backups::Backups;
 use self::capacity::Capacity;
 use self::connections::Connections;
 use self::direct_write::LoadTracker;
@@ -125,6 +129,8 @@ pub struct Server {
     flusher: SyncSender<Flush>,
     stores: SyncSender<(CellId, StoreEffect)>,
     snapshots: Snapshots,
+    backups: Backups,
+    backup_views: BackupViews,
     place: StorePlace,
     cache: RowCache,
     /// When the cache size setting was last checked.
@@ -214,7 +220,8 @@ impl Server {
         let (metrics, node) = (core.service.metrics(), Arc::clone(security.node()));
         let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);
         let monitor = Monitor::new(Arc::clone(&clock), Arc::clone(&metrics), log.latency(), flushes);
-        let (peers, sockets) = (Peers::new(to_peer, Arc::clone(threads)), poll.registry().try_clone()?);
+        let (peers, sockets) =
+            (Peers::new(to_peer.clone(), Arc::clone(threads)), poll.registry().try_clone()?);
         let pacemaker = Pacemaker::start(threads, Arc::clone(&clock), peers, sockets, config.heartbeat)?;
         Ok(Self {
             gateway: Gateway::new(relay),
@@ -237,6 +244,8 @@ impl Server {
             flusher,
             stores,
             snapshots,
+            backups: Backups::new(config, &to_peer, now),
+            backup_views: BackupViews::default(),
             place,
             cache,
             cache_checked: now,

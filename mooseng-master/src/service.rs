@@ -89,6 +89,7 @@ use self::cell_messages::CellMessages;
 use self::cells::{CellState, Cells};
 use self::cluster::Cluster;
 use self::dependencies::Inheritance;
+pub(crate) use self::dispatch::decode;
 use self::outbox::Outbox;
 use self::overview::Overview;
 use self::pending::{PendingProposals, Proposer};
@@ -154,6 +155,25 @@ pub struct Service {
 }
 
 impl Service {
+    /// Returns the cell to which a connection is bound.
+    pub(crate) fn cell_of(&self, conn: ConnId) -> CellId {
+        self.out.cell_of(conn)
+    }
+
+    /// Returns the state of a cell if this master may begin its backup, and so has all acknowledged changes.
+    pub(crate) fn backup_source<'a>(
+        &self,
+        groups: &'a Groups,
+        cell: CellId,
+        now: Duration,
+    ) -> Result<&'a MetaState, CallError> {
+        binding::must_host(groups, cell, &*self.cluster.entropy, now)?;
+        let group = groups.of(cell)?;
+        group.must_serve_reads(now)?;
+        dispatch::require_version(group.state(), mooseng_types::FormatVersion::RESILIENCE, "backups")?;
+        Ok(group.state())
+    }
+
     /// Creates an idle service.
     #[must_use]
     pub fn new(

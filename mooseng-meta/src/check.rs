@@ -35,7 +35,7 @@ use crate::inode::InodeRow;
 use crate::key;
 use crate::settings::Totals;
 use crate::state::{FormatError, MetaState};
-use crate::store::{StoreView, ViewStore};
+use crate::store::StoreView;
 use crate::trash_row::TrashRow;
 
 #[expect(deprecated, reason = "re-exports deprecated names")]
@@ -110,7 +110,7 @@ pub struct CheckReport {
 /// Runs [`check`] on a point-in-time view of this cell's store. It is slow and needs no lock, so it should run on its
 /// own thread.
 pub fn check_view(view: Arc<dyn StoreView>, cell: CellId) -> Result<CheckReport, FormatError> {
-    let state = MetaState::open(Arc::new(ViewStore(view)), cell)?;
+    let state = MetaState::of_view(view, cell)?;
     Ok(CheckReport { violations: check(&state), totals: state.totals() })
 }
 

@@ -10,7 +10,7 @@ use crate::codec::v1::row::decode;
 use crate::inode::Dentry;
 use crate::key;
 use crate::state::{FormatError, MetaState};
-use crate::store::{StoreView, ViewStore};
+use crate::store::StoreView;
 
 /// Maximum number of names returned per object; the rest are only counted.
 pub const NAMES_MAX: usize = 8;
@@ -39,7 +39,7 @@ pub fn names_in_view(
     cell: CellId,
     inodes: &[InodeId],
 ) -> Result<Vec<Names>, FormatError> {
-    let state = MetaState::open(Arc::new(ViewStore(view)), cell)?;
+    let state = MetaState::of_view(view, cell)?;
     let entries = entries_of(&state, inodes);
     let above = directories_above(&state, entries.values().flatten().map(|(directory, _)| *directory));
     let names = |&inode: &InodeId| {

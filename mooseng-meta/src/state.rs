@@ -39,7 +39,7 @@ use crate::reply::Reply;
 use crate::response::Response;
 use crate::security::Security;
 use crate::session::Window;
-use crate::store::{Batch, MetaStore};
+use crate::store::{Batch, MetaStore, StoreView, ViewStore};
 use crate::tables::{ChangeSet, Tables};
 
 /// If a request acknowledges more numbers than this, the stored replies are scanned instead of deleted by number.
@@ -340,6 +340,12 @@ impl MetaState {
     #[must_use]
     pub fn base(&self) -> (u64, u64) {
         self.tables.row(&key::BASE).map_or((0, 0), |Base { index, term }| (index, term))
+    }
+
+    /// Opens the state in a view of a store, for reading.
+    #[doc(hidden)]
+    pub fn of_view(view: Arc<dyn StoreView>, cell: CellId) -> Result<Self, FormatError> {
+        Self::open(Arc::new(ViewStore(view)), cell)
     }
 
     /// Returns the underlying store, which lacks changes since the last flush.

@@ -8,7 +8,7 @@ use crate::codec::v1::row::decode;
 use crate::key;
 use crate::names::{directories_above, path};
 use crate::state::{FormatError, MetaState};
-use crate::store::{StoreView, ViewStore};
+use crate::store::StoreView;
 use crate::trash_row::TrashRow;
 
 #[expect(deprecated, reason = "re-exports deprecated names")]
@@ -56,7 +56,7 @@ pub fn trash_in_view(
     from: InodeId,
     limit: usize,
 ) -> Result<Vec<TrashEntry>, FormatError> {
-    let state = MetaState::open(Arc::new(ViewStore(view)), cell)?;
+    let state = MetaState::of_view(view, cell)?;
     let rows = state.tables.rows.collect(b"w", &key::trashed(from), limit, |key, value| {
         (InodeId::from_raw(key::number_at(key, 1)), decode::<TrashRow>(key, value))
     });

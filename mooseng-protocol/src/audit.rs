@@ -40,6 +40,7 @@ macro_rules! table {
 table! {
     Query:
         RestoreReportRequest MeasureCopiesRequest
+        ExportMetadataRequest RunBackupRequest ListBackupsRequest ReadBackupRequest
         ListQuarantineRequest ListDisksRequest ClusterStatusRequest CheckRequest ChunkHealthRequest ListChunksRequest
         FindNamesRequest BalanceStatusRequest ListClassesRequest ExplainClassRequest ListTrashRequest
         ListSettingsRequest GetTopologyRequest ListRegionsRequest ListSessionsRequest ListEventsRequest

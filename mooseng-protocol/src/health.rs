@@ -124,6 +124,8 @@ pub fn findings(replies: &Replies<'_>) -> Vec<Finding> {
     found.extend(
         status.security.iter().flat_map(|it| certificates::certificates(it, status.wall_ns.unwrap_or(0))),
     );
+    let backup = status.backup.iter().filter(|it| !it.problem.is_empty());
+    found.extend(backup.map(|it| Finding::warning("BACKUP_OVERDUE", it.problem.clone())));
     found.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     found
 }

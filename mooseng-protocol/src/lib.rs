@@ -24,6 +24,8 @@
 pub use crate::compat::door;
 
 pub mod audit;
+#[doc(hidden)]
+pub mod backup;
 pub mod checksum;
 mod compat;
 pub mod convert;

@@ -191,6 +191,8 @@ pub struct Keyring {
     master: PrincipalKey,
     chunkserver: PrincipalKey,
     admin: PrincipalKey,
+    /// The only role that a server with these keys accepts, if it does not accept all.
+    only: Option<Role>,
 }
 
 impl Keyring {
@@ -207,7 +209,21 @@ impl Keyring {
             master: key(Role::Master),
             chunkserver: key(Role::Chunkserver),
             admin: key(Role::Admin),
+            only: None,
         }
+    }
+
+    /// Derives the keys with which a restore reaches a chunkserver that has only the token key. The restore has no
+    /// certificate, because the CA is in the backup.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_restore(token_key: &[u8; 32]) -> Self {
+        Self { only: Some(Role::Master), ..Self::derive(token_key) }
+    }
+
+    /// Whether a caller may prove this role with its key.
+    pub(crate) fn accepts(&self, role: Role) -> bool {
+        self.only.is_none_or(|only| only == role)
     }
 
     /// The key of a role.

@@ -9,6 +9,7 @@ pub mod address;
 pub mod allocation;
 pub mod attr;
 pub mod attr_extra;
+pub mod backup;
 pub mod class;
 pub mod code;
 mod compat;

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::backup::BackupPolicy;
 use crate::{size, switch, time};
 
 /// Maximum length of a setting's name in bytes.
@@ -48,34 +49,34 @@ pub struct Tuning {
     pub principal_connections_max: u32,
 }
 
-/// A setting that this release knows.
+/// A setting that this release knows, as a field of `T`.
 #[derive(Debug)]
-pub struct Setting {
+pub struct Setting<T = Tuning> {
     /// The name that is stored, sent on the wire and shown in JSON. It never changes.
     pub name: &'static str,
     /// A description for operators.
     pub meaning: &'static str,
-    field: Field,
+    field: Field<T>,
 }
 
 /// A setting's field and allowed values.
 #[derive(Debug)]
-enum Field {
+enum Field<T> {
     /// On or off.
-    Switch(fn(&mut Tuning) -> &mut bool),
+    Switch(fn(&mut T) -> &mut bool),
     /// 1 to 100.
-    Percent(fn(&mut Tuning) -> &mut u64),
+    Percent(fn(&mut T) -> &mut u64),
     /// Bytes per second, at least [`REPAIR_RATE_MIN`]; 0 is unlimited.
-    Rate(fn(&mut Tuning) -> &mut u64),
+    Rate(fn(&mut T) -> &mut u64),
     /// Bytes of memory, at least [`CACHE_BYTES_MIN`]; 0 uses each master's configuration.
-    Memory(fn(&mut Tuning) -> &mut u64),
+    Memory(fn(&mut T) -> &mut u64),
     /// A number, with a minimum and a maximum.
-    Count(fn(&mut Tuning) -> &mut u32, u32, u32),
+    Count(fn(&mut T) -> &mut u32, u32, u32),
     /// Whole seconds, with a minimum and a maximum.
-    Time(fn(&mut Tuning) -> &mut Duration, u32, u32),
+    Time(fn(&mut T) -> &mut Duration, u32, u32),
 }
 
-/// All settings, sorted by stored name.
+/// The settings of [`Tuning`], sorted by stored name.
 pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "balance",
@@ -134,6 +135,35 @@ pub const SETTINGS: &[Setting] = &[
     },
 ];
 
+/// The settings of [`BackupPolicy`], sorted by name.
+pub const BACKUP_SETTINGS: &[Setting<BackupPolicy>] = &[
+    Setting {
+        name: "backup",
+        meaning: "whether the leader backs up the metadata to chunkservers on a schedule",
+        field: Field::Switch(|policy| &mut policy.is_scheduled),
+    },
+    Setting {
+        name: "backup_copies",
+        meaning: "how many chunkservers store each metadata backup",
+        field: Field::Count(|policy| &mut policy.copies, 1, 9),
+    },
+    Setting {
+        name: "backup_interval",
+        meaning: "the time between two metadata backups",
+        field: Field::Time(|policy| &mut policy.interval, 1, 30 * 86_400),
+    },
+    Setting {
+        name: "backup_keep",
+        meaning: "how many metadata backups are kept: half are the newest, and the others one per day",
+        field: Field::Count(|policy| &mut policy.keep, 1, 100),
+    },
+    Setting {
+        name: "backup_space",
+        meaning: "the share of a chunkserver's disks that metadata backups may take",
+        field: Field::Percent(|policy| &mut policy.space_percent),
+    },
+];
+
 /// The stored name and the display name of each setting that has two names.
 const DISPLAY_NAMES: [(&str, &str); 2] =
     [("parts_delay", "encode_delay"), ("repair_gives_way", "repair_throttle")];
@@ -161,6 +191,7 @@ pub enum SettingError {
 
 fn names() -> String {
     let mut names: Vec<_> = SETTINGS.iter().map(Setting::display_name).collect();
+    names.extend(BACKUP_SETTINGS.iter().map(Setting::display_name));
     names.sort_unstable();
     names.join(", ")
 }
@@ -183,14 +214,8 @@ impl Tuning {
 
     /// Returns these settings with the named overrides applied.
     #[must_use]
-    pub fn with<'a>(mut self, set: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
-        for (name, value) in set {
-            if let Ok(setting) = Setting::named(name) {
-                // This release may not understand a value set by a later one.
-                drop(setting.set(&mut self, value));
-            }
-        }
-        self
+    pub fn with<'a>(self, set: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        Setting::apply(SETTINGS, self, set)
     }
 }
 
@@ -207,9 +232,31 @@ impl Setting {
     ///
     /// [`SettingError::Name`], listing the known settings, if there is none.
     pub fn named(name: &str) -> Result<&'static Self, SettingError> {
+        Self::among(SETTINGS, name)
+    }
+}
+
+impl<T> Setting<T> {
+    /// Returns `values` with those of the named overrides applied that are among `settings`.
+    pub fn apply<'a>(settings: &[Self], mut values: T, set: impl Iterator<Item = (&'a str, &'a str)>) -> T {
+        for (name, value) in set {
+            if let Ok(setting) = Self::among(settings, name) {
+                // This release may not understand a value set by a later one.
+                drop(setting.set(&mut values, value));
+            }
+        }
+        values
+    }
+
+    /// Like [`Setting::named`], for any list of settings.
+    ///
+    /// # Errors
+    ///
+    /// [`SettingError::Name`] if the list has no such setting.
+    pub fn among<'a>(settings: &'a [Self], name: &str) -> Result<&'a Self, SettingError> {
         let wanted = name.trim().to_ascii_lowercase().replace('-', "_");
         let found =
-            SETTINGS.iter().find(|setting| setting.name == wanted || setting.display_name() == wanted);
+            settings.iter().find(|setting| setting.name == wanted || setting.display_name() == wanted);
         found.ok_or_else(|| SettingError::Name { name: name.chars().take(SETTING_NAME_MAX).collect() })
     }
 
@@ -230,7 +277,7 @@ impl Setting {
 
     /// Returns the value in its canonical form.
     #[must_use]
-    pub fn get(&self, mut tuning: Tuning) -> String {
+    pub fn get(&self, mut tuning: T) -> String {
         match self.field {
             Field::Switch(field) => if *field(&mut tuning) { "on" } else { "off" }.into(),
             Field::Percent(field) => format!("{}%", field(&mut tuning)),
@@ -254,7 +301,7 @@ impl Setting {
     /// # Errors
     ///
     /// [`SettingError::Value`], listing the allowed values, if the value is invalid. Nothing changes then.
-    pub fn set(&self, tuning: &mut Tuning, value: &str) -> Result<(), SettingError> {
+    pub fn set(&self, tuning: &mut T, value: &str) -> Result<(), SettingError> {
         let refused = || SettingError::Value {
             name: self.display_name(),
             value: value.chars().take(SETTING_VALUE_MAX).collect(),
@@ -392,7 +439,8 @@ mod tests {
         }
         assert_eq!(tuning, Tuning::DEFAULT);
         let unknown = Setting::named("balanse").unwrap_err().to_string();
-        assert!(unknown.starts_with("no setting is called \"balanse\": there are balance, balance_percent"));
+        assert!(unknown.starts_with("no setting is called \"balanse\": there are backup, backup_copies"));
+        assert!(unknown.contains("balance, balance_percent"));
     }
 
     #[test]

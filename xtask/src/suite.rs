@@ -2,6 +2,7 @@
 
 mod acl;
 mod applications;
+mod backups;
 mod bad_start;
 mod bit_rot;
 mod cells;
@@ -186,7 +187,7 @@ const fn suite(
 }
 
 /// All suites, the longest of each usage first, so that the lanes end together.
-pub(crate) const SUITES: [Suite; 53] = [
+pub(crate) const SUITES: &[Suite] = &[
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
@@ -207,6 +208,7 @@ pub(crate) const SUITES: [Suite; 53] = [
     suite("smoke", Busy, |_| minutes(8), smoke::run),
     suite("copy_range", Busy, |_| minutes(10), copy_range::run),
     suite("acl", Busy, |_| minutes(10), acl::run),
+    suite("backups", Busy, |_| minutes(10), backups::run),
     suite("membership", Busy, |_| minutes(5), membership::run),
     suite("restored", Busy, |_| minutes(6), restored::run),
     suite("upgrade", Busy, |_| minutes(4), upgrade::run),

@@ -56,6 +56,11 @@ impl CellEpochs {
         self.highest.lock()
     }
 
+    /// Returns the highest epoch of any cell; 0 if none was recovered.
+    pub(crate) fn highest_of_all(&self) -> u64 {
+        self.highest().values().copied().max().unwrap_or(0)
+    }
+
     /// Records the epochs in a heartbeat reply, and returns them. A failed write is retried at the next heartbeat.
     pub(crate) fn observe(&self, cells: &[pb::CellEpoch]) -> StatedEpochs {
         let parse = |it: &pb::CellEpoch| Some((CellId::from_raw(it.cell.try_into().ok()?), it.epoch));

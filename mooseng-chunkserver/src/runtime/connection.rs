@@ -26,6 +26,7 @@ use crate::disk_set::DiskSet;
 use crate::per_disk::PerDisk;
 use crate::repair::client_latency::ClientLatency;
 use crate::runtime::audit::{self, AuditLog};
+use crate::runtime::backups::BackupService;
 use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::copier::{self, Copier};
 use crate::runtime::counters::Counters;
@@ -64,6 +65,7 @@ pub(crate) struct Service {
     pub(crate) replies: PerDisk<DiskReplies>,
     pub(crate) chain: WriteChain,
     pub(crate) copier: Copier,
+    pub(crate) backups: BackupService,
     pub(crate) peer_probes: PeerProbes,
     pub(crate) round_trip: Arc<RoundTrip>,
     pub(crate) credentials: Credentials,
@@ -121,8 +123,9 @@ pub(crate) fn serve(
     let greet = |hello: &pb::Hello, principal: &Principal| {
         greet(hello, &service.greeting).and_then(|()| admit(principal)).map(|()| service.greeting.clone())
     };
-    let Credentials { keys, endpoint, token_key } = &service.credentials;
-    let verifier = Verifier { keys: keys.as_ref(), endpoint, region: &service.greeting.region };
+    let Credentials { keys, restore_keys, endpoint, token_key } = &service.credentials;
+    let verifier =
+        Verifier { keys: keys.as_ref().or(Some(restore_keys)), endpoint, region: &service.greeting.region };
     let principal = match stream.accept(&verifier, nonce(), greet) {
         Ok(principal) => principal,
         Err(AcceptError::Stranger(_)) if is_http2(stream.reader().buffered()) => {
@@ -246,6 +249,14 @@ impl Connection {
             rejections.forbidden(&self.principal.name, &error);
             return Err(error);
         }
+        // Every chunkserver can derive the key with which a restore connects.
+        let is_restore =
+            self.service.credentials.keys.is_none() && self.principal.credential.certificate.is_none();
+        if is_restore && !matches!(kind, pb::ListBackupsRequest::KIND | pb::ReadBackupRequest::KIND) {
+            let error = CallError::Forbidden { role: self.principal.role, kind };
+            rejections.forbidden(&self.principal.name, &error);
+            return Err(error);
+        }
         // Every other kind counts as a change, so that a new one is refused until it is listed here.
         let is_read =
             matches!(kind, pb::ReadChunkRequest::KIND | pb::LendCopyRequest::KIND | pb::EchoRequest::KIND);
@@ -273,6 +284,10 @@ impl Connection {
         if frame.header.kind == pb::RestartRequest::KIND {
             return Ok(restart(&self.service, &self.principal, frame)
                 .map(|reply| self.outbox.reply(in_flight, Reply::Restart(reply))));
+        }
+        if BackupService::takes(frame.header.kind) {
+            let reply = self.service.backups.serve(&self.service, &self.principal, frame);
+            return Ok(reply.map(|reply| self.outbox.reply(in_flight, reply)));
         }
         if frame.header.kind == pb::CopyRangeRequest::KIND {
             return Ok(self.copy(in_flight, frame));

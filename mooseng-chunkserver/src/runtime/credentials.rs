@@ -17,6 +17,8 @@ use crate::config::Config;
 pub(crate) struct Credentials {
     /// `None` without the cluster key. Only callers with a certificate are admitted then.
     pub(crate) keys: Option<Keyring>,
+    /// Take the place of `keys`, so that a restore can read the backups.
+    pub(crate) restore_keys: Keyring,
     pub(crate) token_key: TokenKey,
     pub(crate) endpoint: Arc<Endpoint>,
 }
@@ -44,7 +46,12 @@ impl Credentials {
             bad(format!("{path} has no token key: get one with `mooseng join`, or provide key_file"))
         })?;
         let keys = secret.map(|secret| Keyring::derive(secret.bytes()));
-        Ok(Self { keys, token_key, endpoint: Endpoint::new(node) })
+        Ok(Self {
+            keys,
+            restore_keys: Keyring::for_restore(token_key.derived()),
+            token_key,
+            endpoint: Endpoint::new(node),
+        })
     }
 
     /// Fails if the certificate has expired and cannot be replaced with the key.

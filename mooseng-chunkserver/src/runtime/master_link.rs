@@ -46,8 +46,8 @@ pub(crate) struct LinkContext {
     pub(crate) discovered: Mutex<MasterList>,
     /// The master that last replied as a leader.
     pub(crate) leader: Mutex<String>,
-    pub(crate) epoch: Epoch,
-    pub(crate) cell_epochs: CellEpochs,
+    pub(crate) epoch: Arc<Epoch>,
+    pub(crate) cell_epochs: Arc<CellEpochs>,
     /// The data directory.
     pub(crate) data: PathBuf,
 }

@@ -112,6 +112,10 @@ pub(crate) enum Reply {
     Quarantine(pb::ListQuarantineReply),
     /// To a measurement of copies.
     Measured(pb::MeasureCopiesReply),
+    /// To a listing of metadata archives.
+    Backups(pb::ListBackupsReply),
+    /// To a read of one.
+    BackupData(pb::ReadBackupReply),
     /// To a restart request.
     Restart(pb::RestartReply),
     /// To a peer's probe.
@@ -348,6 +352,8 @@ impl Outbox {
             Reply::Quarantine(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Echo(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Copy(reply) => self.lock_writer().send(header, &reply, &[]),
+            Reply::Backups(reply) => self.lock_writer().send(header, &reply, &[]),
+            Reply::BackupData(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Restart(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Disks(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::ShortCircuit(reply) => self.lock_writer().send(header, &reply, &[]),
@@ -461,6 +467,8 @@ impl Reply {
             | Self::Measured(_)
             | Self::Quarantine(_)
             | Self::Disks(_)
+            | Self::Backups(_)
+            | Self::BackupData(_)
             | Self::Restart(_)
             | Self::Copy(_)
             | Self::Echo(_)

@@ -26,6 +26,7 @@ use crate::disk_set::DiskSet;
 use crate::error::StartError;
 use crate::identity::{ServerUuid, first_start};
 use crate::per_disk::PerDisk;
+use crate::runtime::backups::BackupService;
 use crate::runtime::cluster_clock::ClusterClock;
 use crate::runtime::connection::Service;
 use crate::runtime::connection_table::Connections;
@@ -105,6 +106,7 @@ impl ChunkServer {
             replies: config.disks.iter().map(|_| Default::default()).collect(),
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
             copier: Copier::new(caller.clone()),
+            backups: BackupService::new(epoch, CellEpochs::load(Arc::clone(&disk), &config.data)?),
             peer_probes: Default::default(),
             round_trip,
             credentials,
@@ -128,8 +130,8 @@ impl ChunkServer {
             heartbeat: Duration::from_millis(config.heartbeat_ms),
             configured: config.masters.iter().cloned().collect(),
             discovered: Mutex::new(MasterList::load(Arc::clone(&disk), &config.data, &config.masters)),
-            cell_epochs: CellEpochs::load(disk, &config.data)?,
-            epoch,
+            cell_epochs: Arc::clone(&service.backups.cell_epochs),
+            epoch: Arc::clone(&service.backups.epoch),
         });
         let server = Self {
             service,

@@ -1,6 +1,7 @@
 //! One chunk disk: its identity, its administrative state and its startup.
 
 pub(super) mod anchor;
+pub(super) mod backups;
 pub(super) mod change_log;
 pub(super) mod create_log;
 pub(super) mod damaged;

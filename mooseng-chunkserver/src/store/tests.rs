@@ -1,5 +1,6 @@
 //! Tests the store against a vector model, power cuts, full disks, failing disks and corruption.
 
+mod backups;
 mod catalogue;
 mod corruption;
 mod deliveries;

@@ -274,3 +274,49 @@ fn certificate_replaces_the_key_only_with_the_right_role() {
         assert_eq!(errors.contains("is for the role client"), code == 2, "{errors}");
     }
 }
+
+#[test]
+fn restore_reads_backups_only_with_their_secret_and_changes_none() {
+    use mooseng_protocol::backup::{BackupKey, hash};
+    use mooseng_protocol::principal::Keyring;
+
+    let masters = Cluster::new(0);
+    let server = masters.server();
+    let connect = |server: &Server, role: Role, is_certified: bool| {
+        let key = Keyring::for_restore(token_key().derived()).of(role).clone();
+        let (key, endpoint) = if is_certified {
+            (None, Arc::clone(&masters.master))
+        } else {
+            (Some(key), Endpoint::new(NodeTls::in_memory()))
+        };
+        let hello = pb::Hello::new(role.into(), "test", None, mooseng_types::format_version::SUPPORTED);
+        let caller = Caller::with_endpoint(hello, key, endpoint, mooseng_env::nonce).to(Role::Chunkserver);
+        FrameStream::connect(&server.server.address().to_string(), &caller, TIMEOUT).map(|it| it.0)
+    };
+    let [mut master, mut restore] = [true, false].map(|it| connect(&server, Role::Master, it).unwrap());
+    let key = BackupKey::new(&[0x42; 32]);
+    let archive = key.header(&pb::BackupHeader {
+        id: "1".into(),
+        cluster_id: cluster().into(),
+        cells: vec![0],
+        secret_hash: hash(&key.secret("1")),
+        ..Default::default()
+    });
+    for (offset, data) in [(0, archive.clone()), (archive.len() as u64, Bytes::new())] {
+        let write = pb::WriteBackupRequest { id: "1".into(), offset, data, space_percent: 5 };
+        restore.call(&write, &[], TIMEOUT).unwrap_err();
+        master.call(&write, &[], TIMEOUT).unwrap();
+    }
+    restore
+        .call(&pb::PruneBackupsRequest { ids: vec!["1".into()], servers: vec![] }, &[], TIMEOUT)
+        .unwrap_err();
+    let mut read =
+        |secret| restore.call(&pb::ReadBackupRequest { id: "1".into(), offset: 0, secret }, &[], TIMEOUT);
+    read(key.secret("2")).unwrap_err();
+    assert_eq!(read(key.secret("1")).unwrap().data, archive);
+    for role in [Role::Admin, Role::Client, Role::Chunkserver] {
+        assert!(connect(&server, role, false).is_err(), "{role}");
+    }
+    masters.change(|policy| policy.revoked_keys.push(pb::SharedKey::Server.into()));
+    assert!(matches!(connect(&masters.server(), Role::Master, false), Err(CallError::Denied { .. })));
+}

@@ -40,6 +40,7 @@ pub(crate) struct SecurityArgs {
 }
 
 /// The options, with their files read and checked.
+#[derive(Default)]
 pub(crate) struct Choices {
     authority: Option<(Authority, pb::NewAuthority)>,
     plaintext: bool,

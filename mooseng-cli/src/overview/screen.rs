@@ -6,7 +6,7 @@ use crate::output;
 
 const COLUMNS: usize = 80;
 const LABEL_COLUMNS: usize = 9;
-const ACTIVITIES_MAX: usize = 3;
+const ACTIVITIES_MAX: usize = 2;
 const FINDINGS_MAX: usize = 3;
 const CELLS_MAX: usize = 3;
 
@@ -37,6 +37,7 @@ impl Overview {
         // The findings name the cells in trouble, and need the rows.
         lines.extend(self.cell_lines(if self.findings.len() > 1 { 0 } else { CELLS_MAX }));
         lines.extend(totals(cluster));
+        lines.extend(self.backup.iter().map(|it| row("backup", &it.describe())));
         lines.extend(self.activity_lines());
         lines.push(String::new());
         lines.extend(self.finding_lines());

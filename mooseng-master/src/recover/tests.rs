@@ -172,3 +172,27 @@ fn recovery_needs_stopped_member() {
     std::fs::write(dir.path().join("out-of-service"), "its state differs").unwrap();
     assert!(refused(&config).contains("its state differs"), "{}", refused(&config));
 }
+
+#[test]
+fn restore_replaces_the_state_only_with_a_whole_backup() {
+    use crate::backup::archive::Archive;
+    use crate::backup::tests::{records, store};
+
+    let dir = tempfile::tempdir().unwrap();
+    let config = config(dir.path());
+    make(&config);
+    let (before, bytes) = (plan(&config).unwrap(), records(&*store(0), "a").concat());
+    let restore =
+        |config: &Config, bytes: &[u8], seen| restore(config, Archive::open(bytes, None).unwrap(), seen);
+    restore(&config, &bytes[..bytes.len() - 1], 0).unwrap_err();
+    restore(&Config { cluster: ClusterId::from_bytes([8; 16]), ..config.clone() }, &bytes, 0).unwrap_err();
+    assert_eq!(plan(&config).unwrap(), before);
+    assert!(!dir.path().join("restoring").exists());
+
+    let aside = restore(&config, &bytes, 0).unwrap().unwrap();
+    assert_eq!(plan(&Config { data: aside, ..config.clone() }).unwrap(), before);
+    let after = plan(&config).unwrap();
+    assert!(after.is_alone() && after.id != before.id && after.group.epoch == 5, "{after:?}");
+    restore(&config, &bytes, 7).unwrap();
+    assert_eq!(plan(&config).unwrap().group.epoch, 8);
+}

@@ -53,8 +53,8 @@ type ScanOutcome = Result<ScanResult, CallError>;
 /// Events from the snapshot threads. Bounded by the work in flight: one frame per connection and one sender per peer.
 #[derive(Debug, Default)]
 pub(super) struct SnapshotEvents {
-    /// The results of received frames.
-    pub(super) answers: Vec<(Token, Header, Result<(), CallError>)>,
+    /// The replies to received frames, and to requests for the pages of a backup.
+    pub(super) answers: Vec<(Token, Header, Result<Vec<u8>, CallError>)>,
     /// The recipient of each sent snapshot, and whether it arrived.
     pub(super) sent: Vec<(CellId, MasterId, bool)>,
     /// The last snapshot received for each cell.
@@ -135,7 +135,7 @@ impl Inbox {
         self.wake();
     }
 
-    pub(super) fn answer(&self, token: Token, header: Header, done: Result<(), CallError>) {
+    pub(super) fn answer(&self, token: Token, header: Header, done: Result<Vec<u8>, CallError>) {
         self.update_snapshot_events(|events| events.answers.push((token, header, done)));
     }
 
@@ -146,7 +146,7 @@ impl Inbox {
     /// Also answers its last frame, in the same turn: the snapshot may restart this master.
     pub(super) fn snapshot_arrived(&self, token: Token, header: Header, arrived: Arrived) {
         self.update_snapshot_events(|events| {
-            events.answers.push((token, header, Ok(())));
+            events.answers.push((token, header, Ok(Vec::new())));
             events.arrived.insert(arrived.cell, arrived);
         });
     }

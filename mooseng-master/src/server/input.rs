@@ -14,6 +14,7 @@ use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::transport::Socket;
 use prost::Message as _;
 
+use super::backups::Backups;
 use super::connection::Connection;
 use super::ready::{Lane, SLICE};
 use super::snapshots::Snapshots;
@@ -155,6 +156,12 @@ impl Server {
             }
             return;
         }
+        if Backups::takes(header.kind)
+            && principal.may_send(header.kind).is_ok()
+            && principal.export().is_none()
+        {
+            return self.backup_request(now, token, frame);
+        }
         if !is_peer || header.kind != pb::RaftFrame::KIND {
             self.load.count_request(now.mono);
             return self.core.request(now, &principal, conn_of(token), header, frame.body);
@@ -173,7 +180,7 @@ impl Server {
         let flushed = self.inbox.take_flushed();
         let events = self.inbox.take_snapshot_events();
         for (token, header, done) in events.answers {
-            self.send(token, &reply_frame(header, done.as_ref().map(|()| &[][..])));
+            self.send(token, &reply_frame(header, done.as_deref()));
         }
         for (cell, peer, arrived) in events.sent {
             self.core.snapshot_sent(cell, peer, arrived);

@@ -205,7 +205,7 @@ impl Incoming {
                 Event::Frame(token, header, body) => {
                     match self.frame(&mut transfers, token, header.kind, body) {
                         Ok(Some(arrived)) => inbox.snapshot_arrived(token, header, arrived),
-                        done => inbox.answer(token, header, done.map(drop)),
+                        done => inbox.answer(token, header, done.map(|_| Vec::new())),
                     }
                 }
             }

@@ -155,6 +155,7 @@ impl Server {
         self.listener.retry();
         self.report_storage();
         self.core.tick(now);
+        self.tend_backup_views(now);
         self.check_each_second(now.mono);
         self.monitor.tick(&mut self.core, now);
     }
@@ -167,7 +168,7 @@ impl Server {
         if is_joining { RTT_MAX } else { root.rtt_max() }
     }
 
-    /// Resizes the cache to the cluster setting, if there is one, and renews the master's certificate.
+    /// Resizes the cache to the cluster setting, if there is one, renews the master's certificate, and runs the backups.
     fn check_each_second(&mut self, now: Duration) {
         if now.saturating_sub(self.cache_checked) < CACHE_CHECK_EVERY {
             return;
@@ -175,6 +176,7 @@ impl Server {
         self.cache_checked = now;
         self.security.renew(&mut self.core);
         self.remembered.follow(self.core.groups().root());
+        self.schedule_backups(self.now());
         let wanted = self.core.groups().root().state().tuning(Tuning::DEFAULT).cache_bytes;
         self.cache.resize((wanted > 0).then_some(wanted));
     }

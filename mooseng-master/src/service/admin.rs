@@ -59,6 +59,7 @@ pub(super) fn cluster_status(
     respond(&pb::ClusterStatusReply {
         cluster_id: Bytes::copy_from_slice(&view.cluster.config.cluster.bytes()),
         masters: masters(view, storage, groups.root(), group, now),
+        backup: view.cluster.backup.clone(),
         total_bytes: Some(total_bytes),
         free_bytes: Some(free_bytes),
         wall_ns: Some(wall.raw()),

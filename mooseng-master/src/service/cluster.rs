@@ -27,6 +27,8 @@ pub(crate) struct Cluster {
     pub(crate) registry: Registry,
     pub(crate) versions: NodeVersions,
     pub(crate) daemons: Daemons,
+    /// The state of the backups, from the runtime.
+    pub(crate) backup: Option<mooseng_protocol::pb::BackupSummary>,
     pub(super) security: SecurityWork,
     pub(super) tokens: Tokens,
     pub(super) entropy: Arc<dyn Entropy>,
@@ -47,6 +49,7 @@ impl Cluster {
             registry: Registry::of_state(root),
             versions: NodeVersions::default(),
             daemons: Daemons::default(),
+            backup: None,
             security: SecurityWork::default(),
             tokens: Tokens::new(key, root.format_version()),
             entropy,

@@ -11,7 +11,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId, Setting};
+use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId};
 use prost::Message;
 
 use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
@@ -100,7 +100,7 @@ pub(crate) enum Context {
     /// Deleted objects were purged.
     Purged,
     /// A setting was changed.
-    Setting(&'static Setting),
+    Setting(&'static str),
     /// A join token was created, used or revoked.
     JoinToken(TokenReply),
     /// The security policy or a certificate was changed.
@@ -134,7 +134,7 @@ pub(crate) enum Context {
 }
 
 /// Decodes a body.
-pub(super) fn decode<R: Rpc>(body: Bytes) -> Result<R, CallError> {
+pub(crate) fn decode<R: Rpc>(body: Bytes) -> Result<R, CallError> {
     R::decode(body).map_err(|error| CallError::Rejected { message: format!("{}: {error}", R::NAME) })
 }
 

@@ -105,7 +105,7 @@ impl Replier<'_> {
             }
             (Context::Purged, Reply::Changed(purged)) => pb::PurgeTrashReply { purged }.encode_to_vec(),
             (Context::Setting(setting), Reply::Done) => {
-                settings::status(self.cluster, group.state(), setting).encode_to_vec()
+                settings::status(self.cluster, group.state(), setting)?.encode_to_vec()
             }
             (Context::Topology, Reply::Done) => {
                 topology::reply(&self.cluster.registry, &group.state().topology()).encode_to_vec()

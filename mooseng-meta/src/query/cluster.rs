@@ -1,6 +1,8 @@
 //! Cluster queries: sessions, servers, settings and totals.
 
-use mooseng_types::{ChunkId, FormatVersion, RequestId, SessionId, TimeNs, Topology, Tuning};
+use mooseng_types::backup::BackupPolicy;
+use mooseng_types::tuning::BACKUP_SETTINGS;
+use mooseng_types::{ChunkId, FormatVersion, RequestId, SessionId, Setting, TimeNs, Topology, Tuning};
 
 use crate::clock::LogClock;
 use crate::codec::v1::row::decode;
@@ -123,6 +125,14 @@ impl MetaState {
     pub fn tuning(&self, defaults: Tuning) -> Tuning {
         let values = self.tables.values().0;
         defaults.with(values.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+    }
+
+    /// Returns the settings of scheduled backups.
+    #[must_use]
+    pub fn backup_policy(&self) -> BackupPolicy {
+        let values = self.tables.values().0;
+        let set = values.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        Setting::apply(BACKUP_SETTINGS, BackupPolicy::default(), set)
     }
 
     /// Returns the store's cache, if any.

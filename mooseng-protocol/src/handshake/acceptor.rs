@@ -95,7 +95,7 @@ impl Acceptor {
                         return Ok(self.proven(received, None));
                     }
                 }
-                if keys.is_none() {
+                if keys.is_none_or(|keys| !keys.accepts(received.principal.role)) {
                     return Err(CallError::Unavailable { message: NO_KEYS.into() });
                 }
                 self.phase = Phase::Proof(Box::new(received));

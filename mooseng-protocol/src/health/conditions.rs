@@ -58,6 +58,12 @@ pub const CONDITIONS: &[Condition] = &[
         command: "mooseng cluster confirm-restore",
     },
     Condition {
+        id: "BACKUP_OVERDUE",
+        meaning: "Scheduled backups fail or take too long, and the newest is older than two intervals, has one copy, or does not exist.",
+        remedy: "Remove the cause that the message names, and take a backup.",
+        command: "mooseng backup create",
+    },
+    Condition {
         id: "CLOCK_SKEW",
         meaning: "The clock of a master or a chunkserver differs from the masters' time by more than a second, or file times are more than a minute ahead of it.",
         remedy: "Run NTP on that machine. Data is not at risk, but times in logs and on files may be wrong.",

@@ -37,6 +37,8 @@ const MASTER: &[(&str, &[&str])] = &[
     ("cache_enhanced", &["cache_config"]),
     ("store", &[]),
     ("snapshot", &["raft", "store"]),
+    ("backup_plan", &[]),
+    ("backup", &["backup_plan", "snapshot"]),
     ("multiregion", &["raft"]),
     ("group", &["multiregion", "raft"]),
     ("wire", &["group", "multiregion", "raft", "snapshot"]),
@@ -73,6 +75,9 @@ const MASTER: &[(&str, &[&str])] = &[
     (
         "server",
         &[
+            "backup",
+            "backup_plan",
+            "registry",
             "cache_enhanced",
             "config",
             "core",
@@ -87,7 +92,7 @@ const MASTER: &[(&str, &[&str])] = &[
         ],
     ),
     ("daemon", &["config", "server", "store"]),
-    ("recover", &["config", "daemon", "data_dir", "group", "raft"]),
+    ("recover", &["backup", "store", "config", "daemon", "data_dir", "group", "raft"]),
 ];
 
 /// `balance`, `hotplug`, `relocate` and `salvage` span several disks, so they are operations of the store itself.

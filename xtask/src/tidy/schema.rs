@@ -5,13 +5,15 @@ use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
 
 /// Where the schema may be named: the protocol crate, and the files that speak to the wire.
-const RUNTIMES: [&str; 14] = [
+const RUNTIMES: [&str; 15] = [
     "mooseng-protocol/",
     "mooseng-master/src/server",
     // Requests are decoded and answered here; nothing below the service layer is exempt.
     "mooseng-master/src/service",
     "mooseng-master/src/core",
     "mooseng-master/src/wire",
+    // Calls other nodes, and encodes archives. Its decisions are in `backup_plan`.
+    "mooseng-master/src/backup/",
     "mooseng-chunkserver/",
     "mooseng-client/src/runtime",
     "mooseng-client/src/fs/keepalive",

@@ -92,6 +92,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
         output::line("\nadd a machine within an hour, with the role master, chunkserver or client:");
         output::line(&format!("  mooseng join {} --role ROLE", created.token.token));
         output::line("each further machine needs its own token, from: mooseng cluster token");
+        output::line(&format!("\nkeep a copy of {} elsewhere: a restore needs it", output::path(&key_file)));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -21,6 +21,7 @@ mooseng_types::define_metrics! {
     TLS_MODE = Gauge "mooseng_cluster_tls_mode" [mode] "1 for the current mode, `off`, `optional` or `required`, and 0 for the others.";
     PLAINTEXT = Gauge "mooseng_cluster_plaintext_regions" [] "Regions within which traffic is plaintext by choice.";
     EXPIRY = Gauge "mooseng_cluster_certificate_expiry_seconds" [kind] "The Unix time at which the issuing `authority` expires, and the first certificate on which a `node` relies.";
+    BACKUP = Gauge "mooseng_cluster_backup_timestamp_seconds" [] "The Unix time of the newest [metadata backup](backups.md) on the chunkservers, or 0.";
     SERVERS = Gauge "mooseng_cluster_chunkservers" [state] "Chunkservers that are `up` or `down`.";
     VOTERS = Gauge "mooseng_raft_voters" [state] "Voting masters that are `up` or `down`.";
     LAG = Gauge "mooseng_raft_follower_lag_entries" [master] "Committed entries that are not known to be on that master's disk.";
@@ -89,6 +90,9 @@ fn export_totals(status: &pb::ClusterStatusReply, samples: &mut Samples) {
 }
 
 fn export_nodes(status: &pb::ClusterStatusReply, samples: &mut Samples) {
+    if let Some(backup) = &status.backup {
+        samples.set(&BACKUP, &[], backup.newest_ns().unsigned_abs() / 1_000_000_000);
+    }
     for (state, is_up) in [("up", true), ("down", false)] {
         let servers = status.servers.iter().filter(|server| (server.state == "up") == is_up);
         samples.set(&SERVERS, &[state], servers.count());

@@ -7,8 +7,9 @@ use mooseng_meta::{ClusterCommand, Command, MetaState};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::tuning::SETTINGS;
-use mooseng_types::{FormatVersion, Setting, SettingError, Tuning};
+use mooseng_types::backup::BackupPolicy;
+use mooseng_types::tuning::{BACKUP_SETTINGS, SETTINGS};
+use mooseng_types::{FormatVersion, Setting, SettingError};
 
 use crate::group::Group;
 use crate::service::cluster::Cluster;
@@ -31,34 +32,54 @@ pub(crate) fn dispatch(
 }
 
 fn list(cluster: &Cluster, state: &MetaState, it: &pb::ListSettingsRequest) -> Result<Action, CallError> {
-    let status = |setting| status(cluster, state, setting);
-    let settings = match it.name.as_str() {
-        "" => SETTINGS.iter().map(status).collect(),
-        name => vec![status(Setting::named(name).map_err(refused)?)],
+    let names = match it.name.as_str() {
+        "" => BACKUP_SETTINGS.iter().map(Setting::name).chain(SETTINGS.iter().map(Setting::name)).collect(),
+        name => vec![name],
     };
+    let settings = names.into_iter().map(|name| status(cluster, state, name)).collect::<Result<_, _>>()?;
     respond(&pb::ListSettingsReply { settings })
 }
 
 fn change(cluster: &Cluster, group: &Group, it: pb::ChangeSettingRequest) -> Result<Action, CallError> {
     require_version(group.state(), FormatVersion::ADMINISTRATION, "settings")?;
-    let setting = Setting::named(&it.name).map_err(refused)?;
-    let defaults = cluster.config.repair.tuning;
-    let mut tuning = defaults;
-    if let Some(value) = &it.value {
-        setting.set(&mut tuning, value).map_err(refused)?;
+    let (name, value) = match Setting::among(BACKUP_SETTINGS, &it.name) {
+        Ok(setting) => stored(setting, BackupPolicy::default(), it.value)?,
+        Err(_) => stored(Setting::named(&it.name).map_err(refused)?, cluster.config.repair.tuning, it.value)?,
+    };
+    let command = Box::new(Command::from(ClusterCommand::SetValue { name: name.into(), value }));
+    Ok(Action::Propose { cell: group.cell(), request: None, command, context: Context::Setting(name) })
+}
+
+/// Returns the name, and the value in its canonical form, or nothing if it equals the default.
+fn stored<T: Copy>(
+    setting: &Setting<T>,
+    defaults: T,
+    value: Option<String>,
+) -> Result<(&'static str, Option<String>), CallError> {
+    let mut values = defaults;
+    if let Some(value) = value {
+        setting.set(&mut values, &value).map_err(refused)?;
     }
-    // Store the value in its canonical form, or nothing if it equals the default.
-    let value = Some(setting.get(tuning)).filter(|value| *value != setting.get(defaults));
-    let command = Box::new(Command::from(ClusterCommand::SetValue { name: setting.name().into(), value }));
-    Ok(Action::Propose { cell: group.cell(), request: None, command, context: Context::Setting(setting) })
+    Ok((setting.name(), Some(setting.get(values)).filter(|value| *value != setting.get(defaults))))
 }
 
 /// Returns the current status of a setting.
-pub(crate) fn status(cluster: &Cluster, state: &MetaState, setting: &Setting) -> pb::SettingStatus {
-    let defaults: Tuning = cluster.config.repair.tuning;
+pub(crate) fn status(
+    cluster: &Cluster,
+    state: &MetaState,
+    name: &str,
+) -> Result<pb::SettingStatus, CallError> {
+    let defaults = cluster.config.repair.tuning;
+    Ok(match Setting::among(BACKUP_SETTINGS, name) {
+        Ok(setting) => describe(setting, state.backup_policy(), BackupPolicy::default()),
+        Err(_) => describe(Setting::named(name).map_err(refused)?, state.tuning(defaults), defaults),
+    })
+}
+
+fn describe<T>(setting: &Setting<T>, values: T, defaults: T) -> pb::SettingStatus {
     pb::SettingStatus {
         name: setting.name.into(),
-        value: setting.get(state.tuning(defaults)),
+        value: setting.get(values),
         default_value: setting.get(defaults),
         unit: setting.unit().into(),
         meaning: setting.meaning.into(),

@@ -26,6 +26,10 @@ enum Needs {
 
 /// Every command, with arguments that leave the cluster as it was, and its exit code with a leader.
 const COMMANDS: &[(&str, &str, Needs, i32)] = &[
+    ("backup create", "", Leader, 0),
+    ("backup list", "", Masters, 0),
+    ("backup restore", "--config SCRATCH/none.toml", Nothing, 2),
+    ("backup verify", "EMPTY", Nothing, 1),
     ("balance start", "--dry-run", Leader, 0),
     ("balance status", "", Leader, 0),
     ("balance stop", "", Leader, 0),

@@ -18,6 +18,7 @@ const ATTEMPTS: usize = 4;
 /// The commands that make no administrative call, always use frames, set up a machine, or do not end.
 const EXEMPT: &[&str] = &[
     "up",
+    "backup restore",
     "link",
     "sync",
     "umount",
@@ -62,6 +63,12 @@ const SCRIPTS: &[&str] = &[
      disk list
      disk show chunkserver-1 $DISK
      balance status",
+    "config set backup_keep 1
+     backup create
+     backup create $TMP/backup --force
+     backup list
+     backup verify
+     config set backup_keep default",
     "file info $MNT/file
      file check $MNT/file
      file du $MNT/file

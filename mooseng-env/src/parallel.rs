@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const PARALLEL_MAX: usize = 64;
 
 /// Returns the result of `call` for each of the `servers`, in their order.
-pub(crate) fn in_parallel<S: Sync, T: Send>(servers: &[S], call: impl Fn(&S) -> T + Sync) -> Vec<T> {
+pub fn in_parallel<S: Sync, T: Send>(servers: &[S], call: impl Fn(&S) -> T + Sync) -> Vec<T> {
     let next = AtomicUsize::new(0);
     let work = || -> Vec<(usize, T)> {
         let places = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));

@@ -1,0 +1,134 @@
+//! `mooseng backup create`: has the leader store a backup, or writes one to a file or a pipe.
+
+use std::fs::File;
+use std::io::{IsTerminal as _, Write as _};
+use std::os::fd::AsFd as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use mooseng_env::{Clock as _, Disk as _, Entropy as _, FsDisk, SystemClock, SystemEntropy};
+use mooseng_master::backup::collect::{Sink, collect};
+use mooseng_protocol::backup::read_header;
+use mooseng_protocol::pb;
+use mooseng_types::CellId;
+use prost::bytes::Bytes;
+
+use super::Backup;
+use crate::Target;
+use crate::admin::{self, Masters};
+use crate::command::node::usage;
+use crate::output::{self, Progress};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Args)]
+pub(crate) struct CreateArgs {
+    /// Write the backup to this file, or with `-` to standard output [default: store it on chunkservers]
+    file: Option<PathBuf>,
+    /// Replace the file if it exists, once the new backup is complete
+    #[arg(long, requires = "file")]
+    force: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(target: &Target, args: &CreateArgs) -> anyhow::Result<ExitCode> {
+    let masters = admin::masters(target)?;
+    let is_stdout = args.file.as_deref().is_some_and(is_stdout);
+    if is_stdout && (args.json || std::io::stdout().is_terminal()) {
+        return Err(usage("the backup takes standard output: redirect that, and omit --json"));
+    }
+    let (stored, copies) = match &args.file {
+        None => store(&masters)?,
+        Some(_) if is_stdout => {
+            let stdout = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+            (stream(&masters, &stdout)?, vec!["standard output".into()])
+        }
+        Some(path) => {
+            let written = write_file(&masters, path, args.force);
+            (
+                written.with_context(|| format!("back up to {}", output::path(path)))?,
+                vec![output::json_path(path)],
+            )
+        }
+    };
+    let backup = Backup::new(&read_header(&mut &stored.header[..], None)?, stored.length_bytes, copies);
+    if args.json {
+        output::json(&backup)?;
+    } else {
+        let print = if is_stdout { output::note } else { output::line };
+        print(&format!("wrote {} to {}", backup.describe(), output::printable(&backup.copies.join(", "))));
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn is_stdout(path: &Path) -> bool {
+    ["-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"].iter().any(|name| path == Path::new(name))
+}
+
+/// Waits for the leader's backup. A new leader begins it again.
+fn store(masters: &Masters) -> anyhow::Result<(pb::StoredBackup, Vec<String>)> {
+    let request = pb::RunBackupRequest { run: SystemEntropy.next_u64() };
+    let mut progress = Progress::new("backing up", "objects");
+    loop {
+        let reply = admin::call_leader(masters, &request)?;
+        if let Some(backup) = reply.backup {
+            if !reply.warning.is_empty() {
+                output::note(&format!("the backup has too few copies ({})", reply.warning));
+            }
+            return Ok((backup, reply.servers));
+        }
+        progress.update(reply.objects, Some(reply.objects_expected));
+        SystemClock::default().sleep(POLL_INTERVAL);
+    }
+}
+
+/// A regular file gets its name only once it is complete and durable.
+fn write_file(masters: &Masters, path: &Path, replaces: bool) -> anyhow::Result<pb::StoredBackup> {
+    let path = match path.metadata() {
+        Ok(found) if !found.is_file() => return stream(masters, &File::options().write(true).open(path)?),
+        Ok(_) if !replaces => return Err(usage("the file exists: choose another name, or use --force")),
+        Ok(_) => path.canonicalize()?,
+        Err(_) => std::path::absolute(path)?,
+    };
+    let dir = path.parent().context("it names no file")?;
+    let file = tempfile::Builder::new().prefix("mooseng-backup-").suffix(".partial").tempfile_in(dir)?;
+    let stored = stream(masters, file.as_file())?;
+    if replaces { file.persist(&path) } else { file.persist_noclobber(&path) }.map_err(|it| it.error)?;
+    FsDisk.sync_dir(dir)?;
+    Ok(stored)
+}
+
+fn stream(masters: &Masters, file: &File) -> anyhow::Result<pb::StoredBackup> {
+    // Without a leader, this gives the usual error and exit code.
+    admin::call_leader(masters, &pb::GetTopologyRequest {})?;
+    let mut sink = Writer { file, progress: Progress::new("backing up", "objects") };
+    let stored = collect(masters, &masters.addresses, SystemClock::default().wall(), &mut sink)?;
+    match file.sync_all() {
+        // Pipes cannot be synced.
+        Err(error) if error.kind() != std::io::ErrorKind::InvalidInput => {
+            Err(error).context("sync the backup")
+        }
+        _ => Ok(stored),
+    }
+}
+
+struct Writer<'a> {
+    file: &'a File,
+    progress: Progress,
+}
+
+impl Sink for Writer<'_> {
+    fn write(&mut self, bytes: Bytes) -> anyhow::Result<()> {
+        self.file.write_all(&bytes).context("write the backup")
+    }
+
+    fn progress(&mut self, cell: CellId, objects: u64, expected: u64) {
+        self.progress.set_label(&format!("backing up {cell}"));
+        self.progress.update(objects, Some(expected));
+    }
+}

@@ -1,0 +1,117 @@
+//! The master of an installed machine during a restore: sets it up if it is new, and starts it.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use mooseng_env::secret::Secret;
+use mooseng_env::{Clock as _, SystemClock, host};
+use mooseng_master::config::Config;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_types::address::{Address, MASTER_PORT};
+use mooseng_types::region;
+
+use crate::Target;
+use crate::admin::provision::{self, Choices};
+use crate::admin::{self, Masters};
+use crate::command::node::usage;
+use crate::machine::service::Service;
+use crate::machine::setup::{Membership, Node, Setup};
+use crate::machine::{Machine, address};
+use crate::output;
+
+/// How long a restored master has to serve.
+const START_MAX: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The options of a machine that has no master yet.
+#[derive(Debug, Args)]
+pub(super) struct NewMasterArgs {
+    /// Address of a new master, as the other machines reach it [default: detected]
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = |text: &str| Address::parse(text, MASTER_PORT))]
+    address: Option<Address>,
+    /// Region of a new master
+    #[arg(long, value_name = "NAME")]
+    region: Option<String>,
+}
+
+impl NewMasterArgs {
+    /// Fails if the options contradict an existing configuration.
+    pub(super) fn check_against(&self, config: &Config) -> anyhow::Result<()> {
+        if self.address.as_ref().is_some_and(|it| it.to_string() != address_of(config))
+            || self.region.as_ref().is_some_and(|it| *it != config.region)
+        {
+            return Err(usage(
+                "the master is configured otherwise: omit --address and --region, or edit its file",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Writes the keys and the configuration. The master takes the number of the one whose address it has.
+    pub(super) fn set_up(
+        &self,
+        setup: &Setup,
+        secret: &Secret,
+        cluster_id: &str,
+        header: &pb::BackupHeader,
+    ) -> anyhow::Result<Config> {
+        if let Some(Err(error)) = self.region.as_deref().map(region::check_name) {
+            return Err(usage(&format!("--region: {error}")));
+        }
+        let own = match &self.address {
+            Some(own) if own.is_wildcard() => return Err(usage("--address must name this machine")),
+            Some(own) => own.clone(),
+            None => Address::parse(
+                &address::toward(&header.servers).or_else(|_| address::own())?.to_string(),
+                MASTER_PORT,
+            )?,
+        };
+        let unused = header.masters.iter().map(|it| it.id).max().unwrap_or(0) + 1;
+        let id = header.masters.iter().find(|it| it.address == own.to_string()).map_or(unused, |it| it.id);
+        let masters = vec![pb::JoinPeer { id, name: format!("master-{id}"), address: own.to_string() }];
+        let node = Node { master: Some(own), region: self.region.clone(), ..Node::default() };
+        setup.check_cluster(cluster_id)?;
+        setup.check(&node)?;
+        setup.write_keys(Keyring::derive(secret.bytes()).of(Role::Client).bytes(), Some(secret.bytes()))?;
+        let cluster =
+            Membership { cluster_id: cluster_id.into(), masters, master_id: id, copies: None, rtt_max_ms: 0 };
+        setup.write_configs(&node, &cluster)?;
+        Ok(Config::load(&setup.machine.config(Role::Master))?)
+    }
+}
+
+/// Returns the address at which others reach a master.
+pub(super) fn address_of(config: &Config) -> String {
+    let own = config.peers.iter().find(|peer| peer.id == u64::from(config.number));
+    own.map_or(&config.listen, |peer| &peer.address).clone()
+}
+
+/// Starts the master, and waits until it serves.
+pub(super) fn start(target: &Target, machine: &Machine, config: &Config) -> anyhow::Result<Masters> {
+    let mut service = Service::start(machine, Role::Master)?;
+    let mut masters = admin::masters(target)?;
+    masters.addresses = vec![address_of(config)];
+    let (clock, _progress) = (SystemClock::default(), output::Progress::new("starting the master", ""));
+    loop {
+        service.ensure_alive()?;
+        match masters.call(&masters.addresses[0], &pb::GetTopologyRequest {}, START_MAX) {
+            Ok(_) => return Ok(masters),
+            Err(error) if error.is_retryable() && clock.monotonic() < START_MAX => clock.sleep(POLL_INTERVAL),
+            Err(error) => {
+                return Err(error).with_context(|| format!("call the master (log: {})", service.log));
+            }
+        }
+    }
+}
+
+/// Gives the machine a client certificate, as `cluster init` does.
+pub(super) fn certify(setup: &Setup, masters: &Masters) -> anyhow::Result<()> {
+    let client = (setup.machine.configured_certificate(Role::Client)?, host::name());
+    if Choices::default().apply(masters, &[], &[client])? {
+        provision::write_authorities(masters, &setup.machine.authorities())?;
+        setup.use_client_certificate()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,235 @@
+//! `mooseng backup restore`: finds and verifies a backup, makes it the state of one master, and starts that.
+
+use std::fs::File;
+use std::io::{self, Seek as _};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail, ensure};
+use clap::Args;
+use mooseng_env::config;
+use mooseng_env::secret::Secret;
+use mooseng_master::backup::archive::Archive;
+use mooseng_master::config::Config;
+use mooseng_master::recover;
+use mooseng_protocol::backup::BackupKey;
+use mooseng_protocol::pb;
+use mooseng_protocol::principal::Role;
+use mooseng_types::format_version::SUPPORTED;
+use serde::{Deserialize, Serialize};
+
+use super::discovery::{Discovery, select};
+use super::master::{self, NewMasterArgs, address_of};
+use super::source::{Metered, Source};
+use super::{Backup, KeyArgs};
+use crate::command::node::usage;
+use crate::exit::Exit;
+use crate::machine::Machine;
+use crate::machine::setup::Setup;
+use crate::{Target, output};
+
+/// The recoveries since the backup that a restore allows for, if a chunkserver does not state its epoch.
+const EPOCHS_UNSEEN: u64 = 16;
+
+#[derive(Debug, Args)]
+pub(crate) struct RestoreArgs {
+    /// Restore this file, or with `-` standard input [default: the newest backup on the chunkservers]
+    file: Option<PathBuf>,
+    /// Start the search from these chunkservers or paths of their disks [default: this machine's disks]
+    #[arg(long, value_name = "HOST|PATH", value_delimiter = ',')]
+    from: Vec<String>,
+    /// Restore the chunkservers' backup with this id
+    #[arg(long, conflicts_with = "file")]
+    id: Option<String>,
+    #[command(flatten)]
+    key: KeyArgs,
+    /// Accept a file that was signed with another cluster key, because that key is lost
+    #[arg(long, requires = "file")]
+    ignore_signature: bool,
+    /// Only fill the data directory of the master with this configuration, and do not start it
+    #[arg(long, value_name = "MASTER.toml")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    new_master: NewMasterArgs,
+    /// Move the master's metadata aside, if it has any
+    #[arg(long)]
+    replace: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Serialize)]
+struct Restored {
+    backup: Backup,
+    master: String,
+    /// Where the master's earlier state went.
+    replaced: Option<String>,
+    report: Option<()>,
+}
+
+/// A backup that has passed all checks.
+struct Prepared {
+    /// A private copy, which cannot change any more.
+    spool: File,
+    header: pb::BackupHeader,
+    backup: Backup,
+    epoch_seen: u64,
+}
+
+pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+    if target.data.is_some() && args.config.is_none() {
+        return Err(usage("in a cluster of `mooseng up`, name one master's configuration with --config"));
+    }
+    let machine = Machine::this();
+    let path = args.config.clone().or_else(|| Some(machine.config(Role::Master)).filter(|it| it.exists()));
+    let config =
+        path.map(|path| Config::load(&path)).transpose().map_err(|it| Exit::Usage.error(it.into()))?;
+    let secret = match &config {
+        Some(config) if args.key.cluster_key.is_none() => config.secret.clone(),
+        _ => args.key.load(target)?,
+    };
+    let prepared = prepare(args, &machine, config.as_ref(), &secret).context("nothing was changed")?;
+    let Prepared { spool, header, backup, epoch_seen } = prepared;
+
+    let setup = args.config.is_none().then(|| Setup::open(machine.clone(), "restore")).transpose()?;
+    let config = match (config, &setup) {
+        (None, Some(setup)) => args.new_master.set_up(setup, &secret, &backup.cluster_id, &header)?,
+        (config, _) => config.context("the master has no configuration")?,
+    };
+    ensure!(
+        args.replace || recover::plan(&config).is_err(),
+        "{} holds intact metadata, which may be newer than the backup: see `mooseng cluster recover`, or use --replace",
+        output::path(&config.data)
+    );
+    let input = Metered::new(spool, io::sink(), "restoring", Some(backup.length_bytes));
+    let replaced = recover::restore(&config, Archive::open(input, None)?, epoch_seen)?;
+    let replaced = replaced.map(|dir| output::json_path(&dir));
+    let mut restored = Restored { backup, master: address_of(&config), replaced, report: None };
+    if !args.json {
+        restored.print(&header);
+    }
+    if let Some(setup) = &setup {
+        restored.report = serve(target, args, setup, &config)
+            .context("the backup is restored, but `mooseng cluster restore-report` has yet to run")?;
+    }
+    match setup {
+        _ if args.json => output::json(&restored)?,
+        Some(_) => {
+            output::line("check your files, run `mooseng cluster confirm-restore`, and add further masters")
+        }
+        None => output::line("start the master, and run `mooseng cluster restore-report`"),
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Restored {
+    fn print(&self, header: &pb::BackupHeader) {
+        let Self { backup, master, replaced, .. } = self;
+        output::line(&format!("restored {} from {}", backup.describe(), backup.copies.join(", ")));
+        replaced.iter().for_each(|dir| output::line(&format!("the master's earlier state is in {dir}")));
+        if header.masters.iter().all(|it| it.address != *master) {
+            output::line(&format!(
+                "the master's address is new: run `mooseng host set-masters {master}` on every host"
+            ));
+        }
+    }
+}
+
+/// Starts the master, and reports the files that differ from the backup.
+fn serve(target: &Target, args: &RestoreArgs, setup: &Setup, config: &Config) -> anyhow::Result<Option<()>> {
+    let masters = master::start(target, &setup.machine, config)?;
+    if args.ignore_signature {
+        output::note(
+            "no node can connect until you replace the CA: see \"Changing the cluster key\" in security.md",
+        );
+        return Ok(None);
+    }
+    master::certify(setup, &masters)?;
+    Ok(None)
+}
+
+/// Finds and checks the backup, and changes nothing.
+fn prepare(
+    args: &RestoreArgs,
+    machine: &Machine,
+    config: Option<&Config>,
+    secret: &Secret,
+) -> anyhow::Result<Prepared> {
+    if let Some(config) = config {
+        args.new_master.check_against(config)?;
+        ensure!(config.secret.bytes() == secret.bytes(), "--cluster-key differs from the master's key_file");
+    }
+    let key = (!args.ignore_signature).then(|| BackupKey::new(secret.bytes()));
+    let places =
+        if args.from.is_empty() && args.config.is_none() { local_disks(machine)? } else { args.from.clone() };
+    let mut discovery = Discovery::new(secret);
+    discovery.search(&places)?;
+    let copies = match &args.file {
+        Some(file) => vec![Source::File(file.clone())],
+        None if places.is_empty() => {
+            return Err(usage("name a backup's file, or any chunkserver with --from"));
+        }
+        None => select(discovery.found(key.as_ref()), args.id.as_deref())?.copies,
+    };
+    let data = config.map_or_else(|| machine.data(Role::Master), |it| it.data.clone());
+    let mut prepared = fetch(&copies, &discovery, key.as_ref(), &data).map_err(|error| match args.file {
+        Some(_) => error,
+        None => anyhow::anyhow!("{error:#}; --id selects another of `mooseng backup list --from`"),
+    })?;
+    let Prepared { header, backup, .. } = &prepared;
+    let (cluster, version) = (&backup.cluster_id, header.format_version);
+    ensure!(
+        version <= SUPPORTED.highest().raw().into(),
+        "the backup has format version {version}: use a later release"
+    );
+    ensure!(
+        config.is_none_or(|it| it.cluster.to_string() == *cluster),
+        "the backup is of another cluster, {cluster}"
+    );
+
+    discovery.ask(header.servers.clone());
+    let peers = config.iter().flat_map(|it| &it.peers).map(|it| &it.address);
+    let masters: Vec<String> = header.masters.iter().map(|it| &it.address).chain(peers).cloned().collect();
+    discovery.ensure_masters_are_lost(&masters)?;
+    let seen = discovery.survey.replies.values().map(|it| it.epoch).fold(header.epoch, u64::max);
+    prepared.epoch_seen =
+        seen.saturating_add(if discovery.survey.failures.is_empty() { 0 } else { EPOCHS_UNSEEN });
+    Ok(prepared)
+}
+
+/// Copies the first whole copy into an unnamed file on the disk of `data`.
+fn fetch(
+    copies: &[Source],
+    discovery: &Discovery,
+    key: Option<&BackupKey>,
+    data: &Path,
+) -> anyhow::Result<Prepared> {
+    let dir = data.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
+    for (at, copy) in copies.iter().enumerate() {
+        let mut spool = tempfile::tempfile_in(dir)
+            .with_context(|| format!("write to {}, which may need root", output::path(dir)))?;
+        match copy.verify(&discovery.nodes, key, &mut spool) {
+            Ok(verified) => {
+                spool.rewind()?;
+                let backup = Backup::new(&verified.header, verified.length_bytes, vec![copy.name()]);
+                return Ok(Prepared { spool, header: verified.header, backup, epoch_seen: 0 });
+            }
+            Err(error) if at + 1 < copies.len() => output::note(&format!("{error:#}; trying another copy")),
+            Err(error) => return Err(error),
+        }
+    }
+    bail!("the backup has no copy")
+}
+
+fn local_disks(machine: &Machine) -> anyhow::Result<Vec<String>> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Chunkserver {
+        disks: Vec<String>,
+    }
+    let path = machine.config(Role::Chunkserver);
+    let config: Option<Chunkserver> =
+        path.exists().then(|| config::load(&path, config::parse)).transpose()?;
+    Ok(config.unwrap_or_default().disks)
+}

@@ -1,0 +1,100 @@
+//! Collects the pages of all cells from their leaders, in the order of an archive.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, bail};
+use bytes::Bytes;
+use mooseng_env::{Clock as _, Entropy as _, SystemClock, SystemEntropy};
+use mooseng_protocol::backup::{read_header, read_record};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{CellId, TimeNs};
+
+use super::nodes::{Node, Nodes, describe};
+
+/// How long a request is repeated. An election takes less.
+const RETRY_MAX: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The receiver of an archive.
+pub trait Sink {
+    /// Takes the next bytes, which are never empty.
+    fn write(&mut self, bytes: Bytes) -> anyhow::Result<()>;
+
+    /// Reports how many objects of a cell were written, and about how many it has.
+    fn progress(&mut self, cell: CellId, objects: u64, expected: u64);
+}
+
+/// Writes a new archive. Each cell is as of the moment at which its turn begins.
+pub fn collect(
+    nodes: &impl Nodes,
+    masters: &[String],
+    now: TimeNs,
+    sink: &mut impl Sink,
+) -> anyhow::Result<pb::StoredBackup> {
+    let id = format!("{:010}-{:06x}", now.timespec().0, SystemEntropy.next_u64() >> 40);
+    let mut backup = pb::StoredBackup { id, ..Default::default() };
+    copy_cell(nodes, masters, CellId::ROOT, &mut backup, sink)?;
+    let header = read_header(&mut &backup.header[..], None).context("check the leader's reply")?;
+    let masters: Vec<String> = header.masters.into_iter().map(|it| it.address).collect();
+    for &cell in &header.cells[1..] {
+        copy_cell(nodes, &masters, CellId::from_raw(cell.try_into()?), &mut backup, sink)?;
+    }
+    Ok(backup)
+}
+
+fn copy_cell(
+    nodes: &impl Nodes,
+    masters: &[String],
+    cell: CellId,
+    backup: &mut pb::StoredBackup,
+    sink: &mut impl Sink,
+) -> anyhow::Result<()> {
+    let mut request = pb::ExportMetadataRequest { id: backup.id.clone(), ..Default::default() };
+    let (mut masters, mut objects, mut expected) = (masters.to_vec(), 0, 0);
+    loop {
+        let (master, reply) =
+            fetch(nodes, &masters, cell, &request).with_context(|| format!("read {cell}"))?;
+        let page: pb::BackupPage =
+            read_record(&mut &reply.page[..], None).context("check the leader's reply")?;
+        backup.length_bytes += (reply.header.len() + reply.page.len()) as u64;
+        if !reply.header.is_empty() {
+            backup.header = Bytes::copy_from_slice(&reply.header);
+            sink.write(reply.header)?;
+        }
+        sink.write(reply.page)?;
+        (objects, expected) = (objects + reply.objects, reply.objects_expected.max(expected));
+        sink.progress(cell, objects, expected);
+        if page.last {
+            return Ok(());
+        }
+        // Only this master has the view, and it keeps that if it loses the leadership.
+        (masters, request.number, request.from) = (vec![master], request.number + 1, reply.next);
+    }
+}
+
+/// Returns a page, and the address of the master that sent it.
+fn fetch(
+    nodes: &impl Nodes,
+    masters: &[String],
+    cell: CellId,
+    request: &pb::ExportMetadataRequest,
+) -> anyhow::Result<(String, pb::ExportMetadataReply)> {
+    let (clock, mut last) = (SystemClock::default(), String::new());
+    let ask = |master: String| (nodes.request(Node::Master(&master, cell), request), master);
+    while clock.monotonic() < RETRY_MAX {
+        for master in masters {
+            let (reply, master) = match ask(master.clone()) {
+                (Err(CallError::NotLeader { leader: Some(leader) }), _) => ask(leader),
+                other => other,
+            };
+            match reply {
+                Ok(reply) => return Ok((master, reply)),
+                Err(error) if error.is_retryable() => last = describe(&master, error),
+                Err(error) => bail!(describe(&master, error)),
+            }
+        }
+        clock.sleep(RETRY_PAUSE);
+    }
+    Err(anyhow!("no leader replies ({last}): check that a majority of its masters is running"))
+}

@@ -1,0 +1,190 @@
+//! The leader's backup task: surveys the chunkservers, streams a new archive to some, and removes expired ones.
+
+use std::collections::BTreeMap;
+
+use anyhow::ensure;
+use bytes::Bytes;
+use mooseng_env::in_parallel;
+use mooseng_protocol::backup::{BackupKey, read_header};
+use mooseng_protocol::pb;
+use mooseng_types::backup::BackupPolicy;
+use mooseng_types::{CellId, TimeNs};
+use parking_lot::Mutex;
+
+use super::collect::{Sink, collect};
+use super::nodes::{Node, Nodes, describe};
+use super::stored::{Stored, Survey};
+use crate::backup_plan::policy::{self, Candidate};
+use crate::backup_plan::schedule::{Created, NewBackup, Newest, Task};
+
+/// A registered chunkserver.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ServerInfo {
+    pub(crate) address: String,
+    pub(crate) region: String,
+    pub(crate) rack: String,
+    pub(crate) is_up: bool,
+    pub(crate) takes_copies: bool,
+}
+
+/// The input of a task.
+#[derive(Debug)]
+pub(crate) struct Job {
+    pub(crate) policy: BackupPolicy,
+    pub(crate) now: TimeNs,
+    pub(crate) key: BackupKey,
+    pub(crate) masters: Vec<String>,
+    pub(crate) servers: Vec<ServerInfo>,
+    /// The chunkservers that failed in the previous backup.
+    pub(crate) failed: Vec<String>,
+}
+
+/// The result of a task.
+#[derive(Debug, Default)]
+pub(crate) struct Outcome {
+    pub(crate) newest: Option<Newest>,
+    pub(crate) created: Option<Created>,
+    pub(crate) failed: Vec<String>,
+}
+
+/// The objects of the current cell that were written, and their expected number.
+pub(crate) type Progress = Mutex<(u64, u64)>;
+
+impl Job {
+    /// Runs the task. This blocks.
+    pub(crate) fn run(&self, task: Task, nodes: &impl Nodes, progress: &Progress) -> Outcome {
+        let up: Vec<String> =
+            self.servers.iter().filter(|it| it.is_up).map(|it| it.address.clone()).collect();
+        let mut survey = Survey::of(nodes, &up);
+        let mut outcome = Outcome { failed: self.failed.clone(), ..Outcome::default() };
+        if task == Task::Create {
+            let mut upload = self.upload(nodes, &survey, progress);
+            let created =
+                collect(nodes, &self.masters, self.now, &mut upload).and_then(|it| upload.finish(it));
+            outcome.failed = upload.failures.into_keys().collect();
+            let replied: Vec<String> = survey.replies.into_keys().collect();
+            survey = Survey::of(nodes, &replied);
+            self.prune(nodes, &survey, created.is_ok().then_some(upload.piece.id.as_str()));
+            outcome.created = Some(created.map_err(|error| format!("{error:#}")));
+        }
+        outcome.newest = survey.backups(Some(&self.key)).iter().find_map(|it: &Stored| {
+            let created = created(it).filter(|created| policy::is_plausible(*created, self.now))?;
+            Some(Newest { created, epoch: it.header.as_ref()?.epoch, copies: it.servers.len() })
+        });
+        outcome
+    }
+
+    fn upload<'a, N>(&'a self, nodes: &'a N, survey: &Survey, progress: &'a Progress) -> Upload<'a, N> {
+        let usable = || self.servers.iter().filter(|it| it.takes_copies);
+        let candidate = |it: &'a ServerInfo| {
+            Some(Candidate {
+                address: &it.address,
+                domains: [&it.region, &it.rack, host(&it.address)],
+                is_beside_master: self.masters.iter().any(|master| host(master) == host(&it.address)),
+                has_failed: self.failed.contains(&it.address),
+                archives: survey.replies.get(&it.address)?.backups.len(),
+            })
+        };
+        Upload {
+            nodes,
+            wanted: usable().count().min(self.policy.copies as usize),
+            spare: usable().filter_map(candidate).collect(),
+            chosen: Vec::new(),
+            piece: pb::WriteBackupRequest {
+                space_percent: self.policy.space_percent as u32,
+                ..Default::default()
+            },
+            failures: survey.failures.clone(),
+            progress,
+        }
+    }
+
+    /// Removes unfinished archives. Complete ones expire only in favour of a `new` one.
+    fn prune(&self, nodes: &impl Nodes, survey: &Survey, new: Option<&str>) {
+        let dated: Vec<_> =
+            survey.backups(Some(&self.key)).iter().map(|it| (it.id.clone(), created(it))).collect();
+        let mut ids = policy::expired(&dated, self.policy.keep as usize, self.now);
+        ids.retain(|id| new.is_some_and(|new| new != id));
+        let servers = self.servers.iter().map(|it| it.address.clone()).collect();
+        let request = pb::PruneBackupsRequest { ids, servers };
+        in_parallel(&survey.replies.keys().collect::<Vec<_>>(), |server| {
+            if let Err(error) = nodes.request(Node::Server(server), &request) {
+                tracing::warn!(server, %error, "failed to remove expired backups; the next backup tries again");
+            }
+        });
+    }
+}
+
+fn created(backup: &Stored) -> Option<TimeNs> {
+    backup.header.as_ref().map(|header| TimeNs::from_raw(header.created_ns))
+}
+
+fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Sends an archive to several chunkservers at once, and continues without those that fail.
+struct Upload<'a, N> {
+    nodes: &'a N,
+    wanted: usize,
+    spare: Vec<Candidate<'a>>,
+    chosen: Vec<Candidate<'a>>,
+    piece: pb::WriteBackupRequest,
+    /// The errors, by address.
+    failures: BTreeMap<String, String>,
+    progress: &'a Progress,
+}
+
+impl<'a, N: Nodes> Upload<'a, N> {
+    /// Sends the current piece, and chooses the servers that accept it.
+    fn send(&mut self, servers: Vec<Candidate<'a>>) {
+        let results = in_parallel(&servers, |it| self.nodes.request(Node::Server(it.address), &self.piece));
+        for (server, result) in servers.into_iter().zip(results) {
+            match result {
+                Ok(_) => self.chosen.push(server),
+                Err(error) => {
+                    drop(self.failures.insert(server.address.into(), describe(server.address, error)))
+                }
+            }
+        }
+    }
+
+    fn cause(&self) -> &str {
+        self.failures.values().next().map_or("none is up and accepts new data", String::as_str)
+    }
+
+    fn finish(&mut self, backup: pb::StoredBackup) -> anyhow::Result<NewBackup> {
+        self.write(Bytes::new())?;
+        Ok(NewBackup {
+            id: backup.id,
+            header: backup.header,
+            length_bytes: backup.length_bytes,
+            servers: self.chosen.iter().map(|it| it.address.to_owned()).collect(),
+            warning: if self.chosen.len() < self.wanted { self.cause().into() } else { String::new() },
+        })
+    }
+}
+
+impl<N: Nodes> Sink for Upload<'_, N> {
+    fn write(&mut self, bytes: Bytes) -> anyhow::Result<()> {
+        self.piece.data = bytes;
+        if self.piece.offset == 0 {
+            self.piece.id = read_header(&mut &self.piece.data[..], None)?.id;
+            while self.chosen.len() < self.wanted
+                && let Some(best) = policy::take_best(&mut self.spare, &self.chosen)
+            {
+                self.send(vec![best]);
+            }
+        } else {
+            let chosen = std::mem::take(&mut self.chosen);
+            self.send(chosen);
+        }
+        self.piece.offset += self.piece.data.len() as u64;
+        ensure!(!self.chosen.is_empty(), "no chunkserver stores the backup ({})", self.cause());
+        Ok(())
+    }
+
+    fn progress(&mut self, _: CellId, objects: u64, expected: u64) {
+        *self.progress.lock() = (objects, expected);
+    }
+}
