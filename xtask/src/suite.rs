@@ -32,12 +32,15 @@ mod library;
 mod load;
 pub(crate) mod locks;
 mod loop_disk;
+mod machines;
+mod manual;
 mod membership;
 mod mirrors;
 mod outages;
 mod package;
 mod pjdfstest;
 mod power_cuts;
+mod procedures;
 mod prometheus;
 mod regions;
 mod release_data;
@@ -155,6 +158,7 @@ impl Context {
             crate::cluster::sweep(&options.data, &options.mount);
         }
         crate::mounts::unmount_below(&self.scratch);
+        machines::sweep(&self.scratch);
         failover::sweep_leftovers();
     }
 }
@@ -222,6 +226,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("cells", Idle, |context| minutes(context.scale(10, 30)), cells::run),
     suite("mirrors", Idle, |context| minutes(context.scale(10, 30)), mirrors::run),
     suite("shared_dirs", Idle, |context| minutes(context.scale(10, 30)), shared_dirs::run),
+    suite("procedures", Idle, |context| minutes(context.scale(15, 30)), procedures::run),
     suite("outages", Idle, |_| minutes(10), outages::run),
     suite("locks", Idle, |context| minutes(context.scale(8, 20) + 2 * locks::rounds(context)), locks::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),

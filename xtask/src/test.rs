@@ -17,7 +17,7 @@ use clap::Args;
 use parking_lot::Mutex;
 
 use self::summary::Summary;
-use crate::suite::tools::{FSX, FUSERMOUNT, PJDFSTEST, PROGRAMS, Program};
+use crate::suite::tools::{FSX, FUSERMOUNT, NSPAWN, PJDFSTEST, PROGRAMS, Program};
 use crate::suite::{self, Outcome, SUITES, Suite, Usage};
 use crate::{api, cargo, shell, skip, stall};
 
@@ -104,8 +104,8 @@ pub(crate) fn run_timed(root: &Path, binary: PathBuf, port_base: u16) -> Result<
 pub(crate) fn run(root: &Path, args: &TestArgs) -> Result<()> {
     let (selection, summary, start) = (args.selection()?, Summary::default(), Instant::now());
     let suites: Vec<(u16, &Suite)> =
-        (0..).zip(&SUITES).filter(|(_, suite)| selection.contains(suite.name)).collect();
-    let missing = missing_programs(&suites, shell::has_program);
+        (0..).zip(SUITES).filter(|(_, suite)| selection.contains(suite.name)).collect();
+    let missing = missing_programs(&suites, args.full, shell::has_program);
     if !missing.is_empty() {
         println!("{}", describe_missing(&missing));
         ensure!(!args.full, "--full needs all programs");
@@ -134,10 +134,15 @@ pub(crate) fn run(root: &Path, args: &TestArgs) -> Result<()> {
     summary.finish(start.elapsed(), skip::is_forbidden())
 }
 
-fn missing_programs(suites: &[(u16, &Suite)], is_installed: impl Fn(&str) -> bool) -> Vec<&'static Program> {
+fn missing_programs(
+    suites: &[(u16, &Suite)],
+    full: bool,
+    is_installed: impl Fn(&str) -> bool,
+) -> Vec<&'static Program> {
     let is_selected = |name: &&str| suites.iter().any(|(_, suite)| suite.name == *name);
     let used = PROGRAMS
         .iter()
+        .chain(full.then_some(&NSPAWN))
         .filter(|program| program.required_by.iter().chain(program.optional_for).any(is_selected));
     let used = used.chain((!suites.is_empty()).then_some(&FUSERMOUNT));
     used.filter(|program| !is_installed(program.name)).collect()
@@ -280,10 +285,10 @@ mod tests {
 
     #[test]
     fn missing_programs_are_named_for_selected_suites() {
-        let suites: Vec<_> = (0..).zip(&SUITES).filter(|(_, suite)| suite.name == "power_cuts").collect();
-        let message = describe_missing(&missing_programs(&suites, |name| name == "mount"));
+        let suites: Vec<_> = (0..).zip(SUITES).filter(|(_, suite)| suite.name == "power_cuts").collect();
+        let message = describe_missing(&missing_programs(&suites, true, |name| name == "mount"));
         assert!(message.ends_with("apt-get install e2fsprogs fuse3"), "{message}");
-        assert!(missing_programs(&[], |_| false).is_empty());
+        assert!(missing_programs(&[], true, |_| false).is_empty());
     }
 
     #[test]

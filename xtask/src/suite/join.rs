@@ -1,48 +1,31 @@
 //! Sets a cluster up by running the commands of `docs/install.md` word for word, on machines made of namespaces. Then
 //! checks what the page promises about keys, tokens and failures.
 
-mod machines;
-
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-use self::machines::Machines;
+use super::machines::{Init, Machines};
+use super::manual::{self, Reader};
 use super::{Context, Outcome};
-use crate::{shell, wait};
+use crate::wait;
 
-const PAGE: &str = "docs/install.md";
 const LIMIT: Duration = Duration::from_secs(90);
 /// The machines of the page, in the order of their addresses, and one more.
 const NAMES: [&str; 6] = ["moose1", "moose2", "moose3", "store1", "client1", "spare"];
 
-/// Stands in for systemd: starts a unit's `ExecStart` as its `User`, unless `/run/refuse` exists.
-const SYSTEMCTL: &str = r#"#!/bin/sh
-for unit; do :; done
-value() { sed -n "s/^$1=//p" "/run/units/$unit"; }
-case $1 in
-show) test -f "/run/units/$unit" && echo loaded ;;
-enable)
-    test ! -e /run/refuse || { echo "Job for $unit failed" >&2; exit 1; }
-    setpriv --reuid "$(value User)" --regid "$(value User)" --clear-groups $(value ExecStart | sed s,/usr/bin,/run/bin,) \
-        < /dev/null >> "/var/log/$unit.log" 2>&1 &
-    ;;
-*) exit 1 ;;
-esac
-"#;
-
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    if let Some(program) =
-        ["ip", "nsenter", "unshare", "setpriv"].into_iter().find(|it| !shell::has_program(it))
-    {
-        return Ok(Outcome::Skipped(format!("{program} is not installed")));
+    if let Some(reason) = Machines::obstacle() {
+        return Ok(Outcome::Skipped(reason));
     }
-    let machines = match Machines::start(context, &NAMES) {
-        Ok(machines) => machines,
-        Err(error) => return Ok(Outcome::Skipped(format!("no namespaces here, which need root: {error:#}"))),
-    };
+    let mut machines = Machines::new(context)?;
+    let binary = machines.share().join("mooseng");
+    fs::hard_link(&context.binary, &binary).or_else(|_| fs::copy(&context.binary, &binary).map(drop))?;
+    for (number, name) in (1..).zip(NAMES) {
+        machines.add(name, number, Init::Bare)?.run("ln -s /share/mooseng /run/bin")?;
+    }
     let checked = follow_page(context, &machines).and_then(|used_token| {
         check_files(&machines)?;
         check_refusals(&machines, &used_token)?;
@@ -54,33 +37,17 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     Ok(Outcome::Passed)
 }
 
-/// Returns the machine and the command of each prompt in the page's console blocks.
-fn commands(page: &str) -> Vec<(&str, &str)> {
-    let blocks = page.split("```console\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let prompts = blocks.flat_map(str::lines).filter_map(|line| line.split_once("# "));
-    prompts.filter(|(machine, _)| !machine.contains(' ')).collect()
-}
-
 /// Runs the page. Returns the first token, which has been used.
 fn follow_page(context: &Context, machines: &Machines) -> Result<String> {
-    let page = fs::read_to_string(context.root.join(PAGE))?;
-    let mut tokens: Vec<String> = Vec::new();
-    for (machine, command) in commands(&page) {
-        println!("join: {machine}# {command}");
-        let line = command.replace("TOKEN", tokens.last().map_or("", String::as_str));
-        if command == "mooseng status" {
-            // The leader counts the chunks for a moment after a chunkserver has arrived.
-            machines.wait_for(machine, command)?;
-        }
-        let output = machines.run(machine, &line)?;
-        tokens.extend(output.split_whitespace().filter(|word| word.starts_with("mng1-")).map(str::to_owned));
-        ensure!(!command.starts_with("cat ") || output == "hello\n", "{command} printed {output:?}");
+    let mut reader = Reader::new("join");
+    for block in manual::blocks(&context.root, "install.md", "Setting up a cluster")? {
+        reader.follow(machines, &block)?;
     }
     let status = json(machines, "client1", "mooseng cluster status --json")?;
     let up =
         status["servers"].as_array().context("no servers")?.iter().filter(|it| it["state"] == "up").count();
     ensure!(status["voters_reachable"] == 3 && up == 2, "the page did not build its cluster: {status}");
-    tokens.into_iter().next().context("the page printed no token")
+    reader.tokens.into_iter().next().context("the page printed no token")
 }
 
 fn json(machines: &Machines, machine: &str, line: &str) -> Result<Value> {
@@ -91,8 +58,8 @@ fn json(machines: &Machines, machine: &str, line: &str) -> Result<Value> {
 fn check_files(machines: &Machines) -> Result<()> {
     let listing = |machine| machines.run(machine, "cd /etc/mooseng && stat -c '%n %a' * | xargs");
     let (client1, store) = (listing("client1")?, listing("store1")?);
-    ensure!(client1 == "ca.crt 644 client.pem 600 mount.toml 644\n", "the client has {client1}");
-    let wanted = "ca.crt 644 chunkserver.toml 644 client.pem 600 mount.toml 644\n";
+    ensure!(client1 == "ca.crt 644 client.pem 600 mount.toml 644", "the client has {client1}");
+    let wanted = "ca.crt 644 chunkserver.toml 644 client.pem 600 mount.toml 644";
     ensure!(store == wanted, "the chunkserver has {store}");
     machines.refuse("store1", "mooseng cluster token", "on a master")?;
     machines.refuse("client1", "mooseng cluster token list", "on a master")?;
@@ -168,25 +135,25 @@ fn check_export(machines: &Machines) -> Result<()> {
     let seen = machines
         .run("spare", &mounted("ls /mnt/m > /run/seen"))
         .and_then(|_| machines.run("spare", "cat /run/seen"))?;
-    ensure!(seen == "inside\n", "the confined machine sees {seen:?}");
+    ensure!(seen == "inside", "the confined machine sees {seen:?}");
     machines.run("spare", "rm /etc/mooseng/*").map(drop)
 }
 
 /// Joins a machine with systemd after the leader has changed. The first attempt fails once the token is spent.
 fn check_interrupted_join(context: &Context, machines: &Machines) -> Result<()> {
-    let token = machines.run("moose1", "mooseng cluster token")?.trim().to_owned();
+    let token = machines.run("moose1", "mooseng cluster token")?;
     let status = json(machines, "client1", "mooseng cluster status --json")?;
     let leader = status["leader"].as_str().context("no leader")?.replace("master-", "moose");
     machines.run(&leader, "kill $(cat /run/mooseng/master.pid)")?;
     machines.wait_for(&leader, "mooseng cluster status | grep unreachable")?;
 
     let unit = "mooseng-chunkserver.service";
-    machines.put("spare", "/run/bin/systemctl", SYSTEMCTL)?;
+    machines.get("spare")?.imitate_systemd()?;
     let unit_text = fs::read_to_string(context.root.join("packaging/systemd").join(unit))?;
-    machines.put("spare", &format!("/run/units/{unit}"), &unit_text)?;
+    machines.get("spare")?.put(&format!("/usr/lib/systemd/system/{unit}"), &unit_text)?;
     machines.run(
         "spare",
-        "mkdir -p /run/systemd/system && touch /run/refuse && ln -s mooseng /run/bin/mooseng-chunkserver \
+        "touch /run/refuse && ln -sf /share/mooseng /usr/bin/mooseng-chunkserver \
          && echo mooseng:x:64999:64999::/:/bin/false >> /etc/passwd && echo mooseng:x:64999: >> /etc/group",
     )?;
     let join = format!("mooseng join {token} --role chunkserver");
@@ -196,7 +163,7 @@ fn check_interrupted_join(context: &Context, machines: &Machines) -> Result<()> 
     ensure!(joined["daemons"][0]["unit"] == unit, "systemd was not used: {joined}");
     let owners = machines
         .run("spare", "stat -c %U /var/lib/mooseng/chunkserver/node.pem /var/lib/mooseng/*/lock | sort -u")?;
-    ensure!(owners == "mooseng\n", "the chunkserver's files belong to {owners}");
+    ensure!(owners == "mooseng", "the chunkserver's files belong to {owners}");
 
     machines.refuse("moose3", "mooseng cluster restart --rolling", "is down")?;
     let start =
@@ -208,17 +175,6 @@ fn check_interrupted_join(context: &Context, machines: &Machines) -> Result<()> 
     let restarted = json(machines, "moose3", "mooseng cluster restart --rolling --json")?;
     ensure!(restarted["nodes"].as_array().map(Vec::len) == Some(6), "not all daemons restarted: {restarted}");
     let starts = machines.run("spare", &format!("grep -c ' serving ' /var/log/{unit}.log"))?;
-    ensure!(starts == "2\n", "the unit's daemon started {starts} times");
+    ensure!(starts == "2", "the unit's daemon started {starts} times");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_prompts_in_console_blocks_are_commands() {
-        let page = "# Title\n```console\na# one # two\nsome output # x\n```\nb# no\n```sh\nc# no\n```\n";
-        assert_eq!(commands(page), [("a", "one # two")]);
-    }
 }

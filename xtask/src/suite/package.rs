@@ -1,30 +1,32 @@
 //! Installs the release files as an administrator would, starts a cluster from the units, and mounts it.
 
-mod machine;
 mod mounts;
 
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 
-use self::machine::Machine;
+use super::machines::{INSTALL, Init, Machine, Machines};
 use super::{Context, Outcome};
 use crate::dist::Dist;
 use crate::{cargo, shell};
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    if let Some(reason) = Machine::obstacle() {
+    if let Some(reason) = Machines::obstacle() {
         return Ok(Outcome::Skipped(reason));
     }
-    let output = std::path::absolute(context.scratch.join("dist"))?;
+    let mut machines = Machines::new(context)?;
+    let output = machines.share();
     let binary = std::path::absolute(&context.binary)?;
     let dist = Dist { root: &context.root, binary: &binary, output: &output, is_quick: true };
     dist.deb()?;
     dist.tarball()?;
-    let machine = Machine::boot(&context.root, &output)?;
-    use_packages(&machine).map_err(|error| error.context(machine.logs()))?;
-    drop(machine);
+    let machine = machines.add("moose1", 1, Init::Script)?;
+    // Without a network, the daemons listen on localhost.
+    machine.run("ip address flush dev eth0")?;
+    use_packages(machine).with_context(|| machine.log_tails())?;
+    drop(machines);
     if context.full {
         build_from_source(&context.root, &std::path::absolute(&context.scratch)?)?;
     }
@@ -33,8 +35,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 
 fn use_packages(machine: &Machine) -> Result<()> {
     println!("package: install the .deb");
-    // Container images tell dpkg to leave out manuals.
-    machine.run("dpkg --no-triggers --path-include='/*' --install /run/packages/*.deb")?;
+    machine.run(INSTALL)?;
     check_files(machine, "/usr")?;
     machine.run("mooseng cluster init --copies 1 && systemctl start mooseng-web.service")?;
     check_units(machine, "/usr")?;
@@ -43,12 +44,14 @@ fn use_packages(machine: &Machine) -> Result<()> {
     println!("package: replace it with the tarball");
     machine.run("dpkg --no-triggers --purge mooseng")?;
     machine.run("! test -e /usr/bin/mooseng && ! test -L /sbin/mount.mooseng && ! pgrep -u mooseng")?;
-    machine.run("cd /run/packages && tar -xf *.tar.gz && ./mooseng-*/install.sh")?;
+    machine.run("tar -xf /share/*.tar.gz && ./mooseng-*/install.sh")?;
     check_files(machine, "/usr/local")?;
+    machine
+        .run("systemctl is-enabled mooseng-master.service && ! systemctl is-enabled mooseng-web.service")?;
     machine.run("systemctl start mooseng-master.service mooseng-chunkserver.service mooseng-web.service")?;
     check_units(machine, "/usr/local")?;
     machine.run("mount -a -t mooseng && cmp /run/sample /mnt/all/sample && umount /mnt/all")?;
-    machine.run("/run/packages/mooseng-*/install.sh --remove")?;
+    machine.run("./mooseng-*/install.sh --remove")?;
     machine.expect("find /usr/local /sbin/ -name '*mooseng*' ! -type d", "")?;
     machine.run("test -s /etc/mooseng/cluster.key -a -s /etc/mooseng/client.pem -a -s /var/lib/mooseng/master/node.pem").map(drop)
 }

@@ -21,10 +21,11 @@ pub(crate) struct Program {
     pub(crate) optional_for: &'static [&'static str],
 }
 
-pub(crate) const PROGRAMS: [Program; 20] = [
+pub(crate) const PROGRAMS: [Program; 21] = [
     Program { name: "chattr", package: "e2fsprogs", required_by: &["acl"], optional_for: &[] },
     Program { name: "chromium", package: "chromium", required_by: &["web"], optional_for: &[] },
     Program { name: "dpipe", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
+    Program { name: "dpkg-deb", package: "dpkg", required_by: &["package", "procedures"], optional_for: &[] },
     Program { name: "fio", package: "fio", required_by: &[], optional_for: &["smoke"] },
     Program {
         name: "git",
@@ -35,7 +36,7 @@ pub(crate) const PROGRAMS: [Program; 20] = [
     Program {
         name: "ip",
         package: "iproute2",
-        required_by: &["failover", "join", "regions_packets"],
+        required_by: &["failover", "join", "package", "procedures", "regions_packets"],
         optional_for: &["release_data"],
     },
     Program {
@@ -54,7 +55,7 @@ pub(crate) const PROGRAMS: [Program; 20] = [
     Program {
         name: "nsenter",
         package: "util-linux",
-        required_by: &["failover", "join", "regions_packets"],
+        required_by: &["failover", "join", "package", "procedures", "regions_packets"],
         optional_for: &[],
     },
     Program {
@@ -102,6 +103,14 @@ pub(crate) const PROGRAMS: [Program; 20] = [
 /// Every suite needs this program. As root, `mooseng up` installs it.
 pub(crate) const FUSERMOUNT: Program =
     Program { name: "fusermount3", package: "fuse3", required_by: &[], optional_for: &[] };
+
+/// With `--full`, suite `procedures` boots its machines with this program.
+pub(crate) const NSPAWN: Program = Program {
+    name: "systemd-nspawn",
+    package: "systemd-container",
+    required_by: &["procedures"],
+    optional_for: &[],
+};
 
 /// A test tool from crates.io. The crate, its program and any suite that runs it have the same name.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::machine::Machine;
+use crate::suite::machines::Machine;
 
 /// Runs the rest of the line as an ordinary user.
 const AS_USER: &str = "setpriv --reuid=ann --regid=ann --init-groups env -C /mnt/ann";
