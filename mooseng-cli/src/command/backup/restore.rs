@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Seek as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use clap::Args;
@@ -22,12 +23,17 @@ use super::discovery::{Discovery, select};
 use super::master::{self, NewMasterArgs, address_of};
 use super::source::{Metered, Source};
 use super::{Backup, KeyArgs};
+use crate::admin::Cells;
+use crate::command::cluster::restore_report::{self, Summary};
 use crate::command::node::usage;
 use crate::exit::Exit;
 use crate::machine::Machine;
+use crate::machine::service::Service;
 use crate::machine::setup::Setup;
 use crate::{Target, output};
 
+/// How long the report waits for the chunkservers.
+const REPORT_WAIT: Duration = Duration::from_secs(120);
 /// The recoveries since the backup that a restore allows for, if a chunkserver does not state its epoch.
 const EPOCHS_UNSEEN: u64 = 16;
 
@@ -65,7 +71,7 @@ struct Restored {
     master: String,
     /// Where the master's earlier state went.
     replaced: Option<String>,
-    report: Option<()>,
+    report: Option<Summary>,
 }
 
 /// A backup that has passed all checks.
@@ -97,6 +103,9 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         (None, Some(setup)) => args.new_master.set_up(setup, &secret, &backup.cluster_id, &header)?,
         (config, _) => config.context("the master has no configuration")?,
     };
+    if setup.is_some() {
+        Service::stop(&machine, Role::Master)?;
+    }
     ensure!(
         args.replace || recover::plan(&config).is_err(),
         "{} holds intact metadata, which may be newer than the backup: see `mooseng cluster recover`, or use --replace",
@@ -137,7 +146,12 @@ impl Restored {
 }
 
 /// Starts the master, and reports the files that differ from the backup.
-fn serve(target: &Target, args: &RestoreArgs, setup: &Setup, config: &Config) -> anyhow::Result<Option<()>> {
+fn serve(
+    target: &Target,
+    args: &RestoreArgs,
+    setup: &Setup,
+    config: &Config,
+) -> anyhow::Result<Option<Summary>> {
     let masters = master::start(target, &setup.machine, config)?;
     if args.ignore_signature {
         output::note(
@@ -146,7 +160,8 @@ fn serve(target: &Target, args: &RestoreArgs, setup: &Setup, config: &Config) ->
         return Ok(None);
     }
     master::certify(setup, &masters)?;
-    Ok(None)
+    let report = if args.json { restore_report::summary } else { restore_report::print_summary };
+    report(&Cells::of(&masters)?, REPORT_WAIT).map(Some)
 }
 
 /// Finds and checks the backup, and changes nothing.
