@@ -21,11 +21,11 @@ pub mod known_masters;
 #[doc(hidden)]
 pub mod late_address;
 pub mod metrics;
-mod parallel;
 #[doc(hidden)]
 pub mod mounts;
 #[doc(hidden)]
 pub mod owner;
+mod parallel;
 #[doc(hidden)]
 pub mod reserved_port;
 pub mod restart;

@@ -431,8 +431,9 @@ impl State {
         let mut newest = self.clone();
         if let Some(file) = IdentityFile::load(path)? {
             if file.key.node() == self.key.node() {
-                // A file of another cluster does not merge, and is overwritten.
-                if newest.merge(file, now).is_err() {
+                // A file of another cluster does not merge, and is overwritten. So is a certificate of the same second.
+                let own = Update { chain: self.chain.clone(), ..Update::default() };
+                if newest.merge(file, now).and_then(|_| newest.apply(own, now)).is_err() {
                     newest = self.clone();
                 }
             } else if !file.chain.is_empty() {

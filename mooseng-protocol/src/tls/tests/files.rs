@@ -49,6 +49,18 @@ fn processes_that_share_a_file_do_not_undo_each_other() {
 }
 
 #[test]
+fn renewal_within_the_same_second_is_stored() {
+    let (dir, authority, at) = (tempfile::tempdir().unwrap(), authority(), now());
+    let path = dir.path().join("node.pem");
+    let node = NodeTls::open(stored_in(&path)).unwrap();
+    for _ in 0..2 {
+        let renewed = issue(&authority, &node.key(), &subject(Role::Client), at);
+        assert!(node.adopt(with_chain(renewed.clone())).unwrap());
+        assert_eq!(IdentityFile::load(&path).unwrap().unwrap().chain, renewed);
+    }
+}
+
+#[test]
 fn node_continues_if_its_file_cannot_be_written() {
     let dir = tempfile::tempdir().unwrap();
     let node = enrolled(&authority(), Role::Client, stored_in(&dir.path().join("missing/node.pem")));
