@@ -31,6 +31,7 @@ fn main() -> io::Result<()> {
     write(&corpus, "raft_message", raft_messages())?;
     write(&corpus, "peers", peers())?;
     write(&corpus, "snapshot", snapshots())?;
+    write(&corpus, "backup", backup_pages())?;
     write(&corpus, "log_entry", log_entries())?;
     write(&corpus, "log_segment", log_segments()?)?;
     write(&corpus, "chunk_sidecar", sidecars())?;
@@ -297,6 +298,12 @@ fn snapshots() -> Vec<(&'static str, Vec<u8>)> {
         ("swapped", with([2, 3, 4, 0])),
         ("altered", with([4, 3, 1, 9])),
     ]
+}
+
+fn backup_pages() -> Vec<(&'static str, Vec<u8>)> {
+    // A final DEFLATE block without compression.
+    let stored = |rows: &[u8]| input(&[1, rows.len() as u8, 0, !(rows.len() as u8), 0xff], rows);
+    vec![("empty", stored(b"")), ("one_row", stored(b"\x01\0\0\0x\x05\0\0\0value"))]
 }
 
 fn log_entries() -> Vec<(&'static str, Vec<u8>)> {
