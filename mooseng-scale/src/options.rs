@@ -65,6 +65,8 @@ pub(crate) enum Phase {
     Contended,
     /// The command-line tools, and a scrape of the leader's metrics.
     Tools,
+    /// A metadata backup, which is discarded.
+    Backup,
     /// The leader is killed.
     Failover,
     /// A follower loses its data directory, under a write load.

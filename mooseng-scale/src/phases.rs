@@ -38,10 +38,11 @@ pub(crate) fn run(bench: &mut Bench<'_>, tree: Tree) -> Result<()> {
     bench.report_elections(term, 0)?;
 
     type Body = fn(&mut Bench<'_>) -> Result<()>;
-    let all: [(Phase, &str, u64, Body); 7] = [
+    let all: [(Phase, &str, u64, Body); 8] = [
         (Phase::Steady, "steady", 0, steady),
         (Phase::Contended, "contended", 0, contended),
         (Phase::Tools, "tools", 0, tools::run),
+        (Phase::Backup, "backup", 0, tools::backup),
         (Phase::Failover, "failover", 1, failover),
         (Phase::Replace, "replace", 0, replace),
         (Phase::Cold, "cold", 1, cold),

@@ -1,4 +1,4 @@
-//! The phase that times the command-line tools and a scrape of the leader's metrics.
+//! The phases that time the command-line tools and a scrape of the leader's metrics.
 
 use std::io::{Read as _, Write as _};
 use std::process::Stdio;
@@ -19,14 +19,7 @@ const COMMANDS: [(&str, &[&str]); 5] = [
 
 pub(crate) fn run(bench: &mut Bench<'_>) -> Result<()> {
     for (name, words) in COMMANDS {
-        let mut command = bench.masters.tool();
-        let start = Instant::now();
-        let mut process = command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
-        let time = bench.until(start, |_| !matches!(process.try_wait(), Ok(None)));
-        process.kill()?;
-        let status = process.wait()?;
-        bench.report.time(&format!("{name}_s"), time?);
-        bench.report.add(&format!("{name}_exit"), status.code());
+        time(bench, name, words)?;
     }
     bench.status()?;
     let start = Instant::now();
@@ -37,6 +30,23 @@ pub(crate) fn run(bench: &mut Bench<'_>) -> Result<()> {
         }
         Err(error) => bench.report.add("metrics_error", error.to_string()),
     }
+    Ok(())
+}
+
+pub(crate) fn backup(bench: &mut Bench<'_>) -> Result<()> {
+    time(bench, "create", &["backup", "create", "-"])
+}
+
+/// Runs a command, and discards its output.
+fn time(bench: &mut Bench<'_>, name: &str, words: &[&str]) -> Result<()> {
+    let mut command = bench.masters.tool();
+    let start = Instant::now();
+    let mut process = command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).spawn()?;
+    let time = bench.until(start, |_| !matches!(process.try_wait(), Ok(None)));
+    process.kill()?;
+    let status = process.wait()?;
+    bench.report.time(&format!("{name}_s"), time?);
+    bench.report.add(&format!("{name}_exit"), status.code());
     Ok(())
 }
 
