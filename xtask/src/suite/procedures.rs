@@ -9,7 +9,7 @@ mod site;
 
 use std::time::Instant;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 
 use self::site::{CLIENT, Site};
 use super::machines::{INSTALL, Machines};
@@ -121,7 +121,11 @@ fn restore(site: &mut Site<'_>) -> Result<()> {
     site.run("moose1", "mv /share/cluster.key /root")?;
     site.follow_section(PAGE, "Restoring from a backup")?;
     checks::files(site.machines.get(CLIENT)?)?;
-    site.follow_section(PAGE, "After a restore")
+    let [check, accept, replace] = site.blocks(PAGE, "After a restore")?;
+    // The report is incomplete until the chunkserver of the former moose1 is removed.
+    let report = format!("{:#}", site.follow(&check).err().context("the report overlooks a lost server")?);
+    ensure!(report.contains("missing files: 0 ") && report.contains("no report from moose1-"), "{report}");
+    [accept, replace, check].iter().try_for_each(|block| site.follow(block))
 }
 
 fn change_address(site: &mut Site<'_>) -> Result<()> {
