@@ -53,6 +53,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use mio::{Events, Poll, Token};
+use mooseng_env::config::listen_address;
 use mooseng_env::daemon::open_files_limit;
 use mooseng_env::metrics::Source;
 use mooseng_env::{Clock, Entropy, SystemEntropy, Threads, nonce};
@@ -190,8 +191,7 @@ impl Server {
     ) -> io::Result<Self> {
         let Opened { id, root, others, closed, segments, place, cache, hot, lost_group, damaged } = opened;
         let poll = Poll::new()?;
-        let address = mooseng_env::config::listen_address(&config.listen)?;
-        let listener = Listener::bind(address, poll.registry(), LISTENER)?;
+        let listener = Listener::bind(listen_address(&config.listen)?, poll.registry(), LISTENER)?;
         let inbox = Arc::new(Inbox::new(mio::Waker::new(poll.registry(), WAKER)?));
         let done = Arc::clone(&inbox);
         let done = move |written| done.written(written);
@@ -204,14 +204,11 @@ impl Server {
             clock: Arc::clone(&clock),
             inbox: Arc::clone(&inbox),
         };
-        let stores = stores.start(threads)?;
         let to_peer = peers::caller(config, id, &security);
         let incoming = Incoming { place: place.clone(), cache: cache.clone(), levels: config.levels };
         let snapshots = Snapshots::start(threads, &inbox, &clock, to_peer.clone(), incoming)?;
         let hot = Arc::new(hot);
-        let warm_up = warm_up::start(threads, &hot)?;
-        let key = TokenKey::new(config.secret.bytes());
-        let now = clock.monotonic();
+        let (key, now) = (TokenKey::new(config.secret.bytes()), clock.monotonic());
         let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
         let mut core = MasterCore::new(&config.core(id, lost_group), key, root, others, now, &entropy);
         core.enable_authority(config.secret.bytes());
@@ -220,8 +217,8 @@ impl Server {
         let (metrics, node) = (core.service.metrics(), Arc::clone(security.node()));
         let relay = Relay::new(ADMIN, Some(&security.keys), node, config.levels, Arc::clone(&metrics), nonce);
         let monitor = Monitor::new(Arc::clone(&clock), Arc::clone(&metrics), log.latency(), flushes);
-        let (peers, sockets) =
-            (Peers::new(to_peer.clone(), Arc::clone(threads)), poll.registry().try_clone()?);
+        let backups = Backups::new(config, &to_peer, now);
+        let (peers, sockets) = (Peers::new(to_peer, Arc::clone(threads)), poll.registry().try_clone()?);
         let pacemaker = Pacemaker::start(threads, Arc::clone(&clock), peers, sockets, config.heartbeat)?;
         Ok(Self {
             gateway: Gateway::new(relay),
@@ -242,15 +239,15 @@ impl Server {
             load: LoadTracker::default(),
             failed: None,
             flusher,
-            stores,
+            stores: stores.start(threads)?,
             snapshots,
-            backups: Backups::new(config, &to_peer, now),
+            backups,
             backup_views: BackupViews::default(),
             place,
             cache,
             cache_checked: now,
+            _warm_up: warm_up::start(threads, &hot)?,
             hot,
-            _warm_up: warm_up,
             data: config.data.clone(),
             maintenance: Maintenance::start(threads, config.data.clone())?,
             storeless: damaged.iter().map(|it| it.cell).collect(),

@@ -73,6 +73,12 @@ fn claim_descriptors() -> Descriptors {
     Descriptors::of(open_files_limit())
 }
 
+/// Reads the masters' epochs, which the backup service shares with the links to the masters.
+fn load_epochs(disk: &Arc<dyn Disk>, config: &Config) -> Result<BackupService, StartError> {
+    let epoch = Epoch::load(Arc::clone(disk), &config.data)?;
+    Ok(BackupService::new(epoch, CellEpochs::load(Arc::clone(disk), &config.data)?))
+}
+
 impl ChunkServer {
     /// Starts a chunkserver. It is serving on return, and connects to the masters in the background.
     pub fn start(mut config: Config) -> Result<Self, StartError> {
@@ -81,7 +87,6 @@ impl ChunkServer {
         let credentials = open_credentials(&config)?;
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
         let identity = first_start::open(&*disk, &SystemEntropy, &mut config)?;
-        let epoch = Epoch::load(Arc::clone(&disk), &config.data)?;
         let (uuid, cluster) = (identity.uuid, identity.cluster);
         let (disk_set, states) =
             DiskSet::open(identity, Arc::clone(&disk), &SystemEntropy, &config.data, &config.disks)?;
@@ -106,7 +111,7 @@ impl ChunkServer {
             replies: config.disks.iter().map(|_| Default::default()).collect(),
             chain: WriteChain::new(caller.clone(), Arc::clone(&clock), Arc::clone(&round_trip)),
             copier: Copier::new(caller.clone()),
-            backups: BackupService::new(epoch, CellEpochs::load(Arc::clone(&disk), &config.data)?),
+            backups: load_epochs(&disk, &config)?,
             peer_probes: Default::default(),
             round_trip,
             credentials,

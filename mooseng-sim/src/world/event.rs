@@ -23,7 +23,7 @@ pub(super) enum Event {
     Flush { master: u64 },
     Store { master: u64, incarnation: u64, cell: CellId, effect: StoreEffect },
     Raft { to: u64, conn: u64, frame: pb::RaftFrame },
-    Hello(handshake::Hello),
+    Hello(Box<handshake::Hello>),
     Rolling(rolling::Step),
     Region(regions::Step),
     Drain,
@@ -70,7 +70,7 @@ impl World {
             Event::Rolling(step) => self.roll(step),
             Event::Region(step) => self.region_step(step),
             Event::Drain => self.drain(),
-            Event::Hello(hello) => self.receive_hello(hello),
+            Event::Hello(hello) => self.receive_hello(*hello),
             Event::PeerLost { master, peer } => {
                 self.hang_up_on_peer(master, peer);
                 if let Some(peer) = self.masters.get(&peer).map(Master::id) {

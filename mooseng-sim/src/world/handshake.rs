@@ -94,7 +94,10 @@ impl World {
         self.next_conn += 1;
         let conn = self.next_conn;
         self.peers.links.insert((from, to), Link { conn, incarnations, open });
-        self.at(open, Event::Hello(Hello { from, to, to_incarnation: incarnations.1, conn, message }));
+        self.at(
+            open,
+            Event::Hello(Box::new(Hello { from, to, to_incarnation: incarnations.1, conn, message })),
+        );
         Some((conn, open))
     }
 
