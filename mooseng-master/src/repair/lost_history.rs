@@ -78,7 +78,7 @@ impl Inspector<'_> {
             let is_done = has_newest && row.holes.is_empty() && self.state.is_changed_file(row.inode);
             return adopt_copies(&newer, version).filter(|_| !is_done).map(Search::Next);
         }
-        if has_committed_data(row, &others) {
+        if has_committed_data(row, &others) && !self.has_lost_patch(chunk, row) {
             return None;
         }
 
@@ -90,6 +90,16 @@ impl Inspector<'_> {
         let may_return =
             |(server, _)| matches!(availability(server), Availability::Away | Availability::Missed);
         Some(if row.layout.replicas(chunk).any(may_return) { Search::Waiting } else { Search::Next(step) })
+    }
+
+    /// Whether the servers have deleted the backup's patch over a chunk. After a merge, the old shards may outlast it.
+    fn has_lost_patch(self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        let has_reported = |(server, _)| self.ledger.availabilities.of(server) == Availability::Serving;
+        self.state.patch_over(chunk, row).is_some_and(|(patch, over)| {
+            !self.state.has_new_patch(chunk, row)
+                && self.registry.replicas(patch).is_empty()
+                && over.layout.replicas(patch).all(has_reported)
+        })
     }
 
     /// Returns `None` if the shards of this version are too few, or do not know their code.

@@ -201,6 +201,12 @@ fn decoded_and_re_encoded_chunks_replace_their_shards_and_patch() {
 }
 
 #[test]
+fn merged_copies_replace_shards_that_have_outlasted_their_patch() {
+    let replicas = [(1, 1, 2), (2, 2, 2), (3, 0, 3), (4, 0, 3)];
+    assert_eq!(Restored::after(encode_and_patch, &ALL, &replicas).outcome(), "changed v3 k0 on 34");
+}
+
+#[test]
 fn file_that_was_being_written_counts_as_changed() {
     let lease = |leader: &mut Leader, inode, _| drop(grant(leader, 2, inode, 1));
     assert_eq!(Restored::after(lease, &ALL, &[(1, 0, 1), (2, 0, 1)]).outcome(), "changed v1 k0 on 12");
