@@ -9,7 +9,7 @@ use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::limits::MEASURED_MAX;
 use mooseng_protocol::pb::{self, RestoreList};
 use mooseng_protocol::principal::Role;
-use mooseng_types::time;
+use mooseng_types::{CellId, time};
 use serde::Serialize;
 
 use crate::Target;
@@ -52,9 +52,18 @@ struct Entry {
     /// `missing` or `changed`. A file that is both is missing.
     state: &'static str,
     cell: u16,
+    /// The region that this concerns, if the directory is mirrored or shared.
+    region: Option<String>,
     inode: u64,
     #[serde(flatten)]
     file: File,
+}
+
+impl Entry {
+    fn describe(&self) -> String {
+        let region = self.region.as_deref().map(|it| format!(" (in {})", output::printable(it)));
+        format!("{}  {}{}", self.state, self.file.describe(), region.unwrap_or_default())
+    }
 }
 
 /// The totals of all cells.
@@ -69,6 +78,8 @@ pub(crate) struct Summary {
     /// Why some cells are left out.
     unanswered: Option<String>,
     missing_files: u64,
+    /// Those of them in mirrored and shared directories, which count once for each region that lacks them.
+    missing_in_regions: u64,
     changed_files: u64,
     /// Counting stopped early.
     more_files: bool,
@@ -112,7 +123,7 @@ pub(crate) fn print_summary(cells: &Cells, wait: Duration) -> anyhow::Result<Sum
 }
 
 fn print_files(files: &mut Vec<Entry>) -> anyhow::Result<()> {
-    files.drain(..).for_each(|it| output::line(&format!("{}  {}", it.state, it.file.describe())));
+    files.drain(..).for_each(|it| output::line(&it.describe()));
     Ok(())
 }
 
@@ -132,7 +143,9 @@ fn gather(cells: &Cells, wait: Duration, extent: Extent, sink: Sink) -> anyhow::
         drop(progress);
         summary.cells.push(masters.cell().raw());
         summary.absent_servers.extend(status.absent_servers);
-        summary.add_files(masters, extent, sink)?;
+        let (region, before) = (region_among_several(&cells.map, masters.cell()), summary.missing_files);
+        summary.add_files(masters, region, extent, sink)?;
+        summary.missing_in_regions += region.map_or(0, |_| summary.missing_files - before);
         summary.add_unknown(masters, status.unknown_chunks)
     })?;
     summary.absent_servers.sort();
@@ -143,12 +156,24 @@ fn gather(cells: &Cells, wait: Duration, extent: Extent, sink: Sink) -> anyhow::
     Ok(summary)
 }
 
+/// Returns a cell's region, if other cells have the same directory.
+fn region_among_several(map: &pb::CellMap, cell: CellId) -> Option<&str> {
+    let own = map.cells.iter().find(|it| it.cell == u32::from(cell.raw()))?;
+    map.cells.iter().any(|it| it.junction == own.junction && it.cell != own.cell).then_some(&own.region)
+}
+
 fn page(masters: &Masters, list: RestoreList, after: u64) -> anyhow::Result<pb::RestoreReportReply> {
     admin::call_leader(masters, &pb::RestoreReportRequest { list: list.into(), after })
 }
 
 impl Summary {
-    fn add_files(&mut self, masters: &Masters, extent: Extent, sink: Sink) -> anyhow::Result<()> {
+    fn add_files(
+        &mut self,
+        masters: &Masters,
+        region: Option<&str>,
+        extent: Extent,
+        sink: Sink,
+    ) -> anyhow::Result<()> {
         let mut seen = HashSet::new();
         let lists = [
             (RestoreList::Missing, "missing", &mut self.missing_files),
@@ -175,6 +200,7 @@ impl Summary {
                     self.files.extend(names.into_iter().map(|(inode, file)| Entry {
                         state,
                         cell,
+                        region: region.map(str::to_owned),
                         inode,
                         file,
                     }));
@@ -233,6 +259,14 @@ impl Summary {
         if self.listed_files < self.missing_files + self.changed_files {
             lines.push("`mooseng cluster restore-report` lists all files".into());
         }
+        if self.missing_in_regions > 0 {
+            lines.push(
+                "delete no file that another region still has: it is fetched after the confirmation".into(),
+            );
+        }
+        if self.missing_files > 0 && (self.searching || !self.absent_servers.is_empty()) {
+            lines.push("delete no file yet: its data may be on a chunkserver that has not reported".into());
+        }
         if self.searching {
             lines.push(
                 "incomplete: the masters are still searching; run `mooseng cluster restore-report` again"
@@ -247,5 +281,42 @@ impl Summary {
         }
         lines.extend(self.unanswered.clone());
         lines.join("\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn region_is_named_if_another_may_have_the_file() {
+        let cell = |(cell, junction, region): (_, _, &str)| pb::CellInfo {
+            cell,
+            junction,
+            region: region.into(),
+            ..Default::default()
+        };
+        let cells = [(0, 0, ""), (1, 1, "eu"), (2, 2, "eu"), (3, 2, "us")].map(cell).into();
+        let map = pb::CellMap { cells, ..Default::default() };
+        let line = |cell| {
+            let region = region_among_several(&map, CellId::from_raw(cell)).map(str::to_owned);
+            let file = File { paths: vec!["/f".into()], links: 1, gone: false };
+            Entry { state: "missing", cell, region, inode: 2, file }.describe()
+        };
+        assert_eq!(
+            [0, 1, 2, 3].map(line),
+            ["missing  /f", "missing  /f", "missing  /f (in eu)", "missing  /f (in us)"]
+        );
+    }
+
+    #[test]
+    fn deletion_is_discouraged_while_the_data_may_return() {
+        let lost = || Summary { cells: vec![0], missing_files: 1, ..Summary::default() };
+        let summaries = [
+            lost(),
+            Summary { missing_in_regions: 1, ..lost() },
+            Summary { absent_servers: vec!["s1".into()], ..lost() },
+        ];
+        assert_eq!(summaries.map(|it| it.describe().contains("delete")), [false, true, true]);
     }
 }
