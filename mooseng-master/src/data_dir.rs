@@ -45,7 +45,7 @@ use crate::store::{FjallStore, StorePlace};
 
 /// The size of a log segment: a few seconds of full load.
 pub(crate) const SEGMENT_BYTES: u64 = 16 << 20;
-const OUT_OF_SERVICE: &str = "out-of-service";
+pub(crate) const OUT_OF_SERVICE: &str = "out-of-service";
 const LOST_LOG: &str = "lost-log";
 const CLUSTER_ID: &str = "cluster.id";
 const HOT_ROWS: &str = "hot-rows";

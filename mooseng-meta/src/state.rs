@@ -325,12 +325,22 @@ impl MetaState {
     /// continues after this entry. Entries after the applied one may be lost with the other masters, so the id counters
     /// jump far ahead to avoid reissuing ids, and deletion waits for an operator.
     pub fn force_recover(&mut self, index: u64, term: u64, membership: Membership) {
+        self.begin_epoch(index, term, membership, timeline::force_recover);
+    }
+
+    /// Like [`Self::force_recover`], for a backup of a cluster that has lost all masters.
+    #[doc(hidden)]
+    pub fn restore_backup(&mut self, term: u64, membership: Membership) {
+        self.begin_epoch(self.applied_index + 1, term, membership, timeline::restore_backup);
+    }
+
+    fn begin_epoch(&mut self, index: u64, term: u64, membership: Membership, recover: fn(&mut Tables, u64)) {
         assert!(membership.epoch > self.membership.epoch, "forced recovery requires a later epoch");
         let first_lost = self.applied_index + 1;
         self.advance(index);
         self.tables.rows.put_local(&key::BASE, Base { index, term }.encode().into());
         self.put_membership(membership);
-        timeline::force_recover(&mut self.tables, first_lost);
+        recover(&mut self.tables, first_lost);
         snapshot::end_entry(&mut self.tables);
         self.tables.rows.digest.entry(index, &self.tables.counters);
     }

@@ -14,12 +14,14 @@ use super::flush;
 use crate::backup::archive::Archive;
 use crate::config::Config;
 use crate::daemon::claim;
-use crate::data_dir::{open_undamaged, replace};
+use crate::data_dir::{OUT_OF_SERVICE, open_undamaged, replace};
 use crate::group::first_term;
 use crate::store::{FjallStore, IncomingStore, StorePlace};
 
 /// The directory, within the data directory, in which the new state is prepared.
 const STAGED: &str = "restoring";
+/// The file that has the backup's id until [`finish_restore`].
+const UNFINISHED: &str = "restore-unfinished";
 /// The terms of a higher epoch would overflow.
 const EPOCH_MAX: u64 = 1 << 30;
 
@@ -44,6 +46,19 @@ pub fn restore(
         .with_context(|| format!("replace the state in {}", config.data.display()))
 }
 
+/// Returns the id of the backup that [`restore`] has put in place, unless [`finish_restore`] has followed.
+#[must_use]
+pub fn unfinished_restore(config: &Config) -> Option<String> {
+    let id = std::fs::read_to_string(config.data.join(UNFINISHED)).ok();
+    id.filter(|_| !config.data.join(OUT_OF_SERVICE).exists())
+}
+
+/// Records that the caller has completed its own steps after [`restore`].
+pub fn finish_restore(config: &Config) -> anyhow::Result<()> {
+    let path = config.data.join(UNFINISHED);
+    std::fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))
+}
+
 fn stage(config: &Config, archive: &mut Archive<impl Read>, epoch_seen: u64) -> anyhow::Result<()> {
     std::fs::create_dir(&config.data)?;
     let id = open_undamaged(config, &SystemEntropy)?.id;
@@ -63,6 +78,7 @@ fn stage(config: &Config, archive: &mut Archive<impl Read>, epoch_seen: u64) -> 
         begin_epoch(store.finish((0, 0))?, page.cell, &member, epoch_seen)?;
         place.switch(&dir)?;
     }
+    FsDisk.write_whole(&config.data.join(UNFINISHED), archive.header().id.as_bytes())?;
     FsDisk.sync_dir(&config.data)?;
     // This checks the stores as a start does, and lets the log continue them.
     open_undamaged(config, &SystemEntropy).map(drop)
@@ -72,6 +88,6 @@ fn begin_epoch(store: FjallStore, cell: CellId, member: &Member, epoch_seen: u64
     let mut state = MetaState::open(Arc::new(store), cell).with_context(|| format!("read {cell}"))?;
     let epoch = state.membership().epoch.max(epoch_seen) + 1;
     let group = Membership { epoch, members: vec![member.clone()] };
-    state.force_recover(state.applied_index() + 1, first_term(epoch), group);
+    state.restore_backup(first_term(epoch), group);
     flush(&mut state)
 }

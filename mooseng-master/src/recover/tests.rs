@@ -196,3 +196,19 @@ fn restore_replaces_the_state_only_with_a_whole_backup() {
     restore(&config, &bytes, 7).unwrap();
     assert_eq!(plan(&config).unwrap().group.epoch, 8);
 }
+
+#[test]
+fn restore_can_be_continued_while_its_state_is_in_service() {
+    use crate::backup::{archive, tests};
+
+    let dir = tempfile::tempdir().unwrap();
+    let (config, bytes) = (config(dir.path()), tests::records(&*tests::store(0), "a").concat());
+    let unpack = || restore(&config, archive::Archive::open(&bytes[..], None).unwrap(), 0).unwrap();
+    unpack();
+    std::fs::write(config.data.join(crate::data_dir::OUT_OF_SERVICE), "").unwrap();
+    assert_eq!(unfinished_restore(&config), None);
+    unpack();
+    assert_eq!(unfinished_restore(&config).as_deref(), Some("a"));
+    finish_restore(&config).unwrap();
+    assert_eq!(unfinished_restore(&config), None);
+}

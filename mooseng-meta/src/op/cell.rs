@@ -208,8 +208,7 @@ pub(crate) fn remove(
     for id in t.cell_map.created_with(&cell) {
         t.cell_map.cells.remove(&id);
         t.rows.delete(&key::of_cell(key::CELLS, id));
-        t.cell_map.removed.insert(id);
-        t.rows.put(&key::of_cell(key::REMOVED_CELLS, id), Number(id.raw().into()).encode().into());
+        t.put_removed_cell(id);
     }
     if t.cell_map.cells_of(cell.junction).next().is_none()
         && let Some(junction) = t.cell_map.junctions.remove(&cell.junction)
@@ -267,6 +266,12 @@ impl Tables {
             self.cell_map.version += VERSIONS_SKIPPED;
             self.count_map_change();
         }
+    }
+
+    /// Leaves the tombstone that permits discarding a cell's data.
+    pub(crate) fn put_removed_cell(&mut self, id: CellId) {
+        self.cell_map.removed.insert(id);
+        self.rows.put(&key::of_cell(key::REMOVED_CELLS, id), Number(id.raw().into()).encode().into());
     }
 
     /// Restricts a new cell to the inode counts of this slot.

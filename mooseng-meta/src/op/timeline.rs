@@ -92,6 +92,15 @@ pub(crate) fn force_recover(t: &mut Tables, first_lost: u64) {
     }
 }
 
+/// Prepares the state of a backup. The cells that were created since are lost with their masters, and count as removed.
+pub(crate) fn restore_backup(t: &mut Tables, first_lost: u64) {
+    let last_known = t.cell_map.last_id;
+    force_recover(t, first_lost);
+    if t.timeline.holds_deletions {
+        (last_known..t.cell_map.last_id).for_each(|before| t.put_removed_cell(CellId::from_raw(before + 1)));
+    }
+}
+
 impl Tables {
     /// Returns the version that follows `granted` for a chunk without a lease. Its copies may have higher versions
     /// from a lost history, which must become stale.

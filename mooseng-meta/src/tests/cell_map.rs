@@ -167,6 +167,16 @@ fn forced_recovery_skips_ids_without_declaring_them_removed() {
 }
 
 #[test]
+fn cells_after_a_backup_count_as_removed() {
+    let (mut world, ..) = with_junction();
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
+    world.state.restore_backup(9, Membership { epoch: 1, members: Vec::new() });
+    let map = reopened(&mut world).cell_map().clone();
+    let next = map.next_id(CellId::ROOT).unwrap();
+    assert_eq!([CellId::ROOT, ONE, TWO, next].map(|id| map.was_removed(id)), [false, false, true, false]);
+}
+
+#[test]
 fn check_finds_a_lost_pin() {
     let (mut world, above, _) = with_junction();
     let row = world.state.tables.need(above).unwrap();

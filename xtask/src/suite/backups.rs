@@ -37,6 +37,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         truncate(&copy, &copy)?;
     }
     refused(&cluster, &["backup", "verify"], "1 of the 3 copies")?;
+    json(&cluster, &["cell", "create", "/late"])?;
+    cluster.remount()?;
+    fs::write(top.join("late/file"), [7; 100_000])?;
+    cluster.remount()?;
     let config = cluster.config(MASTERS[0]).display().to_string();
     let restore = |words: &[&str], why| {
         refused(&cluster, &[&["backup", "restore", "--config", &config], words].concat(), why)
@@ -58,6 +62,11 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ensure!((restored["backup"]["id"] == id) == (words[0] == "--from"), "the wrong backup: {restored}");
         cluster.restart(MASTERS[0])?;
         json(&cluster, &["fsck"])?;
+        if words[0] == "--from" {
+            wait::until(LIMIT, "the chunk of the lost cell to be counted", || {
+                Ok(json(&cluster, &["cluster", "restore-report"])?["unknown_chunks"].as_u64() > Some(0))
+            })?;
+        }
         cluster.remount()?;
         tree::expect_equal("restored files", &written, &tree::digest(&top)?)?;
         refused(&cluster, &["backup", "create"], "confirm-restore")?;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use clap::Args;
 use mooseng_env::secret::Secret;
 use mooseng_env::{Clock as _, SystemClock, host};
 use mooseng_master::config::Config;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
+use mooseng_protocol::status::CallError;
 use mooseng_types::address::{Address, MASTER_PORT};
 use mooseng_types::region;
 
@@ -99,6 +100,10 @@ pub(super) fn start(target: &Target, machine: &Machine, config: &Config) -> anyh
         match masters.call(&masters.addresses[0], &pb::GetTopologyRequest {}, START_MAX) {
             Ok(_) => return Ok(masters),
             Err(error) if error.is_retryable() && clock.monotonic() < START_MAX => clock.sleep(POLL_INTERVAL),
+            Err(CallError::Denied { message, .. }) => bail!(
+                "{message}. Pass an administrator's certificate with --cert-file. If none is left, set `accept_revoked_keys = true` in {}, and restart the master",
+                output::path(&machine.config(Role::Master))
+            ),
             Err(error) => {
                 return Err(error).with_context(|| format!("call the master (log: {})", service.log));
             }

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::discovery::{Discovery, select};
 use super::master::{self, NewMasterArgs, address_of};
-use super::source::{Metered, Source};
+use super::source::{Metered, Source, SpoolError};
 use super::{Backup, KeyArgs};
 use crate::admin::Cells;
 use crate::command::cluster::restore_report::{self, Summary};
@@ -72,6 +72,8 @@ struct Restored {
     /// Where the master's earlier state went.
     replaced: Option<String>,
     report: Option<Summary>,
+    /// The steps that are left to the operator.
+    next: Vec<String>,
 }
 
 /// A backup that has passed all checks.
@@ -81,6 +83,8 @@ struct Prepared {
     header: pb::BackupHeader,
     backup: Backup,
     epoch_seen: u64,
+    /// An interrupted run has already made it the state of the master, which may be running.
+    is_unpacked: bool,
 }
 
 pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
@@ -96,72 +100,99 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         _ => args.key.load(target)?,
     };
     let prepared = prepare(args, &machine, config.as_ref(), &secret).context("nothing was changed")?;
-    let Prepared { spool, header, backup, epoch_seen } = prepared;
+    let Prepared { spool, header, backup, epoch_seen, is_unpacked } = prepared;
 
     let setup = args.config.is_none().then(|| Setup::open(machine.clone(), "restore")).transpose()?;
     let config = match (config, &setup) {
         (None, Some(setup)) => args.new_master.set_up(setup, &secret, &backup.cluster_id, &header)?,
         (config, _) => config.context("the master has no configuration")?,
     };
-    if setup.is_some() {
-        Service::stop(&machine, Role::Master)?;
+    let mut replaced = None;
+    if is_unpacked {
+        output::note("continuing the unfinished restore of this backup; --replace begins it again");
+    } else {
+        if setup.is_some() {
+            Service::stop(&machine, Role::Master)?;
+        }
+        ensure!(
+            args.replace || recover::plan(&config).is_err(),
+            "{} holds intact metadata, which may be newer than the backup: see `mooseng cluster recover`, or use --replace",
+            output::path(&config.data)
+        );
+        let input = Metered::new(spool, io::sink(), "restoring", Some(backup.length_bytes));
+        replaced = recover::restore(&config, Archive::open(input, None)?, epoch_seen)?;
     }
-    ensure!(
-        args.replace || recover::plan(&config).is_err(),
-        "{} holds intact metadata, which may be newer than the backup: see `mooseng cluster recover`, or use --replace",
-        output::path(&config.data)
-    );
-    let input = Metered::new(spool, io::sink(), "restoring", Some(backup.length_bytes));
-    let replaced = recover::restore(&config, Archive::open(input, None)?, epoch_seen)?;
-    let replaced = replaced.map(|dir| output::json_path(&dir));
-    let mut restored = Restored { backup, master: address_of(&config), replaced, report: None };
+    let (master, replaced) = (address_of(&config), replaced.map(|dir| output::json_path(&dir)));
+    let next = steps_before_report(args, &header, &master);
+    let mut restored = Restored { backup, master, replaced, report: None, next };
     if !args.json {
-        restored.print(&header);
+        restored.print();
     }
     if let Some(setup) = &setup {
-        restored.report = serve(target, args, setup, &config)
-            .context("the backup is restored, but `mooseng cluster restore-report` has yet to run")?;
+        restored
+            .serve(target, args, setup, &config)
+            .context("the backup is unpacked, but the restore is unfinished; repeat the command")?;
     }
-    match setup {
-        _ if args.json => output::json(&restored)?,
-        Some(_) => {
-            output::line("check your files, run `mooseng cluster confirm-restore`, and add further masters")
-        }
-        None => output::line("start the master, and run `mooseng cluster restore-report`"),
+    recover::finish_restore(&config)?;
+    restored.add_last_steps();
+    if args.json {
+        output::json(&restored)?;
+    } else {
+        restored.next.iter().for_each(|step| output::line(&format!("next: {step}")));
     }
     Ok(ExitCode::SUCCESS)
 }
 
-impl Restored {
-    fn print(&self, header: &pb::BackupHeader) {
-        let Self { backup, master, replaced, .. } = self;
-        output::line(&format!("restored {} from {}", backup.describe(), backup.copies.join(", ")));
-        replaced.iter().for_each(|dir| output::line(&format!("the master's earlier state is in {dir}")));
-        if header.masters.iter().all(|it| it.address != *master) {
-            output::line(&format!(
-                "the master's address is new: run `mooseng host set-masters {master}` on every host"
-            ));
-        }
-    }
+/// Returns what the operator must do before chunkservers can connect. Until then, all files would count as missing.
+fn steps_before_report(args: &RestoreArgs, header: &pb::BackupHeader, master: &str) -> Vec<String> {
+    let is_new = header.masters.iter().all(|it| it.address != master);
+    let steps = [
+        args.config.is_some().then(|| "start the master".into()),
+        args.ignore_signature
+            .then(|| "replace the CA: see \"Changing the cluster key\" in security.md".into()),
+        is_new.then(|| {
+            format!("run `mooseng host set-masters {master}` on every host, because the address is new")
+        }),
+    ];
+    steps.into_iter().flatten().collect()
 }
 
-/// Starts the master, and reports the files that differ from the backup.
-fn serve(
-    target: &Target,
-    args: &RestoreArgs,
-    setup: &Setup,
-    config: &Config,
-) -> anyhow::Result<Option<Summary>> {
-    let masters = master::start(target, &setup.machine, config)?;
-    if args.ignore_signature {
-        output::note(
-            "no node can connect until you replace the CA: see \"Changing the cluster key\" in security.md",
-        );
-        return Ok(None);
+impl Restored {
+    fn print(&self) {
+        let Self { backup, replaced, .. } = self;
+        output::line(&format!("restored {} from {}", backup.describe(), backup.copies.join(", ")));
+        replaced.iter().for_each(|dir| output::line(&format!("the master's earlier state is in {dir}")));
     }
-    master::certify(setup, &masters)?;
-    let report = if args.json { restore_report::summary } else { restore_report::print_summary };
-    report(&Cells::of(&masters)?, REPORT_WAIT).map(Some)
+
+    /// Starts the master, and reports the files that differ from the backup if the chunkservers can connect.
+    fn serve(
+        &mut self,
+        target: &Target,
+        args: &RestoreArgs,
+        setup: &Setup,
+        config: &Config,
+    ) -> anyhow::Result<()> {
+        let masters = master::start(target, &setup.machine, config)?;
+        if !args.ignore_signature {
+            master::certify(setup, &masters)?;
+        }
+        if self.next.is_empty() {
+            let report = if args.json { restore_report::summary } else { restore_report::print_summary };
+            self.report = Some(report(&Cells::of(&masters)?, REPORT_WAIT)?);
+        }
+        Ok(())
+    }
+
+    fn add_last_steps(&mut self) {
+        let steps = [
+            self.report.is_none().then_some("run `mooseng cluster restore-report`"),
+            Some("check your files, run `mooseng cluster confirm-restore`, and add further masters"),
+            (self.backup.cells.len() > 1).then_some(
+                "give each cell its voters again, with `mooseng --cell NUMBER cluster add-master NAME`",
+            ),
+        ];
+        self.next.extend(steps.into_iter().flatten().map(str::to_owned));
+    }
 }
 
 /// Finds and checks the backup, and changes nothing.
@@ -189,8 +220,10 @@ fn prepare(
     };
     let data = config.map_or_else(|| machine.data(Role::Master), |it| it.data.clone());
     let mut prepared = fetch(&copies, &discovery, key.as_ref(), &data).map_err(|error| match args.file {
-        Some(_) => error,
-        None => anyhow::anyhow!("{error:#}; --id selects another of `mooseng backup list --from`"),
+        None if !error.is::<SpoolError>() => {
+            anyhow::anyhow!("{error:#}; --id selects another of `mooseng backup list --from`")
+        }
+        _ => error,
     })?;
     let Prepared { header, backup, .. } = &prepared;
     let (cluster, version) = (&backup.cluster_id, header.format_version);
@@ -203,6 +236,9 @@ fn prepare(
         "the backup is of another cluster, {cluster}"
     );
 
+    if !args.replace && config.and_then(recover::unfinished_restore).is_some_and(|id| id == header.id) {
+        return Ok(Prepared { is_unpacked: true, ..prepared });
+    }
     discovery.ask(header.servers.clone());
     let peers = config.iter().flat_map(|it| &it.peers).map(|it| &it.address);
     let masters: Vec<String> = header.masters.iter().map(|it| &it.address).chain(peers).cloned().collect();
@@ -223,12 +259,25 @@ fn fetch(
     let dir = data.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
     for (at, copy) in copies.iter().enumerate() {
         let mut spool = tempfile::tempfile_in(dir)
+            .map_err(SpoolError)
             .with_context(|| format!("write to {}, which may need root", output::path(dir)))?;
         match copy.verify(&discovery.nodes, key, &mut spool) {
             Ok(verified) => {
                 spool.rewind()?;
                 let backup = Backup::new(&verified.header, verified.length_bytes, vec![copy.name()]);
-                return Ok(Prepared { spool, header: verified.header, backup, epoch_seen: 0 });
+                return Ok(Prepared {
+                    spool,
+                    header: verified.header,
+                    backup,
+                    epoch_seen: 0,
+                    is_unpacked: false,
+                });
+            }
+            Err(error) if error.is::<SpoolError>() => {
+                return Err(error.context(format!(
+                    "{} needs room for the backup and the unpacked metadata",
+                    output::path(dir)
+                )));
             }
             Err(error) if at + 1 < copies.len() => output::note(&format!("{error:#}; trying another copy")),
             Err(error) => return Err(error),

@@ -1,5 +1,6 @@
 //! The places from which a copy of a backup is read, and its verification.
 
+use std::fmt;
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read, Write};
 use std::path::{Path, PathBuf};
@@ -33,6 +34,18 @@ pub(super) struct Verified {
     pub(super) inodes: u64,
 }
 
+/// A failure to write what was read, which says nothing about the backup.
+#[derive(Debug)]
+pub(super) struct SpoolError(pub(super) io::Error);
+
+impl fmt::Display for SpoolError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+impl std::error::Error for SpoolError {}
+
 impl Source {
     pub(super) fn name(&self) -> String {
         match self {
@@ -49,9 +62,10 @@ impl Source {
         key: Option<&BackupKey>,
         spool: impl Write,
     ) -> anyhow::Result<Verified> {
-        let verify = || {
-            let mut input =
-                Metered::new(self.open(nodes, key)?, spool, &format!("reading {}", self.name()), None);
+        let unusable = || format!("the backup from {} is unusable", self.name());
+        let opened = self.open(nodes, key).with_context(unusable)?;
+        let mut input = Metered::new(opened, spool, &format!("reading {}", self.name()), None);
+        let mut verify = || {
             let mut archive = Archive::open(&mut input, key)?;
             let (inodes, header) = (archive.verify()?, archive.header().clone());
             anyhow::ensure!(
@@ -60,7 +74,8 @@ impl Source {
             );
             Ok(Verified { header, length_bytes: input.length, inodes })
         };
-        verify().with_context(|| format!("the backup from {} is unusable", self.name()))
+        let verified = verify().with_context(unusable);
+        input.copy_error.map_or(verified, |error| Err(SpoolError(error).into()))
     }
 
     fn open<'a>(
@@ -83,6 +98,7 @@ impl Source {
 pub(super) struct Metered<R, W> {
     input: R,
     copy: W,
+    copy_error: Option<io::Error>,
     length: u64,
     total: Option<u64>,
     progress: Progress,
@@ -90,18 +106,30 @@ pub(super) struct Metered<R, W> {
 
 impl<R, W> Metered<R, W> {
     pub(super) fn new(input: R, copy: W, label: &str, total: Option<u64>) -> Self {
-        Self { input, copy, length: 0, total, progress: Progress::new(label, "MiB") }
+        Self { input, copy, copy_error: None, length: 0, total, progress: Progress::new(label, "MiB") }
     }
 }
 
 impl<R: Read, W: Write> Read for Metered<R, W> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(into)?;
-        let failed =
-            |error| io::Error::other(format!("copy it to the disk of the master's data directory: {error}"));
-        self.copy.write_all(&into[..read]).map_err(failed)?;
+        self.copy.write_all(&into[..read]).map_err(|error| self.copy_error.insert(error).kind())?;
         self.length += read as u64;
         self.progress.update(self.length >> 20, self.total.map(|total| total >> 20));
         Ok(read)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_master::backup::nodes::Dialer;
+
+    use super::*;
+
+    #[test]
+    fn full_spool_is_not_blamed_on_the_backup() {
+        let (source, nodes) = (Source::File("/dev/zero".into()), Dialer::new(Vec::new()));
+        assert!(source.verify(&nodes, None, &mut [0_u8; 0][..]).unwrap_err().is::<SpoolError>());
+        assert!(source.verify(&nodes, None, io::sink()).unwrap_err().to_string().contains("unusable"));
     }
 }
