@@ -72,7 +72,7 @@ struct Restored {
     /// Where the master's earlier state went.
     replaced: Option<String>,
     report: Option<Summary>,
-    /// The steps that are left to the operator.
+    /// The operator's remaining steps.
     next: Vec<String>,
 }
 
