@@ -110,6 +110,10 @@ fn obey(supervisor: &Channel, router: &Arc<Router>) {
             Kind::HandOver => match router.pause() {
                 Ok(()) => {
                     supervisor.tell(Kind::HandedOver, "");
+                    // The kernel fails a request whose reader is killed, so the supervisor kills a stopped process.
+                    kill_process(getpid(), Signal::STOP).ok();
+                    // The signal may reach this thread last.
+                    while supervisor.receive().is_some() {}
                     break;
                 }
                 Err(error) => supervisor.tell(Kind::Refused, &format!("{error:#}")),

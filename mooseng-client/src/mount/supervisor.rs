@@ -68,7 +68,8 @@ struct Supervisor {
     setup: Vec<u8>,
     files: Vec<OwnedFd>,
     is_serving: bool,
-    has_handed_over: bool,
+    /// When the worker had saved everything for its successor.
+    handed_over: Option<Duration>,
     is_stopping: bool,
     clock: SystemClock,
 }
@@ -95,7 +96,7 @@ pub(super) fn run(arguments: Vec<OsString>, detach: bool) -> Result<ExitCode> {
         files: Vec::new(),
         is_stopping: false,
         is_serving: false,
-        has_handed_over: false,
+        handed_over: None,
         clock: SystemClock::default(),
     };
     loop {
@@ -177,7 +178,7 @@ impl Supervisor {
                     self.worker.signal(Signal::TERM);
                 }
             }
-            Kind::HandedOver => self.has_handed_over = true,
+            Kind::HandedOver => self.handed_over = Some(self.clock.monotonic()),
             Kind::Stopping => {
                 daemon::notify("STOPPING=1");
                 self.is_stopping = true;
@@ -239,6 +240,9 @@ impl Supervisor {
 
     fn follow_upgrade(&mut self) {
         let (now, installed) = (self.clock.monotonic(), self.installed.display());
+        if let Some(since) = self.handed_over {
+            return self.worker.kill_if_stopped(now.saturating_sub(since));
+        }
         let (candidate, deadline) = match &mut self.upgrade {
             Upgrade::Preparing(candidate, deadline) => (candidate, *deadline),
             Upgrade::TakingOver(deadline) if now >= *deadline => return self.worker.signal(Signal::KILL),
@@ -280,12 +284,12 @@ impl Supervisor {
 
     /// Whether the mount ends with the worker.
     fn is_over(&self) -> bool {
-        self.files.is_empty() || self.is_unmounted() || self.is_stopping && !self.has_handed_over
+        self.files.is_empty() || self.is_unmounted() || self.is_stopping && self.handed_over.is_none()
     }
 
     fn replace_worker(&mut self) -> Result<()> {
         let (successor, outcome) = match std::mem::replace(&mut self.upgrade, Upgrade::None) {
-            Upgrade::Prepared(candidate, program) if self.has_handed_over => {
+            Upgrade::Prepared(candidate, program) if self.handed_over.is_some() => {
                 self.previous = Some(std::mem::replace(&mut self.program, program));
                 (self.upgrade, self.crashes) =
                     (Upgrade::TakingOver(self.clock.monotonic() + TAKE_OVER_MAX), 0);
@@ -312,7 +316,7 @@ impl Supervisor {
         self.generation += 1;
         self.brief(&successor, Kind::TakeOver, outcome);
         self.ended.push(std::mem::replace(&mut self.worker, successor));
-        (self.started, self.is_serving, self.has_handed_over) = (self.clock.monotonic(), false, false);
+        (self.started, self.is_serving, self.handed_over) = (self.clock.monotonic(), false, None);
         Ok(())
     }
 

@@ -8,11 +8,17 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::mount::channel::{Channel, Message};
+
+/// A thread that sleeps in the kernel this long after a stop signal waits for a program.
+const BLOCKED_AFTER: Duration = Duration::from_millis(50);
+/// How long all threads may take to stop.
+const STOP_MAX: Duration = Duration::from_millis(500);
 
 /// An executable that stays usable when its file is replaced.
 pub(in crate::mount) struct Program(pub(in crate::mount) OwnedFd);
@@ -81,13 +87,30 @@ impl Worker {
     /// A thread that invalidates a name or a page may wait in the kernel for a program, which waits for the successor.
     /// Until then a killed process has no exit status, and its descriptors stay open.
     pub(super) fn has_ended(&mut self) -> bool {
-        let state =
-            |task: &Path| fs::read_to_string(task.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next();
-        let process = PathBuf::from(format!("/proc/{}", self.id()));
-        let tasks = || fs::read_dir(process.join("task")).into_iter().flatten().flatten();
         self.status().is_some()
-            || state(&process) == Some('Z')
+            || state(&self.directory()) == Some('Z')
                 && has_own_proc()
-                && tasks().all(|task| !matches!(state(&task.path()), Some('R' | 'S')))
+                && self.thread_states().all(|state| !matches!(state, 'R' | 'S'))
     }
+
+    /// Kills a worker that has been stopping itself for this long, unless a thread may still be reading a request.
+    pub(super) fn kill_if_stopped(&mut self, waited: Duration) {
+        let is_stopped = |state| state == 'T' || state == 'D' && waited >= BLOCKED_AFTER;
+        if waited >= STOP_MAX || has_own_proc() && self.thread_states().all(is_stopped) {
+            self.signal(Signal::KILL);
+        }
+    }
+
+    fn directory(&self) -> PathBuf {
+        format!("/proc/{}", self.id()).into()
+    }
+
+    fn thread_states(&self) -> impl Iterator<Item = char> {
+        let tasks = fs::read_dir(self.directory().join("task")).into_iter().flatten().flatten();
+        tasks.filter_map(|task| state(&task.path()))
+    }
+}
+
+fn state(task: &Path) -> Option<char> {
+    fs::read_to_string(task.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next()
 }
