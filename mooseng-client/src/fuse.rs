@@ -132,11 +132,12 @@ impl FuseFs {
 
     /// Runs the handler of a request that changes names, attributes or data.
     fn change<R: Reply>(&self, request: &Request, call: &Call<'_, R>, handler: impl FnOnce(&Self)) {
-        let _begun = match self.succession.begin_change(request.id) {
+        let program = self.program(request);
+        let _begun = match self.succession.begin_change(request.id, program.process, self.now()) {
             Ok(begun) => begun,
             Err(error) => return call.fail(error),
         };
-        if let Err(error) = self.posix.under_fence(self.program(request), || handler(self)) {
+        if let Err(error) = self.posix.under_fence(program, || handler(self)) {
             call.fail(error);
         }
         if call.is_abandoned() {

@@ -15,13 +15,14 @@ use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::sync::Arc;
 
-use mooseng_types::CellId;
+use mooseng_types::{CellId, InodeId};
 use parking_lot::Mutex;
 
 pub(crate) use self::log::{Log, Topic};
 pub(crate) use self::record::{Handle, LockUse, Record, Risks, Standing};
 pub(crate) use self::table::Slot;
 use self::table::Table;
+use crate::program::Program;
 
 /// The version of the layout, of the records and of the supervisor's messages.
 pub(crate) const FORMAT: u32 = 1;
@@ -124,6 +125,11 @@ impl Ledger {
     /// Keeps a record until the result is dropped.
     pub(crate) fn keep(&self, record: Record) -> Slot {
         self.0.as_ref().map(|it| it.memory.records.insert(&record.encode())).unwrap_or_default()
+    }
+
+    /// Keeps the author of an unsaved change, if its process is known.
+    pub(crate) fn keep_author(&self, object: InodeId, author: Program) -> Slot {
+        author.process.map(|process| self.keep(Record::Author(object, process))).unwrap_or_default()
     }
 
     /// Starts a list of entries, which is kept until it is dropped.

@@ -21,6 +21,7 @@ use crate::runtime::budget::{Account, Permit};
 use crate::runtime::failure::{Failure, PanicGuard};
 use crate::runtime::flusher::{Rescue, WriteBackQueue};
 use crate::runtime::master::MasterClient;
+use crate::runtime::revocations::Revocations;
 use crate::runtime::stale_pages::StalePages;
 use crate::writeback::deferred_attrs::DeferredAttrs;
 
@@ -86,6 +87,8 @@ pub(crate) struct Core {
     pub(crate) is_scheduled: bool,
     /// What the ledger says about the file.
     recorded: (Risks, Option<Slot>),
+    /// The record of the process that made it dirty.
+    author: Option<Slot>,
 }
 
 /// A guard for the locked core. Dropping it releases unused buffer budget and logs data losses.
@@ -105,6 +108,7 @@ impl Inode {
             last_used: Duration::ZERO,
             is_scheduled: false,
             recorded: Default::default(),
+            author: None,
         };
         let id = core.file.id();
         Arc::new(Self {
@@ -165,6 +169,9 @@ impl Core {
     fn record(&mut self, ledger: &Ledger) {
         let risks = self.file.risks() | (Risks::FSYNC | Risks::SYNC).when(!self.attrs.is_sent());
         if risks != self.recorded.0 {
+            let (known, new) =
+                (self.author.take(), || ledger.keep_author(self.file.id(), Revocations::program()));
+            self.author = risks.has_any(Risks::DIRTY).then(|| known.unwrap_or_else(new));
             self.recorded = (risks, risks.of(self.file.id()).map(|it| ledger.keep(it)));
         }
     }

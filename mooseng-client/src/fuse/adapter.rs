@@ -487,7 +487,7 @@ impl Filesystem for Adapter {
 
     fn fsync(&self, req: &Request, ino: INodeNo, fh: FileHandle, datasync: bool, reply: ReplyEmpty) {
         self.0.serve(self.on(req, Kind::Sync, ino), reply, [], move |fs, call, []| {
-            let synced = fs.files.get(fh).and_then(|file| fs.sync_file(&file, datasync));
+            let synced = fs.files.get_unchecked(fh).and_then(|file| fs.sync_file(&file, datasync));
             fs.finish_sync(call, Scope::Handle(fh.0), synced);
         });
     }

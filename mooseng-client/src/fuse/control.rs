@@ -32,7 +32,7 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    fn encode(self) -> String {
+    pub(super) fn encode(self) -> String {
         format!("received={} in_progress={} open_files={}", self.received, self.in_progress, self.open_files)
     }
 
@@ -73,7 +73,7 @@ impl Router {
     }
 
     fn sync_only(&self, cell: Option<CellId>) -> Result<()> {
-        self.succession.await_restored(cell)?;
+        self.await_restored(cell)?;
         self.calls.await_write_backs_in(cell)?;
         match cell {
             Some(cell) => self.namespace.client(cell)?.sync_all()?,

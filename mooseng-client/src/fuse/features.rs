@@ -6,7 +6,7 @@ use super::invalidate::notify;
 use crate::config::ClientOptions;
 
 /// The largest write and read of one request.
-const REQUEST_MAX: u32 = 1 << 20;
+pub(super) const REQUEST_MAX: u32 = 1 << 20;
 /// Background requests (read-ahead, write-back, direct I/O) that may be in progress. Hundreds of stalled readers must
 /// leave room for those of healthy files.
 pub(crate) const BACKGROUND_MAX: u16 = 512;

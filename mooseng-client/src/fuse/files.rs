@@ -13,7 +13,7 @@ use super::FuseFs;
 use super::caller::Ids;
 use super::calls::Call;
 use super::stale::RetryPath;
-use crate::file::Pages;
+use crate::file::{Pages, Syscall};
 use crate::fs::inode::OpenFile;
 use crate::ledger::Handle;
 use crate::posix::Scope;
@@ -58,6 +58,10 @@ impl FuseFs {
         ids: Ids,
         request: u64,
     ) -> Result<(FileHandle, FopenFlags)> {
+        if self.opens_former_inode(self.id(ino), request) {
+            // The kernel looks the name up again.
+            return Err(FsError::Stale.into());
+        }
         let only_reads = flags.acc_mode() == OpenAccMode::O_RDONLY;
         let _change = (!only_reads).then(|| self.client.admission.writable()).transpose()?;
         let open = || self.open_current(ino, only_reads, ids.thread);
@@ -287,6 +291,11 @@ impl FuseFs {
 
     /// Implements `fsync(2)`, or with `only_data` `fdatasync(2)`.
     pub(super) fn sync_file(&self, file: &OpenFile, only_data: bool) -> Result<()> {
+        if file.is_lost.load(Ordering::Relaxed) {
+            // This fails, and counts as the report of the loss.
+            return file.report_error(&mut file.inode.lock(), Syscall::Sync);
+        }
+        file.check_fence()?;
         if only_data { self.client.fdatasync(file) } else { self.client.fsync(file) }?;
         self.refresh_blocks(file);
         Ok(())

@@ -244,7 +244,7 @@ impl Router {
         if self.turns_walk_away(request) {
             return call.fail(FsError::Io.into());
         }
-        if let Err(error) = self.succession.await_restored(Some(request.cell())) {
+        if let Err(error) = self.await_cell_of(request) {
             return call.fail(error);
         }
         let opened;

@@ -1,31 +1,37 @@
 //! The succession of a mount's processes: what one records about the kernel's handles and requests, and what the next
 //! makes of it (docs/design/surviving-mount.md).
 
+mod authors;
 mod caches;
 mod connection;
 mod gate;
 mod pause;
 mod restore;
+mod stand_in;
 mod upgrades;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use fuser::FileHandle;
-use mooseng_env::Condvar;
-use mooseng_types::CellId;
+use mooseng_env::{Clock as _, Condvar, SystemClock};
+use mooseng_types::{CellId, InodeId};
 use parking_lot::Mutex;
 
+use self::authors::Authors;
 use self::caches::Renewed;
 pub(crate) use self::caches::invalidate_inherited;
 pub(crate) use self::connection::Protocol;
 use self::gate::Gate;
+pub(crate) use self::stand_in::StandIn;
 use self::upgrades::Upgrades;
 use super::Router;
+use super::calls::{Kind, Request};
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::ledger::{Handle, Ledger, Log, Record, Records, Slot, Topic};
-use crate::{Loss, Result};
+use crate::{ClientError, Loss, Result};
 
 /// The bit that the kernel adds to the id of a request when it resends it.
 const RESENT: u64 = 1 << 63;
@@ -38,6 +44,7 @@ pub(crate) struct Succession {
     pub(crate) upgrades: Upgrades,
     next_handle: AtomicU64,
     renewed: Renewed,
+    authors: Authors,
     handles: Mutex<HashMap<u64, (Handle, Slot)>>,
     /// The errors that no file in use holds.
     errors: Mutex<Records>,
@@ -46,10 +53,17 @@ pub(crate) struct Succession {
     in_doubt: BTreeSet<u64>,
     /// The handles of earlier processes, by the requests that opened them.
     opened_by: HashMap<u64, Handle>,
+    locked: BTreeSet<InodeId>,
     /// The cells whose handles and locks are not restored yet.
     restoring: Mutex<BTreeSet<CellId>>,
     is_restored: AtomicBool,
     restored: Condvar,
+}
+
+/// Returns the files whose locks were used under earlier processes. Their closes must not be skipped.
+fn locked_files(ledger: &Ledger) -> BTreeSet<InodeId> {
+    let file = |record| if let Record::LockUse(used) = record { Some(used.inode) } else { None };
+    ledger.inherited(None).into_iter().filter_map(file).collect()
 }
 
 impl Succession {
@@ -66,6 +80,7 @@ impl Succession {
         }
         Self {
             gate: Gate::default(),
+            authors: Authors::new(&ledger.inherited(None)),
             renewed: Renewed::new(&ledger, is_exclusive),
             upgrades: Upgrades::default(),
             next_handle: AtomicU64::new(ledger.first_number() + 1),
@@ -74,6 +89,7 @@ impl Succession {
             masters: Mutex::default(),
             in_doubt,
             opened_by,
+            locked: locked_files(&ledger),
             is_restored: AtomicBool::new(restoring.is_empty()),
             restoring: Mutex::new(restoring),
             restored: Condvar::default(),
@@ -99,9 +115,10 @@ impl Succession {
         (request & RESENT != 0).then(|| self.opened_by.get(&request).copied())?
     }
 
-    /// Records a change until it is answered. Fails if an earlier process may have applied it.
-    pub(super) fn begin_change(&self, request: u64) -> Result<Slot> {
-        match self.in_doubt.contains(&(request & !RESENT)) {
+    /// Records a change until it is answered. Fails if an earlier process may have applied it, or lost another of the caller's.
+    pub(super) fn begin_change(&self, request: u64, caller: Option<u32>, now: Duration) -> Result<Slot> {
+        let has_lost = caller.is_some_and(|it| self.authors.tell(it, now));
+        match has_lost || self.in_doubt.contains(&(request & !RESENT)) {
             true => Err(Loss::Restarted.into()),
             false => Ok(self.ledger.keep(Record::Begun(request & !RESENT))),
         }
@@ -116,13 +133,17 @@ impl Succession {
     }
 
     /// Waits until a cell is restored, or all are.
-    pub(super) fn await_restored(&self, cell: Option<CellId>) -> Result<()> {
+    fn await_restored(&self, cell: Option<CellId>, limit: Duration) -> Result<()> {
         if self.is_restored.load(Ordering::Acquire) {
             return Ok(());
         }
-        let mut restoring = self.restoring.lock();
+        let (clock, mut restoring) = (SystemClock::default(), self.restoring.lock());
         while cell.map_or(!restoring.is_empty(), |cell| restoring.contains(&cell)) {
             interrupt::check()?;
+            if clock.monotonic() >= limit {
+                let (after_ms, last) = (limit.as_millis() as u64, "the cell does not answer".into());
+                return Err(ClientError::GaveUp { what: "restore open files", after_ms, last });
+            }
             self.restored.wait_for(&mut restoring, POLL_INTERVAL);
         }
         Ok(())
@@ -138,6 +159,20 @@ impl Succession {
 }
 
 impl Router {
+    /// Waits until a cell is restored, or all are, as long as the mount waits for any server.
+    pub(super) fn await_restored(&self, cell: Option<CellId>) -> Result<()> {
+        self.succession.await_restored(cell, Duration::from_millis(self.namespace.config().retry_ms))
+    }
+
+    /// The same for a request. One whose failure would lose data or leak a lock never gives up.
+    pub(super) fn await_cell_of(&self, request: &Request) -> Result<()> {
+        let unlocks = request.kind == Kind::Flush && self.succession.locked.contains(&request.objects[0]);
+        match unlocks || matches!(request.kind, Kind::Release | Kind::WriteBack) {
+            true => self.succession.await_restored(Some(request.cell()), Duration::MAX),
+            false => self.await_restored(Some(request.cell())),
+        }
+    }
+
     /// Records the errors that wait for a sync.
     pub(super) fn record_errors(&self) {
         let mut errors = self.succession.errors.lock();

@@ -34,6 +34,8 @@ pub(crate) enum Record {
     LockUse(LockUse),
     /// The kernel knows the file by a generation that is higher by this much.
     Renewed(InodeId, u16),
+    /// This process has made an unsaved change of the object.
+    Author(InodeId, u32),
 }
 
 /// An open file of the kernel.
@@ -142,6 +144,7 @@ impl Record {
                 [7, inode.raw(), owner.id, kind(owner), optional(process), optional(uid), standing as u64, 0]
             }
             Self::Renewed(inode, by) => [10, inode.raw(), by.into(), 0, 0, 0, 0, 0],
+            Self::Author(inode, process) => [11, inode.raw(), process.into(), 0, 0, 0, 0, 0],
             Self::Torn(inode) => [8, inode.raw(), 0, 0, 0, 0, 0, 0],
             Self::LockUse(LockUse { inode, owner, handle, closes_silently, watched }) => {
                 let ([place, identity], is_own) = watched.unwrap_or_default();
@@ -180,6 +183,7 @@ impl Record {
                 Self::LockUse(LockUse { inode, owner, handle: c, closes_silently: d & 1 != 0, watched })
             }
             10 => Self::Renewed(inode, a as u16),
+            11 => Self::Author(inode, a as u32),
             _ => return None,
         })
     }

@@ -33,10 +33,11 @@ fn records_keep_their_encoding() {
         (Record::Torn(inode), [8, 70, 0, 0, 0, 0, 0, 0]),
         (Record::LockUse(used), [9, 70, 11, 1, 2, 6, 3, 4]),
         (Record::Renewed(inode, 2), [10, 70, 2, 0, 0, 0, 0, 0]),
+        (Record::Author(inode, 2), [11, 70, 2, 0, 0, 0, 0, 0]),
     ] {
         assert_eq!((record.encode(), Record::decode(words)), (words, Some(record)));
     }
-    assert_eq!(Record::decode([11; 8]), None);
+    assert_eq!(Record::decode([12; 8]), None);
 }
 
 #[test]

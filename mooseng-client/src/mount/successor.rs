@@ -1,6 +1,6 @@
 //! A worker that continues a mount: after a crash, or after it has shown that it can replace a running one.
 
-use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,12 +13,13 @@ use super::channel::{Channel, Kind, Message};
 use super::server::Server;
 use super::setup::Setup;
 use super::supervisor::worker::Program;
-use super::{connect, instance};
+use super::{RECONNECT_PAUSE, connect, instance};
 use crate::config::ClientOptions;
 use crate::fuse::Adapter;
 use crate::fuse::control::UPGRADED;
-use crate::fuse::succession::invalidate_inherited;
+use crate::fuse::succession::{StandIn, invalidate_inherited};
 use crate::ledger::{Ledger, Memory, Topic};
+use crate::{ClientError, Namespace};
 
 /// The masters that a successor starts with: the leader, and then the most recently learnt.
 const MASTERS_MAX: usize = 16;
@@ -59,7 +60,7 @@ pub(super) fn run(
     let ledger = Ledger::adopt(memory, setup.client_id[..].try_into()?, generation)?;
     setup.protocol.requeue(device.as_fd()).context("have the kernel resend its requests")?;
     invalidate_inherited(device.as_fd(), setup.mounted().root, &ledger, cached)?;
-    let namespace = connect(&options, setup.key().as_ref(), Duration::MAX, &ledger)?;
+    let namespace = reconnect(&setup, &options, device.as_fd(), &ledger)?;
     let server = Server::new(&namespace, setup.mounted(), Some(supervisor))?;
     let mut session =
         setup.protocol.resume(Adapter::new(Arc::clone(&server.router)), server.session_config())?;
@@ -73,6 +74,39 @@ pub(super) fn run(
     await_exit(message.predecessor);
     let endpoint = Endpoint::start(Daemon::Mount, &options.config.name, &options.metrics_listen);
     server.wait(setup.place(), &endpoint, stop_timeout)
+}
+
+/// Continues the mount's session. Like a running mount, it outlasts an outage, a refusal and a missing certificate.
+fn reconnect(
+    setup: &Setup,
+    options: &ClientOptions,
+    device: BorrowedFd<'_>,
+    ledger: &Ledger,
+) -> Result<Arc<Namespace>> {
+    let (clock, stand_in) = (SystemClock::default(), StandIn::new(device, setup.mounted().root, ledger)?);
+    let attempt = || Namespace::connect_with_ledger(options.clone(), setup.key(), ledger.clone());
+    let retry = || {
+        clock.sleep(RECONNECT_PAUSE);
+        attempt()
+    };
+    let (mut outcome, mut logged, mut has_read) = (attempt(), String::new(), false);
+    while let Err(error) = &outcome {
+        let programs_wait = match error {
+            ClientError::GaveUp { .. } => clock.monotonic() < Duration::from_millis(options.config.retry_ms),
+            ClientError::Denied { .. } | ClientError::Rejected { .. } => false,
+            _ => break,
+        };
+        if std::mem::replace(&mut logged, error.to_string()) != logged {
+            tracing::warn!(%error, "failed to continue the session; trying again");
+        }
+        let refuses = !programs_wait && setup.protocol.can_resend;
+        has_read |= refuses;
+        outcome = if refuses { stand_in.refuse_during(error, retry)? } else { retry() };
+    }
+    if has_read {
+        setup.protocol.requeue(device)?;
+    }
+    Ok(outcome?)
 }
 
 /// Tries everything that leaves the running worker undisturbed.

@@ -39,8 +39,8 @@ struct State {
     /// Background flushing is suspended until this time.
     paused_until: Duration,
     closed: bool,
-    /// The record of each unsent operation, with the queue's count after it.
-    records: VecDeque<(u64, Slot)>,
+    /// The records of each unsent operation, with the queue's count after it.
+    records: VecDeque<(u64, [Slot; 2])>,
 }
 
 impl State {
@@ -205,9 +205,10 @@ impl SharedOpQueue {
         }
         let (change, result) = change(&mut cache, &state.changes, when)?;
         let slot = self.meta_cache.ledger.keep(Record::AtRisk(change.objects(), Risks::FSYNC | Risks::SYNC));
+        let author = self.meta_cache.ledger.keep_author(change.inode, Revocations::program());
         let is_sooner = state.changes.changed_by(Revocations::program(), change, when.asked.at);
         let count = state.changes.count();
-        state.records.push_back((count, slot));
+        state.records.push_back((count, [slot, author]));
         drop((state, cache));
         if is_sooner {
             self.due.notify_all();

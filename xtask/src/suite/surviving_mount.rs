@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::io::Errno;
 use rustix::process::Signal;
 
 use super::applications::workload::Workload;
@@ -29,11 +30,12 @@ channel.recv(65536)
 
 type Step = fn(&Site) -> Result<()>;
 
-const STEPS: [(&str, Step); 5] = [
+const STEPS: [(&str, Step); 6] = [
     ("descriptors", descriptors),
     ("losses", losses),
     ("applications", applications),
     ("failures", failures),
+    ("refusal", refusal),
     ("outage", outage),
 ];
 
@@ -132,7 +134,7 @@ fn descriptors(site: &Site) -> Result<()> {
 }
 
 fn losses(site: &Site) -> Result<()> {
-    for call in ["caches", "lost_data", "lost_names", "once upgrade", "once crash"] {
+    for call in ["caches", "lost_data", "lost_by_another", "lost_names", "once upgrade", "once crash"] {
         let name = call.replace([' ', '_'], "-");
         let mount = site.mount(&name, "close_delay_ms = 500\nname_delay_ms = 500")?;
         site.survive(&mount, &name, call)?;
@@ -191,9 +193,26 @@ fn failures(site: &Site) -> Result<()> {
     site.install(&site.binary)
 }
 
-/// Without masters an upgrade is refused, and a recovery waits or is stopped.
+/// A successor without access fails calls, and goes on trying until it is unmounted.
+fn refusal(site: &Site) -> Result<()> {
+    let file = site.scratch.join("survivor.pem").display().to_string();
+    site.cluster.admin(&["export", "create", "survivor", "/", "--squash=none", "--output", &file])?;
+    let mut mount = site.mount("refusal", &format!("certificate_file = {file:?}"))?;
+    site.survive(&mount, "refusal", "locked_out")?;
+    site.upgrade(&mount)?;
+    site.cluster.admin(&["export", "change", "survivor", "--network", "192.0.2.0/24"])?;
+    let is_refused = || Ok(rustix::fs::statfs(mount.point()).err() == Some(Errno::ACCESS));
+    wait::until(LIMIT, "the refusal", is_refused)?;
+    crash(&mount)?;
+    wait::until(LIMIT, "the refusal after a crash", is_refused)?;
+    site.refuses_upgrade(&mount, "does not allow")?;
+    shell::stdout_within(Command::new(&site.binary).arg("umount").arg(mount.point()), LIMIT)?;
+    mount.wait().map(drop)
+}
+
+/// Without masters an upgrade is refused, and a recovery waits, fails a soft mount's calls, or is stopped.
 fn outage(site: &Site) -> Result<()> {
-    let (mount, mut stopped) = (site.mount("outage", "")?, site.mount("stopped", "")?);
+    let (mount, mut stopped) = (site.mount("outage", "")?, site.mount("stopped", "retry_ms = 8000")?);
     let signal_masters = |signal| {
         site.cluster
             .pids()
@@ -206,6 +225,8 @@ fn outage(site: &Site) -> Result<()> {
     let during = site.refuses_upgrade(&mount, "not upgraded").and_then(|()| {
         ensure!(shell::serving(mount.pid()) == worker, "the old worker has not gone on");
         crash(&mount).and(crash(&stopped))?;
+        let listing = shell::stdout_within(Command::new("ls").arg(stopped.point()).env("LC_ALL", "C"), LIMIT);
+        ensure!(format!("{listing:?}").contains("Input/output error"), "a soft mount gave {listing:?}");
         stopped.signal(Signal::TERM);
         ensure!(stopped.wait()?.code() == Some(1) && !mounts::is_mounted(stopped.point()), "no clean stop");
         Ok(())

@@ -123,7 +123,9 @@ impl File {
         } else {
             (Risks::FSYNC | Risks::SYNC).when(is_unsynced)
         };
-        unsaved | self.losses.risks() | Risks::LEASED.when(!self.leases.is_empty())
+        // The recall of a lease that is already released adds an entry without a grant.
+        let is_leased = self.leases.values().any(|lease| lease.grant.is_some() || !lease.closing);
+        unsaved | self.losses.risks() | Risks::LEASED.when(is_leased)
     }
 
     /// Whether the next sync with this cursor fails.
@@ -171,7 +173,10 @@ impl Losses {
         syscall: Syscall,
     ) -> Result<(), ClientError> {
         let known = if syscall == Syscall::Write { cursor.write } else { cursor.sync };
-        if known == self.count {
+        // One program may sync what another wrote, as PostgreSQL's checkpointer does, and the writer may have exited.
+        let is_owed =
+            syscall == Syscall::Sync && matches!(self.damage(), Some(ClientError::Lost(Loss::Restarted)));
+        if known == self.count && !is_owed {
             return Ok(());
         }
         if syscall != Syscall::Close {
@@ -245,6 +250,19 @@ mod tests {
         assert!(losses.report_error(&mut next, Syscall::Sync).is_err());
         assert!(!losses.are_unreported());
         assert!(losses.report_error(&mut losses.begin(), Syscall::Sync).is_ok());
+    }
+
+    #[test]
+    fn inherited_damage_fails_one_sync_of_any_handle() {
+        for is_unreported in [false, true] {
+            let mut kept = KeptLosses::default();
+            kept.inherit(InodeId::ROOT, is_unreported, true);
+            let losses = kept.0.get_mut(&InodeId::ROOT).unwrap();
+            let fails = [Syscall::Close, Syscall::Sync, Syscall::Sync]
+                .map(|syscall| losses.report_error(&mut losses.begin(), syscall).is_err());
+            assert_eq!(fails, [is_unreported, true, false]);
+            assert!(losses.damage().is_none());
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use fuser::Generation;
 use mooseng_env::{Clock as _, SystemClock, Threads};
 use mooseng_types::{Attributes, InodeId};
 
+use super::RESENT;
 use crate::cache::IN_FLIGHT;
 use crate::fuse::invalidate::Kernel;
 use crate::fuse::{FuseFs, Root, convert};
@@ -22,7 +24,15 @@ const WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// The files that have lost data on an exclusive mount. Its kernel accepts a shorter length only for a new generation.
 #[derive(Debug)]
-pub(in crate::fuse) struct Renewed(BTreeMap<InodeId, (u16, Slot)>);
+pub(in crate::fuse) struct Renewed(BTreeMap<InodeId, Renewal>);
+
+#[derive(Debug)]
+struct Renewal {
+    by: u16,
+    /// This process has sent the kernel the new generation.
+    is_sent: AtomicBool,
+    _record: Slot,
+}
 
 impl Renewed {
     pub(super) fn new(ledger: &Ledger, is_exclusive: bool) -> Self {
@@ -37,7 +47,16 @@ impl Renewed {
         let all: BTreeSet<_> = ledger.inherited(None).into_iter().filter_map(renewal).collect();
         Self(
             all.into_iter()
-                .map(|(inode, by)| (inode, (by, ledger.keep(Record::Renewed(inode, by)))))
+                .map(|(inode, by)| {
+                    (
+                        inode,
+                        Renewal {
+                            by,
+                            is_sent: false.into(),
+                            _record: ledger.keep(Record::Renewed(inode, by)),
+                        },
+                    )
+                })
                 .collect(),
         )
     }
@@ -46,8 +65,17 @@ impl Renewed {
 impl FuseFs {
     /// Returns the generation by which the kernel knows an object.
     pub(in crate::fuse) fn generation(&self, attr: &Attributes) -> Generation {
-        let by = self.succession.renewed.0.get(&attr.inode).map_or(0, |it| it.0);
+        let by = self.succession.renewed.0.get(&attr.inode).map_or(0, |it| {
+            it.is_sent.store(true, Ordering::Relaxed);
+            it.by
+        });
         Generation(convert::generation(attr).0.wrapping_add(by.into()))
+    }
+
+    /// Whether an open may be for the kernel's inode from before the loss, where appends would leave a hole.
+    pub(in crate::fuse) fn opens_former_inode(&self, inode: InodeId, request: u64) -> bool {
+        let renewal = self.succession.renewed.0.get(&inode);
+        renewal.is_some_and(|it| request & RESENT != 0 || !it.is_sent.load(Ordering::Relaxed))
     }
 }
 

@@ -11,7 +11,7 @@ use mooseng_env::Threads;
 use crate::fs::Client;
 use crate::fuse::{Phase, Router, Scope};
 use crate::interrupt;
-use crate::ledger::Record;
+use crate::ledger::{Record, Risks};
 use crate::runtime::parallel;
 
 /// How long each cell's leader may take to answer.
@@ -24,11 +24,27 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// gate opens in between.
 const DRAINS_MS: [u64; 4] = [400, 800, 1600, 5000];
 const BETWEEN_DRAINS: Duration = Duration::from_millis(100);
+const BETWEEN_SAVES: Duration = Duration::from_millis(2);
+
+/// Saves until no write lease is left. One pass skips those that another thread is requesting or releasing.
+fn save_rest(client: &Arc<Client>) -> crate::Result<()> {
+    let deadline = client.clock.monotonic() + PAUSE_MAX;
+    while client.clock.monotonic() < deadline {
+        client.syncer.save_for_successor()?;
+        if !client.inodes.all().iter().any(|it| it.lock().file.risks().has_any(Risks::LEASED | Risks::DIRTY))
+        {
+            return Ok(());
+        }
+        client.clock.sleep(BETWEEN_SAVES);
+    }
+    Err(crate::ClientError::Interrupted)
+}
 
 impl Router {
     /// Saves everything and stops all changes. The process must then end; after an error it serves as before.
     pub(crate) fn pause(self: &Arc<Self>) -> Result<()> {
-        interrupt::within(CONTACT_MAX, || self.succession.await_restored(None))
+        self.succession
+            .await_restored(None, CONTACT_MAX)
             .map_err(|_| anyhow!("a cell has not answered since the last restart; see `mooseng health`"))?;
         self.in_all_cells(CONTACT_MAX, |client| {
             interrupt::within(CONTACT_MAX, || client.statfs().map(drop))
@@ -55,7 +71,7 @@ impl Router {
             self.succession.gate.close(Duration::from_millis(limit_ms))
         };
         ensure!(DRAINS_MS.into_iter().any(drain), "calls are waiting for the servers; see `mooseng health`");
-        self.in_all_cells(PAUSE_MAX, |client| client.syncer.save_for_successor())?;
+        self.in_all_cells(PAUSE_MAX, save_rest)?;
         ensure!(self.calls.phase() == Phase::Serving, "the mount is stopping");
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::fuse::{FuseFs, Router, Scope};
 use crate::ledger::{Handle, LockUse, Record, Risks};
 use crate::locks::Fate;
 use crate::runtime::parallel;
-use crate::{ClientError, Loss, Result, interrupt};
+use crate::{ClientError, Loss, Result};
 
 /// How long requests stay unread for the cells. Later ones occupy a thread each while they wait.
 const HEAD_START: Duration = Duration::from_millis(500);
@@ -160,7 +160,7 @@ impl Router {
                 router.succession.end_restoring(cell);
             })?;
         }
-        drop(interrupt::within(HEAD_START, || self.succession.await_restored(None)));
+        drop(self.succession.await_restored(None, HEAD_START));
         Ok(())
     }
 

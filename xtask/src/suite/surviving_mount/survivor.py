@@ -157,6 +157,36 @@ def lost_data():
     assert not syncs() and syncs()
 
 
+def lost_by_another():
+    """A program that syncs another's writes learns of their loss, once."""
+    file = synced("file")
+    while not fails(errno.EIO, os.pwrite, file, b"b", BLOCK):
+        crash()
+    assert fails(errno.EIO, os.close, file)
+    other = os.open("file", os.O_RDWR)
+    assert fails(errno.EIO, os.fsync, other) and not fails(errno.EIO, os.fsync, other)
+
+
+def locked_out():
+    """Calls fail while a successor has no certificate. Then descriptors work, and a lock closed meanwhile ends."""
+    kept, closed = synced("kept"), synced("closed")
+    fcntl.flock(closed, NOW)
+    assert syncs()
+    certificate = Path(__file__).with_name("survivor.pem")
+    hidden = certificate.rename(certificate.with_suffix(".hidden"))
+    for _ in range(2):
+        signal_worker(signal.SIGKILL)
+        until(lambda: fails(errno.EIO, os.statvfs, kept))
+    closing = start(os.close, closed)
+    assert fails(errno.EIO, os.fsync, kept)
+    hidden.rename(certificate)
+    until(lambda: not fails(errno.EIO, os.statvfs, kept))
+    closing.result()
+    fcntl.flock(os.open(THERE / "closed", os.O_RDWR), fcntl.LOCK_EX)
+    os.pwrite(kept, b"b", 0)
+    os.fsync(kept)
+
+
 def lost_end():
     """A kernel that caches writes forgets the length of a file whose end is lost."""
     file = synced("file")
@@ -165,6 +195,10 @@ def lost_end():
         # This has the kernel write the pages back, without a flush.
         os.lseek(file, 0, os.SEEK_HOLE)
         crash()
+    # An open that has passed its lookup must not get the old length, unless the data had reached the servers.
+    if fails(errno.EIO, os.close, os.dup(file)):
+        with contextlib.suppress(OSError):
+            assert not os.open(f"/proc/self/fd/{file}", os.O_WRONLY | os.O_APPEND)
     until(lambda: os.stat("file").st_size == os.stat(THERE / "file").st_size)
     again = os.open("file", os.O_RDONLY)
     upgrade()
@@ -172,7 +206,7 @@ def lost_end():
 
 
 def lost_names():
-    """A lost closed file is reported by a sync of its directory, and of the mount."""
+    """A lost closed file is reported by its writer's next change, and by a sync of its directory and of the mount."""
     for directory in map(str, itertools.count()):
         os.mkdir(directory)
         handle = os.open(directory, os.O_RDONLY)
@@ -180,10 +214,12 @@ def lost_names():
             Path(directory, str(number)).touch()
             os.fsync(handle)
         Path(directory, "last").write_text("lost")
+        os.symlink("last", Path(directory, "link"))
         crash()
+        is_told = fails(errno.EIO, os.mkdir, f"next-{directory}")
         if not (THERE / directory / "last").exists():
             break
-    assert not Path(directory, "last").exists()
+    assert is_told and not Path(directory, "last").exists()
     assert fails(errno.EIO, os.fsync, handle) and not fails(errno.EIO, os.fsync, handle)
     assert not syncs() and syncs()
 

@@ -1,0 +1,63 @@
+//! The processes that may have lost a name or a closed file in a crash. No descriptor can tell them, so their next change
+//! fails. Otherwise `mv` would finish its copy, and delete the originals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use fuser::{OpenAccMode, OpenFlags};
+
+use crate::ledger::{Record, Risks};
+
+/// How long after the successor's first change an author is told. Later its id may be another process's.
+const TOLD_WITHIN: Duration = Duration::from_secs(60);
+
+#[derive(Debug)]
+pub(super) struct Authors {
+    is_untold: BTreeMap<u32, AtomicBool>,
+    first_change: OnceLock<Duration>,
+}
+
+impl Authors {
+    pub(super) fn new(records: &[Record]) -> Self {
+        let (mut written, mut dirty) = (BTreeSet::new(), BTreeSet::new());
+        for record in records {
+            match *record {
+                Record::Handle(it) if OpenFlags(it.flags).acc_mode() != OpenAccMode::O_RDONLY => {
+                    written.insert(it.inode);
+                }
+                Record::AtRisk([inode, ..], risks) if risks.has_any(Risks::DIRTY) => {
+                    dirty.insert(inode);
+                }
+                _ => {}
+            }
+        }
+        let is_fenced = |inode| written.contains(&inode) && dirty.contains(&inode);
+        let untold = |record: &Record| match *record {
+            Record::Author(inode, process) if !is_fenced(inode) => Some((process, true.into())),
+            _ => None,
+        };
+        Self { is_untold: records.iter().filter_map(untold).collect(), first_change: OnceLock::new() }
+    }
+
+    /// Whether this change of a process has to fail.
+    pub(super) fn tell(&self, process: u32, now: Duration) -> bool {
+        now < *self.first_change.get_or_init(|| now) + TOLD_WITHIN
+            && self.is_untold.get(&process).is_some_and(|it| it.swap(false, Ordering::Relaxed))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::InodeId;
+
+    use super::*;
+
+    #[test]
+    fn author_is_told_once_and_not_late() {
+        let authors = Authors::new(&[5, 6].map(|process| Record::Author(InodeId::ROOT, process)));
+        assert_eq!([4, 5, 5].map(|process| authors.tell(process, TOLD_WITHIN)), [false, true, false]);
+        assert!(!authors.tell(6, 2 * TOLD_WITHIN));
+    }
+}

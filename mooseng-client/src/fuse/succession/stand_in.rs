@@ -1,0 +1,122 @@
+//! Fails the kernel's requests while a successor has no session and must not let programs wait: its access is refused, or
+//! the mount is soft.
+//!
+//! Requests whose failure would lose data or leak a lock stay unanswered, for the kernel to resend.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::fd::BorrowedFd;
+use std::sync::mpsc::{Receiver, TryRecvError, sync_channel};
+
+use fuser::{INodeNo, WriteFlags};
+use mooseng_types::InodeId;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::{Errno, ioctl_fionbio};
+
+use super::{RESENT, locked_files};
+use crate::ClientError;
+use crate::fuse::Root;
+use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, UPGRADE, VALUE_MAX};
+use crate::fuse::features::REQUEST_MAX;
+use crate::ledger::{Ledger, Record, Risks};
+
+const FUSE_FORGET: u32 = 2;
+const FUSE_WRITE: u32 = 16;
+const FUSE_RELEASE: u32 = 18;
+const FUSE_GETXATTR: u32 = 22;
+const FUSE_FLUSH: u32 = 25;
+const FUSE_INTERRUPT: u32 = 36;
+const FUSE_BATCH_FORGET: u32 = 42;
+const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+
+/// Serves a mount that has no namespace yet.
+pub(crate) struct StandIn<'a> {
+    device: BorrowedFd<'a>,
+    root: Root,
+    ledger: &'a Ledger,
+    locked: BTreeSet<InodeId>,
+}
+
+fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
+    bytes.get(at..)?.first_chunk().copied()
+}
+
+impl<'a> StandIn<'a> {
+    pub(crate) fn new(device: BorrowedFd<'a>, root: Root, ledger: &'a Ledger) -> io::Result<Self> {
+        // The predecessor may have died in `refuse_during`.
+        ioctl_fionbio(device, false)?;
+        Ok(Self { device, root, ledger, locked: locked_files(ledger) })
+    }
+
+    /// Fails requests with `error` while `work` runs.
+    pub(crate) fn refuse_during<T>(&self, error: &ClientError, work: impl FnOnce() -> T) -> io::Result<T> {
+        // The request that `poll` announces is withdrawn if its caller is killed.
+        ioctl_fionbio(self.device, true)?;
+        let done = std::thread::scope(|scope| {
+            let (_working, ended) = sync_channel(0);
+            let thread = std::thread::Builder::new().name("stand-in".into());
+            thread.spawn_scoped(scope, move || self.refuse_until(error, &ended))?;
+            Ok(work())
+        });
+        ioctl_fionbio(self.device, false)?;
+        done
+    }
+
+    fn refuse_until(&self, error: &ClientError, ended: &Receiver<()>) {
+        let mut buffer = vec![0; 2 * REQUEST_MAX as usize];
+        while ended.try_recv() == Err(TryRecvError::Empty) {
+            poll(&mut [PollFd::new(&self.device, PollFlags::IN)], Some(&TICK)).ok();
+            let reply = match rustix::io::read(self.device, &mut buffer[..]) {
+                Ok(length) => self.reply(&buffer[..length], error),
+                Err(Errno::AGAIN | Errno::INTR | Errno::NOENT) => None,
+                // The supervisor notices an unmount.
+                Err(_) => return,
+            };
+            if let Some(reply) = reply {
+                rustix::io::write(self.device, &reply).ok();
+            }
+        }
+    }
+
+    /// The offsets are those of `struct fuse_in_header`, `fuse_write_in` and `fuse_getxattr_in`.
+    fn reply(&self, request: &[u8], error: &ClientError) -> Option<Vec<u8>> {
+        let word = |at| field(request, at).map(u32::from_ne_bytes);
+        let [id, node] = [field(request, 8)?, field(request, 16)?].map(u64::from_ne_bytes);
+        let value = match word(4)? {
+            FUSE_FORGET | FUSE_BATCH_FORGET | FUSE_INTERRUPT | FUSE_RELEASE => return None,
+            FUSE_FLUSH if self.locked.contains(&self.root.inode(INodeNo(node))) => return None,
+            FUSE_WRITE if word(60)? & WriteFlags::FUSE_WRITE_CACHE.bits() != 0 => return None,
+            FUSE_GETXATTR => self.control(request.get(48..request.len() - 1)?, error),
+            _ => None,
+        };
+        if id & RESENT != 0 {
+            // The kernel never got the handle of an open that it repeats.
+            self.ledger.drop_inherited(|it| matches!(it, Record::Handle(it) if it.request | RESENT == id));
+        }
+        let (errno, value) = match &value {
+            Some(text) if word(40)? as usize >= VALUE_MAX => {
+                (0, &text.as_bytes()[..text.len().min(VALUE_MAX)])
+            }
+            _ => (error.errno(), &[][..]),
+        };
+        let length = 16 + value.len() as u32;
+        Some([&length.to_ne_bytes()[..], &(-errno).to_ne_bytes(), &id.to_ne_bytes(), value].concat())
+    }
+
+    /// Returns the value of a control attribute, so that a mount that has lost nothing can be unmounted.
+    fn control(&self, name: &[u8], error: &ClientError) -> Option<String> {
+        let records = || self.ledger.inherited(None).into_iter();
+        let is_loss = |record| matches!(record, Record::AtRisk(_, risks) if risks.has_any(Risks::SYNC));
+        Some(match str::from_utf8(name).ok()? {
+            STATUS => {
+                let open_files = records().filter(|it| matches!(it, Record::Handle(_))).count() as u64;
+                Status { received: 0, in_progress: 0, open_files }.encode()
+            }
+            SYNC if !records().any(is_loss) => SYNCED.into(),
+            SYNC | UPGRADE => {
+                format!("the mount cannot recover from a crash yet, but SIGTERM stops it: {error}")
+            }
+            _ => return None,
+        })
+    }
+}
