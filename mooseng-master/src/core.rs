@@ -257,6 +257,11 @@ impl MasterCore {
         }
     }
 
+    /// Reports that a master has answered at the address that it claims.
+    pub(crate) fn probe_answered(&mut self, peer: MasterId, address: &str) {
+        self.groups.root_mut().probe_answered(peer, address);
+    }
+
     /// Reports that the log is durable up to this batch of a cell.
     pub fn persisted(&mut self, cell: CellId, number: u64) {
         if let Some(group) = self.touch(cell) {

@@ -253,7 +253,11 @@ impl Group {
         if self.members.get(id).is_some_and(|member| !member.voter) {
             self.receive_claim(
                 id,
-                AddressClaim { address: join.address.clone(), last_index: u64::MAX, follows: false },
+                AddressClaim {
+                    address: join.address.clone(),
+                    last_index: u64::MAX,
+                    ..AddressClaim::default()
+                },
                 now,
             );
         }

@@ -31,13 +31,14 @@ impl Group {
 
     /// Whether this master has moved, and the others do not route to it yet. It may be a copy.
     pub(crate) fn awaits_move(&self) -> bool {
-        self.has_moved() && !self.has_leader()
+        self.has_moved() && !self.routes.has_taken_part && !self.has_leader()
     }
 
     pub(super) fn poll_routes(&mut self, now: Duration) {
         if self.cell() != CellId::ROOT {
             return;
         }
+        self.routes.has_taken_part = self.has_moved() && (self.routes.has_taken_part || self.has_leader());
         let applied = (self.members.epoch, self.state.applied_index());
         let has_caught_up = self.routes.later.take_if(|view| (view.epoch, view.index) <= applied).is_some();
         let has_changed = self.routes.follow(&self.members.members, now);
@@ -52,11 +53,21 @@ impl Group {
         self.routes.keep_links(links);
     }
 
+    /// Returns the claimed addresses that the runtime is to try, beside the links.
+    pub(crate) fn probes(&self) -> BTreeMap<MasterId, String> {
+        self.routes.claims(false).collect()
+    }
+
+    pub(crate) fn probe_answered(&mut self, id: MasterId, address: &str) {
+        self.routes.reached(id, address);
+    }
+
     /// Returns this master's claim, if one is due. One that hears from no leader claims too: it may have returned from
     /// an address that was recorded without its knowledge.
     pub(crate) fn take_claim(&mut self, now: Duration) -> Option<AddressClaim> {
         let (follows, has_moved) = (self.has_leader(), self.has_moved());
-        if follows && !has_moved {
+        let reached: Vec<_> = self.routes.claims(true).map(|(_, address)| address).collect();
+        if follows && !has_moved && reached.is_empty() {
             self.next_claim = now + PATIENCE;
         }
         if now < self.next_claim || self.is_removed() {
@@ -67,22 +78,26 @@ impl Group {
             address: self.config.address.clone(),
             last_index: self.node.last_index(),
             follows,
+            reached,
         })
     }
 
     pub(crate) fn receive_claim(&mut self, from: MasterId, claim: AddressClaim, now: Duration) {
         let address = claim.address.clone();
+        self.routes.is_confirmed |= from != self.config.id && claim.reached.contains(&self.config.address);
         if from != self.config.id && is_dialable(&address) && self.routes.claimed(from, claim, now) {
-            tracing::info!(peer = %from, address, "a master claims a new address; the leader records it if the old one is silent and its log is current");
+            tracing::info!(peer = %from, address, "a master claims a new address; the leader records it once the master answers there, unless it is a copy");
         }
     }
 
     /// Returns a member whose address the leader should record, with that address. Other cells follow the `root` group.
     pub(super) fn next_move(&self, root: Option<&Self>) -> Option<Member> {
+        let is_only_voter = self.members.members.iter().all(|it| !it.voter || it.id == self.config.id);
+        let moves = self.has_moved() && (self.routes.is_confirmed || is_only_voter);
         self.state.membership().members.iter().find_map(|member| {
             let address = match root {
                 Some(root) => &root.members.get(member.id)?.address,
-                None if member.id == self.config.id => self.has_moved().then_some(&self.config.address)?,
+                None if member.id == self.config.id => moves.then_some(&self.config.address)?,
                 None => self.routes.accepted(member.id, self.node.matched(member.id))?,
             };
             (*address != member.address).then(|| Member { address: address.clone(), ..member.clone() })

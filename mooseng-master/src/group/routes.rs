@@ -18,13 +18,15 @@ use super::{GroupConfig, View};
 const CLAIM_EXPIRY: Duration = Duration::from_secs(1);
 
 /// A member's statement of its address.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct AddressClaim {
     pub(crate) address: String,
     /// The end of its log.
     pub(crate) last_index: u64,
     /// Whether the leader's messages reach it.
     pub(crate) follows: bool,
+    /// The claimed addresses at which it has reached other members.
+    pub(crate) reached: Vec<String>,
 }
 
 /// The way to one member.
@@ -41,6 +43,8 @@ struct Route {
     is_vacant: bool,
     /// Its last claim of another address, and when that arrived.
     claim: Option<(AddressClaim, Duration)>,
+    /// Whether it has answered at the claimed address.
+    is_reached: bool,
 }
 
 /// The routes to the members of the root group, which all groups of a master use.
@@ -51,6 +55,10 @@ pub(super) struct Routes {
     connected: BTreeMap<u64, String>,
     /// A membership from another master, until this one has applied as much.
     pub(super) later: Option<View>,
+    /// Whether another master has reached this one at its configured address.
+    pub(super) is_confirmed: bool,
+    /// Whether this process has had a leader although its address is not recorded. It is no copy then.
+    pub(super) has_taken_part: bool,
 }
 
 impl Routes {
@@ -89,12 +97,26 @@ impl Routes {
         };
         let is_new = route.claim.as_ref().is_none_or(|(known, _)| known.address != claim.address);
         route.claim = Some((claim, now));
+        route.is_reached &= !is_new;
         is_new
+    }
+
+    /// Returns the claimed addresses at which their members have answered, or else those at which they have not.
+    pub(super) fn claims(&self, is_reached: bool) -> impl Iterator<Item = (MasterId, String)> {
+        let routes = self.members.iter().filter(move |(_, route)| route.is_reached == is_reached);
+        routes.filter_map(|(id, route)| Some((*id, route.claim.as_ref()?.0.address.clone())))
+    }
+
+    /// Records that a member has answered a probe.
+    pub(super) fn reached(&mut self, id: MasterId, address: &str) {
+        if let Some(route) = self.members.get_mut(&id) {
+            route.is_reached |= route.claim.as_ref().is_some_and(|(claim, _)| claim.address == address);
+        }
     }
 
     /// Returns the address that the leader may record for a member that has acknowledged the entry `matched`.
     pub(super) fn accepted(&self, id: MasterId, matched: u64) -> Option<&String> {
-        let route = self.members.get(&id)?;
+        let route = self.members.get(&id).filter(|route| route.is_reached)?;
         let (claim, _) = route.claim.as_ref()?;
         (claim.follows || (route.is_vacant && claim.last_index >= matched)).then_some(&claim.address)
     }

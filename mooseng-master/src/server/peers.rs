@@ -45,6 +45,8 @@ pub(super) fn caller(config: &Config, id: MasterId, security: &Security) -> Call
 pub(super) struct Peers {
     /// The links by configured number, since a new incarnation of a master has the address of the old one.
     links: BTreeMap<u64, Link>,
+    /// Links to claimed addresses. They end after the handshake, and carry no message.
+    probes: BTreeMap<u64, Link>,
     caller: Caller,
     /// Runs the lookups of host names.
     threads: Arc<Threads>,
@@ -55,7 +57,14 @@ pub(super) struct Peers {
 
 impl Peers {
     pub(super) fn new(caller: Caller, threads: Arc<Threads>) -> Self {
-        Self { links: BTreeMap::new(), caller, threads, next_token: FIRST_TOKEN, rtt: Duration::ZERO }
+        Self {
+            links: BTreeMap::new(),
+            probes: BTreeMap::new(),
+            caller,
+            threads,
+            next_token: FIRST_TOKEN,
+            rtt: Duration::ZERO,
+        }
     }
 
     /// Sets the round-trip time that later connections allow for.
@@ -65,21 +74,23 @@ impl Peers {
 
     /// Keeps links to exactly these masters.
     pub(super) fn relink(&mut self, wanted: &BTreeMap<MasterId, String>, registry: &Registry) {
-        self.links.retain(|number, link| {
-            let stays = wanted.iter().any(|(id, address)| id.number() == *number && *address == link.address);
-            if !stays {
+        keep(&mut self.links, wanted, &mut self.next_token, registry);
+    }
+
+    /// Tries exactly these addresses. Returns those at which the master has answered since the last call.
+    pub(super) fn probe(
+        &mut self,
+        wanted: &BTreeMap<MasterId, String>,
+        registry: &Registry,
+    ) -> Vec<(MasterId, String)> {
+        keep(&mut self.probes, wanted, &mut self.next_token, registry);
+        let answered = self.probes.extract_if(.., |_, link| link.peer_hello.is_some());
+        answered
+            .map(|(_, mut link)| {
                 link.close(registry);
-            }
-            stays
-        });
-        for (id, address) in wanted {
-            let token = Token(self.next_token);
-            let link = self.links.entry(id.number()).or_insert_with(|| {
-                self.next_token += 1;
-                Link::new(*id, address.clone(), token)
-            });
-            link.id = *id;
-        }
+                (link.id, link.address)
+            })
+            .collect()
     }
 
     pub(super) fn owns(&self, token: Token) -> bool {
@@ -87,7 +98,9 @@ impl Peers {
     }
 
     pub(super) fn event(&mut self, event: &Event, registry: &Registry, own: impl Fn() -> LocalState) {
-        if let Some(link) = self.links.values_mut().find(|link| link.token == event.token()) {
+        if let Some(link) =
+            self.links.values_mut().chain(self.probes.values_mut()).find(|link| link.token == event.token())
+        {
             link.event(event, registry, &own);
         }
     }
@@ -98,6 +111,10 @@ impl Peers {
         for link in self.links.values_mut() {
             lost.extend(link.take_loss(now, registry).then_some(link.id));
             link.dial_if_due(now, registry, &self.caller, &self.threads, self.rtt);
+        }
+        for probe in self.probes.values_mut() {
+            probe.take_loss(now, registry);
+            probe.dial_if_due(now, registry, &self.caller, &self.threads, self.rtt);
         }
         lost
     }
@@ -122,6 +139,30 @@ impl Peers {
     /// Closes the links that the node's current policy refuses. They are dialled again.
     pub(super) fn sweep(&mut self, node: &NodeTls, registry: &Registry) {
         self.links.values_mut().for_each(|link| link.check(node, registry));
+    }
+}
+
+/// Closes the links that are not `wanted`, and adds the missing ones.
+fn keep(
+    links: &mut BTreeMap<u64, Link>,
+    wanted: &BTreeMap<MasterId, String>,
+    next_token: &mut usize,
+    registry: &Registry,
+) {
+    links.retain(|number, link| {
+        let stays = wanted.iter().any(|(id, address)| id.number() == *number && *address == link.address);
+        if !stays {
+            link.close(registry);
+        }
+        stays
+    });
+    for (id, address) in wanted {
+        let token = Token(*next_token);
+        let link = links.entry(id.number()).or_insert_with(|| {
+            *next_token += 1;
+            Link::new(*id, address.clone(), token)
+        });
+        link.id = *id;
     }
 }
 

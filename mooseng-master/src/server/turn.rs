@@ -137,9 +137,11 @@ impl Server {
         let rtt = self.peer_rtt();
         let mut peers = self.pacemaker.peers();
         let hellos = peers.take_hellos();
+        let answered = peers.probe(&self.core.groups().root().probes(), self.poll.registry());
         peers.set_rtt(rtt);
         let lost = peers.turn(now.mono, self.poll.registry());
         drop(peers);
+        answered.iter().for_each(|(peer, address)| self.core.probe_answered(*peer, address));
         hellos.iter().for_each(|hello| self.core.hello_received(hello));
         lost.into_iter().for_each(|peer| self.core.peer_lost(now, peer));
     }

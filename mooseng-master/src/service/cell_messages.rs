@@ -46,8 +46,11 @@ impl CellMessages {
 
     /// Sends this master's address to the others, if that is due.
     pub(crate) fn claim_address(&mut self, root: &mut Group, now: Duration) {
-        if let Some(AddressClaim { address, last_index, follows }) = root.take_claim(now) {
-            self.send(Recipient::All, Body::Address(pb::AddressClaim { address, last_index, follows }));
+        if let Some(AddressClaim { address, last_index, follows, reached }) = root.take_claim(now) {
+            self.send(
+                Recipient::All,
+                Body::Address(pb::AddressClaim { address, last_index, follows, reached }),
+            );
         }
     }
 

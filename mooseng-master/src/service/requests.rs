@@ -198,9 +198,9 @@ impl Service {
             Body::Actions(batch) => {
                 self.audit.record_actions(groups.root_mut(), now.mono, audit::master_subject(from), &batch);
             }
-            Body::Address(pb::AddressClaim { address, last_index, follows }) => {
-                groups.root_mut().receive_claim(from, AddressClaim { address, last_index, follows }, now.mono)
-            }
+            Body::Address(pb::AddressClaim { address, last_index, follows, reached }) => groups
+                .root_mut()
+                .receive_claim(from, AddressClaim { address, last_index, follows, reached }, now.mono),
             Body::Storage(report) => self.storage.record(from, report, now.mono),
             Body::Report(report) => self.cell_messages.record_report(groups, now.mono, report),
         }

@@ -37,6 +37,8 @@ pub(crate) struct TestCluster {
     pub(crate) cells: u16,
     /// The clocks of the masters that do not use the system's.
     pub(crate) clocks: BTreeMap<u64, Arc<dyn Clock>>,
+    /// The listen addresses that differ from the announced ones.
+    pub(crate) listen: BTreeMap<u64, String>,
     running: BTreeMap<u64, Running>,
 }
 
@@ -48,8 +50,15 @@ impl TestCluster {
     pub(crate) fn with_cells(count: u64, cells: u16) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let clocks = BTreeMap::new();
-        let mut cluster =
-            Self { dir, peers: Vec::new(), ports: Vec::new(), cells, clocks, running: BTreeMap::new() };
+        let mut cluster = Self {
+            dir,
+            peers: Vec::new(),
+            ports: Vec::new(),
+            cells,
+            clocks,
+            listen: BTreeMap::new(),
+            running: BTreeMap::new(),
+        };
         (1..=count).for_each(|id| cluster.add_peer(id));
         (1..=count).for_each(|id| cluster.start(id));
         cluster
@@ -95,7 +104,7 @@ impl TestCluster {
             name: format!("master-{id}"),
             number: u16::try_from(id).unwrap(),
             data,
-            listen: self.peers.iter().find(|peer| peer.id == id).unwrap().address.clone(),
+            listen: self.listen.get(&id).cloned().unwrap_or_else(|| self.address(id)),
             grpc_listen: None,
             bootstrap: true,
             cluster: CLUSTER,

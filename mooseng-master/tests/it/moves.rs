@@ -76,3 +76,19 @@ fn master_that_missed_the_moves_forms_a_majority() {
     cluster.start(3);
     assert_eq!(add(&cluster, 0, "x"), ["x"]);
 }
+
+#[test]
+fn address_that_no_one_reaches_is_not_recorded() {
+    let mut cluster = TestCluster::new(3);
+    await_voters(&mut cluster.client(), &[1, 2, 3]);
+    for id in [1, 2] {
+        let address = cluster.address(id);
+        cluster.listen.insert(id, address.clone());
+        renumber(&mut cluster, &[id]);
+        cluster.set_address(id, address);
+    }
+    // One of the two leads, and has heard the other's claim by the time that it records this move.
+    renumber(&mut cluster, &[3]);
+    await_addresses(&cluster, 0);
+    assert_eq!(add(&cluster, 0, "x"), ["x"]);
+}

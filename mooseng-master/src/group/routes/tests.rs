@@ -11,8 +11,10 @@ fn after_claims(voters: u16, moved: &[u16], connected: &[u16]) -> Routes {
     routes.follow(&(1..=voters).map(voter).collect::<Vec<_>>(), Duration::ZERO);
     connected.iter().for_each(|&number| routes.connected(number.into(), &voter(number).address));
     for &number in moved {
-        let claim = AddressClaim { address: format!("new:{number}"), last_index: 7, follows: false };
+        let claim =
+            AddressClaim { address: format!("new:{number}"), last_index: 7, ..AddressClaim::default() };
         routes.claimed(voter(number).id, claim, SECOND);
+        routes.reached(voter(number).id, &format!("new:{number}"));
     }
     routes.search(&config(voters.into()), false, SECOND, SECOND);
     routes
@@ -63,4 +65,22 @@ fn only_a_moved_master_alternates_with_the_configured_address() {
     }
     routes.connected(2, "new:2");
     assert!(!routes.search(&own, false, SECOND, SECOND * 9), "the link outlasts the record of its own move");
+}
+
+#[test]
+fn move_needs_an_answer_at_the_claimed_address() {
+    for follows in [false, true] {
+        let (mut routes, id) = (after_claims(3, &[2], &[3]), voter(2).id);
+        routes.claimed(
+            id,
+            AddressClaim { address: "other:2".into(), follows, ..AddressClaim::default() },
+            SECOND,
+        );
+        routes.reached(id, "new:2");
+        assert_eq!(routes.accepted(id, 0), None);
+        assert_eq!(Vec::from_iter(routes.claims(false)), [(id, "other:2".into())]);
+        routes.reached(id, "other:2");
+        assert_eq!(routes.accepted(id, 0).unwrap(), "other:2");
+        assert_eq!(routes.claims(false).count(), 0);
+    }
 }
