@@ -50,7 +50,7 @@ pub(crate) struct MastersArgs {
 
 #[derive(Debug, Args)]
 struct Options {
-    /// Skip the checks of the addresses and of the masters' majority
+    /// Skip the checks of the addresses and of the other masters
     #[arg(long)]
     force: bool,
     /// Wait at most this long for the daemons to serve
@@ -100,6 +100,14 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
         let port = port.map_or(location.announced.port(), |port| port.saturating_add(offset));
         *location = location.moved_to(args.address.with_port(port))?;
         if !args.options.force {
+            let is_loopback = |it: &Location| {
+                it.announced.ip().map_or(it.announced.host() == "localhost", |ip| ip.is_loopback())
+            };
+            ensure!(
+                !is_loopback(location) || is_loopback(&old[role]),
+                "no other machine can reach {}: give another address, or use --force",
+                location.announced
+            );
             check_local(location, &old).with_context(|| format!("the {role} cannot serve on {}: give this machine the address first, or choose another --port", location.announced))?;
         }
     }
@@ -107,7 +115,7 @@ pub(super) fn set_address(target: &Target, args: &AddressArgs) -> anyhow::Result
         host.masters = named;
     } else if let Some(own) = old.get(&Role::Master) {
         if !args.options.force {
-            check_majority(&host.client(target)?, own.id, &host.daemons[&Role::Master].announced)?;
+            check_others(&host.client(target)?, own.id, &host.daemons[&Role::Master].announced)?;
         }
         host.masters.retain(|it| *it != own.announced.to_string());
     }
@@ -139,16 +147,26 @@ fn check_local(new: &Location, old: &BTreeMap<Role, Location>) -> std::io::Resul
     }
 }
 
-/// Refuses the move of one master if that would stop a cluster that serves.
-fn check_majority(masters: &Masters, id: u64, to: &Address) -> anyhow::Result<()> {
+/// Refuses the move of one master if the others serve, and could not record it.
+fn check_others(masters: &Masters, id: u64, to: &Address) -> anyhow::Result<()> {
     let Some(status) = admin::cluster_status(masters).ok().filter(|it| it.leader().is_some()) else {
         return Ok(());
     };
     let others =
         status.masters.iter().filter(|it| it.id != id && it.voter && it.role != "unreachable").count() as u64;
-    let is_recorded = status.masters.iter().any(|it| it.id == id && it.address == to.to_string());
+    if status.masters.iter().any(|it| it.id == id && it.address == to.to_string()) {
+        return Ok(());
+    }
+    let is_other =
+        |address: &str| status.masters.iter().any(|it| it.id != id && it.voter && it.address == address);
+    for (address, reply) in admin::replies(&masters.clone().with_discovered(&status))? {
+        ensure!(
+            reply.master_number > 0 || !is_other(&address),
+            "the master at {address} runs an earlier release, which cannot accept the move: upgrade it first"
+        );
+    }
     ensure!(
-        is_recorded || status.voters <= 2 || others > status.voters / 2,
+        status.voters <= 2 || others > status.voters / 2,
         "the other masters have no majority to accept the move: start or retire those that are down"
     );
     Ok(())
@@ -209,7 +227,7 @@ impl Host {
         let edit = |role: &Role| {
             Ok((
                 *role,
-                self.edited(*role, &replies).with_context(|| {
+                self.edited(*role, &self.texts[role], &replies).with_context(|| {
                     format!("nothing was changed: {}", output::path(&self.setup.machine.config(*role)))
                 })?,
             ))
@@ -240,11 +258,11 @@ impl Host {
     }
 
     /// Returns a configuration with the new addresses. A master's also gets those at which the others have replied.
-    fn edited(&self, role: Role, replies: &Replies) -> anyhow::Result<String> {
+    fn edited(&self, role: Role, text: &str, replies: &Replies) -> anyhow::Result<String> {
         let Some(own) = self.daemons.get(&role) else {
-            return edit::with_masters(&self.texts[&role], &self.masters);
+            return edit::with_masters(text, &self.masters);
         };
-        let text = edit::with_location(&self.texts[&role], own)?;
+        let text = edit::with_location(text, own)?;
         if role != Role::Master {
             return edit::with_masters(&text, &self.masters);
         }
@@ -275,8 +293,9 @@ impl Host {
                     replies.iter().any(|(_, it)| it.master_number == own.id),
                     "the master does not reply"
                 );
-                // Masters that move at the same moment have not found each other before their start.
-                let current = self.edited(Role::Master, &replies)?;
+                // Masters that move at the same moment have not found each other before their start. The edits add
+                // up: to forget a master while it restarts would make the two restart each other.
+                let current = self.edited(Role::Master, text, &replies)?;
                 if current != *text
                     && !replies.iter().any(|(_, it)| {
                         it.master_number == own.id && it.masters.iter().any(|it| it.role == "leader")
@@ -311,7 +330,7 @@ impl Host {
                 .any(|it| it.id == own.id && it.address == address && it.role != "unreachable");
             ensure!(
                 is_member,
-                "the leader does not reach the master at {address}: check the network, that no copy runs at the old address, and that all masters are upgraded"
+                "the leader does not reach the master at {address}: check that the other hosts resolve and reach it, that no copy runs at the old address, and that all masters are upgraded; or set the old address again"
             );
             let map = admin::map_after(masters, &status)?;
             let mut members = map.cells.iter().filter_map(leading_report).flat_map(|report| &report.masters);

@@ -20,6 +20,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How long `--wait` bears with a cell that does not answer; longer than any election.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
 
+/// Polls without progress before a notice.
+const POLLS_UNTIL_NOTE: u64 = 60;
+
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     /// Name or number of the chunkserver
@@ -115,7 +118,7 @@ fn silent_cells(masters: &Masters, status: &admin::ClusterStatus) -> anyhow::Res
 /// Waits until no chunk counts a copy on the server.
 pub(crate) fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
     let (clock, mut progress) = (SystemClock::default(), Progress::new("draining", "copies"));
-    let (mut first, mut all_answered) = (None, Duration::ZERO);
+    let (mut first, mut all_answered, mut unchanged) = (None, Duration::ZERO, (None, 0));
     loop {
         let status = admin::cluster_status(masters)?;
         let Some(server) = status.servers.iter().find(|it| it.id == id) else {
@@ -140,6 +143,12 @@ pub(crate) fn wait(masters: &Masters, id: u32) -> anyhow::Result<()> {
         if let Some(copies) = server.chunks {
             let first = *first.get_or_insert(copies);
             progress.update(first.saturating_sub(copies), Some(first));
+        }
+        unchanged = (server.chunks, if unchanged.0 == server.chunks { unchanged.1 + 1 } else { 0 });
+        if unchanged.1 == POLLS_UNTIL_NOTE {
+            output::note(
+                "the drain makes no progress; it needs a leader and space on other chunkservers: see `mooseng status`",
+            );
         }
         clock.sleep(INTERVAL);
     }
