@@ -8,6 +8,7 @@ use std::net::Shutdown;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use mooseng_env::FsDisk;
 use mooseng_env::mounts::Mounts;
@@ -23,6 +24,8 @@ use crate::identity::owner::{check_empty, common_server, marked_id};
 pub(crate) const SOCKET: &str = "admin.sock";
 /// Enough for the status of all disks.
 const MESSAGE_BYTES_MAX: u64 = 4 << 20;
+/// How long a request that changes nothing may take. Every command begins with one.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What to do with a disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, prost::Enumeration)]
@@ -79,6 +82,9 @@ pub struct Reply {
 /// Sends a request to the server with this data directory. The reply takes as long as the scan of an added disk.
 pub fn call(data: &Path, request: &Request) -> io::Result<Reply> {
     let stream = at_socket(data, UnixStream::connect)?;
+    stream.set_read_timeout(
+        matches!(request.action(), Action::List | Action::Check).then_some(QUERY_TIMEOUT),
+    )?;
     send(&stream, request)?;
     let reply: Reply = receive(&stream)?;
     if reply.uuid.is_empty() { Err(io::ErrorKind::ConnectionReset.into()) } else { Ok(reply) }

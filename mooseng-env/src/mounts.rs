@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 pub struct Mounts {
     mounted: Vec<PathBuf>,
     planned: Vec<PathBuf>,
+    /// The mounts of MooseNG itself.
+    own: Vec<PathBuf>,
 }
 
 impl Mounts {
@@ -25,8 +27,16 @@ impl Mounts {
     pub fn parse(mounted: &[u8], fstab: &[u8]) -> Self {
         let points =
             |table: &[u8]| table.split(|byte| *byte == b'\n').filter_map(mount_point).collect::<Vec<_>>();
+        let is_own = |line: &&[u8]| line.split(|byte| *byte == b' ').nth(2) == Some(b"fuse.mooseng");
+        let own = mounted.split(|byte| *byte == b'\n').filter(is_own).filter_map(mount_point).collect();
         // The table of a process in a chroot lacks its root.
-        Self { mounted: [points(mounted), vec!["/".into()]].concat(), planned: points(fstab) }
+        Self { mounted: [points(mounted), vec!["/".into()]].concat(), planned: points(fstab), own }
+    }
+
+    /// Whether `path` is in a mount of MooseNG.
+    #[must_use]
+    pub fn is_mooseng(&self, path: &Path) -> bool {
+        self.own.contains(&self.point_of(path))
     }
 
     /// Returns the mount point of the file system that holds `path`.
@@ -79,5 +89,14 @@ mod tests {
         assert_eq!(missing("/bay/no 2/chunks", None), Some("/bay/no 2".into()));
         assert_eq!(missing("/bay/3", None), None);
         assert_eq!(missing("/bay/3", Some("/bay/3")), Some("/bay/3".into()));
+    }
+
+    #[test]
+    fn own_file_system_is_recognized() {
+        let mounts = Mounts::parse(b"m1:/ /bay fuse.mooseng rw\na /bay/1 xfs rw\n", b"");
+        assert_eq!(
+            ["/bay/x", "/bay/1/x", "/x"].map(|it| mounts.is_mooseng(Path::new(it))),
+            [true, false, false]
+        );
     }
 }

@@ -24,12 +24,39 @@ pub fn read(path: &Path, limit_bytes: u64) -> io::Result<String> {
     decode(&bytes).map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, problem))
 }
 
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let (encoding, mark) = Encoding::for_bom(bytes).unwrap_or(match bytes {
+/// Encodes an edited text like the file `old`: with its character set, byte-order mark and CRLF line ends.
+#[must_use]
+pub fn encode_like(old: &[u8], text: &str) -> Vec<u8> {
+    let (encoding, mark) = detect(old);
+    let (mark, old) = old.split_at(mark);
+    let end = if encoding.decode_without_bom_handling(old).0.contains("\r\n") { "\r\n" } else { "\n" };
+    if encoding != UTF_8 {
+        let unit = if encoding == UTF_16LE { u16::to_le_bytes } else { u16::to_be_bytes };
+        return mark.iter().copied().chain(text.replace('\n', end).encode_utf16().flat_map(unit)).collect();
+    }
+    // Comments in another character set get their bytes back.
+    let comments = old.split(|byte| b"#\r\n".contains(byte));
+    let mut foreign: Vec<_> = comments.filter(|it| str::from_utf8(it).is_err()).collect();
+    let mut restore = |piece: &str| match foreign.iter().position(|it| String::from_utf8_lossy(it) == piece) {
+        Some(at) => foreign.remove(at).to_vec(),
+        None => piece.as_bytes().to_vec(),
+    };
+    let lines =
+        text.split('\n').map(|line| line.split('#').map(&mut restore).collect::<Vec<_>>().join(&b'#'));
+    [mark, &lines.collect::<Vec<_>>().join(end.as_bytes())].concat()
+}
+
+/// Returns the encoding, and the length of the byte-order mark.
+fn detect(bytes: &[u8]) -> (&'static Encoding, usize) {
+    Encoding::for_bom(bytes).unwrap_or(match bytes {
         [1..=127, 0, ..] => (UTF_16LE, 0),
         [0, 1..=127, ..] => (UTF_16BE, 0),
         _ => (UTF_8, 0),
-    });
+    })
+}
+
+fn decode(bytes: &[u8]) -> Result<String, String> {
+    let (encoding, mark) = detect(bytes);
     let (text, is_malformed) = encoding.decode_without_bom_handling(&bytes[mark..]);
     let text = Zeroizing::new(text.into_owned());
     let mut lines = String::with_capacity(text.len());
@@ -79,6 +106,7 @@ mod tests {
                 let big = text.encode_utf16().flat_map(u16::to_be_bytes).collect();
                 for bytes in [little, big, text.into_bytes()] {
                     assert_eq!(decode(&bytes).as_deref(), Ok(plain), "{bytes:?}");
+                    assert!(end == "\r" || encode_like(&bytes, plain) == bytes, "{bytes:?}");
                 }
             }
         }
@@ -101,5 +129,12 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "1234").unwrap();
         assert_eq!(read(file.path(), 4).unwrap(), "1234");
+    }
+
+    #[test]
+    fn edit_keeps_comments_in_other_character_sets() {
+        let old = b"# \xe4\r\na = 1 # \xf6\r\n";
+        let edited = decode(old).unwrap().replace('1', "2") + "b = 3\n";
+        assert_eq!(encode_like(old, &edited), b"# \xe4\r\na = 2 # \xf6\r\nb = 3\r\n");
     }
 }

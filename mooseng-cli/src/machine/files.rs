@@ -20,23 +20,25 @@ pub(crate) struct Owner {
 pub(super) fn create(path: &Path, text: &str, mode: u32, owner: Option<Owner>) -> anyhow::Result<()> {
     // Unlike a rename, a link never replaces its target.
     let publish = |from: &Path| fs::hard_link(from, path).and_then(|()| fs::remove_file(from));
-    write(path, text, mode, owner, publish).with_context(|| format!("write {}", output::path(path)))
+    write(path, text.as_bytes(), mode, owner, publish)
+        .with_context(|| format!("write {}", output::path(path)))
 }
 
-/// Replaces the content of a file, and keeps its mode and owner.
+/// Replaces the content of a file, and keeps its mode, owner and encoding.
 pub(crate) fn replace(path: &Path, text: &str) -> anyhow::Result<()> {
     let replace = || {
         let path = path.canonicalize()?;
         let old = fs::metadata(&path)?;
         let owner = Owner { uid: old.uid(), gid: old.gid() };
-        write(&path, text, old.mode() & 0o777, Some(owner), |from| fs::rename(from, &path))
+        let bytes = mooseng_env::text::encode_like(&fs::read(&path)?, text);
+        write(&path, &bytes, old.mode() & 0o777, Some(owner), |from| fs::rename(from, &path))
     };
     replace().with_context(|| format!("write {}", output::path(path)))
 }
 
 fn write(
     path: &Path,
-    text: &str,
+    bytes: &[u8],
     mode: u32,
     owner: Option<Owner>,
     publish: impl FnOnce(&Path) -> io::Result<()>,
@@ -47,7 +49,7 @@ fn write(
         _ => {}
     }
     let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
+    file.write_all(bytes)?;
     own(&file, mode, owner)?;
     publish(&temporary)?;
     sync_parent(path)

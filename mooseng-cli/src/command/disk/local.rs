@@ -13,6 +13,7 @@ use clap::Args;
 use mooseng_chunkserver::Config;
 use mooseng_chunkserver::local::{self, Action, Reply, Request};
 use mooseng_env::config::FILE_BYTES_MAX;
+use mooseng_env::mounts::Mounts;
 use mooseng_env::text;
 use mooseng_protocol::principal::Role;
 use serde::Serialize;
@@ -142,6 +143,7 @@ impl Host {
         let reply = local::call(&self.data, &Request { action: action.into(), ..request.clone() }).map_err(
             |error| {
                 let remedy = match error.kind() {
+                    ErrorKind::WouldBlock => return anyhow!("the chunkserver does not answer: check that neither it nor a disk hangs, and repeat this command"),
                     ErrorKind::PermissionDenied => "run this command as root",
                     _ => "start it, or restart it if it runs an earlier release, and repeat this command",
                 };
@@ -172,6 +174,10 @@ impl Host {
         let path = Path::new(dir);
         let found = path.metadata().map_err(|error| anyhow!("{dir}: {error}: mount the disk there first"))?;
         ensure!(found.is_dir(), "{dir} is not a directory: mount the disk, and give its mount point");
+        ensure!(
+            !Mounts::read().is_mooseng(path),
+            "{dir} is in a mount of MooseNG: give the directory of a local disk"
+        );
         let seen_as = vec![found.dev(), found.ino()];
         let request = Request { disk: dir.into(), force, seen_as, ..Request::default() };
         let uuid = self.call(Action::Check, &request)?.uuid;
