@@ -16,6 +16,8 @@ pub(crate) struct MasterList {
     file: KnownMasters,
     configured: Vec<String>,
     addresses: BTreeSet<String>,
+    /// Masters that followers have named since the root cell's leader last replied.
+    hinted: BTreeSet<String>,
     /// Whether the file needs no update.
     is_stored: bool,
     /// The epoch and index of the root cell's state from which the list came.
@@ -27,11 +29,32 @@ impl MasterList {
     pub(crate) fn load(disk: Arc<dyn Disk>, data: &Path, configured: &[String]) -> Self {
         let file = KnownMasters::in_data(data);
         let addresses = file.read(&*disk).into_iter().collect();
-        Self { disk, file, configured: configured.to_vec(), addresses, is_stored: true, position: (0, 0) }
+        Self {
+            disk,
+            file,
+            configured: configured.to_vec(),
+            addresses,
+            hinted: BTreeSet::new(),
+            is_stored: true,
+            position: (0, 0),
+        }
     }
 
-    pub(crate) fn addresses(&self) -> &BTreeSet<String> {
-        &self.addresses
+    pub(crate) fn addresses(&self) -> BTreeSet<String> {
+        &self.addresses | &self.hinted
+    }
+
+    /// Adds masters that a follower names. The leader may have moved or joined while this server was away.
+    pub(crate) fn hint(&mut self, masters: &[String]) {
+        let room = MASTERS_MAX - self.hinted.len();
+        self.hinted.extend(masters.iter().take(room).cloned());
+    }
+
+    /// Adds the masters in a follower's reply, if it knows more than the last leader did.
+    pub(crate) fn hear_follower(&mut self, reply: &pb::HeartbeatReply) {
+        if (reply.epoch, reply.root_index) > self.position {
+            self.hint(&reply.masters);
+        }
     }
 
     /// Takes the list from a leader's reply. Returns `false`, and changes nothing, if the reply comes from an older copy
@@ -42,6 +65,9 @@ impl MasterList {
             return false;
         }
         self.position = position;
+        if !reply.follows_root {
+            self.hinted.clear();
+        }
         let addresses = reply.masters.iter().take(MASTERS_MAX).cloned().collect();
         if self.addresses != addresses || !self.is_stored {
             self.addresses = addresses;
@@ -76,5 +102,21 @@ mod tests {
         assert!(!list.learn(&reply(2, 9, true)));
         assert!(list.learn(&reply(20, 11, true)));
         assert_eq!(load().addresses().len(), 20);
+    }
+
+    #[test]
+    fn followers_add_masters_until_the_leader_replies() {
+        let mut list = MasterList::load(Arc::new(MemoryDisk::new(1 << 20)), Path::new("/"), &[]);
+        let reply = |master: &str, root_index| pb::HeartbeatReply {
+            masters: vec![master.into()],
+            root_index,
+            ..Default::default()
+        };
+        list.learn(&reply("old:1", 5));
+        list.hear_follower(&reply("stale:1", 4));
+        list.hear_follower(&reply("new:1", 6));
+        assert_eq!(Vec::from_iter(list.addresses()), ["new:1", "old:1"]);
+        list.learn(&reply("last:1", 7));
+        assert_eq!(Vec::from_iter(list.addresses()), ["last:1"]);
     }
 }

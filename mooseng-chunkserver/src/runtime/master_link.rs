@@ -54,8 +54,7 @@ pub(crate) struct LinkContext {
 
 impl LinkContext {
     fn wanted(&self) -> BTreeSet<String> {
-        let discovered = self.discovered.lock();
-        self.configured.union(discovered.addresses()).cloned().collect()
+        &self.configured | &self.discovered.lock().addresses()
     }
 
     /// Returns the masters, the leader first.
@@ -190,7 +189,11 @@ fn exchange(
     while !reporter.events.stopping() && !heartbeat_state.must_reconnect() {
         match heartbeat_state.next(reporter) {
             MasterMessage::Register(request) => {
-                heartbeat_state.on_register_reply(reporter, mux.call(&request, &[], CALL_TIMEOUT))?
+                let reply = mux.call(&request, &[], CALL_TIMEOUT);
+                if let Err(CallError::NotLeader { leader }) = &reply {
+                    context.discovered.lock().hint(leader.as_slice());
+                }
+                heartbeat_state.on_register_reply(reporter, reply)?;
             }
             MasterMessage::Beat(mut request) => {
                 request.clock_skew_ms = cluster_clock.skew_ms();
@@ -217,6 +220,8 @@ fn exchange(
                     if context.discovered.lock().learn(&reply) {
                         context.dispatcher.apply_settings(&reply);
                     }
+                } else {
+                    context.discovered.lock().hear_follower(&reply);
                 }
             }
             MasterMessage::Report(request) => {

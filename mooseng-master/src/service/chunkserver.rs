@@ -139,7 +139,7 @@ pub(super) fn heartbeat(
     registry.compare_probes(now);
     let all_echo = root.state().format_version() >= FormatVersion::RESILIENCE;
     let peers = if all_echo { registry.probe_peers(id, now) } else { Vec::new() };
-    let masters = if leader { master_addresses(groups.root()) } else { Vec::new() };
+    let masters = if leader || !root.is_removed() { master_addresses(root) } else { Vec::new() };
     let epoch = groups.root().members().epoch;
     respond(&pb::HeartbeatReply {
         policy: super::policy_version(root.state()),
