@@ -19,7 +19,9 @@ use mooseng_types::{CellId, InodeId};
 use parking_lot::Mutex;
 
 pub(crate) use self::log::{Log, Topic};
-pub(crate) use self::record::{Handle, LockUse, Record, Risks, Standing};
+#[cfg(feature = "fuse")]
+pub(crate) use self::record::{Handle, LockUse};
+pub(crate) use self::record::{Record, Risks, Standing};
 pub(crate) use self::table::Slot;
 use self::table::Table;
 use crate::program::Program;
