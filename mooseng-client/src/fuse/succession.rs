@@ -117,7 +117,7 @@ impl Succession {
 
     /// Records a change until it is answered. Fails if an earlier process may have applied it, or lost another of the caller's.
     pub(super) fn begin_change(&self, request: u64, caller: Option<u32>, now: Duration) -> Result<Slot> {
-        let has_lost = caller.is_some_and(|it| self.authors.tell(it, now));
+        let has_lost = caller.is_some_and(|it| self.authors.take_loss(it, now));
         match has_lost || self.in_doubt.contains(&(request & !RESENT)) {
             true => Err(Loss::Restarted.into()),
             false => Ok(self.ledger.keep(Record::Begun(request & !RESENT))),

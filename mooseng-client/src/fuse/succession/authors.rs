@@ -1,4 +1,4 @@
-//! The processes that may have lost a name or a closed file in a crash. No descriptor can tell them, so their next change
+//! The processes that may have lost a name or a closed file in a crash. No descriptor reports that, so their next change
 //! fails. Otherwise `mv` would finish its copy, and delete the originals.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,12 +10,12 @@ use fuser::{OpenAccMode, OpenFlags};
 
 use crate::ledger::{Record, Risks};
 
-/// How long after the successor's first change an author is told. Later its id may be another process's.
-const TOLD_WITHIN: Duration = Duration::from_secs(60);
+/// How long after the successor's first change a loss is reported. Later the process id may be reused.
+const REPORT_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Authors {
-    is_untold: BTreeMap<u32, AtomicBool>,
+    is_unreported: BTreeMap<u32, AtomicBool>,
     first_change: OnceLock<Duration>,
 }
 
@@ -34,17 +34,17 @@ impl Authors {
             }
         }
         let is_fenced = |inode| written.contains(&inode) && dirty.contains(&inode);
-        let untold = |record: &Record| match *record {
+        let unreported = |record: &Record| match *record {
             Record::Author(inode, process) if !is_fenced(inode) => Some((process, true.into())),
             _ => None,
         };
-        Self { is_untold: records.iter().filter_map(untold).collect(), first_change: OnceLock::new() }
+        Self { is_unreported: records.iter().filter_map(unreported).collect(), first_change: OnceLock::new() }
     }
 
     /// Whether this change of a process has to fail.
-    pub(super) fn tell(&self, process: u32, now: Duration) -> bool {
-        now < *self.first_change.get_or_init(|| now) + TOLD_WITHIN
-            && self.is_untold.get(&process).is_some_and(|it| it.swap(false, Ordering::Relaxed))
+    pub(super) fn take_loss(&self, process: u32, now: Duration) -> bool {
+        now < *self.first_change.get_or_init(|| now) + REPORT_WITHIN
+            && self.is_unreported.get(&process).is_some_and(|it| it.swap(false, Ordering::Relaxed))
     }
 }
 
@@ -55,9 +55,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn author_is_told_once_and_not_late() {
+    fn loss_is_reported_once_and_not_late() {
         let authors = Authors::new(&[5, 6].map(|process| Record::Author(InodeId::ROOT, process)));
-        assert_eq!([4, 5, 5].map(|process| authors.tell(process, TOLD_WITHIN)), [false, true, false]);
-        assert!(!authors.tell(6, 2 * TOLD_WITHIN));
+        assert_eq!([4, 5, 5].map(|process| authors.take_loss(process, REPORT_WITHIN)), [false, true, false]);
+        assert!(!authors.take_loss(6, 2 * REPORT_WITHIN));
     }
 }
