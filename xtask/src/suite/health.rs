@@ -68,6 +68,7 @@ fn check(doctor: &mut Doctor) -> Result<()> {
     clocks::make_surplus_copy(doctor, &directory)?;
     sessions::evict_a_writer(doctor)?;
     fill_metadata_disk(doctor)?;
+    fail_backups(doctor)?;
     clocks::skew_chunkservers(doctor, &directory)?;
     freeze_servers(doctor)?;
     lose_disk(doctor)?;
@@ -93,6 +94,21 @@ fn fill_metadata_disk(doctor: &mut Doctor) -> Result<()> {
     doctor.expect("METADATA_DISK_FULL", SMALL)?;
     fs::remove_file(ballast)?;
     doctor.wait_healthy()
+}
+
+fn fail_backups(doctor: &mut Doctor) -> Result<()> {
+    let set_disks = |doctor: &Doctor, verb: &str| {
+        SERVERS.iter().try_for_each(|server| {
+            let disk = doctor.cluster.data().join(server).join("disk");
+            doctor.run(&["disk", verb, server, &disk.to_string_lossy()]).map(drop)
+        })
+    };
+    set_disks(doctor, "readonly")?;
+    doctor.run(&["config", "set", "backup_interval", "1s"])?;
+    doctor.expect("BACKUP_OVERDUE", "")?;
+    set_disks(doctor, "enable")?;
+    doctor.wait_healthy()?;
+    doctor.run(&["config", "set", "backup_interval", "default"]).map(drop)
 }
 
 fn freeze_servers(doctor: &mut Doctor) -> Result<()> {
