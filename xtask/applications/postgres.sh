@@ -21,7 +21,8 @@ step() {
 
 check() {
     local sums
-    if grep -E 'WARNING|ERROR|FATAL|PANIC' "$LOCAL/server.log"; then false; fi
+    # Autovacuum yields its table lock to pgbench with an error, on any file system.
+    if grep -E 'WARNING|ERROR|FATAL|PANIC' "$LOCAL/server.log" | grep -v 'canceling autovacuum task'; then false; fi
     pg_checksums "$HERE/db"
     sums='(select sum(abalance) from pgbench_accounts), (select sum(bbalance) from pgbench_branches)'
     echo "select count(*) = 15 * $1 and sum(delta) = all (array[$sums]) as intact from pgbench_history" |

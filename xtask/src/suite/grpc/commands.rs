@@ -12,8 +12,9 @@ use crate::chunks::Chunks;
 use crate::cluster::Cluster;
 use crate::{shell, status, wait};
 
-/// How often a script runs before a difference counts. A value may change and change back between three runs.
-const ATTEMPTS: usize = 4;
+/// How often a script runs before a difference counts. A value may change and change back between three runs. One that
+/// is drawn from two at random, as by `class explain`, does so in every fourth attempt.
+const ATTEMPTS: usize = 12;
 
 /// The commands that make no administrative call, always use frames, set up a machine, or do not end.
 const EXEMPT: &[&str] = &[
