@@ -17,6 +17,9 @@ use crate::interrupt::{self, POLL_INTERVAL};
 use crate::runtime::cell_link::CellLink;
 use crate::{ClientError, Result};
 
+/// A call that waits this long also tries the configured addresses. An election takes less.
+const ALIASES_AFTER: Duration = Duration::from_secs(3);
+
 #[derive(Default)]
 pub(super) struct Clients {
     /// Also in `open`. The root cell is never removed, so its client needs no lock.
@@ -106,6 +109,18 @@ impl Clients {
 
 fn add_failures((lapses, lost): (u64, u64), client: &Arc<Client>) -> (u64, u64) {
     (lapses + client.masters.lapses(), lost + client.masters.sessions_lost())
+}
+
+fn lists(cell: &Cell, address: &str) -> bool {
+    cell.masters.iter().any(|master| master.address == address)
+}
+
+/// Whether a cell's listed addresses may not lead to its leader. Otherwise, aliases would only double the connections.
+fn needs_aliases(client: &Client, cell: &Cell) -> bool {
+    let masters = &client.masters;
+    !lists(cell, &masters.leader().0)
+        || masters.longest_wait() >= ALIASES_AFTER
+        || masters.leader_silence() > masters.session().timeout / 2
 }
 
 impl Namespace {
@@ -199,7 +214,7 @@ impl Namespace {
                 state.opening.insert(cell, Arc::clone(&link));
                 drop(state);
                 // Each attempt is short, so that the next one uses the masters of a newer map.
-                let masters = self.masters_of(described.as_ref());
+                let masters = self.masters_of(described.as_ref(), true);
                 let started = Client::start(&self.resources, link, &masters, remaining.min(START_TIMEOUT));
                 started.iter().for_each(|client| client.report_extra_attributes());
                 match self.clients.publish(cell, started) {
@@ -212,12 +227,16 @@ impl Namespace {
         }
     }
 
-    /// Returns a cell's masters, or else the configured ones, which redirect to them.
-    fn masters_of(&self, cell: Option<&Cell>) -> Vec<String> {
-        match cell.filter(|cell| !cell.masters.is_empty()) {
-            Some(cell) => cell.masters.iter().map(|master| master.address.clone()).collect(),
-            None => self.config().masters.clone(),
-        }
+    /// Returns a cell's masters, or else the configured ones, which redirect to them. `with_aliases` appends the
+    /// configured addresses that the map lacks: this host may reach a master only at one of those.
+    fn masters_of(&self, cell: Option<&Cell>, with_aliases: bool) -> Vec<String> {
+        let (configured, map) = (&self.config().masters, self.map());
+        let Some(cell) = cell.filter(|cell| !cell.masters.is_empty()) else { return configured.clone() };
+        let is_listed = |address: &str| {
+            lists(cell, address) || map.cell(CellId::ROOT).is_some_and(|root| lists(root, address))
+        };
+        let aliases = configured.iter().filter(|address| with_aliases && !is_listed(address));
+        cell.masters.iter().map(|master| &master.address).chain(aliases).cloned().collect()
     }
 
     /// Passes the newest roles on to the clients, also to those that are being opened.
@@ -239,7 +258,10 @@ impl Namespace {
         for client in self.clients().into_iter().filter(|client| client.cell() != CellId::ROOT) {
             if let Some(cell) = map.cell(client.cell()) {
                 client.masters.cell().set_local(cell.is_local_to(&self.options().region));
-                client.masters.watch().set_configured(&self.masters_of(Some(cell)));
+                client
+                    .masters
+                    .watch()
+                    .set_configured(&self.masters_of(Some(cell), needs_aliases(&client, cell)));
                 continue;
             }
             client.masters.cell().mark_removed();

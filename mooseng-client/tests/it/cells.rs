@@ -36,6 +36,17 @@ fn cell_is_opened_once_and_on_first_use() {
 }
 
 #[test]
+fn cell_is_reached_at_a_configured_address_if_its_listed_one_is_unusable() {
+    let (master, unusable) = (MapMaster::default(), mooseng_env::reserved_port::ReservedPort::new().unwrap());
+    let east = master.add(EAST);
+    master.place(EAST, unusable.address());
+    let config = ClientConfig { retry_ms: 10_000, ..config(vec![master.listen(), east.master()]) };
+    let namespace = Namespace::connect(config.into(), fake::key()).unwrap();
+    assert_eq!(namespace.client(EAST).unwrap().getattr(EAST.root()).unwrap().inode, EAST.root());
+    namespace.close().unwrap();
+}
+
+#[test]
 fn removal_ends_waiting_calls_with_estale() {
     let master = MapMaster::default();
     let east = master.add(EAST);
