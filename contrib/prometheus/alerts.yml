@@ -244,6 +244,13 @@ groups:
         annotations:
           summary: "A voter of a cell is unreachable."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGCellOneVoter
+        expr: max by (cluster) (mooseng_health_conditions{id="CELL_ONE_VOTER"}) > 0
+        for: 15m
+        labels: {severity: warning, health_id: CELL_ONE_VOTER}
+        annotations:
+          summary: "A recovered cell still has one voter."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
       - alert: MooseNGCellPending
         expr: max by (cluster) (mooseng_health_conditions{id="CELL_PENDING"}) > 0
         for: 15m

@@ -83,13 +83,30 @@ pub(super) fn cells(map: &pb::CellMap) -> Vec<Finding> {
         let (id, path) = (cell.cell, String::from_utf8_lossy(cell_path(map, cell)).into_owned());
         let lag = leading_report(cell).and_then(|_| Mirror::of(map, cell)?.finding());
         let shared = leading_report(cell).and(Member::of(map, cell)).map(|it| it.findings());
-        problems(cell).into_iter().chain(lag).chain(shared.unwrap_or_default()).map(move |it| Finding {
-            message: format!("cell {id} ({path}): {}", it.message),
-            command: it.command.replace("--cell CELL", &format!("--cell {id}")),
-            ..it
-        })
+        problems(cell)
+            .into_iter()
+            .chain(sole_voter(map, cell))
+            .chain(lag)
+            .chain(shared.unwrap_or_default())
+            .map(move |it| Finding {
+                message: format!("cell {id} ({path}): {}", it.message),
+                command: it.command.replace("--cell CELL", &format!("--cell {id}")),
+                ..it
+            })
     };
     map.cells.iter().filter(|it| it.cell != 0).flat_map(named).collect()
+}
+
+/// A restore or a forced recovery leaves one voter. A cell that was created with one is still in its first epoch.
+fn sole_voter(map: &pb::CellMap, cell: &pb::CellInfo) -> Option<Finding> {
+    leading_report(cell).filter(|report| report.epoch > 1)?;
+    let mut voters = cell.masters.iter().filter(|it| it.voter);
+    let sole = voters.next().filter(|_| voters.next().is_none())?;
+    let mut all = map.cells.iter().filter(|it| it.cell == 0).flat_map(|root| &root.masters);
+    let other =
+        all.find(|it| it.number != sole.number && (cell.region.is_empty() || it.region == cell.region))?;
+    let message = format!("only {} votes since its recovery, although {} could", sole.name, other.name);
+    Some(Finding::warning("CELL_ONE_VOTER", message))
 }
 
 fn problems(cell: &pb::CellInfo) -> Vec<Finding> {

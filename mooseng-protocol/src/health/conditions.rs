@@ -214,6 +214,12 @@ pub const CONDITIONS: &[Condition] = &[
         command: "mooseng cluster status --cell CELL",
     },
     Condition {
+        id: "CELL_ONE_VOTER",
+        meaning: "A restore or a forced recovery has left a cell with one voter, and its region has other masters. The loss of that voter would lose the cell's metadata.",
+        remedy: "Give the cell its other voters again, with cluster add-master and --cell.",
+        command: "mooseng cell list",
+    },
+    Condition {
         id: "CELL_PENDING",
         meaning: "A cell is being created or removed. This normally takes seconds.",
         remedy: "Start the cell's voters. If they are lost, remove the cell with --force.",

@@ -1,4 +1,4 @@
-//! Provokes the conditions of cells, mirrors and shared directories, in a cluster with regions.
+//! Provokes the conditions of cells, mirrors and shared directories, in clusters of their own.
 
 use std::collections::BTreeSet;
 use std::process::Stdio;
@@ -8,6 +8,7 @@ use anyhow::{Context as _, Result};
 
 use super::clocks;
 use super::doctor::Doctor;
+use crate::cluster::{Cluster, Options};
 use crate::regions::{Proxied, SharedDir};
 use crate::suite::Context;
 use crate::suite::testbed::{eventually, write_synced};
@@ -23,7 +24,26 @@ pub(super) fn provoke(context: &Context) -> Result<BTreeSet<&'static str>> {
         .and_then(|()| isolate_primary(&mut doctor));
     provoked.with_context(|| doctor.cluster.log_tails())?;
     doctor.cluster.kill_all();
-    Ok(doctor.provoked)
+    let options = Options { port_base: context.options_for(1).port_base, ..context.options_for(2) };
+    let mut plain = Doctor::new(Cluster::start(&options)?);
+    recover_a_cell(&mut plain).with_context(|| plain.cluster.log_tails())?;
+    plain.cluster.kill_all();
+    Ok(&doctor.provoked | &plain.provoked)
+}
+
+fn recover_a_cell(doctor: &mut Doctor) -> Result<()> {
+    doctor.run(&["cell", "create", "/solo", "--masters", "master-1"])?;
+    let cell = doctor.cluster.wait_for_cell("/solo", |it| it.leader.is_some())?.cell.to_string();
+    doctor.wait_healthy()?;
+    let status = doctor.json(&["cluster", "status"])?;
+    let id = status["cluster_id"].as_str().context("no cluster id")?;
+    let config = doctor.cluster.config("master-1").display().to_string();
+    let recover = ["--cell", &cell, "cluster", "recover", "--config", &config, "--unsafe", "--cluster", id];
+    doctor.cluster.replace("master-1", |cluster| cluster.admin_eventually(&recover).map(drop))?;
+    doctor.expect("CELL_ONE_VOTER", "/solo")?;
+    doctor.cluster.admin_eventually(&["cluster", "confirm-restore", "--yes"])?;
+    doctor.cluster.admin_eventually(&["--cell", &cell, "cluster", "add-master", "master-2"])?;
+    doctor.wait_healthy()
 }
 
 fn isolate_north(doctor: &mut Doctor) -> Result<()> {
