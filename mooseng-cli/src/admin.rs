@@ -42,6 +42,7 @@ use crate::layout::Layout;
 use crate::machine::Machine;
 use crate::output::{self, Progress};
 
+const NEEDS_ADMIN: &str = "this machine has only the client key or a client's certificate: run this command on a master, or use --key-file or --cert-file";
 pub(crate) use activity::{Event, Session, SessionFile, event_page, session, sessions};
 pub(crate) use backups::survey_backups;
 #[cfg(test)]
@@ -182,7 +183,12 @@ impl Masters {
         timeout: Duration,
     ) -> Result<R::Reply, CallError> {
         self.enrolment.prepare(&self.caller, &self.addresses, role == Role::Chunkserver);
-        self.transport.call(&self.caller.clone().to(role), address, request, timeout)
+        match self.transport.call(&self.caller.clone().to(role), address, request, timeout) {
+            Err(CallError::Forbidden { role: Role::Client, .. }) => {
+                Err(CallError::Rejected { message: NEEDS_ADMIN.into() })
+            }
+            other => other,
+        }
     }
 }
 
@@ -251,11 +257,6 @@ pub(crate) fn call_leader_within<R: Rpc>(
                 }
                 Err(CallError::Rejected { message } | CallError::Denied { message, .. }) => {
                     bail!("{message}")
-                }
-                Err(CallError::Forbidden { role: Role::Client, .. }) => {
-                    bail!(
-                        "this machine has only the client key or a client's certificate: run this command on a master, or use --key-file or --cert-file"
-                    )
                 }
                 Err(error) => return Err(error.into()),
             }

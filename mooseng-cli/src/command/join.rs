@@ -107,6 +107,9 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
     let certified =
         hosts.iter().map(|(role, _)| *role).chain((!has_client).then_some(Role::Client)).collect();
     let (grant, keys) = obtain(&setup, token, &Wish { roles, certified, hosts, renews: false })?;
+    if roles.has(Role::Master) {
+        check_can_admit(target, &machine, &grant)?;
+    }
     let membership = membership(&grant, &node, &machine)?;
     if grant.policy.is_none() || roles.has(Role::Master) {
         let key = |bytes: &[u8]| <[u8; 32]>::try_from(bytes).context("the grant lacks a key");
@@ -132,6 +135,17 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
         return output::json(&joined);
     }
     print(&joined, roles);
+    Ok(())
+}
+
+/// A new master's machine admits it as an administrator.
+fn check_can_admit(target: &Target, machine: &Machine, grant: &pb::JoinGrant) -> anyhow::Result<()> {
+    let is_revoked =
+        grant.policy.iter().flat_map(|it| it.revoked_keys()).any(|key| key == pb::SharedKey::Admin);
+    ensure!(
+        !is_revoked || target.cert_file.is_some() || machine.certificate(Role::Admin).exists(),
+        "the admin key is revoked: repeat this command with an administrator's certificate in --cert-file"
+    );
     Ok(())
 }
 

@@ -72,6 +72,7 @@ fn reinstall(site: &mut Site<'_>) -> Result<()> {
 fn change_disks(site: &mut Site<'_>) -> Result<()> {
     const PAGE: &str = "operations.md";
     site.follow_section(PAGE, "Adding a disk")?;
+    site.machines.wait_for("store1", "mooseng disk list 2>&1 | grep 'run this command on a master'")?;
     site.follow_section(PAGE, "Replacing a working disk")?;
     checks::all(&site.machines)?;
 
@@ -110,22 +111,37 @@ fn upgrade_mount(site: &mut Site<'_>) -> Result<()> {
     client.expect("echo after >/run/input; flock /mnt/mooseng/open cat /run/output", "before\nafter")
 }
 
-/// Replaces all three masters with blank machines. Only the cluster key and store1 are left.
+/// Replaces all three masters with blank machines. Only the cluster key and store1 are left, and only store1 knows that the
+/// admin key is revoked.
 fn restore(site: &mut Site<'_>) -> Result<()> {
     const PAGE: &str = "backups.md";
     const MASTERS: [&str; 3] = ["moose1", "moose2", "moose3"];
     site.follow_section(PAGE, "Taking a backup")?;
     site.run("moose1", "cp /etc/mooseng/cluster.key /share")?;
+    site.run("moose1", "mooseng cert issue lost --role admin --output /run/lost.pem")?;
+    site.run("moose1", "mooseng --cert-file /run/lost.pem key revoke admin --yes")?;
     MASTERS.iter().try_for_each(|name| site.machines.destroy(name))?;
     site.provide(&MASTERS)?;
     site.run("moose1", "mv /share/cluster.key /root")?;
     site.follow_section(PAGE, "Restoring from a backup")?;
     checks::files(site.machines.get(CLIENT)?)?;
+    site.machines.wait_for(
+        "moose1",
+        "mooseng --key-file /etc/mooseng/admin.key cert list 2>&1 | grep 'key.*revoked'",
+    )?;
     let [check, accept, replace] = site.blocks(PAGE, "After a restore")?;
     // The report is incomplete until the chunkserver of the former moose1 is removed.
     let report = format!("{:#}", site.follow(&check).err().context("the report overlooks a lost server")?);
     ensure!(report.contains("missing files: 0 ") && report.contains("no report from moose1-"), "{report}");
-    [accept, replace, check].iter().try_for_each(|block| site.follow(block))
+    let refusal = format!("{:#}", site.follow(&accept).err().context("a master joins with the revoked key")?);
+    ensure!(refusal.contains("the admin key is revoked: repeat"), "{refusal}");
+    site.run("moose1", "cp /etc/mooseng/admin.pem /share")?;
+    for name in &MASTERS[1..] {
+        site.run(name, "install -D -m 600 /share/admin.pem /etc/mooseng/admin.pem")?;
+    }
+    [accept, replace, check].iter().try_for_each(|block| site.follow(block))?;
+    site.run("moose1", "mooseng key allow admin")?;
+    MASTERS.iter().try_for_each(|name| site.run(name, "rm /etc/mooseng/admin.pem").map(drop))
 }
 
 fn change_address(site: &mut Site<'_>) -> Result<()> {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use clap::Args;
 use mooseng_env::secret::Secret;
 use mooseng_env::{Clock as _, SystemClock, host};
 use mooseng_master::config::Config;
+use mooseng_master::recover;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::status::CallError;
@@ -89,21 +90,42 @@ pub(super) fn address_of(config: &Config) -> String {
     own.map_or(&config.listen, |peer| &peer.address).clone()
 }
 
+fn client(target: &Target, config: &Config) -> anyhow::Result<Masters> {
+    let mut masters = admin::masters(target)?;
+    masters.addresses = vec![address_of(config)];
+    Ok(masters)
+}
+
+/// Whether the master refuses this machine's own credential, as it does once the admin key is revoked.
+pub(super) fn is_locked_out(target: &Target, config: &Config) -> bool {
+    let call = |masters: Masters| masters.call(&masters.addresses[0], &pb::GetTopologyRequest {}, START_MAX);
+    target.cert_file.is_none()
+        && target.key_file.is_none()
+        && matches!(client(target, config).map(call), Ok(Err(CallError::Denied { .. })))
+}
+
+/// Stops the master, and gives the machine an administrator's certificate. Returns the certificate's name.
+pub(super) fn certify_administrator(machine: &Machine, config: &Config) -> anyhow::Result<String> {
+    Service::stop(machine, Role::Master)?;
+    let (name, path) = (format!("restore-{}", config.name), machine.certificate(Role::Admin));
+    recover::issue_administrator(config, &name)?.store(&path)?;
+    output::note(&format!(
+        "the master refuses the admin key, so this machine now uses {}",
+        output::path(&path)
+    ));
+    Ok(name)
+}
+
 /// Starts the master, and waits until it serves.
 pub(super) fn start(target: &Target, machine: &Machine, config: &Config) -> anyhow::Result<Masters> {
     let mut service = Service::start(machine, Role::Master)?;
-    let mut masters = admin::masters(target)?;
-    masters.addresses = vec![address_of(config)];
+    let masters = client(target, config)?;
     let (clock, _progress) = (SystemClock::default(), output::Progress::new("starting the master", ""));
     loop {
         service.ensure_alive()?;
         match masters.call(&masters.addresses[0], &pb::GetTopologyRequest {}, START_MAX) {
             Ok(_) => return Ok(masters),
             Err(error) if error.is_retryable() && clock.monotonic() < START_MAX => clock.sleep(POLL_INTERVAL),
-            Err(CallError::Denied { message, .. }) => bail!(
-                "{message}. Pass an administrator's certificate with --cert-file. If none is left, set `accept_revoked_keys = true` in {}, and restart the master",
-                output::path(&machine.config(Role::Master))
-            ),
             Err(error) => {
                 return Err(error).with_context(|| format!("call the master (log: {})", service.log));
             }

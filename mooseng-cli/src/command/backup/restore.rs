@@ -164,8 +164,26 @@ impl Restored {
         replaced.iter().for_each(|dir| output::line(&format!("the master's earlier state is in {dir}")));
     }
 
-    /// Starts the master, and reports the files that differ from the backup if the chunkservers can connect.
+    /// Runs [`Self::start`], if need be with a new credential. A chunkserver can bring a revocation at any moment.
     fn serve(
+        &mut self,
+        target: &Target,
+        args: &RestoreArgs,
+        setup: &Setup,
+        config: &Config,
+    ) -> anyhow::Result<()> {
+        let started = self.start(target, args, setup, config);
+        if !master::is_locked_out(target, config) {
+            return started;
+        }
+        let name = master::certify_administrator(&setup.machine, config)?;
+        self.start(target, args, setup, config)?;
+        self.next.push(format!("keep the new certificate, or end with `mooseng cert revoke {name}`"));
+        Ok(())
+    }
+
+    /// Starts the master, and reports the files that differ from the backup if the chunkservers can connect.
+    fn start(
         &mut self,
         target: &Target,
         args: &RestoreArgs,

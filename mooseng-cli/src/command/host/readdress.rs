@@ -247,6 +247,9 @@ impl Host {
             .iter()
             .for_each(|(role, address)| output::line(&format!("the {role} runs on {address}")));
         output::line(&format!("this machine knows the masters {}", report.masters.join(", ")));
+        if let Some(server) = self.daemons.get(&Role::Chunkserver).filter(|it| it.announced.ip().is_none()) {
+            output::line(&format!("not checked: every other host must resolve {}", server.announced.host()));
+        }
         if !serving {
             output::line(
                 "too few masters reply so far: continue on their hosts, and name all new addresses with --master",
