@@ -101,13 +101,15 @@ fn check_units(machine: &Machine, prefix: &str) -> Result<()> {
 
 /// Verifies every crate's package, and runs the README's `cargo install` line on this repository's last commit.
 fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
-    cargo::run(root, &["package", "--workspace", "--locked", "--allow-dirty"])?;
+    // Cargo caches the packed crates by version and target directory, so a reused one would verify against old sources.
+    let target = scratch.join("target").display().to_string();
+    cargo::run(root, &["package", "--workspace", "--locked", "--allow-dirty", "--target-dir", &target])?;
     let readme = std::fs::read_to_string(root.join("README.md"))?;
     let line = readme.lines().find_map(|line| line.strip_prefix("cargo install --git ")).unwrap_or_default();
     let arguments: Vec<&str> = line.split_whitespace().skip(1).take_while(|word| *word != "#").collect();
     ensure!(!arguments.is_empty(), "the README has no line `cargo install --git URL CRATE`");
     let mut install = cargo::command(scratch, &["install", "--debug", "--git"]);
     install.arg(format!("file://{}", root.display())).args(arguments).arg("--root").arg(scratch);
-    shell::visible(install.arg("--target-dir").arg(scratch.join("target")), cargo::BUILD_LIMIT)?;
+    shell::visible(install.arg("--target-dir").arg(target), cargo::BUILD_LIMIT)?;
     shell::stdout(Command::new(scratch.join("bin/mooseng")).args(["daemon", "master", "--version"])).map(drop)
 }
