@@ -192,7 +192,8 @@ impl Config {
     }
 
     /// Returns the path of this master's private key and certificate.
-    pub(crate) fn identity_file(&self) -> PathBuf {
+    #[must_use]
+    pub fn identity_file(&self) -> PathBuf {
         self.certificate_file.clone().unwrap_or_else(|| self.data.join("node.pem"))
     }
 

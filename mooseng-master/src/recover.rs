@@ -27,7 +27,7 @@ use mooseng_protocol::group_entry::MemberNote;
 use mooseng_types::{CellId, ClusterId, MasterId, TimeNs};
 
 #[doc(hidden)]
-pub use self::restore::{finish_restore, issue_administrator, restore, unfinished_restore};
+pub use self::restore::{authority, finish_restore, restore, unfinished_restore};
 use crate::config::Config;
 use crate::daemon::claim;
 use crate::data_dir::{Opened, open_undamaged};

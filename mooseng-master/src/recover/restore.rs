@@ -4,14 +4,11 @@
 use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mooseng_env::{Disk as _, FsDisk, SystemEntropy};
 use mooseng_meta::{Member, Membership, MetaState};
-use mooseng_protocol::pb;
-use mooseng_protocol::principal::Role;
-use mooseng_protocol::tls::{self, Authority, IdentityFile, NodeKey, Request, Subject};
+use mooseng_protocol::tls::Authority;
 use mooseng_types::CellId;
 
 use super::{flush, with_directory};
@@ -28,8 +25,6 @@ const STAGED: &str = "restoring";
 const UNFINISHED: &str = "restore-unfinished";
 /// The terms of a higher epoch would overflow.
 const EPOCH_MAX: u64 = 1 << 30;
-/// A command that uses the certificate renews it, like any other.
-const ADMINISTRATOR_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 
 /// Replaces the state of the stopped master of `config`. Each cell's epoch rises above the archive's and `epoch_seen`.
 /// After a failure the earlier state is unchanged; otherwise the result says where it went.
@@ -65,19 +60,12 @@ pub fn finish_restore(config: &Config) -> anyhow::Result<()> {
     std::fs::remove_file(&path).with_context(|| format!("remove {}", path.display()))
 }
 
-/// Issues an administrator's certificate with the CA of the stopped master of `config`. Whoever has its data directory
-/// and the cluster key controls that CA anyway.
-pub fn issue_administrator(config: &Config, name: &str) -> anyhow::Result<IdentityFile> {
-    let authority = with_directory(config, |config, opened| {
+/// Unseals the CA of the stopped master of `config`.
+pub fn authority(config: &Config) -> anyhow::Result<Authority> {
+    with_directory(config, |config, opened| {
         let stored = opened.root.0.security().authorities.first().context("the cluster has no CA")?;
         Ok(Authority::unseal(&stored.sealed_key, config.secret.bytes())?)
-    })?;
-    let (key, name, enrolled_with) = (NodeKey::generate()?, name.to_owned(), pb::SharedKey::None);
-    let subject = Subject { cluster: config.cluster, role: Role::Admin, name, export: 0, enrolled_with };
-    let chain =
-        authority.issue(&Request::parse(&key.request("")?)?, &subject, ADMINISTRATOR_LIFETIME, tls::now())?;
-    let policy = IdentityFile::load(&config.identity_file())?.and_then(|own| own.policy);
-    Ok(IdentityFile { key, chain, policy, token_key: None })
+    })
 }
 
 fn stage(config: &Config, archive: &mut Archive<impl Read>, epoch_seen: u64) -> anyhow::Result<()> {

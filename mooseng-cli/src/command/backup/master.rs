@@ -11,6 +11,7 @@ use mooseng_master::recover;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::tls::{self, IdentityFile, NodeKey, Request, Subject};
 use mooseng_types::address::{Address, MASTER_PORT};
 use mooseng_types::region;
 
@@ -26,6 +27,8 @@ use crate::output;
 /// How long a restored master has to serve.
 const START_MAX: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A command that uses the certificate renews it, like any other.
+const ADMINISTRATOR_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 
 /// The options of a machine that has no master yet.
 #[derive(Debug, Args)]
@@ -105,15 +108,21 @@ pub(super) fn is_locked_out(target: &Target, config: &Config) -> bool {
 }
 
 /// Stops the master, and gives the machine an administrator's certificate. Returns the certificate's name.
+/// This grants nothing new: the holder of the metadata and the cluster key controls the CA.
 pub(super) fn certify_administrator(machine: &Machine, config: &Config) -> anyhow::Result<String> {
     Service::stop(machine, Role::Master)?;
     let (name, path) = (format!("restore-{}", config.name), machine.certificate(Role::Admin));
-    recover::issue_administrator(config, &name)?.store(&path)?;
+    let (key, enrolled_with) = (NodeKey::generate()?, pb::SharedKey::None);
+    let subject = Subject { cluster: config.cluster, role: Role::Admin, name, export: 0, enrolled_with };
+    let request = Request::parse(&key.request("")?)?;
+    let chain = recover::authority(config)?.issue(&request, &subject, ADMINISTRATOR_LIFETIME, tls::now())?;
+    let policy = IdentityFile::load(&config.identity_file())?.and_then(|own| own.policy);
+    IdentityFile { key, chain, policy, token_key: None }.store(&path)?;
     output::note(&format!(
         "the master refuses the admin key, so this machine now uses {}",
         output::path(&path)
     ));
-    Ok(name)
+    Ok(subject.name)
 }
 
 /// Starts the master, and waits until it serves.
