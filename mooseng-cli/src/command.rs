@@ -12,6 +12,7 @@ mod confirm;
 pub(crate) mod conflict;
 pub(crate) mod debug;
 pub(crate) mod disk;
+pub(crate) mod du;
 pub(crate) mod events;
 pub(crate) mod export;
 pub(crate) mod file;

@@ -130,6 +130,8 @@ enum Command {
     /// Inspect, check and repair files, and set their storage class
     #[command(subcommand)]
     File(command::file::FileCommand),
+    /// Show the size of trees at once, from the totals that the masters keep
+    Du(command::du::DuArgs),
     /// List, restore and purge deleted files and directories
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
@@ -252,6 +254,7 @@ fn main() -> ExitCode {
         Command::Class(command) => command::class::run(&cli.target, &command),
         Command::Export(command) => command::export::run(&cli.target, &command),
         Command::File(command) => command::file::run(&cli.target, &command),
+        Command::Du(args) => command::du::run(&cli.target, &args),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
         Command::Completions(args) => command::manual::completions(&args, Cli::command()),
         Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),

@@ -44,6 +44,8 @@ pub enum FileRequest {
         /// Whether to go on although an offline server may have a complete copy.
         force: bool,
     },
+    /// The totals of the tree: a `GetUsageReply`. Any user who can read the object may ask.
+    Usage,
 }
 
 /// Why a mount did not carry out a [`FileRequest`].
@@ -108,6 +110,7 @@ impl FileRequest {
         match self {
             Self::Chunks { from_index } => format!("{PREFIX}chunks.{from_index}"),
             Self::Servers => format!("{PREFIX}servers"),
+            Self::Usage => format!("{PREFIX}usage"),
             Self::Class => format!("{PREFIX}class"),
             Self::SetClass(name) => format!("{PREFIX}set-class.{name}"),
             Self::Rescue { index, force: false } => format!("{PREFIX}rescue.{index}"),
@@ -120,6 +123,7 @@ impl FileRequest {
         Some(match request.split_once('.').unwrap_or((request, "")) {
             ("chunks", index) => Self::Chunks { from_index: index.parse().ok()? },
             ("servers", "") => Self::Servers,
+            ("usage", "") => Self::Usage,
             ("class", "") => Self::Class,
             ("set-class", name) => Self::SetClass(name.to_owned()),
             ("rescue", index) => Self::Rescue { index: index.parse().ok()?, force: false },
@@ -136,7 +140,12 @@ mod tests {
     #[test]
     fn requests_round_trip_through_attribute_names() {
         let rescue = |force| FileRequest::Rescue { index: 7, force };
-        let named = [FileRequest::Servers, FileRequest::Class, FileRequest::SetClass("a.b".into())];
+        let named = [
+            FileRequest::Usage,
+            FileRequest::Servers,
+            FileRequest::Class,
+            FileRequest::SetClass("a.b".into()),
+        ];
         let numbered = [FileRequest::Chunks { from_index: 9 }, rescue(false), rescue(true)];
         for request in named.into_iter().chain(numbered) {
             assert_eq!(FileRequest::parse(request.attribute().as_bytes()), Some(request));

@@ -8,6 +8,7 @@ mod balance;
 mod bootstrap;
 mod cells;
 mod certificates;
+mod count_usage;
 mod delete_dead_chunks;
 mod empty_trash;
 mod end_maintenance;

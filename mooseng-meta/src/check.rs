@@ -19,6 +19,7 @@ mod security;
 mod shared;
 mod snapshots;
 mod staged;
+mod usage;
 
 use std::fmt;
 use std::sync::Arc;
@@ -146,6 +147,7 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     mirror::check(&mut findings);
     shared::check(&mut findings);
     security::check(&mut findings);
+    usage::check(&mut findings);
     let Findings { mut violations, omitted, .. } = findings;
     violations.extend((omitted > 0).then(|| Violation(format!("and {omitted} more"))));
     violations

@@ -42,6 +42,7 @@
 //! Hc                         current timeline                 Hp number        past timeline
 //! Hf inode                   file that a lost history has changed
 //! E                          confined sessions, and the places of objects; see `confinement::rows`
+//! U                          totals; see `usage`
 //! M                          map of a shared directory; see `shared`
 //! P, T                       pins and content tags; see `pin`
 //! I                          rounds received from other cells; see `install`
@@ -50,6 +51,7 @@
 pub(crate) mod install;
 pub(crate) mod pin;
 pub(crate) mod shared;
+pub(crate) mod usage;
 
 use mooseng_types::{
     AclKind, CellId, ChunkId, ChunkIndex, ClassId, FileName, InodeId, NAME_MAX, ReplicaId, ServerId,

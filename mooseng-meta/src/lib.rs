@@ -69,6 +69,8 @@ mod tests;
 pub mod timeline;
 pub mod trash;
 mod trash_row;
+#[doc(hidden)]
+pub mod usage;
 
 pub use cells::{
     CELL_VOTERS_MAX, Cell, CellMap, CellPhase, CellState, Junction, JunctionKind, MirrorSettings,

@@ -55,12 +55,19 @@ pub(crate) mod timeline;
 pub(crate) mod trash;
 pub(crate) mod unlink;
 pub(crate) mod unnamed;
+pub(crate) mod usage;
 pub(crate) mod view;
 pub(crate) mod xattr;
 
 use mooseng_types::{InodeId, TimeNs};
 
 use crate::tables::Tables;
+
+/// Stores what the commands of a log entry have only noted.
+pub(crate) fn end_entry(t: &mut Tables) {
+    usage::settle(t);
+    snapshot::end_entry(t);
+}
 
 /// A change to a directory's counts.
 #[derive(Clone, Copy)]

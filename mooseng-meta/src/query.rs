@@ -23,6 +23,7 @@ mod shared;
 mod snapshot;
 mod stage;
 mod timeline;
+mod usage;
 
 pub use directory::{DirEntry, Listing};
 

@@ -32,7 +32,7 @@ use crate::journal::{EntryContext, Journal};
 use crate::key;
 use crate::locks::Locks;
 use crate::membership::Membership;
-use crate::op::{lock, snapshot, timeline};
+use crate::op::{self, lock, timeline};
 use crate::overlay::Overlay;
 use crate::regions::Regions;
 use crate::reply::Reply;
@@ -41,6 +41,7 @@ use crate::security::Security;
 use crate::session::Window;
 use crate::store::{Batch, MetaStore, StoreView, ViewStore};
 use crate::tables::{ChangeSet, Tables};
+use crate::usage::Accounting;
 
 /// If a request acknowledges more numbers than this, the stored replies are scanned instead of deleted by number.
 const DELETE_BY_SEQ_MAX: u64 = 64;
@@ -155,6 +156,7 @@ impl MetaState {
                 counters: Counters::default(),
                 windows: BTreeMap::new(),
                 lapsed: BTreeMap::new(),
+                accounting: Accounting::default(),
                 locks: Locks::default(),
                 settings: None,
                 regions: Regions::default(),
@@ -198,6 +200,11 @@ impl MetaState {
         let windows = by_session(&rows, b"a", |window: Window| window)?;
         let lapsed = by_session(&rows, b"q", |Number(at)| TimeNs::from_raw(at.cast_signed()))?;
         let tables = Tables {
+            accounting: Accounting {
+                backfill: stored(&rows, key::usage::BACKFILL)?.unwrap_or_default(),
+                has_carries: !rows.collect(key::usage::CARRIES, &[], 1, |_, _| ()).is_empty(),
+                ..Accounting::default()
+            },
             locks: Locks::load(&rows).map_err(|(key, source)| FormatError::Damaged { key, source })?,
             regions: stored(&rows, &key::REGIONS)?.unwrap_or_default(),
             security: stored(&rows, key::SECURITY)?.unwrap_or_default(),
@@ -264,7 +271,7 @@ impl MetaState {
             Some(request) => self.run_once(request, entry),
         };
         self.tables.context.confined = None;
-        snapshot::end_entry(&mut self.tables);
+        op::end_entry(&mut self.tables);
         if self.tables.format_version >= FormatVersion::REGIONS {
             self.tables.clock.observe(entry.stamp);
         }
@@ -341,7 +348,7 @@ impl MetaState {
         self.tables.rows.put_local(&key::BASE, Base { index, term }.encode().into());
         self.put_membership(membership);
         recover(&mut self.tables, first_lost);
-        snapshot::end_entry(&mut self.tables);
+        op::end_entry(&mut self.tables);
         self.tables.rows.digest.entry(index, &self.tables.counters);
     }
 

@@ -42,6 +42,7 @@ pub(crate) struct Tables {
     pub(crate) lapsed: BTreeMap<SessionId, TimeNs>,
     /// The sessions that are confined to exports.
     pub(crate) confined: ConfinedSessions,
+    pub(crate) accounting: crate::usage::Accounting,
     /// Mirrors table `L`.
     pub(crate) locks: Locks,
     pub(crate) settings: Option<Settings>,
@@ -107,6 +108,7 @@ impl Tables {
 
     pub(crate) fn put_inode(&mut self, inode: InodeId, row: &InodeRow) {
         self.touched.inodes.push(inode);
+        self.note_charge(inode);
         if matches!(self.journal, Journal::Objects(_))
             && let (Some(before), Journal::Objects(objects)) = (self.inode(inode), &mut self.journal)
         {
@@ -177,6 +179,7 @@ impl Tables {
                 [name.as_bytes(), b""].map(|name| confinement::rows::link(old.inode, directory, name))
             && let Some(key) = keys.iter().find(|key| self.rows.contains(key))
         {
+            self.note_charge(old.inode);
             self.rows.delete(key);
         }
     }

@@ -39,7 +39,7 @@ macro_rules! table {
 
 table! {
     Query:
-        RestoreReportRequest MeasureCopiesRequest
+        RestoreReportRequest MeasureCopiesRequest GetUsageRequest
         ExportMetadataRequest RunBackupRequest ListBackupsRequest ReadBackupRequest
         ListQuarantineRequest ListDisksRequest ClusterStatusRequest CheckRequest ChunkHealthRequest ListChunksRequest
         FindNamesRequest BalanceStatusRequest ListClassesRequest ExplainClassRequest ListTrashRequest

@@ -178,6 +178,7 @@ macro_rules! with_requests {
             0x0561 SetTopologyRequest [Admin] => TopologyReply,
             0x0570 ListRegionsRequest [Client Admin] => RegionsReply,
             0x0571 ChangeRegionsRequest [Admin] => RegionsReply,
+            0x0580 GetUsageRequest [Client Admin] => GetUsageReply,
             0x0590 ListSessionsRequest [Admin] => ListSessionsReply,
             0x0591 EvictSessionRequest [Admin] => Empty,
             0x0592 ListEventsRequest [Admin] => ListEventsReply,

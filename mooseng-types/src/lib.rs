@@ -29,6 +29,8 @@ pub mod metrics;
 pub mod name;
 pub mod network;
 pub mod permission;
+#[doc(hidden)]
+pub mod quota;
 pub mod region;
 pub mod replica;
 mod restriction;

@@ -66,6 +66,7 @@ mod tls;
 pub(crate) mod tools;
 mod two_mounts;
 mod upgrade;
+mod usage;
 mod web;
 
 use std::path::PathBuf;
@@ -238,6 +239,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
     suite("web", Idle, |_| minutes(12), web::run),
     suite("sparse", Idle, |_| minutes(10), sparse::run),
+    suite("usage", Idle, |_| minutes(10), usage::run),
     suite("handles", Idle, |_| minutes(10), handles::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),

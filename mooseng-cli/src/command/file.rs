@@ -1,6 +1,6 @@
 //! `mooseng file`: inspects and changes individual files and directories of a mounted MooseNG.
 
-mod access;
+pub(crate) mod access;
 mod chunks;
 mod class;
 mod du;
@@ -21,7 +21,7 @@ pub(crate) enum FileCommand {
     Info(chunks::ChunksArgs),
     /// Check that all chunks of files or trees are available and meet their goal; exit with 1 if not
     Check(chunks::ChunksArgs),
-    /// Show the length of trees, and the space that their copies take
+    /// Walk trees, and show the space that their live copies take
     Du(du::DuArgs),
     /// Recover a file whose chunks have no good copy; data missing from the remaining copies is lost
     Repair(repair::RepairArgs),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use mooseng_types::permission::{Actor, READ};
 use mooseng_types::{Accessor, Acl, AclKind, FsError, InodeId, Squash};
 
 use super::admission::Admission;
@@ -39,10 +40,14 @@ impl FileRequests {
         groups: impl FnOnce() -> Vec<u32>,
         request: &FileRequest,
     ) -> Result<Vec<u8>> {
-        let is_query =
-            matches!(request, FileRequest::Chunks { .. } | FileRequest::Servers | FileRequest::Class);
-        let is_permitted =
-            self.is_owner(inode, uid)? || is_query && self.is_named_reader(inode, uid, groups)?;
+        let is_permitted = self.is_owner(inode, uid)?
+            || match request {
+                FileRequest::Chunks { .. } | FileRequest::Servers | FileRequest::Class => {
+                    self.is_named_reader(inode, uid, groups)?
+                }
+                FileRequest::Usage => self.is_reader(inode, uid, groups)?,
+                _ => false,
+            };
         if !is_permitted
             && self.admission.export().is_some_and(|it| it.squash != Squash::None && uid == Some(it.anon_uid))
         {
@@ -79,6 +84,13 @@ impl FileRequests {
 
     fn is_owner(&self, inode: InodeId, uid: Option<u32>) -> Result<bool> {
         Ok(uid == Some(0) || uid == Some(self.attrs.getattr_current(inode)?.0.uid))
+    }
+
+    fn is_reader(&self, inode: InodeId, uid: Option<u32>, groups: impl FnOnce() -> Vec<u32>) -> Result<bool> {
+        let Some(uid) = uid else { return Ok(false) };
+        let attr = self.attrs.current_attr(inode)?;
+        let acl = if self.has_acls { self.attrs.acl(&attr, AclKind::Access)? } else { None };
+        Ok(Actor::One(Accessor { uid, groups: &groups() }).permits(&attr, acl.as_ref(), READ))
     }
 
     /// Whether the object's ACL names the caller, or one of its groups, and lets it read.

@@ -15,6 +15,7 @@ pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod topology;
 pub(crate) mod trash;
+pub(crate) mod usage;
 
 use std::time::Duration;
 

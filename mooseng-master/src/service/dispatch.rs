@@ -286,6 +286,7 @@ fn ask_group(
         pb::FindDirectoryRequest::KIND => {
             admin::exports::find_directory(&mut service.cell(cell).leases, group, now, &decode(body)?)
         }
+        pb::GetUsageRequest::KIND => admin::usage::get(group, now.mono, decode(body)?),
         pb::PurgeTrashRequest::KIND => trash::purge(group, decode(body)?),
         pb::ListConflictsRequest::KIND => admin::conflicts::list(group, now.mono, &decode(body)?),
         pb::ResolveConflictRequest::KIND => admin::conflicts::resolve(group, now.mono, &decode(body)?),
@@ -369,6 +370,7 @@ fn is_in_cell(kind: u16) -> bool {
             | pb::BreakLocksRequest::KIND
             | pb::FollowerReadRequest::KIND
             | pb::AwaitRoundRequest::KIND
+            | pb::GetUsageRequest::KIND
             | pb::SetClassRequest::KIND
             | pb::ExplainClassRequest::KIND
     )

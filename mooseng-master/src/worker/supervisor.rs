@@ -9,6 +9,7 @@ use super::balance::Balance;
 use super::bootstrap::Bootstrap;
 use super::cells::ManageCells;
 use super::certificates::ManageCertificates;
+use super::count_usage::CountUsage;
 use super::delete_dead_chunks::DeleteDeadChunks;
 use super::empty_trash::EmptyTrash;
 use super::end_maintenance::EndMaintenance;
@@ -100,6 +101,7 @@ impl Supervisor {
             Box::new(FollowRoles),
             Box::new(FollowMembers),
             Box::new(ManageCertificates::default()),
+            Box::new(CountUsage),
         ];
         let slot = |worker: Box<dyn Worker + Send>| {
             let status = WorkerStatus { name: worker.name(), ..WorkerStatus::default() };

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::codec::{CodecError, Reader, Writer};
 use crate::event::EventRecord;
-use crate::op::{event, index, lapse, member, reserve, setting};
+use crate::op::{event, index, lapse, member, reserve, setting, usage};
 use crate::reply::Reply;
 use crate::server::{ServerMode, ServerPlace};
 use crate::tables::Tables;
@@ -150,6 +150,8 @@ pub enum ClusterCommand {
         /// The session.
         session: SessionId,
     },
+    /// Takes a step of the pending work on the directories' totals.
+    AdvanceUsage,
 }
 
 impl From<ClusterCommand> for Command {
@@ -188,7 +190,7 @@ impl ClusterCommand {
             Self::Merge(command) => command.format_version(),
             Self::Stage(_) => FormatVersion::CELLS,
             Self::Security(_) => FormatVersion::SECURITY,
-            Self::Timeline(_) => FormatVersion::RESILIENCE,
+            Self::Timeline(_) | Self::AdvanceUsage => FormatVersion::RESILIENCE,
             Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::RefuseGrowth | Self::RestartSession { .. } => FormatVersion::RESILIENCE,
@@ -223,6 +225,7 @@ impl ClusterCommand {
             | Self::RaiseLevel { .. }
             | Self::IndexChunks { .. }
             | Self::Stage(_)
+            | Self::AdvanceUsage
             | Self::ReserveInodes
             | Self::RefuseGrowth
             | Self::ReserveChunks(_)
@@ -274,6 +277,7 @@ impl ClusterCommand {
             }
             Self::IndexChunks { from, count } => index::chunks(t, *from, *count),
             Self::ReserveInodes => reserve::reserve(t, stamp),
+            Self::AdvanceUsage => Ok(usage::advance(t)),
             Self::RefuseGrowth => Err(FsError::NoSpace),
             Self::ReserveChunks(command) => command.run(t),
             Self::SetServerMode { server, mode } => member::set_server_mode(t, *server, *mode),
@@ -340,6 +344,7 @@ impl ClusterCommand {
                 w.var((*count).into());
             }
             Self::ReserveInodes => w.u8(tag::RESERVE_INODES),
+            Self::AdvanceUsage => w.u8(tag::ADVANCE_USAGE),
             Self::RefuseGrowth => w.u8(tag::REFUSE_GROWTH),
             Self::ReserveChunks(command) => command.encode(w),
             Self::SetServerMode { server, mode } => {
@@ -409,6 +414,7 @@ impl ClusterCommand {
             tag::RAISE_LEVEL => Self::RaiseLevel { level: known_format_version(r)? },
             tag::INDEX_CHUNKS => Self::IndexChunks { from: r.chunk()?, count: r.narrow()? },
             tag::RESERVE_INODES => Self::ReserveInodes,
+            tag::ADVANCE_USAGE => Self::AdvanceUsage,
             tag::REFUSE_GROWTH => Self::RefuseGrowth,
             tag::RESERVE_CHUNKS => Self::ReserveChunks(Box::new(ReserveChunks::decode(r)?)),
             tag::SET_SERVER_MODE => Self::SetServerMode { server: r.server()?, mode: r.mode()? },

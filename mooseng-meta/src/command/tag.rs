@@ -133,3 +133,4 @@ pub(super) const REMOVE_AS: u8 = 238;
 pub(super) const RESOLVE_CONFLICT: u8 = 239;
 pub(super) const CHANGE_MEMBERS: u8 = 253;
 pub(super) const CREATE_SHARED: u8 = 254;
+pub(super) const ADVANCE_USAGE: u8 = 150;

@@ -177,6 +177,8 @@ pub(crate) fn raise_format_version(t: &mut Tables, format_version: FormatVersion
         if t.is_trash_mirrored() && !was_trash_mirrored {
             super::trash::begin_mirroring(t);
         }
+        // A new cell needs no further step.
+        super::usage::advance(t);
         if !had_codes {
             class::create_predefined_coded(t);
         }

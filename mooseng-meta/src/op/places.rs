@@ -2,13 +2,13 @@
 //! and deleted ones.
 //!
 //! A *back-reference* names a directory that holds a link to an object. It exists only while that link does, so it proves
-//! where the object is. The leader records one before it returns such an object to a confined client, and from then on the
-//! object's new names get one too. Objects that no export contains have none.
+//! where the object is. From format version 20 every such name has one. Until their backfill, the leader records one before it
+//! returns the object to a confined client.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mooseng_types::{ExportId, FileName, InodeId, SessionId};
+use mooseng_types::{ExportId, FileName, FormatVersion, InodeId, SessionId};
 
 use super::view::View;
 use crate::confinement::rows::{self, Deleted};
@@ -26,6 +26,7 @@ fn has_rows(t: &Tables, prefix: &[u8]) -> bool {
 }
 
 fn put_link(t: &mut Tables, inode: InodeId, directory: InodeId, name: &[u8]) {
+    t.note_charge(inode);
     put(t, &rows::link(inode, directory, name), Bytes::from_static(&[1]));
 }
 
@@ -49,11 +50,16 @@ pub(crate) fn is_recorded(t: &Tables, inode: InodeId, directory: InodeId, name: 
 /// Records back-references for the existing entries of a directory that need them.
 pub(crate) fn record(t: &mut Tables, directory: InodeId, names: &[FileName]) {
     for name in names {
-        if let Some(dentry) = t.dentry(directory, name)
-            && !is_recorded(t, dentry.inode, directory, name.as_bytes())
-        {
-            put_link(t, dentry.inode, directory, name.as_bytes());
+        if let Some(dentry) = t.dentry(directory, name) {
+            record_link(t, dentry.inode, directory, name);
         }
+    }
+}
+
+/// Records the back-reference of an existing entry, if it needs one.
+pub(super) fn record_link(t: &mut Tables, inode: InodeId, directory: InodeId, name: &FileName) {
+    if !is_recorded(t, inode, directory, name.as_bytes()) {
+        put_link(t, inode, directory, name.as_bytes());
     }
 }
 
@@ -81,7 +87,8 @@ pub(crate) fn moved(t: &mut Tables, inode: InodeId, row: &InodeRow, directory: I
 }
 
 fn needs_links(t: &Tables, inode: InodeId, directory: InodeId) -> bool {
-    t.context.confined.is_some()
+    t.format_version >= FormatVersion::RESILIENCE
+        || t.context.confined.is_some()
         || (t.confined.has_places && has_rows(t, &rows::links(inode)))
         || !exports_around(t, directory).is_empty()
 }

@@ -2,6 +2,7 @@
 
 mod snapshot;
 mod strategies;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -79,6 +79,7 @@ fn check(cluster: &mut Cluster, mount: &Path, commit: &str, listing: &str) -> Re
     cluster.launch()?;
     expect_listing(mount, &changed)?;
     status::wait_in_sync(LIMIT, || cluster.mooseng(&[]))?;
+    super::usage::expect_totals(cluster, mount)?;
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     let mut find = Command::new("find");
     find.arg(cluster.data()).args([

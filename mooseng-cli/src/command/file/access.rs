@@ -20,7 +20,7 @@ use crate::{Target, output};
 
 type ServerNames = Arc<BTreeMap<u32, String>>;
 
-pub(super) struct Access<'a> {
+pub(crate) struct Access<'a> {
     target: &'a Target,
     masters: OnceLock<Result<Masters, String>>,
     cells: OnceLock<Result<Cells, (Exit, String)>>,
@@ -29,22 +29,22 @@ pub(super) struct Access<'a> {
 }
 
 impl<'a> Access<'a> {
-    pub(super) fn new(target: &'a Target) -> Self {
+    pub(crate) fn new(target: &'a Target) -> Self {
         Self { target, masters: OnceLock::new(), cells: OnceLock::new(), servers: Mutex::default() }
     }
 
     /// Whether the command line names a cluster and the key is readable.
-    pub(super) fn is_named(&self) -> bool {
+    pub(crate) fn is_named(&self) -> bool {
         (!self.target.master.is_empty() || self.target.data.is_some()) && self.masters().is_ok()
     }
 
     /// Returns the masters of an object's cell.
-    pub(super) fn owner(&self, object: &Object) -> anyhow::Result<Masters> {
+    pub(crate) fn owner(&self, object: &Object) -> anyhow::Result<Masters> {
         Ok(self.cells()?.owner(object.stat.ino()))
     }
 
     /// Finds the object at a typed path. Fails instead of waiting if its cell is known not to answer.
-    pub(super) fn object(&self, typed: &Path) -> anyhow::Result<Object> {
+    pub(crate) fn object(&self, typed: &Path) -> anyhow::Result<Object> {
         self.silent_below(typed)?;
         Object::at(typed)
     }
@@ -134,7 +134,7 @@ impl<'a> Access<'a> {
     }
 
     /// Returns the mount's reply. If the mount may not or cannot serve the caller, sends `request` as the administrator.
-    fn or_as_admin<R: Rpc>(
+    pub(crate) fn or_as_admin<R: Rpc>(
         &self,
         object: &Object,
         relayed: Result<R::Reply, FileRequestError>,

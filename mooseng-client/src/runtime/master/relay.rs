@@ -36,6 +36,9 @@ impl MasterClient {
                 let servers = status.servers.into_iter().map(named).collect();
                 pb::ClusterStatusReply { servers, ..Default::default() }.encode_to_vec()
             }
+            FileRequest::Usage => {
+                self.send_relayed(&pb::GetUsageRequest { inode: inode.raw() })?.encode_to_vec()
+            }
             FileRequest::Class => {
                 let objects = self.send_relayed(&pb::ExplainClassRequest { inodes })?.objects;
                 pb::ExplainClassReply { objects, ..Default::default() }.encode_to_vec()

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mooseng_meta::confinement::nowhere;
-use mooseng_meta::{Confinement, SET_CLASS_MAX};
+use mooseng_meta::{ConfineCommand, Confinement, SET_CLASS_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::Rpc;
@@ -122,5 +122,25 @@ impl Screened for pb::RescueChunkRequest {
 
     fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
         Ok(screen.view.check_write(screen.file_of(self.chunk)?)?)
+    }
+}
+
+impl Screened for pb::GetUsageRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        Ok(())
+    }
+
+    fn check(&self, screen: &Screen<'_>) -> Result<(), FsError> {
+        screen.view.check_list(inode(self.inode))
+    }
+
+    fn filter(&self, reply: &mut Self::Reply, screen: &Screen<'_>) -> Option<ConfineCommand> {
+        reply.junctions.retain(|junction| screen.view.sees(inode(junction.inode)));
+        None
     }
 }

@@ -25,6 +25,7 @@ macro_rules! screened {
                 $($($kind => $operation::<pb::$request>(call, body),)?)*
                 pb::ExplainClassRequest::KIND => operation::<pb::ExplainClassRequest>(call, body),
                 pb::SetClassRequest::KIND => operation::<pb::SetClassRequest>(call, body),
+                pb::GetUsageRequest::KIND => operation::<pb::GetUsageRequest>(call, body),
                 pb::ListChunksRequest::KIND => operation::<pb::ListChunksRequest>(call, body),
                 pb::RescueChunkRequest::KIND => operation::<pb::RescueChunkRequest>(call, body),
                 kind => Err(CallError::Forbidden { role: call.envelope.from.role, kind }),

@@ -27,6 +27,7 @@ mod shared;
 mod snapshot;
 mod timeline;
 mod trash;
+mod usage;
 
 use bytes::Bytes;
 use mooseng_types::{

@@ -91,6 +91,7 @@ fn supersede(world: &mut World, inode: InodeId) {
         t.displace(inode, &key);
     }
     t.put_path_row(&key, &path);
+    crate::op::usage::settle(t);
 }
 
 /// Gives the versions of the marked paths their visible names.
@@ -107,6 +108,7 @@ fn materialize(world: &mut World) {
         }
         t.put_path_row(&key, &path);
     }
+    crate::op::usage::settle(t);
 }
 
 /// Makes `f` in a directory, with a conflict file. Returns the winner, the loser and the loser's name.
@@ -319,6 +321,7 @@ fn attributes_of_the_root_transfer_to_another_object() {
     let t = &mut world.state.tables;
     apply_attributes(t, other, &wanted);
     assert_eq!(attributes_of(t, other, &t.inode(other).unwrap()), wanted);
+    crate::op::end_entry(&mut world.state.tables);
     assert_eq!(check(&world.state), []);
 }
 

@@ -136,6 +136,7 @@ impl Pair {
                 InboundPhase::Staged => install::publish(t, PRIMARY, snapshot.raw(), budget),
                 _ => install::install(t, TimeNs::from_raw(9), PRIMARY, budget),
             };
+            crate::op::usage::settle(t);
             assert_eq!(result, Ok(()));
             assert_clean(&self.mirror);
             between(&mut self.mirror);

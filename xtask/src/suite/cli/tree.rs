@@ -100,6 +100,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("disk show", "chunkserver-1 DISK", Masters, 0),
     ("file check", "MOUNT/tree", Mount, 0),
     ("file class", "MOUNT/tree", Mount, 0),
+    ("du", "MOUNT/tree", Mount, 0),
     ("file du", "MOUNT/tree", Mount, 0),
     ("file info", "MOUNT/tree/root", Mount, 0),
     ("file repair", "MOUNT/tree/root", Mount, 0),

@@ -77,6 +77,7 @@ const SCRIPTS: &[&str] = &[
     "file info $MNT/file
      file check $MNT/file
      file du $MNT/file
+     du $MNT/file
      file repair $MNT/file --dry-run
      class explain $MNT/file",
     "class create three --keep 3

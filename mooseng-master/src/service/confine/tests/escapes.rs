@@ -38,6 +38,7 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     read!(CheckSpaceRequest { inode: x });
     read!(QueryLockRequest { inode: x, session, lock: lock(true) });
     read!(ExplainClassRequest { inodes: vec![x] });
+    read!(GetUsageRequest { inode: x });
     read!(ListChunksRequest { inode: x });
     read!(SetClassRequest { name: class, inodes: vec![x] });
     read!(FollowerReadRequest {

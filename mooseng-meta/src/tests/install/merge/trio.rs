@@ -41,7 +41,7 @@ fn within(world: &mut World, scope: &[InodeId], change: impl FnOnce(&mut World))
     let existing = inodes(world);
     world.state.take_touched();
     change(world);
-    crate::op::snapshot::end_entry(&mut world.state.tables);
+    crate::op::end_entry(&mut world.state.tables);
     for inode in world.state.take_touched().inodes {
         assert!(scope.contains(&inode) || !existing.contains(&inode), "{inode} is not in {scope:?}");
     }
@@ -118,6 +118,7 @@ impl Trio {
                 within(member, &scope, |member| {
                     install::install(&mut member.state.tables, TimeNs::from_raw(9), id(from), budget)
                         .unwrap();
+                    crate::op::usage::settle(&mut member.state.tables);
                 });
             }
         }

@@ -1,0 +1,49 @@
+//! Answers queries for the totals of trees.
+
+use std::time::Duration;
+
+use mooseng_meta::usage::clamped;
+use mooseng_meta::{Junction, MetaState};
+use mooseng_protocol::pb;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{FormatVersion, InodeId};
+
+use crate::group::Group;
+use crate::service::dispatch::{Action, rejected, require_version, respond};
+
+/// Refuses a feature until the totals are complete.
+pub(crate) fn require_totals(state: &MetaState, what: &str) -> Result<(), CallError> {
+    require_version(state, FormatVersion::RESILIENCE, what)?;
+    if state.has_usage() {
+        return Ok(());
+    }
+    rejected(format!(
+        "{what} are not available until the masters have counted the files from before the upgrade: try again later"
+    ))
+}
+
+pub(crate) fn get(group: &Group, now: Duration, it: pb::GetUsageRequest) -> Result<Action, CallError> {
+    group.must_serve_reads(now)?;
+    let (state, inode) = (group.state(), InodeId::from_raw(it.inode));
+    require_totals(state, "directory totals")?;
+    let usage = state.usage(inode)?;
+    respond(&pb::GetUsageReply {
+        files: clamped(usage.files),
+        directories: clamped(usage.directories),
+        others: clamped(usage.others),
+        length_bytes: clamped(usage.length),
+        allocated_bytes: clamped(usage.allocated),
+        stored_bytes: clamped(state.stored_bytes(&usage)),
+        junctions: junctions_below(state, inode),
+    })
+}
+
+pub(crate) fn junctions_below(state: &MetaState, directory: InodeId) -> Vec<pb::JunctionBelow> {
+    let below = |junction: &Junction| {
+        let mut above = std::iter::once(InodeId::ROOT).chain(junction.components.iter().map(|it| it.inode));
+        let depth = above.position(|inode| inode == directory && inode != junction.inode)?;
+        let names: Vec<_> = junction.components[depth..].iter().map(|it| it.name.as_bytes()).collect();
+        Some(pb::JunctionBelow { inode: junction.inode.raw(), path: names.join(&b'/').into() })
+    };
+    state.cell_map().junctions.values().filter_map(below).collect()
+}

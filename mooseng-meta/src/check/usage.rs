@@ -1,0 +1,75 @@
+//! Checks that each account's totals and carry equal what its objects and subdirectories add to it.
+
+use std::collections::BTreeMap;
+
+use mooseng_types::quota::Account;
+
+use super::balance::Balance;
+use super::{Findings, each, inode_of};
+use crate::codec::v1::row::decode;
+use crate::confinement::rows;
+use crate::inode::InodeRow;
+use crate::key::usage::{CARRIES, TOTALS, account_in};
+use crate::state::MetaState;
+use crate::usage::{Backfill, Usage};
+
+pub(super) fn check(findings: &mut Findings<'_>) {
+    let (state, mut balance) = (findings.state, Balance::new(findings.state.totals().inodes));
+    if matches!(state.tables.accounting.backfill, Backfill::Links(_)) {
+        return;
+    }
+    check_back_references(findings);
+    each_term(state, |account, usage, sign| {
+        let (kind, id) = account.raw();
+        let classes = usage.by_class.iter().map(|(class, bytes)| (!u64::from(class.raw()), *bytes));
+        for (measure, total) in (0..).zip(usage.counts()).chain(classes).filter(|(_, total)| *total != 0) {
+            balance.add(id, [kind.into(), measure], (total * sign) as u64);
+        }
+    });
+    if !balance.has_suspects() {
+        return;
+    }
+    let mut errors = BTreeMap::<Account, Usage>::new();
+    each_term(state, |account, usage, sign| {
+        if balance.is_suspect(account.raw().1) {
+            errors.entry(account).or_default().add(usage, sign);
+        }
+    });
+    for (account, error) in errors {
+        findings.require(error.is_zero(), || format!("the totals of {account} are off by {error:?}"));
+    }
+}
+
+/// Visits the terms that add up to zero for each account, with their signs.
+fn each_term(state: &MetaState, mut visit: impl FnMut(Account, &Usage, i128)) {
+    let t = &state.tables;
+    each(state, b"i", |key, value| {
+        if let Some(charge) = t.charge(inode_of(key), &decode(key, value)) {
+            let accounts = charge.owners.into_iter().chain([Account::Directory(charge.directory)]);
+            accounts.for_each(|account| visit(account, &charge.usage, -1));
+        }
+    });
+    each(state, CARRIES, |key, value| visit(account_in(key), &decode(key, value), 1));
+    each(state, TOTALS, |key, value| {
+        let (account, usage) = (account_in(key), decode(key, value));
+        visit(account, &usage, 1);
+        if let Account::Directory(directory) = account
+            && let Some(parent) = t.ancestors(directory).nth(1)
+        {
+            visit(Account::Directory(parent), &usage, -1);
+        }
+    });
+}
+
+fn check_back_references(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    each(state, b"i", |key, value| {
+        let (inode, row) = (inode_of(key), decode::<InodeRow>(key, value));
+        if row.parent.raw() == 0 {
+            let found = state.tables.rows.collect(&rows::links(inode), &[], usize::MAX, |_, _| ()).len();
+            findings.require(found == row.nlink as usize, || {
+                format!("{inode} has {} links, but {found} back-references", row.nlink)
+            });
+        }
+    });
+}

@@ -1,0 +1,43 @@
+//! The totals of trees.
+
+use mooseng_types::quota::Account;
+use mooseng_types::{ClassId, FormatVersion, FsError, InodeId};
+
+use crate::state::MetaState;
+use crate::usage::{Backfill, Usage};
+
+#[doc(hidden)]
+impl MetaState {
+    /// Whether the totals include all objects.
+    #[must_use]
+    pub fn has_usage(&self) -> bool {
+        self.tables.accounting.backfill == Backfill::Done
+    }
+
+    /// Whether [`AdvanceUsage`](crate::ClusterCommand::AdvanceUsage) has work.
+    #[must_use]
+    pub fn has_usage_work(&self) -> bool {
+        self.format_version() >= FormatVersion::RESILIENCE
+            && (!self.has_usage() || self.tables.accounting.has_carries)
+    }
+
+    /// Returns the totals of an object and everything below it.
+    pub fn usage(&self, inode: InodeId) -> Result<Usage, FsError> {
+        let mut usage = Usage::of(&self.tables.need(inode)?);
+        usage.add(&self.tables.usage(Account::Directory(inode)), 1);
+        Ok(usage)
+    }
+
+    /// Returns the bytes of copies and shards that the classes' goals require.
+    #[must_use]
+    pub fn stored_bytes(&self, usage: &Usage) -> i128 {
+        let stored = |(class, bytes): (&ClassId, &i128)| {
+            let goal = self.class_or_default(*class)?.keep;
+            Some(match goal.code() {
+                Some(code) => bytes * i128::from(code.shards()) / i128::from(code.data()),
+                None => bytes * goal.copies().len() as i128,
+            })
+        };
+        usage.by_class.iter().filter_map(stored).sum()
+    }
+}
