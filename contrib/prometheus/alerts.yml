@@ -251,6 +251,13 @@ groups:
         annotations:
           summary: "A recovered cell still has one voter."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGQuotaNearLimit
+        expr: max by (cluster) (mooseng_health_conditions{id="QUOTA_NEAR_LIMIT"}) > 0
+        for: 15m
+        labels: {severity: warning, health_id: QUOTA_NEAR_LIMIT}
+        annotations:
+          summary: "A quota is nearly used up."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
       - alert: MooseNGCellPending
         expr: max by (cluster) (mooseng_health_conditions{id="CELL_PENDING"}) > 0
         for: 15m

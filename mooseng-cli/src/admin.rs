@@ -57,7 +57,7 @@ pub(crate) use disks::{disk_state, probe_server};
 pub(crate) use health::{Finding, Severity, findings};
 pub(crate) use locks::{Lock, locks};
 pub(crate) use mooseng_env::in_parallel;
-pub(crate) use names::{File, find_names};
+pub(crate) use names::{File, find_names, moved_directories};
 pub(crate) use paths::{from_root, is_at_or_below, is_on_mount};
 pub(crate) use regions::{RegionSettings, RegionStatus, region_status};
 pub(crate) use scans::call_scan;

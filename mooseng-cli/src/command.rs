@@ -28,6 +28,7 @@ pub(crate) mod manual;
 pub(crate) mod mirror;
 pub(crate) mod mount;
 mod node;
+pub(crate) mod quota;
 pub(crate) mod region;
 pub(crate) mod scrub;
 pub(crate) mod server;

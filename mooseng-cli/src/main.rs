@@ -1,5 +1,6 @@
 //! `mooseng`: runs a whole cluster on one machine, each of its daemons, and administers any cluster.
 
+mod accounts;
 mod admin;
 mod command;
 mod exit;
@@ -132,6 +133,9 @@ enum Command {
     File(command::file::FileCommand),
     /// Show the size of trees at once, from the totals that the masters keep
     Du(command::du::DuArgs),
+    /// Limit the files and bytes of directories, users and groups
+    #[command(subcommand)]
+    Quota(command::quota::QuotaCommand),
     /// List, restore and purge deleted files and directories
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
@@ -178,6 +182,7 @@ impl Command {
             self,
             Self::Fsck(_)
                 | Self::Trash(_)
+                | Self::Quota(_)
                 | Self::Lock(_)
                 | Self::Session(_)
                 | Self::Events(_)
@@ -255,6 +260,7 @@ fn main() -> ExitCode {
         Command::Export(command) => command::export::run(&cli.target, &command),
         Command::File(command) => command::file::run(&cli.target, &command),
         Command::Du(args) => command::du::run(&cli.target, &args),
+        Command::Quota(command) => command::quota::run(&cli.target, &command),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
         Command::Completions(args) => command::manual::completions(&args, Cli::command()),
         Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),

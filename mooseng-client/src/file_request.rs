@@ -46,6 +46,8 @@ pub enum FileRequest {
     },
     /// The totals of the tree: a `GetUsageReply`. Any user who can read the object may ask.
     Usage,
+    /// The quotas that limit it: a `QuotasReply`.
+    Quotas,
 }
 
 /// Why a mount did not carry out a [`FileRequest`].
@@ -111,6 +113,7 @@ impl FileRequest {
             Self::Chunks { from_index } => format!("{PREFIX}chunks.{from_index}"),
             Self::Servers => format!("{PREFIX}servers"),
             Self::Usage => format!("{PREFIX}usage"),
+            Self::Quotas => format!("{PREFIX}quotas"),
             Self::Class => format!("{PREFIX}class"),
             Self::SetClass(name) => format!("{PREFIX}set-class.{name}"),
             Self::Rescue { index, force: false } => format!("{PREFIX}rescue.{index}"),
@@ -124,6 +127,7 @@ impl FileRequest {
             ("chunks", index) => Self::Chunks { from_index: index.parse().ok()? },
             ("servers", "") => Self::Servers,
             ("usage", "") => Self::Usage,
+            ("quotas", "") => Self::Quotas,
             ("class", "") => Self::Class,
             ("set-class", name) => Self::SetClass(name.to_owned()),
             ("rescue", index) => Self::Rescue { index: index.parse().ok()?, force: false },

@@ -139,7 +139,7 @@ impl FileSystem {
 
     /// Returns the capacity and the usage of the cell that holds an object.
     pub fn stats(&self, target: impl Into<Target>) -> io::Result<FsStats> {
-        self.query("stats", target.into(), |_, cell, _| Ok(cell.client.statfs()?))
+        self.query("stats", target.into(), |_, cell, attr| Ok(cell.client.quotas.stat_fs(attr.inode)?.0))
     }
 
     /// Makes all changes of this connection durable, like `syncfs(2)`. Reports the errors that no caller has received.

@@ -19,6 +19,7 @@ mod inode_table;
 mod keepalive;
 pub(crate) mod locks;
 mod names;
+mod quotas;
 mod ranges;
 mod reader;
 mod resources;

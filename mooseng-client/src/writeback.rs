@@ -4,6 +4,7 @@
 
 pub(crate) mod access_times;
 pub(crate) mod budget;
+pub(crate) mod credits;
 pub(crate) mod deferred_attrs;
 mod deferred_commits;
 mod dirty_files;

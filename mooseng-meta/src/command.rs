@@ -18,6 +18,7 @@ mod deferred;
 mod delegated;
 mod entry;
 mod export;
+mod growth;
 mod inherit;
 mod install;
 mod join_token;
@@ -26,6 +27,7 @@ mod members;
 mod merge;
 mod name;
 mod pin;
+mod quota;
 mod read_only;
 mod region;
 mod repair;
@@ -58,6 +60,8 @@ pub use self::members::MemberCommand;
 pub use self::merge::{MERGE_PATHS_MAX, MergeCommand};
 pub use self::name::NameCommand;
 pub use self::pin::PinCommand;
+#[doc(hidden)]
+pub use self::quota::QuotaCommand;
 pub use self::region::RegionCommand;
 pub use self::repair::RepairCommand;
 pub use self::reserve_chunks::ReserveChunks;
@@ -187,7 +191,11 @@ impl Command {
         {
             return result;
         }
-        if t.is_shared() { self.run_captured(t, stamp) } else { self.dispatch(t, stamp) }
+        match () {
+            () if t.is_shared() => self.run_captured(t, stamp),
+            () if t.quotas.limits.is_empty() => self.dispatch(t, stamp),
+            () => self.run_within_quotas(t, stamp),
+        }
     }
 
     pub(crate) fn is_refusable_growth(&self, t: &Tables) -> bool {

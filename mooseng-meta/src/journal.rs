@@ -46,4 +46,8 @@ pub(crate) struct EntryContext {
     pub(crate) epoch: u64,
     /// The requesting session, if it is confined to an export.
     pub(crate) confined: Option<(SessionId, Confinement)>,
+    /// The requesting session.
+    pub(crate) session: Option<SessionId>,
+    /// Whether a program has already been told that the running command succeeded.
+    pub(crate) is_write_back: bool,
 }

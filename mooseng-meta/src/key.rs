@@ -42,7 +42,7 @@
 //! Hc                         current timeline                 Hp number        past timeline
 //! Hf inode                   file that a lost history has changed
 //! E                          confined sessions, and the places of objects; see `confinement::rows`
-//! U                          totals; see `usage`
+//! Q, U                       quotas and totals; see `usage`
 //! M                          map of a shared directory; see `shared`
 //! P, T                       pins and content tags; see `pin`
 //! I                          rounds received from other cells; see `install`
@@ -346,7 +346,7 @@ pub(crate) enum Versioned {
 pub(crate) fn versioned(key: &[u8]) -> Option<Versioned> {
     match key.first()? {
         b'i' | b'd' => Some(Versioned::Listed),
-        b'n' | b't' | b'x' | b'A' => Some(Versioned::PartOf(InodeId::from_raw(number_at(key, 1)))),
+        b'n' | b't' | b'x' | b'A' | b'Q' => Some(Versioned::PartOf(InodeId::from_raw(number_at(key, 1)))),
         b'T' if key.starts_with(pin::CONTENT_TAGS) => Some(Versioned::Placement),
         b'M' if key.starts_with(shared::PATHS) || key == shared::KNOWN => Some(Versioned::Listed),
         b'M' if key.starts_with(shared::BINDINGS) => Some(Versioned::Placement),

@@ -46,6 +46,8 @@ pub mod pin;
 pub mod property;
 pub mod protection;
 pub mod query;
+#[doc(hidden)]
+pub mod quota;
 pub mod regions;
 mod reply;
 pub mod response;

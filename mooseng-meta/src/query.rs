@@ -15,6 +15,7 @@ mod lock;
 mod mirror;
 mod object;
 mod pin;
+mod quota;
 mod refetch;
 mod replica_index;
 mod role;

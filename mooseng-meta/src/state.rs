@@ -10,6 +10,7 @@ mod exports;
 mod probe;
 mod security;
 pub(crate) mod step;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ use crate::locks::Locks;
 use crate::membership::Membership;
 use crate::op::{self, lock, timeline};
 use crate::overlay::Overlay;
+use crate::quota::Quotas;
 use crate::regions::Regions;
 use crate::reply::Reply;
 use crate::response::Response;
@@ -157,6 +159,7 @@ impl MetaState {
                 windows: BTreeMap::new(),
                 lapsed: BTreeMap::new(),
                 accounting: Accounting::default(),
+                quotas: Quotas::default(),
                 locks: Locks::default(),
                 settings: None,
                 regions: Regions::default(),
@@ -200,11 +203,8 @@ impl MetaState {
         let windows = by_session(&rows, b"a", |window: Window| window)?;
         let lapsed = by_session(&rows, b"q", |Number(at)| TimeNs::from_raw(at.cast_signed()))?;
         let tables = Tables {
-            accounting: Accounting {
-                backfill: stored(&rows, key::usage::BACKFILL)?.unwrap_or_default(),
-                has_carries: !rows.collect(key::usage::CARRIES, &[], 1, |_, _| ()).is_empty(),
-                ..Accounting::default()
-            },
+            accounting: usage::load_accounting(&rows)?,
+            quotas: usage::load_quotas(&rows)?,
             locks: Locks::load(&rows).map_err(|(key, source)| FormatError::Damaged { key, source })?,
             regions: stored(&rows, &key::REGIONS)?.unwrap_or_default(),
             security: stored(&rows, key::SECURITY)?.unwrap_or_default(),
@@ -264,8 +264,14 @@ impl MetaState {
         self.advance(index);
         let session = entry.request.map(|request| request.id.session);
         let confined = session.and_then(|session| Some((session, self.tables.confined.of(session)?)));
-        self.tables.context =
-            EntryContext { stamp: entry.stamp, index, epoch: self.membership.epoch, confined };
+        self.tables.context = EntryContext {
+            stamp: entry.stamp,
+            index,
+            epoch: self.membership.epoch,
+            confined,
+            session,
+            is_write_back: false,
+        };
         let response = match entry.request {
             None => self.run(entry),
             Some(request) => self.run_once(request, entry),

@@ -43,6 +43,7 @@ pub(crate) struct Tables {
     /// The sessions that are confined to exports.
     pub(crate) confined: ConfinedSessions,
     pub(crate) accounting: crate::usage::Accounting,
+    pub(crate) quotas: crate::quota::Quotas,
     /// Mirrors table `L`.
     pub(crate) locks: Locks,
     pub(crate) settings: Option<Settings>,

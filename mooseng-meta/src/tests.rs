@@ -29,6 +29,7 @@ mod names;
 mod patch;
 mod pin;
 mod protection;
+mod quota;
 mod region;
 mod reinstate;
 mod replica_index;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_types::quota::Account;
+use mooseng_types::quota::{Account, Amount};
 use mooseng_types::{ClassId, INLINE_MAX, InodeId};
 
 use crate::inode::InodeRow;
@@ -51,6 +51,11 @@ impl Usage {
             *self.by_class.entry(*class).or_default() += bytes * times;
         }
         self.by_class.retain(|_, bytes| *bytes != 0);
+    }
+
+    /// Returns what quotas count. Of a change, that is the growth.
+    pub(crate) fn amount(&self) -> Amount {
+        Amount { inodes: clamped(self.files + self.directories + self.others), bytes: clamped(self.length) }
     }
 
     pub(crate) fn counts(&self) -> [i128; 5] {

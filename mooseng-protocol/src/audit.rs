@@ -39,7 +39,7 @@ macro_rules! table {
 
 table! {
     Query:
-        RestoreReportRequest MeasureCopiesRequest GetUsageRequest
+        RestoreReportRequest MeasureCopiesRequest GetUsageRequest ListQuotasRequest GetQuotasRequest
         ExportMetadataRequest RunBackupRequest ListBackupsRequest ReadBackupRequest
         ListQuarantineRequest ListDisksRequest ClusterStatusRequest CheckRequest ChunkHealthRequest ListChunksRequest
         FindNamesRequest BalanceStatusRequest ListClassesRequest ExplainClassRequest ListTrashRequest
@@ -53,7 +53,7 @@ table! {
         ChangeRegionsRequest EvictSessionRequest CreateJoinTokenRequest RevokeJoinTokenRequest RestartRequest
         BreakLocksRequest CreateCellRequest RemoveCellRequest AddMirrorRequest SetMirrorRequest PromoteRequest
         ChangeSecurityRequest IssueCertificateRequest RevokeCertificateRequest PutExportRequest RemoveExportRequest
-        ConfirmRestoreRequest;
+        ConfirmRestoreRequest SetQuotaRequest;
     Bounded:
         SetClassRequest RescueChunkRequest RestoreTrashRequest ResolveConflictRequest;
 }

@@ -41,6 +41,8 @@ pub mod join;
 pub mod limits;
 mod net;
 pub mod principal;
+#[doc(hidden)]
+pub mod quota;
 pub mod recall;
 mod role;
 pub mod rpc;

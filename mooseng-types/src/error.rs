@@ -85,8 +85,10 @@ pub enum FsError {
     /// File locks of the session were revoked, and its client had not acknowledged that when it made the request.
     #[error("a lock of this client was revoked")]
     LocksRevoked,
-    /// The directory is too large to rename in a shared directory; it must be copied.
-    #[error("the directory is too large to rename in a shared directory: copy it")]
+    /// The object would change its directory quota, or is too large to rename in a shared directory; it must be copied.
+    #[error(
+        "the target has another quota, or the directory is too large to rename in a shared directory: copy it"
+    )]
     CrossDevice,
 }
 

@@ -1,4 +1,4 @@
-//! The accounts to which objects are charged.
+//! The accounts to which objects are charged, and their limits.
 
 use std::fmt;
 
@@ -46,4 +46,74 @@ impl fmt::Display for Account {
             Self::Group(gid) => write!(f, "group {gid}"),
         }
     }
+}
+
+/// The value of a limit that is not set.
+pub const UNLIMITED: u64 = u64::MAX;
+
+/// A quantity of both resources that quotas limit. Its arithmetic saturates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Amount {
+    /// Objects of any type.
+    pub inodes: u64,
+    /// The length of files.
+    pub bytes: u64,
+}
+
+impl Amount {
+    /// Nothing.
+    pub const ZERO: Self = Self::of_bytes(0);
+    /// No limit on either resource.
+    pub const UNLIMITED: Self = Self { inodes: UNLIMITED, bytes: UNLIMITED };
+
+    /// Returns the growth of a file.
+    #[must_use]
+    pub const fn of_bytes(bytes: u64) -> Self {
+        Self { inodes: 0, bytes }
+    }
+
+    /// Returns one object of this length.
+    #[must_use]
+    pub const fn object(bytes: u64) -> Self {
+        Self { inodes: 1, bytes }
+    }
+
+    /// Combines two amounts, resource by resource.
+    #[must_use]
+    pub fn zip(self, other: Self, with: impl Fn(u64, u64) -> u64) -> Self {
+        Self { inodes: with(self.inodes, other.inodes), bytes: with(self.bytes, other.bytes) }
+    }
+
+    /// Whether neither resource exceeds that of `room`.
+    #[must_use]
+    pub fn fits(self, room: Self) -> bool {
+        self - room == Self::ZERO
+    }
+}
+
+impl std::ops::Add for Amount {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        self.zip(other, u64::saturating_add)
+    }
+}
+
+impl std::ops::Sub for Amount {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        self.zip(other, u64::saturating_sub)
+    }
+}
+
+/// What every client of a cell must know about its quotas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct QuotaSummary {
+    /// Changes with every quota.
+    pub generation: u64,
+    /// Whether any directory has a quota.
+    pub has_directories: bool,
+    /// Whether any user or group has one.
+    pub has_owners: bool,
 }

@@ -6,9 +6,9 @@ use std::path::{Component, Path, PathBuf};
 
 use anyhow::Context as _;
 use mooseng_protocol::pb;
-use mooseng_types::InodeId;
+use mooseng_types::{CellId, InodeId};
 
-use super::{Cells, call_scan};
+use super::{Cells, Masters, call_scan};
 use crate::output;
 
 /// Whether `path` is `above` or below it.
@@ -68,4 +68,14 @@ fn normalize(path: &Path) -> PathBuf {
         }
     }
     normal
+}
+
+impl Cells {
+    /// Returns the masters that accept changes at a typed path, and the path from their cell's root.
+    pub(crate) fn place(&self, typed: &Path) -> anyhow::Result<(Masters, Vec<u8>)> {
+        let path = from_root(self, typed)?;
+        let Some(junction) = self.junction_at(&path) else { return Ok((self.masters(CellId::ROOT), path)) };
+        let below = Some(&path[junction.path.len()..]).filter(|below| !below.is_empty());
+        Ok((self.masters(self.serving(junction)), below.unwrap_or(b"/").to_vec()))
+    }
 }

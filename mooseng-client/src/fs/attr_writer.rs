@@ -16,6 +16,7 @@ use super::closed_files::ClosedFiles;
 use super::executor::Executor;
 use super::inode::Inode;
 use super::inode_table::InodeTable;
+use super::quotas::Quotas;
 use super::services::Base;
 use crate::Result;
 use crate::cache::AttrReply;
@@ -44,6 +45,7 @@ pub(crate) struct AttrWriter {
     attr_sender: Arc<AttrSender>,
     executor: Arc<Executor>,
     closed_files: Arc<ClosedFiles>,
+    quotas: Arc<Quotas>,
 }
 
 impl AttrWriter {
@@ -54,6 +56,7 @@ impl AttrWriter {
         attr_sender: &Arc<AttrSender>,
         executor: &Arc<Executor>,
         closed_files: &Arc<ClosedFiles>,
+        quotas: &Arc<Quotas>,
     ) -> Arc<Self> {
         Arc::new(Self {
             clock: Arc::clone(&base.services.clock),
@@ -67,6 +70,7 @@ impl AttrWriter {
             attr_sender: Arc::clone(attr_sender),
             executor: Arc::clone(executor),
             closed_files: Arc::clone(closed_files),
+            quotas: Arc::clone(quotas),
         })
     }
 
@@ -77,6 +81,7 @@ impl AttrWriter {
         }
 
         let _change = self.admission.writable()?;
+        let _spent = self.quotas.for_change(inode, &change)?;
         if change.size.is_some() {
             self.closed_files.flush_closed(Some(inode))?;
         }

@@ -28,6 +28,7 @@ use super::keepalive::{EventReceiver, Events};
 use super::locks::LockService;
 use super::locks::caches::LockCaches;
 use super::names::Names;
+use super::quotas::Quotas;
 use super::ranges::Ranges;
 use super::reader::Reader;
 use super::services::{Base, Services};
@@ -73,6 +74,7 @@ pub struct Client {
     pub(crate) file_requests: Arc<FileRequests>,
     pub(crate) executor: Arc<Executor>,
     pub(crate) closed_files: Arc<ClosedFiles>,
+    pub(crate) quotas: Arc<Quotas>,
     pub(crate) reader: Arc<Reader>,
     pub(crate) data_sync: Arc<DataSync>,
     pub(crate) writer: Arc<Writer>,
@@ -170,13 +172,14 @@ impl Client {
         let executor = Executor::new(&base, &attr_sender);
         let small_files = SmallFiles::new(&base);
         let closed_files = ClosedFiles::new(&base, &executor, &small_files);
+        let quotas = Quotas::new(&base, &attrs, &executor, &closed_files);
         let reader = Reader::new(&base, &attrs, &executor);
         let data_sync = DataSync::new(&base, &executor);
-        let writer = Writer::new(&base, &executor, &closed_files, &reader, &data_sync);
+        let writer = Writer::new(&base, &executor, &closed_files, &reader, &data_sync, &quotas);
         let attr_writer =
-            AttrWriter::new(&base, &attrs, &access_times, &attr_sender, &executor, &closed_files);
+            AttrWriter::new(&base, &attrs, &access_times, &attr_sender, &executor, &closed_files, &quotas);
         let ranges = Ranges::new(&base, &attrs, &executor, &closed_files, &reader, &writer, &attr_writer);
-        let names = Names::new(&base, &attrs, &dirs, &attr_sender, &executor, &closed_files);
+        let names = Names::new(&base, &attrs, &dirs, &attr_sender, &executor, &closed_files, &quotas);
         let handles = Handles::new(&base, &dirs, &executor, &names);
         let syncer = Syncer::new(&base, &access_times, &executor, &closed_files, &writer, &handles);
         let background =
@@ -201,6 +204,7 @@ impl Client {
             file_requests,
             executor,
             closed_files,
+            quotas,
             reader,
             data_sync,
             writer,

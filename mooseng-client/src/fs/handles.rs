@@ -92,15 +92,7 @@ impl Handles {
         loop {
             let number = self.inodes.opens().begin_create();
             let requested_at = self.meta_cache.next_stamp();
-            let created = self
-                .names
-                .make_delegated(parent, name, &node, umasked, Some(number))
-                .transpose()
-                .unwrap_or_else(|| {
-                    self.names.change_name(parent, name, || {
-                        self.masters.create(parent, name, &node, Some(number), umasked)
-                    })
-                });
+            let created = self.names.create(parent, name, &node, umasked, Some(number));
             self.inodes.opens().end_create(number, created.as_ref().ok().map(|attr| attr.inode));
             match created {
                 Ok(attr) => return Ok((attr, self.opened_by_create(attr, requested_at))),

@@ -36,7 +36,7 @@ enum Event {
     /// A connection attempt to this address has finished.
     Connected(String, Attempted),
     ConnectionEnded,
-    /// A recall waits for a deferred commit.
+    /// A recall waits for a deferred commit, or for credit.
     CommitDue,
     Stop,
 }
@@ -125,6 +125,7 @@ pub(crate) fn run(
         }
         let now = client.clock.monotonic();
         client.data_sync.send_deferred_commits(now);
+        client.quotas.return_due(now);
         if keepalive.keep_alive(&client, now) {
             keepalive.keep_alive(&client, now);
         }
@@ -341,6 +342,11 @@ impl KeepAlive<'_> {
 /// long the reservation is valid.
 fn apply_reply(client: &Client, reply: &pb::ResumeSessionReply, sent: Duration, timeout: Duration) {
     client.masters.kept_alive();
+    client
+        .masters
+        .credits
+        .lock()
+        .hear(reply.quotas.as_ref().map(pb::QuotaNotice::parse).unwrap_or_default(), sent);
     client.masters.set_supports_packed(reply.packed);
     if !reply.cell_read_only {
         client.masters.cell().gate.set_refused(false);

@@ -15,6 +15,7 @@ use super::dirs::Directories;
 use super::dirs::lookup::bytes;
 use super::executor::Executor;
 use super::inode_table::InodeTable;
+use super::quotas::Quotas;
 use super::services::Base;
 use crate::cache::{AttrReply, Dentry, LookupResult, PostOpAttrs, Target};
 use crate::runtime::master::MasterClient;
@@ -45,6 +46,7 @@ pub(crate) struct Names {
     attr_sender: Arc<AttrSender>,
     executor: Arc<Executor>,
     closed_files: Arc<ClosedFiles>,
+    quotas: Arc<Quotas>,
 }
 
 impl Names {
@@ -55,6 +57,7 @@ impl Names {
         attr_sender: &Arc<AttrSender>,
         executor: &Arc<Executor>,
         closed_files: &Arc<ClosedFiles>,
+        quotas: &Arc<Quotas>,
     ) -> Arc<Self> {
         Arc::new(Self {
             masters: Arc::clone(&base.services.masters),
@@ -66,6 +69,7 @@ impl Names {
             attr_sender: Arc::clone(attr_sender),
             executor: Arc::clone(executor),
             closed_files: Arc::clone(closed_files),
+            quotas: Arc::clone(quotas),
         })
     }
 
@@ -94,7 +98,7 @@ impl Names {
     }
 
     /// Like `change_names`, for a change that adds a name for an object.
-    pub(super) fn change_name(
+    fn change_name(
         &self,
         parent: InodeId,
         name: &FileName,
@@ -118,14 +122,32 @@ impl Names {
     ) -> Result<Attributes> {
         let _change = self.admission.writable()?;
         let (node, umasked) = self.admission.new_node(node, umask);
-        if let Some(created) = self.make_delegated(parent, name, &node, umasked, None)? {
-            return Ok(created);
-        }
-        let created =
-            self.change_name(parent, name, || self.masters.create(parent, name, &node, None, umasked))?;
-        if created.kind == FileKind::Directory {
-            self.meta_cache.enter().mark_empty(created.inode);
-        }
+        self.create(parent, name, &node, umasked, None)
+    }
+
+    /// Creates an object, locally if possible. `open` is the number under which a file stays open.
+    pub(super) fn create(
+        &self,
+        parent: InodeId,
+        name: &FileName,
+        node: &NewNode,
+        umasked: u16,
+        open: Option<u64>,
+    ) -> Result<Attributes> {
+        let spent = self.quotas.for_create(parent, node.caller)?;
+        let created = if spent.is_some()
+            && let Some(created) = self.make_delegated(parent, name, node, umasked, open)?
+        {
+            created
+        } else {
+            let created =
+                self.change_name(parent, name, || self.masters.create(parent, name, node, open, umasked))?;
+            if created.kind == FileKind::Directory {
+                self.meta_cache.enter().mark_empty(created.inode);
+            }
+            created
+        };
+        self.masters.credits.lock().created(parent, created.inode);
         Ok(created)
     }
 
@@ -134,6 +156,7 @@ impl Names {
         let _change = self.admission.writable()?;
         self.closed_files.flush_closed(None)?;
         self.complete_unnamed(inode)?;
+        let _spent = self.quotas.for_link(inode, parent)?;
         let stamp = self.meta_cache.next_stamp();
         let linked = self.change_name(parent, name, || self.masters.link(inode, parent, name))?;
         Ok(self.inodes.visible(linked, stamp))
@@ -262,7 +285,9 @@ impl Names {
         let may_queue = mode != RenameMode::Exchange
             && whiteout.is_none()
             && self.admission.may_defer_changes()
-            && !self.masters.cell().may_reserve(to.1);
+            && !self.masters.cell().may_reserve(to.1)
+            && self.quotas.are_alike(from.0, to.0)?;
+        let _spent = whiteout.map(|owner| self.quotas.for_create(from.0, owner)).transpose()?;
         let targets = || [from, to].map(|(directory, name)| self.cached_target(directory, name));
         let queue = |objects, may_replace| {
             self.are_cached_as_visible(objects)
@@ -318,7 +343,7 @@ impl Names {
 
     /// Creates an object locally if the directory is delegated. Fetches the directory's default ACL if only that is
     /// missing.
-    pub(super) fn make_delegated(
+    fn make_delegated(
         &self,
         parent: InodeId,
         name: &FileName,

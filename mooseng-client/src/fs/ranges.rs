@@ -170,6 +170,7 @@ impl Ranges {
         keep_size: bool,
         punch: bool,
     ) -> Result<()> {
+        let _spent = self.writer.quotas.for_write(inode, Some(0), if keep_size { 0 } else { range.end })?;
         self.closed_files.flush_closed(Some(inode.id))?;
         // This also sends the deferred attributes of a new file.
         self.executor.flush_and_commit(inode, false)?;

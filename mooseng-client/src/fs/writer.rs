@@ -15,6 +15,7 @@ use super::data_sync::DataSync;
 use super::executor::Executor;
 use super::inode::OpenFile;
 use super::inode_table::InodeTable;
+use super::quotas::Quotas;
 use super::reader::Reader;
 use super::services::Base;
 use crate::file::write::buffer::PIECE_SIZE;
@@ -35,6 +36,7 @@ pub(crate) struct Writer {
     inodes: Arc<InodeTable>,
     executor: Arc<Executor>,
     closed_files: Arc<ClosedFiles>,
+    pub(super) quotas: Arc<Quotas>,
     reader: Arc<Reader>,
     data_sync: Arc<DataSync>,
 }
@@ -46,6 +48,7 @@ impl Writer {
         closed_files: &Arc<ClosedFiles>,
         reader: &Arc<Reader>,
         data_sync: &Arc<DataSync>,
+        quotas: &Arc<Quotas>,
     ) -> Arc<Self> {
         Arc::new(Self {
             clock: Arc::clone(&base.services.clock),
@@ -56,6 +59,7 @@ impl Writer {
             inodes: Arc::clone(&base.inodes),
             executor: Arc::clone(executor),
             closed_files: Arc::clone(closed_files),
+            quotas: Arc::clone(quotas),
             reader: Arc::clone(reader),
             data_sync: Arc::clone(data_sync),
         })
@@ -64,6 +68,8 @@ impl Writer {
     /// Implements [`Client::write`](crate::Client::write).
     pub(crate) fn write(self: &Arc<Self>, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
         self.check_growth(file, Some(offset), data.len() as u64)?;
+        let _change = self.admission.writable()?;
+        let _spent = self.quotas.for_write(&file.inode, Some(offset), data.len() as u64)?;
         self.write_accepted(file, offset, data)
     }
 
@@ -80,7 +86,7 @@ impl Writer {
         }
     }
 
-    /// Like [`Client::write`](crate::Client::write), also while the masters are full: for data that a refusal would lose.
+    /// Like [`Client::write`](crate::Client::write), also while the masters or a quota are full: for data that a refusal would lose.
     pub(crate) fn write_accepted(self: &Arc<Self>, file: &OpenFile, offset: u64, data: &[u8]) -> Result<()> {
         let _change = self.admission.writable()?;
         let end = offset.checked_add(data.len() as u64).filter(|end| *end <= FILE_SIZE_MAX);
@@ -118,6 +124,7 @@ impl Writer {
     pub(crate) fn append(self: &Arc<Self>, file: &OpenFile, data: &[u8]) -> Result<u64> {
         let _change = self.admission.writable()?;
         self.check_growth(file, None, data.len() as u64)?;
+        let _spent = self.quotas.for_write(&file.inode, None, data.len() as u64)?;
         let inode = &file.inode;
         let mut begins = None;
         for slice in data.chunks(PIECE_SIZE as usize) {

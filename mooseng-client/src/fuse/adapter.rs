@@ -685,13 +685,13 @@ impl Filesystem for Adapter {
     }
 
     fn statfs(&self, req: &Request, ino: INodeNo, reply: ReplyStatfs) {
-        self.0.serve(self.on(req, Kind::Query, ino), reply, [], |fs, call, []| {
-            call.finish(fs.client.statfs(), |reply, stats| {
+        self.0.serve(self.on(req, Kind::Query, ino), reply, [], move |fs, call, []| {
+            call.finish(fs.client.quotas.stat_fs(fs.id(ino)), |reply, (stats, inodes_free)| {
                 let free = stats.free_bytes / STAT_BLOCK;
                 let block = STAT_BLOCK as u32;
                 let total = stats.total_bytes / STAT_BLOCK;
-                // The number of inodes is unlimited, but programs that check expect some to be free.
-                let inodes_free = u64::from(u32::MAX);
+                // Without a quota the inodes are unlimited, but programs that check expect some to be free.
+                let inodes_free = inodes_free.unwrap_or(u32::MAX.into());
                 let inodes = stats.inodes.saturating_add(inodes_free);
                 reply.statfs(total, free, free, inodes, inodes_free, block, NAME_MAX as u32, block);
             });

@@ -225,7 +225,9 @@ impl FuseFs {
     fn cache_flags(&self, inode: InodeId, flags: OpenFlags) -> FopenFlags {
         self.add_page_writer(inode, flags.acc_mode());
         if self.features.writes_back {
-            return FopenFlags::empty();
+            // The kernel would accept writes beyond a quota.
+            let is_limited = flags.acc_mode() != OpenAccMode::O_RDONLY && self.client.quotas.may_limit(inode);
+            return if is_limited { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
         }
         let bypasses = self.may_bypass() && self.bypass.lock().open(inode, flags.acc_mode());
         if bypasses || flags.0 & libc::O_APPEND != 0 {

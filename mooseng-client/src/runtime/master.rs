@@ -16,6 +16,7 @@ mod locks;
 mod map_reader;
 mod names;
 mod pool;
+mod quotas;
 mod relay;
 mod reservations;
 mod restart;
@@ -49,6 +50,7 @@ use super::wire::Identity;
 use crate::cache::inline::Contents;
 use crate::config::ClientOptions;
 use crate::rpc::{Kind, ReadRouter, RequestIds, Timers};
+use crate::writeback::credits::Credits;
 use crate::{ClientError, Result, interrupt};
 
 pub(crate) use self::followers::{FollowerAnswer, FollowerRead};
@@ -113,6 +115,7 @@ pub(crate) struct MasterClient {
     /// File contents that arrived with lookups and listings.
     pub(crate) contents: Mutex<Contents>,
     pub(crate) revocations: Revocations,
+    pub(crate) credits: Arc<Mutex<Credits>>,
     /// Start times of the pending requests.
     pending_since: Mutex<Vec<Duration>>,
     clock: Arc<dyn Clock>,
@@ -162,6 +165,7 @@ impl MasterClient {
             op_queue,
             contents: Mutex::default(),
             revocations: Revocations::default(),
+            credits: Arc::default(),
             pending_since: Mutex::default(),
             clock,
             entropy,
@@ -334,6 +338,8 @@ impl MasterClient {
         let (old, timeout) = (self.session().id, Duration::from_millis(reply.timeout_ms.max(300).into()));
         self.set_supports_packed(reply.packed);
         self.cell().gate.set_refused(reply.cell_read_only);
+        self.credits.lock().void();
+        self.credits.lock().hear(reply.quotas.unwrap_or_default().parse(), sent);
         if old.raw() == reply.session {
             self.revocations.confirmed(sent, timeout, reply.locks, reply.locks_revoked);
             tracing::info!(session = %old, "reclaimed the session");

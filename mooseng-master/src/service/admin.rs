@@ -8,6 +8,7 @@ pub(crate) mod event_log;
 pub(crate) mod exports;
 pub(crate) mod health;
 pub(crate) mod masters;
+pub(crate) mod quotas;
 pub(crate) mod regions;
 pub(crate) mod rescue;
 pub(crate) mod servers;

@@ -94,6 +94,7 @@ fn describe_cluster(state: &MetaState, command: &ClusterCommand) -> Option<(Stri
         ClusterCommand::Role(command) => super::roles::describe(state, command)?,
         ClusterCommand::Cell(command) => super::admin::cells::describe(state, command)?,
         ClusterCommand::Export(command) => super::admin::exports::describe(state, command)?,
+        ClusterCommand::Quota(command) => super::admin::quotas::describe(command)?,
         ClusterCommand::SetTopology { .. } => ("topology".into(), "the topology was replaced".into()),
         ClusterCommand::RaiseLevel { level } => (
             "cluster".into(),

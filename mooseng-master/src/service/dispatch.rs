@@ -11,6 +11,7 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
+use mooseng_types::quota::Account;
 use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId};
 use prost::Message;
 
@@ -123,6 +124,10 @@ pub(crate) enum Context {
     Recorded(Vec<u8>),
     /// A request with this sender and body is dispatched again.
     Again(Box<(Principal, Bytes)>),
+    /// The reply if the command succeeds.
+    Prepared(Vec<u8>),
+    /// A session asked for credit.
+    Credit(SessionId, Account),
     /// Reserved inode numbers.
     Reserved,
     /// A chunk reservation of this session, which asked for this many ids.
@@ -286,7 +291,9 @@ fn ask_group(
         pb::FindDirectoryRequest::KIND => {
             admin::exports::find_directory(&mut service.cell(cell).leases, group, now, &decode(body)?)
         }
-        pb::GetUsageRequest::KIND => admin::usage::get(group, now.mono, decode(body)?),
+        0x0580..=0x058f => {
+            admin::usage::dispatch(&mut service.cell(cell).leases, group, now, header.kind, body)
+        }
         pb::PurgeTrashRequest::KIND => trash::purge(group, decode(body)?),
         pb::ListConflictsRequest::KIND => admin::conflicts::list(group, now.mono, &decode(body)?),
         pb::ResolveConflictRequest::KIND => admin::conflicts::resolve(group, now.mono, &decode(body)?),
@@ -294,7 +301,7 @@ fn ask_group(
         pb::RemoveMasterRequest::KIND => {
             admin::masters::remove_master(view.cluster, groups, group, now.mono, &decode(body)?)
         }
-        pb::ChunkHealthRequest::KIND => health::chunk_health(view, group, now.mono),
+        pb::ChunkHealthRequest::KIND => health::chunk_health(view, group, now),
         pb::RescueChunkRequest::KIND => {
             rescue::accept(&service.cluster.registry, &mut service.cells, group, now, &decode(body)?)
         }
@@ -370,9 +377,7 @@ fn is_in_cell(kind: u16) -> bool {
             | pb::BreakLocksRequest::KIND
             | pb::FollowerReadRequest::KIND
             | pb::AwaitRoundRequest::KIND
-            | pb::GetUsageRequest::KIND
-            | pb::SetClassRequest::KIND
-            | pb::ExplainClassRequest::KIND
+            | 0x0580..=0x058f | pb::SetClassRequest::KIND | pb::ExplainClassRequest::KIND
     )
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use mooseng_meta::command::QuotaCommand;
 use mooseng_meta::{ClassCommand, ClusterCommand, Command, RepairCommand, Reply};
 use mooseng_protocol::pb;
 use mooseng_types::{CellId, ChunkId, FormatVersion};
@@ -39,6 +40,7 @@ impl Service {
                     let is_served = session.is_some() && ticket.is_none();
                     self.timelines.follow(self.cells.state(group.cell()), group, index, &command, is_served);
                 }
+                self.announce_quotas(group, &command);
                 self.applied(group, now, &command, &response, ticket.is_some());
                 if let Some(ticket) = ticket {
                     let applied = Applied { response, session, changed: &touched.inodes };
@@ -160,6 +162,16 @@ impl Service {
         let mut snapshots = cell.snapshot_handler(&mut self.cluster, &mut self.out);
         snapshots.snapshot_applied(&self.timelines, group, now, command, response);
         cell.parking(&mut self.out).leases_moved(group, command.lease_changes(), now.mono);
+    }
+
+    /// Tells the clients of a changed quota, before the administrator gets the reply.
+    fn announce_quotas(&mut self, group: &Group, command: &Command) {
+        if matches!(command, Command::Cluster(ClusterCommand::Quota(it)) if matches!(**it, QuotaCommand::Set(..)))
+            && group.leads()
+            && let Some(notice) = super::metadata::credit::notice(group.state(), [])
+        {
+            self.out.announce(group.cell(), &notice);
+        }
     }
 
     /// Marks chunks whose rows changed. The servers' reports on them arrive later.

@@ -5,6 +5,7 @@ mod attributes;
 mod batch;
 pub(super) mod call;
 pub(crate) mod changes;
+pub(super) mod credit;
 mod names;
 pub(super) mod operation;
 pub(super) mod packed;

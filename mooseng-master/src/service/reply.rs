@@ -121,7 +121,11 @@ impl Replier<'_> {
             (Context::Cells(reply), response) => cells::changed(group.state(), reply, &response),
             (Context::Security(wanted), Reply::Done) => security::reply(self.cluster, group, now, *wanted),
             (Context::Export(planned), Reply::Done) => exports::changed(group.state(), planned),
-            (Context::Recorded(body), _) => body,
+            (Context::Recorded(body) | Context::Prepared(body), _) => body,
+            (Context::Credit(session, account), _) => {
+                let granted = Some(group.state().last_credit(account, session).into());
+                pb::TakeCreditReply { granted, is_unlimited: false }.encode_to_vec()
+            }
             (Context::Revocations(session), _) => locks::revocations(group.state(), session),
             (Context::Upgraded(reply), Reply::Done) => reply.encode_to_vec(),
             (Context::Changed(done), Reply::Done) => pb::MembershipReply { done }.encode_to_vec(),

@@ -51,7 +51,7 @@ const REPORTED_LOSSES_MAX: usize = 4;
 
 /// Returns the encoded chunk totals for the report of a cell that this master leads.
 pub(super) fn chunk_summary(view: Overview<'_>, group: &Group, now: Now) -> Option<Bytes> {
-    let Ok(Action::Reply(reply)) = chunk_health(view, group, now.mono) else { return None };
+    let Ok(Action::Reply(reply)) = chunk_health(view, group, now) else { return None };
     let mut totals = pb::ChunkHealthReply::decode(&reply[..]).ok()?;
     totals.losses.truncate(REPORTED_LOSSES_MAX);
     totals.held.truncate(REPORTED_LOSSES_MAX);

@@ -9,7 +9,7 @@ use super::{Findings, each, inode_of};
 use crate::codec::v1::row::decode;
 use crate::confinement::rows;
 use crate::inode::InodeRow;
-use crate::key::usage::{CARRIES, TOTALS, account_in};
+use crate::key::usage::{CARRIES, CREDITS, TOTALS, account_in, session_in_credit};
 use crate::state::MetaState;
 use crate::usage::{Backfill, Usage};
 
@@ -19,6 +19,7 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         return;
     }
     check_back_references(findings);
+    check_quotas(findings);
     each_term(state, |account, usage, sign| {
         let (kind, id) = account.raw();
         let classes = usage.by_class.iter().map(|(class, bytes)| (!u64::from(class.raw()), *bytes));
@@ -71,5 +72,17 @@ fn check_back_references(findings: &mut Findings<'_>) {
                 format!("{inode} has {} links, but {found} back-references", row.nlink)
             });
         }
+    });
+}
+
+fn check_quotas(findings: &mut Findings<'_>) {
+    let state = findings.state;
+    for account in state.quotas_after(None) {
+        let exists = !matches!(account, Account::Directory(directory) if !findings.exists(directory));
+        findings.require(exists, || format!("{account} has a quota, but does not exist"));
+    }
+    each(state, CREDITS, |key, _| {
+        let session = session_in_credit(key);
+        findings.require(state.session_exists(session), || format!("{session} has ended, but has credit"));
     });
 }

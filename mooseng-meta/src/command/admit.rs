@@ -55,6 +55,7 @@ impl View<'_> {
             Command::Cluster(ClusterCommand::ReserveInodes | ClusterCommand::RefuseGrowth) => {
                 unchanged(self.check_writable())
             }
+            Command::Cluster(ClusterCommand::Quota(command)) => unchanged(command.admit(self)),
             // A session that may not write still returns its reservations.
             Command::Cluster(ClusterCommand::ReserveChunks(command)) => {
                 let returning = || ReserveChunks { count: 0, ..ReserveChunks::clone(command) };

@@ -7,8 +7,8 @@ use mooseng_types::{
 
 use super::{
     CellCommand, Command, ConfineCommand, ExportCommand, InheritCommand, InstallCommand, LeaseChanges,
-    MemberCommand, MergeCommand, PinCommand, RegionCommand, ReserveChunks, RoleCommand, SecurityCommand,
-    SnapshotCommand, StageCommand, TimelineCommand, TokenCommand, tag,
+    MemberCommand, MergeCommand, PinCommand, QuotaCommand, RegionCommand, ReserveChunks, RoleCommand,
+    SecurityCommand, SnapshotCommand, StageCommand, TimelineCommand, TokenCommand, tag,
 };
 use crate::codec::{CodecError, Reader, Writer};
 use crate::event::EventRecord;
@@ -152,6 +152,8 @@ pub enum ClusterCommand {
     },
     /// Takes a step of the pending work on the directories' totals.
     AdvanceUsage,
+    /// Changes a quota, or the credit under it.
+    Quota(Box<QuotaCommand>),
 }
 
 impl From<ClusterCommand> for Command {
@@ -190,7 +192,7 @@ impl ClusterCommand {
             Self::Merge(command) => command.format_version(),
             Self::Stage(_) => FormatVersion::CELLS,
             Self::Security(_) => FormatVersion::SECURITY,
-            Self::Timeline(_) | Self::AdvanceUsage => FormatVersion::RESILIENCE,
+            Self::Timeline(_) | Self::AdvanceUsage | Self::Quota(_) => FormatVersion::RESILIENCE,
             Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::RefuseGrowth | Self::RestartSession { .. } => FormatVersion::RESILIENCE,
@@ -226,6 +228,7 @@ impl ClusterCommand {
             | Self::IndexChunks { .. }
             | Self::Stage(_)
             | Self::AdvanceUsage
+            | Self::Quota(_)
             | Self::ReserveInodes
             | Self::RefuseGrowth
             | Self::ReserveChunks(_)
@@ -278,6 +281,7 @@ impl ClusterCommand {
             Self::IndexChunks { from, count } => index::chunks(t, *from, *count),
             Self::ReserveInodes => reserve::reserve(t, stamp),
             Self::AdvanceUsage => Ok(usage::advance(t)),
+            Self::Quota(command) => command.run(t),
             Self::RefuseGrowth => Err(FsError::NoSpace),
             Self::ReserveChunks(command) => command.run(t),
             Self::SetServerMode { server, mode } => member::set_server_mode(t, *server, *mode),
@@ -345,6 +349,7 @@ impl ClusterCommand {
             }
             Self::ReserveInodes => w.u8(tag::RESERVE_INODES),
             Self::AdvanceUsage => w.u8(tag::ADVANCE_USAGE),
+            Self::Quota(command) => command.encode(w),
             Self::RefuseGrowth => w.u8(tag::REFUSE_GROWTH),
             Self::ReserveChunks(command) => command.encode(w),
             Self::SetServerMode { server, mode } => {
@@ -415,6 +420,7 @@ impl ClusterCommand {
             tag::INDEX_CHUNKS => Self::IndexChunks { from: r.chunk()?, count: r.narrow()? },
             tag::RESERVE_INODES => Self::ReserveInodes,
             tag::ADVANCE_USAGE => Self::AdvanceUsage,
+            tag::SET_QUOTA..=tag::RETURN_CREDIT => Self::Quota(Box::new(QuotaCommand::decode(tag, r)?)),
             tag::REFUSE_GROWTH => Self::RefuseGrowth,
             tag::RESERVE_CHUNKS => Self::ReserveChunks(Box::new(ReserveChunks::decode(r)?)),
             tag::SET_SERVER_MODE => Self::SetServerMode { server: r.server()?, mode: r.mode()? },

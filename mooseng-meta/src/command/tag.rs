@@ -134,3 +134,6 @@ pub(super) const RESOLVE_CONFLICT: u8 = 239;
 pub(super) const CHANGE_MEMBERS: u8 = 253;
 pub(super) const CREATE_SHARED: u8 = 254;
 pub(super) const ADVANCE_USAGE: u8 = 150;
+pub(super) const SET_QUOTA: u8 = 151;
+pub(super) const GRANT_CREDIT: u8 = 152;
+pub(super) const RETURN_CREDIT: u8 = 153;

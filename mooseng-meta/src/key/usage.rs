@@ -1,12 +1,17 @@
-//! The keys of table `U`.
+//! The keys of tables `U` and `Q`.
 
 use mooseng_types::quota::Account;
+use mooseng_types::{CellId, InodeId, SessionId};
 
 /// The progress of the backfill.
 pub(crate) const BACKFILL: &[u8] = b"Ub";
 /// The prefixes of the rows by account: totals, and changes that have yet to reach them.
 pub(crate) const TOTALS: &[u8; 2] = b"Ut";
 pub(crate) const CARRIES: &[u8; 2] = b"Uc";
+pub(crate) const ALARMS: &[u8; 2] = b"Ua";
+pub(crate) const CREDITS: &[u8; 2] = b"Us";
+pub(crate) const GENERATION: &[u8] = b"Un";
+pub(crate) const QUOTAS: &[u8] = b"Q";
 
 pub(crate) fn of(table: &[u8; 2], account: Account) -> [u8; 11] {
     let (kind, id) = account.raw();
@@ -20,4 +25,34 @@ pub(crate) fn of(table: &[u8; 2], account: Account) -> [u8; 11] {
 pub(crate) fn account_in(key: &[u8]) -> Account {
     let account = key.get(2).and_then(|kind| Account::from_raw(*kind, super::number_at(key, 3)));
     account.unwrap_or_else(|| crate::damage::stop(key, None, "invalid account"))
+}
+
+pub(crate) fn credit(account: Account, session: SessionId) -> Vec<u8> {
+    [&of(CREDITS, account)[..], &session.raw().to_be_bytes()].concat()
+}
+
+pub(crate) fn session_in_credit(key: &[u8]) -> SessionId {
+    SessionId::from_raw(super::number_at(key, 11))
+}
+
+/// Returns the prefix of the quotas that a directory holds: its own and, for the root, those of the owners.
+pub(crate) fn quotas(holder: InodeId) -> [u8; 9] {
+    super::one(QUOTAS[0], holder.raw())
+}
+
+/// A round carries the rest of this key as the name of an extended attribute. No real name begins with a NUL.
+pub(crate) fn quota(cell: CellId, account: Account) -> Vec<u8> {
+    let (holder, (kind, id)) = match account {
+        Account::Directory(directory) => (directory, (0, 0)),
+        owner => (cell.root(), owner.raw()),
+    };
+    [&quotas(holder)[..], &[0, kind], &id.to_be_bytes()].concat()
+}
+
+pub(crate) fn account_in_quota(key: &[u8]) -> Option<Account> {
+    match *key.get(9..11)? {
+        [0, 0] => Account::from_raw(0, super::number_at(key, 1)),
+        [0, kind] => Account::from_raw(kind, super::number_at(key, 11)),
+        _ => None,
+    }
 }

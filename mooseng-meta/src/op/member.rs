@@ -83,6 +83,7 @@ pub(crate) fn restart_session(t: &mut Tables, session: SessionId) -> Reply {
 /// Ends a session's reservations and write leases, after `prepare` has seen each leased chunk.
 fn end_writes(t: &mut Tables, session: SessionId, prepare: fn(&mut ChunkRow)) {
     super::chunk_reservation::end_session(t, session);
+    super::credit::end_session(t, session);
     let leases = t
         .rows
         .collect(&key::leases(session), &[], usize::MAX, |key, _| ChunkId::from_raw(key::number_at(key, 9)));

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use mooseng_types::quota::Account;
 use mooseng_types::{CellId, ChunkId, ChunkIndex, FileKind, InodeId};
 
 use crate::codec::v1::row::{Number, decode};
@@ -99,6 +100,7 @@ fn reap(t: &mut Tables, inode: InodeId, chunks: Option<Vec<ChunkId>>) {
     }
     if row.is_dir() {
         super::local::unmark(t, inode);
+        super::quota::put(t, Account::Directory(inode), None);
     }
     t.counters.totals.inodes -= 1;
 }

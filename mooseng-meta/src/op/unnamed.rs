@@ -1,6 +1,6 @@
 //! Unnamed files (`O_TMPFILE`), which are orphans from their creation until they are linked or reaped.
 
-use mooseng_types::{FsError, InodeFlags, InodeId, NewObject, TimeNs};
+use mooseng_types::{FormatVersion, FsError, InodeFlags, InodeId, NewObject, TimeNs};
 
 use super::acl;
 use super::create::row_of;
@@ -26,7 +26,11 @@ pub(crate) fn create(
     let inode = t.new_inode()?;
     let attr = acl::inherit(t, (parent, &dir), new.attributes(inode, dir.mode, dir.gid, stamp), umasked);
     let flags = attr.flags().with(InodeFlags::LINKABLE, is_linkable);
-    let row = InodeRow { nlink: 0, flags, ..row_of(&attr, parent, dir.class) };
+    let mut row = InodeRow { nlink: 0, flags, ..row_of(&attr, parent, dir.class) };
+    if t.format_version >= FormatVersion::RESILIENCE {
+        // The directory's quotas limit it.
+        row.parent = parent;
+    }
     t.join_class(row.class);
     t.put_inode(inode, &row);
     places::deleted(t, inode, parent);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use mooseng_types::quota::Account;
 use mooseng_types::{FormatVersion, InodeId};
 
-use super::{links, places};
+use super::{credit, links, places, quota};
 use crate::confinement::rows;
 use crate::inode::InodeRow;
 use crate::key;
@@ -112,6 +112,11 @@ fn apply(t: &mut Tables, changes: Changes) {
     t.accounting.has_carries |= !carries.is_empty();
     add_to_rows(t, TOTALS, &totals);
     add_to_rows(t, CARRIES, &carries);
+    totals.retain(|account, _| t.quotas.limits.contains_key(account));
+    for (account, change) in totals {
+        quota::update_alarm(t, account);
+        credit::debit(t, account, change.amount());
+    }
 }
 
 fn add_to_rows(t: &mut Tables, table: &[u8; 2], changes: &Changes) {

@@ -178,8 +178,11 @@ impl Export<'_> {
             }
         }
         let Some(row) = row else { return Continue(()) };
+        if part <= XATTRS && row.is_dir() && self.t.quotas.generation > 0 && from < &key::xattrs(inode)[..] {
+            self.xattrs(inode, key::usage::quotas(inode), from)?;
+        }
         if part <= XATTRS && row.xattr_names > 0 && self.member.is_none() {
-            self.xattrs(inode, from)?;
+            self.xattrs(inode, key::xattrs(inode), from)?;
         }
         if row.is_file() {
             self.extents(inode, if part == EXTENTS { from } else { &[] })?;
@@ -207,8 +210,8 @@ impl Export<'_> {
         has_room
     }
 
-    fn xattrs(&mut self, inode: InodeId, from: &[u8]) -> Flow {
-        let (rows, snapshot, prefix) = (&self.t.rows, self.snapshot, key::xattrs(inode));
+    fn xattrs(&mut self, inode: InodeId, prefix: [u8; 9], from: &[u8]) -> Flow {
+        let (rows, snapshot) = (&self.t.rows, self.snapshot);
         let page = |from: &[u8]| rows.page_as_of(snapshot, &prefix, from, SCAN_XATTRS);
         each_row(from, page, |key, value| {
             self.stop_if_full(|| within(inode, XATTRS, key))?;

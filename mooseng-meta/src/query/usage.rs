@@ -1,6 +1,6 @@
 //! The totals of trees.
 
-use mooseng_types::quota::Account;
+use mooseng_types::quota::{Account, Amount};
 use mooseng_types::{ClassId, FormatVersion, FsError, InodeId};
 
 use crate::state::MetaState;
@@ -19,6 +19,12 @@ impl MetaState {
     pub fn has_usage_work(&self) -> bool {
         self.format_version() >= FormatVersion::RESILIENCE
             && (!self.has_usage() || self.tables.accounting.has_carries)
+    }
+
+    /// Returns what a quota of this account would count.
+    #[must_use]
+    pub fn used_by(&self, account: Account) -> Amount {
+        self.tables.usage(account).amount()
     }
 
     /// Returns the totals of an object and everything below it.

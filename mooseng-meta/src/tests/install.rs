@@ -6,6 +6,7 @@ mod losses;
 mod merge;
 mod pair;
 mod promotion;
+mod quotas;
 mod trash;
 
 use mooseng_types::lock::{Lock, LockKind, LockMode, LockOwner, LockRange};

@@ -53,6 +53,7 @@ pub fn add_chunks(sum: &mut pb::ChunkHealthReply, cell: pb::ChunkHealthReply) {
     sum.lost_and_found += cell.lost_and_found;
     sum.losses.extend(cell.losses);
     sum.held.extend(cell.held);
+    sum.quotas.extend(cell.quotas);
     sum.omitted_files += cell.omitted_files;
     sum.is_counted &= cell.is_counted;
     sum.complete &= cell.complete;

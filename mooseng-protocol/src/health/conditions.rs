@@ -250,6 +250,12 @@ pub const CONDITIONS: &[Condition] = &[
         command: "mooseng conflict list",
     },
     Condition {
+        id: "QUOTA_NEAR_LIMIT",
+        meaning: "A directory, user or group has used 90 % of a limit. At the limit, programs get EDQUOT. At most 32 quotas of each cell are reported.",
+        remedy: "Delete files, or raise the limit with `mooseng quota set`.",
+        command: "mooseng quota list --near",
+    },
+    Condition {
         id: "CERTIFICATE_EXPIRING",
         meaning: "A node has not renewed its certificate, and less than a third of its lifetime is left. Nodes that are away and hold a shared key are not reported.",
         remedy: "Start the node, or check that it reaches a master. Revoke the certificate if it is no longer used.",

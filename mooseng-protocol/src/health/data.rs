@@ -64,7 +64,23 @@ pub(super) fn clients(health: &pb::ChunkHealthReply) -> Vec<Finding> {
             format!("lapsed session {session} of \"{client}\" holds {files} deleted files of {mib} MiB");
         Finding::warning("SESSION_HOLDS_SPACE", message)
     });
-    lost.chain(kept).chain(held).collect()
+    lost.chain(kept).chain(held).chain(health.quotas.iter().map(quota)).collect()
+}
+
+fn quota(status: &pb::QuotaStatus) -> Finding {
+    let share = |(name, used, limit): (&str, u64, u64)| {
+        format!("{} % of its {name}", u128::from(used) * 100 / u128::from(limit.max(1)))
+    };
+    let shares: Vec<_> = status.resources().map(share).collect();
+    let effect = match status.grace_left_s {
+        _ if status.is_full() => "; growth is refused",
+        Some(_) => "; its grace period is running",
+        None => "",
+    };
+    Finding::warning(
+        "QUOTA_NEAR_LIMIT",
+        format!("the quota of {} has used {}{effect}", status.subject(), shares.join(" and ")),
+    )
 }
 
 /// Checks one class. Unused classes are ignored.

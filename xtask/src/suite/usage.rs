@@ -1,4 +1,6 @@
-//! Compares `mooseng du` with a walk of the tree.
+//! Compares `mooseng du` with a walk of the tree, and tests quotas.
+
+mod quotas;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,8 +19,9 @@ use crate::{shell, wait};
 const LIMIT: Duration = Duration::from_secs(60);
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
-    let cluster = Cluster::start(&context.options())?;
+    let mut cluster = Cluster::start(&context.options())?;
     totals(&cluster)?;
+    quotas::run(&mut cluster)?;
     shell::stdout(&mut cluster.mooseng(&["fsck"]))?;
     Ok(Outcome::Passed)
 }

@@ -3,7 +3,6 @@
 //! [`parse`] reads the lines, and [`plan`] turns them into exports; both are pure. Everything is checked before the first
 //! export is created.
 
-mod accounts;
 mod parse;
 mod plan;
 #[cfg(test)]
@@ -69,8 +68,8 @@ struct Imported<'a> {
 pub(super) fn run(target: &Target, args: &ImportArgs) -> anyhow::Result<()> {
     let shown = output::path(&args.file);
     let text = text::read(&args.file, FILE_BYTES_MAX).with_context(|| format!("read {shown}"))?;
-    let (lines, mut warnings) =
-        parse::parse(&text, &mut accounts::System::default()).map_err(|errors| refusal(&shown, &errors))?;
+    let (lines, mut warnings) = parse::parse(&text, &mut crate::accounts::System::default())
+        .map_err(|errors| refusal(&shown, &errors))?;
     let masters = admin::masters(target)?;
     let (cells, existing) = (Cells::of(&masters)?, list::fetch(&masters)?.0);
     let mut planned = plan::exports(&lines, &mut warnings);

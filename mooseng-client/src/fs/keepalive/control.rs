@@ -191,6 +191,7 @@ fn connect(
     channel: &AckChannel,
 ) -> Attempted {
     let (events, watch) = (events.clone(), Arc::clone(masters.watch()));
+    let hear_quotas = masters.quota_listener();
     // The reader's thread owns `on_push`, so any panic there drops the guard.
     let guard = PanicGuard::new(Arc::clone(masters.failure()));
     let on_push = move |kind, body: Bytes| match kind {
@@ -199,6 +200,10 @@ fn connect(
         pb::Recall::KIND => write_recalls.handle(body),
         pb::Forget::KIND => recalls.handle(body),
         pb::LockNotice::KIND => locks.notice(body),
+        pb::QuotaNotice::KIND => {
+            hear_quotas(body);
+            events.push(Event::CommitDue);
+        }
         pb::LeaderChanged::KIND => {
             if let Ok(push) = pb::LeaderChanged::decode(body) {
                 // Wake callers waiting for the old leader at once; the thread then reports the open files to the new

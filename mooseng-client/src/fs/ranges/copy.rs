@@ -92,6 +92,8 @@ impl Transfer<'_> {
             at = data.start;
             while at < data.end {
                 let end = data.end.min((at + 1).next_multiple_of(CHUNK_SIZE));
+                let spent = self.ranges.writer.quotas.for_write(&self.target.inode, Some(at), end - at);
+                let _spent = spent.map_err(|error| (at, Err(error)))?;
                 self.copy_segment(at..end)?;
                 at = end;
             }
@@ -178,7 +180,7 @@ impl Transfer<'_> {
             return Ok(piece.end);
         }
         let data = self.read(piece.clone())?;
-        self.ranges.writer.write(self.target, piece.start, &data)?;
+        self.ranges.writer.write_accepted(self.target, piece.start, &data)?;
         Ok(piece.start + data.len() as u64)
     }
 

@@ -39,6 +39,9 @@ impl MasterClient {
             FileRequest::Usage => {
                 self.send_relayed(&pb::GetUsageRequest { inode: inode.raw() })?.encode_to_vec()
             }
+            FileRequest::Quotas => {
+                self.send_relayed(&pb::GetQuotasRequest { inode: inode.raw(), owners: true })?.encode_to_vec()
+            }
             FileRequest::Class => {
                 let objects = self.send_relayed(&pb::ExplainClassRequest { inodes })?.objects;
                 pb::ExplainClassReply { objects, ..Default::default() }.encode_to_vec()

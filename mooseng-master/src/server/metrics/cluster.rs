@@ -21,6 +21,7 @@ mooseng_types::define_metrics! {
     TLS_MODE = Gauge "mooseng_cluster_tls_mode" [mode] "1 for the current mode, `off`, `optional` or `required`, and 0 for the others.";
     PLAINTEXT = Gauge "mooseng_cluster_plaintext_regions" [] "Regions within which traffic is plaintext by choice.";
     EXPIRY = Gauge "mooseng_cluster_certificate_expiry_seconds" [kind] "The Unix time at which the issuing `authority` expires, and the first certificate on which a `node` relies.";
+    QUOTA = Gauge "mooseng_quota_used_ratio" [account, resource] "The used fraction of the lower limit on `bytes` or `inodes`, for the [quotas](quotas.md) that `QUOTA_NEAR_LIMIT` reports.";
     BACKUP = Gauge "mooseng_cluster_backup_timestamp_seconds" [] "The Unix time of the newest [metadata backup](backups.md) on the chunkservers, or 0.";
     SERVERS = Gauge "mooseng_cluster_chunkservers" [state] "Chunkservers that are `up` or `down`.";
     VOTERS = Gauge "mooseng_raft_voters" [state] "Voting masters that are `up` or `down`.";
@@ -123,6 +124,11 @@ fn export_security(security: &pb::SecuritySummary, samples: &mut Samples) {
 fn export_chunks(chunks: &pb::ChunkHealthReply, samples: &mut Samples) {
     for count in &chunks.conditions {
         samples.set(&CONDITIONS, &[&count.condition().as_str_name().to_lowercase()], count.chunks);
+    }
+    for quota in &chunks.quotas {
+        for (resource, used, limit) in quota.resources() {
+            samples.set(&QUOTA, &[&quota.subject(), resource], used as f64 / limit.max(1) as f64);
+        }
     }
     samples.set(&COUNTED, &[], chunks.complete);
     samples.set(&BACKLOG, &[], chunks.todo);

@@ -68,7 +68,11 @@ pub(crate) fn find_directory(
 
 /// Follows a path until it ends or reaches a junction, and returns whether it ended. Symbolic links are not followed. The
 /// result is valid only if the access need not wait for clients' delegated operations.
-fn walk(state: &MetaState, path: &[u8], access: &mut Access<'_>) -> Result<(InodeId, bool), FsError> {
+pub(super) fn walk(
+    state: &MetaState,
+    path: &[u8],
+    access: &mut Access<'_>,
+) -> Result<(InodeId, bool), FsError> {
     let mut at = state.cell().root();
     for name in path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()) {
         if state.cell_map().junction_at(at).is_some() {

@@ -27,11 +27,12 @@ pub(crate) fn led<'a>(view: Overview<'a>, group: &Group, now: Duration) -> Resul
 }
 
 /// Returns health totals over a cell's chunks.
-pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Duration) -> Result<Action, CallError> {
+pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Result<Action, CallError> {
+    let (quotas, now) = (super::quotas::near_limit(group, now), now.mono);
     // A new leader, or one to which a server has returned, lacks the copies that have not been reported yet.
     let all_up = view.cluster.registry.iter().all(|(_, server)| server.is_up(now));
     let provisional = all_up && view.cluster.registry.iter().any(|(_, server)| !server.reported);
-    let mut reply = pb::ChunkHealthReply { provisional, ..Default::default() };
+    let mut reply = pb::ChunkHealthReply { provisional, quotas, ..Default::default() };
     let cell = led(view, group, now)?;
     reply.lost_and_found = group.state().lost_and_found_entries();
     let losses =

@@ -2,14 +2,18 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use mooseng_meta::usage::clamped;
 use mooseng_meta::{Junction, MetaState};
 use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{FormatVersion, InodeId};
 
-use crate::group::Group;
-use crate::service::dispatch::{Action, rejected, require_version, respond};
+use super::quotas;
+use crate::group::{Group, Now};
+use crate::lease::LeaseTable;
+use crate::service::dispatch::{Action, decode, rejected, require_version, respond};
 
 /// Refuses a feature until the totals are complete.
 pub(crate) fn require_totals(state: &MetaState, what: &str) -> Result<(), CallError> {
@@ -22,7 +26,23 @@ pub(crate) fn require_totals(state: &MetaState, what: &str) -> Result<(), CallEr
     ))
 }
 
-pub(crate) fn get(group: &Group, now: Duration, it: pb::GetUsageRequest) -> Result<Action, CallError> {
+pub(crate) fn dispatch(
+    leases: &mut LeaseTable,
+    group: &Group,
+    now: Now,
+    kind: u16,
+    body: Bytes,
+) -> Result<Action, CallError> {
+    match kind {
+        pb::GetUsageRequest::KIND => get(group, now.mono, decode(body)?),
+        pb::SetQuotaRequest::KIND => quotas::set(leases, group, now, &decode(body)?),
+        pb::ListQuotasRequest::KIND => quotas::list(group, now, decode(body)?),
+        pb::GetQuotasRequest::KIND => quotas::get(group, now, decode(body)?),
+        _ => rejected(format!("unknown request {kind:#x}")),
+    }
+}
+
+fn get(group: &Group, now: Duration, it: pb::GetUsageRequest) -> Result<Action, CallError> {
     group.must_serve_reads(now)?;
     let (state, inode) = (group.state(), InodeId::from_raw(it.inode));
     require_totals(state, "directory totals")?;

@@ -144,3 +144,20 @@ impl Screened for pb::GetUsageRequest {
         None
     }
 }
+
+impl Screened for pb::GetQuotasRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        Ok(())
+    }
+
+    /// The paths begin outside the export.
+    fn filter(&self, reply: &mut Self::Reply, _: &Screen<'_>) -> Option<ConfineCommand> {
+        reply.quotas.iter_mut().for_each(|quota| quota.path.clear());
+        None
+    }
+}

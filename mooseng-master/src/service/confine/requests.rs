@@ -26,6 +26,7 @@ macro_rules! screened {
                 pb::ExplainClassRequest::KIND => operation::<pb::ExplainClassRequest>(call, body),
                 pb::SetClassRequest::KIND => operation::<pb::SetClassRequest>(call, body),
                 pb::GetUsageRequest::KIND => operation::<pb::GetUsageRequest>(call, body),
+                pb::GetQuotasRequest::KIND => operation::<pb::GetQuotasRequest>(call, body),
                 pb::ListChunksRequest::KIND => operation::<pb::ListChunksRequest>(call, body),
                 pb::RescueChunkRequest::KIND => operation::<pb::RescueChunkRequest>(call, body),
                 kind => Err(CallError::Forbidden { role: call.envelope.from.role, kind }),

@@ -76,6 +76,7 @@ pub(crate) fn session_reply(
         cell_read_only: state.is_read_only(),
         packed: state.format_version() >= FormatVersion::PACKED,
         regions: None,
+        quotas: super::credit::notice(state, []),
     }
 }
 
@@ -134,6 +135,10 @@ impl Operation for pb::ResumeSessionRequest {
             packed: group.state().format_version() >= FormatVersion::PACKED,
             regions: region_map_for(groups.root(), group),
             refuses_growth: group.refuses_growth(),
+            quotas: super::credit::notice(
+                group.state(),
+                group.state().excess_credit(id, group.steady_time(call.now)),
+            ),
             write_back_bytes: Some(call.delegator(group.cell()).reserve(group.state(), id, now)),
             read_lease_ms: (epoch > 0).then_some(if counts { TERM.as_millis() as u32 } else { 0 }),
         })

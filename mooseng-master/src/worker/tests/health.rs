@@ -171,3 +171,16 @@ fn eviction_outwaits_the_read_leases_and_fences_the_writer() {
     assert!(matches!(leader.call(1, &grant(5)), Err(CallError::Refused(FsError::SessionExpired))));
     assert!(leader.call(99, &pb::EvictSessionRequest { session: 1 }).is_err());
 }
+
+#[test]
+fn quota_is_reported_near_its_limit() {
+    let (mut leader, ..) = with_a_chunk();
+    let mut with_limit = |inodes| {
+        let account = Some(pb::QuotaAccount::default());
+        leader
+            .call(99, &pb::SetQuotaRequest { account, hard_inodes: Some(inodes), ..Default::default() })
+            .unwrap();
+        leader.health()
+    };
+    assert_provoked("QUOTA_NEAR_LIMIT", &with_limit(9), &with_limit(1));
+}

@@ -20,6 +20,7 @@ mod join_token;
 mod members;
 mod mirror;
 pub(crate) mod pin;
+mod quota;
 mod region;
 mod role;
 mod security;

@@ -10,7 +10,7 @@ use super::staging::{chunk_with, wanted};
 use crate::codec::v1::row::decode;
 use crate::inode::InodeRow;
 use crate::key;
-use crate::op::{class, links, local};
+use crate::op::{class, links, local, quota};
 use crate::snapshot::{Extent, ObjectRecord, Record};
 use crate::tables::Tables;
 
@@ -21,6 +21,7 @@ const BYTES_PER_ROW: usize = 1024;
 #[derive(Default)]
 struct Parts {
     xattrs: BTreeMap<Bytes, Bytes>,
+    quotas: BTreeMap<Bytes, Bytes>,
     extents: BTreeMap<ChunkIndex, Extent>,
 }
 
@@ -48,6 +49,7 @@ fn parts_of(run: &Run<'_>, record: &ObjectRecord) -> Parts {
         }
         true
     });
+    parts.quotas = parts.xattrs.extract_if(.., |name, _| name.starts_with(&[0])).collect();
     parts
 }
 
@@ -97,7 +99,10 @@ fn install(run: &mut Run<'_>, stamp: TimeNs, record: &ObjectRecord) {
             }
         }
         FileKind::Symlink => is_changed |= set_row(run.t, &key::target(inode), record.target.as_ref()),
-        FileKind::Directory => local::unmark(run.t, inode),
+        FileKind::Directory => {
+            local::unmark(run.t, inode);
+            quota::install(run.t, inode, &parts.quotas);
+        }
         _ => {}
     }
     if is_changed || old != Some(row) {

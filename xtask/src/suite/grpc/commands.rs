@@ -47,6 +47,9 @@ const EXEMPT: &[&str] = &[
 /// Each script leaves the cluster as it found it. A line is a `mooseng` command that must succeed, one that must end with
 /// one of the exit codes before its `:`, or a shell command after `!`.
 const SCRIPTS: &[&str] = &[
+    "quota set --user 4242 --bytes 1GiB
+     quota list
+     quota remove --user 4242",
     "cluster status
      0,4: status
      0,4: health

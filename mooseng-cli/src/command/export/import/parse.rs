@@ -9,7 +9,7 @@ use mooseng_types::export::{EXPORT_NETWORKS_TOTAL_MAX, EXPORT_PATH_MAX};
 use serde::Serialize;
 
 use super::ERRORS_MAX;
-use super::accounts::Accounts;
+use crate::accounts::Accounts;
 
 /// The most lines besides comments. Each takes at least one network.
 const LINES_MAX: usize = EXPORT_NETWORKS_TOTAL_MAX;

@@ -2,9 +2,9 @@
 
 use mooseng_types::{Export, ExportId};
 
-use super::accounts::Accounts;
 use super::parse::{Remark, parse};
 use super::plan;
+use crate::accounts::Accounts;
 use crate::command::export::view;
 
 struct Fixed;

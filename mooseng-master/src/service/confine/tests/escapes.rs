@@ -39,6 +39,8 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     read!(QueryLockRequest { inode: x, session, lock: lock(true) });
     read!(ExplainClassRequest { inodes: vec![x] });
     read!(GetUsageRequest { inode: x });
+    read!(GetQuotasRequest { inode: x });
+    change!(TakeCreditRequest { inode: x, account: Some(pb::QuotaAccount { kind: 0, id: x }) });
     read!(ListChunksRequest { inode: x });
     read!(SetClassRequest { name: class, inodes: vec![x] });
     read!(FollowerReadRequest {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
 /// A database of users and groups.
-pub(super) trait Accounts {
+pub(crate) trait Accounts {
     /// Returns the uid and the primary gid of the user with this name or number.
     fn user(&mut self, user: &str) -> Option<(u32, u32)>;
     /// Returns the gid of the group with this name.
@@ -13,7 +13,7 @@ pub(super) trait Accounts {
 
 /// Asks `getent`, so that a static binary also finds the users of LDAP and the like. Without it, reads the files.
 #[derive(Debug, Default)]
-pub(super) struct System(BTreeMap<(&'static str, String), Option<Vec<u32>>>);
+pub(crate) struct System(BTreeMap<(&'static str, String), Option<Vec<u32>>>);
 
 impl System {
     /// Returns the numeric fields of an entry, from the third on.

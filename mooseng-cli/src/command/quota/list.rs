@@ -1,0 +1,123 @@
+//! `mooseng quota list`.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use mooseng_client::FileRequest;
+use mooseng_protocol::{pb, quota};
+use mooseng_types::quota::UNLIMITED;
+use serde::Serialize;
+
+use crate::admin::{self, Cells, Masters};
+use crate::command::file::access::Access;
+use crate::{Target, output};
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Show only the quotas that limit this file or directory on a mount; its owner needs no key
+    path: Option<PathBuf>,
+    /// Show only the quotas that have used 90 % of a limit
+    #[arg(long)]
+    near: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    kind: &'static str,
+    /// An inode, uid or gid.
+    id: u64,
+    path: Option<String>,
+    cell: u32,
+    state: &'static str,
+    used_bytes: u64,
+    soft_bytes: Option<u64>,
+    hard_bytes: Option<u64>,
+    used_inodes: u64,
+    soft_inodes: Option<u64>,
+    hard_inodes: Option<u64>,
+    grace_s: u32,
+    grace_left_s: Option<u64>,
+}
+
+impl Row {
+    fn new(it: &pb::QuotaStatus) -> Self {
+        let ([used, soft, hard], account) =
+            ([it.used, it.soft, it.hard].map(quota::amount), it.account.unwrap_or_default());
+        let limit = |limit: u64| (limit != UNLIMITED).then_some(limit);
+        Self {
+            kind: match account.kind() {
+                pb::AccountKind::Directory => "directory",
+                pb::AccountKind::User => "user",
+                pb::AccountKind::Group => "group",
+            },
+            id: account.id,
+            path: (!it.path.is_empty() && !it.has_moved).then(|| output::raw_name(&it.path)),
+            cell: it.cell,
+            state: match it.grace_left_s {
+                _ if it.is_full() => "full",
+                Some(_) => "grace",
+                None if it.is_near => "near",
+                None => "ok",
+            },
+            used_bytes: used.bytes,
+            soft_bytes: limit(soft.bytes),
+            hard_bytes: limit(hard.bytes),
+            used_inodes: used.inodes,
+            soft_inodes: limit(soft.inodes),
+            hard_inodes: limit(hard.inodes),
+            grace_s: it.grace_s,
+            grace_left_s: it.grace_left_s,
+        }
+    }
+
+    fn cells(&self) -> Vec<String> {
+        let name = self.path.clone().unwrap_or_else(|| format!("{} {}", self.kind, self.id));
+        let bytes = [Some(self.used_bytes), self.soft_bytes, self.hard_bytes].map(output::bytes_or_dash);
+        let inodes = [Some(self.used_inodes), self.soft_inodes, self.hard_inodes].map(output::or_dash);
+        let grace =
+            output::or_dash(self.grace_left_s.map(|left| output::duration(Duration::from_secs(left))));
+        [&[name, self.cell.to_string()][..], &bytes, &inodes, &[self.state.into(), grace]].concat()
+    }
+}
+
+fn of_cell(masters: &Masters, all: &mut Vec<pb::QuotaStatus>) -> anyhow::Result<()> {
+    let (id, mut after) = (|it: &pb::QuotaStatus| it.account.unwrap_or_default().id, None);
+    loop {
+        let mut page = admin::call_leader(masters, &pb::ListQuotasRequest { after })?.quotas;
+        let Some(last) = page.last() else { return Ok(()) };
+        after = last.account;
+        let moved =
+            admin::moved_directories(masters, page.iter().filter(|it| it.has_moved).map(id).collect())?;
+        for it in page.iter_mut().filter(|it| !it.path.is_empty()) {
+            let found = moved.get(&id(it));
+            it.has_moved &= found.is_none();
+            it.path = masters.full_path(found.map_or(&it.path, |path| path)).into();
+        }
+        all.extend(page);
+    }
+}
+
+pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
+    let (mut quotas, mut unanswered) = (Vec::new(), None);
+    if let Some(path) = &args.path {
+        let access = Access::new(target);
+        let object = access.object(path)?;
+        let request = pb::GetQuotasRequest { inode: object.stat.ino(), owners: true };
+        quotas = access.or_as_admin(&object, FileRequest::Quotas.ask(&object.path), &request)?.quotas;
+    } else {
+        unanswered = Some(Cells::open(target)?.each(|masters| of_cell(masters, &mut quotas))?);
+    }
+    let rows: Vec<Row> = quotas.iter().filter(|it| it.is_near || !args.near).map(Row::new).collect();
+    if args.json {
+        output::json(&rows)?;
+    } else {
+        let head = ["QUOTA", "CELL", "BYTES", "SOFT", "HARD", "INODES", "SOFT", "HARD", "STATE", "GRACE"];
+        output::table(&head, &rows.iter().map(Row::cells).collect::<Vec<_>>());
+    }
+    unanswered.map_or(Ok(()), admin::Unanswered::require_none)
+}

@@ -1,0 +1,68 @@
+//! The requests about quotas and credit.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mooseng_protocol::{pb, quota};
+use mooseng_types::InodeId;
+use mooseng_types::quota::{Account, Amount};
+use prost::Message as _;
+
+use super::MasterClient;
+use crate::Result;
+
+/// The quota of a directory.
+pub(crate) struct DirectoryQuota {
+    pub(crate) account: Account,
+    pub(crate) used: Amount,
+    /// The limit in force.
+    pub(crate) limit: Amount,
+}
+
+impl MasterClient {
+    /// Returns the handler of pushed notices.
+    pub(crate) fn quota_listener(&self) -> impl Fn(Bytes) + use<> {
+        let (credits, clock) = (Arc::clone(&self.credits), Arc::clone(&self.clock));
+        move |body| {
+            if let Ok(notice) = pb::QuotaNotice::decode(body) {
+                credits.lock().hear(notice.parse(), clock.unsuspended());
+            }
+        }
+    }
+
+    /// Returns the directory quotas that limit a file, or the entries of a directory.
+    pub(crate) fn directory_quotas(&self, inode: InodeId) -> Result<Vec<DirectoryQuota>> {
+        let reply =
+            self.query("get quotas", |_| pb::GetQuotasRequest { inode: inode.raw(), owners: false })?;
+        let convert = |it: &pb::QuotaStatus| {
+            Ok(DirectoryQuota {
+                account: quota::account(it.account)?,
+                used: quota::amount(it.used),
+                limit: quota::amount(it.limit),
+            })
+        };
+        reply.quotas.iter().map(convert).collect()
+    }
+
+    /// Returns the granted credit: zero while sessions hold the rest, and `None` if the account has no quota.
+    pub(crate) fn take_credit(
+        &self,
+        account: Account,
+        inode: InodeId,
+        need: Amount,
+    ) -> Result<Option<Amount>> {
+        let (account, inode, need) = (Some(account.into()), inode.raw(), Some(need.into()));
+        let reply = self.mutate("take credit", |meta| pb::TakeCreditRequest {
+            meta: Some(meta),
+            account,
+            inode,
+            need,
+        })?;
+        Ok((!reply.is_unlimited).then(|| quota::amount(reply.granted)))
+    }
+
+    pub(crate) fn return_credit(&self, account: Account) -> Result<()> {
+        let account = Some(account.into());
+        self.mutate("return credit", |meta| pb::ReturnCreditRequest { meta: Some(meta), account }).map(drop)
+    }
+}

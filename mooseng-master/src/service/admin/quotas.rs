@@ -1,0 +1,163 @@
+//! Sets and lists quotas.
+
+use bytes::Bytes;
+use mooseng_meta::MetaState;
+use mooseng_meta::command::QuotaCommand;
+use mooseng_meta::quota::{QUOTAS_MAX, Quota};
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, quota};
+use mooseng_types::quota::{Account, Amount, UNLIMITED};
+use mooseng_types::{FileName, InodeId, SYMLINK_MAX, TimeNs};
+use prost::Message as _;
+
+use super::exports::walk;
+use super::usage::{junctions_below, require_totals};
+use crate::group::{Group, Now};
+use crate::lease::{Access, LeaseTable};
+use crate::service::dispatch::{Action, Context, at_most, rejected, respond};
+
+/// The quotas in a page of the list, and in the health report.
+const PAGE: usize = 200;
+const REPORTED_MAX: usize = 32;
+/// The default grace period, as on Linux.
+const GRACE_S: u32 = 7 * 24 * 60 * 60;
+
+/// Whether a path from the cell's root leads to this directory.
+pub(super) fn is_at(state: &MetaState, directory: InodeId, path: &[u8]) -> bool {
+    let step = |at, name| Some(state.attributes_at(at, &FileName::parse(name).ok()?).ok()?.inode);
+    path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).try_fold(state.cell().root(), step)
+        == Some(directory)
+}
+
+/// Returns `None` if the account has no quota, or is a deleted directory.
+fn status(state: &MetaState, account: Account, now: TimeNs) -> Option<pb::QuotaStatus> {
+    let it = state.quota(account, now)?;
+    let has_moved = match account {
+        Account::Directory(directory) if state.attributes(directory).ok()?.nlink == 0 => return None,
+        Account::Directory(directory) => !is_at(state, directory, &it.quota.path),
+        Account::User(_) | Account::Group(_) => false,
+    };
+    Some(pb::QuotaStatus {
+        account: Some(account.into()),
+        cell: state.cell().raw().into(),
+        path: it.quota.path.clone(),
+        has_moved,
+        used: Some(it.used.into()),
+        soft: Some(it.quota.soft.into()),
+        hard: Some(it.quota.hard.into()),
+        limit: Some(it.limit.into()),
+        grace_s: it.quota.grace_s,
+        grace_left_s: it.grace_left_s,
+        is_near: it.is_near,
+    })
+}
+
+fn reply(group: &Group, now: Now, accounts: impl Iterator<Item = Account>) -> Result<Action, CallError> {
+    let quotas = accounts.filter_map(|account| status(group.state(), account, group.steady_time(now)));
+    respond(&pb::QuotasReply { quotas: quotas.take(PAGE).collect() })
+}
+
+pub(crate) fn list(group: &Group, now: Now, it: pb::ListQuotasRequest) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    reply(group, now, group.state().quotas_after(quota::account(it.after).ok()))
+}
+
+pub(crate) fn get(group: &Group, now: Now, it: pb::GetQuotasRequest) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    let attr = group.state().attributes(InodeId::from_raw(it.inode))?;
+    let owners = [Account::User(attr.uid), Account::Group(attr.gid)].into_iter().filter(|_| it.owners);
+    reply(group, now, group.state().quotas_around(attr.inode).into_iter().chain(owners))
+}
+
+/// Returns the quotas for the health report. A mirror would repeat those of its primary.
+pub(super) fn near_limit(group: &Group, now: Now) -> Vec<pb::QuotaStatus> {
+    let state = group.state();
+    let accounts = state.quotas_near_limit(if state.is_read_only() { 0 } else { REPORTED_MAX });
+    accounts.into_iter().filter_map(|account| status(state, account, group.steady_time(now))).collect()
+}
+
+pub(crate) fn set(
+    leases: &mut LeaseTable,
+    group: &Group,
+    now: Now,
+    it: &pb::SetQuotaRequest,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    let state = group.state();
+    require_totals(state, "quotas")?;
+    at_most(it.path.len(), SYMLINK_MAX, "path")?;
+    if state.is_shared() {
+        return rejected(
+            "a shared directory cannot have quotas: each region accepts writes without asking the others"
+                .into(),
+        );
+    }
+    if state.is_read_only() {
+        return rejected(format!(
+            "{} is read-only: set the quota in the primary, and its mirrors inherit it",
+            state.cell()
+        ));
+    }
+    let (mut account, mut junctions) = (quota::account(it.account)?, Vec::new());
+    if let Account::Directory(directory) = &mut account {
+        let mut access = Access::new(leases, state, None, now);
+        let found = walk(state, &it.path, &mut access);
+        if access.must_wait() {
+            return Ok(access.wait());
+        }
+        *directory = found?.0;
+        if state.cell_map().junction_at(*directory).is_some() {
+            return rejected("the directory is in another cell: send the request there".into());
+        }
+        junctions = junctions_below(state, *directory);
+    }
+    let old = state.quota(account, group.steady_time(now)).map(|it| it.quota);
+    let new = changed(old, it)?;
+    if old.is_none() && new.is_some() && state.quota_count() >= QUOTAS_MAX {
+        return rejected(format!(
+            "a cell has at most {QUOTAS_MAX} quotas: remove one, or create another cell"
+        ));
+    }
+    let reply =
+        pb::SetQuotaReply { used: Some(state.used_by(account).into()), existed: old.is_some(), junctions };
+    if it.dry_run || old == new.as_ref() {
+        return respond(&reply);
+    }
+    let (command, context) =
+        (Box::new(QuotaCommand::Set(account, new).into()), Context::Prepared(reply.encode_to_vec()));
+    Ok(Action::Propose { cell: group.cell(), request: None, command, context })
+}
+
+/// Returns the quota after a request, or `None` if it has no limit left.
+fn changed(old: Option<&Quota>, it: &pb::SetQuotaRequest) -> Result<Option<Quota>, CallError> {
+    let (soft, hard) = old.map_or((Amount::UNLIMITED, Amount::UNLIMITED), |old| (old.soft, old.hard));
+    let soft =
+        Amount { inodes: it.soft_inodes.unwrap_or(soft.inodes), bytes: it.soft_bytes.unwrap_or(soft.bytes) };
+    let hard =
+        Amount { inodes: it.hard_inodes.unwrap_or(hard.inodes), bytes: it.hard_bytes.unwrap_or(hard.bytes) };
+    for (name, soft, hard) in [("inodes", soft.inodes, hard.inodes), ("bytes", soft.bytes, hard.bytes)] {
+        if soft != UNLIMITED && soft > hard {
+            return rejected(format!(
+                "the soft limit of {soft} {name} is above the hard limit of {hard}: change one of them"
+            ));
+        }
+    }
+    let has_limit = soft.zip(hard, u64::min) != Amount::UNLIMITED;
+    if !has_limit && it.grace_s.is_some() {
+        return rejected("a grace period needs a limit".into());
+    }
+    let grace_s = it.grace_s.or(old.map(|old| old.grace_s)).unwrap_or(GRACE_S);
+    Ok(has_limit.then(|| Quota { soft, hard, grace_s, path: Bytes::copy_from_slice(&it.path) }))
+}
+
+/// Returns the subject and the message of a command's event.
+pub(crate) fn describe(command: &QuotaCommand) -> Option<(String, String)> {
+    let QuotaCommand::Set(account, quota) = command else { return None };
+    let show = |limit: u64| if limit == UNLIMITED { "unlimited".into() } else { limit.to_string() };
+    let done = quota.as_ref().map_or("removed".into(), |Quota { soft, hard, .. }| {
+        let [bytes, soft_bytes, inodes, soft_inodes] =
+            [hard.bytes, soft.bytes, hard.inodes, soft.inodes].map(show);
+        format!("set to {bytes} bytes (soft {soft_bytes}) and {inodes} inodes (soft {soft_inodes})")
+    });
+    Some(("quota".into(), format!("the quota of {account} was {done}")))
+}

@@ -1,0 +1,103 @@
+//! Grants and recalls credit under quotas.
+
+use std::cmp::Reverse;
+
+use mooseng_meta::MetaState;
+use mooseng_meta::command::QuotaCommand;
+use mooseng_meta::quota::{CreditRequest, Shortage};
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, quota};
+use mooseng_types::quota::{Account, QuotaSummary};
+use mooseng_types::{FormatVersion, FsError};
+
+use super::call::Call;
+use super::changes::{ChangeRequest, inode, propose_change, session_of};
+use super::operation::{Change, Operation};
+use crate::service::confine::{Screen, Screened};
+use crate::service::dispatch::{Action, Context, respond};
+
+/// The holders that one request recalls. The requester repeats it until it has enough.
+const RECALLS_MAX: usize = 8;
+
+/// Returns the notice for a client; `None` if the cell never had a quota.
+pub(in crate::service) fn notice(
+    state: &MetaState,
+    recalled: impl IntoIterator<Item = Account>,
+) -> Option<pb::QuotaNotice> {
+    let QuotaSummary { generation, has_directories, has_owners } = state.quota_summary();
+    let recalled = recalled.into_iter().map(Into::into).collect();
+    (generation > 0).then_some(pb::QuotaNotice { generation, has_directories, has_owners, recalled })
+}
+
+fn parse(it: &pb::TakeCreditRequest) -> Result<CreditRequest, CallError> {
+    let (account, need) = (quota::account(it.account)?, quota::amount(it.need));
+    Ok(CreditRequest { session: session_of(it.meta), account, inode: inode(it.inode), need })
+}
+
+/// Asks the largest holders for their credit.
+fn recall(call: &mut Call<'_>, state: &MetaState, request: &CreditRequest) {
+    let sessions = &call.cells.state(state.cell()).sessions;
+    let mut holders: Vec<_> = state.credit_holders(request.account).collect();
+    holders.sort_by_key(|(_, left)| Reverse(if request.need.bytes > 0 { left.bytes } else { left.inodes }));
+    if let Some(notice) = notice(state, [request.account]) {
+        holders
+            .iter()
+            .filter_map(|it| sessions.conn(it.0))
+            .take(RECALLS_MAX)
+            .for_each(|conn| call.out.push(conn, &notice));
+    }
+}
+
+impl Operation for pb::TakeCreditRequest {
+    const SINCE: FormatVersion = FormatVersion::RESILIENCE;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        let request = parse(&self)?;
+        let state = call.state_in(request.session.cell())?;
+        let now = call.groups.of(state.cell())?.steady_time(call.now);
+        call.may_use(request.session)?;
+        if state.quota(request.account, now).is_none() {
+            return respond(&pb::TakeCreditReply { granted: None, is_unlimited: true });
+        }
+        match state.assess_credit(&request, now) {
+            Err(Shortage::Exceeded) => Err(FsError::QuotaExceeded.into()),
+            Err(Shortage::Held) => {
+                recall(call, state, &request);
+                respond(&pb::TakeCreditReply::default())
+            }
+            Ok(_) => {
+                let context = Context::Credit(request.session, request.account);
+                propose_change(call, ChangeRequest::new(self.meta, QuotaCommand::Grant(request), context))
+            }
+        }
+    }
+}
+
+impl Screened for pb::TakeCreditRequest {
+    fn session(&self) -> u64 {
+        session_of(self.meta).raw()
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        Ok(screen.view.check_command(&QuotaCommand::Grant(parse(self)?).into())?)
+    }
+}
+
+impl Change for pb::ReturnCreditRequest {
+    const SINCE: FormatVersion = FormatVersion::RESILIENCE;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    /// It affects only what its session holds.
+    fn confine(&mut self, _: &Screen<'_>) -> Result<(), CallError> {
+        Ok(())
+    }
+
+    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        let command = QuotaCommand::Return(session_of(self.meta), quota::account(self.account)?);
+        Ok(ChangeRequest::new(self.meta, command, Context::Empty))
+    }
+}

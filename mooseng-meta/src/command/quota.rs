@@ -1,0 +1,97 @@
+//! Commands on quotas and credit.
+
+use mooseng_types::quota::Account;
+use mooseng_types::{FsError, SessionId};
+
+use super::{ClusterCommand, Command, tag};
+use crate::codec::v1::row::RowValue as _;
+use crate::codec::{CodecError, Reader, Writer};
+use crate::op::view::View;
+use crate::op::{credit, quota};
+use crate::quota::{CreditRequest, Quota};
+use crate::reply::Reply;
+use crate::tables::Tables;
+
+/// A change of a quota, or of the credit under it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum QuotaCommand {
+    /// Sets or removes a quota.
+    Set(Account, Option<Quota>),
+    /// Grants credit.
+    Grant(CreditRequest),
+    /// Takes back the credit of a session, which has written back all that it spent.
+    Return(SessionId, Account),
+}
+
+impl From<QuotaCommand> for Command {
+    fn from(command: QuotaCommand) -> Self {
+        ClusterCommand::Quota(Box::new(command)).into()
+    }
+}
+
+impl QuotaCommand {
+    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+        match self {
+            Self::Set(account, new) => quota::set(t, *account, new.as_ref()),
+            Self::Grant(request) => credit::grant(t, request),
+            Self::Return(session, account) => Ok(credit::take_back(t, *session, *account)),
+        }
+    }
+
+    /// A confined session gets credit only for accounts that it could fill.
+    pub(super) fn admit(&self, view: &View<'_>) -> Result<(), FsError> {
+        let is_permitted = match *self {
+            Self::Set(..) => false,
+            Self::Return(..) => true,
+            Self::Grant(CreditRequest { account, inode, .. }) => {
+                view.check_writable()?;
+                let (row, actor) = (view.need(inode)?, view.confinement.actor());
+                match account {
+                    Account::Directory(_) if !view.t.quotas_around(inode).contains(&account) => {
+                        return Err(FsError::Stale);
+                    }
+                    Account::Directory(_) => true,
+                    Account::User(uid) => uid == row.uid || actor.is_none_or(|it| it.has_uid(uid)),
+                    Account::Group(gid) => gid == row.gid || actor.is_none_or(|it| it.has_gid(gid)),
+                }
+            }
+        };
+        if is_permitted { Ok(()) } else { Err(FsError::NotPermitted) }
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        match self {
+            Self::Set(account, quota) => {
+                w.u8(tag::SET_QUOTA);
+                w.account(*account);
+                w.option(quota.as_ref(), |w, quota| w.bytes(&quota.encode()));
+            }
+            Self::Grant(request) => {
+                w.u8(tag::GRANT_CREDIT);
+                w.session(request.session);
+                w.account(request.account);
+                w.inode(request.inode);
+                w.amount(request.need);
+            }
+            Self::Return(session, account) => {
+                w.u8(tag::RETURN_CREDIT);
+                w.session(*session);
+                w.account(*account);
+            }
+        }
+    }
+
+    /// Decodes the command with one of this family's tags.
+    pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Self, CodecError> {
+        Ok(match tag {
+            tag::SET_QUOTA => Self::Set(r.account()?, r.option(|r| Quota::decode(r.slice()?))?),
+            tag::GRANT_CREDIT => Self::Grant(CreditRequest {
+                session: r.session()?,
+                account: r.account()?,
+                inode: r.inode()?,
+                need: r.amount()?,
+            }),
+            _ => Self::Return(r.session()?, r.account()?),
+        })
+    }
+}

@@ -1,0 +1,124 @@
+//! Grants credit under quotas, and debits what sessions add.
+
+use mooseng_types::quota::{Account, Amount};
+use mooseng_types::{FsError, SessionId, TimeNs};
+
+use crate::key::usage as key;
+use crate::quota::{Credit, CreditRequest, Shortage};
+use crate::reply::Reply;
+use crate::tables::Tables;
+
+/// The most credit that a session gets beyond its need.
+const SURPLUS_MAX: Amount = Amount { inodes: 4096, bytes: 256 << 20 };
+/// The overdraft at which write-back is refused. A mount buffers far less before it learns of a quota.
+const OVERDRAFT_MAX: Amount = Amount { inodes: 1 << 16, bytes: 4 << 30 };
+/// The carries that are taken into account. Each is a tree that is being written more than 64 levels deep.
+const CARRIES_MAX: usize = 256;
+
+impl Tables {
+    /// Returns the sessions that have credit. That of a lapsed one blocks nobody.
+    pub(crate) fn credit_holders(&self, account: Account) -> impl Iterator<Item = (SessionId, Amount)> {
+        self.quotas
+            .holders(account)
+            .filter(|(session, left)| *left != Amount::ZERO && !self.lapsed.contains_key(session))
+    }
+
+    /// Returns what an account's limits leave, and the part of that which is not promised.
+    pub(crate) fn room(&self, account: Account, now: TimeNs) -> (Amount, Amount) {
+        let Some(status) = self.quota_status(account, now) else {
+            return (Amount::UNLIMITED, Amount::UNLIMITED);
+        };
+        // Any carry may be on its way to this directory.
+        let carries = self.carries(if matches!(account, Account::Directory(_)) { CARRIES_MAX } else { 0 });
+        let promised = self
+            .credit_holders(account)
+            .map(|(_, left)| left)
+            .chain(carries.iter().map(|(_, it)| it.amount()));
+        let room = status.limit - status.used;
+        (room, promised.fold(room, |free, promised| free - promised))
+    }
+
+    /// Returns the credit that a request gets.
+    pub(crate) fn assess_credit(&self, request: &CreditRequest, now: TimeNs) -> Result<Amount, Shortage> {
+        let CreditRequest { session, account, inode, need } = *request;
+        // A file without a name is in no total, but must not outgrow the quota.
+        let nameless =
+            Amount::of_bytes(self.inode(inode).filter(|row| row.nlink == 0).map_or(0, |row| row.size));
+        let (room, free) = self.room(account, now);
+        if !need.fits(free - nameless) {
+            return Err(if need.fits(room - nameless) { Shortage::Held } else { Shortage::Exceeded });
+        }
+        // The shares shrink near the limit, and leave enough for further sessions.
+        let shares = 8 + 4 * self.credit_holders(account).count() as u64;
+        let share = (free - nameless - need).zip(SURPLUS_MAX, |spare, most| most.min(spare / shares));
+        let top_up = share - self.quotas.credit(account, session).left;
+        Ok(need + top_up.zip(need.zip(share, |need, share| if need > 0 { share } else { 0 }), u64::max))
+    }
+
+    /// Checks that the requesting session may add to these accounts.
+    pub(crate) fn check_growth(
+        &self,
+        accounts: &[Account],
+        need: Amount,
+        is_write_back: bool,
+    ) -> Result<(), FsError> {
+        let is_allowed = |account: &Account| {
+            let credit = self.context.session.map(|it| self.quotas.credit(*account, it)).unwrap_or_default();
+            is_write_back && credit.overdraft.fits(OVERDRAFT_MAX)
+                || need.fits(credit.left)
+                || need.fits(credit.left + self.room(*account, self.steady_now()).1)
+        };
+        if accounts.iter().all(is_allowed) { Ok(()) } else { Err(FsError::QuotaExceeded) }
+    }
+}
+
+fn put(t: &mut Tables, account: Account, session: SessionId, credit: Credit) {
+    if t.quotas.credit(account, session) != credit {
+        let key = key::credit(account, session);
+        if credit == Credit::default() {
+            t.rows.delete(&key)
+        } else {
+            t.rows.put(&key, credit.encode())
+        }
+        t.quotas.set_credit(account, session, credit);
+    }
+}
+
+/// Grants credit; none if another request has taken it since the leader's check.
+pub(crate) fn grant(t: &mut Tables, request: &CreditRequest) -> Result<Reply, FsError> {
+    t.need_session(request.session)?;
+    let last_grant = t.assess_credit(request, t.steady_now()).unwrap_or_default();
+    let old = t.quotas.credit(request.account, request.session);
+    put(t, request.account, request.session, Credit { left: old.left + last_grant, last_grant, ..old });
+    Ok(Reply::Done)
+}
+
+/// Takes a session's credit back. Its overdraft lasts as long as the limit is exceeded.
+pub(crate) fn take_back(t: &mut Tables, session: SessionId, account: Account) -> Reply {
+    let overdraft = t.quotas.credit(account, session).overdraft.zip(excess(t, account), u64::min);
+    put(t, account, session, Credit { overdraft, ..Credit::default() });
+    Reply::Done
+}
+
+pub(super) fn end_session(t: &mut Tables, session: SessionId) {
+    for account in t.quotas.accounts_of(session).collect::<Vec<_>>() {
+        put(t, account, session, Credit::default());
+    }
+}
+
+fn excess(t: &Tables, account: Account) -> Amount {
+    t.quota_status(account, t.steady_now()).map_or(Amount::ZERO, |it| it.used - it.limit)
+}
+
+/// Debits the growth that the totals have just received to the requesting session.
+pub(super) fn debit(t: &mut Tables, account: Account, growth: Amount) {
+    let Some(session) = t.context.session.filter(|it| t.windows.contains_key(it)) else { return };
+    let mut credit = t.quotas.credit(account, session);
+    if !growth.fits(credit.left) {
+        // One small write can make a sparse file arbitrarily long.
+        let uncovered = (growth - credit.left).zip(SURPLUS_MAX, u64::min);
+        credit.overdraft = (credit.overdraft + uncovered).zip(excess(t, account), u64::min);
+    }
+    credit.left = credit.left - growth;
+    put(t, account, session, credit);
+}

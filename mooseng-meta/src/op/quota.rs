@@ -1,0 +1,115 @@
+//! Sets quotas, and tracks how far they are used.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mooseng_types::quota::{Account, Amount, UNLIMITED};
+use mooseng_types::{FsError, InodeId, TimeNs};
+
+use crate::codec::v1::row::{Number, RowValue as _};
+use crate::key::usage as key;
+use crate::quota::{Alarm, QUOTAS_MAX, Quota, QuotaStatus};
+use crate::reply::Reply;
+use crate::tables::Tables;
+
+impl Tables {
+    /// Returns the steady time of the running entry.
+    pub(crate) fn steady_now(&self) -> TimeNs {
+        self.clock.steady(self.context.stamp)
+    }
+
+    /// Returns the directory quotas that limit a file, or the entries of a directory; the nearest first.
+    pub(crate) fn quotas_around(&self, inode: InodeId) -> Vec<Account> {
+        let row = self.quotas.has_directories().then(|| self.inode(inode)).flatten();
+        let first = row.map(|row| if row.nlink == 0 { row.parent } else { inode });
+        let accounts = first.into_iter().flat_map(|first| self.ancestors(first)).map(Account::Directory);
+        accounts.filter(|account| self.quotas.limits.contains_key(account)).collect()
+    }
+
+    pub(crate) fn quota_status(&self, account: Account, now: TimeNs) -> Option<QuotaStatus<'_>> {
+        let quota = self.quotas.limits.get(&account)?;
+        let alarm: Option<Alarm> = self.row(&key::of(key::ALARMS, account));
+        let left =
+            |since: Option<TimeNs>| Some(u64::from(quota.grace_s).saturating_sub(now.seconds_since(since?)));
+        let [inodes, bytes] = alarm.unwrap_or_default().over_since.map(left);
+        let in_force = |left, soft| if left == Some(0) || quota.grace_s == 0 { soft } else { UNLIMITED };
+        let soft =
+            Amount { inodes: in_force(inodes, quota.soft.inodes), bytes: in_force(bytes, quota.soft.bytes) };
+        Some(QuotaStatus {
+            quota,
+            used: self.usage(account).amount(),
+            limit: quota.hard.zip(soft, u64::min),
+            grace_left_s: inodes.into_iter().chain(bytes).min(),
+            is_near: alarm.is_some(),
+        })
+    }
+}
+
+/// Sets or removes a quota at an administrator's request.
+pub(crate) fn set(t: &mut Tables, account: Account, quota: Option<&Quota>) -> Result<Reply, FsError> {
+    if let Account::Directory(directory) = account {
+        t.need_live_dir(directory)?;
+    }
+    match quota {
+        _ if t.is_read_only() => return Err(FsError::ReadOnly),
+        Some(_) if t.is_shared() => return Err(FsError::NotSupported),
+        Some(_) if t.quotas.limits.len() >= QUOTAS_MAX && !t.quotas.limits.contains_key(&account) => {
+            return Err(FsError::NoSpace);
+        }
+        _ => {}
+    }
+
+    put(t, account, quota);
+    Ok(Reply::Done)
+}
+
+pub(super) fn put(t: &mut Tables, account: Account, quota: Option<&Quota>) {
+    if t.quotas.limits.get(&account) == quota {
+        return;
+    }
+    if let Some(quota) = quota {
+        t.rows.put(&key::quota(t.cell, account), quota.encode());
+        t.quotas.limits.insert(account, quota.clone());
+    } else {
+        t.rows.delete(&key::quota(t.cell, account));
+        t.quotas.limits.remove(&account);
+    }
+    t.quotas.generation += 1;
+    t.rows.put(key::GENERATION, Number(t.quotas.generation).encode().into());
+    update_alarm(t, account);
+}
+
+/// Replaces the quotas that a directory holds with those of a round.
+pub(super) fn install(t: &mut Tables, holder: InodeId, shipped: &BTreeMap<Bytes, Bytes>) {
+    let prefix = key::quotas(holder);
+    let old = t
+        .rows
+        .collect(&prefix, &[], t.quotas.limits.len(), |key, _| Some((key::account_in_quota(key)?, None)));
+    let new = shipped.iter().map(|(name, value)| {
+        Some((key::account_in_quota(&[&prefix[..], name].concat())?, Quota::decode(value).ok()))
+    });
+    for (account, quota) in old.into_iter().chain(new).flatten().collect::<BTreeMap<_, _>>() {
+        put(t, account, quota.as_ref());
+    }
+}
+
+/// Must follow every change of an account's quota or totals.
+pub(super) fn update_alarm(t: &mut Tables, account: Account) {
+    let (key, used) = (key::of(key::ALARMS, account), t.usage(account).amount());
+    let old: Option<Alarm> = t.row(&key);
+    let threshold = |soft: u64, hard: u64| match soft.min(hard) {
+        UNLIMITED => UNLIMITED,
+        limit => (limit - limit / 10).saturating_sub(1),
+    };
+    let near = t.quotas.limits.get(&account).filter(|it| !used.fits(it.soft.zip(it.hard, threshold)));
+    let new = near.map(|quota| {
+        let ([inodes, bytes], excess) = (old.unwrap_or_default().over_since, used - quota.soft);
+        let since = |excess: u64, old: Option<TimeNs>| (excess > 0).then(|| old.unwrap_or(t.steady_now()));
+        Alarm { over_since: [since(excess.inodes, inodes), since(excess.bytes, bytes)] }
+    });
+    match new {
+        _ if new == old => {}
+        Some(alarm) => t.rows.put(&key, alarm.encode()),
+        None => t.rows.delete(&key),
+    }
+}
