@@ -7,7 +7,7 @@ use prost::Message as _;
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
         "common", "metadata", "lock", "mirror", "cell", "conflict", "chunk", "server", "raft", "join",
-        "security", "export", "backup", "usage", "admin",
+        "security", "export", "backup", "usage", "snapshot", "admin",
     ]
     .map(|name| format!("mooseng/v1/{name}.proto"));
     let descriptors = protox::compile(files, ["proto"])?;

@@ -258,6 +258,13 @@ groups:
         annotations:
           summary: "A quota is nearly used up."
           runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+      - alert: MooseNGSnapshotOverdue
+        expr: max by (cluster) (mooseng_health_conditions{id="SNAPSHOT_OVERDUE"}) > 0
+        for: 15m
+        labels: {severity: warning, health_id: SNAPSHOT_OVERDUE}
+        annotations:
+          summary: "A scheduled snapshot is overdue."
+          runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
       - alert: MooseNGCellPending
         expr: max by (cluster) (mooseng_health_conditions{id="CELL_PENDING"}) > 0
         for: 15m

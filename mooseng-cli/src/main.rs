@@ -13,6 +13,7 @@ mod overview;
 mod programs;
 mod rtt;
 mod top;
+mod tree;
 mod up;
 mod web;
 
@@ -136,6 +137,11 @@ enum Command {
     /// Limit the files and bytes of directories, users and groups
     #[command(subcommand)]
     Quota(command::quota::QuotaCommand),
+    /// Take, compare, restore and schedule read-only snapshots of directories
+    #[command(subcommand)]
+    Snapshot(command::snapshot::SnapshotCommand),
+    /// Make a writable copy of a file, directory or snapshot that shares its data
+    Clone(command::clone::CloneArgs),
     /// List, restore and purge deleted files and directories
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
@@ -183,6 +189,7 @@ impl Command {
             Self::Fsck(_)
                 | Self::Trash(_)
                 | Self::Quota(_)
+                | Self::Snapshot(_)
                 | Self::Lock(_)
                 | Self::Session(_)
                 | Self::Events(_)
@@ -261,6 +268,8 @@ fn main() -> ExitCode {
         Command::File(command) => command::file::run(&cli.target, &command),
         Command::Du(args) => command::du::run(&cli.target, &args),
         Command::Quota(command) => command::quota::run(&cli.target, &command),
+        Command::Snapshot(command) => command::snapshot::run(&cli.target, &command),
+        Command::Clone(args) => command::clone::run(&args),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
         Command::Completions(args) => command::manual::completions(&args, Cli::command()),
         Command::Man(args) => command::manual::man(&args, Cli::command(), programs::commands()),

@@ -48,6 +48,19 @@ pub enum FileRequest {
     Usage,
     /// The quotas that limit it: a `QuotasReply`.
     Quotas,
+    /// What a copy needs beyond its attributes: a `GetOriginalReply`. Any reader may ask.
+    Original,
+    /// A page of the changes of a directory in a snapshot: a `ListChangesReply`. Any reader may ask.
+    Changes {
+        /// The inode of the same directory in another snapshot, or now.
+        other: u64,
+        /// Where the page begins.
+        cursor: Vec<u8>,
+    },
+    /// Takes or renews a directory's temporary snapshot with this token: a `CreateSnapshotReply`.
+    HoldSnapshot(u64),
+    /// Removes it.
+    ReleaseSnapshot(u64),
 }
 
 /// Why a mount did not carry out a [`FileRequest`].
@@ -114,6 +127,12 @@ impl FileRequest {
             Self::Servers => format!("{PREFIX}servers"),
             Self::Usage => format!("{PREFIX}usage"),
             Self::Quotas => format!("{PREFIX}quotas"),
+            Self::Original => format!("{PREFIX}original"),
+            Self::Changes { other, cursor } => {
+                cursor.iter().fold(format!("{PREFIX}changes.{other}"), |name, byte| format!("{name}.{byte}"))
+            }
+            Self::HoldSnapshot(token) => format!("{PREFIX}hold.{token}"),
+            Self::ReleaseSnapshot(token) => format!("{PREFIX}release.{token}"),
             Self::Class => format!("{PREFIX}class"),
             Self::SetClass(name) => format!("{PREFIX}set-class.{name}"),
             Self::Rescue { index, force: false } => format!("{PREFIX}rescue.{index}"),
@@ -128,6 +147,16 @@ impl FileRequest {
             ("servers", "") => Self::Servers,
             ("usage", "") => Self::Usage,
             ("quotas", "") => Self::Quotas,
+            ("original", "") => Self::Original,
+            ("changes", numbers) => {
+                let mut numbers = numbers.split('.');
+                Self::Changes {
+                    other: numbers.next()?.parse().ok()?,
+                    cursor: numbers.map(|it| it.parse().ok()).collect::<Option<_>>()?,
+                }
+            }
+            ("hold", token) => Self::HoldSnapshot(token.parse().ok()?),
+            ("release", token) => Self::ReleaseSnapshot(token.parse().ok()?),
             ("class", "") => Self::Class,
             ("set-class", name) => Self::SetClass(name.to_owned()),
             ("rescue", index) => Self::Rescue { index: index.parse().ok()?, force: false },
@@ -150,7 +179,13 @@ mod tests {
             FileRequest::Class,
             FileRequest::SetClass("a.b".into()),
         ];
-        let numbered = [FileRequest::Chunks { from_index: 9 }, rescue(false), rescue(true)];
+        let numbered = [
+            FileRequest::Chunks { from_index: 9 },
+            FileRequest::Changes { other: 3, cursor: vec![0, 255] },
+            FileRequest::HoldSnapshot(1),
+            rescue(false),
+            rescue(true),
+        ];
         for request in named.into_iter().chain(numbered) {
             assert_eq!(FileRequest::parse(request.attribute().as_bytes()), Some(request));
         }

@@ -24,6 +24,7 @@ mod reap_orphans;
 mod record_events;
 mod roles;
 mod supervisor;
+mod sweep_snapshots;
 #[cfg(test)]
 mod tests;
 

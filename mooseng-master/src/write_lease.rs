@@ -3,11 +3,13 @@
 //! The leases themselves are replicated in the chunk rows and fence by version, unlike the inode leases of `lease`.
 
 pub(crate) mod clones;
+pub(crate) mod copies;
 pub(crate) mod cut;
 pub(crate) mod parked;
 pub(crate) mod recalls;
 pub(crate) mod shortages;
 pub(crate) mod stalls;
+pub(crate) mod tree_cuts;
 
 pub(crate) use self::parked::{NO_SESSION, Parked, Waiting, blocking_lease, chunk_to_decode};
 pub(crate) use self::recalls::{Recalls, is_held};

@@ -19,6 +19,7 @@ mod security;
 mod shared;
 mod snapshots;
 mod staged;
+mod trees;
 mod usage;
 
 use std::fmt;

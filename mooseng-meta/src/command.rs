@@ -39,6 +39,7 @@ mod stage;
 mod tag;
 mod timeline;
 mod trash;
+mod tree;
 
 use mooseng_types::{FileName, FormatVersion, FsError, InodeId, RequestId, TimeNs};
 
@@ -71,6 +72,8 @@ pub use self::snapshot::SnapshotCommand;
 pub use self::stage::{STAGE_STEPS_MAX, StageCommand, StageStep};
 pub use self::timeline::TimelineCommand;
 pub use self::trash::{PURGE_MAX, TrashCommand};
+#[doc(hidden)]
+pub use self::tree::TreeCommand;
 
 use crate::codec::{CodecError, Reader, Writer};
 use crate::lease_conflict::LeaseConflict;
@@ -186,6 +189,9 @@ impl Command {
 
     /// Executes a command that no confinement forbids. Nothing changes if it returns `Err`.
     fn run_admitted(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        if let Some(result) = self.result_in_snapshot(t) {
+            return result;
+        }
         if t.is_read_only()
             && let Some(result) = self.read_only_result(t)
         {

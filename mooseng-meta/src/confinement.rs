@@ -73,6 +73,10 @@ impl ConfinedSessions {
         self.by_session.get(&session).copied()
     }
 
+    pub(crate) fn roots(&self) -> BTreeSet<InodeId> {
+        self.by_root.iter().map(|(root, ..)| *root).collect()
+    }
+
     pub(crate) fn insert(&mut self, session: SessionId, confinement: Confinement) {
         self.remove(session);
         self.by_session.insert(session, confinement);

@@ -9,6 +9,8 @@ use crate::chunk::ChunkRow;
 
 /// The `inode` of a detached chunk. No object has this id.
 pub const NO_FILE: InodeId = InodeId::from_raw(0);
+/// With [`NO_FILE`], the `index` of a [shared chunk](crate::sharing).
+pub(crate) const SHARED: ChunkIndex = ChunkIndex::from_raw(u32::MAX - 1);
 
 /// The redundancy of a detached chunk. Repair keeps it in its present form, as copies or as shards.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +38,19 @@ impl ChunkRow {
     /// Whether the chunk belongs to no file.
     #[must_use]
     pub fn is_detached(&self) -> bool {
-        self.inode == NO_FILE
+        self.inode == NO_FILE && self.index != SHARED
+    }
+
+    /// Whether this is the stored row of a shared chunk, which names none of its files.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn is_shared(&self) -> bool {
+        self.inode == NO_FILE && self.index == SHARED
+    }
+
+    /// Returns the file and the index.
+    pub(crate) fn position(&self) -> (InodeId, ChunkIndex) {
+        (self.inode, self.index)
     }
 
     /// Returns the goal of a detached chunk, or `None` for a file's chunk.

@@ -65,6 +65,15 @@ impl InodeRow {
         if self.flags.has(InodeFlags::PINNED) { Err(FsError::InUse) } else { Ok(()) }
     }
 
+    /// Like `check_movable`, for its last name. A directory with snapshots gives `EBUSY`.
+    pub(crate) fn check_removable(&self) -> Result<(), FsError> {
+        if self.flags.has(InodeFlags::SNAPSHOT) && self.size == 0 {
+            Err(FsError::InUse)
+        } else {
+            self.check_movable()
+        }
+    }
+
     /// Records that the object has got a name in this directory. `nlink` already counts it.
     pub(crate) fn place_in(&mut self, directory: InodeId, format_version: FormatVersion) {
         let is_recorded = self.is_dir() || (self.nlink == 1 && format_version >= FormatVersion::POSIX);

@@ -43,6 +43,7 @@
 //! Hf inode                   file that a lost history has changed
 //! E                          confined sessions, and the places of objects; see `confinement::rows`
 //! Q, U                       quotas and totals; see `usage`
+//! V                          snapshots of trees, and shared chunks; see `tree`
 //! M                          map of a shared directory; see `shared`
 //! P, T                       pins and content tags; see `pin`
 //! I                          rounds received from other cells; see `install`
@@ -51,6 +52,7 @@
 pub(crate) mod install;
 pub(crate) mod pin;
 pub(crate) mod shared;
+pub(crate) mod tree;
 pub(crate) mod usage;
 
 use mooseng_types::{
@@ -351,6 +353,7 @@ pub(crate) fn versioned(key: &[u8]) -> Option<Versioned> {
         b'M' if key.starts_with(shared::PATHS) || key == shared::KNOWN => Some(Versioned::Listed),
         b'M' if key.starts_with(shared::BINDINGS) => Some(Versioned::Placement),
         b'f' | b'c' => Some(Versioned::Placement),
+        b'V' if key.starts_with(tree::REFERENCES) => Some(Versioned::Placement),
         b'w' => Some(Versioned::OnRequest),
         _ => None,
     }

@@ -58,6 +58,8 @@ pub mod server;
 pub mod session;
 pub mod settings;
 pub mod shared;
+#[doc(hidden)]
+pub mod sharing;
 pub mod snapshot;
 pub mod staged_chunks;
 pub mod state;
@@ -71,6 +73,8 @@ mod tests;
 pub mod timeline;
 pub mod trash;
 mod trash_row;
+#[doc(hidden)]
+pub mod tree_snapshot;
 #[doc(hidden)]
 pub mod usage;
 
@@ -105,6 +109,7 @@ pub use op::detached::DETACHED_VERSION;
 pub use op::fallocate::Fallocate;
 pub use op::index::INDEX_MAX;
 pub use op::reserve::RESERVED_INODES;
+pub use op::share_chunks::ShareChunks;
 pub use op::view::View;
 pub use pin::{CutBlocker, ExtentId, PendingClone, PinnedExtent, UNPIN_MAX};
 pub use property::{StoreProperty, base_row, store_property};

@@ -37,6 +37,7 @@ pub(crate) mod members;
 pub(crate) mod mirror_map;
 pub(crate) mod pin;
 pub(crate) mod places;
+pub(crate) mod private_copy;
 mod protection;
 pub(crate) mod quota;
 pub(crate) mod reap;
@@ -49,12 +50,16 @@ pub(crate) mod restriction;
 pub(crate) mod role;
 pub(crate) mod security;
 pub(crate) mod setting;
+pub(crate) mod share_chunks;
 pub(crate) mod shared;
 pub(crate) mod shared_map;
+mod sharing;
 pub(crate) mod snapshot;
 pub(crate) mod stage;
 pub(crate) mod timeline;
 pub(crate) mod trash;
+pub(crate) mod tree_snapshot;
+pub(crate) mod tree_sweep;
 pub(crate) mod unlink;
 pub(crate) mod unnamed;
 pub(crate) mod usage;
@@ -69,6 +74,7 @@ use crate::tables::Tables;
 pub(crate) fn end_entry(t: &mut Tables) {
     usage::settle(t);
     snapshot::end_entry(t);
+    t.rows.trees.covers.clear();
 }
 
 /// A change to a directory's counts.

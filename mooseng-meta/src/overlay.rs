@@ -5,6 +5,8 @@
 //! rows, the frozen rows and then the store; a scan merges all three.
 
 mod images;
+mod tree_images;
+mod tree_views;
 
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
@@ -19,6 +21,7 @@ use crate::digest::RollingHash;
 use crate::row::Row;
 use crate::snapshot::Snapshots;
 use crate::store::{Batch, MetaStore};
+use crate::tree_snapshot::Catalog;
 
 /// Changed rows; `None` marks a deletion.
 type Rows = BTreeMap<Vec<u8>, Option<Bytes>>;
@@ -37,6 +40,7 @@ pub(crate) struct Overlay {
     /// Mirrors its row, which is stored at the end of an entry that changes it.
     snapshots: Snapshots,
     snapshots_changed: bool,
+    pub(crate) trees: Catalog,
 }
 
 fn size(key: &[u8], value: Option<&Bytes>) -> usize {
@@ -53,6 +57,7 @@ impl Overlay {
             digest: RollingHash::UNKNOWN,
             snapshots: Snapshots::default(),
             snapshots_changed: false,
+            trees: Catalog::default(),
         }
     }
 
@@ -75,6 +80,7 @@ impl Overlay {
     pub(crate) fn get(&self, key: &[u8]) -> Option<Bytes> {
         match self.changed(key) {
             Some(value) => value.cloned(),
+            None if self.is_shown(key) => self.get_shown(key),
             None => self.store.get(key),
         }
     }
@@ -83,7 +89,19 @@ impl Overlay {
     pub(crate) fn read<R>(&self, key: &[u8], f: impl FnOnce(&[u8]) -> R) -> Option<R> {
         match self.changed(key) {
             Some(value) => value.map(|value| f(value)),
+            None if self.is_shown(key) => self.get_shown(key).map(|value| f(&value)),
             None => self.store.get(key).map(|value| f(&value)),
+        }
+    }
+
+    pub(crate) fn row<T: RowValue>(&self, key: &[u8]) -> Option<T> {
+        self.read(key, |value| decode(key, value))
+    }
+
+    /// Deletes a row, without a tombstone if it does not exist.
+    pub(crate) fn discard(&mut self, key: &[u8]) {
+        if self.contains(key) {
+            self.delete(key);
         }
     }
 
@@ -91,11 +109,15 @@ impl Overlay {
     pub(crate) fn decoded<T: RowValue>(&self, key: &[u8], typed: fn(Row, &[u8]) -> T) -> Option<T> {
         match self.changed(key) {
             Some(value) => value.map(|value| decode(key, value)),
+            None if self.is_shown(key) => self.get_shown(key).map(|value| decode(key, &value)),
             None => self.store.row(key).map(|row| typed(row, key)),
         }
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        if self.is_shown(key) {
+            return self.get_shown(key).is_some();
+        }
         self.changed(key).map_or_else(|| self.store.row(key).is_some(), |value| value.is_some())
     }
 
@@ -113,12 +135,14 @@ impl Overlay {
 
     pub(crate) fn put(&mut self, key: &[u8], value: Bytes) {
         self.before_change(key, false);
+        self.keep_for_trees(key, Some(&value));
         self.digest.change(key, Some(&value));
         self.set(key, Some(value));
     }
 
     pub(crate) fn delete(&mut self, key: &[u8]) {
         self.before_change(key, true);
+        self.keep_for_trees(key, None);
         self.digest.change(key, None);
         self.set(key, None);
     }
@@ -141,6 +165,9 @@ impl Overlay {
 
     /// Visits rows with this prefix in ascending order, starting at `from`, until `visit` returns false.
     pub(crate) fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) {
+        if self.is_shown(prefix) {
+            return self.scan_shown(prefix, from.max(prefix), visit);
+        }
         let mut changes = ChangedRows::new(self, prefix, from.max(prefix));
         let mut stopped = false;
         self.store.scan(prefix, from, &mut |key, value| {

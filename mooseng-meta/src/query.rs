@@ -21,9 +21,11 @@ mod replica_index;
 mod role;
 mod security;
 mod shared;
+mod sharing;
 mod snapshot;
 mod stage;
 mod timeline;
+mod tree_snapshot;
 mod usage;
 
 pub use directory::{DirEntry, Listing};

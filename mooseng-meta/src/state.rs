@@ -10,6 +10,7 @@ mod exports;
 mod probe;
 mod security;
 pub(crate) mod step;
+mod trees;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -198,6 +199,7 @@ impl MetaState {
             .map_or(RollingHash::UNKNOWN, |Digest(hash)| RollingHash::from_raw(hash));
         check_cell(&rows, cell)?;
         rows.load_snapshots(stored(&rows, key::SNAPSHOTS)?.unwrap_or_default());
+        rows.trees = trees::load(&rows)?;
         // The base row is read on demand and only validated here.
         stored::<Base>(&rows, &key::BASE)?;
         let windows = by_session(&rows, b"a", |window: Window| window)?;

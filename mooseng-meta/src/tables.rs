@@ -15,6 +15,7 @@ use crate::codec::v1::row::chunk::DeadChunk;
 use crate::codec::v1::row::{Indexed, Number, RowValue, decode};
 use crate::confinement::{self, ConfinedSessions};
 use crate::counters::Counters;
+use crate::detached::NO_FILE;
 use crate::inheritance::Home;
 use crate::inode::{Dentry, InodeRow};
 use crate::journal::{ChangedName, EntryContext, Journal, PriorChunk};
@@ -27,6 +28,7 @@ use crate::row::Row;
 use crate::security::{NodeCertificate, NodeId, Security};
 use crate::session::Window;
 use crate::settings::Settings;
+use crate::sharing::Holder;
 use crate::trash_row::TrashRow;
 
 /// The value of a row whose presence alone is significant.
@@ -100,7 +102,7 @@ pub struct ChangeSet {
 
 impl Tables {
     pub(crate) fn row<T: RowValue>(&self, key: &[u8]) -> Option<T> {
-        self.rows.read(key, |value| decode(key, value))
+        self.rows.row(key)
     }
 
     pub(crate) fn inode(&self, inode: InodeId) -> Option<InodeRow> {
@@ -162,6 +164,11 @@ impl Tables {
     /// Must be called before every change of a directory entry.
     fn note_name_change(&mut self, directory: InodeId, name: &FileName) {
         self.touched.names.push((directory, name.clone()));
+        if !self.rows.trees.snapshots.is_empty()
+            && let Some(old) = self.dentry(directory, name)
+        {
+            self.rows.note_departure(old.inode);
+        }
         self.drop_back_reference(directory, name);
         let is_noted = |it: &ChangedName| it.directory == directory && it.name == *name;
         if matches!(&self.journal, Journal::Names(names) if !names.iter().any(is_noted))
@@ -210,8 +217,18 @@ impl Tables {
     }
 
     pub(crate) fn put_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {
+        if row.inode != NO_FILE && self.is_shared_chunk(chunk) {
+            self.mark_chunk_changed(chunk, row);
+            return self.set_reference(chunk, Holder::file(row.position()), Some(&self.reference_to(row)));
+        }
         self.note_chunk_change(chunk);
         self.note_extent_change(chunk, row);
+        self.store_chunk(chunk, row);
+    }
+
+    /// Stores a row whose change alters no file's content.
+    pub(crate) fn store_chunk(&mut self, chunk: ChunkId, row: &ChunkRow) {
+        self.note_chunk_change(chunk);
         self.update_replica_index(chunk, Some(&row.layout));
         self.rows.put(&key::chunk(chunk), row.encode(self.format_version).into());
     }
@@ -252,7 +269,7 @@ impl Tables {
     /// Returns the chunk at this index of a file. Stops the process if the two tables disagree.
     pub(crate) fn chunk_at(&self, inode: InodeId, index: ChunkIndex) -> Option<(ChunkId, ChunkRow)> {
         let chunk = self.row::<Number>(&key::file_chunk(inode, index))?.chunk();
-        match self.chunk(chunk) {
+        match self.chunk_in(chunk, (inode, index)) {
             Some(row) => Some((chunk, row)),
             None => {
                 crate::damage::stop(&key::file_chunk(inode, index), None, format!("{chunk} does not exist"))
@@ -290,6 +307,9 @@ impl Tables {
 
     /// Assigns a chunk to an index of its file.
     pub(crate) fn place_chunk(&mut self, chunk: ChunkId, inode: InodeId, index: ChunkIndex) {
+        if !self.rows.trees.snapshots.is_empty() && !self.rows.contains(&key::file_chunk(inode, index)) {
+            self.preserve_extent((inode, index));
+        }
         self.rows.put(&key::file_chunk(inode, index), Number(chunk.raw()).encode().into());
     }
 
@@ -302,19 +322,20 @@ impl Tables {
     /// Removes a chunk, and any chunk underneath it, from its file. The servers delete the data later, unless a
     /// snapshot pins it.
     pub(crate) fn kill_chunk(&mut self, chunk: ChunkId, row: ChunkRow) {
+        self.preserve_extent(row.position());
         self.rows.delete(&key::file_chunk(row.inode, row.index));
         if self.detach_if_pinned(chunk, &row) {
             return;
         }
         if let Some(below) = &row.below {
-            self.kill_base(below.chunk);
+            self.kill_base(below.chunk, row.position());
         }
         self.kill_row(chunk, row);
     }
 
-    /// Removes the erasure-coded chunk underneath a patch.
-    pub(crate) fn kill_base(&mut self, chunk: ChunkId) {
-        if let Some(row) = self.chunk(chunk) {
+    /// Removes the chunk underneath the patch at a position.
+    pub(crate) fn kill_base(&mut self, chunk: ChunkId, at: (InodeId, ChunkIndex)) {
+        if let Some(row) = self.chunk_in(chunk, at) {
             self.kill_row(chunk, row);
         }
     }
@@ -324,9 +345,13 @@ impl Tables {
         self.place_chunk(below, row.inode, row.index);
         self.touched.chunks.push(below);
         self.kill_row(patch, row);
+        self.thaw(below);
     }
 
     pub(crate) fn kill_row(&mut self, chunk: ChunkId, mut row: ChunkRow) {
+        if row.inode != NO_FILE && self.is_shared_chunk(chunk) {
+            return self.release(chunk, Holder::file(row.position()));
+        }
         self.set_lease(chunk, &mut row, None);
         self.note_chunk_change(chunk);
         self.update_replica_index(chunk, None);

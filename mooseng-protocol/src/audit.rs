@@ -40,6 +40,8 @@ macro_rules! table {
 table! {
     Query:
         RestoreReportRequest MeasureCopiesRequest GetUsageRequest ListQuotasRequest GetQuotasRequest
+        CreateSnapshotRequest HoldSnapshotRequest ListSnapshotsRequest ListSchedulesRequest ListChangesRequest
+        GetOriginalRequest
         ExportMetadataRequest RunBackupRequest ListBackupsRequest ReadBackupRequest
         ListQuarantineRequest ListDisksRequest ClusterStatusRequest CheckRequest ChunkHealthRequest ListChunksRequest
         FindNamesRequest BalanceStatusRequest ListClassesRequest ExplainClassRequest ListTrashRequest
@@ -53,7 +55,7 @@ table! {
         ChangeRegionsRequest EvictSessionRequest CreateJoinTokenRequest RevokeJoinTokenRequest RestartRequest
         BreakLocksRequest CreateCellRequest RemoveCellRequest AddMirrorRequest SetMirrorRequest PromoteRequest
         ChangeSecurityRequest IssueCertificateRequest RevokeCertificateRequest PutExportRequest RemoveExportRequest
-        ConfirmRestoreRequest SetQuotaRequest;
+        ConfirmRestoreRequest SetQuotaRequest RemoveSnapshotRequest SetScheduleRequest;
     Bounded:
         SetClassRequest RescueChunkRequest RestoreTrashRequest ResolveConflictRequest;
 }

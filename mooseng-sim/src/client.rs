@@ -23,6 +23,7 @@ mod shared_data;
 mod shared_metadata;
 mod small_files;
 mod sparse;
+mod trees;
 mod unlinked;
 mod write_back;
 
@@ -75,6 +76,8 @@ pub(crate) struct Client {
     /// A directory for its delegated creates, and its path.
     small_file_dir: Option<(u64, Vec<String>)>,
     documents: documents::OwnDocuments,
+    /// The tree of which it takes snapshots.
+    tree: Model,
     /// The page cache of each shared file.
     pages: [Option<shared_data::CachedPages>; SHARED_FILES],
     /// Set if the client has a consistency level, and only uses counters.
@@ -118,6 +121,7 @@ pub(crate) async fn run(
         file: shared_metadata::SharedObject::default(),
         small_file_dir: None,
         documents: documents::OwnDocuments::default(),
+        tree: Model::new(),
         pages: Default::default(),
         mount: level.map(|level| counter::Mount::new(&process, number, masters, level)),
     };

@@ -236,6 +236,8 @@ impl Master {
             match self.bug {
                 Some(Bug::TruncateTail) => drop(recovered.entries.pop()),
                 Some(Bug::LoseReplies) => rows.remove_replies(),
+                Some(Bug::LoseReferences) => rows.lose_references(),
+                Some(Bug::DoubleReferences) => rows.double_references(),
                 Some(Bug::LoseClock) => rows.remove_clock(),
                 Some(Bug::DoubleApply) => rows.roll_back(&mut recovered),
                 _ => {}

@@ -9,6 +9,7 @@ mod journal;
 mod model;
 mod shared_data;
 mod small_files;
+mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -72,6 +73,7 @@ pub struct Oracle {
     pub(crate) shared_files: SharedFiles,
     /// Small files that were closed before the masters had their content.
     pub(crate) small_files: SmallFiles,
+    pub(crate) trees: trees::Trees,
     /// Files that are replaced by a rename or an unlink.
     pub(crate) documents: Documents,
     /// Files whose first content was written under a write lease, and is not known to be synced.

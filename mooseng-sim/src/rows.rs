@@ -16,6 +16,8 @@ const REGIONS: &[u8] = b"mr";
 const CLOCK: &[u8] = b"mk";
 const METADATA: &[u8] = b"m";
 const REPLIES: &[u8] = b"r";
+/// Followed by the chunk, the snapshot or 0, the inode and the index.
+const REFERENCES: &[u8] = b"Vr";
 /// The group size at which two of the first three masters, and the last two plus one more, form disjoint majorities.
 const LARGE: usize = 5;
 
@@ -110,6 +112,27 @@ impl Rows {
     /// Injected bug: deletes the latest stamp.
     pub(crate) fn remove_clock(&self) {
         self.put(CLOCK, None);
+    }
+
+    fn references(&self) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        self.store.scan(REFERENCES, &[], &mut |key, _| {
+            keys.push(key.to_vec());
+            true
+        });
+        keys
+    }
+
+    /// Injected bug: deletes the references of snapshots.
+    pub(crate) fn lose_references(&self) {
+        self.references().iter().filter(|key| key[10..18] != [0; 8]).for_each(|key| self.put(key, None));
+    }
+
+    /// Injected bug: repeats each reference for the next index.
+    pub(crate) fn double_references(&self) {
+        self.references()
+            .iter()
+            .for_each(|key| self.put(&[&key[..key.len() - 1], &[1]].concat(), self.store.get(key)));
     }
 
     /// Injected bug: deletes the stored replies.

@@ -14,6 +14,8 @@ pub struct BackupPolicy {
     pub copies: u32,
     /// The number of backups that are kept.
     pub keep: u32,
+    /// The number of backups that keep a snapshot of each cell.
+    pub snapshots: u32,
     /// The share of a chunkserver's disks that its backups may take.
     pub space_percent: u64,
 }
@@ -25,6 +27,7 @@ impl Default for BackupPolicy {
             interval: Duration::from_secs(3600),
             copies: 3,
             keep: 12,
+            snapshots: 0,
             space_percent: 5,
         }
     }

@@ -24,6 +24,8 @@ impl InodeFlags {
     pub const JUNCTION: Self = Self(1 << 5);
     /// The directory is a junction or an ancestor of one, and cannot be renamed or removed.
     pub const PINNED: Self = Self(1 << 6);
+    /// The object is in a snapshot, or is a directory that has snapshots and so cannot be removed.
+    pub const SNAPSHOT: Self = Self(1 << 7);
 
     /// The flags with these bits; for codecs.
     #[must_use]

@@ -35,6 +35,8 @@ pub mod region;
 pub mod replica;
 mod restriction;
 pub mod size;
+#[doc(hidden)]
+pub mod snapshot;
 pub mod switch;
 pub mod time;
 pub mod topology;

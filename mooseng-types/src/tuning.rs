@@ -158,6 +158,11 @@ pub const BACKUP_SETTINGS: &[Setting<BackupPolicy>] = &[
         field: Field::Count(|policy| &mut policy.keep, 1, 100),
     },
     Setting {
+        name: "backup_snapshots",
+        meaning: "how many of the newest metadata backups keep a snapshot, so that their files stay restorable",
+        field: Field::Count(|policy| &mut policy.snapshots, 0, 100),
+    },
+    Setting {
         name: "backup_space",
         meaning: "the share of a chunkserver's disks that metadata backups may take",
         field: Field::Percent(|policy| &mut policy.space_percent),

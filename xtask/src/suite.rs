@@ -54,6 +54,7 @@ mod shared_dirs;
 mod signals;
 mod small_files;
 mod smoke;
+mod snapshots;
 mod soak;
 mod sparse;
 mod sparse_file;
@@ -239,6 +240,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
     suite("web", Idle, |_| minutes(12), web::run),
     suite("sparse", Idle, |_| minutes(10), sparse::run),
+    suite("snapshots", Busy, |_| minutes(30), snapshots::run),
     suite("usage", Idle, |_| minutes(10), usage::run),
     suite("handles", Idle, |_| minutes(10), handles::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),

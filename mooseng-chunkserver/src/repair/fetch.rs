@@ -364,7 +364,11 @@ impl Fetch {
         }
         let span_bytes = length * u64::from(gathered.code().data());
         let decoded = gathered.decode_chunk().ok_or(FetchError::Code)?;
-        let decoded = trim_to_chunk(self.length, &decoded);
+        self.append_span(trim_to_chunk(self.length, &decoded), span_bytes)
+    }
+
+    /// Appends the base's bytes of a span, once any patch is applied to them.
+    fn append_span(&mut self, decoded: &[u8], span_bytes: u64) -> Result<bool, FetchError> {
         if let Some(patch) = &mut self.patch {
             self.is_last = patch.is_last(self.length + span_bytes, self.is_last);
             patch.begin(self.length, decoded, span_bytes);

@@ -63,6 +63,18 @@ impl File {
     }
 }
 
+/// Returns the present paths of directories that have moved, from their cell's root. This takes a scan.
+pub(crate) fn moved_directories(
+    masters: &Masters,
+    inodes: Vec<u64>,
+) -> anyhow::Result<BTreeMap<u64, Vec<u8>>> {
+    if inodes.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let reply = call_scan(masters, &pb::FindNamesRequest { inodes }, "finding renamed directories")?;
+    Ok(reply.objects.iter().filter_map(|it| Some((it.inode, it.paths.first()?.to_vec()))).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -84,16 +96,4 @@ mod tests {
         assert_eq!(describe(false, 0, &[]), "deleted since it was listed");
         assert_eq!(describe(true, 1, &["/a\nb\u{1b}[1m"]), r"/a\x0ab\x1b[1m");
     }
-}
-
-/// Returns the present paths of directories that have moved, from their cell's root. This takes a scan.
-pub(crate) fn moved_directories(
-    masters: &Masters,
-    inodes: Vec<u64>,
-) -> anyhow::Result<BTreeMap<u64, Vec<u8>>> {
-    if inodes.is_empty() {
-        return Ok(BTreeMap::new());
-    }
-    let reply = call_scan(masters, &pb::FindNamesRequest { inodes }, "finding renamed directories")?;
-    Ok(reply.objects.iter().filter_map(|it| Some((it.inode, it.paths.first()?.to_vec()))).collect())
 }

@@ -71,11 +71,14 @@ fn normalize(path: &Path) -> PathBuf {
 }
 
 impl Cells {
-    /// Returns the masters that accept changes at a typed path, and the path from their cell's root.
+    /// Returns the masters of the primary or selected cell at a typed path, and the path from their cell's root.
     pub(crate) fn place(&self, typed: &Path) -> anyhow::Result<(Masters, Vec<u8>)> {
         let path = from_root(self, typed)?;
         let Some(junction) = self.junction_at(&path) else { return Ok((self.masters(CellId::ROOT), path)) };
+        let selected = Some(self.chosen().cell())
+            .filter(|cell| self.junction(*cell).is_some_and(|it| it.id == junction.id));
+        let cell = selected.unwrap_or_else(|| self.serving(junction));
         let below = Some(&path[junction.path.len()..]).filter(|below| !below.is_empty());
-        Ok((self.masters(self.serving(junction)), below.unwrap_or(b"/").to_vec()))
+        Ok((self.masters(cell), below.unwrap_or(b"/").to_vec()))
     }
 }

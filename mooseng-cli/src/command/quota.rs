@@ -1,6 +1,6 @@
 //! `mooseng quota`: limits the files and bytes of directories, users and groups.
 
-mod change;
+pub(super) mod change;
 mod list;
 
 use std::process::ExitCode;

@@ -117,7 +117,7 @@ impl MetaCache {
         let LookupResult::Found(known) = self.resolve(place.0, place.1.as_bytes(), now) else { return None };
         let CachedAttr { attr, .. } = known;
         let is_right = known.is_leased()
-            && !attr.flags().has(InodeFlags::RESTRICTIONS | InodeFlags::PINNED)
+            && !attr.flags().has(InodeFlags::RESTRICTIONS | InodeFlags::PINNED | InodeFlags::SNAPSHOT)
             && (attr.kind == FileKind::Directory) == is_directory
             && (is_directory || attr.nlink == 1);
         is_right.then_some(attr)

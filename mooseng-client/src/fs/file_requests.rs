@@ -45,7 +45,9 @@ impl FileRequests {
                 FileRequest::Chunks { .. } | FileRequest::Servers | FileRequest::Class => {
                     self.is_named_reader(inode, uid, groups)?
                 }
-                FileRequest::Usage => self.is_reader(inode, uid, groups)?,
+                FileRequest::Usage | FileRequest::Original | FileRequest::Changes { .. } => {
+                    self.is_reader(inode, uid, groups)?
+                }
                 _ => false,
             };
         if !is_permitted

@@ -273,6 +273,10 @@ impl UnwindSafe for OpenFile {}
 impl RefUnwindSafe for OpenFile {}
 
 impl OpenFile {
+    pub(crate) fn is_in_snapshot(&self) -> bool {
+        self.at_open().is_some_and(|(attr, _)| attr.is_in_snapshot())
+    }
+
     pub(crate) fn new(
         inode: Arc<Inode>,
         cursor: ErrorCursor,

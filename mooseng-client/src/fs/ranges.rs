@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use mooseng_env::Clock;
-use mooseng_types::{FILE_SIZE_MAX, FsError, SetAttr, SetTime};
+use mooseng_types::{Attributes, FILE_SIZE_MAX, FsError, SetAttr, SetTime};
 
 use super::admission::Admission;
 use super::attr_reader::AttrReader;
@@ -170,17 +170,30 @@ impl Ranges {
         keep_size: bool,
         punch: bool,
     ) -> Result<()> {
-        let _spent = self.writer.quotas.for_write(inode, Some(0), if keep_size { 0 } else { range.end })?;
+        let (size, hole) = (if keep_size { 0 } else { range.end }, if punch { range.clone() } else { 0..0 });
+        self.change_at_masters(inode, size, hole, || {
+            self.masters.fallocate(inode.id, &range, keep_size, punch)
+        })
+    }
+
+    /// Pauses the writes for a request that extends the file to at least `size`, and zeroes `hole` in its inline data.
+    fn change_at_masters(
+        &self,
+        inode: &Arc<Inode>,
+        size: u64,
+        hole: Range<u64>,
+        request: impl FnOnce() -> Result<Attributes>,
+    ) -> Result<()> {
+        let _spent = self.writer.quotas.for_write(inode, Some(0), size)?;
         self.closed_files.flush_closed(Some(inode.id))?;
         // This also sends the deferred attributes of a new file.
         self.executor.flush_and_commit(inode, false)?;
         let pause = PauseWrites::new(&inode.lock().file, self.clock.monotonic());
         self.executor.run(inode, pause)?;
         let requested_at = self.meta_cache.next_stamp();
-        let result = interrupt::masked(|| self.masters.fallocate(inode.id, &range, keep_size, punch))
-            .map_err(unsupported);
+        let result = interrupt::masked(request).map_err(unsupported);
         let at = EventTime::new(self.clock.monotonic(), requested_at, self.meta_cache.next_stamp());
-        let outcome = inode.lock().file.apply_fallocate(result, if punch { range } else { 0..0 }, at);
+        let outcome = inode.lock().file.apply_fallocate(result, hole, at);
         self.meta_cache.invalidate([inode.id]);
         outcome
     }

@@ -75,6 +75,9 @@ impl Writer {
 
     /// While the masters are full, refuses a write that extends the file or fills a hole. `None` is the file's end.
     pub(super) fn check_growth(&self, file: &OpenFile, offset: Option<u64>, length: u64) -> Result<()> {
+        if file.is_in_snapshot() {
+            return Err(FsError::ReadOnly.into());
+        }
         if length == 0 || !self.masters.refuses_growth.load(Ordering::Relaxed) {
             return Ok(());
         }

@@ -33,7 +33,7 @@ impl FuseFs {
     fn copy(&self, CopyRange { from, to, length, ids }: CopyRange) -> Result<u64> {
         let (source, target) = (self.files.get(from.0)?, self.files.get(to.0)?);
         let length = length.min(LENGTH_MAX);
-        if self.suits_kernel(&source, from.1, length) {
+        if !source.is_in_snapshot() && self.suits_kernel(&source, from.1, length) {
             return Err(FsError::NotSupported.into());
         }
         // As for `fallocate`, the kernel does not say whether the caller may keep the bits.

@@ -260,6 +260,7 @@ impl FuseFs {
     pub(super) fn absent(&self, parent: INodeNo, name: &[u8], call: &Call<'_, ReplyEntry>) {
         let Some(reply) = call.take() else { return };
         if !self.may_cache_names(self.id(parent))
+            || name == mooseng_types::snapshot::DIRECTORY.as_bytes()
             || !self.client.meta_cache.kernel_lease_negative(self.id(parent), name)
         {
             return reply.error(Errno::ENOENT);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use mooseng_types::permission::{READ, SEARCH, WRITE};
-use mooseng_types::{Attributes, InodeId};
+use mooseng_types::{Attributes, FsError, InodeId};
 
 use super::{Cause, CellFs, Ids, Name};
 use crate::fs::inode::OpenFile;
@@ -110,8 +110,13 @@ impl CellFs {
     fn admit_open(&self, file: &OpenFile, mode: OpenMode) -> Result<()> {
         let Some((attr, _)) = file.at_open().filter(|_| mode.writes()) else { return Ok(()) };
         let flags = attr.flags();
-        let checked =
-            if mode.has(libc::O_APPEND) { flags.check_mutable() } else { flags.check_unrestricted() };
+        let checked = if attr.is_in_snapshot() {
+            Err(FsError::ReadOnly)
+        } else if mode.has(libc::O_APPEND) {
+            flags.check_mutable()
+        } else {
+            flags.check_unrestricted()
+        };
         Ok(checked.inspect_err(|_| self.close_refused(file))?)
     }
 

@@ -117,7 +117,7 @@ pub(crate) fn parse_grant(reply: pb::GrantWriteReply) -> Result<Granted<Attribut
 /// Parses the base chunk of a patch.
 fn patch_base(it: pb::Below) -> Result<PatchBase, BadMessage> {
     let shards = it.chunk.ok_or(BadMessage { field: "below" })?;
-    if shards.data_parts == 0 || shards.below.is_some() {
+    if shards.below.is_some() {
         return Err(BadMessage { field: "below" });
     }
     Ok(PatchBase { chunk: Arc::new(location(*shards)?), patched: convert::ranges(&it.patched)? })

@@ -40,7 +40,7 @@ impl AccessTimes {
         let atime = self.visible(stored);
         let is_outdated = atime <= stored.mtime.max(stored.ctime) || atime.plus_ms(DAY_MS) <= wall;
         let has_room = self.pending.len() < PENDING_MAX || self.pending.contains_key(&stored.inode);
-        if !is_outdated || !has_room || stored.flags().has(InodeFlags::IMMUTABLE) {
+        if !is_outdated || !has_room || stored.flags().has(InodeFlags::IMMUTABLE) || stored.is_in_snapshot() {
             return false;
         }
         self.pending.insert(stored.inode, Access { previous: stored.atime, atime: wall });

@@ -18,6 +18,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The receiver of an archive.
 pub trait Sink {
+    /// Is called before a cell is read.
+    fn begin_cell(&mut self, _masters: &[String], _cell: CellId, _backup: &str) {}
+
     /// Takes the next bytes, which are never empty.
     fn write(&mut self, bytes: Bytes) -> anyhow::Result<()>;
 
@@ -50,6 +53,7 @@ fn copy_cell(
     backup: &mut pb::StoredBackup,
     sink: &mut impl Sink,
 ) -> anyhow::Result<()> {
+    sink.begin_cell(masters, cell, &backup.id);
     let mut request = pb::ExportMetadataRequest { id: backup.id.clone(), ..Default::default() };
     let (mut masters, mut objects, mut expected) = (masters.to_vec(), 0, 0);
     loop {
@@ -73,13 +77,39 @@ fn copy_cell(
     }
 }
 
-/// Returns a page, and the address of the master that sent it.
-fn fetch(
+/// Takes the snapshot that keeps a backup's files, and retains this many of its kind.
+pub(super) fn keep_files(
     nodes: &impl Nodes,
     masters: &[String],
     cell: CellId,
-    request: &pb::ExportMetadataRequest,
-) -> anyhow::Result<(String, pb::ExportMetadataReply)> {
+    backup: &str,
+    backups_kept: u32,
+) -> anyhow::Result<()> {
+    let request = pb::CreateSnapshotRequest {
+        path: "/".into(),
+        name: format!("backup-{backup}").into(),
+        backups_kept,
+        ..Default::default()
+    };
+    let clock = SystemClock::default();
+    loop {
+        match fetch(nodes, masters, cell, &request)?.1 {
+            reply if reply.is_taken => return Ok(()),
+            reply if clock.monotonic() > 3 * RETRY_MAX => {
+                bail!("session {} has not flushed its files", reply.blocking_session)
+            }
+            _ => clock.sleep(RETRY_PAUSE),
+        }
+    }
+}
+
+/// Returns a leader's reply, and its address.
+fn fetch<R: mooseng_protocol::rpc::Rpc>(
+    nodes: &impl Nodes,
+    masters: &[String],
+    cell: CellId,
+    request: &R,
+) -> anyhow::Result<(String, R::Reply)> {
     let (clock, mut last) = (SystemClock::default(), String::new());
     let ask = |master: String| (nodes.request(Node::Master(&master, cell), request), master);
     while clock.monotonic() < RETRY_MAX {

@@ -90,6 +90,8 @@ impl Job {
             wanted: usable().count().min(self.policy.copies as usize),
             spare: usable().filter_map(candidate).collect(),
             chosen: Vec::new(),
+            snapshots: self.policy.snapshots,
+            unkept: Vec::new(),
             piece: pb::WriteBackupRequest {
                 space_percent: self.policy.space_percent as u32,
                 ..Default::default()
@@ -127,6 +129,9 @@ fn host(address: &str) -> &str {
 struct Upload<'a, N> {
     nodes: &'a N,
     wanted: usize,
+    /// The backups that keep snapshots, and why cells have got none.
+    snapshots: u32,
+    unkept: Vec<String>,
     spare: Vec<Candidate<'a>>,
     chosen: Vec<Candidate<'a>>,
     piece: pb::WriteBackupRequest,
@@ -160,12 +165,26 @@ impl<'a, N: Nodes> Upload<'a, N> {
             header: backup.header,
             length_bytes: backup.length_bytes,
             servers: self.chosen.iter().map(|it| it.address.to_owned()).collect(),
-            warning: if self.chosen.len() < self.wanted { self.cause().into() } else { String::new() },
+            warning: if self.chosen.len() < self.wanted {
+                self.cause().into()
+            } else {
+                self.unkept.join("; ")
+            },
         })
     }
 }
 
 impl<N: Nodes> Sink for Upload<'_, N> {
+    fn begin_cell(&mut self, masters: &[String], cell: CellId, backup: &str) {
+        // A backup without its snapshot is still better than none.
+        if self.snapshots > 0
+            && let Err(error) = super::collect::keep_files(self.nodes, masters, cell, backup, self.snapshots)
+        {
+            tracing::warn!(%cell, %error, "failed to take the backup's snapshot; continuing without it");
+            self.unkept.push(format!("{cell} has no snapshot: {error}"));
+        }
+    }
+
     fn write(&mut self, bytes: Bytes) -> anyhow::Result<()> {
         self.piece.data = bytes;
         if self.piece.offset == 0 {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use mooseng_meta::MetaState;
+use mooseng_types::snapshot::{FIRST_COUNT, PAGE_BITS};
 use mooseng_types::{Attributes, CellId, FileKind, FormatVersion, InodeFlags, InodeId, SessionId, TimeNs};
 
 use super::{LeaseTable, Rights, Waits};
@@ -85,7 +86,9 @@ impl<'a> Access<'a> {
             }
             _ => Rights::NONE,
         };
-        let by = self.by.filter(|_| delegate && leased && attr.nlink > 0 && !self.state.is_read_only());
+        let by = self.by.filter(|_| {
+            delegate && leased && attr.nlink > 0 && !self.state.is_read_only() && !attr.is_in_snapshot()
+        });
         let delegated =
             by.map_or(Rights::NONE, |by| self.leases.delegate(by, attr.inode, wanted, self.now.mono));
         Rights::CACHE.when(leased) | delegated
@@ -111,6 +114,19 @@ impl<'a> Access<'a> {
 }
 
 impl LeaseTable {
+    /// Returns the leased objects of removed snapshots.
+    pub(crate) fn in_removed_snapshots(&self, state: &MetaState) -> Vec<InodeId> {
+        let next_page =
+            |inode: InodeId| InodeId::from_raw((inode.raw() | ((1 << PAGE_BITS) - 1)).saturating_add(1));
+        let first_from = |from: InodeId| self.holders.range(from..).next().map(|(inode, _)| *inode);
+        let start = InodeId::of_cell(state.cell(), FIRST_COUNT).map(next_page).and_then(first_from);
+        let pages = std::iter::successors(start, |at| first_from(next_page(*at)).filter(|next| next > at));
+        let removed = pages.filter(|first| !state.is_in_snapshot(*first));
+        removed
+            .flat_map(|first| self.holders.range(first..next_page(first)).map(|(inode, _)| *inode))
+            .collect()
+    }
+
     /// Checks a read or change of an inode; `by` is the session, if any. Recalls another session's buffer rights and adds
     /// the acknowledgement to `waits`. `is_new` means that an earlier leader may have delegated the inode.
     pub(crate) fn check_conflict(

@@ -35,6 +35,13 @@ struct Index {
     sweep_at: Duration,
 }
 
+impl super::LeaseTable {
+    /// Returns the objects that may be delegated.
+    pub(crate) fn delegated(&self) -> impl Iterator<Item = InodeId> {
+        self.delegations.content.by_inode.keys().chain(self.delegations.attributes.by_inode.keys()).copied()
+    }
+}
+
 impl Delegations {
     /// Returns the session that may have buffered changes of an inode, and the unexpired buffer rights on the inode.
     pub(super) fn get(&self, inode: InodeId, now: Duration) -> Option<(SessionId, Rights)> {

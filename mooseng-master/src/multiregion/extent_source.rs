@@ -5,13 +5,14 @@ use mooseng_types::{ByteRanges, ChunkId, ChunkVersion, Code};
 /// The stored form of an extent. It holds no token: the leader that sends the command signs them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ExtentSource {
-    /// The chunk to read. With a patch, this is the erasure-coded chunk underneath it.
+    /// The chunk to read. With a patch, this is the chunk underneath it.
     pub(crate) chunk: ChunkId,
     /// The version that every piece must have.
     pub(crate) version: ChunkVersion,
     /// The valid bytes of the extent; no more are copied.
     pub(crate) length: u32,
     pub(crate) replicas: SourceReplicas,
+    pub(crate) patch: Option<Patch>,
 }
 
 /// The servers that can supply an extent, by address, in order of preference.
@@ -20,10 +21,10 @@ pub(crate) enum SourceReplicas {
     /// Each has a full copy.
     Copies(Vec<String>),
     /// Each has the shard with the given index. At least as many as the code has data shards are needed.
-    Shards { code: Code, shards: Vec<(String, u8)>, patch: Option<Patch> },
+    Shards { code: Code, shards: Vec<(String, u8)> },
 }
 
-/// A patch overlaid on the shards from which a full copy is decoded.
+/// A patch overlaid on the chunk from which a full copy is made.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Patch {
     pub(crate) chunk: ChunkId,
@@ -32,19 +33,18 @@ pub(crate) struct Patch {
     pub(crate) addresses: Vec<String>,
     /// The valid ranges of the patch.
     pub(crate) patched: ByteRanges,
-    /// The number of valid bytes in the underlying shards.
+    /// The number of valid bytes in the underlying chunk.
     pub(crate) below_length: u32,
 }
 
 impl ExtentSource {
     /// Whether it lists enough servers to be read.
     pub(crate) fn is_readable(&self) -> bool {
-        match &self.replicas {
-            SourceReplicas::Copies(addresses) => !addresses.is_empty(),
-            SourceReplicas::Shards { code, shards, patch } => {
-                shards.len() >= code.data().into() && patch.iter().all(|patch| !patch.addresses.is_empty())
+        self.patch.iter().all(|patch| !patch.addresses.is_empty())
+            && match &self.replicas {
+                SourceReplicas::Copies(addresses) => !addresses.is_empty(),
+                SourceReplicas::Shards { code, shards } => shards.len() >= code.data().into(),
             }
-        }
     }
 
     /// Returns the servers that have a full copy.
@@ -55,6 +55,15 @@ impl ExtentSource {
         }
     }
 
+    /// Makes a server read its own copies.
+    pub(crate) fn preferring(mut self, own: &str) -> Self {
+        if let SourceReplicas::Copies(addresses) = &mut self.replicas {
+            addresses.sort_by_key(|address| address != own);
+        }
+        self.patch.iter_mut().for_each(|patch| patch.addresses.sort_by_key(|address| address != own));
+        self
+    }
+
     /// Moves the first `steps` servers of each list to its end, to spread the load and to vary retries.
     pub(crate) fn rotated(mut self, steps: usize) -> Self {
         fn rotate<T>(list: &mut [T], steps: usize) {
@@ -62,11 +71,9 @@ impl ExtentSource {
         }
         match &mut self.replicas {
             SourceReplicas::Copies(addresses) => rotate(addresses, steps),
-            SourceReplicas::Shards { shards, patch, .. } => {
-                rotate(shards, steps);
-                patch.iter_mut().for_each(|patch| rotate(&mut patch.addresses, steps));
-            }
+            SourceReplicas::Shards { shards, .. } => rotate(shards, steps),
         }
+        self.patch.iter_mut().for_each(|patch| rotate(&mut patch.addresses, steps));
         self
     }
 }

@@ -22,7 +22,7 @@ impl Registry {
         let (chunk, row) = match &row.below {
             None => (chunk, row.clone()),
             Some(below) => {
-                let base = state.chunk(below.chunk)?;
+                let base = state.base_of(row)?.1;
                 patch = (!row.is_uncommitted()).then(|| Patch {
                     chunk,
                     version: self.stored_version(chunk, row, now),
@@ -36,10 +36,11 @@ impl Registry {
         let length = if patch.is_some() { length } else { row.valid_length };
         let holders = self.holders(chunk, &row, now);
         let replicas = match row.layout.code() {
-            Some(code) => SourceReplicas::Shards { code, shards: holders, patch },
+            Some(code) => SourceReplicas::Shards { code, shards: holders },
             None => SourceReplicas::Copies(holders.into_iter().map(|it| it.0).collect()),
         };
-        let source = ExtentSource { chunk, version: self.stored_version(chunk, &row, now), length, replicas };
+        let source =
+            ExtentSource { chunk, version: self.stored_version(chunk, &row, now), length, replicas, patch };
         (!row.is_uncommitted() && source.is_readable()).then_some(source)
     }
 

@@ -64,9 +64,11 @@ impl Inspector<'_> {
         let availabilities = &ledger.availabilities;
         let replicas = registry.replicas(chunk);
         let Some(row) = row else { return self.without_row(chunk, replicas) };
-        let goal = match common.filter(|_| !row.is_detached()) {
+        let goal = match common.filter(|_| !row.is_detached() && !row.is_shared()) {
             Some(goal) => Cow::Borrowed(goal),
-            None => Cow::Owned(state.goal_for(&row, now).map_or_else(|| Goal::any(1), |(goal, _)| goal)),
+            None => {
+                Cow::Owned(state.goal_of(chunk, &row, now).map_or_else(|| Goal::any(1), |(goal, _)| goal))
+            }
         };
         let code = row.layout.code();
         let has_shards =

@@ -14,6 +14,7 @@ pub(crate) mod rescue;
 pub(crate) mod servers;
 pub(crate) mod sessions;
 pub(crate) mod settings;
+pub(crate) mod snapshots;
 pub(crate) mod topology;
 pub(crate) mod trash;
 pub(crate) mod usage;

@@ -95,6 +95,7 @@ fn describe_cluster(state: &MetaState, command: &ClusterCommand) -> Option<(Stri
         ClusterCommand::Cell(command) => super::admin::cells::describe(state, command)?,
         ClusterCommand::Export(command) => super::admin::exports::describe(state, command)?,
         ClusterCommand::Quota(command) => super::admin::quotas::describe(command)?,
+        ClusterCommand::Tree(command) => super::admin::snapshots::describe(state, command)?,
         ClusterCommand::SetTopology { .. } => ("topology".into(), "the topology was replaced".into()),
         ClusterCommand::RaiseLevel { level } => (
             "cluster".into(),

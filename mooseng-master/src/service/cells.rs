@@ -222,10 +222,11 @@ impl CellState {
         cluster: &'a mut Cluster,
         out: &'a mut Outbox,
     ) -> SnapshotHandler<'a> {
-        let Self { snapshots: work, parked, recalls, sessions, ledger, rounds, leads, .. } = self;
+        let Self { snapshots: work, leases, parked, recalls, sessions, ledger, rounds, leads, .. } = self;
         let recaller = Recaller { recalls, sessions, out };
         SnapshotHandler {
             work,
+            leases,
             cluster,
             parked,
             recaller,

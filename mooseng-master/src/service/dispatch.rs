@@ -291,7 +291,8 @@ fn ask_group(
         pb::FindDirectoryRequest::KIND => {
             admin::exports::find_directory(&mut service.cell(cell).leases, group, now, &decode(body)?)
         }
-        0x0580..=0x058f => {
+        0x0588..=0x058f => admin::snapshots::dispatch(service.cell(cell), group, now, header.kind, body),
+        0x0580..=0x0587 => {
             admin::usage::dispatch(&mut service.cell(cell).leases, group, now, header.kind, body)
         }
         pb::PurgeTrashRequest::KIND => trash::purge(group, decode(body)?),

@@ -28,9 +28,12 @@ impl Service {
             Event::ReadIndex { number, index } => {
                 self.cell(group.cell()).follower_reads.confirmed(number, index)
             }
-            Event::Applied { index, command, response, session, ticket, touched } => {
+            Event::Applied { index, command, response, session, ticket, mut touched } => {
                 self.touched(group, &touched.chunks, now.mono);
                 let waits = self.cells.led_mut(group.cell()).map_or_else(Waits::default, |cell| {
+                    if super::snapshots::trees::may_remove(&command) {
+                        touched.inodes.extend(cell.leases.in_removed_snapshots(group.state()));
+                    }
                     cell.invalidator(&mut self.out).invalidate_changed(&touched, session, now.mono)
                 });
                 // Applications have long seen a delegated operation, and its client waits for this reply before it
@@ -111,7 +114,7 @@ impl Service {
             Command::Repair(RepairCommand::BeginSettle { chunk, granted }) if *response == Reply::Done => {
                 let (state, cell) = (group.state(), self.cell(group.cell()));
                 if let Some(row) = state.chunk(*chunk).filter(|_| cell.leads) {
-                    let goal = state.goal_for(&row, now.wall);
+                    let goal = state.goal_of(*chunk, &row, now.wall);
                     let code = goal.and_then(|(goal, _)| goal.code());
                     let length_bytes = state.copy_length(&row);
                     let version = state.next_version(*chunk, *granted);

@@ -35,7 +35,7 @@ impl Locator<'_> {
         // patch.
         let committed = found.into_iter().filter_map(|(index, chunk, row)| match &row.below {
             _ if !row.is_uncommitted() => Some((index, chunk, row)),
-            Some(below) => Some((index, below.chunk, state.chunk(below.chunk)?)),
+            Some(below) => Some((index, below.chunk, state.base_of(&row)?.1)),
             None => None,
         });
         let reader = self.cluster.location_of(conn);
@@ -56,7 +56,7 @@ impl Locator<'_> {
 
     /// Returns the location of the chunk underlying a patch.
     pub(super) fn below(&self, row: &ChunkRow) -> Result<Option<pb::Below>, CallError> {
-        let parts = row.below.as_ref().and_then(|below| Some((below, self.state.chunk(below.chunk)?)));
+        let parts = row.below.as_ref().and_then(|below| Some((below, self.state.base_of(row)?.1)));
         let Some((below, parts)) = parts else { return Ok(None) };
         let chunk = self.location(None, &(row.index, below.chunk, parts))?;
         Ok(Some(pb::Below { chunk: Some(Box::new(chunk)), patched: ranges_to_wire(&below.patched) }))

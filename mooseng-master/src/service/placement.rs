@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use mooseng_meta::{ContentCommand, Layout, LeaseConflict, MetaState, Stripe};
+use mooseng_meta::{ChunkRow, ContentCommand, Layout, LeaseConflict, MetaState, Stripe};
 use mooseng_protocol::limits::FAILED_MAX;
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{
-    ChunkIndex, ClassId, ClassState, FormatVersion, FsError, Goal, InodeId, ServerId, StorageClass,
+    ChunkId, ChunkIndex, ClassId, ClassState, FormatVersion, FsError, Goal, InodeId, ServerId, StorageClass,
     Strictness,
 };
 
@@ -97,8 +97,9 @@ impl Placer<'_> {
         }
         let found_one = found.iter().flatten().next();
         // A write to an erasure-coded chunk goes to a separate chunk.
-        let is_new =
-            is_new || found_one.is_some_and(|(.., row)| row.layout.code().is_some() && row.lease.is_none());
+        let is_new = is_new
+            || found_one
+                .is_some_and(|(_, chunk, row)| needs_patch(state, *chunk, row, !candidates.is_empty()));
         let having = found_one.and_then(|(_, _, row)| row.layout.copies().ok());
         let having: Vec<ServerId> = having.into_iter().flatten().copied().collect();
         if !self.cluster.registry.knows(&having) {
@@ -200,11 +201,27 @@ impl Placer<'_> {
         let found = state.locate(lease.inode, lease.index, 1).unwrap_or_default();
         let found = found.first().filter(|_| lease.holder == NO_SESSION);
         found.is_some_and(|(_, chunk, row)| {
+            let at = (lease.inode, lease.index);
+            if state.needs_copy(at) {
+                return !state.awaits_clone(at, false)
+                    && state.pending_copy(at).is_none()
+                    && !self.cluster.is_young(now)
+                    && {
+                        let choice = place(self.cluster, state, now, at.0, None, &[]);
+                        choice.placed.is_empty() && !choice.must_wait
+                    };
+            }
             chunk_to_decode(state, *chunk, row)
                 .is_some_and(|whole| !self.space().fits_full_copies(state, whole, row, now))
         }) && !self.awaits_space(state, (lease.inode, lease.index), now)
             && !self.space().awaits_servers(state, lease.inode, now)
     }
+}
+
+/// Whether the next lease of a chunk is that of a new patch over it. Without servers, a mirror's round yields instead.
+fn needs_patch(state: &MetaState, chunk: ChunkId, row: &ChunkRow, has_servers: bool) -> bool {
+    row.layout.code().is_some() && row.lease.is_none()
+        || state.is_immutable(chunk, row) && !state.awaits_clone((row.inode, row.index), has_servers)
 }
 
 /// Returns the placement of a new chunk of a file, according to its class.

@@ -1,8 +1,10 @@
 //! Cuts snapshots, and has pinned chunks cloned before they are written (docs/design/mirrors.md).
 
 pub(super) mod clones;
+mod copies;
 #[cfg(test)]
 mod tests;
+pub(super) mod trees;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,10 +21,12 @@ use super::restore::Timelines;
 use super::write_leases::Parking;
 use super::write_leases::recall::Recaller;
 use crate::group::{Group, Now, Proposal, Ticket};
+use crate::lease::LeaseTable;
 use crate::multiregion::importer::Search;
 use crate::repair::Ledger;
 use crate::write_lease::Parked;
 use crate::write_lease::clones::{CLONES_MAX, Cloner, budget};
+use crate::write_lease::copies::Copier;
 use crate::write_lease::cut::Cutter;
 use crate::write_lease::recalls::RECALLS_MAX;
 use crate::write_lease::stalls::Stalls;
@@ -46,6 +50,10 @@ pub(crate) struct SnapshotWork {
     pub(super) cutter: Cutter,
     pub(super) cloner: Cloner,
     stalls: Stalls,
+    copier: Copier,
+    /// When the schedules and the patches are examined next, and the last patch that was.
+    trees_due: Duration,
+    merged_to: Option<mooseng_meta::ExtentId>,
     /// By subscriber, until it completes a round.
     pub(super) abandonments: BTreeMap<CellId, Abandonment>,
     review_at: Duration,
@@ -64,6 +72,7 @@ pub(super) struct SnapshotHandler<'a> {
     pub(super) parked: &'a mut Parked,
     pub(super) recaller: Recaller<'a>,
     pub(super) ledger: &'a mut Ledger,
+    pub(super) leases: &'a mut LeaseTable,
     pub(super) search: Option<&'a Search>,
     pub(super) leads: bool,
 }
@@ -86,6 +95,7 @@ impl SnapshotHandler<'_> {
             // A clone's id must exceed every id that its server stores.
             if group.must_serve_reads(now.mono).is_ok() && !timelines.awaits_timeline(group, now.mono) {
                 self.poll_clones(group, now);
+                self.poll_trees(group, now);
             }
         }
     }
@@ -99,6 +109,10 @@ impl SnapshotHandler<'_> {
         command: &Command,
         response: &Reply,
     ) {
+        if let Command::Cluster(ClusterCommand::Tree(command)) = command {
+            self.tree_applied(group, now.mono, command, response);
+            return self.poll_snapshots(timelines, group, now);
+        }
         let Command::Cluster(command @ (ClusterCommand::Snapshot(_) | ClusterCommand::Pin(_))) = command
         else {
             return;
@@ -168,10 +182,14 @@ impl SnapshotHandler<'_> {
         }
         self.recaller.send_recalls(now);
         if releases {
-            let Self { work, parked, recaller, ledger, search, .. } = self;
-            Parking { parked, recaller: recaller.reborrow(), ledger, cutter: &work.cutter, search: *search }
-                .leases_moved(group, LeaseChanges::Any, now);
+            self.release_writers(group, now);
         }
+    }
+
+    fn release_writers(&mut self, group: &mut Group, now: Duration) {
+        let Self { work, parked, recaller, ledger, search, .. } = self;
+        Parking { parked, recaller: recaller.reborrow(), ledger, cutter: &work.cutter, search: *search }
+            .leases_moved(group, LeaseChanges::Any, now);
     }
 
     /// Enforces the budget, and finds the clones and pins that no waiting writer leads to.

@@ -37,6 +37,7 @@ impl Parking<'_> {
         // A loss comes first, because revoking a lapsed writer's lease would also change the chunk's tag.
         blocking_loss(self.search, self.ledger, state, &proposal.command)
             .or_else(|| blocking_lease(state, &self.ledger.quiescer, self.cutter, proposal))
+            .or_else(|| self.parked.tree_cuts.blocking(state, proposal))
     }
 
     /// Handles an applied entry. Of the requests that wait for a lease on the same file, proposes the first unblocked

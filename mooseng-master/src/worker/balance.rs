@@ -160,7 +160,9 @@ fn end_transfers(round: &mut Round<'_>) {
         let is_over = row.is_none_or(|row| {
             let has: Vec<ServerId> = row.layout.replicas(*chunk).map(|(server, _)| server).collect();
             let wanted = || {
-                state.goal_for(&row, round.wall).map_or(1, |(goal, _)| goal.while_written().copies().len())
+                state
+                    .goal_of(*chunk, &row, round.wall)
+                    .map_or(1, |(goal, _)| goal.while_written().copies().len())
             };
             transfer.is_over(&has, row.layout.code().map_or_else(wanted, |_| has.len()))
         });
@@ -199,7 +201,7 @@ fn target(
             if !is_at_rest || !listed.contains(&from) {
                 return None;
             }
-            let goal = round.state().goal_for(&row, round.wall)?.0.while_written();
+            let goal = round.state().goal_of(chunk, &row, round.wall)?.0.while_written();
             let bytes = round.state().copy_length(&row);
             let suits = |to| {
                 !listed.contains(&to) && has_space(to) && is_no_worse(&goal, &listed, from, to, registry)
@@ -213,7 +215,7 @@ fn target(
             }
             let listed: Vec<ServerId> = view.listed.iter().map(|(server, _)| *server).collect();
             let index = u8::try_from(listed.iter().position(|server| *server == from)? + 1).ok()?;
-            let goal = round.state().goal_for(&row, round.wall)?.0;
+            let goal = round.state().goal_of(chunk, &row, round.wall)?.0;
             let bytes = code.shard_length(index, round.state().copy_length(&row));
             let suits = |to| {
                 !listed.contains(&to)

@@ -23,6 +23,7 @@ use super::members::FollowMembers;
 use super::reap_orphans::ReapOrphans;
 use super::record_events::RecordEvents;
 use super::roles::FollowRoles;
+use super::sweep_snapshots::SweepSnapshots;
 use super::{Jobs, Round, ServerCommand, Worker, WorkerContext, refusal};
 use crate::group::{Group, Now, Unready};
 use crate::repair::{Ledger, Limits};
@@ -102,6 +103,7 @@ impl Supervisor {
             Box::new(FollowMembers),
             Box::new(ManageCertificates::default()),
             Box::new(CountUsage),
+            Box::new(SweepSnapshots::default()),
         ];
         let slot = |worker: Box<dyn Worker + Send>| {
             let status = WorkerStatus { name: worker.name(), ..WorkerStatus::default() };

@@ -10,6 +10,7 @@ use mooseng_types::{ChunkId, FormatVersion, SessionId, invariant};
 
 use super::cut::Cutter;
 use super::shortages::Shortages;
+use super::tree_cuts::TreeCuts;
 use crate::group::{Proposal, Ticket};
 use crate::invariants::sample;
 use crate::repair::Quiescer;
@@ -29,6 +30,8 @@ pub(crate) struct Parked {
     pub(crate) checked_at: Duration,
     /// The writers that wait for space. They repeat their requests instead.
     pub(crate) shortages: Shortages,
+    /// The trees whose writers are parked for a snapshot.
+    pub(crate) tree_cuts: TreeCuts,
 }
 
 #[derive(Debug)]
@@ -63,6 +66,7 @@ impl Parked {
 
     /// Removes all requests and returns their tickets, when this master loses leadership.
     pub(crate) fn take_all(&mut self) -> Vec<Ticket> {
+        self.tree_cuts = TreeCuts::default();
         std::mem::take(&mut self.requests).into_iter().map(|it| it.proposal.ticket).collect()
     }
 }
@@ -86,14 +90,17 @@ pub(crate) fn blocking_lease(
 }
 
 /// Blocks the writers of a pinned chunk until it is cloned. They include a holder whose lease a cut has suspended.
-fn blocking_pin(state: &MetaState, command: &Command) -> Option<LeaseConflict> {
+pub(crate) fn blocking_pin(state: &MetaState, command: &Command) -> Option<LeaseConflict> {
     let pinned = |inode, index| {
         state.extent_to_clone((inode, index)).map(|_| LeaseConflict { inode, index, holder: NO_SESSION })
     };
     let Command::Content(command) = command else { return None };
     match command {
-        ContentCommand::GrantWrite { inode, index, .. } | ContentCommand::GrantParts { inode, index, .. } => {
-            pinned(*inode, *index)
+        ContentCommand::GrantWrite { inode, index, candidates, .. } => {
+            pinned(*inode, *index).filter(|_| state.awaits_clone((*inode, *index), !candidates.is_empty()))
+        }
+        ContentCommand::GrantParts { inode, index, .. } => {
+            pinned(*inode, *index).filter(|_| state.awaits_clone((*inode, *index), true))
         }
         ContentCommand::JoinChain { inode, chunk, .. } => pinned(*inode, state.chunk(*chunk)?.index),
         ContentCommand::CommitWrite { inode, chunks, .. } => {
@@ -127,7 +134,10 @@ fn blocking_chunk(
         None => cutter.holds(session),
         Some((_, _, row)) if row.lease.is_some() => false,
         Some((_, chunk, row)) => {
-            cutter.holds(session) || chunk_to_decode(state, *chunk, row).is_some() || quiescer.is_held(*chunk)
+            cutter.holds(session)
+                || chunk_to_decode(state, *chunk, row).is_some()
+                || quiescer.is_held(*chunk)
+                || row.below.is_some() && state.needs_copy((inode, index))
         }
     };
     is_held.then_some(LeaseConflict { inode, index, holder: NO_SESSION })
@@ -136,7 +146,8 @@ fn blocking_chunk(
 /// Returns the erasure-coded chunk that must be decoded into full copies before a file's chunk can be written again.
 pub(crate) fn chunk_to_decode(state: &MetaState, chunk: ChunkId, row: &ChunkRow) -> Option<ChunkId> {
     match &row.below {
-        Some(below) => (row.is_full() && row.lease.is_none()).then_some(below.chunk),
+        Some(below) => (row.is_full() && row.lease.is_none() && !state.needs_copy((row.inode, row.index)))
+            .then_some(below.chunk),
         None => {
             (row.layout.code().is_some() && state.format_version() < FormatVersion::PATCHES).then_some(chunk)
         }

@@ -14,6 +14,7 @@ use crate::inode::InodeRow;
 use crate::key;
 use crate::layout::Layout;
 use crate::op::allocation;
+use crate::sharing::Holder;
 use crate::state::MetaState;
 
 pub(super) fn check(findings: &mut Findings<'_>) {
@@ -24,10 +25,13 @@ pub(super) fn check(findings: &mut Findings<'_>) {
     let leases: BTreeSet<(SessionId, ChunkId)> = leases.into_iter().collect();
     let [mut places, mut index] = [(); 2].map(|()| Balance::new(state.totals().chunks));
     let (mut live, mut detached, indexed) = (IdSet::default(), IdSet::default(), indexed(state));
+    let mut shared = IdSet::default();
     each(state, b"c", |key, value| {
         let (chunk, row) = (chunk_of(key), decode::<ChunkRow>(key, value));
         live.insert(chunk.raw());
-        if row.is_detached() {
+        if row.is_shared() {
+            shared.insert(chunk.raw());
+        } else if row.is_detached() {
             detached.insert(chunk.raw());
         } else {
             places.add(chunk.raw(), [row.inode.raw(), row.index.raw().into()], 1);
@@ -37,10 +41,11 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         }
         check_row(findings, &leases, chunk, &row);
     });
-    check_places(findings, places);
+    check_places(findings, places, &shared);
     check_replica_index(findings, index);
     let mut owned = super::staged::check(findings, &live);
     super::pins::check(findings, &live, &mut owned);
+    super::trees::check(findings, &shared, &mut owned);
     for chunk in detached.iter().filter(|chunk| !owned.contains(*chunk)).map(ChunkId::from_raw) {
         findings.require(false, || format!("{chunk} belongs to no file and has no owner"));
     }
@@ -75,7 +80,7 @@ fn check_ids(findings: &mut Findings<'_>, live: &IdSet) {
 }
 
 /// Checks that files and chunks refer to each other. `places` holds what the chunks state.
-fn check_places(findings: &mut Findings<'_>, mut places: Balance) {
+fn check_places(findings: &mut Findings<'_>, mut places: Balance, shared: &IdSet) {
     let (state, t) = (findings.state, &findings.state.tables);
     let parse = |key: &[u8], value: &[u8]| {
         (
@@ -88,7 +93,11 @@ fn check_places(findings: &mut Findings<'_>, mut places: Balance) {
         let (inode, index, chunk) = parse(key, value);
         findings
             .require(findings.is_file(inode), || format!("{inode} has {chunk} but is not a regular file"));
-        places.subtract(chunk.raw(), [inode.raw(), index.raw().into()], 1);
+        if shared.contains(chunk.raw()) {
+            super::trees::check_holder(findings, chunk, Holder::file((inode, index)));
+        } else {
+            places.subtract(chunk.raw(), [inode.raw(), index.raw().into()], 1);
+        }
     });
     if !places.has_suspects() {
         return;
@@ -96,7 +105,7 @@ fn check_places(findings: &mut Findings<'_>, mut places: Balance) {
     each(state, b"f", |key, value| {
         let (inode, index, chunk) = parse(key, value);
         let agrees = !places.is_suspect(chunk.raw())
-            || t.chunk(chunk).is_some_and(|row| (row.inode, row.index) == (inode, index));
+            || t.chunk(chunk).is_some_and(|row| row.is_shared() || row.position() == (inode, index));
         findings.require(agrees, || format!("{inode} {index:?} maps to {chunk}, which belongs elsewhere"));
     });
     // A chunk below a patch is always suspect, because its file refers to the patch.
@@ -104,7 +113,8 @@ fn check_places(findings: &mut Findings<'_>, mut places: Balance) {
         let place = key::file_chunk(row.inode, row.index);
         let placed = t.rows.read(&place, |value| decode::<Number>(&place, value).chunk());
         let is_above = |patch| t.chunk(patch).and_then(|row| row.below).is_some_and(|it| it.chunk == chunk);
-        let found = row.is_detached() || placed == Some(chunk) || placed.is_some_and(is_above);
+        let found =
+            row.is_detached() || row.is_shared() || placed == Some(chunk) || placed.is_some_and(is_above);
         findings.require(found, || format!("{chunk} is not in {} {:?}", row.inode, row.index));
     });
 }
@@ -123,7 +133,7 @@ pub(super) fn check_allocation(findings: &mut Findings<'_>, inode: InodeId, file
     let Some(allocated) = file.allocated else { return };
     let (t, first, mut data) = (&findings.state.tables, ChunkIndex::from_raw(0), 0);
     each(findings.state, &key::file_chunks(inode), |key, value| {
-        let row = t.chunk(decode::<Number>(key, value).chunk());
+        let row = t.chunk_in(decode::<Number>(key, value).chunk(), key::pin::extent(key));
         data += row.map_or(0, |row| allocation::bytes(&allocation::data_of(t, &row, file.size)));
     });
     if !t.rows.contains(&key::file_chunk(inode, first)) {
@@ -190,11 +200,19 @@ fn check_row(
     let is_aligned = row.holes.iter().all(|hole| blocks_touching(hole.clone()) == *hole);
     findings.require(is_aligned, || format!("{chunk} has a hole that is not made of whole blocks"));
     if let Some(below) = &row.below {
-        let is_encoded =
-            findings.state.tables.chunk(below.chunk).is_some_and(|row| row.layout.code().is_some());
-        findings.require(is_encoded, || {
-            format!("{chunk} is a patch over {}, which is not erasure-coded", below.chunk)
-        });
+        let t = &findings.state.tables;
+        let is_immutable = |base: &ChunkRow| {
+            t.is_shared_chunk(below.chunk) || base.layout.code().is_some() && !row.is_shared()
+        };
+        findings.require(
+            t.base_of(row).is_some_and(|(_, base)| base.below.is_none() && is_immutable(&base)),
+            || {
+                format!(
+                    "{chunk} is a patch over {}, which is not erasure-coded or shared with it",
+                    below.chunk
+                )
+            },
+        );
     }
     if let Some(session) = row.lease {
         let listed = leases.contains(&(session, chunk));

@@ -18,7 +18,9 @@ pub(super) fn check(findings: &mut Findings<'_>) {
         format!("there are lock rows at format version {}", state.format_version())
     });
     for (inode, file) in &locks.files {
-        findings.require(findings.exists(*inode), || format!("{inode} has locks, but does not exist"));
+        findings.require(findings.exists(*inode) || mooseng_types::snapshot::is_in_range(*inode), || {
+            format!("{inode} has locks, but does not exist")
+        });
         // A client may return conflicting locks of its own, which harm no other client.
         let conflict = file
             .table

@@ -9,6 +9,7 @@ use super::{Findings, each};
 use crate::codec::v1::row::{Number, decode};
 use crate::key::pin as key;
 use crate::pin::Pin;
+use crate::sharing::Holder;
 use crate::snapshot::SnapshotId;
 
 /// Adds the detached chunks that snapshots own to `owned`.
@@ -19,6 +20,15 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet
         let (snapshot, at) = (key::number(key), key::extent(key));
         let total = bytes.entry(snapshot).or_default();
         let (extent, is_in_place) = match decode(key, value) {
+            Pin::Preserved(extent) if state.tables.is_shared_chunk(extent.chunk) => {
+                *total += u64::from(extent.valid_length);
+                super::trees::check_holder(
+                    findings,
+                    extent.chunk,
+                    Holder { table: Holder::PIN | snapshot, at },
+                );
+                (extent, true)
+            }
             Pin::Preserved(extent) => {
                 *total += u64::from(extent.valid_length);
                 *references.entry(extent.chunk.raw()).or_default() += 1;
@@ -30,7 +40,7 @@ pub(super) fn check(findings: &mut Findings<'_>, live: &IdSet, owned: &mut IdSet
                 (extent, is_detached)
             }
             Pin::Shared(extent) if state.snapshots().is_open(SnapshotId::from_raw(snapshot)) => {
-                let row = state.tables.chunk(extent.chunk).filter(|row| row.lease.is_none());
+                let row = state.tables.chunk_in(extent.chunk, at).filter(|row| row.lease.is_none());
                 (extent, row.is_some_and(|row| (row.inode, row.index) == at))
             }
             Pin::Shared(_) | Pin::Released => return,

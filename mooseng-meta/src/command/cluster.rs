@@ -8,7 +8,7 @@ use mooseng_types::{
 use super::{
     CellCommand, Command, ConfineCommand, ExportCommand, InheritCommand, InstallCommand, LeaseChanges,
     MemberCommand, MergeCommand, PinCommand, QuotaCommand, RegionCommand, ReserveChunks, RoleCommand,
-    SecurityCommand, SnapshotCommand, StageCommand, TimelineCommand, TokenCommand, tag,
+    SecurityCommand, SnapshotCommand, StageCommand, TimelineCommand, TokenCommand, TreeCommand, tag,
 };
 use crate::codec::{CodecError, Reader, Writer};
 use crate::event::EventRecord;
@@ -154,6 +154,8 @@ pub enum ClusterCommand {
     AdvanceUsage,
     /// Changes a quota, or the credit under it.
     Quota(Box<QuotaCommand>),
+    /// Changes the snapshots of trees, or copies a patch.
+    Tree(Box<TreeCommand>),
 }
 
 impl From<ClusterCommand> for Command {
@@ -192,7 +194,9 @@ impl ClusterCommand {
             Self::Merge(command) => command.format_version(),
             Self::Stage(_) => FormatVersion::CELLS,
             Self::Security(_) => FormatVersion::SECURITY,
-            Self::Timeline(_) | Self::AdvanceUsage | Self::Quota(_) => FormatVersion::RESILIENCE,
+            Self::Timeline(_) | Self::AdvanceUsage | Self::Quota(_) | Self::Tree(_) => {
+                FormatVersion::RESILIENCE
+            }
             Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::RefuseGrowth | Self::RestartSession { .. } => FormatVersion::RESILIENCE,
@@ -216,6 +220,7 @@ impl ClusterCommand {
             | Self::Role(_)
             | Self::Timeline(_)
             | Self::Snapshot(_) => LeaseChanges::Any,
+            Self::Tree(command) => command.lease_changes(),
             Self::Pin(command) => command.lease_changes(),
             // A former primary may still have leases on the chunks that a round replaces.
             Self::Install(_) => LeaseChanges::Any,
@@ -282,6 +287,7 @@ impl ClusterCommand {
             Self::ReserveInodes => reserve::reserve(t, stamp),
             Self::AdvanceUsage => Ok(usage::advance(t)),
             Self::Quota(command) => command.run(t),
+            Self::Tree(command) => command.run(t, stamp),
             Self::RefuseGrowth => Err(FsError::NoSpace),
             Self::ReserveChunks(command) => command.run(t),
             Self::SetServerMode { server, mode } => member::set_server_mode(t, *server, *mode),
@@ -350,6 +356,7 @@ impl ClusterCommand {
             Self::ReserveInodes => w.u8(tag::RESERVE_INODES),
             Self::AdvanceUsage => w.u8(tag::ADVANCE_USAGE),
             Self::Quota(command) => command.encode(w),
+            Self::Tree(command) => command.encode(w),
             Self::RefuseGrowth => w.u8(tag::REFUSE_GROWTH),
             Self::ReserveChunks(command) => command.encode(w),
             Self::SetServerMode { server, mode } => {
@@ -421,6 +428,7 @@ impl ClusterCommand {
             tag::RESERVE_INODES => Self::ReserveInodes,
             tag::ADVANCE_USAGE => Self::AdvanceUsage,
             tag::SET_QUOTA..=tag::RETURN_CREDIT => Self::Quota(Box::new(QuotaCommand::decode(tag, r)?)),
+            tag::CHANGE_TREES => Self::Tree(Box::new(TreeCommand::decode(r)?)),
             tag::REFUSE_GROWTH => Self::RefuseGrowth,
             tag::RESERVE_CHUNKS => Self::ReserveChunks(Box::new(ReserveChunks::decode(r)?)),
             tag::SET_SERVER_MODE => Self::SetServerMode { server: r.server()?, mode: r.mode()? },

@@ -8,12 +8,14 @@ use mooseng_types::{
 };
 
 use super::admit::{Admission, unchanged};
+use super::pin::{extent, write_extent};
 use super::{Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::Layout;
 use crate::lease_conflict::LeaseConflict;
 use crate::op::commit::CommittedChunk;
 use crate::op::fallocate::Fallocate;
+use crate::op::share_chunks::ShareChunks;
 use crate::op::view::View;
 use crate::op::{chunk_reservation, commit, grant, inline, lease};
 use crate::reply::Reply;
@@ -114,6 +116,8 @@ pub enum ContentCommand {
     },
     /// Extends a file or punches a hole.
     Fallocate(Fallocate),
+    /// Gives a file the chunks of another.
+    Share(ShareChunks),
 }
 
 fn place_of(offset: u32, append: bool) -> inline::At {
@@ -131,7 +135,7 @@ impl ContentCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::GrantParts { .. } => FormatVersion::DIRECT,
-            Self::JoinChain { .. } => FormatVersion::RESILIENCE,
+            Self::JoinChain { .. } | Self::Share(_) => FormatVersion::RESILIENCE,
             Self::CommitPacked { .. } => FormatVersion::PACKED,
             Self::Fallocate(_) => FormatVersion::POSIX,
             Self::CommitWrite { chunks, .. } if has_blocks(chunks) => FormatVersion::POSIX,
@@ -151,6 +155,7 @@ impl ContentCommand {
             | Self::CommitWrite { .. }
             | Self::CommitPacked { .. }
             | Self::Fallocate(_)
+            | Self::Share(_)
             | Self::JoinChain { .. }
             | Self::ReleaseLease { .. } => Ok(()),
         }
@@ -165,6 +170,7 @@ impl ContentCommand {
             | Self::CommitWrite { .. }
             | Self::CommitPacked { .. }
             | Self::Fallocate(_)
+            | Self::Share(_)
             | Self::JoinChain { .. }
             | Self::ReleaseLease { .. } => 0,
         }
@@ -183,6 +189,7 @@ impl ContentCommand {
             Self::Fallocate(it) => it.lease_conflict(t),
             Self::CommitWrite { .. }
             | Self::CommitPacked { .. }
+            | Self::Share(_)
             | Self::JoinChain { .. }
             | Self::ReleaseLease { .. } => None,
         }
@@ -197,6 +204,7 @@ impl ContentCommand {
             | Self::CommitPacked { inode, .. }
             | Self::WriteInline { inode, .. }
             | Self::Fallocate(Fallocate { inode, .. })
+            | Self::Share(ShareChunks { to: (inode, _), .. })
             | Self::JoinChain { inode, .. }
             | Self::ReleaseLease { inode, .. } => *inode,
         }
@@ -228,6 +236,7 @@ impl ContentCommand {
                 grant::join_chain(t, *session, *inode, *chunk, *granted, *server, *shard)
             }
             Self::Fallocate(it) => it.run(t, stamp),
+            Self::Share(it) => it.run(t, stamp),
         }
     }
 
@@ -251,6 +260,7 @@ impl ContentCommand {
             | Self::CommitPacked { inode, .. }
             | Self::WriteInline { inode, .. } => *inode,
             Self::Fallocate(it) => it.inode,
+            Self::Share(it) => view.check_read(it.from.0).map(|()| it.to.0)?,
         };
         view.check_write(inode)?;
         Ok(Admission { before: view.dropping_privileges(inode), ..Admission::default() })
@@ -314,6 +324,7 @@ impl ContentCommand {
                 w.inode(*inode);
                 w.list(indexes, Writer::index);
             }
+            Self::Share(it) => write_share(w, it),
             Self::Fallocate(it) => {
                 w.u8(tag::FALLOCATE);
                 w.session(it.session);
@@ -377,6 +388,9 @@ impl ContentCommand {
                 inode: r.inode()?,
                 indexes: r.list(Reader::index)?,
             },
+            tag::SHARE_CHUNKS => {
+                Self::Share(ShareChunks { from: extent(r)?, to: extent(r)?, length: r.var()? })
+            }
             tag::FALLOCATE => Self::Fallocate(Fallocate {
                 session: r.session()?,
                 inode: r.inode()?,
@@ -388,6 +402,13 @@ impl ContentCommand {
             _ => return Ok(None),
         }))
     }
+}
+
+fn write_share(w: &mut Writer, it: &ShareChunks) {
+    w.u8(tag::SHARE_CHUNKS);
+    write_extent(w, it.from);
+    write_extent(w, it.to);
+    w.var(it.length);
 }
 
 fn has_patches(chunks: &[CommittedChunk]) -> bool {

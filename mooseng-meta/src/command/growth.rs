@@ -97,6 +97,7 @@ fn check_content(t: &Tables, command: &ContentCommand) -> Result<(), FsError> {
         ContentCommand::Fallocate(it) if !it.keep_size => {
             return check_length(t, inode, it.offset.saturating_add(it.length), false);
         }
+        ContentCommand::Share(it) => return check_length(t, inode, it.end(), false),
         ContentCommand::GrantWrite { index, .. } | ContentCommand::GrantParts { index, .. } => {
             index.start() + 1
         }

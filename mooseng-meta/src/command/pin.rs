@@ -49,12 +49,12 @@ impl From<PinCommand> for Command {
     }
 }
 
-fn write_extent(w: &mut Writer, (inode, index): ExtentId) {
+pub(super) fn write_extent(w: &mut Writer, (inode, index): ExtentId) {
     w.inode(inode);
     w.index(index);
 }
 
-fn extent(r: &mut Reader<'_>) -> Result<ExtentId, CodecError> {
+pub(super) fn extent(r: &mut Reader<'_>) -> Result<ExtentId, CodecError> {
     Ok((r.inode()?, r.index()?))
 }
 

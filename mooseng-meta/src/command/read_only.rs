@@ -1,4 +1,4 @@
-//! The commands that a read-only cell accepts.
+//! The commands that a read-only cell, or a snapshot, accepts.
 
 use mooseng_types::lock::LockMode;
 use mooseng_types::{FileName, FormatVersion, FsError, InodeId};
@@ -10,6 +10,21 @@ use crate::role::RoleStage;
 use crate::tables::Tables;
 
 impl Command {
+    /// Returns the result of a command that would change an object of a snapshot.
+    pub(super) fn result_in_snapshot(&self, t: &Tables) -> Option<Result<Reply, FsError>> {
+        let (trees, mut is_shown) = (&t.rows.trees, false);
+        match self {
+            _ if trees.snapshots.is_empty() => {}
+            Self::Batch(_) | Self::Lock(_) => {}
+            Self::Class(ClassCommand::Set { inodes, .. }) => {
+                is_shown = inodes.iter().any(|it| trees.shows(*it))
+            }
+            _ => self.each_object(&mut |inode| is_shown |= trees.shows(inode)),
+        }
+        let is_read = matches!(self, Self::Attr(AttrCommand::SetAccessTime { .. }));
+        is_shown.then_some(if is_read { Ok(Reply::Done) } else { Err(FsError::ReadOnly) })
+    }
+
     /// Returns the result in a read-only cell, or `None` if the command runs there as usual.
     pub(super) fn read_only_result(&self, t: &Tables) -> Option<Result<Reply, FsError>> {
         let is_accepted = match self {

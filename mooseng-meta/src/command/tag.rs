@@ -137,3 +137,5 @@ pub(super) const ADVANCE_USAGE: u8 = 150;
 pub(super) const SET_QUOTA: u8 = 151;
 pub(super) const GRANT_CREDIT: u8 = 152;
 pub(super) const RETURN_CREDIT: u8 = 153;
+pub(super) const CHANGE_TREES: u8 = 154;
+pub(super) const SHARE_CHUNKS: u8 = 155;

@@ -19,11 +19,11 @@ pub(crate) const PRESERVED_BYTES: &[u8] = b"Pb";
 pub(crate) const REFERENCES: &[u8] = b"Pr";
 pub(crate) const CLONES: &[u8] = b"Pc";
 
-fn numbered(prefix: &[u8], number: u64) -> Vec<u8> {
+pub(crate) fn numbered(prefix: &[u8], number: u64) -> Vec<u8> {
     [prefix, &number.to_be_bytes()].concat()
 }
 
-fn of_extent(prefix: &[u8], (inode, index): (InodeId, ChunkIndex)) -> Vec<u8> {
+pub(crate) fn of_extent(prefix: &[u8], (inode, index): (InodeId, ChunkIndex)) -> Vec<u8> {
     [prefix, &inode.raw().to_be_bytes(), &index.raw().to_be_bytes()].concat()
 }
 

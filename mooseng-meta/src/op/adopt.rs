@@ -23,7 +23,8 @@ pub(crate) fn adopt(t: &mut Tables, chunk: ChunkId, found: &Adoption) -> Result<
         return Err(FsError::Invalid);
     }
 
-    let inode = row.inode;
+    let inode =
+        t.references(chunk, row.is_shared().into()).pop().map_or(row.inode, |(holder, _)| holder.at.0);
     if let (Layout::Copies(listed), Layout::Copies(newest)) = (&row.layout, &found.layout) {
         // Readers accept a newer copy. The committed version stays, so that repair knows to reconcile them.
         let others = listed.iter().filter(|server| !newest.contains(server));
@@ -45,13 +46,14 @@ pub(crate) fn adopt(t: &mut Tables, chunk: ChunkId, found: &Adoption) -> Result<
 /// Adopts a chunk that was encoded or decoded. Decoding has merged any patch that the backup has.
 fn convert(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, found: &Adoption) -> Result<Reply, FsError> {
     let (is_encoded, has_new_patch) = (found.layout.code().is_some(), t.has_new_patch(chunk, &row));
-    if t.is_layout_pinned(&row) || (has_new_patch && !is_encoded) {
+    if t.is_layout_pinned(&row) || (row.is_shared() && row.below.is_some()) || (has_new_patch && !is_encoded)
+    {
         return Err(FsError::Stale);
     }
     t.must_allow(&found.layout)?;
     // A patch is encoded only after it has come to cover its underlying chunk.
     if let Some(below) = row.below.take() {
-        t.kill_base(below.chunk);
+        t.kill_base(below.chunk, row.position());
     }
     // Any version after that of the decoding may be a writer's.
     row.differs = !is_encoded && found.version > row.committed.next();

@@ -10,7 +10,7 @@ use crate::inode::InodeRow;
 use crate::tables::Tables;
 
 /// Returns the ranges of a chunk below `length` that are not holes.
-fn outside_holes(row: &ChunkRow, length: u32) -> ByteRanges {
+pub(super) fn outside_holes(row: &ChunkRow, length: u32) -> ByteRanges {
     if length == 0 { ByteRanges::new() } else { row.holes.gaps(&(0..length)).collect() }
 }
 
@@ -20,8 +20,8 @@ pub(crate) fn data_of(t: &Tables, row: &ChunkRow, size: u64) -> ByteRanges {
     if !row.is_uncommitted() {
         return outside_holes(row, row.valid_length.min(row.inside(size)));
     }
-    match row.below.as_ref().and_then(|below| t.chunk(below.chunk)) {
-        Some(base) => outside_holes(&base, base.valid_length.min(base.inside(size))),
+    match t.base_of(row) {
+        Some((_, base)) => outside_holes(&base, base.valid_length.min(base.inside(size))),
         None => inline_data(t, row.inode, row.index),
     }
 }

@@ -7,6 +7,7 @@ use crate::codec::v1::row::{Number, RowValue, decode};
 use crate::inode::InodeRow;
 use crate::key;
 use crate::shared::PathRow;
+use crate::sharing::{Holder, Reference};
 use crate::snapshot::{ObjectId, SnapshotId, Subscriber, TrashRecord};
 use crate::tables::Tables;
 use crate::trash_row::TrashRow;
@@ -52,7 +53,7 @@ impl Tables {
         index: ChunkIndex,
     ) -> Option<(ChunkId, ChunkRow)> {
         let placed = self.row_as_of::<Number>(snapshot, &key::file_chunk(inode, index))?;
-        self.committed_as_of(snapshot, placed.chunk())
+        self.committed_as_of(snapshot, placed.chunk(), (inode, index))
     }
 
     /// Returns what readers saw of a placed chunk: until its first commit, the chunk underneath it or nothing.
@@ -60,13 +61,20 @@ impl Tables {
         &self,
         snapshot: SnapshotId,
         placed: ChunkId,
+        at: (InodeId, ChunkIndex),
     ) -> Option<(ChunkId, ChunkRow)> {
-        let row = self.chunk_as_of(snapshot, placed)?;
+        let view = |chunk| match self.chunk_as_of(snapshot, chunk)? {
+            row if row.is_shared() => {
+                Some(self.row_as_of::<Reference>(snapshot, &Holder::file(at).key(chunk))?.view(row, at))
+            }
+            row => Some(row),
+        };
+        let row = view(placed)?;
         if !row.is_uncommitted() {
             return Some((placed, row));
         }
         let below = row.below?.chunk;
-        Some((below, self.chunk_as_of(snapshot, below)?))
+        Some((below, view(below)?))
     }
 
     /// Whether the open round to another member of a shared directory has this object: its entry has changed, and that

@@ -96,8 +96,8 @@ fn affected(
 ) -> Result<Vec<(ChunkId, ChunkRow)>, FsError> {
     let Some(first) = ChunkIndex::of_offset(end) else { return Ok(Vec::new()) };
     let mut cut = Vec::new();
-    for (_, chunk) in t.chunks_from(inode, first, usize::MAX) {
-        let row = t.chunk(chunk).ok_or(FsError::Io)?;
+    for (index, chunk) in t.chunks_from(inode, first, usize::MAX) {
+        let row = t.chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?;
         if row.held_by_another(session).is_some() {
             return Err(FsError::LeaseHeld);
         }
@@ -124,9 +124,10 @@ fn shorten(t: &mut Tables, inode: InodeId, size: u64, cut: Vec<(ChunkId, ChunkRo
         if row.index.start() >= size {
             t.kill_chunk(chunk, row);
         } else {
+            t.preserve_extent(row.position());
             t.record_pins(chunk, &row);
             let below = row.below.as_ref().map(|below| below.chunk);
-            if let Some((encoded, mut below)) = below.and_then(|below| Some((below, t.chunk(below)?))) {
+            if let Some((encoded, mut below)) = t.base_of(&row) {
                 below.invalidate_beyond(size);
                 t.put_chunk(encoded, &below);
             }

@@ -234,7 +234,7 @@ pub(crate) fn seal(t: &mut Tables, cell: CellId, attempt: u64) -> Result<Reply, 
         return Err(FsError::Stale);
     }
     // The count includes the trash and unlinked files that are open.
-    let is_sealed = t.counters.totals.inodes <= 1;
+    let is_sealed = t.counters.totals.inodes <= 1 && t.rows.trees.snapshots.is_empty();
     t.put_cell_state(CellState { is_sealed, answered_attempt: attempt, ..t.cell_state });
     Ok(Reply::Done)
 }

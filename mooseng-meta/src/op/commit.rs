@@ -42,7 +42,7 @@ fn drop_covered(t: &mut Tables, patch: &mut ChunkRow) {
     let length = patch.valid_length;
     let is_covered = |below: &mut PatchBase| below.patched.gaps(&(0..length)).next().is_none();
     if let Some(below) = patch.below.take_if(is_covered) {
-        t.kill_base(below.chunk);
+        t.kill_base(below.chunk, patch.position());
     }
 }
 
@@ -81,6 +81,7 @@ pub(crate) fn commit(
     }
 
     chunks.iter().for_each(|committed| lapse::end_suspension(t, committed.chunk));
+    chunks.iter().for_each(|committed| t.preserve_extent((inode, committed.index)));
     let size = file.size.max(update.size_at_least);
     let recount = Recount::begin(t, (inode, &file), size, chunks.iter().map(|committed| committed.index));
     for committed in chunks {

@@ -11,6 +11,7 @@ pub(crate) fn confine(t: &mut Tables, session: SessionId, confinement: Confineme
     if t.need_session(session).is_ok() && !is_outdated {
         t.confined.insert(session, confinement);
         t.rows.put(&rows::session(session), confinement.encode());
+        super::tree_snapshot::open_export(t, confinement.root);
     }
 }
 

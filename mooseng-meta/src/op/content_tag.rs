@@ -48,7 +48,7 @@ impl Tables {
     /// Records that a file's chunk changes after the newest snapshot, which is called its birth.
     pub(crate) fn mark_chunk_changed(&mut self, chunk: ChunkId, row: &ChunkRow) {
         let Some(&newest) = self.rows.snapshots().snapshots.keys().next_back() else { return };
-        if !row.is_detached() {
+        if row.inode != crate::detached::NO_FILE {
             self.rows.mark_changed(&crate::key::inode(row.inode));
             self.set_birth(chunk, newest);
         }

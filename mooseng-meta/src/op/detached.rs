@@ -50,7 +50,7 @@ impl Tables {
     pub(crate) fn kill_detached(&mut self, chunk: ChunkId) {
         let Some(row) = self.chunk(chunk).filter(ChunkRow::is_detached) else { return };
         if let Some(below) = &row.below {
-            self.kill_base(below.chunk);
+            self.kill_base(below.chunk, row.position());
         }
         self.kill_row(chunk, row);
     }

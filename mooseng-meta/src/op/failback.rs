@@ -12,6 +12,7 @@ use crate::codec::v1::row::Number;
 use crate::inode::InodeRow;
 use crate::key;
 use crate::role::{Failback, WalkedDirectory};
+use crate::sharing::Holder;
 use crate::snapshot::{Image, SnapshotId};
 use crate::tables::Tables;
 
@@ -143,14 +144,20 @@ fn move_content(t: &mut Tables, inode: InodeId) -> Result<(InodeId, usize), FsEr
     }
     let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
     for &(index, chunk) in &chunks {
+        t.preserve_extent((inode, index));
         t.rows.delete(&key::file_chunk(inode, index));
         let below = t.chunk(chunk).and_then(|it| Some(it.below?.chunk));
         for id in below.into_iter().chain([chunk]) {
-            if let Some(old) = t.chunk(id) {
+            if let Some(reference) = t.row(&Holder::file((inode, index)).key(id)) {
+                t.set_reference(id, Holder::file((copy, index)), Some(&reference));
+                t.set_reference(id, Holder::file((inode, index)), None);
+                t.rows.discard(&key::tree::of_extent(key::tree::MERGEABLE, (inode, index)));
+            } else if let Some(old) = t.chunk(id) {
                 t.put_chunk(id, &ChunkRow { inode: copy, ..old });
             }
         }
         t.place_chunk(chunk, copy, index);
+        below.into_iter().for_each(|below| t.thaw(below));
     }
     if row.is_file() {
         // The cell's used bytes stay the same.

@@ -47,7 +47,7 @@ impl Fallocate {
         let count = (range.end - first.start()).div_ceil(CHUNK_SIZE);
         let places = t.chunks_from(self.inode, first, usize::try_from(count).unwrap_or(usize::MAX));
         let places = places.into_iter().take_while(|(index, _)| index.start() < range.end);
-        places.filter_map(|(_, chunk)| Some((chunk, t.chunk(chunk)?))).collect()
+        places.filter_map(|(index, chunk)| Some((chunk, t.chunk_in(chunk, (self.inode, index))?))).collect()
     }
 
     /// Returns another session's lease in the hole, or beyond the end of a file that grows.

@@ -62,8 +62,14 @@ pub(crate) fn grant(
         let chunk = t.new_chunk()?;
         return Ok(begin(t, session, place, chunk, Layout::Copies(chosen), None, attr));
     };
-    if row.held_by_another(Some(session)).is_some() || !t.pins_on(chunk, &row).is_empty() {
+    if row.held_by_another(Some(session)).is_some() || t.needs_copy(chunk, &row) {
         return Err(FsError::LeaseHeld);
+    }
+    if t.awaits_clone(row.position(), !servers.candidates.is_empty()) {
+        return Err(FsError::LeaseHeld);
+    }
+    if t.is_immutable(chunk, &row) {
+        return patch(t, session, place, chunk, row, servers, attr);
     }
     if row.layout.code().is_some() {
         return match row.lease {
@@ -172,7 +178,7 @@ pub(crate) fn join_chain(
     Ok(grant_reply(t, chunk, &row, false, attr))
 }
 
-/// Grants the lease of a new patch over an erasure-coded chunk. Its commits record which bytes it holds.
+/// Grants the lease of a new patch over an erasure-coded or shared chunk. Its commits record which bytes it holds.
 fn patch(
     t: &mut Tables,
     session: SessionId,
@@ -185,14 +191,20 @@ fn patch(
     let chosen = new_chain(t, servers)?;
     invalidate_merge(t, encoded)?;
     let below = PatchBase { chunk: encoded, patched: ByteRanges::new() };
-    debug_assert!(row.below.is_none(), "an erasure-coded chunk is never a patch");
+    debug_assert!(row.below.is_none(), "no patch lies over another");
     let patch = t.new_chunk()?;
+    t.preserve_extent(row.position());
     Ok(begin(t, session, place, patch, Layout::Copies(chosen), Some(below), attr))
 }
 
 /// Invalidates full copies that are being decoded from the shards and the previous state of their patch.
 fn invalidate_merge(t: &mut Tables, encoded: ChunkId) -> Result<(), FsError> {
-    let Some(mut row) = t.chunk(encoded).filter(|row| row.committed < row.granted) else { return Ok(()) };
+    let Some(mut row) = t
+        .chunk(encoded)
+        .filter(|row| row.committed < row.granted && row.layout.code().is_some() && !row.is_shared())
+    else {
+        return Ok(());
+    };
     if row.granted.raw() == u32::MAX {
         return Err(FsError::Io);
     }

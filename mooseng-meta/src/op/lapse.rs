@@ -94,7 +94,7 @@ impl Tables {
         self.leased_chunks(move |holder| !(can_suspend && self.lapsed.contains_key(&holder)))
     }
 
-    fn leased_chunks(
+    pub(super) fn leased_chunks(
         &self,
         is_wanted: impl Fn(SessionId) -> bool,
     ) -> impl Iterator<Item = (ChunkId, ChunkRow)> {

@@ -158,11 +158,7 @@ fn name_of(t: &Tables, parent: InodeId, inode: InodeId) -> Option<FileName> {
 /// Puts an object and its chunks into the next difference. Returns the number of chunks.
 fn mark_changed(t: &mut Tables, inode: InodeId) -> usize {
     t.rows.mark_changed(&key::inode(inode));
-    let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
-    for &(_, chunk) in &chunks {
-        if let Some(row) = t.chunk(chunk) {
-            t.mark_chunk_changed(chunk, &row);
-        }
-    }
+    let chunks = t.extents_from(inode, ChunkIndex::from_raw(0), usize::MAX);
+    chunks.iter().for_each(|(chunk, row)| t.mark_chunk_changed(*chunk, row));
     chunks.len()
 }

@@ -34,6 +34,12 @@ pub(crate) fn add(
     }
     let id = map.next_id(after).filter(|_| map.cells.len() < CELLS_MAX).ok_or(FsError::NoSpace)?;
     let slot = u8::try_from(junction.next_slot).map_err(|_| FsError::NoSpace)?;
+    // The last slots hold the inode numbers of snapshots.
+    if t.shares_chunks()
+        && u64::from(slot) << crate::cells::SLOT_SHIFT >= mooseng_types::snapshot::FIRST_COUNT
+    {
+        return Err(FsError::NoSpace);
+    }
 
     t.cell_map.last_id = id.raw();
     let (region, voters) = (region.to_owned(), voters.to_vec());

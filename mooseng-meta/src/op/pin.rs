@@ -1,5 +1,8 @@
 //! Keeps the bytes of [pinned](crate::pin) extents until their snapshots no longer need them.
 //!
+//! From format version 20, a pin becomes a holder of a [shared chunk](super::sharing) before an idle chunk changes. The
+//! table applies to earlier versions, and to chunks under a suspended lease.
+//!
 //! | change | while the extent is pinned |
 //! |---|---|
 //! | grant, and so any write, punch or new patch | refused until a clone holds the bytes |
@@ -16,8 +19,13 @@ use crate::detached::{DetachedGoal, NO_FILE};
 use crate::key::pin as key;
 use crate::pin::{ExtentId, PendingClone, Pin, PinnedExtent, UNPIN_MAX};
 use crate::reply::Reply;
+use crate::sharing::Holder;
 use crate::snapshot::SnapshotId;
 use crate::tables::Tables;
+
+fn holder(snapshot: SnapshotId, at: ExtentId) -> Holder {
+    Holder { table: Holder::PIN | snapshot.raw(), at }
+}
 
 impl Tables {
     /// Returns where the bytes of an extent are as of an open snapshot, or `None` if they are gone. An extent
@@ -34,12 +42,11 @@ impl Tables {
     }
 
     /// Returns what readers see of a file's chunk: until its first commit, the chunk underneath it or nothing.
-    fn committed(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
+    pub(super) fn committed(&self, chunk: ChunkId, row: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
         if !row.is_uncommitted() {
             return Some((chunk, row.clone()));
         }
-        let below = row.below.as_ref()?.chunk;
-        Some((below, self.chunk(below)?))
+        self.base_of(row)
     }
 
     fn implicit_pin(&self, snapshot: SnapshotId, chunk: ChunkId, row: &ChunkRow) -> Option<PinnedExtent> {
@@ -63,7 +70,7 @@ impl Tables {
         {
             return None;
         }
-        let below = row.below.clone().and_then(|below| Some((self.chunk(below.chunk)?.valid_length, below)));
+        let below = row.below.clone().and_then(|below| Some((self.base_of(row)?.1.valid_length, below)));
         let below = below.map(|(length, below)| (below, length));
         Some(PinnedExtent { chunk, valid_length: row.valid_length, below })
     }
@@ -109,6 +116,12 @@ impl Tables {
         }
         row.differs |= row.lease.is_some();
         self.set_lease(chunk, &mut row, None);
+        if self.shares_chunks() {
+            self.put_chunk(chunk, &row);
+            self.hold_for_pins(chunk, &row, pins);
+            self.release_extent(chunk, Holder::file(row.position()));
+            return true;
+        }
         let goal =
             self.inode(row.inode).map_or(DetachedGoal::OneCopy, |file| DetachedGoal::Class(file.class));
         let detached = |row: ChunkRow| ChunkRow { inode: NO_FILE, index: goal.as_index(), ..row };
@@ -120,6 +133,32 @@ impl Tables {
         self.put_chunk(chunk, &detached(longest.apply_to(row.clone())));
         self.preserve((row.inode, row.index), chunk, pins);
         true
+    }
+
+    /// Whether a grant must wait until the pins at a position have a clone, or have ended. A patch needs servers.
+    pub(crate) fn awaits_clone(&self, at: ExtentId, has_servers: bool) -> bool {
+        let is_idle = || self.chunk_at(at.0, at.1).is_some_and(|(_, row)| row.lease.is_none());
+        self.longest_pin(at).is_some() && !(self.shares_chunks() && has_servers && is_idle())
+    }
+
+    /// Makes pins holders of a file's idle chunk.
+    pub(super) fn hold_for_pins(
+        &mut self,
+        chunk: ChunkId,
+        row: &ChunkRow,
+        pins: Vec<(SnapshotId, PinnedExtent)>,
+    ) {
+        for (snapshot, extent) in pins {
+            self.hold_extent(chunk, row, holder(snapshot, row.position()));
+            // A truncation under a suspended lease has left the pin longer than the row.
+            let base = extent.below.as_ref().map(|(below, length)| (below.chunk, *length));
+            for (chunk, valid_length) in base.into_iter().chain([(chunk, extent.valid_length)]) {
+                if let Some(short) = self.chunk(chunk).filter(|it| it.valid_length < valid_length) {
+                    self.store_chunk(chunk, &ChunkRow { valid_length, ..short });
+                }
+            }
+            self.put_pin(snapshot, row.position(), &Pin::Preserved(extent));
+        }
     }
 
     /// Makes a detached chunk the holder of these pins' bytes.
@@ -145,18 +184,19 @@ impl Tables {
 
     fn put_pin(&mut self, snapshot: SnapshotId, at: ExtentId, pin: &Pin) {
         let key = key::pin(snapshot.raw(), at);
-        let freed = self.row(&key).map_or(0, |old| self.release_chunk(&old));
+        let freed = self.row(&key).map_or(0, |old| self.release_chunk(&old, holder(snapshot, at)));
         let added = if let Pin::Preserved(extent) = pin { extent.valid_length.into() } else { 0 };
         let bytes = self.preserved_bytes(snapshot).saturating_sub(freed) + added;
         self.rows.put(&key::preserved_bytes(snapshot.raw()), Number(bytes).encode().into());
         self.rows.put(&key, pin.encode().into());
     }
 
-    /// Drops a pin's reference to a detached chunk, which dies with the last one. Returns the pin's bytes in it.
-    fn release_chunk(&mut self, pin: &Pin) -> u64 {
+    /// Drops a pin's reference to its chunk, which dies with the last one. Returns the pin's bytes in it.
+    fn release_chunk(&mut self, pin: &Pin, holder: Holder) -> u64 {
         let Pin::Preserved(extent) = pin else { return 0 };
         let key = key::references(extent.chunk);
         match self.row(&key) {
+            _ if self.is_shared_chunk(extent.chunk) => self.release_extent(extent.chunk, holder),
             Some(Number(count)) if count > 1 => self.rows.put(&key, Number(count - 1).encode().into()),
             _ => {
                 self.rows.delete(&key);
@@ -241,7 +281,7 @@ pub(crate) fn sweep(t: &mut Tables) -> Reply {
         .collect(&key::pins(snapshot.raw()), &[], UNPIN_MAX, |key, value| (key.to_vec(), decode(key, value)));
     let mut bytes = t.preserved_bytes(snapshot);
     for (key, pin) in &pins {
-        bytes = bytes.saturating_sub(t.release_chunk(pin));
+        bytes = bytes.saturating_sub(t.release_chunk(pin, holder(snapshot, key::extent(key))));
         if let Pin::Shared(extent) = pin {
             // Repair may have deferred a change of its layout.
             t.touched.chunks.push(extent.below.as_ref().map_or(extent.chunk, |(below, _)| below.chunk));

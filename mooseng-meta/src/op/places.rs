@@ -43,6 +43,7 @@ fn exports_around(t: &Tables, directory: InodeId) -> BTreeMap<ExportId, Confinem
 /// Whether a name is of an object that can be located by it.
 pub(crate) fn is_recorded(t: &Tables, inode: InodeId, directory: InodeId, name: &[u8]) -> bool {
     t.inode(inode).is_none_or(|row| row.parent.raw() != 0)
+        || t.rows.trees.shows(inode)
         || t.rows.contains(&rows::link(inode, directory, name))
         || t.rows.contains(&rows::link(inode, directory, b""))
 }

@@ -35,13 +35,16 @@ pub(crate) fn orphans(t: &mut Tables, inodes: &[InodeId]) -> Reply {
 
 /// Returns the complete chunk lists of some of these objects. Neighbouring ids share one scan, because starting a scan
 /// costs a seek in every level of the store.
-fn scan_neighbours(t: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<ChunkId>> {
+fn scan_neighbours(t: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<(ChunkIndex, ChunkId)>> {
     let mut lists = BTreeMap::new();
     let are_neighbours = |a: &InodeId, b: &InodeId| a < b && a.raw() >> u8::BITS == b.raw() >> u8::BITS;
     for group in inodes.chunk_by(are_neighbours).filter(|group| group.len() > 1) {
         let (from, limit) = (key::file_chunks(group[0]), group.len() * SCANNED_PER_ORPHAN);
         let read = |key: &[u8], value: &[u8]| {
-            (InodeId::from_raw(key::number_at(key, 1)), decode::<Number>(key, value).chunk())
+            (
+                InodeId::from_raw(key::number_at(key, 1)),
+                (key::pin::extent(key).1, decode::<Number>(key, value).chunk()),
+            )
         };
         let rows = t.rows.collect(&from[..from.len() - 1], &from, limit, read);
         let cut_at = rows.get(limit - 1).map(|(inode, _)| inode);
@@ -54,19 +57,16 @@ fn scan_neighbours(t: &Tables, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<Chun
     lists
 }
 
-fn reap(t: &mut Tables, inode: InodeId, chunks: Option<Vec<ChunkId>>) {
+fn reap(t: &mut Tables, inode: InodeId, chunks: Option<Vec<(ChunkIndex, ChunkId)>>) {
     let Some(row) = t.inode(inode) else { return };
     if row.is_file() {
         if t.is_shared() {
             // A file that is partly reaped must not be linked back.
             t.undisplace(inode);
         }
-        let chunks = chunks.unwrap_or_else(|| {
-            let placed = t.chunks_from(inode, ChunkIndex::from_raw(0), CHUNKS_MAX + 1);
-            placed.into_iter().map(|(_, chunk)| chunk).collect()
-        });
-        for &chunk in chunks.iter().take(CHUNKS_MAX) {
-            if let Some(row) = t.chunk(chunk) {
+        let chunks = chunks.unwrap_or_else(|| t.chunks_from(inode, ChunkIndex::from_raw(0), CHUNKS_MAX + 1));
+        for &(index, chunk) in chunks.iter().take(CHUNKS_MAX) {
+            if let Some(row) = t.chunk_in(chunk, (inode, index)) {
                 t.kill_chunk(chunk, row);
             }
         }
@@ -91,6 +91,7 @@ fn reap(t: &mut Tables, inode: InodeId, chunks: Option<Vec<ChunkId>>) {
     super::places::end_deletion(t, inode);
     super::adopt::end_file(t, inode);
     t.rows.delete(&key::inode(inode));
+    super::tree_snapshot::end_object(t, inode);
     t.leave_class(row.class);
     if t.cell == CellId::ROOT {
         // Only a round gives an ordinary orphan a name again, so here this row is written only once.

@@ -118,7 +118,7 @@ fn replace(
         None => None,
         Some(existing) => {
             let row = t.need(existing.inode)?;
-            row.check_movable()?;
+            row.check_removable()?;
             match (is_dir(moved), row.is_dir()) {
                 (true, false) => return Err(FsError::NotDirectory),
                 (false, true) => return Err(FsError::IsDirectory),

@@ -201,6 +201,8 @@ impl Tables {
             // A staged chunk is never written, and gets its tag only when it is attached.
             let is_staged = || row.is_detached() && *chunk != wanted.tag.chunk && row.committed.raw() == 1;
             row.is_quiet()
+                // Only a holder knows how much of its base a shared patch has.
+                && !(row.is_shared() && row.below.is_some())
                 && row.valid_length >= wanted.valid_length
                 && (is_staged() || (!row.is_detached() && self.content_tag(*chunk, row) == wanted.tag))
         };

@@ -47,7 +47,7 @@ pub(crate) fn rmdir(
 ) -> Result<Reply, FsError> {
     let dentry = need_dentry(t, parent, name)?;
     let row = t.need_dir(dentry.inode)?;
-    row.check_movable()?;
+    row.check_removable()?;
     if row.size > 0 {
         return Err(FsError::NotEmpty);
     }

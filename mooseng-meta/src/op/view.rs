@@ -146,11 +146,16 @@ impl<'a> View<'a> {
         let row = self.t.need(inode)?;
         let is_visible = match row.parent {
             _ if row.nlink == 0 => self.keeps_deleted(inode),
-            _ if inode == self.confinement.root => true,
+            _ if self.is_root(inode) => true,
             parent if parent.raw() == 0 => self.has_visible_link(inode) || self.keeps_deleted(inode),
             parent => self.enters(parent),
         };
         if is_visible { Ok(row) } else { Err(FsError::NotFound) }
+    }
+
+    /// Whether an object is the export's root, now or in a snapshot.
+    fn is_root(&self, inode: InodeId) -> bool {
+        self.t.rows.trees.original(inode).map_or(inode, |(_, original)| original) == self.confinement.root
     }
 
     fn keeps_deleted(&self, inode: InodeId) -> bool {
@@ -184,7 +189,7 @@ impl<'a> View<'a> {
             });
             match row.parent {
                 _ if passes == Some(false) || path.len() > DEPTH_MAX => break false,
-                _ if at == self.confinement.root => break true,
+                _ if self.is_root(at) => break true,
                 parent if parent == at => break false,
                 parent => at = parent,
             }

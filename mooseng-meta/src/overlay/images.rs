@@ -22,7 +22,7 @@ pub(crate) struct RowPage {
 impl RowPage {
     /// Merges the first `limit` rows of several sources; later sources take precedence. The page ends where the first
     /// source was cut off.
-    fn merged(sources: impl Iterator<Item = Vec<(Vec<u8>, Option<Bytes>)>>, limit: usize) -> Self {
+    pub(super) fn merged(sources: impl Iterator<Item = Vec<(Vec<u8>, Option<Bytes>)>>, limit: usize) -> Self {
         let (mut rows, mut end) = (BTreeMap::new(), None::<Vec<u8>>);
         for source in sources {
             if let Some((last, _)) = source.get(limit - 1) {

@@ -49,7 +49,7 @@ impl MetaState {
                 map.next = Some(index.start());
                 break;
             }
-            map.add(index, &data_of(t, &t.chunk(chunk).ok_or(FsError::Io)?, size), size);
+            map.add(index, &data_of(t, &t.chunk_in(chunk, (inode, index)).ok_or(FsError::Io)?, size), size);
         }
         Ok(map)
     }

@@ -26,7 +26,7 @@ impl MetaState {
         let end = first.raw().saturating_add(count);
         let mut places = self.tables.chunks_from(inode, first, usize::try_from(count).unwrap_or(usize::MAX));
         places.retain(|(index, _)| index.raw() < end);
-        let row = |(index, chunk)| self.tables.chunk(chunk).map(|row| (index, chunk, row));
+        let row = |(index, chunk)| self.tables.chunk_in(chunk, (inode, index)).map(|row| (index, chunk, row));
         Ok(places.into_iter().filter_map(row).collect())
     }
 
@@ -101,7 +101,7 @@ impl MetaState {
     /// Returns the approximate length of a full copy of the chunk.
     #[must_use]
     pub fn copy_length(&self, row: &ChunkRow) -> u64 {
-        if row.is_detached() {
+        if row.is_detached() || row.is_shared() {
             return row.valid_length.into();
         }
         let size = self.tables.inode(row.inode).map_or(0, |file| file.size);

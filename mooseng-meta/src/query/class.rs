@@ -171,6 +171,17 @@ impl MetaState {
             return self.goal_of_detached(row, goal);
         }
         let (class, state) = self.class_in_use(row.inode, now)?;
+        self.goal_in(row, &class, state, now)
+    }
+
+    /// Returns the goal of a chunk in a class.
+    pub(super) fn goal_in(
+        &self,
+        row: &ChunkRow,
+        class: &StorageClass,
+        state: ClassState,
+        now: TimeNs,
+    ) -> Option<(Goal, Strictness)> {
         let strictness = class.strictness;
         if let Some(code) = row.layout.code() {
             let explicit = ClassState::ALL.into_iter().filter_map(|state| class.explicit_goal(state));
@@ -180,7 +191,7 @@ impl MetaState {
         }
         let goal = class.goal(state);
         let Some(code) = goal.code() else { return Some((goal.clone(), strictness)) };
-        let is_idle = self.is_idle(row.inode, now);
+        let is_idle = row.below.is_none() && (row.is_shared() || self.is_idle(row.inode, now));
         let (length, replicated) = (self.copy_length(row), goal.while_written());
         let encoded_bytes: u64 = (1..=code.shards()).map(|index| code.shard_length(index, length)).sum();
         let saves_space = encoded_bytes < length * replicated.copies().len() as u64;

@@ -237,7 +237,9 @@ impl Export<'_> {
         each_row(from, page, |key, value| {
             self.stop_if_full(|| within(inode, EXTENTS, key))?;
             let placed = value.map(|value| decode::<Number>(key, &value).chunk());
-            let Some((chunk, row)) = placed.and_then(|placed| t.committed_as_of(snapshot, placed)) else {
+            let Some((chunk, row)) =
+                placed.and_then(|placed| t.committed_as_of(snapshot, placed, key::pin::extent(key)))
+            else {
                 self.spend(SKIP_BYTES);
                 return Continue(());
             };

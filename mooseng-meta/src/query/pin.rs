@@ -38,6 +38,13 @@ impl MetaState {
         self.tables.longest_pin(at)
     }
 
+    /// Whether a grant, with or without servers for a new chunk, must wait for a clone of the extent.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn awaits_clone(&self, at: ExtentId, has_servers: bool) -> bool {
+        self.tables.awaits_clone(at, has_servers)
+    }
+
     /// Returns the snapshots that keep an extent from being written.
     #[must_use]
     pub fn snapshots_pinning(&self, at: ExtentId) -> Vec<SnapshotId> {

@@ -54,6 +54,7 @@ pub fn add_chunks(sum: &mut pb::ChunkHealthReply, cell: pb::ChunkHealthReply) {
     sum.losses.extend(cell.losses);
     sum.held.extend(cell.held);
     sum.quotas.extend(cell.quotas);
+    sum.overdue_snapshots.extend(cell.overdue_snapshots);
     sum.omitted_files += cell.omitted_files;
     sum.is_counted &= cell.is_counted;
     sum.complete &= cell.complete;

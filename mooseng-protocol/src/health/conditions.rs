@@ -256,6 +256,12 @@ pub const CONDITIONS: &[Condition] = &[
         command: "mooseng quota list --near",
     },
     Condition {
+        id: "SNAPSHOT_OVERDUE",
+        meaning: "A scheduled snapshot is more than five minutes late. No older one expires meanwhile.",
+        remedy: "Take one with `mooseng snapshot create`, which names the cause. After a promotion, set the schedule in the new primary, and remove it from the former one with --cell.",
+        command: "mooseng snapshot schedule",
+    },
+    Condition {
         id: "CERTIFICATE_EXPIRING",
         meaning: "A node has not renewed its certificate, and less than a third of its lifetime is left. Nodes that are away and hold a shared key are not reported.",
         remedy: "Start the node, or check that it reaches a master. Revoke the certificate if it is no longer used.",

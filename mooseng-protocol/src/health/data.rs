@@ -64,7 +64,12 @@ pub(super) fn clients(health: &pb::ChunkHealthReply) -> Vec<Finding> {
             format!("lapsed session {session} of \"{client}\" holds {files} deleted files of {mib} MiB");
         Finding::warning("SESSION_HOLDS_SPACE", message)
     });
-    lost.chain(kept).chain(held).chain(health.quotas.iter().map(quota)).collect()
+    let overdue = health.overdue_snapshots.iter().map(|root| {
+        let (path, cell) =
+            (String::from_utf8_lossy(&root.path), mooseng_types::InodeId::from_raw(root.inode).cell());
+        Finding::warning("SNAPSHOT_OVERDUE", format!("the scheduled snapshot of {path} in {cell} is overdue"))
+    });
+    lost.chain(kept).chain(held).chain(overdue).chain(health.quotas.iter().map(quota)).collect()
 }
 
 fn quota(status: &pb::QuotaStatus) -> Finding {

@@ -131,7 +131,11 @@ impl Caller {
         Ok(entries.into_iter().map(|(name, ..)| name).collect())
     }
 
-    async fn pages(&self, inode: u64, entries_max: u32) -> Result<Vec<(String, u64, bool)>, FsError> {
+    pub(super) async fn pages(
+        &self,
+        inode: u64,
+        entries_max: u32,
+    ) -> Result<Vec<(String, u64, bool)>, FsError> {
         let mut entries = Vec::new();
         let mut cookie = 0;
         loop {
@@ -149,7 +153,7 @@ impl Caller {
         }
     }
 
-    async fn walk(&self, root: u64) -> Result<Tree, FsError> {
+    pub(super) async fn walk(&self, root: u64) -> Result<Tree, FsError> {
         let mut tree = Tree::new();
         let mut left = vec![(String::new(), root)];
         while let Some((path, dir)) = left.pop() {

@@ -94,6 +94,12 @@ pub(crate) enum Step {
     Unlock,
     /// Takes a random lock, uses it and releases it.
     LockRound,
+    /// Changes a tree at random, or takes, clones or removes a snapshot of it.
+    UseTree,
+    /// Compares that tree and all snapshots with their models.
+    CheckTrees,
+    /// Removes all such trees and snapshots.
+    RemoveTrees,
 }
 
 impl Client {
@@ -173,6 +179,9 @@ impl Client {
             Step::WriteLocked => self.write_locked().await,
             Step::Unlock => self.unlock().await?,
             Step::LockRound => self.lock_round().await?,
+            Step::UseTree => self.use_tree().await?,
+            Step::CheckTrees => self.check_trees().await,
+            Step::RemoveTrees => self.remove_trees().await?,
             Step::Increment => self.increment().await?,
             Step::ReadOwnCounter => self.read_counter(self.incarnation).await,
             Step::ReadOtherCounter => self.read_other_counter().await,
@@ -191,7 +200,7 @@ impl Client {
         Ok(())
     }
 
-    async fn flush(&self) -> Result<(), Expired> {
+    pub(super) async fn flush(&self) -> Result<(), Expired> {
         self.call.process.flush_closed(None).await.map_err(|_| Expired)?;
         self.call.process.flush_delegated().await.map_err(|_| Expired)
     }

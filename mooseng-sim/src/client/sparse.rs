@@ -19,7 +19,7 @@ impl Process {
         Ok(messages::sparse::data_map(self.query("map data", request).await?, 0)?)
     }
 
-    async fn punch(&self, inode: InodeId, hole: Range<u64>) -> Result<()> {
+    pub(super) async fn punch(&self, inode: InodeId, hole: Range<u64>) -> Result<()> {
         let now = self.port.now();
         self.run(inode, self.with(inode, |file| PauseWrites::new(file, now))).await?;
         self.oracle.borrow_mut().truncated.insert(inode);

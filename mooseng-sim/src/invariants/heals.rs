@@ -76,7 +76,8 @@ pub(crate) fn heals(state: &MetaState, on_disk: &CopiesOnDisk, now: TimeNs) -> V
             }
             continue;
         }
-        let wanted = state.goal_for(&row, now).map_or(1, |(goal, _)| goal.while_written().copies().len());
+        let wanted =
+            state.goal_of(chunk, &row, now).map_or(1, |(goal, _)| goal.while_written().copies().len());
         let quiet = row.lease.is_none() && row.committed == row.granted && !row.differs;
         let states: Vec<_> =
             counted(&row).iter().map(|server| (*server, copy(on_disk, *server, chunk))).collect();

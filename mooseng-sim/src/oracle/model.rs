@@ -146,6 +146,15 @@ impl Model {
         self.nodes.keys().copied().filter(|node| self.file(*node).is_some()).collect()
     }
 
+    /// Returns the tree below a directory.
+    pub(crate) fn below(&self, dir: NodeId) -> Self {
+        let mut tree = self.clone();
+        tree.nodes.insert(0, self.nodes[&dir].clone());
+        let reached: Vec<NodeId> = tree.paths().into_values().collect();
+        tree.nodes.retain(|node, _| *node == 0 || reached.contains(node));
+        tree
+    }
+
     /// Returns all nodes by path.
     pub(crate) fn paths(&self) -> BTreeMap<String, NodeId> {
         let mut paths = BTreeMap::new();

@@ -16,6 +16,7 @@ mod mirrors;
 mod regions;
 mod repair;
 mod small_files;
+mod trees;
 
 use std::time::Duration;
 
@@ -53,6 +54,7 @@ impl Scenario {
             consistency::ALL,
             cells::ALL,
             mirrors::ALL,
+            trees::ALL,
         ]
         .into_iter()
         .flatten()

@@ -121,6 +121,9 @@ impl Fetch {
         }
         (self.verify_at_source, self.failures) = (false, 0);
         self.is_last = self.length + piece.len() as u64 >= reply.copy_length.into();
-        self.append_decoded(piece)
+        // Beyond the end of the copy, a span has only patched bytes and zeros.
+        let span_bytes =
+            if self.is_last { self.read_length().max(piece.len() as u64) } else { piece.len() as u64 };
+        self.append_span(piece, span_bytes)
     }
 }

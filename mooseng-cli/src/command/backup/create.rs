@@ -78,7 +78,12 @@ fn store(masters: &Masters) -> anyhow::Result<(pb::StoredBackup, Vec<String>)> {
         let reply = admin::call_leader(masters, &request)?;
         if let Some(backup) = reply.backup {
             if !reply.warning.is_empty() {
-                output::note(&format!("the backup has too few copies ({})", reply.warning));
+                let lack = if reply.warning.contains("has no snapshot") {
+                    "does not keep its files"
+                } else {
+                    "has too few copies"
+                };
+                output::note(&format!("the backup {lack} ({})", reply.warning));
             }
             return Ok((backup, reply.servers));
         }

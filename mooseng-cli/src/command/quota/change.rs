@@ -81,7 +81,7 @@ fn count(text: &str) -> Result<u64, &'static str> {
     }
 }
 
-fn seconds(text: &str) -> anyhow::Result<u32> {
+pub(in crate::command) fn seconds(text: &str) -> anyhow::Result<u32> {
     time::parse(text)?.as_secs().try_into().context("the longest period is 136 years")
 }
 

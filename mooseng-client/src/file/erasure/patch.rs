@@ -1,4 +1,4 @@
-//! Patches: writes to an erasure-coded chunk go to full copies that overlay its shards, and both together form the
+//! Patches: writes to an erasure-coded or shared chunk go to full copies that overlay it, and both together form the
 //! chunk (docs/design/erasure-coding.md). Pure.
 
 use std::sync::Arc;
@@ -53,7 +53,7 @@ impl Patch {
         self.may_have_moved = false;
         let Location::Copies(located) = place else { return };
         let below = located.below.as_ref().map_or(located, |below| &below.chunk);
-        if below.chunk.chunk == self.below.chunk.chunk && below.chunk.version == self.below.chunk.version {
+        if below.chunk.chunk == self.below.chunk.chunk && below.chunk.version >= self.below.chunk.version {
             self.below = Arc::clone(below);
         }
     }

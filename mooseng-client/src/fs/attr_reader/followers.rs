@@ -27,6 +27,9 @@ impl AttrReader {
         parent: InodeId,
         name: &FileName,
     ) -> Result<Option<(Attributes, Duration)>> {
+        if crate::fs::dirs::lookup::is_unlisted(name) {
+            return Ok(None);
+        }
         if !self.may_ask_follower(parent) {
             return Ok(None);
         }

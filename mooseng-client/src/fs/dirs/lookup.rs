@@ -25,7 +25,10 @@ impl Directories {
         };
         match found {
             Ok((reply, parent_leased)) => {
-                insert_name(Target::To(reply.attr.inode), parent_leased);
+                // The cache must have only the names that a listing has.
+                if !(is_unlisted(name) && reply.attr.is_in_snapshot()) {
+                    insert_name(Target::To(reply.attr.inode), parent_leased);
+                }
                 self.meta_cache.insert_attr(&reply, requested_at);
                 Ok(self.inodes.visible(reply.attr, requested_at.stamp))
             }
@@ -45,6 +48,9 @@ impl Directories {
 
     /// Like `lookup_cached`, but never from a follower.
     pub(crate) fn lookup_current(&self, parent: InodeId, name: &FileName) -> Result<(Attributes, Duration)> {
+        if is_unlisted(name) {
+            return Ok((self.lookup(parent, name)?, Duration::ZERO));
+        }
         if let Some(cached) = self.cached_lookup(parent, name) {
             self.dir_prefetch.lock().hit(parent);
             return cached;
@@ -105,4 +111,9 @@ impl Directories {
 
 pub(crate) fn bytes(name: &FileName) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
+}
+
+/// Whether a name may exist although its directory does not list it.
+pub(crate) fn is_unlisted(name: &FileName) -> bool {
+    name.as_bytes() == mooseng_types::snapshot::DIRECTORY.as_bytes()
 }

@@ -1,11 +1,11 @@
-//! `copy_file_range(2)`: chunkservers copy the whole pieces of the destination, and the client copies the rest.
+//! `copy_file_range(2)`: the files share whole chunks, chunkservers copy whole pieces, and the client copies the rest.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 
 use bytes::Bytes;
-use mooseng_types::{CHUNK_SIZE, FILE_SIZE_MAX, FsError};
+use mooseng_types::{CHUNK_SIZE, FILE_SIZE_MAX, FsError, INLINE_MAX, snapshot};
 use parking_lot::Mutex;
 
 use super::Ranges;
@@ -86,6 +86,15 @@ impl Segment {
 
 impl Transfer<'_> {
     fn copy(&self, range: Range<u64>) -> std::result::Result<(), Stop> {
+        let mut at = range.end.min(range.start.next_multiple_of(CHUNK_SIZE));
+        self.copy_bytes(range.start..at)?;
+        while let Some(end) = self.share(at..range.end).map_err(|error| (at, Err(error)))? {
+            at = end;
+        }
+        self.copy_bytes(at..range.end)
+    }
+
+    fn copy_bytes(&self, range: Range<u64>) -> std::result::Result<(), Stop> {
         let mut at = range.start;
         while at < range.end {
             let data = self.skip_hole(at..range.end).map_err(|error| (at, Err(error)))?;
@@ -99,6 +108,35 @@ impl Transfer<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Has the masters share the chunks with which `range` begins. Returns their end, or `None` if they cannot.
+    fn share(&self, range: Range<u64>) -> Result<Option<u64>> {
+        let (ranges, source, target) = (self.ranges, &self.source.inode, &self.target.inode);
+        let (from, wanted) =
+            (range.start.wrapping_add(self.shift), snapshot::SHARED_BYTES_MAX.min(range.end - range.start));
+        let [source_size, target_size] = [source, target].map(|it| it.lock().file.size());
+        let ends_both = from + wanted == source_size && range.start + wanted >= target_size;
+        let length = if ends_both { wanted } else { wanted - wanted % CHUNK_SIZE };
+        // A small copy is faster than a log entry, but a clone must not take space.
+        let is_worthwhile =
+            source_size >= if self.source.is_in_snapshot() { INLINE_MAX + 1 } else { PIECE_SIZE };
+        if length == 0
+            || !is_worthwhile
+            || source.id == target.id
+            || !(from | range.start).is_multiple_of(CHUNK_SIZE)
+        {
+            return Ok(None);
+        }
+        ranges.closed_files.flush_closed(Some(source.id))?;
+        ranges.executor.flush_and_commit(source, false)?;
+        ranges.executor.release_leases(source)?;
+        self.target.check_fence()?;
+        let request = || ranges.masters.share_chunks((source.id, from), (target.id, range.start), length);
+        match ranges.change_at_masters(target, range.start + length, 0..0, request) {
+            Err(error) if error.is(FsError::NotSupported) => Ok(None),
+            shared => shared.map(|()| Some(range.start + length)),
+        }
     }
 
     /// Reproduces the hole with which `range` begins, if any. Returns the data after it.

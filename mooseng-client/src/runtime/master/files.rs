@@ -169,6 +169,25 @@ impl MasterClient {
         Ok(convert::attributes(reply.attr)?)
     }
 
+    /// Each side is a file and the offset of a chunk.
+    pub(crate) fn share_chunks(
+        &self,
+        from: (InodeId, u64),
+        to: (InodeId, u64),
+        length: u64,
+    ) -> Result<Attributes> {
+        let index = |offset: u64| (offset / mooseng_types::CHUNK_SIZE) as u32;
+        let reply = self.mutate("share chunks", |meta| pb::ShareChunksRequest {
+            meta: Some(meta),
+            inode: to.0.raw(),
+            index: index(to.1),
+            source: from.0.raw(),
+            source_index: index(from.1),
+            length,
+        })?;
+        Ok(convert::attributes(reply.attr)?)
+    }
+
     pub(crate) fn map_data(&self, inode: InodeId, offset: u64) -> Result<DataMap> {
         let reply =
             self.query("map data", |session| pb::MapDataRequest { session, inode: inode.raw(), offset })?;

@@ -42,6 +42,21 @@ impl MasterClient {
             FileRequest::Quotas => {
                 self.send_relayed(&pb::GetQuotasRequest { inode: inode.raw(), owners: true })?.encode_to_vec()
             }
+            FileRequest::Original => {
+                self.query_now("describe", |_| pb::GetOriginalRequest { inode: inode.raw() })?.encode_to_vec()
+            }
+            FileRequest::Changes { other, ref cursor } => self
+                .send_relayed(&pb::ListChangesRequest {
+                    inode: inode.raw(),
+                    other,
+                    cursor: cursor.clone().into(),
+                })?
+                .encode_to_vec(),
+            FileRequest::HoldSnapshot(token) | FileRequest::ReleaseSnapshot(token) => {
+                let release = matches!(request, FileRequest::ReleaseSnapshot(_));
+                self.send_relayed(&pb::HoldSnapshotRequest { inode: inode.raw(), token, release, dry_run })?
+                    .encode_to_vec()
+            }
             FileRequest::Class => {
                 let objects = self.send_relayed(&pb::ExplainClassRequest { inodes })?.objects;
                 pb::ExplainClassReply { objects, ..Default::default() }.encode_to_vec()

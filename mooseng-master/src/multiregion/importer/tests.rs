@@ -22,7 +22,7 @@ struct Cell {
 
 fn source(chunk: ChunkId) -> ExtentSource {
     let replicas = SourceReplicas::Copies(vec!["a".into(), "b".into()]);
-    ExtentSource { chunk, version: ChunkVersion::from_raw(1), length: 64 * MIB, replicas }
+    ExtentSource { chunk, version: ChunkVersion::from_raw(1), length: 64 * MIB, replicas, patch: None }
 }
 
 impl ImportView for Cell {

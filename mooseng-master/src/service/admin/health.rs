@@ -28,11 +28,12 @@ pub(crate) fn led<'a>(view: Overview<'a>, group: &Group, now: Duration) -> Resul
 
 /// Returns health totals over a cell's chunks.
 pub(crate) fn chunk_health(view: Overview<'_>, group: &Group, now: Now) -> Result<Action, CallError> {
+    let overdue_snapshots = super::snapshots::overdue(group.state(), now.wall);
     let (quotas, now) = (super::quotas::near_limit(group, now), now.mono);
     // A new leader, or one to which a server has returned, lacks the copies that have not been reported yet.
     let all_up = view.cluster.registry.iter().all(|(_, server)| server.is_up(now));
     let provisional = all_up && view.cluster.registry.iter().any(|(_, server)| !server.reported);
-    let mut reply = pb::ChunkHealthReply { provisional, quotas, ..Default::default() };
+    let mut reply = pb::ChunkHealthReply { provisional, quotas, overdue_snapshots, ..Default::default() };
     let cell = led(view, group, now)?;
     reply.lost_and_found = group.state().lost_and_found_entries();
     let losses =
@@ -89,18 +90,29 @@ pub(crate) fn list_chunks(
     let (only, after) = (ChunkId::from_raw(it.only), ChunkId::from_raw(it.after));
     let (cell, inode) = (led(view, group, now.mono)?, InodeId::from_raw(it.inode));
     let elsewhere = |cell| rejected(format!("it is in {cell}: select that cell with --cell"));
+    let (state, mut indexes) = (group.state(), Vec::new());
     let wanted: Vec<ChunkId> = match () {
         () if it.only != 0 && only.cell() != group.cell() => return elsewhere(only.cell()),
         () if it.only != 0 => vec![only],
         () if it.inode != 0 && inode.cell() != group.cell() => return elsewhere(inode.cell()),
-        () if it.inode != 0 => group.state().chunks_of(inode, ChunkIndex::from_raw(it.from_index), limit)?,
+        () if it.inode != 0 => {
+            indexes = state.indexed_chunks_of((inode, ChunkIndex::from_raw(it.from_index)), limit);
+            state.chunks_of(inode, ChunkIndex::from_raw(it.from_index), limit)?
+        }
         () => cell.ledger.by_condition(condition, Some(after)).take(limit).collect(),
     };
     let named = wanted.len();
-    let chunks: Vec<_> = wanted
-        .into_iter()
-        .filter_map(|chunk| status(group, &view.cluster.registry, cell, now, chunk))
-        .collect();
+    let placed = |(position, chunk): (usize, ChunkId)| {
+        let mut status = status(group, &view.cluster.registry, cell, now, chunk)?;
+        if let Some(row) = state.chunk(chunk).filter(ChunkRow::is_shared) {
+            let at = indexes
+                .get(position)
+                .map_or_else(|| state.position_of(chunk, &row), |(index, _)| (inode, *index));
+            (status.inode, status.index) = (at.0.raw(), at.1.raw());
+        }
+        Some(status)
+    };
+    let chunks: Vec<_> = wanted.into_iter().enumerate().filter_map(placed).collect();
     if it.only != 0 && chunks.is_empty() {
         return rejected(format!("no file has {only}"));
     }

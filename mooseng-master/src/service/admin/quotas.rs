@@ -29,6 +29,27 @@ pub(super) fn is_at(state: &MetaState, directory: InodeId, path: &[u8]) -> bool 
         == Some(directory)
 }
 
+/// Returns the directory at a path from the cell's root, or the wait for clients' delegated operations.
+pub(super) fn directory_at(
+    leases: &mut LeaseTable,
+    state: &MetaState,
+    now: Now,
+    path: &[u8],
+) -> Result<Result<InodeId, Action>, CallError> {
+    at_most(path.len(), SYMLINK_MAX, "path")?;
+    let mut access = Access::new(leases, state, None, now);
+    let found = walk(state, path, &mut access);
+    if access.must_wait() {
+        return Ok(Err(access.wait()));
+    }
+    match found?.0 {
+        junction if state.cell_map().junction_at(junction).is_some() => {
+            rejected("the directory is in another cell: send the request there".into())
+        }
+        directory => Ok(Ok(directory)),
+    }
+}
+
 /// Returns `None` if the account has no quota, or is a deleted directory.
 fn status(state: &MetaState, account: Account, now: TimeNs) -> Option<pb::QuotaStatus> {
     let it = state.quota(account, now)?;
@@ -85,7 +106,6 @@ pub(crate) fn set(
     group.must_serve_reads(now.mono)?;
     let state = group.state();
     require_totals(state, "quotas")?;
-    at_most(it.path.len(), SYMLINK_MAX, "path")?;
     if state.is_shared() {
         return rejected(
             "a shared directory cannot have quotas: each region accepts writes without asking the others"
@@ -100,15 +120,10 @@ pub(crate) fn set(
     }
     let (mut account, mut junctions) = (quota::account(it.account)?, Vec::new());
     if let Account::Directory(directory) = &mut account {
-        let mut access = Access::new(leases, state, None, now);
-        let found = walk(state, &it.path, &mut access);
-        if access.must_wait() {
-            return Ok(access.wait());
-        }
-        *directory = found?.0;
-        if state.cell_map().junction_at(*directory).is_some() {
-            return rejected("the directory is in another cell: send the request there".into());
-        }
+        *directory = match directory_at(leases, state, now, &it.path)? {
+            Ok(directory) => directory,
+            Err(wait) => return Ok(wait),
+        };
         junctions = junctions_below(state, *directory);
     }
     let old = state.quota(account, group.steady_time(now)).map(|it| it.quota);

@@ -76,8 +76,9 @@ fn clone_command(tokens: &Tokens, now: Now, clone: CloneChunk) -> pb::CopyChunk 
 
 /// Returns the fields of a clone's command that say where to read.
 fn clone_source(tokens: &Tokens, now: Now, source: ExtentSource) -> pb::CopyChunk {
-    let ExtentSource { chunk, version, length, replicas } = source;
+    let ExtentSource { chunk, version, length, replicas, patch } = source;
     let mut command = pb::CopyChunk {
+        patch: patch.map(|patch| patch_source(tokens, now, patch)),
         source_chunk: chunk.raw(),
         made_of: version.raw(),
         length,
@@ -90,10 +91,9 @@ fn clone_source(tokens: &Tokens, now: Now, source: ExtentSource) -> pb::CopyChun
             command.source = addresses.next().unwrap_or_default();
             command.fallbacks = addresses.collect();
         }
-        SourceReplicas::Shards { code, shards, patch } => {
+        SourceReplicas::Shards { code, shards } => {
             (command.data_parts, command.parity_parts) = (code.data().into(), code.parity().into());
             command.parts = shards.into_iter().map(part_source).collect();
-            command.patch = patch.map(|patch| patch_source(tokens, now, patch));
         }
     }
     command

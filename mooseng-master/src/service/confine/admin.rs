@@ -161,3 +161,42 @@ impl Screened for pb::GetQuotasRequest {
         None
     }
 }
+
+impl Screened for pb::HoldSnapshotRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        Ok(screen.view.check_owner(inode(self.inode))?)
+    }
+
+    fn filter(&self, reply: &mut Self::Reply, screen: &Screen<'_>) -> Option<ConfineCommand> {
+        reply.junctions.retain(|junction| screen.view.sees(inode(junction.inode)));
+        None
+    }
+}
+
+impl Screened for pb::ListChangesRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        screen.mask(&mut self.other);
+        Ok(screen.view.check_list(inode(self.inode))?)
+    }
+}
+
+impl Screened for pb::GetOriginalRequest {
+    fn session(&self) -> u64 {
+        0
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        Ok(())
+    }
+}

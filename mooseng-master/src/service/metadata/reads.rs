@@ -35,7 +35,13 @@ impl Operation for pb::LookupRequest {
         if access.must_wait() {
             return Ok(access.wait());
         }
-        let attr = state.attributes_at(parent, &FileName::parse(&self.name)?)?;
+        let attr = match state.attributes_at(parent, &FileName::parse(&self.name)?) {
+            Err(FsError::NotFound) if self.name == mooseng_types::snapshot::DIRECTORY => {
+                let is_export = state.confinement(session(self.session)).is_some_and(|it| it.root == parent);
+                state.snapshot_directory(parent, is_export)?
+            }
+            found => found?,
+        };
         let leased = access.object(&attr);
         if access.must_wait() {
             return Ok(access.wait());

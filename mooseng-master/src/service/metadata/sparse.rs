@@ -1,6 +1,6 @@
-//! Handlers for sparse files: the map of a file's data, `fallocate`, and its check of free space.
+//! Handlers for ranges of files: the map of their data, `fallocate` and its check of free space, and shared chunks.
 
-use mooseng_meta::{ContentCommand, Fallocate};
+use mooseng_meta::{ContentCommand, Fallocate, ShareChunks};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::{ChunkIndex, FormatVersion, FsError};
@@ -32,6 +32,31 @@ impl Change for pb::FallocateRequest {
         let command =
             ContentCommand::Fallocate(Fallocate { session, inode, offset, length, keep_size, punch });
         Ok(ChangeRequest::new(self.meta, command, Context::Recalling(inode, first)))
+    }
+}
+
+impl Change for pb::ShareChunksRequest {
+    const SINCE: FormatVersion = FormatVersion::RESILIENCE;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        screen.mask(&mut self.inode);
+        screen.mask(&mut self.source);
+        Ok(())
+    }
+
+    fn command(self, call: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        call.state_to_change(self.inode)?;
+        let from = (inode(self.source), ChunkIndex::from_raw(self.source_index));
+        let to = (inode(self.inode), ChunkIndex::from_raw(self.index));
+        Ok(ChangeRequest::new(
+            self.meta,
+            ContentCommand::Share(ShareChunks { from, to, length: self.length }),
+            Context::Attr,
+        ))
     }
 }
 

@@ -59,11 +59,12 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId) -> pb::RestoreRep
     let chunks: Vec<_> = ledger.by_condition(Condition::Missing, Some(after)).take(PAGE_MAX).collect();
     let file = |chunk: &ChunkId| {
         let row = state.chunk(*chunk)?;
-        let may_repeat = state.attributes(row.inode).ok()?.size > CHUNK_SIZE
+        let may_repeat = row.is_shared()
+            || state.attributes(row.inode).ok()?.size > CHUNK_SIZE
             || row.below.is_some()
             || state.patch_over(*chunk, &row).is_some()
             || state.is_changed_file(row.inode);
-        Some(pb::RestoredFile { inode: row.inode.raw(), may_repeat })
+        Some(pb::RestoredFile { inode: state.position_of(*chunk, &row).0.raw(), may_repeat })
     };
     let next = chunks.get(PAGE_MAX - 1).map_or(0, |last| last.raw());
     pb::RestoreReportReply { files: chunks.iter().filter_map(file).collect(), next, ..Default::default() }

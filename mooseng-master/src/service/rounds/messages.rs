@@ -95,23 +95,24 @@ pub(super) fn read_position(extent: &pb::RoundExtent, cell: CellId) -> Option<st
 }
 
 pub(super) fn extent_source(
-    ExtentSource { chunk, version, length, replicas }: ExtentSource,
+    ExtentSource { chunk, version, length, replicas, patch }: ExtentSource,
 ) -> pb::ExtentSource {
-    let whole = pb::ExtentSource { chunk: chunk.raw(), version: version.raw(), length, ..Default::default() };
+    let patch = patch.map(|Patch { chunk, version, addresses, patched, below_length }| pb::ExtentPatch {
+        chunk: chunk.raw(),
+        version: version.raw(),
+        addresses,
+        patched: convert::ranges_to_wire(&patched),
+        below_length,
+    });
+    let whole =
+        pb::ExtentSource { chunk: chunk.raw(), version: version.raw(), length, patch, ..Default::default() };
     match replicas {
         SourceReplicas::Copies(addresses) => pb::ExtentSource { addresses, ..whole },
-        SourceReplicas::Shards { code, shards, patch } => pb::ExtentSource {
+        SourceReplicas::Shards { code, shards } => pb::ExtentSource {
             data_shards: code.data().into(),
             parity_shards: code.parity().into(),
             shards: shards.iter().map(|(_, index)| u32::from(*index)).collect(),
             addresses: shards.into_iter().map(|(address, _)| address).collect(),
-            patch: patch.map(|Patch { chunk, version, addresses, patched, below_length }| pb::ExtentPatch {
-                chunk: chunk.raw(),
-                version: version.raw(),
-                addresses,
-                patched: convert::ranges_to_wire(&patched),
-                below_length,
-            }),
             ..whole
         },
     }
@@ -133,10 +134,10 @@ pub(super) fn read_extent_source(source: pb::ExtentSource) -> Option<ExtentSourc
         SourceReplicas::Shards {
             code: convert::code(data_shards, parity_shards).ok()?,
             shards: addresses.into_iter().zip(shards).map(shard).collect::<Option<_>>()?,
-            patch: patch.map_or(Some(None), |it| read_patch(it).map(Some))?,
         }
     };
     let source = ExtentSource {
+        patch: patch.map_or(Some(None), |it| read_patch(it).map(Some))?,
         chunk: ChunkId::from_raw(chunk),
         version: ChunkVersion::from_raw(version),
         length,

@@ -93,8 +93,11 @@ impl Refetcher<'_> {
         let has_room = importer.room() >= ROOM_MIN;
         let batch =
             has_room.then(|| search.next_batch(now, |after| ledger.by_condition(Condition::Missing, after)));
-        let rows = batch.into_iter().flatten().filter_map(|chunk| state.chunk(chunk));
-        let batch = rows.map(|row| (row.inode, row.index)).filter(|at| !importer.is_wanted(*at)).collect();
+        let places = batch
+            .into_iter()
+            .flatten()
+            .filter_map(|chunk| Some(state.position_of(chunk, &state.chunk(chunk)?)));
+        let batch = places.filter(|at| !importer.is_wanted(*at)).collect();
         let asked = siblings[search.choice(siblings.len()).0];
         // A primary may have no limit of its own.
         let mut limits = map.cell(id).into_iter().chain([asked]).map(|it| it.settings.bandwidth_limit);

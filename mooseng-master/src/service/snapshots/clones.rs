@@ -10,7 +10,7 @@ use mooseng_types::{ChunkId, ReplicaId, ServerId};
 
 use super::{SnapshotHandler, propose};
 use crate::group::{Group, Now};
-use crate::multiregion::extent_source::{ExtentSource, SourceReplicas};
+use crate::multiregion::extent_source::ExtentSource;
 use crate::registry::Registry;
 use crate::repair::{Ledger, Readability};
 use crate::service::chunkserver::commands::send_command;
@@ -18,6 +18,7 @@ use crate::service::cluster::Cluster;
 use crate::worker::{CloneChunk, ServerCommand};
 use crate::write_lease::NO_SESSION;
 use crate::write_lease::clones::{CloneStep, CloneView};
+use crate::write_lease::parked::blocking_pin;
 
 fn source(
     registry: &Registry,
@@ -27,9 +28,7 @@ fn source(
 ) -> Option<ExtentSource> {
     let row = extent.apply_to(state.chunk(extent.chunk)?);
     let mut source = registry.extent_source(state, extent.chunk, &row, now)?;
-    if let (SourceReplicas::Shards { patch: Some(patch), .. }, Some((_, length))) =
-        (&mut source.replicas, &extent.below)
-    {
+    if let (Some(patch), Some((_, length))) = (&mut source.patch, &extent.below) {
         patch.below_length = *length;
     }
     Some(source)
@@ -89,10 +88,8 @@ impl SnapshotHandler<'_> {
                 .requests
                 .iter()
                 .filter(|it| it.lease.holder == NO_SESSION && !is_futile(&it.proposal.command));
-            let extents = parked.map(|it| (it.lease.inode, it.lease.index));
-            extents
-                .filter(|it| state.extent_to_clone(*it).is_some())
-                .for_each(|it| work.cloner.want(it, now.mono));
+            let pinned = parked.filter_map(|it| blocking_pin(state, &it.proposal.command));
+            pinned.for_each(|it| work.cloner.want((it.inode, it.index), now.mono));
         }
         if work.cloner.is_idle() {
             return;
@@ -171,12 +168,8 @@ impl SnapshotHandler<'_> {
         server: ServerId,
         now: Duration,
     ) -> Option<CloneChunk> {
-        let mut source = source(&self.cluster.registry, state, &state.extent_to_clone(extent)?, now)?;
-        if let (SourceReplicas::Copies(addresses), Some(server)) =
-            (&mut source.replicas, self.cluster.registry.get(server))
-        {
-            addresses.sort_by_key(|address| *address != server.address);
-        }
+        let source = source(&self.cluster.registry, state, &state.extent_to_clone(extent)?, now)?
+            .preferring(&self.cluster.registry.get(server)?.address);
         Some(CloneChunk {
             chunk,
             version: DETACHED_VERSION,

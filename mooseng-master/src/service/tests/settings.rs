@@ -40,7 +40,7 @@ fn settings_are_stored_canonically_without_defaults() {
 fn invalid_setting_error_lists_allowed_values() {
     let mut leader = Leader::new();
     let unknown = set(&mut leader, "balanse", Some("on")).unwrap_err();
-    assert!(unknown.contains("there are backup, backup_copies, backup_interval, backup_keep, backup_space, balance, balance_percent"), "{unknown}");
+    assert!(unknown.contains("there are backup, backup_copies, backup_interval, backup_keep, backup_snapshots, backup_space, balance, balance_percent"), "{unknown}");
     let wrong = set(&mut leader, "balance", Some("maybe")).unwrap_err();
     assert!(wrong.contains("give on or off"), "{wrong}");
     assert!(leader.call(ADMIN, &pb::ListSettingsRequest { name: "x".into() }).is_err());

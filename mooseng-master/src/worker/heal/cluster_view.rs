@@ -205,7 +205,7 @@ impl ClusterView for RoundView<'_, '_> {
         let ChunkState::Known { row, view, .. } = self.round.inspector().chunk_state(chunk) else {
             return None;
         };
-        let (goal, strictness) = self.round.state().goal_for(&row, self.round.wall)?;
+        let (goal, strictness) = self.round.state().goal_of(chunk, &row, self.round.wall)?;
         let good = |(_, state): &&(ServerId, CopyState)| matches!(state, CopyState::Good { .. });
         let has_one = view.listed.iter().chain(view.unlisted.iter().filter(good));
         let stays = |(server, _): &&(ServerId, CopyState)| !view.moves.leaving.contains(server);
@@ -244,7 +244,7 @@ impl ClusterView for RoundView<'_, '_> {
             }
             _ => return Vec::new(),
         };
-        let Some((goal, strictness)) = self.round.state().goal_for(&row, self.round.wall) else {
+        let Some((goal, strictness)) = self.round.state().goal_of(chunk, &row, self.round.wall) else {
             return Vec::new();
         };
         let is_shard = |index: u8| index > 0;

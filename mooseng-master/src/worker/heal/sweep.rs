@@ -85,8 +85,9 @@ impl Examiner<'_, '_> {
 
     /// Examines neighbouring chunks. Their files were mostly created together, and in one class.
     fn examine_all(&mut self, chunks: Vec<(ChunkId, Option<ChunkRow>)>) {
-        let files =
-            chunks.iter().filter_map(|(_, row)| Some(row.as_ref().filter(|it| !it.is_detached())?.inode));
+        let files = chunks.iter().filter_map(|(_, row)| {
+            Some(row.as_ref().filter(|it| !it.is_detached() && !it.is_shared())?.inode)
+        });
         let goal = self.goal.clone().or_else(|| self.round.state().common_goal_of(&files.collect()));
         let mut examiner = Examiner { round: self.round, jobs: self.jobs, goal };
         chunks.into_iter().for_each(|(chunk, row)| examiner.examine(chunk, row));
@@ -116,11 +117,11 @@ impl Examiner<'_, '_> {
         while left > 0
             && let Some((file, from)) = self.round.ledger.sweeps.files.pop_front()
         {
-            let chunks = self.round.state().chunks_of(file, from, left).unwrap_or_default();
+            let chunks = self.round.state().indexed_chunks_of((file, from), left);
             let mut last = from;
-            for chunk in &chunks {
+            for (index, chunk) in &chunks {
                 let row = self.round.state().chunk(*chunk);
-                last = row.as_ref().map_or(last, |row| row.index.max(last));
+                last = *index;
                 self.examine(*chunk, row);
             }
             if let Some(next) = last.raw().checked_add(1).filter(|_| chunks.len() >= left) {

@@ -184,3 +184,17 @@ fn quota_is_reported_near_its_limit() {
     };
     assert_provoked("QUOTA_NEAR_LIMIT", &with_limit(9), &with_limit(1));
 }
+
+#[test]
+fn schedule_is_reported_while_a_writer_blocks_its_snapshot() {
+    let (mut leader, inode, grant) = with_a_chunk();
+    report(&mut leader, 1, grant.chunk, false);
+    let meta = Some(pb::RequestMeta { session: 1, seq: 4, acked_below: 4 });
+    leader.call(1, &pb::GrantWriteRequest { meta, inode, ..Default::default() }).unwrap();
+    let schedule = Some(pb::SnapshotSchedule { every_s: 60, keep_last: 1, ..Default::default() });
+    leader.call(99, &pb::SetScheduleRequest { path: "/".into(), schedule, dry_run: false }).unwrap();
+    let before = leader.health();
+    leader.ahead_s = 400;
+    pass(&mut leader, SECOND);
+    assert_provoked("SNAPSHOT_OVERDUE", &before, &leader.health());
+}

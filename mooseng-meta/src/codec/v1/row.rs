@@ -28,6 +28,7 @@ mod shared;
 mod snapshot;
 mod timeline;
 mod trash;
+pub(crate) mod tree;
 mod usage;
 
 use bytes::Bytes;

@@ -116,6 +116,7 @@ fn linked_row(t: &mut Tables, inode: InodeId, record: &ObjectRecord, old: Option
     for flag in [InodeFlags::LINKABLE, InodeFlags::JUNCTION, InodeFlags::PINNED] {
         row.flags = row.flags.with(flag, false);
     }
+    row.flags = row.flags.with(InodeFlags::SNAPSHOT, t.rows.trees.of(inode).next().is_some());
     let mut links = old.unwrap_or(InodeRow { nlink: 0, size: 0, parent: InodeId::from_raw(0), ..row });
     if old.is_none() {
         t.counters.totals.inodes += 1;
@@ -161,7 +162,7 @@ fn set_extents(
     let mut is_changed = false;
     for (index, chunk) in run.t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX) {
         if !extents.contains_key(&index)
-            && let Some(row) = run.t.chunk(chunk)
+            && let Some(row) = run.t.chunk_in(chunk, (inode, index))
         {
             run.t.kill_chunk(chunk, row);
             run.spend(1);
@@ -174,13 +175,12 @@ fn set_extents(
                 continue;
             }
             Some((chunk, mut row)) => {
+                run.t.preserve_extent(row.position());
                 let end = extent.index.start() + u64::from(extent.valid_length);
                 // A later write may extend a patch, which must not expose the bytes underneath it.
-                if let Some(below) = &row.below
-                    && let Some(mut base) = run.t.chunk(below.chunk)
-                {
+                if let Some((below, mut base)) = run.t.base_of(&row) {
                     base.invalidate_beyond(end);
-                    run.t.put_chunk(below.chunk, &base);
+                    run.t.put_chunk(below, &base);
                 }
                 row.invalidate_beyond(end);
                 row.holes.clone_from(&extent.holes);

@@ -19,6 +19,9 @@ const ATTEMPTS: usize = 12;
 /// The commands that make no administrative call, always use frames, set up a machine, or do not end.
 const EXEMPT: &[&str] = &[
     "up",
+    "clone",
+    "snapshot diff",
+    "snapshot restore",
     "backup restore",
     "link",
     "sync",
@@ -47,6 +50,10 @@ const EXEMPT: &[&str] = &[
 /// Each script leaves the cluster as it found it. A line is a `mooseng` command that must succeed, one that must end with
 /// one of the exit codes before its `:`, or a shell command after `!`.
 const SCRIPTS: &[&str] = &[
+    "snapshot create / s
+     snapshot remove / s
+     snapshot list
+     snapshot schedule",
     "quota set --user 4242 --bytes 1GiB
      quota list
      quota remove --user 4242",

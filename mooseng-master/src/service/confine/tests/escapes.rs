@@ -41,6 +41,9 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     read!(GetUsageRequest { inode: x });
     read!(GetQuotasRequest { inode: x });
     change!(TakeCreditRequest { inode: x, account: Some(pb::QuotaAccount { kind: 0, id: x }) });
+    read!(HoldSnapshotRequest { inode: x });
+    read!(ListChangesRequest { inode: x });
+    read!(GetOriginalRequest { inode: x });
     read!(ListChunksRequest { inode: x });
     read!(SetClassRequest { name: class, inodes: vec![x] });
     read!(FollowerReadRequest {
@@ -80,6 +83,7 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     change!(WriteInlineRequest { inode: x, data: bytes("new") });
     change!(ReleaseLeaseRequest { inode: x, indexes: vec![0] });
     change!(FallocateRequest { inode: x, length: 10, punch: true, keep_size: true });
+    change!(ShareChunksRequest { inode: x, source: x, length: 1 });
     change!(SetLockRequest { inode: x, lock: lock(true) });
     let atime = rig.leader.core.state().attributes(InodeId::from_raw(x)).map_or(0, |attr| attr.atime.raw());
     change!(SetAccessTimesRequest {

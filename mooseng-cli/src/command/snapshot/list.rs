@@ -1,0 +1,176 @@
+//! `mooseng snapshot list` and `remove`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use clap::Args;
+use mooseng_protocol::pb;
+use mooseng_types::TimeNs;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::admin::{self, Cells, Masters};
+use crate::exit::Exit;
+use crate::{Target, output};
+
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    /// Show only the snapshots of this directory
+    path: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RemoveArgs {
+    /// A directory, on a mount or from the file system root
+    path: PathBuf,
+    /// The snapshots
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Only check the request
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    path: String,
+    cell: u16,
+    name: String,
+    origin: String,
+    created_ns: i64,
+    files: u64,
+    length_bytes: u64,
+    held_bytes: u64,
+}
+
+/// Returns the present paths of directories, from the file system root. One that is gone keeps its old path.
+pub(super) fn paths<'a>(
+    masters: &Masters,
+    roots: impl Iterator<Item = &'a pb::SnapshotRoot> + Clone,
+) -> Result<BTreeMap<u64, String>> {
+    let mut found: BTreeMap<_, _> =
+        roots.clone().filter(|it| !it.has_moved).map(|it| (it.inode, it.path.to_vec())).collect();
+    let moved: BTreeSet<u64> =
+        roots.clone().map(|it| it.inode).filter(|it| !found.contains_key(it)).collect();
+    for inodes in Vec::from_iter(moved).chunks(200) {
+        found.extend(admin::moved_directories(masters, inodes.to_vec())?);
+    }
+    Ok(roots
+        .map(|it| {
+            (
+                it.inode,
+                output::raw_name(&masters.full_path(found.get(&it.inode).map_or(&it.path, |path| path))),
+            )
+        })
+        .collect())
+}
+
+fn fetch(masters: &Masters, directory: u64) -> Result<Vec<pb::SnapshotStatus>> {
+    let mut all: Vec<pb::SnapshotStatus> = Vec::new();
+    loop {
+        let page = admin::call_leader(
+            masters,
+            &pb::ListSnapshotsRequest { after: all.last().map_or(0, |it| it.number), directory },
+        )?;
+        if page.snapshots.is_empty() {
+            return Ok(all);
+        }
+        all.extend(page.snapshots);
+    }
+}
+
+/// Returns the snapshots of a directory. A former primary may have lost the directory itself to a round.
+fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::SnapshotStatus>)> {
+    let (masters, path) = cells.place(typed)?;
+    let snapshots =
+        match admin::call_leader(&masters, &pb::FindDirectoryRequest { path: path.clone().into() }) {
+            Ok(found) => fetch(&masters, found.inode)?,
+            Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),
+            Err(error) => {
+                let mut all = fetch(&masters, 0)?;
+                all.retain(|it| it.root.as_ref().is_some_and(|root| root.path == path));
+                Some(all).filter(|all| !all.is_empty()).ok_or(error).with_context(|| output::path(typed))?
+            }
+        };
+    Ok((masters, snapshots))
+}
+
+fn rows(masters: &Masters, snapshots: &[pb::SnapshotStatus]) -> Result<Vec<Row>> {
+    let paths = paths(masters, snapshots.iter().flat_map(|it| &it.root))?;
+    let row = |it: &pb::SnapshotStatus| Row {
+        path: it.root.as_ref().map(|root| paths[&root.inode].clone()).unwrap_or_default(),
+        cell: masters.cell().raw(),
+        name: output::raw_name(&it.name),
+        origin: it.origin().as_str_name().trim_start_matches("SNAPSHOT_ORIGIN_").to_lowercase(),
+        created_ns: it.created_ns,
+        files: it.files,
+        length_bytes: it.length_bytes,
+        held_bytes: it.held_bytes,
+    };
+    Ok(snapshots.iter().map(row).collect())
+}
+
+pub(super) fn run(target: &Target, args: &ListArgs) -> Result<()> {
+    let (cells, mut all, mut unanswered) = (Cells::open(target)?, Vec::new(), None);
+    if let Some(path) = &args.path {
+        let (masters, snapshots) = of_directory(&cells, path)?;
+        all = rows(&masters, &snapshots)?;
+    } else {
+        unanswered =
+            Some(cells.each(|masters| rows(masters, &fetch(masters, 0)?).map(|rows| all.extend(rows)))?);
+    }
+    if args.json {
+        output::json(&all)?;
+    } else {
+        let cells = |it: Row| {
+            let [length, held] = [it.length_bytes, it.held_bytes].map(output::bytes);
+            vec![
+                it.path,
+                it.cell.to_string(),
+                it.name,
+                it.origin,
+                output::time(TimeNs::from_raw(it.created_ns)),
+                it.files.to_string(),
+                length,
+                held,
+            ]
+        };
+        output::table(
+            &["PATH", "CELL", "NAME", "ORIGIN", "CREATED", "FILES", "LENGTH", "HELD"],
+            &all.into_iter().map(cells).collect::<Vec<_>>(),
+        );
+    }
+    unanswered.map_or(Ok(()), admin::Unanswered::require_none)
+}
+
+pub(super) fn remove(target: &Target, args: &RemoveArgs) -> Result<()> {
+    let (masters, snapshots) = of_directory(&Cells::open(target)?, &args.path)?;
+    let number = |name: &String| {
+        let named = |name: &[u8]| snapshots.iter().find(|it| it.name == name);
+        let found = named(name.as_bytes()).or_else(|| named(&output::unescape(name.as_bytes())));
+        found.map(|it| it.number).with_context(|| {
+            format!(
+                "{} has no snapshot {}: see `mooseng snapshot list`",
+                output::path(&args.path),
+                output::name(name)
+            )
+        })
+    };
+    let numbers = args.names.iter().map(number).collect::<Result<BTreeSet<_>>>()?;
+    for &number in numbers.iter().filter(|_| !args.dry_run) {
+        admin::call_leader(&masters, &pb::RemoveSnapshotRequest { number })?;
+    }
+    if args.json {
+        return output::json(&json!({ "removed": args.names, "dry_run": args.dry_run }));
+    }
+    let done = if args.dry_run { "would remove" } else { "removed" };
+    args.names.iter().for_each(|name| output::line(&format!("{done} {}", output::name(name))));
+    Ok(())
+}

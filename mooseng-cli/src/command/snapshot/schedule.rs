@@ -1,0 +1,130 @@
+//! `mooseng snapshot schedule`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use clap::{ArgGroup, Args};
+use mooseng_protocol::pb;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::admin::{self, Cells, Masters};
+use crate::command::quota::change::seconds;
+use crate::{Target, output};
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("change").requires("path"), group = ArgGroup::new("keep").multiple(true).requires("every"))]
+pub(crate) struct ScheduleArgs {
+    /// A directory, on a mount or from the file system root
+    #[arg(requires = "change")]
+    path: Option<PathBuf>,
+    /// Take a snapshot at this interval, such as 1h; this replaces the directory's schedule
+    #[arg(long, group = "change", requires = "keep", value_name = "TIME", value_parser = seconds)]
+    every: Option<u32>,
+    /// Keep the newest N
+    #[arg(long, group = "keep", value_name = "N")]
+    last: Option<u32>,
+    /// Keep the last one of each of N hours
+    #[arg(long, group = "keep", value_name = "N")]
+    hourly: Option<u32>,
+    /// Keep the last one of each of N days
+    #[arg(long, group = "keep", value_name = "N")]
+    daily: Option<u32>,
+    /// Keep the last one of each of N weeks
+    #[arg(long, group = "keep", value_name = "N")]
+    weekly: Option<u32>,
+    /// Keep the last one of each of N months
+    #[arg(long, group = "keep", value_name = "N")]
+    monthly: Option<u32>,
+    /// Remove the schedule; its snapshots stay
+    #[arg(long, group = "change")]
+    remove: bool,
+    /// Only check the request
+    #[arg(long)]
+    dry_run: bool,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct Row {
+    path: String,
+    cell: u16,
+    every_s: u32,
+    last: u32,
+    hourly: u32,
+    daily: u32,
+    weekly: u32,
+    monthly: u32,
+}
+
+fn of_cell(masters: &Masters, rows: &mut Vec<Row>) -> Result<()> {
+    let mut after = 0;
+    loop {
+        let page = admin::call_leader(masters, &pb::ListSchedulesRequest { after })?.schedules;
+        let paths = super::list::paths(masters, page.iter().flat_map(|it| &it.root))?;
+        let Some(last) = paths.keys().next_back() else { return Ok(()) };
+        after = *last;
+        rows.extend(page.iter().zip(paths.into_values()).map(|(it, path)| Row {
+            path,
+            cell: masters.cell().raw(),
+            every_s: it.every_s,
+            last: it.keep_last,
+            hourly: it.keep_hourly,
+            daily: it.keep_daily,
+            weekly: it.keep_weekly,
+            monthly: it.keep_monthly,
+        }));
+    }
+}
+
+fn change(cells: &Cells, typed: &Path, args: &ScheduleArgs) -> Result<()> {
+    let (masters, path) = cells.place(typed)?;
+    let [keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly] =
+        [args.last, args.hourly, args.daily, args.weekly, args.monthly].map(Option::unwrap_or_default);
+    let schedule = args.every.map(|every_s| pb::SnapshotSchedule {
+        root: None,
+        every_s,
+        keep_last,
+        keep_hourly,
+        keep_daily,
+        keep_weekly,
+        keep_monthly,
+    });
+    admin::call_leader(
+        &masters,
+        &pb::SetScheduleRequest { path: path.into(), schedule, dry_run: args.dry_run },
+    )
+    .with_context(|| output::path(typed))?;
+    if args.json {
+        return output::json(
+            &json!({ "path": output::json_path(typed), "every_s": args.every, "dry_run": args.dry_run }),
+        );
+    }
+    let (was, done) =
+        (if args.dry_run { "would be" } else { "was" }, if args.remove { "removed" } else { "set" });
+    output::line(&format!("the schedule of {} {was} {done}", output::path(typed)));
+    Ok(())
+}
+
+pub(super) fn run(target: &Target, args: &ScheduleArgs) -> Result<()> {
+    let (cells, mut rows) = (Cells::open(target)?, Vec::new());
+    if let Some(path) = &args.path {
+        return change(&cells, path, args);
+    }
+    let unanswered = cells.each(|masters| of_cell(masters, &mut rows))?;
+    if args.json {
+        output::json(&rows)?;
+    } else {
+        let cells = |it: Row| {
+            let counts = [it.last, it.hourly, it.daily, it.weekly, it.monthly].map(|count| count.to_string());
+            [&[it.path, it.cell.to_string(), mooseng_types::time::seconds(it.every_s)][..], &counts].concat()
+        };
+        output::table(
+            &["PATH", "CELL", "EVERY", "LAST", "HOURLY", "DAILY", "WEEKLY", "MONTHLY"],
+            &rows.into_iter().map(cells).collect::<Vec<_>>(),
+        );
+    }
+    unanswered.require_none()
+}

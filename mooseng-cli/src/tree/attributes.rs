@@ -1,0 +1,102 @@
+//! Gives a copy the attributes of its original.
+
+use std::fs::Metadata;
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::Path;
+
+use anyhow::Result;
+use mooseng_client::{FileRequest, FileRequestError};
+use mooseng_protocol::pb;
+use mooseng_types::permission::CAPABILITIES;
+use rustix::fs::{self, AtFlags, CWD, Mode, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
+
+const SET_ID: u32 = 0o6000;
+/// The kernel's limit on a value, and on a list of names.
+const XATTR_MAX: usize = 64 << 10;
+
+/// An object to copy.
+pub(super) struct Original<'a> {
+    pub(super) path: &'a Path,
+    pub(super) stat: &'a Metadata,
+    pub(super) hidden: pb::GetOriginalReply,
+}
+
+fn xattr_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
+    let mut names = vec![0; XATTR_MAX];
+    let length = fs::llistxattr(path, &mut names[..])?;
+    Ok(names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()).map(<[u8]>::to_vec).collect())
+}
+
+/// Returns `false` if only root may do it.
+fn if_permitted(result: io::Result<()>) -> io::Result<bool> {
+    match result {
+        Err(error) if Errno::from_io_error(&error) == Some(Errno::PERM) => Ok(false),
+        other => other.map(|()| true),
+    }
+}
+
+impl<'a> Original<'a> {
+    pub(super) fn read(path: &'a Path, stat: &'a Metadata) -> Result<Self> {
+        let hidden = match FileRequest::Original.ask(path) {
+            Err(FileRequestError::NotOwner | FileRequestError::Confined) => {
+                return Err(io::Error::from(Errno::ACCESS).into());
+            }
+            reply => reply?,
+        };
+        Ok(Self { path, stat, hidden })
+    }
+
+    /// Sets the storage class of a copy that has this one, before it gets data or entries.
+    pub(super) fn set_class(&self, copy: &Path, inherited: &str) -> Result<()> {
+        if self.hidden.class != inherited {
+            FileRequest::SetClass(self.hidden.class.clone()).apply::<pb::SetClassReply>(copy)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the extended attributes that the original lacks.
+    pub(super) fn remove_other_xattrs(&self, copy: &Path) -> Result<()> {
+        let wanted = xattr_names(self.path)?;
+        Ok(xattr_names(copy)?
+            .iter()
+            .filter(|name| !wanted.contains(name))
+            .try_for_each(|name| fs::lremovexattr(copy, &name[..]))?)
+    }
+
+    /// Sets owner, extended attributes, mode and times. As with `cp -p`, a user who cannot give the copy away keeps it.
+    pub(super) fn apply_to(&self, copy: &Path) -> Result<()> {
+        let (stat, made) = (self.stat, copy.symlink_metadata()?);
+        let has_owners = (made.uid(), made.gid()) == (stat.uid(), stat.gid())
+            || if_permitted(lchown(copy, Some(stat.uid()), Some(stat.gid())))?;
+        if !has_owners {
+            if_permitted(lchown(copy, None, Some(stat.gid())))?;
+        }
+        let set = |name: &[u8], value: &[u8]| {
+            if_permitted(fs::lsetxattr(copy, name, value, XattrFlags::empty()).map_err(Into::into))
+        };
+        // An ACL may take away the write permission that `user.*` needs.
+        for name in xattr_names(self.path)?.iter().rev() {
+            let mut value = vec![0; XATTR_MAX];
+            let length = fs::lgetxattr(self.path, &name[..], &mut value[..])?;
+            set(name, &value[..length])?;
+        }
+        self.hidden.capabilities.as_ref().map(|value| set(CAPABILITIES, value)).transpose()?;
+        if !stat.is_symlink() {
+            fs::chmod(
+                copy,
+                Mode::from_raw_mode(if has_owners || stat.is_dir() {
+                    self.hidden.mode
+                } else {
+                    self.hidden.mode & !SET_ID
+                }),
+            )?;
+        }
+        let times = Timestamps {
+            last_access: Timespec { tv_sec: stat.atime(), tv_nsec: stat.atime_nsec() },
+            last_modification: Timespec { tv_sec: stat.mtime(), tv_nsec: stat.mtime_nsec() },
+        };
+        Ok(fs::utimensat(CWD, copy, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+    }
+}

@@ -1,0 +1,131 @@
+//! An open directory. Its entries are reached through its descriptor, so no user can redirect root with a symbolic link.
+
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use mooseng_env::{Entropy as _, SystemEntropy};
+use rustix::fs::{Mode, OFlags};
+
+use crate::output;
+
+#[derive(Debug)]
+pub(crate) struct Directory {
+    descriptor: OwnedFd,
+    /// Its path, for messages.
+    pub(crate) shown: PathBuf,
+}
+
+impl Directory {
+    pub(crate) fn open(path: &Path) -> Result<Self> {
+        Self::at(&path.join("."), path.to_owned())
+    }
+
+    fn at(path: &Path, shown: PathBuf) -> Result<Self> {
+        let opened = rustix::fs::open(
+            path,
+            OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC,
+            Mode::empty(),
+        );
+        Ok(Self { descriptor: opened.map_err(io::Error::from).with_context(|| output::path(&shown))?, shown })
+    }
+
+    pub(crate) fn enter(&self, name: &OsStr) -> Result<Self> {
+        Self::at(&self.entry(name), self.shown.join(name))
+    }
+
+    /// Returns a path of an entry; `.` is the directory itself.
+    pub(crate) fn entry(&self, name: impl AsRef<Path>) -> PathBuf {
+        Path::new("/proc/self/fd").join(self.descriptor.as_raw_fd().to_string()).join(name)
+    }
+
+    /// Names an entry in a message.
+    pub(crate) fn show(&self, name: &OsStr) -> String {
+        output::path(&if name == "." { self.shown.clone() } else { self.shown.join(name) })
+    }
+
+    pub(crate) fn stat(&self, name: &OsStr) -> Result<Metadata> {
+        self.entry(name).symlink_metadata().with_context(|| self.show(name))
+    }
+
+    /// Returns the entries, without those that vanish meanwhile.
+    pub(crate) fn list(&self) -> Result<BTreeMap<OsString, Metadata>> {
+        let describe = |entry: fs::DirEntry| match entry.metadata() {
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound
+                    && !super::changes::is_in_snapshot(std::os::unix::fs::DirEntryExt::ino(&entry)) =>
+            {
+                Ok(None)
+            }
+            stat => Ok(Some((entry.file_name(), stat?))),
+        };
+        let listed = fs::read_dir(self.entry("."))
+            .and_then(|entries| entries.filter_map(|it| it.and_then(describe).transpose()).collect());
+        listed.with_context(|| output::path(&self.shown))
+    }
+}
+
+/// A private directory in which copies are built. It is removed when dropped.
+#[derive(Debug)]
+pub(crate) struct Stage<'a> {
+    pub(crate) directory: Directory,
+    pub(crate) parent: &'a Directory,
+    name: OsString,
+}
+
+impl<'a> Stage<'a> {
+    pub(crate) fn new(parent: &'a Directory) -> Result<Self> {
+        let name = OsString::from(format!(".mooseng-{:016x}", SystemEntropy.next_u64()));
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(parent.entry(&name))
+            .with_context(|| output::path(&parent.shown))?;
+        let directory = parent.enter(&name)?;
+        // A squashed mount shows another owner than this process, so a second directory tells who that is.
+        fs::create_dir(directory.entry("probe"))
+            .inspect_err(|_| drop(fs::remove_dir(parent.entry(&name))))
+            .with_context(|| output::path(&parent.shown))?;
+        let (own, probe) = (directory.stat(".".as_ref())?, directory.stat("probe".as_ref())?);
+        fs::remove_dir(directory.entry("probe"))?;
+        ensure!(
+            own.uid() == probe.uid() && own.mode() & 0o077 == 0 && directory.list()?.is_empty(),
+            "{} was replaced by another program",
+            parent.show(&name)
+        );
+        // Copies get the ACLs of their originals. This fails if there is none.
+        rustix::fs::lremovexattr(directory.entry("."), "system.posix_acl_default").ok();
+        Ok(Self { directory, parent, name })
+    }
+}
+
+/// Removes the entries of a directory, also below read-only ones.
+fn clear(directory: &Directory) -> Result<()> {
+    for (name, stat) in directory.list()? {
+        if stat.is_dir() {
+            rustix::fs::chmod(directory.entry(&name), Mode::RWXU)?;
+            clear(&directory.enter(&name)?)?;
+            fs::remove_dir(directory.entry(&name))?;
+        } else {
+            fs::remove_file(directory.entry(&name))?;
+        }
+    }
+    Ok(())
+}
+
+impl Drop for Stage<'_> {
+    fn drop(&mut self) {
+        if let Err(error) =
+            clear(&self.directory).and_then(|()| Ok(fs::remove_dir(self.parent.entry(&self.name))?))
+        {
+            output::note(&format!(
+                "remove the temporary directory {}: {error:#}",
+                self.parent.show(&self.name)
+            ));
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Returns a tree to the state of a snapshot. It replaces and removes only what a second, fresh snapshot keeps.
+
+use std::ffi::OsStr;
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+
+use anyhow::{Context as _, Result};
+use rustix::fs::RenameFlags;
+
+use super::attributes::Original;
+use super::changes::Changes;
+use super::copy::Copier;
+use super::directory::{Directory, Stage};
+
+/// One directory in the snapshot to restore, in the fresh one, and now.
+struct Sides {
+    wanted: Directory,
+    kept: Directory,
+    live: Directory,
+}
+
+impl Sides {
+    fn enter(&self, name: &OsStr) -> Result<Self> {
+        Ok(Self {
+            wanted: self.wanted.enter(name)?,
+            kept: self.kept.enter(name)?,
+            live: self.live.enter(name)?,
+        })
+    }
+
+    /// Removes what is in the way, everywhere first, so that quotas have room.
+    fn remove_added(&self, changes: &Changes) -> Result<()> {
+        for (name, wanted, kept) in changes.between(&self.wanted, &self.kept)? {
+            match (wanted.map(|it| it.is_dir()), kept) {
+                (Some(true), Some(kept)) if kept.is_dir() => self.enter(&name)?.remove_added(changes)?,
+                (Some(false), Some(kept)) if !kept.is_dir() => {}
+                (_, Some(kept)) => remove(&self.kept, &self.live, &name, &kept)?,
+                (_, None) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn bring_back(&self, changes: &Changes, copier: &Copier<'_>) -> Result<()> {
+        let mut stage = None;
+        for (name, wanted, kept) in changes.between(&self.wanted, &self.kept)? {
+            copier.check_interrupt()?;
+            let Some(wanted) = wanted else { continue };
+            let exists = kept.is_some_and(|it| it.is_dir() == wanted.is_dir());
+            if exists && wanted.is_dir() {
+                self.enter(&name)?.bring_back(changes, copier)?;
+                continue;
+            }
+            let place = |stage: Option<_>, flags| {
+                let stage = stage.map_or_else(|| Stage::new(&self.live), Ok)?;
+                copier.place((&self.wanted, &name), &stage, &name, flags).map(|()| stage)
+            };
+            let is_full = |error: &anyhow::Error| {
+                error.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == ErrorKind::QuotaExceeded)
+            };
+            stage = Some(
+                match place(stage, if exists { RenameFlags::empty() } else { RenameFlags::NOREPLACE }) {
+                    // The quota has no room for both versions.
+                    Err(error) if exists && is_full(&error) => {
+                        fs::remove_file(self.live.entry(&name))?;
+                        place(None, RenameFlags::NOREPLACE)?
+                    }
+                    placed => placed?,
+                },
+            );
+        }
+        drop(stage);
+        self.restore_attributes()
+    }
+
+    fn restore_attributes(&self) -> Result<()> {
+        let (path, stat, live) =
+            (self.wanted.entry("."), self.wanted.stat(".".as_ref())?, self.live.entry("."));
+        let original = Original::read(&path, &stat)?;
+        original
+            .remove_other_xattrs(&live)
+            .and_then(|()| original.apply_to(&live))
+            .with_context(|| self.live.show(".".as_ref()))
+    }
+}
+
+/// Removes an entry as far as `kept` has it. Another cell, or a file that was created since, is left alone.
+fn remove(kept: &Directory, live: &Directory, name: &OsStr, stat: &Metadata) -> Result<()> {
+    if stat.is_dir() {
+        let (kept, live) = (kept.enter(name)?, live.enter(name)?);
+        kept.list()?.iter().try_for_each(|(name, stat)| remove(&kept, &live, name, stat))?;
+    }
+    match if stat.is_dir() { fs::remove_dir(live.entry(name)) } else { fs::remove_file(live.entry(name)) } {
+        Err(error) if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::DirectoryNotEmpty) => {
+            crate::output::note(&format!(
+                "{} stays: it has snapshots, a cell or newer files",
+                live.show(name)
+            ));
+            Ok(())
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed.with_context(|| live.show(name)),
+    }
+}
+
+/// Returns the number of objects that were brought back.
+pub(crate) fn restore(wanted: Directory, kept: Directory, live: Directory) -> Result<u64> {
+    let (changes, sides) = (Changes::fetch(&wanted, &kept)?, Sides { wanted, kept, live });
+    sides.remove_added(&changes)?;
+    let stage = Stage::new(&sides.live)?;
+    let copier = Copier::new(&stage)?;
+    sides.bring_back(&changes, &copier)?;
+    let objects = copier.objects.into_inner();
+    drop(stage);
+    sides.restore_attributes()?;
+    mooseng_client::sync_mount(&sides.live.entry("."))?;
+    Ok(objects)
+}

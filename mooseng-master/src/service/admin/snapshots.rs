@@ -1,0 +1,311 @@
+//! The requests about snapshots of trees and their schedules.
+
+use std::ops::Bound::{Excluded, Unbounded};
+
+use bytes::Bytes;
+use mooseng_meta::MetaState;
+use mooseng_meta::command::TreeCommand;
+use mooseng_meta::tree_snapshot::{
+    NewSnapshot, Origin, PER_DIRECTORY_MAX, Retention, SCHEDULES_MAX, SNAPSHOTS_MAX, Schedule, TEMPORARY_MAX,
+    TEMPORARY_S, TreeSnapshot,
+};
+use mooseng_meta::usage::clamped;
+use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_protocol::status::CallError;
+use mooseng_types::{FileName, FsError, InodeId, SessionId, TimeNs, snapshot};
+use prost::Message;
+
+use super::quotas::{directory_at, is_at};
+use super::usage::{junctions_below, require_totals};
+use crate::group::{Group, Now};
+use crate::service::cells::CellState;
+use crate::service::dispatch::{Action, Context, at_most, decode, rejected, respond};
+use crate::service::metadata::changes::inode;
+
+/// The snapshots or schedules in a page, and the overdue schedules in the health report.
+const PAGE: usize = 200;
+const REPORTED_MAX: usize = 32;
+const CURSOR_MAX: usize = 64;
+
+pub(crate) fn dispatch(
+    cell: &mut CellState,
+    group: &Group,
+    now: Now,
+    kind: u16,
+    body: Bytes,
+) -> Result<Action, CallError> {
+    group.must_serve_reads(now.mono)?;
+    let state = group.state();
+    match kind {
+        pb::CreateSnapshotRequest::KIND => {
+            let it: pb::CreateSnapshotRequest = decode(body)?;
+            directory_at(&mut cell.leases, state, now, &it.path)?
+                .map_or_else(Ok, |root| create(cell, state, now, root, &it))
+        }
+        pb::SetScheduleRequest::KIND => {
+            let it: pb::SetScheduleRequest = decode(body)?;
+            directory_at(&mut cell.leases, state, now, &it.path)?
+                .map_or_else(Ok, |root| set_schedule(state, now.wall, root, &it))
+        }
+        pb::HoldSnapshotRequest::KIND => hold(cell, group, now, decode(body)?),
+        pb::RemoveSnapshotRequest::KIND => propose(
+            state,
+            TreeCommand::Remove(decode::<pb::RemoveSnapshotRequest>(body)?.number),
+            &pb::Empty {},
+        ),
+        pb::ListSnapshotsRequest::KIND => list(state, decode(body)?),
+        pb::ListSchedulesRequest::KIND => list_schedules(state, decode(body)?),
+        pb::ListChangesRequest::KIND => {
+            let it: pb::ListChangesRequest = decode(body)?;
+            at_most(it.cursor.len(), CURSOR_MAX, "cursor")?;
+            let (found, next) = state.snapshot_changes(inode(it.inode), inode(it.other), &it.cursor)?;
+            respond(&pb::ListChangesReply {
+                inodes: found.into_iter().map(InodeId::raw).collect(),
+                next: next.into(),
+            })
+        }
+        _ => {
+            let attr = state.attributes(inode(decode::<pb::GetOriginalRequest>(body)?.inode))?;
+            let (mode, capabilities) = state.hidden_privileges(attr.inode).unwrap_or((attr.mode, None));
+            let class = state.class_for(attr.inode).map(|class| class.name.to_string()).unwrap_or_default();
+            respond(&pb::GetOriginalReply { mode: mode.into(), capabilities, class })
+        }
+    }
+}
+
+fn propose(state: &MetaState, command: TreeCommand, reply: &impl Message) -> Result<Action, CallError> {
+    Ok(Action::Propose {
+        cell: state.cell(),
+        request: None,
+        command: Box::new(command.into()),
+        context: Context::Prepared(reply.encode_to_vec()),
+    })
+}
+
+fn require_snapshots(state: &MetaState) -> Result<(), CallError> {
+    require_totals(state, "snapshots and clones")?;
+    if state.is_shared() {
+        return rejected("a shared directory cannot have snapshots or clones: its regions have no common instant; copy the files".into());
+    }
+    if state.is_read_only() {
+        return rejected(format!("{} is a mirror, or is being switched: use the primary", state.cell()));
+    }
+    Ok(())
+}
+
+fn create(
+    cell: &mut CellState,
+    state: &MetaState,
+    now: Now,
+    root: InodeId,
+    it: &pb::CreateSnapshotRequest,
+) -> Result<Action, CallError> {
+    let name = FileName::parse(&it.name)
+        .or_else(|_| rejected("a snapshot's name has 1 to 255 bytes, no slash, and is not . or ..".into()))?;
+    if it.backups_kept > 0 && state.is_read_only() {
+        // The primary's snapshot keeps the files.
+        return respond(&pb::CreateSnapshotReply { is_taken: true, ..Default::default() });
+    }
+    let origin = if it.backups_kept > 0 { Origin::Backup(it.backups_kept) } else { Origin::Manual };
+    let new = NewSnapshot { root, path: Bytes::copy_from_slice(&it.path), name, origin, token: it.token };
+    respond(&request(cell, state, now, new, it.dry_run)?)
+}
+
+fn request(
+    cell: &mut CellState,
+    state: &MetaState,
+    now: Now,
+    new: NewSnapshot,
+    dry_run: bool,
+) -> Result<pb::CreateSnapshotReply, CallError> {
+    let is_taken = state.snapshot_named(new.root, &new.name).is_some_and(|(_, it)| it.wanted == new);
+    let mut reply = pb::CreateSnapshotReply {
+        is_taken,
+        blocking_session: 0,
+        junctions: junctions_below(state, new.root),
+    };
+    if is_taken {
+        return Ok(reply);
+    }
+    require_snapshots(state)?;
+    state.check_snapshot(&new).or_else(|error| match error {
+        FsError::Exists => rejected("the directory has a snapshot of that name: choose another".into()),
+        FsError::NoSpace => rejected(format!(
+            "a directory has at most {PER_DIRECTORY_MAX} snapshots, and a cell {SNAPSHOTS_MAX}, of which {TEMPORARY_MAX} for running clones: remove some"
+        )),
+        other => Err(other.into()),
+    })?;
+    if !matches!(new.origin, Origin::Backup(_))
+        && state.attributes_at(new.root, &FileName::parse(snapshot::DIRECTORY.as_bytes())?).is_ok()
+    {
+        return rejected(
+            "the directory has an entry called .snapshots, which would hide its snapshots: rename it".into(),
+        );
+    }
+    if !dry_run {
+        reply.blocking_session = cell.parked.tree_cuts.request(new, now.mono).map_or(0, SessionId::raw);
+    }
+    Ok(reply)
+}
+
+fn hold(
+    cell: &mut CellState,
+    group: &Group,
+    now: Now,
+    it: pb::HoldSnapshotRequest,
+) -> Result<Action, CallError> {
+    let (state, name) = (group.state(), FileName::parse(snapshot::temporary_name(it.token).as_bytes())?);
+    let new = NewSnapshot {
+        root: inode(it.inode),
+        path: Bytes::new(),
+        name,
+        origin: Origin::Temporary,
+        token: it.token,
+    };
+    let taken =
+        state.snapshot_named(new.root, &new.name).filter(|(_, taken)| taken.wanted == new && !it.dry_run);
+    if it.release {
+        let reply = pb::CreateSnapshotReply::default();
+        return taken.map_or_else(
+            || respond(&reply),
+            |(number, _)| propose(state, TreeCommand::Remove(number), &reply),
+        );
+    }
+    let reply = request(cell, state, now, new, it.dry_run)?;
+    match taken.filter(|(_, it)| group.steady_time(now).seconds_since(it.renewed) > TEMPORARY_S / 20) {
+        Some((number, _)) => propose(state, TreeCommand::Renew(number), &reply),
+        None => respond(&reply),
+    }
+}
+
+fn root(state: &MetaState, directory: InodeId, path: &[u8]) -> pb::SnapshotRoot {
+    pb::SnapshotRoot {
+        inode: directory.raw(),
+        path: Bytes::copy_from_slice(path),
+        has_moved: !is_at(state, directory, path),
+    }
+}
+
+fn list(state: &MetaState, it: pb::ListSnapshotsRequest) -> Result<Action, CallError> {
+    let status = |(number, snapshot): (&u64, &TreeSnapshot)| {
+        let wanted = &snapshot.wanted;
+        let usage = snapshot.shown(wanted.root).and_then(|root| state.usage(root).ok()).unwrap_or_default();
+        let origin = match wanted.origin {
+            Origin::Manual => pb::SnapshotOrigin::Manual,
+            Origin::Scheduled => pb::SnapshotOrigin::Schedule,
+            Origin::Backup(_) => pb::SnapshotOrigin::Backup,
+            Origin::Temporary => pb::SnapshotOrigin::Clone,
+        };
+        pb::SnapshotStatus {
+            number: *number,
+            root: Some(root(state, wanted.root, &wanted.path)),
+            name: Bytes::copy_from_slice(wanted.name.as_bytes()),
+            origin: origin.into(),
+            created_ns: snapshot.created.raw(),
+            files: clamped(usage.files),
+            length_bytes: clamped(usage.length),
+            held_bytes: state.held_bytes(*number),
+        }
+    };
+    let later = state.tree_snapshots().range((Excluded(it.after), Unbounded));
+    let wanted = later.filter(|(_, snapshot)| [0, snapshot.wanted.root.raw()].contains(&it.directory));
+    respond(&pb::ListSnapshotsReply { snapshots: wanted.take(PAGE).map(status).collect() })
+}
+
+fn set_schedule(
+    state: &MetaState,
+    now: TimeNs,
+    root: InodeId,
+    it: &pb::SetScheduleRequest,
+) -> Result<Action, CallError> {
+    let (schedules, mut new) = (state.snapshot_schedules(), None);
+    if let Some(pb::SnapshotSchedule {
+        every_s,
+        keep_last,
+        keep_hourly,
+        keep_daily,
+        keep_weekly,
+        keep_monthly,
+        ..
+    }) = it.schedule
+    {
+        require_snapshots(state)?;
+        let counts = [keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly];
+        if every_s == 0 || !(1..PER_DIRECTORY_MAX).contains(&counts.iter().map(|count| *count as usize).sum())
+        {
+            return rejected(format!(
+                "a schedule needs an interval of at least 1 s, and keeps 1 to {} snapshots",
+                PER_DIRECTORY_MAX - 1
+            ));
+        }
+        if schedules.len() >= SCHEDULES_MAX && !schedules.contains_key(&root) {
+            return rejected(format!(
+                "a cell has at most {SCHEDULES_MAX} schedules: use one for a common parent"
+            ));
+        }
+        new = Some(Schedule {
+            path: it.path.to_vec(),
+            every_s,
+            retention: Retention(counts),
+            since: now,
+            has_run: false,
+        });
+    } else if !schedules.contains_key(&root) {
+        return rejected("the directory has no schedule".into());
+    }
+    if it.dry_run {
+        respond(&pb::Empty {})
+    } else {
+        propose(state, TreeCommand::Schedule(root, new), &pb::Empty {})
+    }
+}
+
+fn list_schedules(state: &MetaState, it: pb::ListSchedulesRequest) -> Result<Action, CallError> {
+    let status = |(directory, schedule): (&InodeId, &Schedule)| {
+        let [keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly] = schedule.retention.0;
+        pb::SnapshotSchedule {
+            root: Some(root(state, *directory, &schedule.path)),
+            every_s: schedule.every_s,
+            keep_last,
+            keep_hourly,
+            keep_daily,
+            keep_weekly,
+            keep_monthly,
+        }
+    };
+    let later = state.snapshot_schedules().range((Excluded(inode(it.after)), Unbounded));
+    respond(&pb::ListSchedulesReply { schedules: later.take(PAGE).map(status).collect() })
+}
+
+pub(super) fn overdue(state: &MetaState, now: TimeNs) -> Vec<pb::SnapshotRoot> {
+    let is_live = |directory| state.attributes(directory).is_ok_and(|attr| attr.nlink > 0);
+    let late = state
+        .snapshot_schedules()
+        .iter()
+        .filter(|(directory, it)| it.is_overdue(now) && is_live(**directory));
+    late.take(REPORTED_MAX).map(|(directory, it)| root(state, *directory, &it.path)).collect()
+}
+
+/// Returns the subject and the message of a command's event.
+pub(crate) fn describe(state: &MetaState, command: &TreeCommand) -> Option<(String, String)> {
+    let message = match command {
+        TreeCommand::Remove(number) => {
+            let it = &state.tree_snapshots().get(number)?.wanted;
+            format!(
+                "snapshot {} of {} was removed",
+                it.name.as_bytes().escape_ascii(),
+                it.path.escape_ascii()
+            )
+        }
+        TreeCommand::Schedule(_, Some(it)) => {
+            format!("snapshots of {} were scheduled every {} s", it.path.escape_ascii(), it.every_s)
+        }
+        TreeCommand::Schedule(root, None) => format!(
+            "the schedule of {} was removed",
+            state.snapshot_schedules().get(root)?.path.escape_ascii()
+        ),
+        _ => return None,
+    };
+    Some(("snapshot".into(), message))
+}

@@ -1,0 +1,100 @@
+//! Takes the snapshots of trees that were asked for, or are due by their schedules.
+
+use std::time::Duration;
+
+use mooseng_meta::command::TreeCommand;
+use mooseng_meta::tree_snapshot::{NewSnapshot, Origin, dated_name};
+use mooseng_meta::{ClusterCommand, Command, LeaseConflict, MetaState, Reply};
+use mooseng_protocol::recall::Recalled;
+use mooseng_types::{FileName, FormatVersion, FsError, InodeId};
+
+use super::{SnapshotHandler, propose};
+use crate::group::{Group, Now};
+use crate::lease::LeaseTable;
+use crate::write_lease::tree_cuts::Delegations;
+
+/// The interval at which schedules and patches are examined.
+const REVIEW_EVERY: Duration = Duration::from_secs(1);
+/// The scheduled snapshots that one review starts. Many fall due on the hour.
+const STARTED_MAX: usize = 16;
+
+/// Whether a command may remove snapshots.
+pub(in crate::service) fn may_remove(command: &Command) -> bool {
+    matches!(command, Command::Cluster(ClusterCommand::Tree(it)) if matches!(**it, TreeCommand::Create(_) | TreeCommand::Remove(_)))
+}
+
+impl Delegations for LeaseTable {
+    fn known(&mut self, now: Duration) -> Option<impl Iterator<Item = InodeId>> {
+        if self.awaits_inherited(now) { None } else { Some(self.delegated()) }
+    }
+
+    fn is_awaited(&mut self, inode: InodeId, now: Duration) -> bool {
+        self.recall_all(&[inode], now)
+    }
+}
+
+impl SnapshotHandler<'_> {
+    pub(super) fn poll_trees(&mut self, group: &mut Group, now: Now) {
+        if group.state().format_version() < FormatVersion::RESILIENCE {
+            return;
+        }
+        // Both end in deletions, which wait until a restore is confirmed.
+        if self.work.trees_due <= now.mono && !self.ledger.holds_deletions {
+            self.work.trees_due = now.mono + REVIEW_EVERY;
+            self.request_scheduled(group.state(), now);
+            self.find_copies(group.state(), now);
+        }
+        self.poll_copies(group, now);
+        let work = self.parked.tree_cuts.turn(group.state(), self.leases, now.mono, group.rtt_max());
+        for &LeaseConflict { inode, index, holder } in &work.recalls {
+            if !self.recaller.sessions.is_lapsed(holder) {
+                self.recaller.recalls.ask(Recalled::Chunk { inode, index }, holder, now.mono);
+            }
+        }
+        if !work.recalls.is_empty() {
+            self.recaller.send_recalls(now.mono);
+        }
+        work.proposals.into_iter().for_each(|new| propose(group, TreeCommand::Create(new)));
+        if work.releases {
+            self.release_writers(group, now.mono);
+        }
+    }
+
+    pub(super) fn tree_applied(
+        &mut self,
+        group: &mut Group,
+        now: Duration,
+        command: &TreeCommand,
+        response: &Reply,
+    ) {
+        if let TreeCommand::Create(new) = command
+            && *response != Reply::Refused(FsError::LeaseHeld)
+        {
+            self.parked.tree_cuts.end(new);
+            self.release_writers(group, now);
+        }
+    }
+
+    fn request_scheduled(&mut self, state: &MetaState, now: Now) {
+        let (cuts, mut started) = (&mut self.parked.tree_cuts, 0);
+        for (&root, schedule) in state.snapshot_schedules().iter().filter(|(_, it)| it.is_due(now.wall)) {
+            let running = cuts.wanted().find(|it| it.root == root && it.origin == Origin::Scheduled).cloned();
+            let start = || {
+                let name = FileName::parse(dated_name("auto-", now.wall).as_bytes()).ok()?;
+                let new = NewSnapshot {
+                    root,
+                    path: schedule.path.clone().into(),
+                    name,
+                    origin: Origin::Scheduled,
+                    token: 0,
+                };
+                (started < STARTED_MAX && state.check_snapshot(&new).is_ok())
+                    .then_some(new)
+                    .inspect(|_| started += 1)
+            };
+            if let Some(new) = running.or_else(start) {
+                cuts.request(new, now.mono);
+            }
+        }
+    }
+}

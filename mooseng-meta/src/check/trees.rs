@@ -1,0 +1,83 @@
+//! Checks the images of snapshots, and the references to shared chunks.
+
+use mooseng_types::ChunkId;
+
+use super::id_set::IdSet;
+use super::{Findings, each};
+use crate::codec::v1::row::{Number, decode};
+use crate::key::{self, tree};
+use crate::pin::Pin;
+use crate::sharing::{Holder, PendingCopy};
+use crate::tables::Tables;
+use crate::tree_snapshot::{Head, TreeImage};
+
+/// Adds the detached chunks of pending copies to `owned`.
+pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdSet) {
+    let (state, mut referenced) = (findings.state, IdSet::default());
+    each(state, tree::REFERENCES, |key, _| {
+        let (chunk, holder) = (ChunkId::from_raw(tree::number(key)), Holder::in_key(key));
+        referenced.insert(chunk.raw());
+        let has = top_of(&state.tables, holder)
+            .is_some_and(|top| with_base(&state.tables, top).any(|it| it == chunk));
+        findings.require(has && shared.contains(chunk.raw()), || {
+            format!("{chunk} has a stray reference from {holder:?}")
+        });
+    });
+    for chunk in shared.iter().filter(|chunk| !referenced.contains(*chunk)).map(ChunkId::from_raw) {
+        findings.require(false, || format!("{chunk} is shared, but has no reference"));
+    }
+    each(state, tree::COPIES, |key, value| {
+        owned.insert(decode::<PendingCopy>(key, value).chunk.raw());
+    });
+    check_images(findings);
+}
+
+fn with_base(t: &Tables, top: ChunkId) -> impl Iterator<Item = ChunkId> {
+    t.chunk(top).and_then(|row| Some(row.below?.chunk)).into_iter().chain([top])
+}
+
+/// Returns the chunk that a holder's own row names.
+fn top_of(t: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
+    let key = key::file_chunk(at.0, at.1);
+    match table {
+        0 => t.row(&key).map(Number::chunk),
+        Holder::PIN.. => match t.row(&key::pin::pin(table - Holder::PIN, at))? {
+            Pin::Preserved(extent) => Some(extent.chunk),
+            Pin::Shared(_) | Pin::Released => None,
+        },
+        _ => Some(decode::<Number>(&key, &t.row::<TreeImage>(&tree::image(table, &key))?.value?).chunk()),
+    }
+}
+
+/// Checks that a holder has references to a chunk, and to any chunk underneath it.
+pub(super) fn check_holder(findings: &mut Findings<'_>, top: ChunkId, holder: Holder) {
+    let t = &findings.state.tables;
+    for chunk in with_base(t, top) {
+        findings.require(t.rows.contains(&holder.key(chunk)), || {
+            format!("{holder:?} has {chunk} without a reference")
+        });
+    }
+}
+
+fn check_images(findings: &mut Findings<'_>) {
+    let (state, rows) = (findings.state, &findings.state.tables.rows);
+    let (mut images, mut listed) = (0, 0);
+    each(state, tree::IMAGES, |image, value| {
+        let (table, key, value) =
+            (tree::number(image), key::imaged(image), decode::<TreeImage>(image, value).value);
+        let is_known = rows.trees.snapshots.contains_key(&table) || rows.trees.removed.contains(&table);
+        findings.require(is_known && rows.head(key).as_of(table) == Some((table, value.is_some())), || {
+            format!("snapshot {table} has a stray image of row {}", key.escape_ascii())
+        });
+        if let Some(value) = value.filter(|_| key.starts_with(b"f")) {
+            check_holder(
+                findings,
+                decode::<Number>(key, &value).chunk(),
+                Holder { table, at: tree::extent(key) },
+            );
+        }
+        images += 1;
+    });
+    each(state, tree::HEADS, |key, value| listed += decode::<Head>(key, value).0.len());
+    findings.require(images == listed, || format!("snapshots have {images} images, but list {listed}"));
+}

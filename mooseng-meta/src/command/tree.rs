@@ -1,0 +1,99 @@
+//! Commands on the snapshots of trees, and on the private copies that writers need afterwards.
+
+use mooseng_types::{ChunkId, FsError, InodeId, ServerId, TimeNs};
+
+use super::pin::{extent, write_extent};
+use super::{ClusterCommand, Command, LeaseChanges, tag};
+use crate::codec::v1::row::tree::Fields as _;
+use crate::codec::{CodecError, Reader, Writer};
+use crate::op::{private_copy, tree_snapshot, tree_sweep};
+use crate::pin::ExtentId;
+use crate::reply::Reply;
+use crate::tables::Tables;
+use crate::tree_snapshot::{NewSnapshot, Schedule};
+
+/// A command of the leader. Snapshots are named by their numbers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TreeCommand {
+    /// Takes a snapshot, unless a committed chunk in the tree is leased.
+    Create(NewSnapshot),
+    /// Postpones the expiry of a temporary snapshot.
+    Renew(u64),
+    /// Removes a snapshot.
+    Remove(u64),
+    /// Releases some of what a removed snapshot holds.
+    Sweep(u64),
+    /// Sets or removes a directory's schedule.
+    Schedule(InodeId, Option<Schedule>),
+    /// Allocates the chunk into which these servers copy a patch.
+    BeginCopy(ExtentId, Vec<ServerId>),
+    /// Gives that chunk to the file if it is complete, and otherwise discards it.
+    EndCopy(ExtentId, ChunkId, bool),
+}
+
+impl From<TreeCommand> for Command {
+    fn from(command: TreeCommand) -> Self {
+        ClusterCommand::Tree(Box::new(command)).into()
+    }
+}
+
+impl TreeCommand {
+    pub(super) fn lease_changes(&self) -> LeaseChanges {
+        if let Self::EndCopy(at, ..) = self { LeaseChanges::Of(at.0) } else { LeaseChanges::None }
+    }
+
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        match self {
+            Self::Create(new) => tree_snapshot::create(t, stamp, new),
+            Self::Renew(number) => tree_snapshot::renew(t, *number),
+            Self::Remove(number) => Ok(tree_snapshot::remove(t, *number)),
+            Self::Sweep(number) => Ok(tree_sweep::sweep(t, *number)),
+            Self::Schedule(root, schedule) => tree_snapshot::set_schedule(t, *root, schedule.as_ref()),
+            Self::BeginCopy(at, servers) => private_copy::begin(t, *at, servers),
+            Self::EndCopy(at, chunk, is_complete) => private_copy::end(t, *at, *chunk, *is_complete),
+        }
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        w.u8(tag::CHANGE_TREES);
+        w.u8(match self {
+            Self::Create(_) => 0,
+            Self::Renew(_) => 1,
+            Self::Remove(_) => 2,
+            Self::Sweep(_) => 3,
+            Self::Schedule(..) => 4,
+            Self::BeginCopy(..) => 5,
+            Self::EndCopy(..) => 6,
+        });
+        match self {
+            Self::Create(new) => new.write(w),
+            Self::Renew(number) | Self::Remove(number) | Self::Sweep(number) => w.var(*number),
+            Self::Schedule(root, schedule) => {
+                w.inode(*root);
+                w.option(schedule.as_ref(), |w, schedule| schedule.write(w));
+            }
+            Self::BeginCopy(at, servers) => {
+                write_extent(w, *at);
+                w.list(servers, Writer::server);
+            }
+            Self::EndCopy(at, chunk, is_complete) => {
+                write_extent(w, *at);
+                w.chunk(*chunk);
+                w.u8((*is_complete).into());
+            }
+        }
+    }
+
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
+        Ok(match r.u8()? {
+            0 => Self::Create(NewSnapshot::read(r)?),
+            1 => Self::Renew(r.var()?),
+            2 => Self::Remove(r.var()?),
+            3 => Self::Sweep(r.var()?),
+            4 => Self::Schedule(r.inode()?, r.option(Schedule::read)?),
+            5 => Self::BeginCopy(extent(r)?, r.list(Reader::server)?),
+            6 => Self::EndCopy(extent(r)?, r.chunk()?, r.bool()?),
+            _ => return Err(CodecError::Value("command")),
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! Replaces a patch by a private copy, so that no patch ever lies over another.
+
+use mooseng_types::{ChunkId, FsError, PATCH_RANGES_MAX, ServerId};
+
+use super::detached::DETACHED_VERSION;
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::tree::Fields as _;
+use crate::detached::DetachedGoal;
+use crate::key::tree as key;
+use crate::layout::Layout;
+use crate::pin::ExtentId;
+use crate::reply::Reply;
+use crate::sharing::PendingCopy;
+use crate::tables::Tables;
+
+impl Tables {
+    /// Whether a file's chunk must be copied before it is leased.
+    pub(crate) fn needs_copy(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        row.below.as_ref().is_some_and(|below| {
+            self.is_immutable(chunk, row)
+                || row.is_full() && row.lease.is_none() && self.is_shared_chunk(below.chunk)
+        })
+    }
+
+    /// Returns the patch at a position, if its copies are identical and stay so.
+    pub(crate) fn idle_patch(&self, at: ExtentId) -> Option<(ChunkId, ChunkRow)> {
+        let is_settled =
+            |row: &ChunkRow| row.is_quiet() && self.base_of(row).is_some_and(|(_, base)| !base.differs);
+        self.chunk_at(at.0, at.1).filter(|(_, row)| is_settled(row))
+    }
+
+    /// Returns the patch that a pending copy will replace, unless it has changed.
+    pub(crate) fn source_of(&self, at: ExtentId, copy: &PendingCopy) -> Option<(ChunkId, ChunkRow)> {
+        self.idle_patch(at).filter(|(chunk, row)| copy.source == (*chunk, row.granted, row.valid_length))
+    }
+}
+
+/// Allocates the chunk that these servers are to fill. It replaces any earlier attempt.
+pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Result<Reply, FsError> {
+    let (source, row) = t.idle_patch(at).ok_or(FsError::Stale)?;
+    let layout = Layout::Copies(servers.to_vec());
+    t.must_allow(&layout)?;
+    let chunk =
+        t.new_detached(DetachedGoal::Class(t.need(at.0)?.class), *servers.first().ok_or(FsError::Invalid)?)?;
+
+    if let Some(new) = t.chunk(chunk) {
+        t.put_chunk(chunk, &ChunkRow { layout, ..new });
+    }
+    if let Some(earlier) = t.row::<PendingCopy>(&key::of_extent(key::COPIES, at)) {
+        t.kill_detached(earlier.chunk);
+    }
+    // Copying a large patch saves little, and leaves the writer with the slower kind of chunk.
+    let is_large = row.own_bytes() * 2 > u64::from(row.valid_length)
+        || row.below.as_ref().is_some_and(|below| below.patched.len() * 2 > PATCH_RANGES_MAX);
+    let merges = is_large || !t.is_immutable(source, &row);
+    let copy = PendingCopy { chunk, source: (source, row.granted, row.valid_length), merges };
+    t.rows.put(&key::of_extent(key::COPIES, at), copy.to_row());
+    Ok(Reply::Done)
+}
+
+/// Puts a complete copy in the place of its source, or discards it.
+pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: bool) -> Result<Reply, FsError> {
+    let key = key::of_extent(key::COPIES, at);
+    let copy = t.row::<PendingCopy>(&key).filter(|it| it.chunk == chunk).ok_or(FsError::Stale)?;
+    let layout = t.chunk(chunk).ok_or(FsError::Stale)?.layout;
+
+    t.rows.delete(&key);
+    let Some((source, row)) = t.source_of(at, &copy).filter(|_| is_complete && t.must_allow(&layout).is_ok())
+    else {
+        t.kill_detached(chunk);
+        return Ok(Reply::Done);
+    };
+    let (tag, birth) = (t.tag_to_keep(source, &row), t.birth(source));
+    let below = row.below.clone().filter(|_| !copy.merges);
+    let new =
+        ChunkRow { committed: DETACHED_VERSION, granted: DETACHED_VERSION, layout, below, ..row.clone() };
+    t.preserve_extent(at);
+    t.note_layout(None, &new.layout);
+    t.store_chunk(chunk, &new);
+    t.place_chunk(chunk, at.0, at.1);
+    if let Some(base) = row.below.as_ref().filter(|_| copy.merges) {
+        t.kill_base(base.chunk, at);
+    }
+    t.kill_row(source, row);
+    // The bytes are the same, so mirrors need not fetch them again.
+    tag.into_iter().for_each(|tag| t.set_content_tag(chunk, &new, tag));
+    birth.into_iter().for_each(|birth| t.set_birth(chunk, birth));
+    Ok(Reply::Done)
+}

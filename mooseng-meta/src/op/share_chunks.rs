@@ -1,0 +1,88 @@
+//! The masters' share of `copy_file_range(2)`: gives a file the chunks of another.
+
+use mooseng_types::{CHUNK_SIZE, ChunkIndex, FILE_SIZE_MAX, FsError, InodeId, TimeNs, snapshot};
+
+use super::allocation::Recount;
+use super::attr;
+use crate::chunk::ChunkRow;
+use crate::inode::InodeRow;
+use crate::pin::ExtentId;
+use crate::reply::Reply;
+use crate::sharing::Holder;
+use crate::tables::Tables;
+
+/// A range that begins at a chunk in both files, and ends with a chunk or with both files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ShareChunks {
+    /// Its start in the source, which may be in a snapshot.
+    pub from: ExtentId,
+    /// Its start in the file that changes.
+    pub to: ExtentId,
+    /// Its length in bytes.
+    pub length: u64,
+}
+
+impl ShareChunks {
+    pub(crate) fn end(&self) -> u64 {
+        self.to.1.start().saturating_add(self.length)
+    }
+
+    fn indexes(&self, first: ChunkIndex) -> impl Iterator<Item = ChunkIndex> {
+        (0..self.length.div_ceil(CHUNK_SIZE))
+            .filter_map(move |step| ChunkIndex::of_offset(first.start() + step * CHUNK_SIZE))
+    }
+
+    /// A copy never waits for a writer: the client then copies the bytes, as it does into another class.
+    fn is_possible(&self, t: &Tables, source: &InodeRow, target: &InodeRow) -> bool {
+        let is_leased = |inode: InodeId, index: ChunkIndex| {
+            t.chunk_at(inode, index).is_some_and(|(_, row)| row.lease.is_some())
+        };
+        let is_idle = |(inode, first): ExtentId| {
+            t.inline(inode).is_none()
+                && (t.rows.trees.shows(inode) || !self.indexes(first).any(|index| is_leased(inode, index)))
+        };
+        let source_end = self.from.1.start() + self.length;
+        let ends_both = source_end == source.size && self.end() >= target.size;
+        !t.is_shared()
+            && self.from.0 != self.to.0
+            && source.class == target.class
+            && (ends_both || source_end <= source.size && self.length.is_multiple_of(CHUNK_SIZE))
+            && is_idle(self.from)
+            && is_idle(self.to)
+            && (self.end() <= target.size || attr::lease_conflict(t, self.to.0, self.end(), None).is_none())
+    }
+
+    pub(crate) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        let inode = self.to.0;
+        let (source, mut file) = (t.need_file(self.from.0)?, t.need_file(inode)?);
+        file.flags.check_unrestricted()?;
+        if !(1..=snapshot::SHARED_BYTES_MAX).contains(&self.length) || self.end() > FILE_SIZE_MAX {
+            return Err(FsError::Invalid);
+        }
+        if !self.is_possible(t, &source, &file) {
+            return Err(FsError::NotSupported);
+        }
+
+        let size = file.size.max(self.end());
+        let recount = Recount::begin(t, (inode, &file), size, self.indexes(self.to.1));
+        for (from, to) in self.indexes(self.from.1).zip(self.indexes(self.to.1)) {
+            // This may give the source's chunk to a snapshot, so that is read afterwards.
+            if let Some((chunk, row)) = t.chunk_at(inode, to) {
+                t.kill_chunk(chunk, row);
+            }
+            if let Some((chunk, view)) =
+                t.chunk_at(self.from.0, from).and_then(|(chunk, row)| t.committed(chunk, &row))
+            {
+                t.hold_extent(chunk, &view, Holder::file((inode, to)));
+                t.place_chunk(chunk, inode, to);
+                t.mark_chunk_changed(chunk, &ChunkRow { inode, index: to, ..view });
+            }
+        }
+        file.count_change();
+        t.set_size(&mut file, size);
+        Recount::finish(recount, t, &mut file);
+        file.touch(stamp);
+        t.put_inode(inode, &file);
+        Ok(Reply::Attr(file.attr(inode)))
+    }
+}

@@ -1,0 +1,194 @@
+//! Copy-on-write for chunks: makes them [shared](crate::sharing), and keeps their references.
+//!
+//! Commands see a shared chunk as the row that it would have as their file's own. Storing or killing that *view* changes
+//! only the file's reference.
+
+use bytes::Bytes;
+use mooseng_types::{ChunkId, ChunkIndex, ClassId, FormatVersion, InodeId};
+
+use super::allocation;
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::tree::Fields as _;
+use crate::codec::v1::row::{Number, decode};
+use crate::detached::{NO_FILE, SHARED};
+use crate::key::{self, tree};
+use crate::pin::ExtentId;
+use crate::sharing::{Holder, Reference};
+use crate::tables::Tables;
+use crate::tree_snapshot::TreeImage;
+
+impl ChunkRow {
+    /// Returns the bytes of data in the chunk itself.
+    pub(crate) fn own_bytes(&self) -> u64 {
+        match &self.below {
+            Some(below) => allocation::bytes(&below.patched),
+            None => allocation::bytes(&allocation::outside_holes(self, self.valid_length)),
+        }
+    }
+}
+
+impl Tables {
+    /// Whether this format version has shared chunks.
+    pub(crate) fn shares_chunks(&self) -> bool {
+        self.format_version >= FormatVersion::RESILIENCE
+    }
+
+    pub(crate) fn is_shared_chunk(&self, chunk: ChunkId) -> bool {
+        self.shares_chunks() && self.chunk(chunk).is_some_and(|row| row.is_shared())
+    }
+
+    /// Returns a chunk as a position sees it, which may be in a snapshot.
+    pub(crate) fn chunk_in(&self, chunk: ChunkId, at: ExtentId) -> Option<ChunkRow> {
+        let row = self.chunk(chunk)?;
+        let holder = match self.rows.trees.original(at.0) {
+            None if !row.is_shared() || at.0 == NO_FILE => return Some(row),
+            Some(_) if !row.is_shared() => return Some(ChunkRow { inode: at.0, ..row }),
+            None => Holder::file(at),
+            Some((number, original)) => {
+                let image = self.rows.head(&key::file_chunk(original, at.1)).as_of(number);
+                Holder { table: image.map_or(0, |(table, _)| table), at: (original, at.1) }
+            }
+        };
+        Some(self.row::<Reference>(&holder.key(chunk))?.view(row, at))
+    }
+
+    /// Returns the chunk underneath a patch, as the patch's position sees it.
+    pub(crate) fn base_of(&self, patch: &ChunkRow) -> Option<(ChunkId, ChunkRow)> {
+        let base = patch.below.as_ref()?.chunk;
+        Some((base, self.chunk_in(base, patch.position())?))
+    }
+
+    /// Returns up to `limit` chunks of a file from `first` on, as it sees them.
+    pub(crate) fn extents_from(
+        &self,
+        inode: InodeId,
+        first: ChunkIndex,
+        limit: usize,
+    ) -> Vec<(ChunkId, ChunkRow)> {
+        let placed = self.chunks_from(inode, first, limit).into_iter();
+        placed.filter_map(|(index, chunk)| Some((chunk, self.chunk_in(chunk, (inode, index))?))).collect()
+    }
+
+    /// Returns the first references to a chunk: those of files, then of the oldest snapshots, then of pins.
+    pub(crate) fn references(&self, chunk: ChunkId, limit: usize) -> Vec<(Holder, Reference)> {
+        self.rows.collect(&tree::numbered(tree::REFERENCES, chunk.raw()), &[], limit, |key, value| {
+            (Holder::in_key(key), decode(key, value))
+        })
+    }
+
+    /// Returns the reference that gives this view.
+    pub(crate) fn reference_to(&self, view: &ChunkRow) -> Reference {
+        let class = self.inode(view.inode).map_or(ClassId::from_raw(0), |file| file.class);
+        Reference { valid_length: view.valid_length, holes: view.holes.clone(), class }
+    }
+
+    /// Whether a file's chunk must keep its bytes, so that a writer needs another chunk.
+    pub(crate) fn is_immutable(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        self.shares_chunks()
+            && row.lease.is_none()
+            && !row.is_uncommitted()
+            && (self.is_shared_chunk(chunk)
+                || self.rows.image_due(&key::file_chunk(row.inode, row.index), row.inode).is_some()
+                || !self.pins_on(chunk, row).is_empty())
+    }
+
+    /// Must precede every change of the content at a position. Gives its chunk to the snapshots and pins that need it.
+    pub(crate) fn preserve_extent(&mut self, at: ExtentId) {
+        let key = key::file_chunk(at.0, at.1);
+        let due = self.rows.image_due(&key, at.0);
+        if !self.shares_chunks() || due.is_none() && self.rows.snapshots().open().next().is_none() {
+            return;
+        }
+        // No snapshot contains a committed chunk that was leased at its cut, and later grants have passed here.
+        let idle = self.chunk_at(at.0, at.1).filter(|(_, row)| row.lease.is_none() && !row.is_uncommitted());
+        if let Some((table, cover)) = due {
+            idle.iter().for_each(|(chunk, row)| self.hold_extent(*chunk, row, Holder { table, at }));
+            let value = idle.as_ref().map(|(chunk, _)| Number(chunk.raw()).encode().into());
+            self.rows.put_tree_image(table, &key, &TreeImage { cover, value });
+        }
+        if let Some((chunk, row)) = idle {
+            self.hold_for_pins(chunk, &row, self.pins_on(chunk, &row));
+        }
+    }
+
+    /// Adds a holder to an idle chunk, and to any chunk underneath it.
+    pub(crate) fn hold_extent(&mut self, chunk: ChunkId, view: &ChunkRow, holder: Holder) {
+        for (chunk, view) in self.base_of(view).into_iter().chain([(chunk, view.clone())]) {
+            self.freeze(chunk);
+            self.set_reference(chunk, holder, Some(&self.reference_to(&view)));
+        }
+    }
+
+    /// Removes a holder from a shared chunk, and from any chunk underneath it.
+    pub(crate) fn release_extent(&mut self, chunk: ChunkId, holder: Holder) {
+        let base = self.chunk(chunk).and_then(|row| row.below);
+        self.release(chunk, holder);
+        base.into_iter().for_each(|base| self.release(base.chunk, holder));
+    }
+
+    /// Makes a file's own chunk a shared one.
+    fn freeze(&mut self, chunk: ChunkId) {
+        let Some(mut row) = self.chunk(chunk).filter(|row| !row.is_shared()) else { return };
+        if row.committed < row.granted
+            && row.granted.raw() < u32::MAX
+            && self.patch_over(chunk, &row).is_some()
+        {
+            // A merge in progress would put the patch's bytes into it.
+            self.reserve_version(chunk, &mut row);
+        }
+        self.rows.put(&Holder::file(row.position()).key(chunk), self.reference_to(&row).to_row());
+        self.store_chunk(chunk, &ChunkRow { inode: NO_FILE, index: SHARED, ..row });
+    }
+
+    /// Sets or deletes a reference. A chunk that no file has counts for the oldest snapshot that holds it.
+    pub(crate) fn set_reference(&mut self, chunk: ChunkId, holder: Holder, reference: Option<&Reference>) {
+        let payer = |t: &Self| {
+            t.references(chunk, 1).pop().map(|it| it.0.table).filter(|it| (1..Holder::PIN).contains(it))
+        };
+        let before = payer(self);
+        match reference {
+            Some(reference) => self.rows.put(&holder.key(chunk), reference.to_row()),
+            None => self.rows.delete(&holder.key(chunk)),
+        }
+        // Its goal depends on its holders.
+        self.touched.chunks.push(chunk);
+        let (after, bytes) = (payer(self), self.chunk(chunk).map_or(0, |row| row.own_bytes().cast_signed()));
+        for (table, change) in [(before, -bytes), (after, bytes)] {
+            if let Some(table) = table.filter(|_| before != after) {
+                let held = self.held_bytes(table).saturating_add_signed(change);
+                self.rows.put(&tree::numbered(tree::HELD_BYTES, table), Number(held).encode().into());
+            }
+        }
+    }
+
+    pub(crate) fn held_bytes(&self, table: u64) -> u64 {
+        self.row(&tree::numbered(tree::HELD_BYTES, table)).map_or(0, |Number(bytes)| bytes)
+    }
+
+    /// Deletes a reference, and with the last one the chunk.
+    pub(crate) fn release(&mut self, chunk: ChunkId, holder: Holder) {
+        let Some(row) = self.chunk(chunk) else { return };
+        self.set_reference(chunk, holder, None);
+        if holder.table == 0 && row.below.is_none() {
+            self.rows.discard(&tree::of_extent(tree::MERGEABLE, holder.at));
+        }
+        if self.references(chunk, 1).is_empty() { self.kill_row(chunk, row) } else { self.thaw(chunk) }
+    }
+
+    /// Gives a shared chunk back to a file that is its only holder. Underneath a patch, it waits to be merged instead.
+    pub(crate) fn thaw(&mut self, chunk: ChunkId) {
+        let Some(row) = self.chunk(chunk).filter(ChunkRow::is_shared) else { return };
+        let Ok([(Holder { table: 0, at }, reference)]) = <[_; 1]>::try_from(self.references(chunk, 2)) else {
+            return;
+        };
+        let mergeable = tree::of_extent(tree::MERGEABLE, at);
+        if self.row(&key::file_chunk(at.0, at.1)).map(Number::chunk) != Some(chunk) {
+            return self.rows.put(&mergeable, Bytes::from_static(&[1]));
+        }
+        if row.below.is_none() {
+            self.rows.discard(&mergeable);
+        }
+        self.rows.delete(&Holder::file(at).key(chunk));
+        self.store_chunk(chunk, &reference.view(row, at));
+    }
+}

@@ -1,0 +1,62 @@
+//! Empties the table of a removed snapshot: each image passes to the previous snapshot that reads it, or is dropped.
+
+use mooseng_types::InodeId;
+
+use crate::codec::v1::row::{Number, decode};
+use crate::key::{self, tree};
+use crate::reply::Reply;
+use crate::sharing::Holder;
+use crate::tables::Tables;
+use crate::tree_snapshot::{Cover, TreeImage};
+
+/// The images per entry, which bounds the delay of other commands.
+const IMAGES_MAX: usize = 256;
+
+pub(crate) fn sweep(t: &mut Tables, table: u64) -> Reply {
+    let (removed, prefix) = (tree::numbered(tree::REMOVED, table), tree::image(table, &[]));
+    // The cursor spares each step the tombstones of the earlier ones.
+    let Some(cursor) = t.rows.get(&removed) else { return Reply::Done };
+    let images = t
+        .rows
+        .collect(&prefix, &cursor, IMAGES_MAX, |key, value| (key.to_vec(), decode::<TreeImage>(key, value)));
+    images.iter().for_each(|(key, image)| pass_on(t, table, key::imaged(key), image));
+    if let Some((last, _)) = images.get(IMAGES_MAX - 1) {
+        t.rows.put(&removed, last.clone().into());
+    } else {
+        t.rows.delete(&removed);
+        t.rows.discard(&tree::numbered(tree::HELD_BYTES, table));
+        t.rows.trees.removed.remove(&table);
+    }
+    Reply::Done
+}
+
+fn pass_on(t: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
+    let Some((inode, _)) = tree::owner(key) else { return };
+    let heir = t.rows.trees.newest(&image.cover).filter(|heir| {
+        let is_read = t.rows.head(key).as_of(*heir).is_some_and(|(read, _)| read == table);
+        is_read && (key[0] == b'i' || !t.rows.is_born_after(inode, *heir))
+    });
+    t.rows.delete_tree_image(table, key);
+    heir.into_iter().for_each(|heir| t.rows.put_tree_image(heir, key, image));
+    match (key[0], &image.value) {
+        (b'f', Some(value)) => {
+            let (chunk, holder) =
+                (decode::<Number>(key, value).chunk(), Holder { table, at: tree::extent(key) });
+            for chunk in t.chunk(chunk).and_then(|row| Some(row.below?.chunk)).into_iter().chain([chunk]) {
+                if let Some((table, reference)) = heir.zip(t.row(&holder.key(chunk))) {
+                    t.set_reference(chunk, Holder { table, ..holder }, Some(&reference));
+                }
+            }
+            t.release_extent(chunk, holder);
+        }
+        (b'i', _) => forget_departure(t, inode),
+        _ => {}
+    }
+}
+
+fn forget_departure(t: &mut Tables, inode: InodeId) {
+    let key = tree::numbered(tree::LEFT, inode.raw());
+    if t.row::<Cover>(&key).is_some_and(|cover| t.rows.trees.newest(&cover).is_none()) {
+        t.rows.delete(&key);
+    }
+}

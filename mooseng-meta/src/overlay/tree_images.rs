@@ -1,0 +1,133 @@
+//! Writes the before-images for snapshots of trees, below all commands. Those of extents are left to `op::sharing`.
+
+use bytes::Bytes;
+use mooseng_types::InodeId;
+
+use super::Overlay;
+use crate::codec::v1::row::decode;
+use crate::codec::v1::row::tree::Fields as _;
+use crate::inode::InodeRow;
+use crate::key::{self, tree};
+use crate::row::Row;
+use crate::tree_snapshot::{Cover, Head, TreeImage};
+
+/// An object with more names, or more directories above them, is taken to be in every snapshot.
+const LINKS_MAX: usize = 64;
+const VISITED_MAX: usize = 1024;
+
+impl Overlay {
+    pub(super) fn inode(&self, inode: InodeId) -> Option<InodeRow> {
+        self.decoded(&key::inode(inode), Row::inode)
+    }
+
+    /// Returns the directories that have names of an object, up to one more than `limit`.
+    pub(crate) fn directories_of(&self, inode: InodeId, limit: usize) -> Vec<InodeId> {
+        match self.inode(inode).filter(|row| row.nlink > 0 && row.parent != inode) {
+            None => Vec::new(),
+            Some(row) if row.parent.raw() != 0 => vec![row.parent],
+            Some(_) => self.collect(&tree::numbered(tree::LINKS, inode.raw()), &[], limit + 1, |key, _| {
+                InodeId::from_raw(key::number_at(key, 10))
+            }),
+        }
+    }
+
+    /// Returns the snapshots that may contain an object.
+    fn cover(&self, inode: InodeId) -> Cover {
+        let (mut cover, mut open) = (Cover::default(), vec![inode]);
+        for _ in 0..VISITED_MAX {
+            let Some(at) = open.pop() else { return cover };
+            if let Some(known) = self.trees.covers.get(&at) {
+                cover.extend(known.0.clone());
+                continue;
+            }
+            cover.extend(self.trees.newest_of(at, u64::MAX).map(|newest| (at, newest)));
+            cover.extend(self.row::<Cover>(&tree::numbered(tree::LEFT, at.raw())).unwrap_or_default().0);
+            open.extend(self.directories_of(at, LINKS_MAX));
+            if open.len() > LINKS_MAX {
+                break;
+            }
+        }
+        Cover([(Cover::ANY, self.trees.counters.last_snapshot)].into())
+    }
+
+    /// Like `cover`, and remembers the results for the object and its directory.
+    fn note_cover(&mut self, inode: InodeId) -> Cover {
+        if !self.trees.covers.contains_key(&inode) {
+            let Some(row) = self.inode(inode) else { return Cover::default() };
+            for at in [row.parent, inode].into_iter().filter(|at| at.raw() != 0) {
+                self.trees.covers.insert(at, self.cover(at));
+            }
+        }
+        self.trees.covers[&inode].clone()
+    }
+
+    pub(crate) fn head(&self, key: &[u8]) -> Head {
+        self.row(&tree::head(key)).unwrap_or_default()
+    }
+
+    /// Whether an object is known to be younger than a snapshot.
+    pub(crate) fn is_born_after(&self, inode: InodeId, number: u64) -> bool {
+        matches!(self.head(&key::inode(inode)).as_of(number), Some((_, false)))
+    }
+
+    /// Returns the table that needs an image before this row of an object changes.
+    fn table_for(&self, key: &[u8], inode: InodeId, cover: &Cover) -> Option<u64> {
+        self.trees
+            .newest(cover)
+            .filter(|it| !self.is_born_after(inode, *it) && self.head(key).as_of(*it).is_none())
+    }
+
+    /// Like `table_for`, with the object's cover.
+    pub(crate) fn image_due(&self, key: &[u8], inode: InodeId) -> Option<(u64, Cover)> {
+        let cover = (!self.trees.snapshots.is_empty()).then(|| self.cover(inode))?;
+        Some((self.table_for(key, inode, &cover)?, cover))
+    }
+
+    /// Stores what snapshots need of a row that is about to get this value.
+    pub(super) fn keep_for_trees(&mut self, key: &[u8], new: Option<&Bytes>) {
+        debug_assert!(!self.is_shown(key), "a snapshot is written to");
+        let owner = (!self.trees.snapshots.is_empty()).then(|| tree::owner(key)).flatten();
+        let Some((inode, _)) = owner.filter(|_| key[0] != b'f') else { return };
+        let cover = match new {
+            Some(value) if key[0] == b'i' && !self.contains(key) => {
+                self.note_cover(decode::<InodeRow>(key, value).parent)
+            }
+            _ => self.note_cover(inode),
+        };
+        if let Some(table) = self.table_for(key, inode, &cover) {
+            self.put_tree_image(table, key, &TreeImage { cover, value: self.get(key) });
+        } else if new.is_none()
+            && let Some(&(table, false)) = self.head(key).0.last()
+        {
+            // A temporary file leaves nothing behind.
+            self.delete_tree_image(table, key);
+        }
+    }
+
+    /// Must precede the removal of an object's name: it stays in the snapshots that cover it now.
+    pub(crate) fn note_departure(&mut self, inode: InodeId) {
+        let cover = self.note_cover(inode);
+        if self.trees.newest(&cover).is_some_and(|newest| !self.is_born_after(inode, newest)) {
+            self.put(&tree::numbered(tree::LEFT, inode.raw()), cover.to_row());
+        }
+    }
+
+    /// Adds an image that the table does not have.
+    pub(crate) fn put_tree_image(&mut self, table: u64, key: &[u8], image: &TreeImage) {
+        let mut head = self.head(key);
+        head.0.insert(head.0.partition_point(|it| it.0 < table), (table, image.value.is_some()));
+        self.put(&tree::head(key), head.to_row());
+        self.put(&tree::image(table, key), image.to_row());
+    }
+
+    pub(crate) fn delete_tree_image(&mut self, table: u64, key: &[u8]) {
+        let mut head = self.head(key);
+        head.0.retain(|it| it.0 != table);
+        if head.0.is_empty() {
+            self.delete(&tree::head(key))
+        } else {
+            self.put(&tree::head(key), head.to_row())
+        }
+        self.delete(&tree::image(table, key));
+    }
+}

@@ -1,0 +1,191 @@
+//! Shows the rows of snapshots and of `.snapshots` under inode numbers of their own, so that every query can read them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mooseng_types::permission::CAPABILITIES;
+use mooseng_types::{FileKind, FileName, FormatVersion, InodeFlags, InodeId, snapshot};
+
+use super::{Overlay, RowPage};
+use crate::codec::v1::row::decode;
+use crate::inode::{Dentry, InodeRow};
+use crate::key::{self, tree};
+use crate::tree_snapshot::{Head, Portal, TreeImage, TreeSnapshot};
+
+/// The rows that a scan reads at a time.
+const SCAN_ROWS: usize = 128;
+/// The ancestors whose snapshots an export shows.
+const DEPTH_MAX: usize = 1024;
+const SET_ID: u16 = 0o6000;
+
+type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
+impl Overlay {
+    /// Whether a key names an object in the range of snapshots.
+    #[inline]
+    pub(super) fn is_shown(&self, key: &[u8]) -> bool {
+        self.trees.counters.last_snapshot > 0
+            && tree::owner(key).is_some_and(|(inode, _)| snapshot::is_in_range(inode))
+    }
+
+    /// Returns the value in the image that a snapshot reads; `None` if it reads the live row.
+    fn imaged(&self, number: u64, key: &[u8], head: &Head) -> Option<Option<Bytes>> {
+        let (table, exists) = head.as_of(number)?;
+        Some(exists.then(|| self.row::<TreeImage>(&tree::image(table, key))?.value).flatten())
+    }
+
+    /// Returns the row of an original as of a snapshot that contains it.
+    pub(crate) fn get_in(&self, number: u64, key: &[u8]) -> Option<Bytes> {
+        self.imaged(number, key, &self.head(key)).unwrap_or_else(|| self.get(key))
+    }
+
+    pub(super) fn get_shown(&self, key: &[u8]) -> Option<Bytes> {
+        let (inode, at) = tree::owner(key)?;
+        if let Some(portal) = self.trees.portal_at(inode) {
+            return self.get_in_portal(portal, key);
+        }
+        let (number, original) = self.trees.original(inode)?;
+        let key = tree::with_inode(key, at, original);
+        self.show(&self.trees.snapshots[&number], &key, self.get_in(number, &key)?)
+    }
+
+    /// Converts a value. Programs in a snapshot have no privileges, because nobody can fix or remove them.
+    fn show(&self, snapshot: &TreeSnapshot, key: &[u8], value: Bytes) -> Option<Bytes> {
+        Some(match key[0] {
+            b'i' => {
+                let mut row: InodeRow = decode(key, &value);
+                row.parent = match tree::owner(key)?.0 {
+                    _ if row.nlink == 0 => return None,
+                    directory if directory == snapshot.wanted.root => {
+                        self.trees.inode_of(Portal { inherits: false, directory })?
+                    }
+                    _ if row.parent.raw() == 0 => row.parent,
+                    _ => snapshot.shown(row.parent)?,
+                };
+                if row.is_dir() {
+                    row.rdev = 0
+                } else {
+                    row.mode &= !SET_ID
+                }
+                row.flags = row
+                    .flags
+                    .with(InodeFlags::JUNCTION | InodeFlags::PINNED | InodeFlags::RESTRICTIONS, false)
+                    | InodeFlags::SNAPSHOT;
+                row.encode(FormatVersion::RESILIENCE)
+            }
+            b'd' => {
+                let dentry: Dentry = decode(key, &value);
+                Bytes::copy_from_slice(&Dentry { inode: snapshot.shown(dentry.inode)?, ..dentry }.encode())
+            }
+            b'x' if key[9..] == *CAPABILITIES => return None,
+            _ => value,
+        })
+    }
+
+    pub(super) fn scan_shown(&self, prefix: &[u8], from: &[u8], visit: Visit<'_>) {
+        let Some((inode, at)) = tree::owner(prefix).filter(|_| from.starts_with(prefix)) else { return };
+        if let Some(portal) = self.trees.portal_at(inode).filter(|_| prefix[0] == b'd') {
+            let keyed = |(name, dentry): (&FileName, Dentry)| (key::dentry(inode, name).to_vec(), dentry);
+            let entries: BTreeMap<_, _> = self.portal_entries(portal).into_iter().map(keyed).collect();
+            entries.range(from.to_vec()..).find(|(key, dentry)| !visit(key, &dentry.encode()));
+        }
+        let Some((number, original)) = self.trees.original(inode) else { return };
+        let (snapshot, is_link) = (&self.trees.snapshots[&number], prefix.starts_with(tree::LINKS));
+        let shown_key = |key: &[u8]| {
+            let key = tree::with_inode(key, at, inode);
+            // The key of a back-reference also names a directory.
+            if !is_link {
+                return Some(key);
+            }
+            Some(tree::with_inode(
+                &key,
+                at + 8,
+                snapshot.shown(InodeId::from_raw(key::number_at(&key, at + 8)))?,
+            ))
+        };
+        let mut next = Some(tree::with_inode(if is_link { prefix } else { from }, at, original));
+        while let Some(start) = next {
+            let page = self.page_in(number, &tree::with_inode(prefix, at, original), &start);
+            let rows = page
+                .rows
+                .into_iter()
+                .filter_map(|(key, value)| Some((shown_key(&key)?, self.show(snapshot, &key, value?)?)));
+            let goes_on = rows.filter(|(key, _)| key[..] >= *from).all(|(key, value)| visit(&key, &value));
+            next = page.next.filter(|_| goes_on);
+        }
+    }
+
+    fn page_in(&self, number: u64, prefix: &[u8], from: &[u8]) -> RowPage {
+        let live = self.collect(prefix, from, SCAN_ROWS, |key, value| {
+            (key.to_vec(), Some(Bytes::copy_from_slice(value)))
+        });
+        let changed = self.collect(&tree::head(prefix), &tree::head(from), SCAN_ROWS, |key, value| {
+            (key[tree::HEADS.len()..].to_vec(), decode::<Head>(key, value))
+        });
+        let changed = changed.into_iter().map(|(key, head)| {
+            let value = self.imaged(number, &key, &head).unwrap_or_else(|| self.get(&key));
+            (key, value)
+        });
+        RowPage::merged([live, changed.collect()].into_iter(), SCAN_ROWS)
+    }
+
+    /// Returns a directory and those above it.
+    fn path_up(&self, directory: InodeId) -> impl Iterator<Item = InodeId> {
+        std::iter::successors(Some(directory), |at| self.directories_of(*at, 0).pop()).take(DEPTH_MAX)
+    }
+
+    /// Returns the directories whose snapshots a portal shows, the nearest first.
+    fn roots_of(&self, portal: Portal) -> impl Iterator<Item = InodeId> {
+        self.path_up(portal.directory).take(if portal.inherits { DEPTH_MAX } else { 1 })
+    }
+
+    /// Returns the portal's entry for a snapshot, if that contains its directory.
+    fn portal_entry(&self, portal: Portal, snapshot: &TreeSnapshot) -> Option<Dentry> {
+        let (inode, root) = (snapshot.shown(portal.directory)?, snapshot.shown(snapshot.wanted.root)?);
+        (inode == root || self.path_up(inode).any(|at| at == root))
+            .then_some(Dentry { inode, kind: FileKind::Directory })
+    }
+
+    fn portal_entries(&self, portal: Portal) -> BTreeMap<&FileName, Dentry> {
+        let mut entries = BTreeMap::new();
+        for (_, snapshot) in self.roots_of(portal).flat_map(|root| self.trees.of(root)) {
+            if let Some(entry) = self.portal_entry(portal, snapshot) {
+                entries.entry(&snapshot.wanted.name).or_insert(entry);
+            }
+        }
+        entries
+    }
+
+    fn get_in_portal(&self, portal: Portal, key: &[u8]) -> Option<Bytes> {
+        if key[0] == b'd' {
+            let name = FileName::parse(key::dentry_name(key)).ok()?;
+            let entry = self
+                .roots_of(portal)
+                .find_map(|root| self.portal_entry(portal, self.trees.named(root, &name)?.1))?;
+            return Some(Bytes::copy_from_slice(&entry.encode()));
+        }
+        let directory = self.inode(portal.directory).filter(|_| key[0] == b'i')?;
+        let size = if portal.inherits {
+            self.portal_entries(portal).len()
+        } else {
+            self.trees.of(portal.directory).count()
+        };
+        let time = self
+            .roots_of(portal)
+            .filter_map(|root| Some(self.trees.of(root).next_back()?.1.created))
+            .max()?;
+        let row = InodeRow {
+            mode: 0o555,
+            nlink: 2 + size as u32,
+            size: size as u64,
+            parent: portal.directory,
+            atime: time,
+            mtime: time,
+            ctime: time,
+            xattr_names: 0,
+            flags: InodeFlags::SNAPSHOT,
+            ..directory
+        };
+        Some(row.encode(FormatVersion::RESILIENCE))
+    }
+}

@@ -1,0 +1,157 @@
+//! Queries on the snapshots of trees.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use mooseng_types::permission::CAPABILITIES;
+use mooseng_types::{Attributes, FileName, FsError, InodeId, TimeNs};
+
+use crate::codec::v1::row::decode;
+use crate::inode::InodeRow;
+use crate::key::{self, tree};
+use crate::lease_conflict::LeaseConflict;
+use crate::op::create::LINKS_MAX;
+use crate::pin::CutBlocker;
+use crate::state::MetaState;
+use crate::tree_snapshot::{NewSnapshot, Portal, Schedule, TEMPORARY_S, TreeSnapshot};
+
+/// The images that one page of changes reads. It ends early once it has found this many objects.
+const CHANGES_PAGE: usize = 1024;
+
+#[doc(hidden)]
+impl MetaState {
+    /// Returns the snapshots by their numbers.
+    #[must_use]
+    pub fn tree_snapshots(&self) -> &BTreeMap<u64, TreeSnapshot> {
+        &self.tables.rows.trees.snapshots
+    }
+
+    /// Returns the schedules by their directories.
+    #[must_use]
+    pub fn snapshot_schedules(&self) -> &BTreeMap<InodeId, Schedule> {
+        &self.tables.rows.trees.schedules
+    }
+
+    /// Returns the removed snapshots that are left to sweep.
+    #[must_use]
+    pub fn removed_snapshots(&self) -> &BTreeSet<u64> {
+        &self.tables.rows.trees.removed
+    }
+
+    /// Whether an inode number belongs to an existing snapshot or `.snapshots`.
+    #[must_use]
+    pub fn is_in_snapshot(&self, inode: InodeId) -> bool {
+        self.tables.rows.trees.shows(inode)
+    }
+
+    /// Returns a snapshot of a directory, with its number.
+    #[must_use]
+    pub fn snapshot_named(&self, root: InodeId, name: &FileName) -> Option<(u64, &TreeSnapshot)> {
+        self.tables.rows.trees.named(root, name)
+    }
+
+    /// Returns a temporary snapshot that has expired by this steady time.
+    #[must_use]
+    pub fn expired_snapshot(&self, now: TimeNs) -> Option<u64> {
+        let trees = &self.tables.rows.trees;
+        trees
+            .temporary
+            .iter()
+            .copied()
+            .find(|number| now.seconds_since(trees.snapshots[number].renewed) > TEMPORARY_S)
+    }
+
+    /// Returns the data that files have dropped while this was their newest snapshot, and that none has now.
+    #[must_use]
+    pub fn held_bytes(&self, number: u64) -> u64 {
+        self.tables.held_bytes(number)
+    }
+
+    /// Checks that a snapshot could be taken, apart from leases.
+    pub fn check_snapshot(&self, new: &NewSnapshot) -> Result<(), FsError> {
+        self.tables.admit_snapshot(new).map(drop)
+    }
+
+    /// Returns a test of whether an object is in a tree.
+    pub fn within(&self, root: InodeId) -> impl FnMut(InodeId) -> bool {
+        self.tables.within(root)
+    }
+
+    /// Returns up to `limit` leases that prevent a snapshot.
+    #[must_use]
+    pub fn snapshot_blockers(&self, root: InodeId, limit: usize) -> Vec<CutBlocker> {
+        let leases = self.tables.tree_leases(root).take(limit);
+        leases
+            .filter_map(|(chunk, row)| {
+                Some(CutBlocker { lease: LeaseConflict::of(&row, None)?, chunk, version: row.granted })
+            })
+            .collect()
+    }
+
+    /// Returns a directory's `.snapshots`. That of an export's root `inherits` the snapshots of the ancestors.
+    pub fn snapshot_directory(&self, directory: InodeId, inherits: bool) -> Result<Attributes, FsError> {
+        self.attributes(
+            self.tables.rows.trees.inode_of(Portal { inherits, directory }).ok_or(FsError::NotFound)?,
+        )
+    }
+
+    /// Returns the mode and the capabilities that a file in a snapshot does not show.
+    #[must_use]
+    pub fn hidden_privileges(&self, shown: InodeId) -> Option<(u16, Option<Bytes>)> {
+        let rows = &self.tables.rows;
+        let (number, original) = rows.trees.original(shown)?;
+        let row: InodeRow = decode(&key::inode(original), &rows.get_in(number, &key::inode(original))?);
+        Some((row.mode, rows.get_in(number, &key::xattr(original, CAPABILITIES))))
+    }
+
+    /// Returns objects in the snapshot of `from` that may differ in that of `to`, or now: files with other chunks, and the
+    /// directories above any changed object. Also returns the cursor of the next page, which is empty at the end.
+    pub fn snapshot_changes(
+        &self,
+        from: InodeId,
+        to: InodeId,
+        cursor: &[u8],
+    ) -> Result<(BTreeSet<InodeId>, Vec<u8>), FsError> {
+        let rows = &self.tables.rows;
+        let number = rows.trees.original(from).ok_or(FsError::NotFound)?.0;
+        let other = rows.trees.original(to).map_or(u64::MAX, |(number, _)| number);
+        // A sweep moves images to earlier tables, so the tables are read from the newest on. A cursor is a key of one.
+        let tables = |below: u64| {
+            let range = || number.min(other)..below.max(number.min(other));
+            rows.trees
+                .snapshots
+                .range(range())
+                .next_back()
+                .map(|it| it.0)
+                .max(rows.trees.removed.range(range()).next_back())
+                .copied()
+        };
+        let first = if cursor.is_empty() { tables(number.max(other)) } else { Some(tree::number(cursor)) };
+        let images = |table: u64, kind: u8| {
+            let from = if Some(table) == first { cursor } else { &[] };
+            rows.collect(&tree::image(table, &[kind]), from, CHANGES_PAGE + 1, |key, _| key.to_vec())
+        };
+        let (mut found, mut is_within) = (BTreeSet::new(), self.within(from));
+        // Each table begins with its bare prefix, so that empty ones count too.
+        let keys = std::iter::successors(first, |table| tables(*table)).flat_map(|table| {
+            [vec![tree::image(table, &[])], images(table, b'f'), images(table, b'i')].concat()
+        });
+        for (position, image) in keys.enumerate() {
+            let key = key::imaged(&image);
+            if position == CHANGES_PAGE || found.len() >= CHANGES_PAGE {
+                return Ok((found, image));
+            }
+            let shown = tree::owner(key).and_then(|(inode, _)| rows.trees.snapshots[&number].shown(inode));
+            let Some(inode) = shown.filter(|inode| is_within(*inode)) else { continue };
+            let is_listed = key[0] == b'f' || self.tables.need_dir(inode).is_ok();
+            let mut open =
+                if is_listed { vec![inode] } else { rows.directories_of(inode, LINKS_MAX as usize) };
+            while let Some(at) = open.pop() {
+                if is_within(at) && found.insert(at) {
+                    open.extend(rows.directories_of(at, LINKS_MAX as usize));
+                }
+            }
+        }
+        Ok((found, Vec::new()))
+    }
+}

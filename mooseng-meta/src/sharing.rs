@@ -1,0 +1,58 @@
+//! Shared chunks: immutable chunks that files, snapshots and the pins of mirrors refer to (docs/design/snapshots.md).
+
+use mooseng_types::{ByteRanges, ChunkId, ChunkIndex, ChunkVersion, ClassId, InodeId};
+
+use crate::chunk::ChunkRow;
+use crate::key::{self, tree};
+
+/// What refers to a shared chunk: a position in a file, now or in the past.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Holder {
+    /// 0 for the file itself, the table of a snapshot's image, or [`Self::PIN`] and a mirror's snapshot.
+    pub(crate) table: u64,
+    pub(crate) at: (InodeId, ChunkIndex),
+}
+
+impl Holder {
+    pub(crate) const PIN: u64 = 1 << 63;
+
+    pub(crate) fn file(at: (InodeId, ChunkIndex)) -> Self {
+        Self { table: 0, at }
+    }
+
+    pub(crate) fn key(self, chunk: ChunkId) -> Vec<u8> {
+        tree::of_extent(&tree::numbered(&tree::numbered(tree::REFERENCES, chunk.raw()), self.table), self.at)
+    }
+
+    pub(crate) fn in_key(key: &[u8]) -> Self {
+        Self { table: key::number_at(key, 10), at: tree::extent(key) }
+    }
+}
+
+/// What one holder sees of a shared chunk. A truncation changes only this.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Reference {
+    pub(crate) valid_length: u32,
+    pub(crate) holes: ByteRanges,
+    /// The class that applies once the file is gone.
+    pub(crate) class: ClassId,
+}
+
+impl Reference {
+    /// Returns the row that the chunk would have if it were the position's own.
+    pub(crate) fn view(self, mut row: ChunkRow, (inode, index): (InodeId, ChunkIndex)) -> ChunkRow {
+        row.below.iter_mut().for_each(|below| below.patched.remove(self.valid_length..u32::MAX));
+        ChunkRow { inode, index, valid_length: self.valid_length, holes: self.holes, ..row }
+    }
+}
+
+/// A private chunk that chunkservers are filling, to take the place of a patch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PendingCopy {
+    /// The new, detached chunk.
+    pub chunk: ChunkId,
+    /// The patch, its version and its length. If one changes, the copy is worthless.
+    pub source: (ChunkId, ChunkVersion, u32),
+    /// Whether it also gets the bytes underneath the patch.
+    pub merges: bool,
+}

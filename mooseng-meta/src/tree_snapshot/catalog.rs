@@ -1,0 +1,131 @@
+//! The snapshots of a cell, in memory, with their indexes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use mooseng_types::snapshot::{FIRST_COUNT, PAGE_BITS};
+use mooseng_types::{FileName, InodeId};
+
+use super::{Cover, Origin, PAGE_MASK, Schedule, TreeSnapshot, number_in_range};
+
+/// The pages that snapshots get. The first holds the portals, and the last a number that no object may have.
+const PAGES: std::ops::Range<u64> = 1..(((1 << 48) - FIRST_COUNT) >> PAGE_BITS) - 1;
+
+/// A `.snapshots` directory.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) struct Portal {
+    /// Whether it also shows the snapshots of ancestors, as at the root of an export.
+    pub(crate) inherits: bool,
+    pub(crate) directory: InodeId,
+}
+
+/// Pages and portals are allocated round-robin, so that stale inode numbers stay stale for long.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) last_snapshot: u64,
+    pub(crate) next_page: u64,
+    pub(crate) next_portal: u64,
+}
+
+/// Mirrors row `Vc`, and tables `Vs`, `Vd`, `Vp` and `Vt`.
+#[derive(Debug, Default)]
+pub(crate) struct Catalog {
+    pub(crate) counters: Counters,
+    pub(crate) snapshots: BTreeMap<u64, TreeSnapshot>,
+    pub(crate) temporary: BTreeSet<u64>,
+    pub(crate) removed: BTreeSet<u64>,
+    pub(crate) schedules: BTreeMap<InodeId, Schedule>,
+    pub(crate) portals: BTreeMap<Portal, u64>,
+    pub(crate) by_portal: BTreeMap<u64, Portal>,
+    /// The covers that the running entry has computed. A move does not add an object to a snapshot, so they stay valid.
+    pub(crate) covers: BTreeMap<InodeId, Cover>,
+    by_root: BTreeSet<(InodeId, u64)>,
+    by_name: BTreeMap<(InodeId, FileName), u64>,
+    by_page: BTreeMap<u64, u64>,
+}
+
+impl Catalog {
+    pub(crate) fn insert(&mut self, number: u64, snapshot: TreeSnapshot) {
+        self.by_root.insert((snapshot.wanted.root, number));
+        self.by_name.insert((snapshot.wanted.root, snapshot.wanted.name.clone()), number);
+        self.by_page.insert(snapshot.first_page, number);
+        self.temporary.extend((snapshot.wanted.origin == Origin::Temporary).then_some(number));
+        self.snapshots.insert(number, snapshot);
+    }
+
+    pub(crate) fn remove(&mut self, number: u64) -> Option<TreeSnapshot> {
+        let snapshot = self.snapshots.remove(&number)?;
+        self.by_root.remove(&(snapshot.wanted.root, number));
+        self.by_name.remove(&(snapshot.wanted.root, snapshot.wanted.name.clone()));
+        self.by_page.remove(&snapshot.first_page);
+        self.temporary.remove(&number);
+        self.removed.insert(number);
+        Some(snapshot)
+    }
+
+    pub(crate) fn insert_portal(&mut self, offset: u64, portal: Portal) {
+        self.portals.insert(portal, offset);
+        self.by_portal.insert(offset, portal);
+    }
+
+    /// Returns a directory's snapshots, the oldest first.
+    pub(crate) fn of(&self, root: InodeId) -> impl DoubleEndedIterator<Item = (u64, &TreeSnapshot)> {
+        self.by_root.range((root, 0)..=(root, u64::MAX)).map(|(_, number)| (*number, &self.snapshots[number]))
+    }
+
+    pub(crate) fn named(&self, root: InodeId, name: &FileName) -> Option<(u64, &TreeSnapshot)> {
+        self.by_name.get(&(root, name.clone())).map(|number| (*number, &self.snapshots[number]))
+    }
+
+    /// Returns the newest snapshot of a root, up to a number.
+    pub(crate) fn newest_of(&self, root: InodeId, last: u64) -> Option<u64> {
+        match root {
+            Cover::ANY => self.snapshots.range(..=last).next_back().map(|(number, _)| *number),
+            _ => self.by_root.range((root, 0)..=(root, last)).next_back().map(|(_, number)| *number),
+        }
+    }
+
+    /// Returns the newest snapshot in a cover.
+    pub(crate) fn newest(&self, cover: &Cover) -> Option<u64> {
+        cover.0.iter().filter_map(|(root, last)| self.newest_of(*root, *last)).max()
+    }
+
+    /// Returns the snapshot that has an inode number, and the number of the original.
+    pub(crate) fn original(&self, shown: InodeId) -> Option<(u64, InodeId)> {
+        let page = shown.count().checked_sub(FIRST_COUNT)? >> PAGE_BITS;
+        let (first, number) = self.by_page.range(..=page).next_back()?;
+        let real = self.snapshots[number].pages.get(usize::try_from(page - first).ok()?)?;
+        let original = InodeId::from_raw(real << PAGE_BITS | shown.raw() & PAGE_MASK);
+        (original.cell() == shown.cell()).then_some((*number, original))
+    }
+
+    pub(crate) fn portal_at(&self, inode: InodeId) -> Option<Portal> {
+        let portal = self.by_portal.get(&inode.count().checked_sub(FIRST_COUNT)?)?;
+        (portal.directory.cell() == inode.cell()).then_some(*portal)
+    }
+
+    pub(crate) fn inode_of(&self, portal: Portal) -> Option<InodeId> {
+        self.portals.get(&portal).map(|offset| number_in_range(portal.directory, *offset))
+    }
+
+    /// Whether an inode number belongs to a snapshot or a portal.
+    pub(crate) fn shows(&self, inode: InodeId) -> bool {
+        self.counters.last_snapshot > 0 && (self.original(inode).is_some() || self.portal_at(inode).is_some())
+    }
+
+    /// Returns the first of this many free consecutive pages.
+    pub(crate) fn free_pages(&self, count: u64) -> Option<u64> {
+        let end_of = |(first, number): (&u64, &u64)| first + self.snapshots[number].pages.len() as u64;
+        let next = self.counters.next_page.max(PAGES.start);
+        let from = |first: u64| std::iter::once(first).chain(self.by_page.range(first..).map(end_of));
+        from(next).chain(from(PAGES.start)).find(|first| {
+            first + count <= PAGES.end
+                && self.by_page.range(..first + count).next_back().is_none_or(|it| end_of(it) <= *first)
+        })
+    }
+
+    pub(crate) fn free_portal(&self) -> Option<u64> {
+        (0..=PAGE_MASK)
+            .map(|step| (self.counters.next_portal + step) & PAGE_MASK)
+            .find(|it| !self.by_portal.contains_key(it))
+    }
+}

@@ -1,0 +1,125 @@
+# Snapshots and clones as a user sees them. Each function runs in the root of a mount; $OTHER is a second mount.
+
+fails_with() {
+    local said
+    if said=$("${@:2}" 2>&1) || [[ $said != *"$1"* ]]; then
+        echo "${*:2}: expected '$1', got '$said'" >&2
+        return 1
+    fi
+}
+
+as_user() { setpriv --reuid 4242 --regid 4242 --clear-groups "$@"; }
+overwrite() { head -c "$3" /dev/urandom | dd of="$1" seek="$2" bs=1M oflag=seek_bytes conv=notrunc status=none; }
+chunks() { mooseng fsck --json | grep -o '"chunks": *[0-9]*' | tr -dc 0-9; }
+
+describe() (
+    cd "$1"
+    find . -printf '%p %y %m %U %n %l %T@\n' | sort
+    find . -type f -exec cksum {} + | sort -k3
+)
+
+# Every kind of file keeps its content in snapshots and clones, while all of them are written.
+kinds() {
+    mkdir -p t/{coded,sub}
+    mooseng class create coded --keep @2+1
+    mooseng file class --set coded t/coded
+    echo inline >t/inline
+    overwrite t/packed 0 30000
+    overwrite t/plain 0 3M
+    overwrite t/coded/file 0 12M
+    overwrite t/sparse 65M 100000
+    ln t/plain t/sub/link
+    ln -s plain t/symlink
+    local round file before
+    for round in 1 2 3; do
+        describe t >"$LOCAL/$round"
+        mooseng snapshot create t "$round"
+        for file in inline packed plain coded/file sparse; do
+            overwrite "$OTHER/t/$file" $((round * 500)) 700
+        done
+        truncate -s -5000 t/plain t/coded/file
+        fallocate --punch-hole -o $((round << 17)) -l 65536 t/plain
+        mv t/sub* "t/sub$round"
+    done
+    sync t/* t/coded/*
+    before=$(chunks)
+    mooseng clone t/.snapshots/2 old
+    cp t/coded/file t/coded/copy
+    mooseng clone t new
+    (($(chunks) <= before))
+    cmp t/coded/file t/coded/copy
+    diff "$LOCAL/2" <(describe old)
+    diff <(describe t) <(describe "$OTHER/new")
+    for file in {old,new}/{inline,packed,plain,coded/file} t/coded/copy; do overwrite "$file" 0 9000; done
+    rm -r t/*
+    for round in 2 3 1; do
+        diff "$LOCAL/$round" <(describe "$OTHER/t/.snapshots/$round")
+        mooseng snapshot remove t "$round"
+    done
+    rm -r t old new
+}
+
+# A snapshot has what another mount has only closed, and gives nobody more rights.
+access() {
+    mkdir -m 777 a
+    for file in {1..20}; do echo "$file" >"$OTHER/a/$file"; done
+    install -m 600 /dev/null a/secret
+    install -m 4755 /dev/null a/program
+    mooseng snapshot create a s
+    [[ $(as_user cat a/.snapshots/s/20) = 20 && ! -u a/.snapshots/s/program && $(ls -a a) != *.snapshots* ]]
+    fails_with 'Permission denied' as_user cat a/.snapshots/s/secret
+    for change in rm touch 'truncate -s 0' 'chmod 600'; do fails_with Read-only $change a/.snapshots/s/1; done
+    fails_with 'of that name' mooseng snapshot create a s
+    fails_with exists mooseng clone a/1 a/2
+    rm a/*
+    fails_with busy rmdir a
+    mooseng snapshot remove a s
+    rmdir a
+}
+
+restore() {
+    mkdir -p r/d
+    overwrite r/d/changed 0 100000
+    touch r/{gone,moved,same}
+    chmod 4755 r/gone
+    describe r >"$LOCAL/r"
+    mooseng snapshot create r s
+    overwrite r/d/changed 5 5
+    rm r/gone
+    mv r/moved r/there
+    touch r/added
+    diff <(mooseng snapshot diff r s | grep -vx 'M \.') <(printf '%s\n' '+ added' 'M d/changed' '- gone' 'R moved -> there')
+    mooseng snapshot restore r s --yes
+    diff "$LOCAL/r" <(describe r)
+    test -e r/.snapshots/before-restore-*/added
+    mooseng snapshot remove r $(ls r/.snapshots)
+    rm -r r
+}
+
+schedule() {
+    mkdir s
+    mooseng snapshot schedule s --every 1s --last 2
+    until first=$(ls s/.snapshots 2>/dev/null | head -1); do sleep 0.2; done
+    while [[ -e s/.snapshots/$first ]]; do sleep 0.2; done
+    mooseng snapshot schedule s --remove
+    (($(ls s/.snapshots | wc -l) == 2))
+    mooseng snapshot remove s $(ls s/.snapshots)
+}
+
+backup() {
+    overwrite kept 0 100000
+    cp kept "$LOCAL/kept"
+    mooseng config set backup_snapshots 1
+    mooseng backup create
+    rm kept
+    cmp .snapshots/*/kept "$LOCAL/kept"
+    mooseng config set backup_snapshots 0
+    mooseng snapshot remove / $(ls .snapshots)
+}
+
+space_returns() {
+    until (($(chunks) == 0)); do
+        mooseng trash purge --all --yes
+        sleep 1
+    done
+}
