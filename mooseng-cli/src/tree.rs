@@ -4,4 +4,5 @@ mod attributes;
 pub(crate) mod changes;
 pub(crate) mod copy;
 pub(crate) mod directory;
+pub(crate) mod renames;
 pub(crate) mod restore;

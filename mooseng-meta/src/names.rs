@@ -66,8 +66,8 @@ fn entries_of(state: &MetaState, inodes: &[InodeId]) -> BTreeMap<InodeId, Vec<En
         Some((*inode, vec![(last.parent, last.name.as_bytes().to_vec())]))
     };
     let mut found: BTreeMap<InodeId, Vec<Entry>> = inodes.iter().filter_map(trashed).collect();
-    let recorded = |inode: &InodeId| Some(state.tables.inode(*inode)?.parent).filter(|it| it.raw() != 0);
-    let parents: BTreeSet<InodeId> = remaining.keys().filter_map(recorded).collect();
+    let recorded = |inode: &InodeId| state.tables.rows.directories_of(*inode, NAMES_MAX);
+    let parents: BTreeSet<InodeId> = remaining.keys().flat_map(recorded).collect();
     for parent in parents.iter().copied().map(Some).chain([None]) {
         if remaining.is_empty() {
             break;
@@ -109,6 +109,16 @@ pub(crate) fn directories_above(
                 Some(trashed) => {
                     found.insert(directory, (trashed.parent, trashed.name.as_bytes().to_vec()));
                     trashed.parent
+                }
+                None if state
+                    .tables
+                    .rows
+                    .trees
+                    .portal_at(directory)
+                    .is_some_and(|it| it.directory == row.parent) =>
+                {
+                    found.insert(directory, (row.parent, mooseng_types::snapshot::DIRECTORY.into()));
+                    row.parent
                 }
                 None if in_parent.entry(row.parent).or_default().insert(directory) => row.parent,
                 None => break,

@@ -51,12 +51,13 @@ kinds() {
     diff "$LOCAL/2" <(describe old)
     diff <(describe t) <(describe "$OTHER/new")
     for file in {old,new}/{inline,packed,plain,coded/file} t/coded/copy; do overwrite "$file" 0 9000; done
-    rm -r t/*
+    rm -r t/* old new
+    fails_with snapshots mooseng class remove coded
     for round in 2 3 1; do
         diff "$LOCAL/$round" <(describe "$OTHER/t/.snapshots/$round")
         mooseng snapshot remove t "$round"
     done
-    rm -r t old new
+    rmdir t
 }
 
 # A snapshot has what another mount has only closed, and gives nobody more rights.
@@ -92,6 +93,16 @@ restore() {
     mooseng snapshot restore r s --yes
     diff "$LOCAL/r" <(describe r)
     test -e r/.snapshots/before-restore-*/added
+
+    # A renamed directory keeps its quota, and a file stays if that has no room for its old version.
+    mooseng quota set r/d --bytes 1KiB
+    mv r/d r/e
+    mkdir r/d
+    fails_with 'quota exceeded' mooseng snapshot restore r s --yes
+    test -s r/d/changed
+    mooseng quota set r/d --bytes 150KiB
+    mooseng snapshot restore r s --yes
+    diff "$LOCAL/r" <(describe r)
     mooseng snapshot remove r $(ls r/.snapshots)
     rm -r r
 }
@@ -119,7 +130,7 @@ backup() {
 
 space_returns() {
     until (($(chunks) == 0)); do
-        mooseng trash purge --all --yes
+        mooseng trash purge --all
         sleep 1
     done
 }

@@ -23,6 +23,7 @@ mod scale;
 mod seaweedfs;
 mod servers;
 mod small_copies;
+mod snapshots;
 mod start;
 mod stream;
 mod sustained;
@@ -178,6 +179,8 @@ pub(crate) enum SuiteName {
     Rebuild,
     /// A million small files: the chunkservers' memory, and the time to replace a lost one's copies.
     SmallCopies,
+    /// Snapshots and clones, and what they and quotas cost other calls.
+    Snapshots,
     /// Startup time and memory of a chunkserver with a million small copies on one disk.
     Start,
     /// Three regions 100 ms apart: small files, creates, stats, streams, repair and the loss of a region.
@@ -338,6 +341,7 @@ pub(crate) fn run(
         Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
         Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
         Some(SuiteName::SmallCopies) => return small_copies::run(root, args, scratch.path()),
+        Some(SuiteName::Snapshots) => return snapshots::run(root, args, scratch.path()),
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         Some(SuiteName::Regions) => return regions::run(root, args, scratch.path()),
         Some(SuiteName::Cells) => return cells::run(root, args, scratch.path()),

@@ -3,7 +3,7 @@
 mod compare;
 pub(super) mod create;
 mod list;
-mod schedule;
+pub(super) mod schedule;
 
 use std::process::ExitCode;
 

@@ -36,7 +36,7 @@ impl Directory {
     }
 
     pub(crate) fn enter(&self, name: &OsStr) -> Result<Self> {
-        Self::at(&self.entry(name), self.shown.join(name))
+        Self::at(&self.entry(name), self.shown.join(name).components().collect())
     }
 
     /// Returns a path of an entry; `.` is the directory itself.
@@ -70,6 +70,10 @@ impl Directory {
     }
 }
 
+pub(super) fn temporary_name() -> OsString {
+    format!(".mooseng-{:016x}", SystemEntropy.next_u64()).into()
+}
+
 /// A private directory in which copies are built. It is removed when dropped.
 #[derive(Debug)]
 pub(crate) struct Stage<'a> {
@@ -80,7 +84,7 @@ pub(crate) struct Stage<'a> {
 
 impl<'a> Stage<'a> {
     pub(crate) fn new(parent: &'a Directory) -> Result<Self> {
-        let name = OsString::from(format!(".mooseng-{:016x}", SystemEntropy.next_u64()));
+        let name = temporary_name();
         fs::DirBuilder::new()
             .mode(0o700)
             .create(parent.entry(&name))

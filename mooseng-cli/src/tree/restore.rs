@@ -3,8 +3,11 @@
 use std::ffi::OsStr;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
 
 use anyhow::{Context as _, Result};
+use mooseng_client::FileRequest;
+use mooseng_protocol::pb;
 use rustix::fs::RenameFlags;
 
 use super::attributes::Original;
@@ -46,7 +49,7 @@ impl Sides {
         for (name, wanted, kept) in changes.between(&self.wanted, &self.kept)? {
             copier.check_interrupt()?;
             let Some(wanted) = wanted else { continue };
-            let exists = kept.is_some_and(|it| it.is_dir() == wanted.is_dir());
+            let exists = kept.as_ref().is_some_and(|it| it.is_dir() == wanted.is_dir());
             if exists && wanted.is_dir() {
                 self.enter(&name)?.bring_back(changes, copier)?;
                 continue;
@@ -61,7 +64,7 @@ impl Sides {
             stage = Some(
                 match place(stage, if exists { RenameFlags::empty() } else { RenameFlags::NOREPLACE }) {
                     // The quota has no room for both versions.
-                    Err(error) if exists && is_full(&error) => {
+                    Err(error) if exists && is_full(&error) && self.fits_instead(&name, &wanted)? => {
                         fs::remove_file(self.live.entry(&name))?;
                         place(None, RenameFlags::NOREPLACE)?
                     }
@@ -73,12 +76,27 @@ impl Sides {
         self.restore_attributes()
     }
 
+    /// Whether the quotas have room for the old version of a file once the present one is gone.
+    fn fits_instead(&self, name: &OsStr, wanted: &Metadata) -> Result<bool> {
+        let present = self.live.stat(name)?;
+        let reply: pb::QuotasReply = FileRequest::Quotas.ask(&self.live.entry(name))?;
+        let fits = |quota: &pb::QuotaStatus| {
+            let (used, limit) = (quota.used.unwrap_or_default(), quota.limit.unwrap_or_default());
+            // The stage takes an inode.
+            used.inodes < limit.inodes
+                && used.bytes.saturating_sub(present.len()) + wanted.len() <= limit.bytes
+        };
+        Ok((present.nlink(), present.uid(), present.gid()) == (1, wanted.uid(), wanted.gid())
+            && reply.quotas.iter().all(fits))
+    }
+
     fn restore_attributes(&self) -> Result<()> {
         let (path, stat, live) =
             (self.wanted.entry("."), self.wanted.stat(".".as_ref())?, self.live.entry("."));
         let original = Original::read(&path, &stat)?;
         original
             .remove_other_xattrs(&live)
+            .and_then(|()| original.set_class(&live, &Original::read(&live, &stat)?.hidden.class))
             .and_then(|()| original.apply_to(&live))
             .with_context(|| self.live.show(".".as_ref()))
     }

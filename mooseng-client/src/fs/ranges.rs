@@ -17,7 +17,7 @@ use super::inode::{Inode, OpenFile};
 use super::reader::Reader;
 use super::services::Base;
 use super::writer::Writer;
-use crate::file::{EventTime, PauseWrites, Punch, Syscall};
+use crate::file::{EventTime, File, PauseWrites, Punch, Syscall};
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::flusher::WriteBackQueue;
 use crate::runtime::master::MasterClient;
@@ -171,18 +171,19 @@ impl Ranges {
         punch: bool,
     ) -> Result<()> {
         let (size, hole) = (if keep_size { 0 } else { range.end }, if punch { range.clone() } else { 0..0 });
-        self.change_at_masters(inode, size, hole, || {
-            self.masters.fallocate(inode.id, &range, keep_size, punch)
+        let request = || self.masters.fallocate(inode.id, &range, keep_size, punch);
+        self.change_at_masters(inode, size, request, |file, result, at| {
+            file.apply_fallocate(result, hole, at)
         })
     }
 
-    /// Pauses the writes for a request that extends the file to at least `size`, and zeroes `hole` in its inline data.
+    /// Pauses the writes for a request that extends the file to at least `size`.
     fn change_at_masters(
         &self,
         inode: &Arc<Inode>,
         size: u64,
-        hole: Range<u64>,
         request: impl FnOnce() -> Result<Attributes>,
+        apply: impl FnOnce(&mut File, Result<Attributes>, EventTime) -> Result<()>,
     ) -> Result<()> {
         let _spent = self.writer.quotas.for_write(inode, Some(0), size)?;
         self.closed_files.flush_closed(Some(inode.id))?;
@@ -193,7 +194,7 @@ impl Ranges {
         let requested_at = self.meta_cache.next_stamp();
         let result = interrupt::masked(request).map_err(unsupported);
         let at = EventTime::new(self.clock.monotonic(), requested_at, self.meta_cache.next_stamp());
-        let outcome = inode.lock().file.apply_fallocate(result, hole, at);
+        let outcome = apply(&mut inode.lock().file, result, at);
         self.meta_cache.invalidate([inode.id]);
         outcome
     }

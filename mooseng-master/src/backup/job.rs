@@ -15,7 +15,7 @@ use super::collect::{Sink, collect};
 use super::nodes::{Node, Nodes, describe};
 use super::stored::{Stored, Survey};
 use crate::backup_plan::policy::{self, Candidate};
-use crate::backup_plan::schedule::{Created, NewBackup, Newest, Task};
+use crate::backup_plan::schedule::{Created, NO_SNAPSHOT, NewBackup, Newest, Task};
 
 /// A registered chunkserver.
 #[derive(Clone, Debug, Default)]
@@ -181,7 +181,7 @@ impl<N: Nodes> Sink for Upload<'_, N> {
             && let Err(error) = super::collect::keep_files(self.nodes, masters, cell, backup, self.snapshots)
         {
             tracing::warn!(%cell, %error, "failed to take the backup's snapshot; continuing without it");
-            self.unkept.push(format!("{cell} has no snapshot: {error}"));
+            self.unkept.push(format!("{cell} {NO_SNAPSHOT}: {error}"));
         }
     }
 

@@ -15,6 +15,8 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(600);
 const SURVEY_PAUSE: Duration = Duration::from_secs(5);
 /// The first pause after a failure, and the time that a lost copy has to return.
 const RETRY_PAUSE: Duration = Duration::from_secs(60);
+/// Follows a cell in the warning of a backup that could not take its snapshot.
+pub(crate) const NO_SNAPSHOT: &str = "has no snapshot";
 /// The administrators' runs that are remembered.
 const RUNS_MAX: usize = 32;
 
@@ -179,6 +181,9 @@ impl Schedule {
             }
             Some(it) if it.copies == 1 && self.short_since.is_some() => {
                 "the newest metadata backup has one copy".into()
+            }
+            Some(_) if at.policy.snapshots > 0 && cause.contains(NO_SNAPSHOT) => {
+                "the newest metadata backup does not keep its files".into()
             }
             Some(_) => return None,
         };

@@ -13,7 +13,8 @@ pub(super) fn build(state: &MetaState) -> RoleReport {
     RoleReport {
         state: own,
         is_member: state.members().is_some(),
-        has_own_files: own.was_primary() && state.has_local_files(),
+        has_own_files: own.was_primary() && state.has_local_files()
+            || own.role.primary != state.cell() && !state.tree_snapshots().is_empty(),
         bases,
     }
 }

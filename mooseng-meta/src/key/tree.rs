@@ -4,7 +4,7 @@
 //! Vs number        snapshot              Vd number      removed snapshot whose table is left     Vc   counters
 //! Vx number key    before-image          Vh key         the tables that have an image of it
 //! Vl inode         snapshots of the trees that it has left              Vb number   bytes that a table holds
-//! Vp count         `.snapshots`          Vt inode       schedule
+//! Vp count         `.snapshots`          Vt inode       schedule      Vz class    its images of inodes
 //! Vr chunk table inode index   reference to a shared chunk
 //! Vu inode index   pending private copy  Vm inode index patch whose base nothing else refers to
 //! ```
@@ -20,6 +20,7 @@ pub(crate) const IMAGES: &[u8] = b"Vx";
 pub(crate) const HEADS: &[u8] = b"Vh";
 pub(crate) const LEFT: &[u8] = b"Vl";
 pub(crate) const HELD_BYTES: &[u8] = b"Vb";
+pub(crate) const CLASSES: &[u8] = b"Vz";
 pub(crate) const PORTALS: &[u8] = b"Vp";
 pub(crate) const SCHEDULES: &[u8] = b"Vt";
 pub(crate) const REFERENCES: &[u8] = b"Vr";

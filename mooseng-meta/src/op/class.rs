@@ -172,9 +172,15 @@ impl Tables {
         self.rows.collect(b"y", &[], usize::MAX, |key, value| (key::class_at(key), decode(key, value)))
     }
 
-    /// Returns the number of objects in a class. The default class is not counted, because it cannot be removed.
+    /// Returns the number of objects in a class, including old versions in snapshots.
+    /// The default class is not counted, because it cannot be removed.
     pub(crate) fn objects_of(&self, class: ClassId) -> u64 {
-        self.row::<Number>(&key::class_objects(class)).map_or(0, |Number(count)| count)
+        self.count_at(&key::class_objects(class))
+            + self.count_at(&key::tree::numbered(key::tree::CLASSES, class.raw().into()))
+    }
+
+    fn count_at(&self, key: &[u8]) -> u64 {
+        self.row(key).map_or(0, |Number(count)| count)
     }
 
     /// Increments the class's object count.
@@ -191,7 +197,8 @@ impl Tables {
         if class == DEFAULT || self.format_version < FormatVersion::CLASSES {
             return;
         }
-        let (key, before) = (key::class_objects(class), self.objects_of(class));
+        let key = key::class_objects(class);
+        let before = self.count_at(&key);
         match change(before) {
             0 if before > 0 => self.rows.delete(&key),
             0 => {}

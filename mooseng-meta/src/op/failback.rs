@@ -108,7 +108,7 @@ fn copy_path(t: &mut Tables, stamp: TimeNs, path: &mut [WalkedDirectory]) -> Res
 
 /// A read-only cell could never clear these flags.
 fn removable(flags: InodeFlags) -> InodeFlags {
-    flags.with(InodeFlags::RESTRICTIONS, false)
+    flags.with(InodeFlags::RESTRICTIONS | InodeFlags::SNAPSHOT, false)
 }
 
 /// Copies extended attributes and ACLs.

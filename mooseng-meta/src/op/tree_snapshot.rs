@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mooseng_types::snapshot::{self, FIRST_COUNT, PAGE_BITS};
-use mooseng_types::{ChunkId, FsError, InodeFlags, InodeId, TimeNs};
+use mooseng_types::{CellId, ChunkId, FileName, FsError, InodeFlags, InodeId, TimeNs};
 
 use super::create::LINKS_MAX;
 use crate::chunk::ChunkRow;
@@ -79,12 +79,22 @@ fn put(t: &mut Tables, number: u64, snapshot: TreeSnapshot) {
 }
 
 pub(crate) fn create(t: &mut Tables, stamp: TimeNs, new: &NewSnapshot) -> Result<Reply, FsError> {
+    let new = &mut new.clone();
+    if new.origin == Origin::Scheduled {
+        // The cut may have waited for long, and the entry may be a repetition.
+        t.rows.trees.schedules.get(&new.root).filter(|it| it.is_due(stamp)).ok_or(FsError::Stale)?;
+        new.name = FileName::parse(snapshot::dated_name("auto-", stamp).as_bytes())?;
+    }
     let (pages, first_page) = t.admit_snapshot(new)?;
     if t.tree_leases(new.root).next().is_some() {
         return Err(FsError::LeaseHeld);
     }
 
     open_portal(t, Portal { inherits: false, directory: new.root });
+    if t.cell != CellId::ROOT {
+        // Once the cell is a mirror, a round may remove the directory. Its snapshots then appear here.
+        open_portal(t, Portal { inherits: false, directory: t.cell.root() });
+    }
     // Sessions from before the upgrade have none yet.
     t.confined.roots().into_iter().for_each(|root| open_export(t, root));
     announce(t, new.root, true);
@@ -129,7 +139,7 @@ pub(crate) fn remove(t: &mut Tables, number: u64) -> Reply {
     let directory = snapshot.wanted.root;
     let has_others = t.rows.trees.of(directory).next().is_some();
     announce(t, directory, has_others);
-    if !has_others {
+    if !has_others && (t.cell == CellId::ROOT || directory != t.cell.root()) {
         close_portal(t, Portal { inherits: false, directory });
     }
     Reply::Done
@@ -151,7 +161,8 @@ fn announce(t: &mut Tables, directory: InodeId, has_snapshots: bool) {
         );
     }
     let exports = t.rows.trees.portals.keys().rev().take_while(|portal| portal.inherits).copied();
-    let portals = exports.chain([Portal { inherits: false, directory }]);
+    let portals =
+        exports.chain([directory, t.cell.root()].map(|directory| Portal { inherits: false, directory }));
     t.touched.inodes.extend(portals.filter_map(|portal| t.rows.trees.inode_of(portal)));
 }
 
@@ -209,6 +220,9 @@ fn put_schedule(t: &mut Tables, root: InodeId, schedule: Option<&Schedule>) {
 /// Drops what is recorded about an object that has been reaped.
 pub(super) fn end_object(t: &mut Tables, inode: InodeId) {
     put_schedule(t, inode, None);
+    if t.rows.trees.of(inode).next().is_some() {
+        announce(t, inode, true);
+    }
     if t.rows.trees.counters.last_snapshot > 0 {
         t.rows.discard(&tree::numbered(tree::LEFT, inode.raw()));
         close_portal(t, Portal { inherits: true, directory: inode });

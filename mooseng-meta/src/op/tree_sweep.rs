@@ -36,7 +36,7 @@ fn pass_on(t: &mut Tables, table: u64, key: &[u8], image: &TreeImage) {
         let is_read = t.rows.head(key).as_of(*heir).is_some_and(|(read, _)| read == table);
         is_read && (key[0] == b'i' || !t.rows.is_born_after(inode, *heir))
     });
-    t.rows.delete_tree_image(table, key);
+    t.rows.delete_tree_image(table, key, image.value.as_ref());
     heir.into_iter().for_each(|heir| t.rows.put_tree_image(heir, key, image));
     match (key[0], &image.value) {
         (b'f', Some(value)) => {

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use mooseng_types::InodeId;
 
 use super::Overlay;
-use crate::codec::v1::row::decode;
 use crate::codec::v1::row::tree::Fields as _;
+use crate::codec::v1::row::{Number, decode};
 use crate::inode::InodeRow;
 use crate::key::{self, tree};
 use crate::row::Row;
@@ -100,7 +100,7 @@ impl Overlay {
             && let Some(&(table, false)) = self.head(key).0.last()
         {
             // A temporary file leaves nothing behind.
-            self.delete_tree_image(table, key);
+            self.delete_tree_image(table, key, None);
         }
     }
 
@@ -118,9 +118,24 @@ impl Overlay {
         head.0.insert(head.0.partition_point(|it| it.0 < table), (table, image.value.is_some()));
         self.put(&tree::head(key), head.to_row());
         self.put(&tree::image(table, key), image.to_row());
+        self.count_class(key, image.value.as_ref(), 1);
     }
 
-    pub(crate) fn delete_tree_image(&mut self, table: u64, key: &[u8]) {
+    /// The image of an inode keeps its class in use.
+    fn count_class(&mut self, key: &[u8], value: Option<&Bytes>, change: i64) {
+        let class =
+            value.filter(|_| key[0] == b'i').map_or(0, |value| decode::<InodeRow>(key, value).class.raw());
+        if class != 0 {
+            let key = tree::numbered(tree::CLASSES, class.into());
+            match self.row(&key).map_or(0, |Number(count)| count).saturating_add_signed(change) {
+                0 => self.delete(&key),
+                count => self.put(&key, Number(count).encode().into()),
+            }
+        }
+    }
+
+    pub(crate) fn delete_tree_image(&mut self, table: u64, key: &[u8], value: Option<&Bytes>) {
+        self.count_class(key, value, -1);
         let mut head = self.head(key);
         head.0.retain(|it| it.0 != table);
         if head.0.is_empty() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mooseng_types::permission::CAPABILITIES;
-use mooseng_types::{FileKind, FileName, FormatVersion, InodeFlags, InodeId, snapshot};
+use mooseng_types::{CellId, FileKind, FileName, FormatVersion, InodeFlags, InodeId, snapshot};
 
 use super::{Overlay, RowPage};
 use crate::codec::v1::row::decode;
@@ -85,7 +85,7 @@ impl Overlay {
     pub(super) fn scan_shown(&self, prefix: &[u8], from: &[u8], visit: Visit<'_>) {
         let Some((inode, at)) = tree::owner(prefix).filter(|_| from.starts_with(prefix)) else { return };
         if let Some(portal) = self.trees.portal_at(inode).filter(|_| prefix[0] == b'd') {
-            let keyed = |(name, dentry): (&FileName, Dentry)| (key::dentry(inode, name).to_vec(), dentry);
+            let keyed = |(name, dentry): (FileName, Dentry)| (key::dentry(inode, &name).to_vec(), dentry);
             let entries: BTreeMap<_, _> = self.portal_entries(portal).into_iter().map(keyed).collect();
             entries.range(from.to_vec()..).find(|(key, dentry)| !visit(key, &dentry.encode()));
         }
@@ -146,11 +146,23 @@ impl Overlay {
             .then_some(Dentry { inode, kind: FileKind::Directory })
     }
 
-    fn portal_entries(&self, portal: Portal) -> BTreeMap<&FileName, Dentry> {
-        let mut entries = BTreeMap::new();
+    /// Returns the portals of the directories that rounds have removed, which that of the cell's root lists.
+    fn orphans(&self, portal: Portal) -> BTreeMap<FileName, Dentry> {
+        let cell = portal.directory.cell();
+        let lists = !portal.inherits && cell != CellId::ROOT && portal.directory == cell.root();
+        let entry = |it: &Portal| {
+            let name = FileName::parse(format!("removed-{}", it.directory.raw()).as_bytes()).ok()?;
+            Some((name, Dentry { inode: self.trees.inode_of(*it)?, kind: FileKind::Directory }))
+        };
+        let all = self.trees.portals.keys().take_while(|it| lists && !it.inherits);
+        all.filter(|it| self.inode(it.directory).is_none_or(|row| row.nlink == 0)).filter_map(entry).collect()
+    }
+
+    fn portal_entries(&self, portal: Portal) -> BTreeMap<FileName, Dentry> {
+        let mut entries = self.orphans(portal);
         for (_, snapshot) in self.roots_of(portal).flat_map(|root| self.trees.of(root)) {
             if let Some(entry) = self.portal_entry(portal, snapshot) {
-                entries.entry(&snapshot.wanted.name).or_insert(entry);
+                entries.entry(snapshot.wanted.name.clone()).or_insert(entry);
             }
         }
         entries
@@ -161,24 +173,34 @@ impl Overlay {
             let name = FileName::parse(key::dentry_name(key)).ok()?;
             let entry = self
                 .roots_of(portal)
-                .find_map(|root| self.portal_entry(portal, self.trees.named(root, &name)?.1))?;
+                .find_map(|root| self.portal_entry(portal, self.trees.named(root, &name)?.1))
+                .or_else(|| self.orphans(portal).remove(&name))?;
             return Some(Bytes::copy_from_slice(&entry.encode()));
         }
-        let directory = self.inode(portal.directory).filter(|_| key[0] == b'i')?;
+        let root = Some(portal.directory.cell().root()).filter(|_| key[0] == b'i')?;
+        let directory = match self.inode(portal.directory).filter(|row| row.nlink > 0) {
+            Some(row) => InodeRow { mode: 0o555, parent: portal.directory, ..row },
+            // The ancestors that protected it are gone, so only root may enter.
+            None => InodeRow {
+                mode: 0o500,
+                uid: 0,
+                parent: self.trees.inode_of(Portal { inherits: false, directory: root })?,
+                ..self.inode(root)?
+            },
+        };
         let size = if portal.inherits {
             self.portal_entries(portal).len()
         } else {
-            self.trees.of(portal.directory).count()
+            self.trees.of(portal.directory).count() + self.orphans(portal).len()
         };
         let time = self
             .roots_of(portal)
             .filter_map(|root| Some(self.trees.of(root).next_back()?.1.created))
-            .max()?;
+            .max()
+            .or((size > 0).then_some(directory.ctime))?;
         let row = InodeRow {
-            mode: 0o555,
             nlink: 2 + size as u32,
             size: size as u64,
-            parent: portal.directory,
             atime: time,
             mtime: time,
             ctime: time,

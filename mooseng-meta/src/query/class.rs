@@ -47,6 +47,10 @@ impl MetaState {
     #[must_use]
     pub fn class_objects(&self) -> Vec<(ClassId, u64)> {
         let classes = self.tables.rows.collect(b"z", &[], usize::MAX, |key, _| key::class_at(key));
+        let kept = self.tables.rows.collect(key::tree::CLASSES, &[], usize::MAX, |key, _| {
+            ClassId::from_raw(key::tree::number(key) as u16)
+        });
+        let classes: std::collections::BTreeSet<ClassId> = classes.into_iter().chain(kept).collect();
         classes.into_iter().map(|class| (class, self.tables.objects_of(class))).collect()
     }
 

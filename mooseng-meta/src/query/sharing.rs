@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use mooseng_types::{ChunkId, ClassState, Goal, Strictness, TimeNs};
+use mooseng_types::{ChunkId, ClassState, Goal, InodeId, Strictness, TimeNs};
 
 use crate::chunk::ChunkRow;
 use crate::key::tree as key;
@@ -30,6 +30,18 @@ impl MetaState {
             .map_or(row.position(), |(holder, _)| holder.at)
     }
 
+    /// Like [`Self::position_of`], but a position of the past is given in its snapshot, where users can find it.
+    #[must_use]
+    pub fn shown_position(&self, chunk: ChunkId, row: &ChunkRow) -> ExtentId {
+        let first = self.tables.references(chunk, row.is_shared().into()).pop();
+        first
+            .map_or(row.position(), |(holder, _)| (self.image_of(holder).unwrap_or(holder.at.0), holder.at.1))
+    }
+
+    fn image_of(&self, holder: Holder) -> Option<InodeId> {
+        self.tree_snapshots().get(&holder.table)?.shown(holder.at.0)
+    }
+
     /// Like [`Self::chunks_of`], with their indexes.
     pub fn indexed_chunks_of(
         &self,
@@ -51,7 +63,10 @@ impl MetaState {
         let goal = |(Holder { table, at }, reference): (Holder, Reference)| {
             let (class, state) = match self.tables.inode(at.0) {
                 Some(file) if table == 0 || file.nlink > 0 => self.class_in_use(at.0, now)?,
-                _ => (self.class_or_default(reference.class)?, ClassState::Keep),
+                _ => {
+                    let image = self.image_of(Holder { table, at }).and_then(|it| self.tables.inode(it));
+                    (self.class_or_default(image.map_or(reference.class, |it| it.class))?, ClassState::Keep)
+                }
             };
             self.goal_in(row, &class, state, now)
         };

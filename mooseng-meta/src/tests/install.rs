@@ -8,6 +8,7 @@ mod pair;
 mod promotion;
 mod quotas;
 mod trash;
+mod trees;
 
 use mooseng_types::lock::{Lock, LockKind, LockMode, LockOwner, LockRange};
 use mooseng_types::{CHUNK_SIZE, ChunkIndex, FileKind, FsError, InodeId, TimeNs};

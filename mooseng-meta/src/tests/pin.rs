@@ -7,7 +7,9 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::check::check;
-use crate::command::{ClusterCommand, PinCommand, RepairCommand, SnapshotCommand};
+use crate::command::{
+    ClusterCommand, ContentCommand, PinCommand, RepairCommand, SnapshotCommand, TreeCommand,
+};
 use crate::detached::DetachedGoal;
 use crate::layout::{Layout, Stripe};
 use crate::pin::{ExtentId, PinnedExtent};
@@ -35,8 +37,12 @@ struct Model {
 
 impl Model {
     fn new() -> Self {
+        Self::at_level(FormatVersion::RESILIENCE)
+    }
+
+    fn at_level(level: FormatVersion) -> Self {
         let mut world = World::new();
-        world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
+        world.done(ClusterCommand::RaiseLevel { level });
         world.session = world.open(WRITER);
         let file = world.make(InodeId::ROOT, "f", FileKind::File);
         let mut model = Self { world, file, disks: BTreeMap::new(), mirrors: Default::default() };
@@ -67,19 +73,40 @@ impl Model {
         let state = &self.world.state;
         let (mut chunk, mut row) = state.tables.chunk_at(self.file, FIRST)?;
         if row.is_uncommitted() {
-            chunk = row.below?.chunk;
-            row = state.chunk(chunk)?;
+            (chunk, row) = state.base_of(&row)?;
         }
-        let below = row.below.clone().map(|it| (it.clone(), state.chunk(it.chunk).unwrap().valid_length));
+        let below = row.below.clone().map(|it| (it, state.base_of(&row).unwrap().1.valid_length));
         let extent = PinnedExtent { chunk, valid_length: row.valid_length, below };
         Some((state.content_tag(chunk, &row), self.read(&extent)))
     }
 
-    /// Returns `false` if the grant is refused.
+    /// Whether a writer must wait if no server has space for a patch.
+    fn blocks(&mut self, index: u32) -> bool {
+        let mut grant = World::grant_by(self.world.session, self.file, index, &[]);
+        let ContentCommand::GrantWrite { candidates, .. } = &mut grant else { unreachable!() };
+        candidates.clear();
+        self.world.run(grant) == Reply::Refused(FsError::LeaseHeld)
+    }
+
+    /// Replaces an idle patch by a private copy.
+    fn copy_patch(&mut self) {
+        let Some((patch, _)) = self.world.state.idle_patch(self.at()) else { return };
+        let before = self.live().unwrap().1;
+        self.world.done(TreeCommand::BeginCopy(self.at(), vec![SERVER]));
+        let copy = self.world.state.pending_copy(self.at()).unwrap().0;
+        self.disks.insert(copy.chunk, if copy.merges { before.clone() } else { self.disks[&patch].clone() });
+        self.world.done(TreeCommand::EndCopy(self.at(), copy.chunk, true));
+        assert_eq!(self.live().unwrap().1, before);
+    }
+
+    /// Returns `false` if the copies must be reconciled first.
     fn write(&mut self, range: std::ops::Range<u32>, value: u8) -> bool {
+        if self.world.state.needs_copy(self.at()) {
+            self.copy_patch();
+        }
         let Reply::Grant(grant) = self.world.run(World::grant_by(self.world.session, self.file, 0, &[]))
         else {
-            assert!(self.world.state.extent_to_clone(self.at()).is_some());
+            assert!(self.world.state.needs_copy(self.at()));
             return false;
         };
         let bytes = self.disks.entry(grant.chunk).or_default();
@@ -112,11 +139,7 @@ impl Model {
                 2 if is_last => {
                     self.world.attr(World::truncate(inode, u64::from(value % 2), Some(session)));
                     // A file that had this size keeps its lease.
-                    self.world.run(crate::ContentCommand::ReleaseLease {
-                        session,
-                        inode,
-                        indexes: vec![FIRST],
-                    });
+                    self.world.run(ContentCommand::ReleaseLease { session, inode, indexes: vec![FIRST] });
                 }
                 _ => {
                     if self.world.state.extent_to_clone(self.at()).is_some() {
@@ -149,7 +172,7 @@ impl Model {
         self.world.done(RepairCommand::BeginSettle { chunk, granted: row.granted });
         let version = row.granted.next();
         let is_done = self.world.run(RepairCommand::Reshape { chunk, version, layout }) == Reply::Done;
-        if is_done {
+        if is_done && !row.is_shared() {
             self.disks.insert(chunk, bytes.clone());
         }
         let has_subscribers = !self.world.state.snapshots().subscribers.is_empty();
@@ -245,6 +268,7 @@ impl Model {
         }
         let chunks = self.world.state.chunks(ChunkId::from_raw(0), usize::MAX);
         assert!(chunks.iter().all(|(_, row)| !row.is_detached()));
+        assert_eq!(chunks.len(), self.world.state.chunks_of(self.file, FIRST, 9).unwrap().len());
         assert!(self.world.rows().0.keys().all(|key| key[0] != b'P'));
         assert_eq!(check(&self.world.state), []);
     }
@@ -265,6 +289,7 @@ impl Model {
             20 | 21 => self.acknowledge(mirror),
             22 => self.abandon(mirror),
             23..=25 => self.cut_while_lapsed(mirror, b, kind + a * 8 + b),
+            26 => self.copy_patch(),
             _ => self.world.done(PinCommand::Sweep),
         }
     }
@@ -272,7 +297,7 @@ impl Model {
 
 proptest! {
     #[test]
-    fn rounds_get_the_bytes_of_their_cut_and_nothing_leaks(steps in vec((0..27u8, 0..8u8, 0..8u8), 0..80)) {
+    fn rounds_get_the_bytes_of_their_cut_and_nothing_leaks(steps in vec((0..28u8, 0..8u8, 0..8u8), 0..80)) {
         let mut model = Model::new();
         for step in steps {
             model.step(step);
@@ -287,7 +312,7 @@ proptest! {
 fn only_changed_chunks_are_pinned() {
     let mut model = Model::new();
     model.cut(&[0]);
-    assert!(!model.write(0..1, 2), "a full round ships everything");
+    assert!(model.blocks(0), "a full round ships everything");
     model.acknowledge(0);
     let other = model.world.grant(model.file, 1);
     model.world.attr(model.world.commit(model.file, 1 << 27, 1, &other, true));
@@ -295,13 +320,12 @@ fn only_changed_chunks_are_pinned() {
         subscribers: vec![(MIRRORS[0], model.world.state.snapshots().subscriber(MIRRORS[0]).unwrap().base)],
         key_limit: KEY_LIMIT_DEFAULT,
     });
-    model.world.grant(model.file, 0);
-    model.world.refused(FsError::LeaseHeld, World::grant_by(model.world.session, model.file, 1, &[]));
+    assert!(!model.blocks(0) && model.blocks(1));
 }
 
 #[test]
 fn encoding_waits_after_a_truncation() {
-    let mut model = Model::new();
+    let mut model = Model::at_level(FormatVersion::CELLS);
     assert!(model.reshape() && model.write(2..6, 7));
     model.cut(&[0]);
     model.world.attr(World::truncate(model.file, 3, None));
@@ -319,7 +343,7 @@ fn late_clone_does_not_serve_a_later_snapshot() {
     assert!(model.write(0..8, 2));
     model.cut(&[0]);
     model.end_clones();
-    assert!(!model.write(0..8, 3));
+    assert!(model.blocks(0));
     model.acknowledge(0);
     model.assert_nothing_leaks();
 }

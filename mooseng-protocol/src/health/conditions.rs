@@ -59,7 +59,7 @@ pub const CONDITIONS: &[Condition] = &[
     },
     Condition {
         id: "BACKUP_OVERDUE",
-        meaning: "Scheduled backups fail or take too long, and the newest is older than two intervals, has one copy, or does not exist.",
+        meaning: "Scheduled backups fail or take too long, and the newest is older than two intervals, has one copy, lacks its snapshot, or does not exist.",
         remedy: "Remove the cause that the message names, and take a backup.",
         command: "mooseng backup create",
     },

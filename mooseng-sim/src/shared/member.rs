@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_master::multiregion::crdt::Collector;
+use mooseng_meta::command::TreeCommand;
 use mooseng_meta::members::NewMember;
 use mooseng_meta::{
-    ClusterCommand, Command, CommittedChunk, ContentCommand, DetachedGoal, Entry, InheritCommand,
-    MemoryStore, MergeCommand, MetaState, MetaStore, PinCommand, RepairCommand, Response, RootPosition,
+    ClusterCommand, Command, CommittedChunk, ContentCommand, Entry, InheritCommand, MemoryStore,
+    MergeCommand, MetaState, MetaStore, RepairCommand, Response, RootPosition,
 };
 use mooseng_types::{
     ByteRanges, CHUNK_SIZE, CellId, ChunkId, ChunkIndex, ClusterId, FileKind, FormatVersion, InodeId,
@@ -29,7 +30,7 @@ const MOVE_STEPS_MAX: usize = 1000;
 /// The true time at the start, in seconds since 1970.
 const START_S: i64 = 1_800_000_000;
 
-/// The bytes of a chunk that are not zero, by offset.
+/// The bytes of a chunk that are not zero, by offset. A patch has those underneath it too.
 pub(super) type ChunkBytes = BTreeMap<u64, u8>;
 
 /// An open file.
@@ -188,7 +189,7 @@ impl Member {
         require(violations.is_empty(), "fsck_is_clean", || format!("{:?}: {violations:?}", self.cell()))
     }
 
-    /// Writes one byte: inline if that is preferred and possible, or else up to the commit. Returns whether it cloned a chunk.
+    /// Writes one byte: inline if that is preferred and possible, or else up to the commit. Returns whether it was pinned.
     pub(super) fn write(
         &mut self,
         inode: InodeId,
@@ -208,11 +209,15 @@ impl Member {
         }
         let (extent, session) = ((inode, index), self.session);
         let pinned = self.state.extent_to_clone(extent);
-        if let Some(pinned) = &pinned {
-            self.must(PinCommand::BeginClone { extent, server: SERVER, goal: DetachedGoal::OneCopy })?;
-            let chunk = self.state.pending_clone(extent).ok_or_else(|| unexpected("no clone"))?.chunk;
-            self.chunks.insert(chunk, self.read_chunk(pinned.chunk, pinned.valid_length)?);
-            self.must(PinCommand::EndClone { extent, chunk, server: Some(SERVER) })?;
+        let old = self.state.locate(inode, index, 1).map_err(unexpected)?.pop();
+        let mut bytes = old
+            .map(|(_, chunk, row)| self.read_chunk(chunk, row.valid_length))
+            .transpose()?
+            .unwrap_or_default();
+        if self.state.needs_copy(extent) {
+            self.must(TreeCommand::BeginCopy(extent, vec![SERVER]))?;
+            let copy = self.state.pending_copy(extent).ok_or_else(|| unexpected("no copy"))?.0;
+            self.must(TreeCommand::EndCopy(extent, copy.chunk, true))?;
         }
         let grant = match self.must(ContentCommand::GrantWrite {
             session,
@@ -227,11 +232,12 @@ impl Member {
             Response::Grant(grant) => grant,
             other => return Err(unexpected(other)),
         };
-        let bytes = self.chunks.entry(grant.chunk).or_default();
-        bytes.retain(|at, _| *at < grant.valid_length.into());
         bytes.extend(Content::of(&grant.inline.unwrap_or_default()).bytes);
         bytes.insert(offset % CHUNK_SIZE, byte);
-        let (chunk, version, written) = (grant.chunk, grant.version, ByteRanges::new());
+        let (chunk, version, at) = (grant.chunk, grant.version, (offset % CHUNK_SIZE) as u32);
+        self.chunks.insert(chunk, bytes);
+        let written: ByteRanges =
+            self.state.chunk(chunk).and_then(|row| row.below).map(|_| at..at + 1).into_iter().collect();
         let chunks = vec![CommittedChunk { index, chunk, version, release: true, written, blocks: None }];
         self.commit = Some(ContentCommand::CommitWrite {
             session,
@@ -249,7 +255,11 @@ impl Member {
     }
 
     pub(super) fn read_chunk(&self, chunk: ChunkId, length: u32) -> Checked<ChunkBytes> {
-        let bytes = self.chunks.get(&chunk).filter(|_| self.state.chunk(chunk).is_some());
+        let exists = self
+            .state
+            .chunk(chunk)
+            .is_some_and(|row| row.below.is_none_or(|it| self.state.chunk(it.chunk).is_some()));
+        let bytes = self.chunks.get(&chunk).filter(|_| exists);
         let lost =
             || Violation { invariant: "no_version_is_lost", detail: format!("chunk {chunk} has no data") };
         Ok(bytes.ok_or_else(lost)?.range(..u64::from(length)).map(|(at, byte)| (*at, *byte)).collect())

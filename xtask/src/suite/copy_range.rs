@@ -76,10 +76,13 @@ impl Test {
         for class in CLASSES {
             fs::write(self.path(&format!("{class}/source")), &self.content)?;
         }
+        self.open_target()?;
         for class in CLASSES {
             self.whole_files(class).with_context(|| format!("whole files into {class}"))?;
             self.ranges(class).with_context(|| format!("ranges in {class}"))?;
-            self.holes(class).with_context(|| format!("holes in {class}"))?;
+            for from in CLASSES {
+                self.holes(from, class).with_context(|| format!("holes from {from} in {class}"))?;
+            }
         }
         self.small_files()?;
         self.set_uid()?;
@@ -137,6 +140,19 @@ impl Test {
         Ok(())
     }
 
+    /// A file that was empty, and so counted as inline, has its shared chunks before it is opened again.
+    fn open_target(&self) -> Result<()> {
+        let (source, target) = (File::open(self.path("plain/source"))?, create(&self.path("plain/open"))?);
+        let (mut expected, mut seen) = (self.content.clone(), vec![0; MIB]);
+        self.bypassing(1, || copy((&source, 0), (&target, 0), expected.len()))?;
+        target.read_exact_at(&mut seen, 0)?;
+        ensure!(expected.starts_with(&seen), "the open destination of a copy has wrong content");
+        expected[..3].copy_from_slice(b"new");
+        target.write_all_at(b"new", 0)?;
+        drop(target);
+        self.expect("plain/open", &expected).and(self.expect("plain/source", &self.content))
+    }
+
     /// Overwrites a file, which makes a patch in a coded class, while both mounts have its pages.
     fn ranges(&self, class: &str) -> Result<()> {
         let (name, mut expected) = (format!("{class}/from-plain"), self.content.clone());
@@ -182,8 +198,8 @@ impl Test {
     }
 
     /// Holes stay holes, in a new file and over data.
-    fn holes(&self, class: &str) -> Result<()> {
-        let (sparse, mut expected) = (self.path(&format!("{class}/sparse")), vec![0; 10 * MIB]);
+    fn holes(&self, from: &str, class: &str) -> Result<()> {
+        let (sparse, mut expected) = (self.path(&format!("{from}/sparse-{class}")), vec![0; 10 * MIB]);
         let source = create(&sparse)?;
         for (at, length) in [(MIB, 2 * MIB), (5 * MIB + 70_000, 100)] {
             source.write_all_at(&self.content[..length], at as u64)?;
@@ -191,7 +207,7 @@ impl Test {
         }
         source.set_len(expected.len() as u64)?;
         for (name, old) in [("new", 0), ("old", 8 * MIB)] {
-            let name = format!("{class}/{name}");
+            let name = format!("{class}/{name}-{from}");
             fs::write(self.path(&name), &self.content[..old])?;
             let target = File::options().write(true).open(self.path(&name))?;
             self.bypassing(MIB, || copy((&source, 0), (&target, 0), expected.len()))?;

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::{Which, shown};
 use crate::admin::{self, Cells, Masters};
+use crate::command::snapshot::schedule;
 use crate::exit::Exit;
 use crate::output::Progress;
 use crate::{Target, output};
@@ -83,6 +84,12 @@ pub(super) fn run(target: &Target, args: &PromoteArgs) -> anyhow::Result<()> {
             await_handover(&primary, info.cell)?;
         }
         await_takeover(&mirror, info.cell, reply.generation)?;
+        if is_change
+            && !args.force
+            && let Err(error) = schedule::hand_over(&primary, &mirror)
+        {
+            output::note(&format!("set the snapshot schedules again: {error:#}"));
+        }
     }
     if which.json {
         return output::json(&Promoted {

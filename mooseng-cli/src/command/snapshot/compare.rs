@@ -106,12 +106,19 @@ pub(super) fn restore(target: &Target, args: &RestoreArgs) -> Result<()> {
             ),
         )?;
     }
-    let mut safety = snapshot::dated_name("before-restore-", SystemClock::default().wall());
-    while open(&live, &safety).is_ok() {
-        safety.push('+');
-    }
-    super::create::take(target, &path, &safety, false)?;
-    let objects = tree::restore::restore(wanted, open(&live, &safety)?, live).with_context(|| {
+    let keep = |prefix: &str| {
+        let mut name = snapshot::dated_name(prefix, SystemClock::default().wall());
+        while open(&live, &name).is_ok() {
+            name.push('+');
+        }
+        super::create::take(target, &path, &name, false).map(|()| name)
+    };
+    let safety = keep("before-restore-")?;
+    let restored = tree::renames::undo(&wanted, &open(&live, &safety)?, &live).and_then(|has_moved| {
+        let kept = if has_moved { keep("during-restore-")? } else { safety.clone() };
+        tree::restore::restore(wanted, open(&live, &kept)?, live.enter(".".as_ref())?)
+    });
+    let objects = restored.with_context(|| {
         format!("the restore is incomplete, and can be repeated; snapshot {safety} has the previous state")
     })?;
     if args.json {

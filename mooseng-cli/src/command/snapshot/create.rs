@@ -11,6 +11,7 @@ use mooseng_types::snapshot::dated_name;
 use serde_json::json;
 
 use crate::admin::{self, Cells};
+use crate::command::file::objects::Object;
 use crate::{Target, output};
 
 /// How long writers get to flush, and when the wait is first mentioned.
@@ -84,6 +85,11 @@ pub(super) fn run(target: &Target, args: &CreateArgs) -> Result<()> {
     let name = args.name.clone().unwrap_or_else(|| dated_name("", SystemClock::default().wall()));
     take(target, &args.path, &name, args.dry_run)?;
     let path = args.path.join(mooseng_types::snapshot::DIRECTORY).join(&name);
+    if !args.dry_run && Object::at(&args.path).is_ok() && !path.exists() {
+        output::note(
+            "this mount does not show the snapshot: if it uses a mirror, read it in the primary's region",
+        );
+    }
     if args.json {
         return output::json(
             &json!({ "name": name, "path": output::json_path(&path), "dry_run": args.dry_run }),

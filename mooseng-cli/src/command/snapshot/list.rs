@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use clap::Args;
 use mooseng_protocol::pb;
-use mooseng_types::TimeNs;
+use mooseng_types::{CellId, TimeNs};
 use serde::Serialize;
 use serde_json::json;
 
@@ -89,16 +89,26 @@ fn fetch(masters: &Masters, directory: u64) -> Result<Vec<pb::SnapshotStatus>> {
 /// Returns the snapshots of a directory. A former primary may have lost the directory itself to a round.
 fn of_directory(cells: &Cells, typed: &Path) -> Result<(Masters, Vec<pb::SnapshotStatus>)> {
     let (masters, path) = cells.place(typed)?;
-    let snapshots =
-        match admin::call_leader(&masters, &pb::FindDirectoryRequest { path: path.clone().into() }) {
-            Ok(found) => fetch(&masters, found.inode)?,
-            Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),
-            Err(error) => {
-                let mut all = fetch(&masters, 0)?;
-                all.retain(|it| it.root.as_ref().is_some_and(|root| root.path == path));
-                Some(all).filter(|all| !all.is_empty()).ok_or(error).with_context(|| output::path(typed))?
-            }
-        };
+    let found = admin::call_leader(&masters, &pb::FindDirectoryRequest { path: path.clone().into() });
+    let mut snapshots = match &found {
+        Ok(found) => fetch(&masters, found.inode)?,
+        Err(_) => Vec::new(),
+    };
+    if masters.cell() != CellId::ROOT && !found.as_ref().is_err_and(|error| Exit::of(error) == Exit::NoLeader)
+    {
+        let mut moved = fetch(&masters, 0)?;
+        moved.retain(|it| it.root.as_ref().is_some_and(|root| root.has_moved && root.path == path));
+        let (now, shown) = (
+            paths(&masters, moved.iter().flat_map(|it| &it.root))?,
+            output::raw_name(&masters.full_path(&path)),
+        );
+        snapshots.extend(
+            moved.into_iter().filter(|it| it.root.as_ref().is_some_and(|root| now[&root.inode] == shown)),
+        );
+    }
+    if snapshots.is_empty() {
+        found.with_context(|| output::path(typed))?;
+    }
     Ok((masters, snapshots))
 }
 
@@ -157,7 +167,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> Result<()> {
         let found = named(name.as_bytes()).or_else(|| named(&output::unescape(name.as_bytes())));
         found.map(|it| it.number).with_context(|| {
             format!(
-                "{} has no snapshot {}: see `mooseng snapshot list`",
+                "{} has no snapshot {}: see `mooseng snapshot list`, and select a former primary with --cell",
                 output::path(&args.path),
                 output::name(name)
             )

@@ -79,6 +79,30 @@ fn of_cell(masters: &Masters, rows: &mut Vec<Row>) -> Result<()> {
     }
 }
 
+/// Moves the schedules of a former primary to its successor. Those that stay become overdue.
+pub(in crate::command) fn hand_over(from: &Masters, to: &Masters) -> Result<()> {
+    loop {
+        // Masters of an earlier release refuse the request, and have none.
+        let page =
+            admin::call_leader(from, &pb::ListSchedulesRequest { after: 0 }).unwrap_or_default().schedules;
+        if page.is_empty() {
+            return Ok(());
+        }
+        for mut schedule in page {
+            let root = schedule.root.take().unwrap_or_default();
+            let mut moved =
+                admin::moved_directories(from, root.has_moved.then_some(root.inode).into_iter().collect())?;
+            let path = moved.remove(&root.inode).map_or(root.path, Into::into);
+            for (masters, schedule) in [(to, Some(schedule)), (from, None)] {
+                admin::call_leader(
+                    masters,
+                    &pb::SetScheduleRequest { path: path.clone(), schedule, dry_run: false },
+                )?;
+            }
+        }
+    }
+}
+
 fn change(cells: &Cells, typed: &Path, args: &ScheduleArgs) -> Result<()> {
     let (masters, path) = cells.place(typed)?;
     let [keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly] =

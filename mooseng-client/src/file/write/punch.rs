@@ -10,6 +10,7 @@ use mooseng_types::{Attributes, TimeNs};
 use super::buffer::PIECE_SIZE;
 use super::flush::gave_up;
 use crate::ClientError;
+use crate::file::content::Layout;
 use crate::file::{EventTime, File, Flush, LeaseRelease, Operation, Step, WriteLease};
 
 #[derive(Debug)]
@@ -128,6 +129,18 @@ impl Operation for Punch {
 }
 
 impl File {
+    /// Applies the masters' reply to the request that followed [`PauseWrites`], which gave the file another's chunks.
+    pub(crate) fn apply_share(
+        &mut self,
+        result: Result<Attributes, ClientError>,
+        at: EventTime,
+    ) -> Result<(), ClientError> {
+        if result.is_ok() {
+            self.content.set_layout(Layout::Chunks);
+        }
+        self.apply_fallocate(result, 0..0, at)
+    }
+
     /// Applies the masters' reply to the request that followed [`PauseWrites`], which made `hole` a hole.
     pub(crate) fn apply_fallocate(
         &mut self,

@@ -9,9 +9,9 @@ use mooseng_types::{CHUNK_SIZE, FILE_SIZE_MAX, FsError, INLINE_MAX, snapshot};
 use parking_lot::Mutex;
 
 use super::Ranges;
-use crate::file::Syscall;
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::file::write::copy::{BeginCopy, CopyJob};
+use crate::file::{File, Syscall};
 use crate::fs::inode::{InodeGuard, OpenFile};
 use crate::runtime::chunkserver::copy::CopyOutcome;
 use crate::runtime::failure::PanicGuard;
@@ -133,7 +133,7 @@ impl Transfer<'_> {
         ranges.executor.release_leases(source)?;
         self.target.check_fence()?;
         let request = || ranges.masters.share_chunks((source.id, from), (target.id, range.start), length);
-        match ranges.change_at_masters(target, range.start + length, 0..0, request) {
+        match ranges.change_at_masters(target, range.start + length, request, File::apply_share) {
             Err(error) if error.is(FsError::NotSupported) => Ok(None),
             shared => shared.map(|()| Some(range.start + length)),
         }

@@ -101,3 +101,15 @@ fn request_gets_a_backup_that_begins_after_it() {
     assert_eq!(world.run_until(200), [100]);
     assert!(world.schedule.request(2).unwrap().is_ok());
 }
+
+#[test]
+fn backup_without_its_snapshot_is_reported_until_the_next() {
+    let mut world = World::new();
+    world.at.policy.snapshots = 1;
+    world.run_until(10);
+    let backup = NewBackup { warning: format!("cell 0 {NO_SNAPSHOT}"), ..Default::default() };
+    world.schedule.finish(world.at.now, world.newest, Some(&Ok(backup)));
+    assert!(world.problem().contains("does not keep its files"));
+    world.run_until(70);
+    assert_eq!(world.problem(), "");
+}

@@ -213,7 +213,7 @@ fn remove(
     match group.state().objects_of(id).map(in_cells).transpose()? {
         None => rejected(format!("class {} stays: it is the default class", class.name)),
         Some(objects) if objects > 0 => rejected(format!(
-            "{objects} objects have class {}: give them another with `mooseng file class --set` first",
+            "{objects} objects have class {}: give them another with `mooseng file class --set` first, and remove the snapshots that have them",
             class.name
         )),
         Some(_) if it.dry_run => respond(&pb::RemoveClassReply {}),

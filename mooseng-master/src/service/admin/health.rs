@@ -107,7 +107,7 @@ pub(crate) fn list_chunks(
         if let Some(row) = state.chunk(chunk).filter(ChunkRow::is_shared) {
             let at = indexes
                 .get(position)
-                .map_or_else(|| state.position_of(chunk, &row), |(index, _)| (inode, *index));
+                .map_or_else(|| state.shown_position(chunk, &row), |(index, _)| (inode, *index));
             (status.inode, status.index) = (at.0.raw(), at.1.raw());
         }
         Some(status)

@@ -103,8 +103,8 @@ fn create(
 ) -> Result<Action, CallError> {
     let name = FileName::parse(&it.name)
         .or_else(|_| rejected("a snapshot's name has 1 to 255 bytes, no slash, and is not . or ..".into()))?;
-    if it.backups_kept > 0 && state.is_read_only() {
-        // The primary's snapshot keeps the files.
+    if it.backups_kept > 0 && (state.is_read_only() || state.is_shared()) {
+        // The primary's snapshot keeps the files, or the other members do.
         return respond(&pb::CreateSnapshotReply { is_taken: true, ..Default::default() });
     }
     let origin = if it.backups_kept > 0 { Origin::Backup(it.backups_kept) } else { Origin::Manual };

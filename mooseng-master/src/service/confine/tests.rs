@@ -96,7 +96,11 @@ fn lock(exclusive: bool) -> Option<pb::Lock> {
 
 impl Rig {
     fn new(squash: Squash) -> Self {
-        let (leader, export) = (Leader::new(), pb::Export::default());
+        Self::on(Leader::new(), squash)
+    }
+
+    fn on(leader: Leader, squash: Squash) -> Self {
+        let export = pb::Export::default();
         let mut rig = Self { leader, clients: Vec::new(), export, inside: 0, outside: 0, secret: 0 };
         rig.connect(0, 1);
         rig.inside = rig.make(FULL, ROOT, "in", FileKind::Directory, 0o777).unwrap().inode;

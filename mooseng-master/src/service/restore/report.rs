@@ -64,7 +64,7 @@ fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId) -> pb::RestoreRep
             || row.below.is_some()
             || state.patch_over(*chunk, &row).is_some()
             || state.is_changed_file(row.inode);
-        Some(pb::RestoredFile { inode: state.position_of(*chunk, &row).0.raw(), may_repeat })
+        Some(pb::RestoredFile { inode: state.shown_position(*chunk, &row).0.raw(), may_repeat })
     };
     let next = chunks.get(PAGE_MAX - 1).map_or(0, |last| last.raw());
     pb::RestoreReportReply { files: chunks.iter().filter_map(file).collect(), next, ..Default::default() }

@@ -43,6 +43,15 @@ impl Fixture {
         it
     }
 
+    /// A cut has suspended the lease of the lapsed session 1, which is back.
+    fn suspended() -> Self {
+        let mut it = Self::new();
+        it.request_cut();
+        it.pass(HOLD * 10);
+        assert_eq!((it.located(), it.leader.open(1)), (Some(it.lease.chunk), 1));
+        it
+    }
+
     fn commit(&mut self, seq: u64, release: bool) {
         let (chunk, version) = (self.lease.chunk, self.lease.version);
         let chunks = vec![pb::CommittedChunk { chunk, version, release, ..Default::default() }];
@@ -82,9 +91,9 @@ impl Fixture {
         pushed.map(|(conn, frame)| (number(conn), R::decode(frame.body).unwrap())).collect()
     }
 
-    /// Has session 2 ask for the lease, and returns the clone that this starts.
+    /// Has session 1 ask for the lease, and returns the clone that this starts.
     fn start_clone(&mut self) -> (u64, pb::CopyChunk) {
-        assert_eq!(self.leader.send(2, 7, &grant(2, 1, self.inode)), []);
+        assert_eq!(self.leader.send(1, 7, &grant(1, 4, self.inode)), []);
         assert!(self.pass(TICKS).is_empty());
         let [copy] = self.pushed().try_into().unwrap();
         copy
@@ -173,20 +182,12 @@ fn frozen_writer_is_named_and_others_continue() {
 }
 
 #[test]
-fn lapsed_writer_keeps_its_lease_through_a_cut() {
-    let mut it = Fixture::new();
-    it.request_cut();
-    it.pass(HOLD * 10);
-    assert_eq!(it.located(), Some(it.lease.chunk));
-
-    assert_eq!(it.leader.open(1), 1);
-    assert_eq!(it.leader.send(1, 7, &grant(1, 4, it.inode)), []);
-    assert!(it.pass(TICKS).is_empty());
-    let [copy] = it.pushed().try_into().unwrap();
-    it.report(&copy, true);
-    assert_eq!(it.pass(TICKS), [1]);
-    it.commit(5, true);
-    assert_eq!(it.located(), Some(copy.1.chunk));
+fn writer_of_a_pinned_chunk_gets_a_patch_at_once() {
+    let mut it = Fixture::pinned();
+    let patch = it.leader.call(2, &grant(2, 1, it.inode)).unwrap();
+    it.pass(TICKS);
+    assert!(patch.chunk != it.lease.chunk && it.pushed::<pb::CopyChunk>().is_empty());
+    assert_eq!((it.located(), check(it.leader.core.state())), (Some(it.lease.chunk), Vec::new()));
 }
 
 #[test]
@@ -208,25 +209,26 @@ fn writer_without_its_server_stops_neither_cut_nor_round() {
 }
 
 #[test]
-fn writer_waits_for_a_local_clone() {
-    let mut it = Fixture::pinned();
+fn lapsed_writer_keeps_its_lease_and_waits_for_a_local_clone() {
+    let mut it = Fixture::suspended();
     let copy = it.start_clone();
     assert_eq!(
         (copy.0, copy.1.source_chunk, copy.1.length, copy.1.awaited),
         (101, it.lease.chunk, 1000, true)
     );
     it.report(&copy, true);
-    assert_eq!(it.pass(TICKS), [2]);
+    assert_eq!(it.pass(TICKS), [1]);
+    it.commit(5, true);
     assert_eq!(it.located(), Some(copy.1.chunk));
     assert_eq!(check(it.leader.core.state()), []);
 }
 
 #[test]
 fn copy_of_a_lost_history_does_not_stand_for_a_clone() {
-    let lost = Fixture::pinned().start_clone();
-    let mut it = Fixture::pinned();
+    let lost = Fixture::suspended().start_clone();
+    let mut it = Fixture::suspended();
     it.report(&lost, true);
-    assert_eq!(it.leader.send(2, 7, &grant(2, 1, it.inode)), []);
+    assert_eq!(it.leader.send(1, 7, &grant(1, 4, it.inode)), []);
     let core = &mut it.leader.core;
     let mark = pb::TimelineMark { highest_chunk: lost.1.chunk, ..Default::default() };
     core.service.timelines.witness(ConnId::Framed(101), &[mark]).unwrap();
@@ -236,16 +238,16 @@ fn copy_of_a_lost_history_does_not_stand_for_a_clone() {
         .state(CellId::ROOT)
         .snapshot_handler(&mut core.service.cluster, &mut core.service.out)
         .poll_snapshots(&core.service.timelines, core.groups.root_mut(), it.leader.now);
-    assert_eq!(it.pass(TICKS * 3), [2]);
+    assert_eq!(it.pass(TICKS * 3), [1]);
     assert_eq!(it.open(), None, "the rollback ends the round");
 }
 
 #[test]
 fn new_leader_continues_a_clone() {
-    let mut it = Fixture::pinned();
+    let mut it = Fixture::suspended();
     let copy = it.start_clone();
     it.leader.core.service.cell(CellId::ROOT).snapshots = SnapshotWork::default();
-    it.leader.core.closed(it.leader.now, ConnId::Framed(2));
+    it.leader.core.closed(it.leader.now, ConnId::Framed(1));
     it.pass(TICKS);
     assert_eq!(it.pushed::<pb::CopyChunk>().pop().map(|it| it.1.chunk), Some(copy.1.chunk));
     it.report(&copy, true);
@@ -255,24 +257,25 @@ fn new_leader_continues_a_clone() {
 
 #[test]
 fn failed_clone_moves_to_another_server_and_then_ends_the_round() {
-    let mut it = Fixture::pinned();
+    let mut it = Fixture::suspended();
     let first = it.start_clone();
     it.report(&first, false);
     it.pass(TICKS);
     let [second] = it.pushed().try_into().unwrap();
     assert_eq!(second.0, 102);
     it.report(&second, false);
-    assert_eq!(it.pass(TICKS), [2]);
+    assert_eq!(it.pass(TICKS), [1]);
     it.assert_abandoned("no chunkserver has made a copy");
 }
 
 #[test]
 fn slow_clone_ends_the_round() {
-    let mut it = Fixture::pinned();
+    let mut it = Fixture::suspended();
     it.start_clone();
     it.pass(CLONE_WAIT);
     it.assert_abandoned("took too long");
-    it.leader.call(2, &grant(2, 1, it.inode)).unwrap();
+    it.leader.open(1);
+    it.leader.call(1, &grant(1, 4, it.inode)).unwrap();
 }
 
 #[test]

@@ -194,13 +194,19 @@ pub(super) fn tree(world: &World) -> BTreeMap<String, String> {
         }
     }
     while let Some((path, inode)) = pending.pop() {
-        let attr = state.attributes(inode).unwrap();
+        // A mirror does not get the snapshots of a directory.
+        let row = t.need(inode).unwrap();
+        let attr = crate::inode::InodeRow {
+            flags: row.flags.with(mooseng_types::InodeFlags::SNAPSHOT, false),
+            ..row
+        }
+        .attr(inode);
         let attr = attr.with(|it| (it.inode, it.content_version) = (InodeId::from_raw(inode.count()), 0));
         let names = state.listxattr(inode).unwrap().into_iter();
         let xattrs: Vec<_> = names.map(|name| (state.getxattr(inode, &name).unwrap(), name)).collect();
-        let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX).into_iter();
-        let rows = chunks
-            .map(|(_, chunk)| (chunk, t.chunk(chunk).unwrap()))
+        let rows = t
+            .extents_from(inode, ChunkIndex::from_raw(0), usize::MAX)
+            .into_iter()
             .filter(|(_, row)| !row.is_uncommitted());
         let extents: Vec<_> = rows.map(|(chunk, row)| Extent::of(t.content_tag(chunk, &row), &row)).collect();
         let data = (state.inline(inode), state.readlink(inode).ok(), t.inode(inode).unwrap().class);
@@ -218,6 +224,11 @@ pub(super) fn tree(world: &World) -> BTreeMap<String, String> {
 /// Writes the first `length` bytes of a chunk, if the lease is granted.
 pub(super) fn write(world: &mut World, file: InodeId, index: u32, length: u64) {
     if let Reply::Grant(grant) = world.run(World::grant_by(world.session, file, index, &[])) {
-        world.attr(world.commit(file, ChunkIndex::from_raw(index).start() + length, index, &grant, true));
+        let (size, is_patch) = (
+            ChunkIndex::from_raw(index).start() + length,
+            world.state.chunk(grant.chunk).unwrap().below.is_some(),
+        );
+        let written = is_patch.then_some(length as u32 / 2..length as u32).into_iter().collect();
+        world.attr(world.commit_written(file, size, index, &grant, true, &written));
     }
 }

@@ -1,6 +1,6 @@
 //! The end of a history: healing and the final audit.
 
-use mooseng_types::ChunkId;
+use mooseng_types::{ChunkId, ChunkIndex};
 
 use super::{STEPS_MAX, TICKS_MAX, World};
 use crate::shared::member::Member;
@@ -65,9 +65,12 @@ impl World {
                 || format!("{:?} keeps {:?}", member.cell(), member.state.tombstone_paths(None, STEPS_MAX)),
             )?;
             let chunks = member.state.chunks(ChunkId::from_raw(0), usize::MAX);
-            let is_used = |inode| member.tree.values().any(|it| it.inode == inode);
+            let of = |inode| {
+                member.state.chunks_of(inode, ChunkIndex::from_raw(0), usize::MAX).unwrap_or_default()
+            };
+            let is_used = |chunk| member.tree.values().any(|it| of(it.inode).contains(chunk));
             let is_exact =
-                totals.inodes == member.tree.len() as u64 && chunks.iter().all(|(_, row)| is_used(row.inode));
+                totals.inodes == member.tree.len() as u64 && chunks.iter().all(|(chunk, _)| is_used(chunk));
             require(is_exact, "nothing_leaks", || {
                 format!("{:?} has {totals:?} and {chunks:?}", member.cell())
             })?;

@@ -165,7 +165,7 @@ pub(super) fn check_removal(
         || own.is_some_and(|it| it.role != role || it.stage != mooseng_meta::RoleStage::Steady)
     {
         format!(
-            "the mirror in {region} may have files that the primary lacks: copy and delete those in its lost+found, or destroy them with --force"
+            "the mirror in {region} may have files that the primary lacks: copy and delete those in its lost+found and its snapshots, or destroy them with --force"
         )
     } else if own.is_some_and(|it| it.was_primary()) && objects(cell.id) > objects(role.primary) {
         // Its successor may have had no space for the trash.

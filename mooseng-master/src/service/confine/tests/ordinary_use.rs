@@ -2,11 +2,14 @@
 
 use mooseng_protocol::pb::follower_read_request::Query;
 
+use mooseng_types::{FormatVersion, FormatVersions};
+
 use super::*;
 
 #[test]
-fn hard_links_and_deleted_open_files_survive_a_failover() {
-    let mut rig = Rig::new(Squash::Root);
+fn hard_link_from_before_format_20_is_recorded_by_its_first_lookup() {
+    let old = FormatVersions::new(FormatVersion::FIRST, FormatVersion::PACKED).unwrap();
+    let mut rig = Rig::on(Leader::bootstrapped_by(old), Squash::Root);
     let (here, secret) = (rig.inside, rig.secret);
     // It is linked while the export has no session that could have it recorded.
     rig.link(FULL, secret, here, "shared").unwrap();
@@ -21,7 +24,13 @@ fn hard_links_and_deleted_open_files_survive_a_failover() {
     assert!(matches!(rig.call(GUEST, &follower), Err(Failure::NotLeader)));
     assert_eq!(rig.lookup(GUEST, here, "shared"), Ok(secret));
     assert_eq!(rig.call(GUEST, &follower).unwrap().refusal, 0);
+}
 
+#[test]
+fn hard_links_and_deleted_open_files_survive_a_failover() {
+    let mut rig = Rig::new(Squash::Root);
+    let (here, secret) = (rig.inside, rig.secret);
+    rig.link(FULL, secret, here, "shared").unwrap();
     let backed_up = rig.file(GUEST, here, "backed-up", 0o600);
     rig.link(FULL, backed_up, rig.outside, "backup").unwrap();
     let directory = rig.directory(GUEST, here, "d", 0o700);

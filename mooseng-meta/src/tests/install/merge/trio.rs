@@ -214,8 +214,7 @@ fn tree(world: &World) -> BTreeMap<String, String> {
                 entries.map(|it| (format!("{path}/{}", it.name.as_bytes().escape_ascii()), it.inode)),
             );
         }
-        let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX).into_iter();
-        let rows = chunks.map(|(_, chunk)| (chunk, t.chunk(chunk).unwrap()));
+        let rows = t.extents_from(inode, ChunkIndex::from_raw(0), usize::MAX).into_iter();
         let extents: Vec<_> =
             rows.map(|(chunk, row)| (row.index, t.content_tag(chunk, &row), row.valid_length)).collect();
         let data = (row.kind, row.size, state.inline(inode), state.readlink(inode).ok());

@@ -1,0 +1,170 @@
+//! Property test: snapshots of any directories stay as they were through any history, beside clones and a mirror.
+
+use std::collections::BTreeMap;
+
+use mooseng_types::{CHUNK_SIZE, ChunkIndex, FileKind, InodeId, ServerId};
+use proptest::collection::vec;
+use proptest::prelude::*;
+
+use super::histories::apply;
+use super::pair::{MIRROR, PRIMARY, Pair, assert_clean, find, reap, restart, set_primary, tree};
+use crate::ShareChunks;
+use crate::command::{ClusterCommand, ContentCommand, TreeCommand};
+use crate::testing::World;
+use crate::tree_snapshot::{NewSnapshot, Origin};
+
+const FIRST: ChunkIndex = ChunkIndex::from_raw(0);
+
+/// Returns the objects of a tree, each with a description that has no inode number.
+fn walk(world: &World, root: InodeId) -> Vec<(InodeId, String)> {
+    let (state, mut open, mut seen) = (&world.state, vec![(root, String::new())], Vec::new());
+    while let Some((inode, path)) = open.pop() {
+        let attr = state.attributes(inode).unwrap();
+        if attr.kind == FileKind::Directory {
+            let entries = state.readdir(inode, 0, usize::MAX).unwrap().entries;
+            open.extend(entries.iter().map(|it| (it.inode, format!("{path}/{:?}", it.name))));
+        }
+        let extent = |(chunk, row): (_, crate::ChunkRow)| {
+            (
+                chunk,
+                state.base_of(&row).map(|it| it.1.valid_length),
+                row.index,
+                row.granted,
+                row.valid_length,
+                row.below,
+            )
+        };
+        let extents: Vec<_> = state.tables.extents_from(inode, FIRST, 99).into_iter().map(extent).collect();
+        let xattrs: Vec<_> =
+            state.listxattr(inode).unwrap().iter().map(|name| state.getxattr(inode, name)).collect();
+        let data = (state.inline(inode), state.readlink(inode), state.usage(inode));
+        seen.push((
+            inode,
+            format!(
+                "{path} {:?} {extents:?} {xattrs:?} {data:?}",
+                (attr.size, attr.mode, attr.nlink, attr.ctime)
+            ),
+        ));
+    }
+    seen
+}
+
+fn describe(world: &World, root: InodeId) -> Vec<String> {
+    walk(world, root).into_iter().map(|it| it.1).collect()
+}
+
+fn pick<T: Copy>(all: impl IntoIterator<Item = T>, n: u8) -> Option<T> {
+    let all: Vec<T> = all.into_iter().collect();
+    all.get(usize::from(n) % all.len().max(1)).copied()
+}
+
+/// The root and the description of each snapshot.
+type Taken = BTreeMap<u64, (InodeId, Vec<String>)>;
+
+fn step(world: &mut World, taken: &mut Taken, (kind, [a, b, c, d]): (u8, [u8; 4])) -> Option<()> {
+    let top = world.state.cell().root();
+    let any = |root, kind, n| {
+        pick(
+            walk(world, root)
+                .into_iter()
+                .map(|it| it.0)
+                .filter(|it| world.state.attributes(*it).unwrap().kind == kind),
+            n,
+        )
+    };
+    match kind {
+        23..=25 => {
+            let (root, name) = (
+                any(top, FileKind::Directory, a % 2 * b)?,
+                World::name(&world.state.applied_index().to_string()),
+            );
+            let expected = describe(world, root);
+            world.done(TreeCommand::Create(NewSnapshot {
+                root,
+                path: "".into(),
+                name,
+                origin: Origin::Manual,
+                token: 0,
+            }));
+            let (number, snapshot) = world.state.tree_snapshots().last_key_value().unwrap();
+            taken.insert(*number, (snapshot.shown(root).unwrap(), expected));
+        }
+        26..=27 => world.done(TreeCommand::Remove(taken.remove_entry(&pick(taken.keys().copied(), a)?)?.0)),
+        28..=29 => world.done(TreeCommand::Sweep(*pick(world.state.removed_snapshots(), a)?)),
+        30..=33 => {
+            let source = any(pick(taken.values().map(|it| it.0).chain([top]), a)?, FileKind::File, b)?;
+            let to = (any(top, FileKind::File, c)?, ChunkIndex::from_raw((d % 2).into()));
+            let length = if d < 99 { CHUNK_SIZE } else { world.state.attributes(source).unwrap().size };
+            world.run(ContentCommand::Share(ShareChunks { from: (source, FIRST), to, length }));
+        }
+        34..=35 => {
+            let at = (any(top, FileKind::File, a)?, ChunkIndex::from_raw((b % 3).into()));
+            world.run(TreeCommand::BeginCopy(at, vec![ServerId::from_raw(1)]));
+        }
+        36 => {
+            let at = pick(world.state.pending_copies(99), a)?;
+            world.done(TreeCommand::EndCopy(at, world.state.pending_copy(at)?.0.chunk, true));
+        }
+        37 => restart(world),
+        38.. => apply(world, (12, [a, b, c, d])),
+        _ => apply(world, (kind, [a, b, c, d])),
+    }
+    Some(())
+}
+
+#[test]
+fn snapshot_of_a_former_primary_outlives_its_directory() {
+    let mut pair = Pair::new();
+    [&mut pair.primary, &mut pair.mirror].into_iter().for_each(super::trash::upgrade);
+    let world = &mut pair.mirror;
+    (0..3).for_each(|_| world.done(ClusterCommand::AdvanceUsage));
+    set_primary(world, MIRROR);
+    let root = world.make(MIRROR.root(), "d", FileKind::Directory);
+    world.make(root, "f", FileKind::File);
+    let expected = describe(world, root);
+    world.done(TreeCommand::Create(NewSnapshot {
+        root,
+        path: "".into(),
+        name: World::name("s"),
+        origin: Origin::Manual,
+        token: 0,
+    }));
+    set_primary(world, PRIMARY);
+    pair.round(true);
+    let world = &mut pair.mirror;
+    reap(world);
+    assert!(find(world, "d").is_err());
+    let all = world.state.snapshot_directory(MIRROR.root(), false).unwrap().inode;
+    let own = world.lookup(all, &format!("removed-{}", root.raw())).unwrap().inode;
+    assert_eq!(describe(world, world.lookup(own, "s").unwrap().inode), expected);
+    assert_clean(world);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { failure_persistence: None, max_shrink_time: 20_000, ..ProptestConfig::with_cases(48) })]
+
+    #[test]
+    fn snapshots_never_change_and_leave_nothing(steps in vec((0u8..42, any::<[u8; 4]>()), 0..240)) {
+        let (mut pair, mut taken) = (Pair::new(), Taken::new());
+        super::trash::enable(&mut pair.primary);
+        [&mut pair.primary, &mut pair.mirror].into_iter().for_each(super::trash::upgrade);
+        (0..3).for_each(|_| pair.primary.done(ClusterCommand::AdvanceUsage));
+        for steps in steps.chunks(20) {
+            let (expected, round) = (tree(&pair.primary), pair.begin(false));
+            steps.iter().for_each(|it| _ = step(&mut pair.primary, &mut taken, *it));
+            assert_clean(&pair.primary);
+            taken.values().for_each(|(root, expected)| assert_eq!(describe(&pair.primary, *root), *expected));
+            pair.stage(4096);
+            pair.fetch();
+            pair.install(round, 999, |_| ());
+            prop_assert_eq!(tree(&pair.mirror), expected);
+        }
+        let world = &mut pair.primary;
+        taken.keys().for_each(|number| world.done(TreeCommand::Remove(*number)));
+        while let Some(&number) = world.state.removed_snapshots().first() {
+            world.done(TreeCommand::Sweep(number));
+        }
+        assert_clean(world);
+        prop_assert!(world.rows().0.keys().all(|key| !matches!(key[..], [b'V', b'x' | b'h' | b'b' | b'z', ..])));
+    }
+}
