@@ -233,15 +233,7 @@ impl Master {
                 continue;
             }
             repaired |= recovered.purged != begins;
-            match self.bug {
-                Some(Bug::TruncateTail) => drop(recovered.entries.pop()),
-                Some(Bug::LoseReplies) => rows.remove_replies(),
-                Some(Bug::LoseReferences) => rows.lose_references(),
-                Some(Bug::DoubleReferences) => rows.double_references(),
-                Some(Bug::LoseClock) => rows.remove_clock(),
-                Some(Bug::DoubleApply) => rows.roll_back(&mut recovered),
-                _ => {}
-            }
+            rows.inject_at_start(self.bug, &mut recovered);
             let state = match self.bug {
                 Some(Bug::ReplaceAtOnce) if self.incarnation > 1 => rows.open_replaced(self.id()),
                 _ => rows.open(),

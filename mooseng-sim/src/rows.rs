@@ -8,6 +8,8 @@ use mooseng_master::raft::Recovered;
 use mooseng_meta::{Batch, Entry, FormatError, Membership, MemoryStore, MetaState, MetaStore, StoreView};
 use mooseng_types::{CellId, MasterId};
 
+use crate::bug::Bug;
+
 /// Keys from `docs/formats/metadata-rows.md`: the applied index, the master group, the regions, the clock, and the
 /// prefixes of store metadata and stored replies.
 const APPLIED: &[u8] = b"ma";
@@ -109,8 +111,21 @@ impl Rows {
         }
     }
 
+    /// Applies an injected bug that affects what a starting master finds.
+    pub(crate) fn inject_at_start(&self, bug: Option<Bug>, recovered: &mut Recovered) {
+        match bug {
+            Some(Bug::TruncateTail) => drop(recovered.entries.pop()),
+            Some(Bug::LoseReplies) => self.remove_replies(),
+            Some(Bug::LoseReferences) => self.lose_references(),
+            Some(Bug::DoubleReferences) => self.double_references(),
+            Some(Bug::LoseClock) => self.remove_clock(),
+            Some(Bug::DoubleApply) => self.roll_back(recovered),
+            _ => {}
+        }
+    }
+
     /// Injected bug: deletes the latest stamp.
-    pub(crate) fn remove_clock(&self) {
+    fn remove_clock(&self) {
         self.put(CLOCK, None);
     }
 
@@ -124,19 +139,19 @@ impl Rows {
     }
 
     /// Injected bug: deletes the references of snapshots.
-    pub(crate) fn lose_references(&self) {
+    fn lose_references(&self) {
         self.references().iter().filter(|key| key[10..18] != [0; 8]).for_each(|key| self.put(key, None));
     }
 
     /// Injected bug: repeats each reference for the next index.
-    pub(crate) fn double_references(&self) {
+    fn double_references(&self) {
         self.references()
             .iter()
             .for_each(|key| self.put(&[&key[..key.len() - 1], &[1]].concat(), self.store.get(key)));
     }
 
     /// Injected bug: deletes the stored replies.
-    pub(crate) fn remove_replies(&self) {
+    fn remove_replies(&self) {
         let mut rows = BTreeMap::new();
         self.store.scan(REPLIES, &[], &mut |key, _| {
             rows.insert(key.to_vec(), None);
@@ -147,7 +162,7 @@ impl Rows {
 
     /// Injected bug: rolls the store's applied index back, within the range of the log, and strips the request numbers
     /// from the entries that will be applied again.
-    pub(crate) fn roll_back(&self, recovered: &mut Recovered) {
+    fn roll_back(&self, recovered: &mut Recovered) {
         let applied = self.open().map_or(0, |state| state.applied_index());
         let Some((&back, mark)) = self.marks.range(recovered.purged.0..applied).next_back() else { return };
         let rows = BTreeMap::from([(APPLIED.to_vec(), Some(mark.clone()))]);

@@ -153,11 +153,7 @@ impl Client {
                 let handle = self.opened(handle).await?;
                 self.check_holes(handle).await;
             }
-            Step::ReleaseLeases => {
-                for inode in self.call.process.known() {
-                    self.call.process.release_file_leases(inode).await;
-                }
-            }
+            Step::ReleaseLeases => self.release_all_leases().await,
             Step::Append => self.append().await?,
             Step::Record => self.record(12).await?,
             Step::Name(op) => self.shared_name(SHARED, op).await.map(drop)?,
@@ -187,6 +183,12 @@ impl Client {
             Step::ReadOtherCounter => self.read_other_counter().await,
         }
         Ok(())
+    }
+
+    async fn release_all_leases(&self) {
+        for inode in self.call.process.known() {
+            self.call.process.release_file_leases(inode).await;
+        }
     }
 
     async fn any_change(&mut self) -> Result<(), Expired> {

@@ -77,7 +77,7 @@ fn beside_writer(cluster: &Cluster, directory: &str, work: impl FnOnce() -> Resu
     thread::scope(|scope| {
         let writer = scope.spawn(|| {
             (0..).take_while(|_| !is_done.load(Relaxed)).try_fold(0.0, |longest, step| {
-                thread::sleep(Duration::from_millis(10));
+                crate::wait::sleep(Duration::from_millis(10))?;
                 let write =
                     || Ok(file.write_all_at(&[1; 8192], step % 999 * 8192).and_then(|()| file.sync_all())?);
                 milliseconds(write).map(|time| time.max(longest))
