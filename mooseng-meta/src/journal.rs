@@ -48,6 +48,6 @@ pub(crate) struct EntryContext {
     pub(crate) confined: Option<(SessionId, Confinement)>,
     /// The requesting session.
     pub(crate) session: Option<SessionId>,
-    /// Whether a program has already been told that the running command succeeded.
+    /// Whether the system call behind the running command has already returned.
     pub(crate) is_write_back: bool,
 }

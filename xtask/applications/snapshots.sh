@@ -60,7 +60,7 @@ kinds() {
     rmdir t
 }
 
-# A snapshot has what another mount has only closed, and gives nobody more rights.
+# A snapshot has what another mount has only closed, and gives no user more rights.
 access() {
     mkdir -m 777 a
     for file in {1..20}; do echo "$file" >"$OTHER/a/$file"; done

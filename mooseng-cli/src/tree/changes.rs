@@ -110,7 +110,7 @@ fn is_touched(old: &Metadata, new: &Metadata) -> bool {
 struct Walk<'a> {
     changes: &'a Changes,
     roots: [&'a Directory; 2],
-    /// The directories that are left to compare.
+    /// The directories that remain to be compared.
     open: Vec<[PathBuf; 2]>,
     /// The objects that were found on one side only, directories last.
     unpaired: [BTreeMap<Identity, Vec<(PathBuf, Metadata)>>; 2],

@@ -12,7 +12,7 @@ pub(crate) const COPIES_MAX: usize = 64;
 const REPEAT_EVERY: Duration = Duration::from_secs(2);
 /// After this time, the next attempt leaves out the servers that have not finished. Each attempt gets this much more.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(15);
-/// A copy that nobody has asked for in this time gets no further attempt.
+/// A copy that was not requested in this time gets no further attempt.
 const WANTED_FOR: Duration = Duration::from_secs(5);
 
 /// What the state and the reports say about a position.

@@ -16,7 +16,7 @@ const OVERDRAFT_MAX: Amount = Amount { inodes: 1 << 16, bytes: 4 << 30 };
 const CARRIES_MAX: usize = 256;
 
 impl Tables {
-    /// Returns the sessions that have credit. That of a lapsed one blocks nobody.
+    /// Returns the sessions that have credit. That of a lapsed one blocks no other.
     pub(crate) fn credit_holders(&self, account: Account) -> impl Iterator<Item = (SessionId, Amount)> {
         self.quotas
             .holders(account)

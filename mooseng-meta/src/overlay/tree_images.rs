@@ -1,4 +1,4 @@
-//! Writes the before-images for snapshots of trees, below all commands. Those of extents are left to `op::sharing`.
+//! Writes the before-images for snapshots of trees, below all commands. `op::sharing` writes those of extents.
 
 use bytes::Bytes;
 use mooseng_types::InodeId;

@@ -49,7 +49,7 @@ impl Overlay {
         self.show(&self.trees.snapshots[&number], &key, self.get_in(number, &key)?)
     }
 
-    /// Converts a value. Programs in a snapshot have no privileges, because nobody can fix or remove them.
+    /// Converts a value. Programs in a snapshot have no privileges, because they cannot be fixed or removed.
     fn show(&self, snapshot: &TreeSnapshot, key: &[u8], value: Bytes) -> Option<Bytes> {
         Some(match key[0] {
             b'i' => {

@@ -32,7 +32,7 @@ impl MetaState {
         &self.tables.rows.trees.schedules
     }
 
-    /// Returns the removed snapshots that are left to sweep.
+    /// Returns the removed snapshots that await their sweep.
     #[must_use]
     pub fn removed_snapshots(&self) -> &BTreeSet<u64> {
         &self.tables.rows.trees.removed
