@@ -3,7 +3,7 @@
 
 // `mooseng-cli` has no library.
 #[allow(dead_code, reason = "the accounts of this machine are not asked")]
-#[path = "../../mooseng-cli/src/command/export/import/accounts.rs"]
+#[path = "../../mooseng-cli/src/accounts.rs"]
 mod accounts;
 #[expect(dead_code, reason = "only the importer reads all options")]
 #[path = "../../mooseng-cli/src/command/export/import/parse.rs"]
