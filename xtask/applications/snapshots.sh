@@ -89,6 +89,7 @@ restore() {
     rm r/gone
     mv r/moved r/there
     touch r/added
+    mooseng snapshot diff r s --json | grep renamed
     diff <(mooseng snapshot diff r s | grep -vx 'M \.') <(printf '%s\n' '+ added' 'M d/changed' '- gone' 'R moved -> there')
     mooseng snapshot restore r s --yes
     diff "$LOCAL/r" <(describe r)

@@ -114,7 +114,7 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
     }
     let rows: Vec<Row> = quotas.iter().filter(|it| it.is_near || !args.near).map(Row::new).collect();
     if args.json {
-        output::json(&rows)?;
+        output::json(&serde_json::json!({ "quotas": rows }))?;
     } else {
         let head = ["QUOTA", "CELL", "BYTES", "SOFT", "HARD", "INODES", "SOFT", "HARD", "STATE", "GRACE"];
         output::table(&head, &rows.iter().map(Row::cells).collect::<Vec<_>>());

@@ -80,7 +80,7 @@ fn print(old: &Directory, new: &Directory, as_json: bool) -> Result<()> {
             ));
         }
     }
-    if as_json { output::json(&rows) } else { Ok(()) }
+    if as_json { output::json(&json!({ "changes": rows })) } else { Ok(()) }
 }
 
 pub(super) fn diff(args: &DiffArgs) -> Result<()> {

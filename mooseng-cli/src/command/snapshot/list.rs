@@ -137,7 +137,7 @@ pub(super) fn run(target: &Target, args: &ListArgs) -> Result<()> {
             Some(cells.each(|masters| rows(masters, &fetch(masters, 0)?).map(|rows| all.extend(rows)))?);
     }
     if args.json {
-        output::json(&all)?;
+        output::json(&json!({ "snapshots": all }))?;
     } else {
         let cells = |it: Row| {
             let [length, held] = [it.length_bytes, it.held_bytes].map(output::bytes);

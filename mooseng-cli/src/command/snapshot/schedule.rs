@@ -139,7 +139,7 @@ pub(super) fn run(target: &Target, args: &ScheduleArgs) -> Result<()> {
     }
     let unanswered = cells.each(|masters| of_cell(masters, &mut rows))?;
     if args.json {
-        output::json(&rows)?;
+        output::json(&json!({ "schedules": rows }))?;
     } else {
         let cells = |it: Row| {
             let counts = [it.last, it.hourly, it.daily, it.weekly, it.monthly].map(|count| count.to_string());
