@@ -33,10 +33,11 @@ pub(crate) fn target_directory(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |path| root.join(path))
 }
 
-/// Builds all programs and tests, and returns the path of the program `name`. Separate builds would select different
-/// features and rebuild the dependencies.
+/// Builds the program `name` with all tests, and returns its path. Separate builds would select different features and
+/// rebuild the dependencies.
 pub(crate) fn build_debug(root: &Path, name: &str) -> Result<PathBuf> {
-    run(root, &["build", "--workspace", "--bins", "--tests"])?;
+    // The suites look for `mooseng-script` beside `mooseng`.
+    run(root, &["build", "--workspace", "--tests", "--bin", name, "--bin", "mooseng-script"])?;
     Ok(target_directory(root).join("debug").join(name))
 }
 

@@ -201,6 +201,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("bit_rot", Busy, |_| minutes(12), bit_rot::run),
     suite("signals", Busy, |_| minutes(8), signals::run),
     suite("surviving_mount", Busy, |_| minutes(10), surviving_mount::run),
+    suite("snapshots", Busy, |_| minutes(30), snapshots::run),
     suite("erasure_coding", Busy, |_| minutes(8), erasure_coding::run),
     suite("shard_loss", Busy, |_| minutes(12), shard_loss::run),
     suite(
@@ -240,7 +241,6 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("package", Idle, |context| minutes(context.scale(10, 75)), package::run),
     suite("web", Idle, |_| minutes(12), web::run),
     suite("sparse", Idle, |_| minutes(10), sparse::run),
-    suite("snapshots", Busy, |_| minutes(30), snapshots::run),
     suite("usage", Idle, |_| minutes(10), usage::run),
     suite("handles", Idle, |_| minutes(10), handles::run),
     suite("dead_mount", Idle, |_| minutes(4), dead_mount::run),

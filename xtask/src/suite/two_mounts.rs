@@ -23,7 +23,7 @@ mod storm;
 mod write_back;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -85,10 +85,12 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     // Each case covers something different, so all run even after a failure.
     for (name, case) in cases.into_iter().filter(|(name, _)| is_selected(name)) {
         wait::check_interrupt()?;
+        let start = Instant::now();
         if let Err(error) = case() {
             println!("two_mounts: {name}: FAILED: {error:#}");
             failed.push(name);
         }
+        println!("two_mounts: {name}: {} s", start.elapsed().as_secs());
     }
     ensure!(failed.is_empty(), "seed {seed}: failed: {}", failed.join(", "));
     a.stop()?;
