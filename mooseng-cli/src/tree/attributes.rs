@@ -67,7 +67,12 @@ impl<'a> Original<'a> {
 
     /// Sets owner, extended attributes, mode and times. As with `cp -p`, a user who cannot give the copy away keeps it.
     pub(super) fn apply_to(&self, copy: &Path) -> Result<()> {
-        let (stat, made) = (self.stat, copy.symlink_metadata()?);
+        self.complete(copy, &copy.symlink_metadata()?)
+    }
+
+    /// Like [`Self::apply_to`], for a copy whose owner and mode are those in `made`.
+    pub(super) fn complete(&self, copy: &Path, made: &Metadata) -> Result<()> {
+        let (stat, xattrs) = (self.stat, xattr_names(self.path)?);
         let has_owners = (made.uid(), made.gid()) == (stat.uid(), stat.gid())
             || if_permitted(lchown(copy, Some(stat.uid()), Some(stat.gid())))?;
         if !has_owners {
@@ -77,21 +82,16 @@ impl<'a> Original<'a> {
             if_permitted(fs::lsetxattr(copy, name, value, XattrFlags::empty()).map_err(Into::into))
         };
         // An ACL may take away the write permission that `user.*` needs.
-        for name in xattr_names(self.path)?.iter().rev() {
+        for name in xattrs.iter().rev() {
             let mut value = vec![0; XATTR_MAX];
             let length = fs::lgetxattr(self.path, &name[..], &mut value[..])?;
             set(name, &value[..length])?;
         }
         self.hidden.capabilities.as_ref().map(|value| set(CAPABILITIES, value)).transpose()?;
-        if !stat.is_symlink() {
-            fs::chmod(
-                copy,
-                Mode::from_raw_mode(if has_owners || stat.is_dir() {
-                    self.hidden.mode
-                } else {
-                    self.hidden.mode & !SET_ID
-                }),
-            )?;
+        let mode = if has_owners || stat.is_dir() { self.hidden.mode } else { self.hidden.mode & !SET_ID };
+        // An ACL may have changed the mode.
+        if !stat.is_symlink() && (mode != made.mode() & 0o7777 || !xattrs.is_empty()) {
+            fs::chmod(copy, Mode::from_raw_mode(mode))?;
         }
         let times = Timestamps {
             last_access: Timespec { tv_sec: stat.atime(), tv_nsec: stat.atime_nsec() },

@@ -42,7 +42,7 @@ impl<'a> Copier<'a> {
         }
         Ok(Self {
             links: &stage.directory,
-            linking: Default::default(),
+            linking: [const { Mutex::new(()) }; HELPERS],
             idle_helpers: HELPERS.into(),
             is_interrupted,
             objects: 0.into(),
@@ -165,7 +165,10 @@ fn copy_leaf(original: &Original<'_>, copy: &Path, class: &str) -> Result<()> {
     } else if !stat.is_file() {
         rustix::fs::mknodat(CWD, copy, FileType::from_raw_mode(stat.mode()), Mode::empty(), stat.rdev())?;
     } else {
-        let target = File::options().write(true).create_new(true).mode(0o600).open(copy)?;
+        // The stage is private. After the file shares chunks, `stat` and `chmod` each take a request.
+        let mode = stat.mode() & 0o777 | 0o600;
+        let target = File::options().write(true).create_new(true).mode(mode).open(copy)?;
+        let made = target.metadata()?;
         original.set_class(copy, class)?;
         if stat.len() > 0 {
             let (source, mut left) = (File::open(original.path)?, stat.len());
@@ -178,7 +181,7 @@ fn copy_leaf(original: &Original<'_>, copy: &Path, class: &str) -> Result<()> {
             }
         }
         // While the file is open, its attributes travel with its content.
-        return original.apply_to(copy);
+        return original.complete(copy, &made);
     }
     original.apply_to(copy)
 }
