@@ -25,7 +25,7 @@ const LIMIT: Duration = Duration::from_secs(120);
 const FILE_BYTES: usize = 2 << 20;
 
 /// What the load must have caused, beyond the mere existence of a series.
-const EFFECTS: [&str; 21] = [
+const EFFECTS: [&str; 22] = [
     "sum(up) == 12",
     "sum(mooseng_raft_is_leader) == 1",
     "count(mooseng_cluster_capacity_bytes > 0) == 1",
@@ -47,6 +47,7 @@ const EFFECTS: [&str; 21] = [
     "mooseng_scrub_verified_bytes_total > 0",
     "count(mooseng_region_link_up == 1) == 6",
     "mooseng_region_link_rtt_seconds > 0.005",
+    "mooseng_quota_used_ratio{resource='bytes'} == 1",
 ];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -137,6 +138,9 @@ fn load_until_data(
         file.write_all(&content[..length])?;
         Ok(file.sync_all()?)
     };
+    fs::create_dir(east.join("full"))?;
+    write("full/file", 1024)?;
+    shell::stdout(&mut cluster.mooseng(&["quota", "set", "/full", "--bytes", "1KiB"]))?;
     let examples = fs::read_dir(&west)?.count();
     write("plain", FILE_BYTES)?;
     // This file is encoded by the chunkservers.

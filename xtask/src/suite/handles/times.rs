@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, CWD, StatxFlags};
 use super::LIMIT;
 use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
-use crate::wait;
+use crate::{shell, wait};
 
 fn atime(path: &Path) -> Result<SystemTime> {
     Ok(fs::metadata(path)?.accessed()?)
@@ -30,6 +30,8 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
     ["listed", "read", "restored"].iter().try_for_each(|name| set_old(&top.join(name)))?;
     fs::read(top.join("read"))?;
     ensure!(atime(&top.join("read"))? == old, "a default mount updates access times");
+    // The ctime may advance once more at write-back.
+    shell::stdout(cluster.mooseng(&["sync"]).arg(top))?;
     let changed = ctime(&top.join("read"))?;
 
     let reader = ExtraMount::start(cluster, "relatime", "relatime = true")?;
