@@ -91,8 +91,10 @@ restore() {
     touch r/added
     mooseng snapshot diff r s --json | grep renamed
     diff <(mooseng snapshot diff r s | grep -vx 'M \.') <(printf '%s\n' '+ added' 'M d/changed' '- gone' 'R moved -> there')
+    mooseng file class --set coded r/d
     mooseng snapshot restore r s --yes
     diff "$LOCAL/r" <(describe r)
+    [[ $(mooseng file class r/d) != *coded* ]]
     test -e r/.snapshots/before-restore-*/added
 
     # A renamed directory keeps its quota, and a file stays if that has no room for its old version.

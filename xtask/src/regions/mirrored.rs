@@ -19,7 +19,7 @@ pub(crate) const AWAY: &str = "west";
 #[serde(default)]
 pub(crate) struct MirrorStatus {
     region: String,
-    cell: u16,
+    pub(crate) cell: u16,
     pub(crate) primary: bool,
     pub(crate) complete: bool,
     pub(crate) recovery_point_age_ms: Option<u64>,

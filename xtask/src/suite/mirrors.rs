@@ -5,6 +5,7 @@ mod content;
 mod overwrite;
 mod promotion;
 mod resume;
+mod snapshots;
 mod traffic;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ const CLUSTERS: [Steps; 2] = [
             ("renames", traffic::renames),
             ("bandwidth", traffic::bandwidth),
             ("planned", promotion::planned),
+            ("snapshots", snapshots::run),
         ],
         &[("resume", resume::run)],
     ),

@@ -3,13 +3,14 @@
 use mooseng_types::{CHUNK_SIZE, CellId, ChunkIndex, FsError, ServerId, TimeNs};
 
 use super::pair::{MIRROR, PRIMARY, Pair, assert_clean, find, restart, set_primary, step, tree, write};
-use super::{DIR, FILE, ROOT, chunks, with_file};
+use super::{DIR, FILE, ROOT, chunks, trees, with_file};
 use crate::command::{InstallStep, NameCommand, RepairCommand, RoleCommand, SnapshotCommand};
 use crate::layout::{Layout, Stripe};
 use crate::op::local;
 use crate::role::{Role, RoleStage};
 use crate::snapshot::ObjectId;
 use crate::testing::World;
+use crate::tree_snapshot::Origin;
 
 const OWN_ROOT: mooseng_types::InodeId = MIRROR.root();
 const THIRD: CellId = CellId::from_raw(3);
@@ -103,6 +104,16 @@ fn forced_promotion_needs_a_complete_round_and_waits_for_the_end_of_another() {
     pair.mirror.refused(FsError::Stale, follow(2, PRIMARY));
     pair.mirror.done(follow(2, THIRD));
     assert_eq!(pair.mirror.state.role().stage, RoleStage::Yielding);
+}
+
+#[test]
+fn failback_copy_of_a_directory_with_snapshots_can_be_removed() {
+    let old = &mut promoted().mirror;
+    trees::enable(old);
+    let dir = old.make(OWN_ROOT, "d", DIR);
+    old.done(trees::create(dir, "s", Origin::Manual));
+    fail_back(old);
+    old.done(World::rmdir(find(old, "lost+found/failback-3").unwrap(), "d"));
 }
 
 #[test]

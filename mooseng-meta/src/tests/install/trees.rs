@@ -2,18 +2,27 @@
 
 use std::collections::BTreeMap;
 
-use mooseng_types::{CHUNK_SIZE, ChunkIndex, FileKind, InodeId, ServerId};
+use mooseng_types::{CHUNK_SIZE, ChunkIndex, FileKind, FsError, InodeId, ServerId, TimeNs};
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::histories::apply;
-use super::pair::{MIRROR, PRIMARY, Pair, assert_clean, find, reap, restart, set_primary, tree};
+use super::pair::{MIRROR, PRIMARY, Pair, assert_clean, find, reap, restart, set_primary, tree, write};
 use crate::ShareChunks;
 use crate::command::{ClusterCommand, ContentCommand, TreeCommand};
 use crate::testing::World;
-use crate::tree_snapshot::{NewSnapshot, Origin};
+use crate::tree_snapshot::{NewSnapshot, Origin, Retention, Schedule};
 
 const FIRST: ChunkIndex = ChunkIndex::from_raw(0);
+
+pub(super) fn enable(world: &mut World) {
+    super::trash::upgrade(world);
+    (0..3).for_each(|_| world.done(ClusterCommand::AdvanceUsage));
+}
+
+pub(super) fn create(root: InodeId, name: &str, origin: Origin) -> TreeCommand {
+    TreeCommand::Create(NewSnapshot { root, path: "".into(), name: World::name(name), origin, token: 0 })
+}
 
 /// Returns the objects of a tree, each with a description that has no inode number.
 fn walk(world: &World, root: InodeId) -> Vec<(InodeId, String)> {
@@ -74,18 +83,9 @@ fn step(world: &mut World, taken: &mut Taken, (kind, [a, b, c, d]): (u8, [u8; 4]
     };
     match kind {
         23..=25 => {
-            let (root, name) = (
-                any(top, FileKind::Directory, a % 2 * b)?,
-                World::name(&world.state.applied_index().to_string()),
-            );
+            let root = any(top, FileKind::Directory, a % 2 * b)?;
             let expected = describe(world, root);
-            world.done(TreeCommand::Create(NewSnapshot {
-                root,
-                path: "".into(),
-                name,
-                origin: Origin::Manual,
-                token: 0,
-            }));
+            world.done(create(root, &world.state.applied_index().to_string(), Origin::Manual));
             let (number, snapshot) = world.state.tree_snapshots().last_key_value().unwrap();
             taken.insert(*number, (snapshot.shown(root).unwrap(), expected));
         }
@@ -115,20 +115,13 @@ fn step(world: &mut World, taken: &mut Taken, (kind, [a, b, c, d]): (u8, [u8; 4]
 #[test]
 fn snapshot_of_a_former_primary_outlives_its_directory() {
     let mut pair = Pair::new();
-    [&mut pair.primary, &mut pair.mirror].into_iter().for_each(super::trash::upgrade);
+    [&mut pair.primary, &mut pair.mirror].into_iter().for_each(enable);
     let world = &mut pair.mirror;
-    (0..3).for_each(|_| world.done(ClusterCommand::AdvanceUsage));
     set_primary(world, MIRROR);
     let root = world.make(MIRROR.root(), "d", FileKind::Directory);
     world.make(root, "f", FileKind::File);
     let expected = describe(world, root);
-    world.done(TreeCommand::Create(NewSnapshot {
-        root,
-        path: "".into(),
-        name: World::name("s"),
-        origin: Origin::Manual,
-        token: 0,
-    }));
+    world.done(create(root, "s", Origin::Manual));
     set_primary(world, PRIMARY);
     pair.round(true);
     let world = &mut pair.mirror;
@@ -138,6 +131,33 @@ fn snapshot_of_a_former_primary_outlives_its_directory() {
     let own = world.lookup(all, &format!("removed-{}", root.raw())).unwrap().inode;
     assert_eq!(describe(world, world.lookup(own, "s").unwrap().inode), expected);
     assert_clean(world);
+}
+
+#[test]
+fn chunk_of_a_deleted_file_is_shown_in_its_snapshot() {
+    let (world, root) = (&mut Pair::new().primary, PRIMARY.root());
+    enable(world);
+    let file = world.make(root, "f", FileKind::File);
+    write(world, file, 0, 9000);
+    let (chunk, _) = world.state.tables.chunk_at(file, FIRST).unwrap();
+    world.done(create(root, "s", Origin::Manual));
+    world.done(World::unlink(root, "f"));
+    reap(world);
+    let shown = world.state.tree_snapshots().values().next().unwrap().shown(file).unwrap();
+    assert_eq!(world.state.shown_position(chunk, &world.state.chunk(chunk).unwrap()), (shown, FIRST));
+}
+
+#[test]
+fn scheduled_snapshot_is_named_after_its_entry_and_taken_once() {
+    let (world, root) = (&mut Pair::new().primary, PRIMARY.root());
+    enable(world);
+    let (since, retention) = (TimeNs::from_raw(0), Retention([9; 5]));
+    let schedule = Schedule { path: Vec::new(), every_s: 60, retention, since, has_run: false };
+    world.done(TreeCommand::Schedule(root, Some(schedule)));
+    world.done(create(root, "proposed", Origin::Scheduled));
+    world.refused(FsError::Stale, create(root, "repeated", Origin::Scheduled));
+    let name = &world.state.tree_snapshots().values().next().unwrap().wanted.name;
+    assert!(name.as_bytes().starts_with(b"auto-1970"), "{name:?}");
 }
 
 proptest! {
