@@ -182,7 +182,9 @@ impl Model {
 
     fn settle(&mut self) {
         let Some((chunk, row)) = self.world.state.tables.chunk_at(self.file, FIRST) else { return };
-        if row.layout.code().is_none() {
+        if row.is_uncommitted() {
+            self.world.refused(FsError::Stale, RepairCommand::BeginSettle { chunk, granted: row.granted });
+        } else if row.layout.code().is_none() {
             let before = self.live().unwrap().0;
             self.world.done(RepairCommand::BeginSettle { chunk, granted: row.granted });
             self.world.done(RepairCommand::EndSettle { chunk, version: row.granted.next() });
