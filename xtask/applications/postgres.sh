@@ -21,8 +21,9 @@ step() {
 
 check() {
     local sums
-    # Autovacuum yields its table lock to pgbench with an error, on any file system.
-    if grep -E 'WARNING|ERROR|FATAL|PANIC' "$LOCAL/server.log" | grep -v 'canceling autovacuum task'; then false; fi
+    # On any file system, autovacuum reports an error when it yields its table lock to pgbench, and at the shutdown.
+    if sed '/received smart shutdown/,$ { /terminating autovacuum process due to administrator/d }' "$LOCAL/server.log" |
+        grep -E 'WARNING|ERROR|FATAL|PANIC' | grep -v 'canceling autovacuum task'; then false; fi
     pg_checksums "$HERE/db"
     sums='(select sum(abalance) from pgbench_accounts), (select sum(bbalance) from pgbench_branches)'
     echo "select count(*) = 15 * $1 and sum(delta) = all (array[$sums]) as intact from pgbench_history" |
