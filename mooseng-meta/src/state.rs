@@ -7,87 +7,35 @@
 
 mod cells;
 mod exports;
+mod open;
 mod probe;
 mod security;
 pub(crate) mod step;
 mod trees;
 mod usage;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use mooseng_types::format_version::SUPPORTED;
-use mooseng_types::{CellId, FormatVersion, FsError, InodeId, SessionId, TimeNs, UNACKED_MAX};
+use mooseng_types::{CellId, FormatVersion, FsError, UNACKED_MAX};
 
+pub use self::open::FormatError;
+use self::open::{needed, stored};
 use self::step::Step;
-use crate::cells::{CellMap, CellState};
-use crate::clock::LogClock;
-use crate::codec::CodecError;
 use crate::codec::v1;
 use crate::codec::v1::row::{Base, Digest, Number, RowValue};
 use crate::command::{ClusterCommand, Command, Entry, LockCommand, Request};
-use crate::confinement::ConfinedSessions;
-use crate::counters::Counters;
-use crate::digest::RollingHash;
-use crate::inheritance::Home;
-use crate::journal::{EntryContext, Journal};
+use crate::journal::EntryContext;
 use crate::key;
-use crate::locks::Locks;
 use crate::membership::Membership;
 use crate::op::{self, lock, timeline};
-use crate::overlay::Overlay;
-use crate::quota::Quotas;
-use crate::regions::Regions;
 use crate::reply::Reply;
 use crate::response::Response;
-use crate::security::Security;
 use crate::session::Window;
 use crate::store::{Batch, MetaStore, StoreView, ViewStore};
 use crate::tables::{ChangeSet, Tables};
-use crate::usage::Accounting;
 
 /// If a request acknowledges more numbers than this, the stored replies are scanned instead of deleted by number.
 const DELETE_BY_SEQ_MAX: u64 = 64;
-
-/// Why a store cannot be opened.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum FormatError {
-    /// The store has rows but no format row.
-    #[error("the store does not contain MooseNG metadata")]
-    Foreign,
-    /// A later release wrote the store.
-    #[error("the store has format {found}, this release supports {}", v1::FORMAT)]
-    Unknown {
-        /// The store's format.
-        found: u64,
-    },
-    /// The store has a later format version.
-    #[error("the store has format version {found}, this release supports {SUPPORTED}: upgrade it")]
-    Level {
-        /// The store's format version.
-        found: u64,
-    },
-    /// The store belongs to another cell.
-    #[error("the store belongs to {found}, not to {wanted}")]
-    Cell {
-        /// The store's cell.
-        found: CellId,
-        /// The expected cell.
-        wanted: CellId,
-    },
-    /// A required row is missing.
-    #[error("the store has no row {0}")]
-    Missing(String),
-    /// A row cannot be read.
-    #[error("cannot decode row {key} of the store")]
-    Damaged {
-        /// The row.
-        key: String,
-        /// The decoding error.
-        source: CodecError,
-    },
-}
 
 /// The namespace.
 #[derive(Debug)]
@@ -99,144 +47,7 @@ pub struct MetaState {
     membership: Membership,
 }
 
-fn stored<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<Option<T>, FormatError> {
-    rows.read(key, T::decode)
-        .transpose()
-        .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
-}
-
-fn needed<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<T, FormatError> {
-    stored(rows, key)?.ok_or_else(|| FormatError::Missing(key.escape_ascii().to_string()))
-}
-
-/// Loads a table whose keys are sessions.
-fn by_session<T: RowValue, V>(
-    rows: &Overlay,
-    table: &[u8],
-    convert: impl Fn(T) -> V,
-) -> Result<BTreeMap<SessionId, V>, FormatError> {
-    let decoded = rows.collect(table, &[], usize::MAX, |key, value| {
-        T::decode(value)
-            .map(|row| (Number(key::number_at(key, 1)).session(), convert(row)))
-            .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
-    });
-    decoded.into_iter().collect()
-}
-
-/// Returns a store's format version; the first format version if the row is absent.
-fn format_version_of(row: Option<Number>) -> Result<FormatVersion, FormatError> {
-    let Some(Number(found)) = row else { return Ok(FormatVersion::FIRST) };
-    let format_version = u16::try_from(found)
-        .map(FormatVersion::from_raw)
-        .ok()
-        .filter(|format_version| SUPPORTED.has(*format_version));
-    format_version.ok_or(FormatError::Level { found })
-}
-
-/// Rejects another cell's store, whose use would issue ids twice.
-fn check_cell(rows: &Overlay, wanted: CellId) -> Result<(), FormatError> {
-    let first = rows.collect(b"i", &[], 1, |key, _| InodeId::from_raw(key::number_at(key, 1)).cell());
-    match first.first() {
-        Some(&found) if found != wanted => Err(FormatError::Cell { found, wanted }),
-        _ => Ok(()),
-    }
-}
-
 impl MetaState {
-    /// Opens this cell's part of the namespace. An empty store is an empty namespace.
-    #[expect(clippy::too_many_lines, reason = "one line for each table")]
-    pub fn open(store: Arc<dyn MetaStore>, cell: CellId) -> Result<Self, FormatError> {
-        let mut empty = true;
-        store.scan(&[], &[], &mut |_, _| {
-            empty = false;
-            false
-        });
-        let mut rows = Overlay::new(store);
-        if empty {
-            rows.digest = RollingHash::START;
-            let tables = Tables {
-                rows,
-                counters: Counters::default(),
-                windows: BTreeMap::new(),
-                lapsed: BTreeMap::new(),
-                accounting: Accounting::default(),
-                quotas: Quotas::default(),
-                locks: Locks::default(),
-                settings: None,
-                regions: Regions::default(),
-                security: Security::default(),
-                nodes: BTreeMap::new(),
-                home: Home::default(),
-                timeline: crate::timeline::Timeline::default(),
-                cell_map: CellMap::default(),
-                cell_state: CellState::default(),
-                role: crate::role::RoleState::default(),
-                members: None,
-                confined: ConfinedSessions::default(),
-                exports: BTreeMap::new(),
-                journal: Journal::Off,
-                prior_chunks: None,
-                context: EntryContext::default(),
-                moved_paths_max: crate::shared::MOVED_PATHS_MAX,
-                clock: LogClock::default(),
-                cell,
-                format_version: FormatVersion::FIRST,
-                touched: ChangeSet::default(),
-            };
-            let membership = Membership::default();
-            return Ok(Self { tables, applied_index: 0, frozen_index: 0, membership });
-        }
-        let Number(found) = stored(&rows, &key::FORMAT)?.ok_or(FormatError::Foreign)?;
-        if found != u64::from(v1::FORMAT) {
-            return Err(FormatError::Unknown { found });
-        }
-        let Number(applied_index) = needed(&rows, &key::APPLIED)?;
-        let counters = needed(&rows, &key::COUNTERS)?;
-        let settings = stored(&rows, &key::SETTINGS)?;
-        let format_version = format_version_of(stored(&rows, &key::FORMAT_VERSION)?)?;
-        let membership = stored(&rows, &key::MEMBERSHIP)?.unwrap_or_default();
-        rows.digest = stored(&rows, &key::DIGEST)?
-            .map_or(RollingHash::UNKNOWN, |Digest(hash)| RollingHash::from_raw(hash));
-        check_cell(&rows, cell)?;
-        rows.load_snapshots(stored(&rows, key::SNAPSHOTS)?.unwrap_or_default());
-        rows.trees = trees::load(&rows)?;
-        // The base row is read on demand and only validated here.
-        stored::<Base>(&rows, &key::BASE)?;
-        let windows = by_session(&rows, b"a", |window: Window| window)?;
-        let lapsed = by_session(&rows, b"q", |Number(at)| TimeNs::from_raw(at.cast_signed()))?;
-        let tables = Tables {
-            accounting: usage::load_accounting(&rows)?,
-            quotas: usage::load_quotas(&rows)?,
-            locks: Locks::load(&rows).map_err(|(key, source)| FormatError::Damaged { key, source })?,
-            regions: stored(&rows, &key::REGIONS)?.unwrap_or_default(),
-            security: stored(&rows, key::SECURITY)?.unwrap_or_default(),
-            nodes: security::load_nodes(&rows)?,
-            cell_map: cells::load_map(&rows)?,
-            cell_state: stored(&rows, key::CELL_STATE)?.unwrap_or_default(),
-            role: stored(&rows, key::ROLE)?.unwrap_or_default(),
-            members: stored(&rows, key::MEMBERS)?,
-            confined: ConfinedSessions::load(&rows)
-                .map_err(|(key, source)| FormatError::Damaged { key, source })?,
-            exports: exports::load(&rows)?,
-            journal: Journal::Off,
-            prior_chunks: None,
-            context: EntryContext::default(),
-            moved_paths_max: crate::shared::MOVED_PATHS_MAX,
-            timeline: stored(&rows, &key::TIMELINE)?.unwrap_or_default(),
-            home: stored(&rows, &key::HOME)?.unwrap_or_default(),
-            clock: stored(&rows, &key::CLOCK)?.unwrap_or_default(),
-            rows,
-            counters,
-            windows,
-            lapsed,
-            settings,
-            cell,
-            format_version,
-            touched: ChangeSet::default(),
-        };
-        Ok(Self { tables, applied_index, frozen_index: applied_index, membership })
-    }
-
     /// Returns the cell that owns this part of the namespace.
     #[must_use]
     pub fn cell(&self) -> CellId {

@@ -4,6 +4,7 @@
 //! B, B A, …), because the first pays for warming up an idle machine. The report gives medians, spread and each side's
 //! durability.
 
+mod args;
 mod cells;
 pub(crate) mod counts;
 mod empty;
@@ -36,14 +37,16 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
-use clap::{Args, ValueEnum};
+use clap::ValueEnum as _;
 
+pub(crate) use self::args::BenchArgs;
+use self::args::{FsyncMode, Group, Peer, SuiteName};
 use self::mooseng::Setup;
 use self::report::Report;
 use self::target::{Plain, Target};
 use self::usage::{Memory, Snapshot};
 use crate::cluster::{Cluster, Options};
-use crate::{cargo, wait};
+use crate::wait;
 
 /// Memory to pre-fault, as much as the largest phase needs. A VM that returns free memory to its host pays for the
 /// first touch of each page.
@@ -58,189 +61,6 @@ const PEER_CHUNKSERVERS: u16 = 3;
 
 /// Time for a new cluster to become idle.
 const SETTLE: Duration = Duration::from_secs(8);
-
-#[derive(Args, Debug)]
-pub(crate) struct BenchArgs {
-    /// Run a special suite instead of the file system load; most other options are then ignored.
-    #[arg(long, value_enum)]
-    suite: Option<SuiteName>,
-    /// Count requests, round trips, system calls, syncs and context switches per operation instead of measuring time.
-    #[arg(long, conflicts_with_all = ["suite", "dir", "peer"])]
-    counts: bool,
-    /// Repetitions of each fault in the `failover` and `servers` suites.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    rounds: u32,
-    /// Number of files in `everyday` [default: 4000], `sustained` [default: 10000 and 100000], `million`, `scale` and `small-copies`, and of chunk copies in `start` [default: 1000000].
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
-    files: Option<u64>,
-    /// Take the files of `everyday` from this directory instead of from `cargo vendor`.
-    #[arg(long, value_name = "DIR")]
-    source: Option<PathBuf>,
-    /// Measure this `mooseng` binary instead of making a release build.
-    #[arg(long, value_name = "PATH", conflicts_with = "dir")]
-    binary: Option<PathBuf>,
-    /// MiB of files in the `rebuild` suite; needs about 2.5 times as much disk space.
-    #[arg(long, default_value_t = 4096, value_parser = clap::value_parser!(u64).range(64..=1_000_000))]
-    stored: u64,
-    /// Measure this directory instead of starting a cluster.
-    #[arg(long)]
-    dir: Option<PathBuf>,
-    /// Groups of figures to measure.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Group::USUAL)]
-    phases: Vec<Group>,
-    /// Rounds; medians over them are reported.
-    #[arg(long, default_value_t = 5)]
-    runs: u32,
-    /// A peer to measure in the same rounds; may be given more than once.
-    #[arg(long, value_enum, value_delimiter = ',')]
-    peer: Vec<Peer>,
-    /// Another build of `mooseng` (a release binary, perhaps of an earlier commit) to measure in the same rounds.
-    #[arg(long, conflicts_with = "dir")]
-    against: Option<PathBuf>,
-    /// Measure only the peers, not MooseNG.
-    #[arg(long, requires = "peer")]
-    peer_only: bool,
-    /// Storage class for everything that this build writes, such as `EC4+2`; `--against` and all peers but `plaintext` keep theirs.
-    #[arg(long, conflicts_with = "dir")]
-    class: Option<String>,
-    /// Send every read of all MooseNG clusters through a socket, as from another machine.
-    #[arg(long, conflicts_with = "dir")]
-    remote_reads: bool,
-    /// What fsync waits for on the MooseNG mount.
-    #[arg(long, value_enum, default_value = "disk")]
-    fsync_mode: FsyncMode,
-    /// Where clusters keep their data (default: the directory for temporary files). Same disk for all sides.
-    #[arg(long)]
-    scratch: Option<PathBuf>,
-    /// Write all samples to this file after every round.
-    #[arg(long)]
-    json: Option<PathBuf>,
-    /// Run a hundredth of the load, as a smoke test.
-    #[arg(long)]
-    tiny: bool,
-    /// First port of the MooseNG cluster on 127.0.0.0/8.
-    #[arg(long, default_value_t = 24_000)]
-    port_base: u16,
-    /// Further options for the `scale` suite; `-- --help` lists them.
-    #[arg(last = true, requires = "suite")]
-    scale_options: Vec<String>,
-}
-
-impl BenchArgs {
-    /// Returns the binary to measure: `--binary`, or else a release build.
-    fn binary(&self, root: &Path) -> Result<PathBuf> {
-        match &self.binary {
-            Some(binary) => binary.canonicalize().with_context(|| format!("find {}", binary.display())),
-            None => cargo::build_release(root),
-        }
-    }
-
-    /// Returns the size of the `million`, `scale`, `small-copies` and `start` suites.
-    fn files(&self) -> u64 {
-        self.files.unwrap_or(1_000_000)
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Group {
-    Meta,
-    Small,
-    Seq,
-    Rand,
-    /// Common operations on file trees. Not run by default, since it lengthens a round by more than half.
-    Tree,
-}
-
-impl Group {
-    /// The default groups.
-    const USUAL: [Group; 4] = [Group::Meta, Group::Small, Group::Seq, Group::Rand];
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum SuiteName {
-    /// tar, git, rsync, rm and SQLite on real source files; compares with MooseFS unless another peer is given.
-    Everyday,
-    /// Writes and deletes 20 KiB files until all background work is done; compares with MooseFS, with and without syncs,
-    /// and SeaweedFS unless another peer is given.
-    Sustained,
-    /// How long a mount stalls when the leader fails.
-    Failover,
-    /// Durable creates by many callers without a mount.
-    Wire,
-    /// Durable creates across several groups, and masters with many idle groups.
-    Groups,
-    /// Masters with a million files: restart time, and the cost of a snapshot to writers.
-    Million,
-    /// Masters with 200 synthetic chunkservers and 1,000 synthetic clients: failover, repair, replacement and cold start.
-    Scale,
-    /// Reads and synced writes while a chunkserver freezes or dies.
-    Servers,
-    /// Time to re-replicate a lost chunkserver's copies, and the impact on clients.
-    Rebuild,
-    /// A million small files: the chunkservers' memory, and the time to replace a lost one's copies.
-    SmallCopies,
-    /// Snapshots and clones, and what they and quotas cost other calls.
-    Snapshots,
-    /// Startup time and memory of a chunkserver with a million small copies on one disk.
-    Start,
-    /// Three regions 100 ms apart: small files, creates, stats, streams, repair and the loss of a region.
-    Regions,
-    /// A local cell against a single site, and its mirror: recovery point, planned promotion and the cost of a round.
-    Cells,
-    /// The tests that have limits on stall times, one at a time and with those limits enforced.
-    Stalls,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum Peer {
-    /// MooseFS as it is installed from Debian's packages (needs root): it syncs neither metadata nor data.
-    Moosefs,
-    /// MooseFS configured to sync what it can.
-    MoosefsDurable,
-    /// SeaweedFS with its defaults (needs root, and `weed` in PATH).
-    Seaweedfs,
-    /// A FUSE server that replies immediately from memory, to show the cost of FUSE itself.
-    Empty,
-    /// The file system that holds the data of all others.
-    Local,
-    /// This build with one master.
-    OneMaster,
-    /// This build with everything in EC4+2.
-    Coded,
-    /// This build with every read through a socket, as from another machine.
-    Remote,
-    /// This build without encryption.
-    Plaintext,
-}
-
-impl Peer {
-    fn syncs(self) -> bool {
-        matches!(self, Self::MoosefsDurable)
-    }
-
-    /// Returns the target's name, which must be unique in a run.
-    fn name(self) -> &'static str {
-        match self {
-            Self::Moosefs => "moosefs",
-            Self::MoosefsDurable => "moosefs-durable",
-            Self::Seaweedfs => "seaweedfs",
-            Self::Local => "local",
-            Self::OneMaster => "one-master",
-            Self::Coded => "coded",
-            Self::Remote => "remote",
-            Self::Plaintext => "plaintext",
-            Self::Empty => "empty",
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum FsyncMode {
-    /// Durable on the disks of all live copies.
-    Disk,
-    /// Acknowledged from memory, as MooseFS does by default.
-    Memory,
-}
 
 /// The result of a phase.
 pub(crate) struct Measurement {
