@@ -109,6 +109,7 @@ pub use op::detached::DETACHED_VERSION;
 pub use op::fallocate::Fallocate;
 pub use op::index::INDEX_MAX;
 pub use op::reserve::RESERVED_INODES;
+#[doc(hidden)]
 pub use op::share_chunks::ShareChunks;
 pub use op::view::View;
 pub use pin::{CutBlocker, ExtentId, PendingClone, PinnedExtent, UNPIN_MAX};

@@ -165,10 +165,6 @@ pub enum Bug {
     SkipRelink,
     /// A member fetches a file's present chunk instead of the one that the round's snapshot has pinned.
     FetchUnpinned,
-    /// A restarted master has lost the references of snapshots to shared chunks.
-    LoseReferences,
-    /// A restarted master counts each reference to a shared chunk twice.
-    DoubleReferences,
 }
 
 impl Bug {
@@ -183,7 +179,7 @@ impl Bug {
     ];
 
     /// All bugs of the simulated cluster.
-    pub const ALL: [Self; 73] = [
+    pub const ALL: [Self; 71] = [
         Self::AckBeforeSync,
         Self::ForgetVote,
         Self::TruncateTail,
@@ -255,8 +251,6 @@ impl Bug {
         Self::AckPackedUnsynced,
         Self::CompactUnsynced,
         Self::DeferUndelegated,
-        Self::LoseReferences,
-        Self::DoubleReferences,
     ];
 
     /// Returns the bug's command-line name.
@@ -341,8 +335,6 @@ impl Bug {
             Self::AcceptEvicted => "accept-evicted",
             Self::SkipRelink => "skip-relink",
             Self::FetchUnpinned => "fetch-unpinned",
-            Self::LoseReferences => "lose-references",
-            Self::DoubleReferences => "double-references",
         }
     }
 

@@ -18,8 +18,6 @@ const REGIONS: &[u8] = b"mr";
 const CLOCK: &[u8] = b"mk";
 const METADATA: &[u8] = b"m";
 const REPLIES: &[u8] = b"r";
-/// Followed by the chunk, the snapshot or 0, the inode and the index.
-const REFERENCES: &[u8] = b"Vr";
 /// The group size at which two of the first three masters, and the last two plus one more, form disjoint majorities.
 const LARGE: usize = 5;
 
@@ -116,8 +114,6 @@ impl Rows {
         match bug {
             Some(Bug::TruncateTail) => drop(recovered.entries.pop()),
             Some(Bug::LoseReplies) => self.remove_replies(),
-            Some(Bug::LoseReferences) => self.lose_references(),
-            Some(Bug::DoubleReferences) => self.double_references(),
             Some(Bug::LoseClock) => self.remove_clock(),
             Some(Bug::DoubleApply) => self.roll_back(recovered),
             _ => {}
@@ -127,27 +123,6 @@ impl Rows {
     /// Injected bug: deletes the latest stamp.
     fn remove_clock(&self) {
         self.put(CLOCK, None);
-    }
-
-    fn references(&self) -> Vec<Vec<u8>> {
-        let mut keys = Vec::new();
-        self.store.scan(REFERENCES, &[], &mut |key, _| {
-            keys.push(key.to_vec());
-            true
-        });
-        keys
-    }
-
-    /// Injected bug: deletes the references of snapshots.
-    fn lose_references(&self) {
-        self.references().iter().filter(|key| key[10..18] != [0; 8]).for_each(|key| self.put(key, None));
-    }
-
-    /// Injected bug: repeats each reference for the next index.
-    fn double_references(&self) {
-        self.references()
-            .iter()
-            .for_each(|key| self.put(&[&key[..key.len() - 1], &[1]].concat(), self.store.get(key)));
     }
 
     /// Injected bug: deletes the stored replies.
@@ -199,4 +174,29 @@ fn add(store: &MemoryStore, view: &dyn StoreView, keep: impl Fn(&[u8]) -> bool) 
         true
     });
     store.write(&Batch { applied_index: 0, rows });
+}
+
+#[cfg(test)]
+impl Rows {
+    /// Returns the keys of the references to shared chunks: the chunk, the snapshot or 0, the inode and the index.
+    fn references(&self) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        self.store.scan(b"Vr", &[], &mut |key, _| {
+            keys.push(key.to_vec());
+            true
+        });
+        keys
+    }
+
+    /// Injected bug: deletes the references of snapshots.
+    pub(crate) fn lose_references(&self) {
+        self.references().iter().filter(|key| key[10..18] != [0; 8]).for_each(|key| self.put(key, None));
+    }
+
+    /// Injected bug: repeats each reference for the next index.
+    pub(crate) fn double_references(&self) {
+        self.references()
+            .iter()
+            .for_each(|key| self.put(&[&key[..key.len() - 1], &[1]].concat(), self.store.get(key)));
+    }
 }

@@ -80,7 +80,7 @@ pub(super) fn needed<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<T, Forma
 }
 
 /// Loads a table whose keys are sessions.
-pub(super) fn by_session<T: RowValue, V>(
+fn by_session<T: RowValue, V>(
     rows: &Overlay,
     table: &[u8],
     convert: impl Fn(T) -> V,

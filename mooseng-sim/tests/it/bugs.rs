@@ -105,8 +105,6 @@ detected! {
     packed_ack_before_sync: AckPackedUnsynced, "power-cut-after-packed-commit", "acked_is_durable";
     packed_compaction_without_sync: CompactUnsynced, "power-cut-after-compaction", "acked_is_durable";
     defer_undelegated: DeferUndelegated, "data-sync-with-cached-reader", "pages_are_current";
-    lose_references: LoseReferences, "trees-through-restarts", "trees_match";
-    double_references: DoubleReferences, "trees-through-restarts", "space_returns";
     import_short_in_a_mirror: ImportShort, "mirror-first-round", "acked_is_durable";
 }
 
@@ -210,6 +208,7 @@ fn writer_continues_when_its_servers_run_full() {
 
 #[test]
 fn snapshots_clones_and_totals_match_their_models() {
+    assert_passes("trees-through-restarts");
     assert_passes("trees-through-encoding");
     assert_passes("trees-under-random-faults");
 }

@@ -114,3 +114,40 @@ fn await_space(driver: &mut Driver<'_>) {
     driver.world.describe();
     driver.world.report_violation("space_returns: chunks remain after everything was removed".into());
 }
+
+/// These tests inject their bugs themselves, because the released enum `Bug` cannot grow.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rows::Rows;
+
+    fn restart_with(driver: &mut Driver<'_>, bug: fn(&Rows)) {
+        driver.flush_stores();
+        driver.power_off_masters(driver.masters());
+        driver.world.masters.values().flat_map(|master| master.rows.values()).for_each(bug);
+        driver.start_masters(driver.masters());
+    }
+
+    fn assert_violates(invariant: &str, script: fn(&mut Driver<'_>)) {
+        let seeds = if std::env::var_os("MOOSENG_TEST_FULL").is_some() { 10 } else { 1 };
+        for seed in 1..=seeds {
+            let violations =
+                Scenario::new("trees-with-bug", Shape::One, script).run(seed, None, false).violations;
+            assert!(violations.iter().any(|it| it.contains(invariant)), "seed {seed}: {violations:#?}");
+        }
+    }
+
+    #[test]
+    fn lost_references_are_detected() {
+        assert_violates("trees_match:", |driver| {
+            run(driver, &["2"], |it| restart_with(it, Rows::lose_references))
+        });
+    }
+
+    #[test]
+    fn doubled_references_are_detected() {
+        assert_violates("space_returns:", |driver| {
+            run(driver, &["2"], |it| restart_with(it, Rows::double_references))
+        });
+    }
+}
