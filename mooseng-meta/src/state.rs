@@ -22,7 +22,7 @@ pub use self::open::FormatError;
 use self::open::{needed, stored};
 use self::step::Step;
 use crate::codec::v1;
-use crate::codec::v1::row::{Base, Digest, Number, RowValue};
+use crate::codec::v1::row::{Base, Digest, Number};
 use crate::command::{ClusterCommand, Command, Entry, LockCommand, Request};
 use crate::journal::EntryContext;
 use crate::key;

@@ -25,7 +25,7 @@ use crate::quota::Quotas;
 use crate::regions::Regions;
 use crate::security::Security;
 use crate::session::Window;
-use crate::store::{MetaStore, StoreView};
+use crate::store::MetaStore;
 use crate::tables::{ChangeSet, Tables};
 use crate::usage::Accounting;
 
