@@ -128,25 +128,31 @@ mod tests {
         driver.start_masters(driver.masters());
     }
 
-    fn assert_violates(invariant: &str, script: fn(&mut Driver<'_>)) {
-        let seeds = if std::env::var_os("MOOSENG_TEST_FULL").is_some() { 10 } else { 1 };
+    /// Every seed must violate one of the invariants, and some seed the first.
+    fn assert_violates(invariants: &[&str], script: fn(&mut Driver<'_>)) {
+        let seeds = if std::env::var_os("MOOSENG_TEST_FULL").is_some_and(|it| it == "1") { 10 } else { 1 };
+        let mut found = Vec::new();
         for seed in 1..=seeds {
             let violations =
                 Scenario::new("trees-with-bug", Shape::One, script).run(seed, None, false).violations;
-            assert!(violations.iter().any(|it| it.contains(invariant)), "seed {seed}: {violations:#?}");
+            let violated = invariants.iter().position(|name| violations.iter().any(|it| it.contains(name)));
+            assert!(violated.is_some(), "seed {seed}: {violations:#?}");
+            found.extend(violated);
         }
+        assert!(found.contains(&0), "no seed violates {}", invariants[0]);
     }
 
     #[test]
     fn lost_references_are_detected() {
-        assert_violates("trees_match:", |driver| {
+        // A run ends at its first violation, which may be the removal of the chunk's copies.
+        assert_violates(&["trees_match:", "deletion:"], |driver| {
             run(driver, &["2"], |it| restart_with(it, Rows::lose_references))
         });
     }
 
     #[test]
     fn doubled_references_are_detected() {
-        assert_violates("space_returns:", |driver| {
+        assert_violates(&["space_returns:"], |driver| {
             run(driver, &["2"], |it| restart_with(it, Rows::double_references))
         });
     }
