@@ -97,6 +97,7 @@ struct Inbox {
     failed: BTreeMap<ReplicaId, FailedFetch>,
     imported: BTreeMap<ChunkId, u64>,
     described: Vec<pb::DescribedShard>,
+    measured: Vec<pb::MeasuredTail>,
     overflowed: bool,
     /// Whether an event must be reported before the next heartbeat.
     urgent: bool,
@@ -165,6 +166,14 @@ impl CopyEvents {
         {
             inbox.imported.insert(chunk, bytes);
         }
+    }
+
+    /// Records the answer to a `MeasureTail` command.
+    pub(crate) fn measured(&self, tail: pb::MeasuredTail) {
+        self.for_all(|inbox| {
+            inbox.measured.extend((inbox.measured.len() < DESCRIBED_MAX).then_some(tail));
+            inbox.urgent = true;
+        });
     }
 
     /// Records the answer to a `DescribeShards` command.
@@ -247,6 +256,10 @@ impl Subscription {
     /// Takes the descriptions of shards.
     pub(crate) fn take_described(&self) -> Vec<pb::DescribedShard> {
         self.inbox(|inbox| std::mem::take(&mut inbox.described))
+    }
+
+    pub(crate) fn take_measured(&self) -> Vec<pb::MeasuredTail> {
+        self.inbox(|inbox| std::mem::take(&mut inbox.measured))
     }
 
     /// Requeues unreported failures. Newer records win.

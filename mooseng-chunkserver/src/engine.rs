@@ -150,6 +150,10 @@ impl ChunkEngine {
                 command::reconcile(store, events, copy, now.mono);
                 None
             }
+            Command::Measure(copy, opened) => {
+                command::measure(store, events, copy, opened);
+                None
+            }
             Command::Describe(shards) => {
                 command::describe_all(store, events, &shards);
                 None

@@ -2,6 +2,7 @@
 
 pub(crate) mod backup;
 pub(crate) mod balance;
+pub(crate) mod bench;
 pub(crate) mod cell;
 pub(crate) mod cert;
 pub(crate) mod chunk;

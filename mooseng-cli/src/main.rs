@@ -4,6 +4,7 @@ mod accounts;
 mod admin;
 mod command;
 mod exit;
+mod interrupt;
 mod layout;
 mod machine;
 mod monitor;
@@ -134,6 +135,8 @@ enum Command {
     File(command::file::FileCommand),
     /// Show the size of trees at once, from the totals that the masters keep
     Du(command::du::DuArgs),
+    /// Measure throughput, small files, metadata and sync latency in a directory, in under a minute
+    Bench(command::bench::BenchArgs),
     /// Limit the files and bytes of directories, users and groups
     #[command(subcommand)]
     Quota(command::quota::QuotaCommand),
@@ -266,6 +269,7 @@ fn main() -> ExitCode {
         Command::Class(command) => command::class::run(&cli.target, &command),
         Command::Export(command) => command::export::run(&cli.target, &command),
         Command::File(command) => command::file::run(&cli.target, &command),
+        Command::Bench(args) => command::bench::run(&args),
         Command::Du(args) => command::du::run(&cli.target, &args),
         Command::Quota(command) => command::quota::run(&cli.target, &command),
         Command::Snapshot(command) => command::snapshot::run(&cli.target, &command),

@@ -13,6 +13,7 @@ mod invalidate;
 mod kernel;
 mod listing;
 mod local;
+pub(crate) mod neighbours;
 pub(crate) mod prefetch;
 mod query;
 
@@ -113,6 +114,8 @@ pub struct MetaCache {
     objects: HashMap<InodeId, Object>,
     /// The number of cached objects and names.
     entry_count: usize,
+    /// Until this time, other clients are expected to use the files that this one creates.
+    contended_until: Duration,
     changes: Changes,
     /// Incremented when all read leases are given up.
     epoch: u64,
@@ -143,6 +146,7 @@ impl MetaCache {
             cache_ttl,
             objects: HashMap::default(),
             entry_count: 0,
+            contended_until: Duration::ZERO,
             changes: Changes::new(cache_ttl.max(CHANGES_FOR)),
             epoch: Self::FIRST_EPOCH,
             since: None,

@@ -23,6 +23,7 @@ mod content;
 pub(crate) mod erasure;
 mod event;
 mod open;
+pub(crate) mod page_version;
 pub(crate) mod read;
 pub(crate) mod seek;
 pub(crate) mod write;

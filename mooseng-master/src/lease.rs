@@ -14,9 +14,10 @@
 //! - `table`: the [`LeaseTable`] of a cell and the lease epochs of its sessions; `holder` and `delegations`: its entries.
 //! - `grant`: the conditions and terms of each right; `backoff`: pauses for contended inodes.
 //! - `conflict`: the check of an access against other sessions' buffer rights.
-//! - `recall`: invalidations and their acknowledgements; `pushes`: invalidations of single names.
+//! - `recall`: invalidations and their acknowledgements; `pushes`: invalidations of single names and ranges.
 //! - `waiters`: the requests and replies that wait for acknowledgements.
 //! - `reservations`: the chunkserver space that backs buffered data.
+//! - `tails`: the recovery of lengths that a delegation's holder has not committed.
 //! - `counts`: the size of the table, for monitoring.
 //!
 //! Chunk write leases are separate, because they are replicated and fence by version: see `write_lease`.
@@ -33,6 +34,7 @@ mod recall;
 mod reservations;
 mod rights;
 mod table;
+mod tails;
 #[cfg(test)]
 mod tests;
 mod waiters;
@@ -41,7 +43,9 @@ pub(crate) use self::conflict::{Access, may_be_delegated};
 pub(crate) use self::counts::LeaseCounts;
 pub(crate) use self::grant::{Creation, CreatorRights, EntryChange};
 pub(crate) use self::holder::InvalidationBatch;
+pub(crate) use self::pushes::Written;
 pub(crate) use self::reservations::{RESERVATION_BYTES, Reservations, SpaceCheck};
 pub(crate) use self::rights::Rights;
 pub(crate) use self::table::{FENCE, LeaseTable, TERM, epoch_at};
+pub(crate) use self::tails::{CopyStatus, TailStep};
 pub(crate) use self::waiters::{Waiters, WaitingReply, WaitingRequest, Waits};

@@ -140,6 +140,12 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     check_trash(&mut findings);
     check_objects(&mut findings);
     chunks::check(&mut findings);
+    for (inode, tail) in state.tails() {
+        let is_placed = state.chunk(tail.chunk).is_some_and(|row| row.inode == *inode);
+        findings.require(is_placed, || {
+            format!("the open tail of {inode} is {}, which the file lacks", tail.chunk)
+        });
+    }
     chunk_reservations::check(&mut findings);
     locks::check(&mut findings);
     acls::check(&mut findings);

@@ -37,6 +37,7 @@ mod security;
 mod snapshot;
 mod stage;
 mod tag;
+mod tail;
 mod timeline;
 mod trash;
 mod tree;
@@ -198,6 +199,7 @@ impl Command {
             return result;
         }
         match () {
+            () if self.awaited_tail(t).is_some() => Err(FsError::LeaseHeld),
             () if t.is_shared() => self.run_captured(t, stamp),
             () if t.quotas.limits.is_empty() => self.dispatch(t, stamp),
             () => self.run_within_quotas(t, stamp),
@@ -230,7 +232,7 @@ impl Command {
             Self::Name(command) => command.run(t, stamp),
             Self::Attr(command) => command.run(t, stamp),
             Self::Content(command) => command.run(t, stamp),
-            Self::Repair(command) => command.run(t),
+            Self::Repair(command) => command.run(t, stamp),
             Self::Cluster(command) => command.run(t, stamp),
             Self::Class(command) => command.run(t, stamp),
             Self::Trash(command) => command.run(t, stamp),

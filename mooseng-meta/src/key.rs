@@ -204,6 +204,10 @@ pub(crate) fn lapse(session: SessionId) -> [u8; 9] {
     one(b'q', session.raw())
 }
 
+pub(crate) fn tail(inode: InodeId) -> [u8; 9] {
+    one(b'W', inode.raw())
+}
+
 pub(crate) fn window(session: SessionId) -> [u8; 9] {
     one(b'a', session.raw())
 }

@@ -139,3 +139,6 @@ pub use trash::{TrashEntry, trash_in_view};
 pub use crate::compat::{
     Below, Checked, Landmark, LateChange, LeaseInTheWay, MovesLeases, OwnChange, Touched, Trashed, landmark,
 };
+
+#[doc(hidden)]
+pub use crate::op::tail::Tail;

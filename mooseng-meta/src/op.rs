@@ -56,6 +56,7 @@ pub(crate) mod shared_map;
 mod sharing;
 pub(crate) mod snapshot;
 pub(crate) mod stage;
+pub(crate) mod tail;
 pub(crate) mod timeline;
 pub(crate) mod trash;
 pub(crate) mod tree_snapshot;

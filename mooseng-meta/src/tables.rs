@@ -42,6 +42,8 @@ pub(crate) struct Tables {
     pub(crate) windows: BTreeMap<SessionId, Window>,
     /// The lapsed sessions, with the steady time at which each lapsed. Mirrors table `q`.
     pub(crate) lapsed: BTreeMap<SessionId, TimeNs>,
+    /// Mirrors table `W`.
+    pub(crate) tails: BTreeMap<InodeId, crate::Tail>,
     /// The sessions that are confined to exports.
     pub(crate) confined: ConfinedSessions,
     pub(crate) accounting: crate::usage::Accounting,
@@ -322,6 +324,7 @@ impl Tables {
     /// Removes a chunk, and any chunk underneath it, from its file. The servers delete the data later, unless a
     /// snapshot pins it.
     pub(crate) fn kill_chunk(&mut self, chunk: ChunkId, row: ChunkRow) {
+        self.drop_tail(chunk, &row);
         self.preserve_extent(row.position());
         self.rows.delete(&key::file_chunk(row.inode, row.index));
         if self.detach_if_pinned(chunk, &row) {
@@ -349,6 +352,7 @@ impl Tables {
     }
 
     pub(crate) fn kill_row(&mut self, chunk: ChunkId, mut row: ChunkRow) {
+        self.drop_tail(chunk, &row);
         if row.inode != NO_FILE && self.is_shared_chunk(chunk) {
             return self.release(chunk, Holder::file(row.position()));
         }

@@ -23,7 +23,15 @@ pub(crate) fn committed(
     version: ChunkVersion,
     release: bool,
 ) -> CommittedChunk {
-    CommittedChunk { index, chunk, version, release, written: ByteRanges::new(), blocks: None }
+    CommittedChunk {
+        index,
+        chunk,
+        version,
+        release,
+        opens_tail: false,
+        written: ByteRanges::new(),
+        blocks: None,
+    }
 }
 
 /// Returns a reply as it is replayed: without the flag that indicates no extended attributes.

@@ -38,5 +38,6 @@ mod setting;
 mod snapshot;
 mod sparse;
 mod stage;
+mod tail;
 mod timeline;
 mod trash;

@@ -44,6 +44,10 @@ pub const MESSAGE_MAX: usize = 1024;
 pub const INVALIDATE_MAX: usize = 4096;
 /// Files whose content comes with one `ReaddirReply`.
 pub const CONTENTS_MAX: u32 = 512;
+/// Files of one `LocateFilesRequest` or `ReadChunksRequest`.
+pub const GROUP_FILES_MAX: usize = 64;
+/// The bytes that one `ReadChunksRequest` asks for.
+pub const GROUP_BYTES_MAX: usize = 1 << 20;
 /// Copies of one `MeasureCopiesRequest`.
 pub const MEASURED_MAX: usize = 256;
 /// Extents of one `WriteExtentsRequest`.

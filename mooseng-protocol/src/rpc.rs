@@ -98,6 +98,7 @@ macro_rules! with_requests {
             0x0141 CheckSpaceRequest [Client] => Empty as operation,
             0x0142 MapDataRequest [Client] => MapDataReply as operation,
             0x0143 ShareChunksRequest [Client] => AttrReply as operation,
+            0x0144 LocateFilesRequest [Client] => LocateFilesReply as operation,
             0x0130 SetLockRequest [Client] => LockReply as operation,
             0x0131 QueryLockRequest [Client] => LockReply as operation,
             0x0132 ReturnLocksRequest [Client] => Empty as operation,
@@ -132,6 +133,7 @@ macro_rules! with_requests {
             0x0383 VerifyChunks [Master] => Empty,
             0x0384 SettleChunk [Master] => Empty,
             0x0388 DescribeShards [Master] => Empty,
+            0x0389 MeasureTail [Master] => Empty,
 
             0x0401 WriteChunkRequest [Client Chunkserver] => WriteChunkReply,
             0x0402 SyncChunkRequest [Client Chunkserver] => SyncChunkReply,
@@ -147,6 +149,7 @@ macro_rules! with_requests {
             0x040c CopyRangeRequest [Client] => CopyRangeReply,
             0x040d WritePackedRequest [Client Chunkserver] => WritePackedReply,
             0x040e WriteExtentsRequest [Client Chunkserver] => WriteChunkReply,
+            0x040f ReadChunksRequest [Client] => ReadChunksReply,
             0x0410 EchoRequest [Chunkserver] => EchoReply,
             0x0428 MeasureCopiesRequest [Admin] => MeasureCopiesReply,
             0x0430 ListBackupsRequest [Master Admin] => ListBackupsReply,
@@ -241,12 +244,13 @@ mod tests {
     #[test]
     fn invalidation_messages_match_golden_bytes() {
         let forget =
-            pb::Forget { session: 3, number: 300, inodes: vec![7, 200], read_epoch: 2, changed: Vec::new() };
+            pb::Forget { session: 3, number: 300, inodes: vec![7, 200], read_epoch: 2, ..Default::default() };
         assert_eq!(forget.encode_to_vec(), [0x08, 3, 0x10, 0xac, 2, 0x1a, 3, 7, 0xc8, 1, 0x20, 2]);
         let (session, number, read_epoch) = (3, 300, 2);
         let (open_inodes, open_number) = (vec![7], 9);
         let answer = pb::AcknowledgeForgetRequest {
             still_delegated: vec![],
+            watched: vec![],
             session,
             number,
             read_epoch,

@@ -222,7 +222,7 @@ impl Client {
                 35..=37 => self.read_small_file(false).await?,
                 33..=34 => self.write_small_files().await?,
                 32 => self.shared_data().await?,
-                30..=31 => self.append().await?,
+                30..=31 => self.append(0).await?,
                 28..=29 => self.random_unlinked().await?,
                 24..=27 => self.shared_directory(false).await?,
                 21..=23 => self.shared_file(false).await?,

@@ -23,6 +23,7 @@ mod report;
 mod scale;
 mod seaweedfs;
 mod servers;
+mod sharing;
 mod small_copies;
 mod snapshots;
 mod start;
@@ -145,6 +146,9 @@ pub(crate) fn run(
     if args.runs == 0 || args.runs > 100 {
         bail!("--runs must be 1 to 100");
     }
+    if args.rtt_ms.is_some() && !matches!(args.suite, None | Some(SuiteName::Everyday | SuiteName::Sharing)) {
+        bail!("--rtt-ms applies only to the default load and the suites everyday and sharing");
+    }
     let scratch = args.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = tempfile::Builder::new().prefix("mooseng-bench-").tempdir_in(scratch)?;
     if args.counts {
@@ -152,6 +156,7 @@ pub(crate) fn run(
     }
     match args.suite {
         Some(SuiteName::Everyday) => return compare_everyday(root, args, scratch.path()),
+        Some(SuiteName::Sharing) => return compare_sharing(root, args, scratch.path()),
         Some(SuiteName::Sustained) => return compare_sustained(root, args, scratch.path()),
         Some(SuiteName::Failover) => return failover::run(root, args, scratch.path()),
         Some(SuiteName::Wire) => return wire::run(root, args, scratch.path()),
@@ -205,10 +210,18 @@ fn compare<T>(
 fn compare_everyday(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
     let source = everyday::Source::prepare(root, args, scratch)?;
     compare(root, args, scratch, &[Peer::Moosefs], |targets, report| {
-        everyday::rounds(args, &source, targets, report)
+        everyday::rounds(args, &source, targets, report, everyday::run_round)
     })?;
     println!("A ratio below 1 means that the first target is slower.\n{}", source.summary());
     Ok(())
+}
+
+fn compare_sharing(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
+    let source = everyday::Source::prepare(root, args, scratch)?;
+    println!("{}", source.summary());
+    compare(root, args, scratch, &[Peer::Moosefs, Peer::MoosefsDurable], |targets, report| {
+        everyday::rounds(args, &source, targets, report, sharing::run_round)
+    })
 }
 
 fn compare_sustained(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
@@ -233,6 +246,18 @@ fn count(root: &Path, args: &BenchArgs, scratch: &Path) -> Result<()> {
 /// The targets, all running at once, in the order in which each round takes them.
 fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Result<Vec<Box<dyn Target>>> {
     let mut targets: Vec<Box<dyn Target>> = Vec::new();
+    let rtt = args.rtt_ms.map(Duration::from_millis);
+    if let Some(rtt) = rtt {
+        if peers.iter().any(|peer| matches!(peer, Peer::Seaweedfs)) {
+            bail!("--rtt-ms does not delay SeaweedFS");
+        }
+        // These need the network of the machine.
+        args.binary(root)?;
+        moosefs::install()?;
+        let netns = netns::Netns::create("delayed", &[])?;
+        netns.delay("127.0.0.1", rtt)?;
+        netns.enter()?;
+    }
     let mut port_base = args.port_base;
     let mut usual = |binary: PathBuf| {
         let setup = Setup {
@@ -241,7 +266,7 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
             mode: args.fsync_mode,
             masters: 3,
             class: None,
-            local_reads: !args.remote_reads,
+            local_reads: !args.remote_reads && rtt.is_none(),
             plaintext: false,
         };
         port_base += mooseng::PORTS;
@@ -265,7 +290,7 @@ fn targets(root: &Path, args: &BenchArgs, peers: &[Peer], scratch: &Path) -> Res
         }
         targets.push(match peer {
             Peer::Moosefs | Peer::MoosefsDurable => {
-                Box::new(moosefs::start(&base, PEER_CHUNKSERVERS, peer.syncs())?)
+                Box::new(moosefs::start(&base, PEER_CHUNKSERVERS, peer.syncs())?.delayed(rtt)?)
             }
             Peer::Seaweedfs => Box::new(seaweedfs::start(&base)?),
             Peer::Empty => Box::new(empty::start(root, &base)?),

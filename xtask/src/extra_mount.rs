@@ -133,7 +133,8 @@ pub(crate) fn configuration(own: &str, name: &str, point: &Path, settings: &str)
     let has_credential = CREDENTIALS.iter().any(|key| settings.contains(key));
     let replaced = |line: &&str| {
         let key = line.split('=').next().unwrap_or_default().trim();
-        !(matches!(key, "name" | "mount_point") || has_credential && CREDENTIALS.contains(&key))
+        !(matches!(key, "name" | "mount_point" | "metrics_listen")
+            || has_credential && CREDENTIALS.contains(&key))
     };
     let rest: Vec<&str> = own.lines().filter(replaced).collect();
     format!("name = {name:?}\nmount_point = {point:?}\n{}\n{settings}\n", rest.join("\n"))

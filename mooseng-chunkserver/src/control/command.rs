@@ -21,6 +21,8 @@ pub(crate) enum Command {
     Quarantine(Vec<QuarantineTarget>, u64),
     Verify(Vec<ReplicaId>),
     Describe(Vec<ReplicaId>),
+    /// The copy, and the number that identifies the question.
+    Measure(ReplicaId, u64),
     Reconcile(ReconcileTarget),
     Copy(ReplicaId, Box<pb::CopyChunk>),
 }
@@ -48,6 +50,7 @@ impl Command {
             pb::QuarantineChunks::KIND => Self::decode_quarantine(body),
             pb::VerifyChunks::KIND => Self::decode_verify(body),
             pb::DescribeShards::KIND => Self::decode_describe(body),
+            pb::MeasureTail::KIND => Self::decode_measure(body),
             pb::SettleChunk::KIND => Self::decode_reconcile(body),
             pb::CopyChunk::KIND => Self::decode_copy(body),
             _ => return None,
@@ -65,7 +68,9 @@ impl Command {
                 replicas.retain(is_kept)
             }
             Self::Quarantine(copies, _) => copies.retain(|copy| is_kept(&copy.replica)),
-            Self::Reconcile(ReconcileTarget { replica, .. }) | Self::Copy(replica, _) => {
+            Self::Reconcile(ReconcileTarget { replica, .. })
+            | Self::Copy(replica, _)
+            | Self::Measure(replica, _) => {
                 return is_kept(replica).then_some(self);
             }
         }
@@ -99,6 +104,11 @@ impl Command {
         let command = pb::DescribeShards::decode(body.clone()).map_err(malformed)?;
         let shards = command.shards.into_iter().filter(|it| it.index > 0).map(ReplicaId::try_from);
         Ok(Self::Describe(shards.collect::<Result<_, _>>()?))
+    }
+
+    fn decode_measure(body: &Bytes) -> Result<Self, CallError> {
+        let command = pb::MeasureTail::decode(body.clone()).map_err(malformed)?;
+        Ok(Self::Measure(convert::replica(command.chunk, 0)?, command.opened))
     }
 
     fn decode_reconcile(body: &Bytes) -> Result<Self, CallError> {
@@ -161,6 +171,20 @@ pub(crate) fn reconcile(store: &Store, events: &CopyEvents, copy: ReconcileTarge
     let Some(chunk) = store.find(copy.replica) else { return events.record(copy.replica, CopyEvent::Lost) };
     if let Err(error) = chunk.reconcile(now, copy.version) {
         tracing::warn!(%error, "failed to reconcile a copy; the leader will resend the command");
+    }
+}
+
+/// Reports the length of a copy that is an open tail.
+pub(crate) fn measure(store: &Store, events: &CopyEvents, copy: ReplicaId, opened: u64) {
+    match store.find(copy).map(|chunk| chunk.measure()) {
+        Some(Ok((version, length))) => events.measured(pb::MeasuredTail {
+            chunk: copy.chunk().raw(),
+            opened,
+            version: version.raw(),
+            length: length as u32,
+        }),
+        Some(Err(error)) => tracing::warn!(%error, "failed to measure a copy; the leader will ask again"),
+        None => events.record(copy, CopyEvent::Lost),
     }
 }
 

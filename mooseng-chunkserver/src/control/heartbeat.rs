@@ -156,11 +156,12 @@ impl HeartbeatState {
                 PendingReport::Full => self.begin_full_report(reporter),
                 PendingReport::Incremental(events) => {
                     let failed = subscription.take_failed(REPORT_MAX);
-                    let described = subscription.take_described();
-                    if events.is_empty() && failed.is_empty() && described.is_empty() {
+                    let (described, tails) = (subscription.take_described(), subscription.take_measured());
+                    if events.is_empty() && failed.is_empty() && described.is_empty() && tails.is_empty() {
                         return None;
                     }
-                    let mut report = pb::ChunkReportRequest { server, described, ..Default::default() };
+                    let mut report =
+                        pb::ChunkReportRequest { server, described, tails, ..Default::default() };
                     report.failed = failed.iter().map(fetch_failure).collect();
                     self.failed_in_flight = failed;
                     for (chunk, bytes) in subscription.take_imported() {

@@ -2,6 +2,7 @@
 //! on the disk's threads. The reader blocks on a full queue, a server-side copy and a change of a disk's state, never on
 //! other disk I/O. Request semantics are in `service/request.rs`.
 
+mod group;
 mod service;
 
 use std::cell::Cell;
@@ -188,8 +189,13 @@ impl Connection {
             return Err(error);
         }
         // Every other kind counts as a change, so that a new one is refused until it is listed here.
-        let is_read =
-            matches!(kind, pb::ReadChunkRequest::KIND | pb::LendCopyRequest::KIND | pb::EchoRequest::KIND);
+        let is_read = matches!(
+            kind,
+            pb::ReadChunkRequest::KIND
+                | pb::ReadChunksRequest::KIND
+                | pb::LendCopyRequest::KIND
+                | pb::EchoRequest::KIND
+        );
         if !is_read && !self.service.credentials.may_change(&self.principal) {
             let error = FsError::ReadOnly.into();
             rejections.forbidden(&self.principal.to_string(), &error);
@@ -221,6 +227,9 @@ impl Connection {
         }
         if frame.header.kind == pb::CopyRangeRequest::KIND {
             return Ok(self.copy(in_flight, frame));
+        }
+        if frame.header.kind == pb::ReadChunksRequest::KIND {
+            return Ok(self.read_group(in_flight, frame));
         }
         if let Some(admin) = Admin::decode(frame.header.kind, &frame.body) {
             return Ok(admin.and_then(|admin| self.administer(in_flight, admin)));
@@ -410,12 +419,7 @@ fn execute(
     change.execute(&service.store, service.clock.monotonic(), payload)
 }
 
-fn reply_to_read(
-    outbox: &Outbox,
-    in_flight: InFlight,
-    result: ReadResult,
-    buffers: &Arc<BufferPool>,
-) -> Result<(), CallError> {
+fn split_result(result: ReadResult) -> (pb::ReadChunkReply, ReadBytes) {
     let small = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
     let reply = pb::ReadChunkReply {
         version: result.version.raw(),
@@ -423,7 +427,17 @@ fn reply_to_read(
         offset: small(result.offset),
         checksums: result.checksums,
     };
-    let payload = match result.bytes {
+    (reply, result.bytes)
+}
+
+fn reply_to_read(
+    outbox: &Outbox,
+    in_flight: InFlight,
+    result: ReadResult,
+    buffers: &Arc<BufferPool>,
+) -> Result<(), CallError> {
+    let (reply, bytes) = split_result(result);
+    let payload = match bytes {
         ReadBytes::Nothing => None,
         ReadBytes::Memory { buffer, from, length } => Some((buffer, from, length)),
         ReadBytes::File(bytes) => return Ok(outbox.reply_with_file(in_flight, reply, bytes, buffers)?),

@@ -83,6 +83,12 @@ impl Dispatcher {
                 self.run_per_disk(&packed, SHARED_BATCH, |copy| copy.replica, act);
                 self.run_per_disk(&others, QUARANTINE_BATCH, |copy| copy.replica, act);
             }
+            Some(Command::Measure(copy, opened)) => self.run_per_disk(
+                &[copy],
+                1,
+                |copy| *copy,
+                move |store, events, _| command::measure(store, events, copy, opened),
+            ),
             Some(Command::Describe(shards)) => {
                 self.run_per_disk(&shards, QUARANTINE_BATCH, |shard| *shard, command::describe_all)
             }

@@ -118,6 +118,8 @@ pub(crate) enum Reply {
     BackupData(pb::ReadBackupReply),
     /// To a restart request.
     Restart(pb::RestartReply),
+    /// To the reads of a group.
+    Group(pb::ReadChunksReply),
     /// To a peer's probe.
     Echo(pb::EchoReply),
     /// To a server-side copy.
@@ -309,7 +311,9 @@ impl Outbox {
     /// Whether the first reply can be started without blocking.
     fn front_is_nonblocking(&self, state: &State) -> bool {
         match state.pending.front() {
-            Some((_, Reply::File(..) | Reply::Remainder(..) | Reply::Echo(_))) | None => false,
+            Some((_, Reply::File(..) | Reply::Remainder(..) | Reply::Echo(_) | Reply::Group(_))) | None => {
+                false
+            }
             Some((_, Reply::Read(_, Some(_)))) => true,
             Some(_) => self.lock_writer().socket().wait_writable(Duration::ZERO).unwrap_or(false),
         }
@@ -350,6 +354,7 @@ impl Outbox {
             Reply::Done => self.lock_writer().send(header, &pb::Empty {}, &[]),
             Reply::Measured(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Quarantine(reply) => self.lock_writer().send(header, &reply, &[]),
+            Reply::Group(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Echo(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Copy(reply) => self.lock_writer().send(header, &reply, &[]),
             Reply::Backups(reply) => self.lock_writer().send(header, &reply, &[]),
@@ -472,6 +477,7 @@ impl Reply {
             | Self::Restart(_)
             | Self::Copy(_)
             | Self::Echo(_)
+            | Self::Group(_)
             | Self::ShortCircuit(_)
             | Self::Read(..)
             | Self::Remainder(..)
@@ -481,7 +487,7 @@ impl Reply {
 }
 
 fn is_read(request: InFlight) -> bool {
-    request.header.kind == pb::ReadChunkRequest::KIND
+    matches!(request.header.kind, pb::ReadChunkRequest::KIND | pb::ReadChunksRequest::KIND)
 }
 
 fn reply_header(request: Header, flags: u16) -> Header {

@@ -125,7 +125,11 @@ impl Admin {
     ) -> Result<AdminReply, CallError> {
         match self {
             Self::Measure(copies) => {
-                let bytes = copies.iter().filter_map(|id| store.find(*id)?.measure().ok()).sum();
+                let bytes = copies
+                    .iter()
+                    .filter_map(|id| store.find(*id)?.measure().ok())
+                    .map(|(_, length)| length)
+                    .sum();
                 Ok(AdminReply::Measured(pb::MeasureCopiesReply { bytes }))
             }
             Self::List { after, limit } => Ok(AdminReply::List(list(store, after.as_ref(), *limit))),

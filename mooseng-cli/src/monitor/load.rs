@@ -23,7 +23,9 @@ impl Class {
     /// Leaves out what an idle cluster does too: keep-alives, heartbeats, Raft and monitoring.
     fn of(kind: u16) -> Option<Self> {
         match kind {
-            pb::ReadChunkRequest::KIND | pb::LendCopyRequest::KIND => Some(Self::Read),
+            pb::ReadChunkRequest::KIND | pb::ReadChunksRequest::KIND | pb::LendCopyRequest::KIND => {
+                Some(Self::Read)
+            }
             pb::WriteChunkRequest::KIND
             | pb::WriteExtentsRequest::KIND
             | pb::WritePackedRequest::KIND

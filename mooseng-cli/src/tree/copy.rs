@@ -12,7 +12,6 @@ use std::thread;
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, FileType, Mode, RenameFlags};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::attributes::Original;
 use super::directory::{Directory, Stage};
@@ -35,11 +34,7 @@ pub(crate) struct Copier<'a> {
 impl<'a> Copier<'a> {
     /// From here on, a first signal ends the copy in order, and a second one the process.
     pub(crate) fn new(stage: &'a Stage<'_>) -> Result<Self> {
-        let is_interrupted = Arc::default();
-        for signal in [SIGHUP, SIGINT, SIGTERM] {
-            signal_hook::flag::register_conditional_default(signal, Arc::clone(&is_interrupted))?;
-            signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;
-        }
+        let is_interrupted = crate::interrupt::flag()?;
         Ok(Self {
             links: &stage.directory,
             linking: [const { Mutex::new(()) }; HELPERS],

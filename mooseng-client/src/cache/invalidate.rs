@@ -10,6 +10,9 @@ use mooseng_types::validate::Validate as _;
 use super::{CacheEntry, Listed, MetaCache, Object, Until};
 use crate::lease::Buffered;
 
+/// How long new files count as contended after the recall of one.
+const CONTENDED_FOR: Duration = Duration::from_secs(10);
+
 /// An object that another client has changed.
 #[derive(Clone, Copy, Debug)]
 pub struct Invalidation<'a> {
@@ -27,11 +30,20 @@ impl MetaCache {
         stamp: u64,
         now: Duration,
     ) {
+        let is_new_file = |it: &Object| it.directory.is_none() && it.lease.may_buffer(Buffered::Content, now);
+        if self.objects.get(&inode).is_some_and(is_new_file) {
+            self.contended_until = now + CONTENDED_FOR;
+        }
         self.drop_changed(inode, names, stamp, now);
         let is_invalid =
             |object: &Object| object.attr.is_none() && !object.lease.may_buffer(Buffered::Content, now);
         debug_assert!(self.objects.get(&inode).is_none_or(is_invalid), "{inode} outlasts its recall");
         self.debug_validate();
+    }
+
+    /// Ends a new file's delegation if it would probably be recalled. Returns whether it did.
+    pub(crate) fn undelegate_if_contended(&mut self, inode: InodeId, now: Duration) -> bool {
+        (now < self.contended_until).then(|| self.undelegate(inode)).is_some()
     }
 
     fn drop_changed(&mut self, inode: InodeId, names: Option<&[Bytes]>, stamp: u64, now: Duration) {

@@ -9,6 +9,7 @@ use mooseng_types::{Attr, ByteRanges, ChunkIndex, SetAttr};
 use super::{GrantParams, Piece, Prepare};
 use crate::ClientError;
 use crate::chunk::{Commit, Fault, Grant, Granted, Located, Opened};
+use crate::lease::DelegationId;
 
 /// Identifies the lease of an action: the chunk and the lease number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -140,6 +141,10 @@ pub struct CommitJob {
     pub(crate) blocks: Vec<BlockChanges>,
     /// Whether this is the final commit, which includes size and time.
     pub(crate) is_final: bool,
+    /// The lease whose tail the commit should open, and the delegation that was held before it.
+    pub(crate) tail: Option<(LeaseKey, DelegationId)>,
+    /// To be set from the reply. While it is unset, every `fdatasync` of an append commits.
+    pub is_tail_open: bool,
 }
 
 /// A request for chunk locations.

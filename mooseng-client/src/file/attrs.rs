@@ -4,6 +4,7 @@ use mooseng_types::Attributes;
 
 use super::File;
 use super::content::Pages;
+use super::page_version::PageVersion;
 use crate::chunk::Opened;
 
 impl File {
@@ -81,6 +82,11 @@ impl File {
     #[must_use]
     pub fn pages(&self) -> Option<u64> {
         self.content.pages()
+    }
+
+    /// Returns the state of the kernel's pages, if the file has been opened.
+    pub(crate) fn page_version(&mut self) -> Option<&mut PageVersion> {
+        self.content.pages.as_mut()
     }
 
     /// Whether another client has changed the content since the last call, so that caches of it must be dropped.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use mooseng_types::{Attributes, ChunkIndex, INLINE_MAX};
 
+use super::page_version::PageVersion;
 use crate::chunk::Located;
 
 /// Maximum number of cached chunk locations per file; covers 256 GiB.
@@ -61,7 +62,7 @@ pub(crate) struct Content {
     /// The number of observed changes by other clients.
     others: u64,
     /// The content version of the kernel's pages since the file was last opened.
-    pages: Option<u64>,
+    pub(super) pages: Option<PageVersion>,
 }
 
 impl Content {
@@ -199,8 +200,12 @@ impl Content {
             self.foreign |= known;
             self.others += 1;
         }
-        if is_local && same && self.pages == expected {
-            self.pages = Some(attr.content_version);
+        if !is_local && same && self.attr.is_some_and(|known| known.size != attr.size) {
+            // The masters have recovered an open tail.
+            self.invalidate_locations();
+        }
+        if is_local && same && self.pages() == expected {
+            self.pages = Some(PageVersion::new(attr.content_version));
         }
         self.attr = Some(attr);
         self.reply_stamp = reply_stamp;
@@ -211,8 +216,8 @@ impl Content {
     /// valid.
     pub(crate) fn opened(&mut self, remembered: Option<u64>) -> Pages {
         let now = self.attr.map(|attr| attr.content_version);
-        let before = self.pages.or(remembered);
-        self.pages = now;
+        let before = self.pages().or(remembered);
+        self.pages = now.map(PageVersion::new);
         match before {
             None => Pages::Unknown,
             Some(_) if before == now => Pages::Right,
@@ -221,7 +226,7 @@ impl Content {
     }
 
     pub(crate) fn pages(&self) -> Option<u64> {
-        self.pages
+        self.pages.map(|pages| pages.version)
     }
 
     /// Records that the content is stored inline.

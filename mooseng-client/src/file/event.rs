@@ -67,7 +67,12 @@ impl File {
     pub(crate) fn apply_event(&mut self, event: Event<Attributes>, at: EventTime) -> Result<(), ClientError> {
         let at_risk =
             (cfg!(debug_assertions) && is_outage(&event) && !self.is_clean()).then(|| self.buffered());
+        let had_deferred = self.has_deferred_commit();
         let outcome = self.dispatch(event, at);
+        if had_deferred && !self.has_deferred_commit() {
+            // If the lease was lost, the masters recover the length, and another client may truncate the file.
+            self.drop_acked_length();
+        }
         debug_assert!(
             at_risk.is_none_or(|bytes| self.buffered() >= bytes && !self.is_clean())
                 || self.has_unreported_losses(),
@@ -351,7 +356,7 @@ impl File {
                         lease.committed(*confirmed, (chunk.chunk, chunk.version), length);
                         lease.patch.iter_mut().for_each(|patch| patch.commit(&chunk.written));
                     }
-                    self.overwrites.committed();
+                    self.overwrites.committed(*key, job);
                     // Drop the old location, which would be used again after the lease ends.
                     self.content.invalidate_location(key.index);
                     if job.commit.release {

@@ -1,6 +1,7 @@
 //! Read planning: the locally available data, and the location of the rest. Pure.
 
 pub(crate) mod ahead;
+pub(crate) mod group;
 pub(crate) mod hedge;
 pub(crate) mod range;
 pub(crate) mod request;

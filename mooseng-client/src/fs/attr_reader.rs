@@ -117,6 +117,12 @@ impl AttrReader {
         matches!(result, Ok(_) | Err(ClientError::Refused(_)))
     }
 
+    /// Brings a loaded file's attributes up to date, which needs no request under a read lease. Returns whether it did.
+    pub(super) fn make_current(&self, inode: InodeId) -> bool {
+        (self.meta_cache.is_leased(inode) && self.inodes.cached_attr(inode).is_some())
+            || self.fetch_attr(inode).is_ok()
+    }
+
     /// Returns an open file's attributes. Asks the masters only after another client has changed the file.
     pub(crate) fn file_attr(&self, file: &OpenFile) -> Result<Attributes> {
         self.revalidate(&file.inode);

@@ -1,4 +1,4 @@
-//! `fdatasync(2)`, which defers the commit of overwritten data while the file is delegated.
+//! `fdatasync(2)`, which defers its commit while the file is delegated.
 
 use std::sync::Arc;
 use std::time::Duration;

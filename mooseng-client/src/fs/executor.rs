@@ -198,8 +198,8 @@ impl Executor {
             }
             Action::Sync(job) => self.execute_sync(job),
             Action::WriteInline(job) => self.write_inline(inode, job),
-            Action::Commit(job) => {
-                let done = self.commit(inode, &job);
+            Action::Commit(mut job) => {
+                let done = self.commit(inode, &mut job);
                 Event::Committed(job, done)
             }
             Action::ReleaseLeases(job) => {
@@ -239,7 +239,14 @@ impl Executor {
         {
             Some(visible) if job.append.is_none() => {
                 let content = SmallContent::Inline(InlineJob { piece: job.piece.clone(), append: None });
-                let file = SmallFile { inode, content, visible, change, fences: loaded.fences() };
+                let file = SmallFile {
+                    inode,
+                    content,
+                    visible,
+                    change,
+                    fences: loaded.fences(),
+                    ends_delegation: false,
+                };
                 let saved = self.masters.save_small(std::iter::once(&file));
                 match saved.and_then(|mut results| results.swap_remove(0)) {
                     // Another client wrote first. A program is still waiting for this write, so it is ordered after
@@ -260,7 +267,7 @@ impl Executor {
     }
 
     /// Commits data that the chunkservers have. The new content must never be visible with the old attributes.
-    fn commit(&self, inode: InodeId, job: &CommitJob) -> Result<Attributes> {
+    fn commit(&self, inode: InodeId, job: &mut CommitJob) -> Result<Attributes> {
         let Some(loaded) = self.inodes.get(inode) else {
             return self.masters.commit_write(inode, job);
         };

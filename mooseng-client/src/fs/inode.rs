@@ -68,6 +68,7 @@ pub(crate) struct Inode {
     fences: AtomicU64,
     /// The file has been read, so the kernel may have pages that a mapping can change.
     pub(crate) was_read: AtomicBool,
+    pub(super) read_ahead: Mutex<ReadAhead>,
     /// Its part of the write buffer.
     pub(super) account: Arc<Account>,
     /// A job is about to send its dirty data, or does, because another file needs the space.
@@ -123,6 +124,7 @@ impl Inode {
             changes_at_lock: AtomicU64::new(0),
             fences: AtomicU64::new(0),
             was_read: AtomicBool::new(false),
+            read_ahead: Mutex::default(),
         })
     }
 
@@ -251,7 +253,7 @@ impl Drop for InodeGuard<'_> {
 #[derive(Debug)]
 pub struct OpenFile {
     pub(crate) inode: Arc<Inode>,
-    pub(crate) read_ahead: Mutex<ReadAhead>,
+
     cursor: Mutex<ErrorCursor>,
     /// The attributes at open time, and which pages of the file the kernel may have. `None` for a newly created file.
     at_open: Option<(Attributes, Pages)>,
@@ -266,6 +268,8 @@ pub struct OpenFile {
     pub(crate) skips_flush: AtomicBool,
     /// The kernel bypasses its page cache for this handle.
     pub(crate) bypasses_pages: AtomicBool,
+    /// The program did not ask for that, so the client caches what the handle reads.
+    pub(crate) lacks_cache: AtomicBool,
 }
 
 // After a panic in the client, every call with the handle fails.
@@ -290,12 +294,13 @@ impl OpenFile {
             fences,
             skips_flush,
             bypasses_pages,
-            read_ahead: Mutex::default(),
+
             cursor,
             at_open,
             wrote,
             is_released: AtomicBool::new(false),
             is_lost: AtomicBool::new(false),
+            lacks_cache: AtomicBool::new(false),
         })
     }
 

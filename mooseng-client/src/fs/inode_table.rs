@@ -12,6 +12,7 @@ use super::Resources;
 use super::inode::{Inode, InodeContext};
 use super::services::Services;
 use crate::config::{ClientConfig, FsyncMode};
+use crate::file::page_version::{Outdated, PageVersion};
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::file::{File, FileOptions, KeptLosses};
 use crate::lease::{OpenFiles, OpenList};
@@ -19,7 +20,8 @@ use crate::ledger::Record;
 use crate::runtime::budget::SharedBudget;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
-use crate::runtime::stale_pages::StalePages;
+use crate::runtime::recall::RecalledFiles;
+use crate::runtime::stale_pages::{StalePages, Written};
 
 /// Closed files whose content version is remembered, to keep the kernel's cache of them.
 const REMEMBERED_MAX: usize = 1 << 16;
@@ -28,11 +30,11 @@ const REMEMBERED_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub(crate) struct InodeTable {
     /// Locked before `files`, which is locked before a file.
-    opens: Arc<Mutex<OpenFiles>>,
+    opens: Mutex<OpenFiles>,
     files: Mutex<HashMap<InodeId, Arc<Inode>>>,
     /// Write-back errors of evicted files; locked after a file.
     kept_losses: Mutex<KeptLosses>,
-    remembered: Mutex<HashMap<InodeId, u64>>,
+    remembered: Mutex<HashMap<InodeId, PageVersion>>,
     context: Arc<InodeContext>,
     write_budget: Arc<SharedBudget>,
     /// Buffers for dirty data.
@@ -56,7 +58,7 @@ impl InodeTable {
             }
         }
         Arc::new(Self {
-            opens: Arc::new(Mutex::new(opens)),
+            opens: Mutex::new(opens),
             files: Mutex::default(),
             kept_losses: Mutex::default(),
             remembered: Mutex::default(),
@@ -112,11 +114,6 @@ impl InodeTable {
     /// Locks the table of open files.
     pub(crate) fn opens(&self) -> MutexGuard<'_, OpenFiles> {
         self.opens.lock()
-    }
-
-    /// Returns the table of open files for the recall path.
-    pub(crate) fn shared_opens(&self) -> Arc<Mutex<OpenFiles>> {
-        Arc::clone(&self.opens)
     }
 
     /// Returns the files that the masters should record as open.
@@ -181,7 +178,7 @@ impl InodeTable {
                 self.masters.op_queue().incidents.add(self.clock.monotonic());
             }
             self.kept_losses().keep(&mut core.file);
-            (core.file.pages(), core.visible())
+            (core.file.page_version().copied(), core.visible())
         };
         // From here on, only the metadata cache reflects what was written.
         self.meta_cache.evict(id, attr);
@@ -198,7 +195,7 @@ impl InodeTable {
 
     /// Returns the content version of the kernel's cached pages for a previously open file.
     pub(crate) fn remembered(&self, inode: InodeId) -> Option<u64> {
-        self.remembered.lock().get(&inode).copied()
+        self.remembered.lock().get(&inode).map(|pages| pages.version)
     }
 
     /// Returns a loaded file's attributes as local programs see them.
@@ -213,9 +210,11 @@ impl InodeTable {
     /// an earlier result.
     pub(crate) fn visible(&self, attr: Attributes, requested_at: u64) -> Attributes {
         let Some(inode) = self.get(attr.inode) else { return attr };
+        // The leader pushes the ranges of a watched file. The change stays pending in case it stops.
+        let is_watched = self.opens().is_watched(attr.inode);
         let mut core = inode.lock();
         core.file.apply_attributes(attr, requested_at, self.meta_cache.next_stamp());
-        let (is_changed, visible) = (core.file.take_foreign_change(), core.visible());
+        let (is_changed, visible) = (!is_watched && core.file.take_foreign_change(), core.visible());
         drop(core);
         // Invalidate only when needed: the kernel then ignores attributes in flight, and ends a read at the old length.
         if is_changed && self.opens().may_have_pages(attr.inode) {
@@ -235,5 +234,31 @@ impl InodeTable {
     /// Returns cached attributes, if no request is needed.
     pub(crate) fn cached_attr(&self, inode: InodeId) -> Option<(Attributes, Duration)> {
         self.meta_cache.attr(inode, |attr, requested_at| self.visible(attr, requested_at))
+    }
+}
+
+impl RecalledFiles for InodeTable {
+    fn opens(&self) -> MutexGuard<'_, OpenFiles> {
+        self.opens.lock()
+    }
+
+    fn drop_pages(&self, inode: InodeId) {
+        self.stale_pages.note(inode);
+    }
+
+    fn follow(&self, id: InodeId, version: u64, written: Written) -> bool {
+        // The invalidation is queued under the lock, so that an open that finds the new version also finds it.
+        let follow = |pages: &mut PageVersion| match pages.follow(version) {
+            Some(outdated) => {
+                self.stale_pages.note_written(id, (outdated == Outdated::Written).then_some(written))
+            }
+            None => false,
+        };
+        match self.get(id) {
+            // The kernel of an exclusive mount keeps its own length.
+            _ if self.config.exclusive || self.meta_cache.kernel_leases().is_none() => false,
+            Some(inode) => inode.lock().file.page_version().is_some_and(follow),
+            None => self.remembered.lock().get_mut(&id).is_some_and(follow),
+        }
     }
 }

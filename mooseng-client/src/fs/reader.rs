@@ -1,13 +1,15 @@
 //! The read path: executes a read plan against the chunkservers, through the read-ahead cache while the file is clean.
 
+mod groups;
 mod seek;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_env::Clock;
+use mooseng_env::{Clock, Condvar};
 use mooseng_types::geometry::ChunkExtent;
 use smallvec::SmallVec;
 
@@ -16,14 +18,15 @@ use super::executor::Executor;
 use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
 use super::services::Base;
+use crate::cache::neighbours::SMALL_BYTES;
 use crate::config::ClientConfig;
-use crate::file::read::ahead::Timing;
+use crate::file::read::ahead::{Position, Timing};
 use crate::file::write::buffer::{self, PIECE_SIZE};
 use crate::file::{Plan, RangeRead, RangeStep, ReadStep, Source, Span};
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::chunkserver::read::{PendingReads, READ_TIMEOUT};
-use crate::runtime::data_cache::{DataCache, FetchTime, PieceKey};
+use crate::runtime::data_cache::{DataCache, FetchTime, Loading, PieceKey, Refusal};
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::workers::Workers;
@@ -50,6 +53,7 @@ enum Mode {
 pub(crate) struct Reader {
     cache: Arc<DataCache>,
     fetch_time: FetchTime,
+    group_fetched: Condvar,
     config: Arc<ClientConfig>,
     clock: Arc<dyn Clock>,
     masters: Arc<MasterClient>,
@@ -57,7 +61,7 @@ pub(crate) struct Reader {
     meta_cache: Arc<SharedCache>,
     fetchers: Arc<Workers>,
     inodes: Arc<InodeTable>,
-    attrs: Arc<AttrReader>,
+    pub(super) attrs: Arc<AttrReader>,
     executor: Arc<Executor>,
 }
 
@@ -66,6 +70,7 @@ impl Reader {
         Arc::new(Self {
             cache: Arc::clone(&base.shared.cache),
             fetch_time: FetchTime::default(),
+            group_fetched: Condvar::default(),
             config: Arc::clone(&base.services.config),
             clock: Arc::clone(&base.services.clock),
             masters: Arc::clone(&base.services.masters),
@@ -85,14 +90,22 @@ impl Reader {
         self.attrs.revalidate(inode);
         // An interrupted revalidation must not count as a completed one.
         self.masters.check_wait()?;
-        let (size, key) = {
-            let core = inode.lock();
-            (core.file.size(), core.file.cache_key())
+        let (size, key, small) = {
+            let mut core = inode.lock();
+            if let Some(pages) = core.file.page_version() {
+                pages.unused = 0;
+            }
+            let is_small =
+                core.file.size() <= SMALL_BYTES && core.is_evictable() && self.config.read_ahead_bytes > 0;
+            (core.file.size(), core.file.cache_key(), is_small.then(|| core.visible()).flatten())
         };
         if offset >= size || length == 0 {
             return Ok(Bytes::new());
         }
         let length = length.min(size - offset);
+        if let Some(data) = small.and_then(|attr| self.read_grouped(&attr, offset..offset + length)) {
+            return Ok(data);
+        }
         match key {
             Some(key) => self.read_through_cache(file, key, offset, length, size),
             None => self.read_range(inode, offset, length, Mode::Demand),
@@ -110,30 +123,15 @@ impl Reader {
     ) -> Result<Bytes> {
         let inode = &file.inode;
         let key = |number| PieceKey { inode: inode.id, state: content, number };
-        if self.config.read_ahead_bytes > 0 {
-            let timing = Timing { now: self.clock.monotonic(), fetch: self.fetch_time.get() };
-            let ahead = file.read_ahead.lock().on_read(offset, length, size, timing);
-            for number in ahead {
-                self.prefetch(inode, key(number), size);
-            }
-        }
+        let now = self.clock.monotonic();
+        self.read_ahead(file, content, offset..offset + length, size, now);
         let (first, last) = (offset / PIECE_SIZE, (offset + length - 1) / PIECE_SIZE);
         let mut buffers = SmallVec::new();
         for number in first..=last {
             let start = offset.max(number * PIECE_SIZE);
             let end = (offset + length).min((number + 1) * PIECE_SIZE);
-            let cached = self.cache.get(key(number))?.and_then(|piece| {
-                let inside = (start - number * PIECE_SIZE) as usize;
-                let until = (end - number * PIECE_SIZE) as usize;
-                (until <= piece.len()).then(|| piece.slice(inside..until))
-            });
-            match cached {
-                Some(bytes) => {
-                    if end == (number + 1) * PIECE_SIZE || end == size {
-                        self.cache.taken(key(number));
-                    }
-                    buffers.push(bytes);
-                }
+            match self.cache.read(key(number), start..end, now)? {
+                Some(bytes) => buffers.push(bytes),
                 None => {
                     let bytes = self.read_range(inode, start, end - start, Mode::Demand)?;
                     let is_end_of_file = (bytes.len() as u64) < end - start;
@@ -148,20 +146,40 @@ impl Reader {
         Ok(joined(buffers, length))
     }
 
-    fn prefetch(self: &Arc<Self>, inode: &Arc<Inode>, key: PieceKey, size: u64) {
-        let Some(loading) = self.cache.claim(key) else { return };
+    /// Starts the fetches that a read calls for.
+    fn read_ahead(self: &Arc<Self>, file: &OpenFile, state: u64, read: Range<u64>, size: u64, now: Duration) {
+        let (inode, space) = (&file.inode, self.config.read_ahead_bytes as u64);
+        let mut ahead = inode.read_ahead.lock();
+        let is_kept = file.lacks_cache.load(Ordering::Relaxed) && size <= space / 2;
+        let is_whole = read == (0..size) && size <= PIECE_SIZE;
+        if space == 0 || !ahead.is_calm(state, now) || (is_whole && !is_kept) {
+            return;
+        }
+        let fetch = |range: Range<u64>, stream: Option<&Position>| {
+            let key = PieceKey { inode: inode.id, state, number: range.start / PIECE_SIZE };
+            let claimed = self.cache.claim(key, range.clone(), stream.filter(|_| !is_kept), now);
+            claimed.map(|loading| self.prefetch(inode, loading, state, range)) != Err(Refusal::Full)
+        };
+        if is_kept {
+            let start = read.start - read.start % PIECE_SIZE;
+            fetch(start..size.min(start + PIECE_SIZE), None);
+        }
+        ahead.on_read(read, size, Timing { now, fetch: self.fetch_time.get() }, |range, stream| {
+            fetch(range, Some(stream))
+        });
+    }
+
+    fn prefetch(self: &Arc<Self>, inode: &Arc<Inode>, loading: Loading, state: u64, range: Range<u64>) {
         let (this, inode) = (Arc::clone(self), Arc::clone(inode));
-        let start = key.number * PIECE_SIZE;
-        let length = PIECE_SIZE.min(size.saturating_sub(start));
         // If the queue is full, the claim is dropped with the job and readers fetch the piece themselves.
         self.fetchers.try_submit(move || {
             if !loading.start() {
                 return;
             }
             let begun = this.clock.monotonic();
-            let read = this.read_range(&inode, start, length, Mode::Ahead);
+            let read = this.read_range(&inode, range.start, range.end - range.start, Mode::Ahead);
             // Data read while the content changed matches no version of it.
-            let still = inode.lock().file.cache_key() == Some(key.state);
+            let still = inode.lock().file.cache_key() == Some(state);
             if let (Ok(data), true) = (read, still) {
                 this.fetch_time.note(this.clock.monotonic().saturating_sub(begun));
                 loading.complete(data);

@@ -82,7 +82,14 @@ impl SmallFiles {
             }
         };
         let change = core.attrs.begin();
-        Some(SmallFile { inode: inode.id, content, visible, change, fences: inode.fences() })
+        Some(SmallFile {
+            inode: inode.id,
+            content,
+            visible,
+            change,
+            fences: inode.fences(),
+            ends_delegation: false,
+        })
     }
 
     /// Adds the attributes that were deferred since the content was taken.

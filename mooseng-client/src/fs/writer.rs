@@ -129,6 +129,9 @@ impl Writer {
         self.check_growth(file, None, data.len() as u64)?;
         let _spent = self.quotas.for_write(&file.inode, None, data.len() as u64)?;
         let inode = &file.inode;
+        // Without a write lease, a grant must follow, and other clients are likely to append too.
+        let has_lease = inode.lock().file.has_servers();
+        let is_current = has_lease && self.reader.attrs.make_current(inode.id);
         let mut begins = None;
         for slice in data.chunks(PIECE_SIZE as usize) {
             let permit = self.reserve_buffer(inode, slice.len())?;
@@ -141,6 +144,7 @@ impl Writer {
                 let data = Bytes::copy_from_slice(slice);
                 Append::new(&core.file, data, self.clock.wall(), self.clock.monotonic())
             };
+            let append = if is_current { append.with_current_size() } else { append };
             let appended = self.executor.run(inode, append)?;
             inode.lock().add_permit(permit);
             begins.get_or_insert(appended.offset);

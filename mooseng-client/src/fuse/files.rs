@@ -1,5 +1,6 @@
 //! Requests on open files: open, create, write, sync, release.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -68,17 +69,11 @@ impl FuseFs {
         let file = self.posix.open(ids, self.id(ino), OpenMode(flags.0), open)?;
         let mut open_flags = self.cache_flags(self.id(ino), flags);
         if let Some((attr, pages)) = file.at_open() {
-            if pages != Pages::Right && !self.features.writes_back && self.kernel.has_shorter(&attr) {
-                self.refresh_length(&file);
-            }
             if self.features.writes_back && !only_reads && attr.blocks() == 0 {
                 // The kernel would keep `st_blocks` at 0 while it has dirty pages.
                 self.kernel.invalidate_own_change(attr.inode);
             }
-            // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted
-            // there.
-            let noted = self.client.stale_pages.is_noted(attr.inode);
-            let trusted = self.kernel.opens(&attr, pages, self.client.clock.monotonic());
+            let is_cacheable = self.prepare_cache(&file, &attr, pages);
             if pages == Pages::Right {
                 open_flags |= FopenFlags::FOPEN_KEEP_CACHE;
                 // Reads of cached pages cause no request, so the open stands for them.
@@ -91,7 +86,7 @@ impl FuseFs {
             let is_checked = self.features.writes_back
                 && !only_reads
                 && (is_full && attr.size < mooseng_types::INLINE_MAX || attr.flags().has(InodeFlags::APPEND));
-            if is_checked || (noted || !trusted) && self.features.direct_maps && !self.features.writes_back {
+            if is_checked || (!is_cacheable && self.features.direct_maps) {
                 open_flags |= FopenFlags::FOPEN_DIRECT_IO;
             }
         }
@@ -104,13 +99,39 @@ impl FuseFs {
         Ok(self.add_handle(file, flags, open_flags, request))
     }
 
-    /// Tells the kernel that a file which is being opened has grown.
-    fn refresh_length(&self, file: &OpenFile) {
-        let (inode, Some(kernel)) = (file.inode(), self.client.meta_cache.kernel_leases()) else { return };
-        let await_pages =
-            || self.client.stale_pages.await_dropped(&[inode], PAGES_WAIT) && !self.kernel.is_deferred(inode);
+    /// Brings the kernel's length and pages of a file that is being opened up to date. Returns whether they are.
+    fn prepare_cache(&self, file: &OpenFile, attr: &Attributes, pages: Pages) -> bool {
+        let (inode, has_grown) = (attr.inode, pages != Pages::Right && self.kernel.has_shorter(attr));
+        // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted there.
+        let is_noted = self.client.stale_pages.is_noted(inode);
+        let is_trusted = self.kernel.opens(attr, pages, self.client.clock.monotonic()) && !is_noted;
+        if self.features.writes_back || (is_trusted && !has_grown && pages != Pages::Old) {
+            return true;
+        }
+        let Some(kernel) = self.client.meta_cache.kernel_leases() else { return is_trusted };
         mooseng_env::waits::begin();
-        kernel.refresh_file(inode, || file.inode.lock().file.size(), await_pages);
+        if pages != Pages::Right {
+            self.client.stale_pages.note(inode);
+        }
+        let are_dropped =
+            self.client.stale_pages.await_dropped(&[inode], PAGES_WAIT) && !self.kernel.is_deferred(inode);
+        if are_dropped {
+            kernel.raise_length(inode, attr.size, || file.inode.lock().file.size());
+        }
+        are_dropped && !self.kernel.may_have_longer(attr)
+    }
+
+    /// Completes a write that ends at `range.end` as the kernel sees it.
+    fn finish_write(&self, file: &OpenFile, range: Range<u64>, flags: OpenFlags) -> Result<()> {
+        let inode = file.inode();
+        self.kernel.record_length(inode, range.end);
+        if self.may_bypass()
+            && file.bypasses_pages.load(Ordering::Relaxed)
+            && !self.bypass.lock().is_bypassed(inode)
+        {
+            self.kernel.invalidate_pages(inode, range);
+        }
+        self.sync_written(file, flags)
     }
 
     /// Handles a read through a handle with these flags. Returns whether the access time changed.
@@ -169,7 +190,7 @@ impl FuseFs {
         how: FopenFlags,
         request: u64,
     ) -> (FileHandle, FopenFlags) {
-        file.bypasses_pages.store(how.contains(FopenFlags::FOPEN_DIRECT_IO), Ordering::Relaxed);
+        set_bypass(&file, how.contains(FopenFlags::FOPEN_DIRECT_IO), flags);
         let (handle, inode) = (self.succession.new_handle(), file.inode());
         self.files.insert(handle, file);
         let (number, flags, is_fenced, has_error) = (handle.0, flags.0, false, false);
@@ -193,7 +214,7 @@ impl FuseFs {
             (how.contains(FopenFlags::FOPEN_NOFLUSH), how.contains(FopenFlags::FOPEN_DIRECT_IO));
         file.skips_flush.store(skips_flush, Ordering::Relaxed);
         file.inode.has_skipped_flush.fetch_or(skips_flush, Ordering::Relaxed);
-        file.bypasses_pages.store(bypasses, Ordering::Relaxed);
+        set_bypass(&file, bypasses, OpenFlags(handle.flags));
         file.is_lost.store(handle.is_fenced, Ordering::Relaxed);
         if handle.has_error {
             self.unreported.keep(Scope::Handle(handle.number), Loss::Restarted.into());
@@ -201,7 +222,7 @@ impl FuseFs {
         let access = OpenFlags(handle.flags).acc_mode();
         self.add_page_writer(handle.inode, access);
         if self.may_bypass() {
-            self.bypass.lock().inherit(handle.inode, access, bypasses);
+            self.bypass.lock().open(handle.inode, bypasses && access == OpenAccMode::O_WRONLY);
         }
         self.files.insert(FileHandle(handle.number), file);
         self.succession.record_handle(handle);
@@ -229,8 +250,9 @@ impl FuseFs {
             let is_limited = flags.acc_mode() != OpenAccMode::O_RDONLY && self.client.quotas.may_limit(inode);
             return if is_limited { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
         }
-        let bypasses = self.may_bypass() && self.bypass.lock().open(inode, flags.acc_mode());
-        if bypasses || flags.0 & libc::O_APPEND != 0 {
+        let bypasses =
+            self.may_bypass() && self.bypass.lock().open(inode, flags.acc_mode() == OpenAccMode::O_WRONLY);
+        if bypasses || (flags.0 & libc::O_APPEND != 0 && flags.acc_mode() != OpenAccMode::O_RDONLY) {
             FopenFlags::FOPEN_DIRECT_IO
         } else {
             FopenFlags::empty()
@@ -240,6 +262,7 @@ impl FuseFs {
     pub(super) fn write(&self, call: &Call<'_, ReplyWrite>, write: Write, data: &[u8]) {
         let is_write_back = write.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE);
         let appends = !is_write_back && write.flags.0 & libc::O_APPEND != 0 && !self.features.writes_back;
+        let range = write.offset..write.offset.saturating_add(data.len() as u64);
         let written = self.files.get(write.handle).and_then(|file| {
             // The kernel has copied the data into its pages already, and keeps them after an error.
             let _change = self
@@ -267,7 +290,7 @@ impl FuseFs {
                 }
                 self.append(&file, write.offset, data)
                     .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
-                return self.sync_written(&file, write.flags);
+                return self.finish_write(&file, range, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
             if !self.bypass.lock().is_bypassed(file.inode()) {
@@ -277,7 +300,7 @@ impl FuseFs {
             self.client
                 .write(&file, write.offset, data)
                 .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
-            self.sync_written(&file, write.flags)
+            self.finish_write(&file, range, write.flags)
         });
         if is_write_back && let Err(error) = &written {
             self.unreported.keep(Scope::Cell(self.client.cell()), error.clone());
@@ -314,7 +337,7 @@ impl FuseFs {
     pub(super) fn release(&self, handle: FileHandle, flags: OpenFlags) {
         self.succession.forget_handle(handle);
         if let Some(file) = self.files.remove(handle) {
-            self.bypass.lock().close(file.inode(), flags.acc_mode());
+            self.bypass.lock().close(file.inode());
             self.remove_page_writer(file.inode(), flags.acc_mode());
             self.unreported.release(handle.0);
             // A cancelled request also releases its handle.
@@ -327,4 +350,9 @@ impl FuseFs {
         self.client.stale_pages.note(inode);
         self.release(handle, flags);
     }
+}
+
+fn set_bypass(file: &OpenFile, bypasses: bool, flags: OpenFlags) {
+    file.bypasses_pages.store(bypasses, Ordering::Relaxed);
+    file.lacks_cache.store(bypasses && flags.0 & libc::O_DIRECT == 0, Ordering::Relaxed);
 }

@@ -5,8 +5,8 @@
 //! pages are dropped on a separate thread, because dropping a page waits for its readers.
 //!
 //! Invalidation has a cost: the kernel discards any attribute reply in flight, and a read that waits for that reply
-//! ends at the old length. A file whose length the kernel may have wrong, or may fail to learn, is therefore read with
-//! direct I/O, which ignores the cached length.
+//! ends at the old length. An open therefore raises the length by itself. Nothing lowers it, so a file that has
+//! just shrunk is read with direct I/O, which ignores the cached length.
 
 pub(crate) mod notify;
 pub(crate) mod pages;
@@ -52,6 +52,8 @@ struct Shard {
 struct SentAttr {
     content_version: u64,
     size: u64,
+    /// An upper bound of the length that the kernel has.
+    longest: u64,
     until: Duration,
     has_acl: bool,
     is_sticky: bool,
@@ -99,9 +101,12 @@ impl Kernel {
         }
         let until = now + self.timeout;
         let (content_version, has_acl) = (attr.content_version, attr.flags().has(InodeFlags::ACLS));
+        let unknown = if now < shard.unknown_until { u64::MAX } else { 0 };
+        let longest = shard.sent.get(&attr.inode).map_or(unknown, |sent| sent.longest).max(attr.size);
         let sent = SentAttr {
             content_version,
             size: attr.size,
+            longest,
             until,
             has_acl,
             is_sticky: attr.mode & STICKY != 0,
@@ -136,6 +141,18 @@ impl Kernel {
         self.shard(attr.inode).lock().sent.get(&attr.inode).is_some_and(|sent| sent.size < attr.size)
     }
 
+    /// Whether the kernel may take the file for longer than it is.
+    pub(super) fn may_have_longer(&self, attr: &Attributes) -> bool {
+        self.shard(attr.inode).lock().sent.get(&attr.inode).is_none_or(|sent| sent.longest > attr.size)
+    }
+
+    /// Records that the kernel extends a file to this length.
+    pub(super) fn record_length(&self, inode: InodeId, length: u64) {
+        if let Some(sent) = self.shard(inode).lock().sent.get_mut(&inode) {
+            sent.longest = sent.longest.max(length);
+        }
+    }
+
     /// Records that the last attributes sent to the kernel may be outdated.
     pub(super) fn distrust_sent(&self, inode: InodeId) {
         if let Some(sent) = self.shard(inode).lock().sent.get_mut(&inode) {
@@ -166,6 +183,11 @@ impl Kernel {
         }
         if stale {
             self.invalidate(attr.inode, InvalidationScope::Attributes);
+        }
+        if let Some(sent) =
+            self.shard(attr.inode).lock().sent.get_mut(&attr.inode).filter(|_| !suspect && !stale)
+        {
+            sent.longest = attr.size;
         }
         !suspect && (is_local || !stale)
     }
@@ -232,6 +254,7 @@ impl KernelCache for Kernel {
     }
 
     fn extend(&self, inode: InodeId, length: u64) {
+        self.record_length(inode, length);
         let Some(device) = self.device.get() else { return };
         waits::begin();
         self.root.nodes(inode).for_each(|node| notify::extend(device, node, length));
@@ -263,6 +286,20 @@ mod tests {
     fn attr(content_version: u64, size: u64) -> Attributes {
         Attributes::new(InodeId::from_raw(7), FileKind::File)
             .with(|it| (it.content_version, it.size) = (content_version, size))
+    }
+
+    #[test]
+    fn shrunk_file_may_be_longer_until_a_trusted_open() {
+        let kernel =
+            Kernel::new(Root(InodeId::ROOT), 9 * SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        let short = attr(2, 5);
+        kernel.record_attr(&attr(1, 3), SECOND);
+        assert!(!kernel.may_have_longer(&short));
+        kernel.record_length(short.inode, 9);
+        kernel.mark_suspect(short.inode, SECOND);
+        kernel.record_attr(&short, SECOND);
+        assert!(!kernel.opens(&short, Pages::Right, SECOND) && kernel.may_have_longer(&short));
+        assert!(kernel.opens(&short, Pages::Right, 3 * SECOND) && !kernel.may_have_longer(&short));
     }
 
     #[test]

@@ -100,7 +100,11 @@ impl FuseFs {
             libc::FALLOC_FL_PUNCH_HOLE => Allocation::PunchHole,
             _ => return Err(FsError::NotSupported.into()),
         };
-        self.posix.allocate(ids, &*self.files.get(handle)?, offset, length, allocation)
+        let file = self.files.get(handle)?;
+        if !keep_size {
+            self.kernel.record_length(file.inode(), offset.saturating_add(length));
+        }
+        self.posix.allocate(ids, &file, offset, length, allocation)
     }
 
     /// Returns the offset of the next data or hole, or `None` for `ENXIO`.

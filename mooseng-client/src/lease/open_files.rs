@@ -30,6 +30,8 @@ struct Entry {
     revalidated: u64,
     /// The kernel drops its pages for the last of these changes, and has read none since.
     has_no_pages: bool,
+    /// The leader pushes the ranges of further commits.
+    is_watched: bool,
     /// The change count at the last local write.
     written_at: u64,
 }
@@ -109,6 +111,7 @@ impl OpenFiles {
             if let Some(entry) = self.open.get_mut(&inode) {
                 entry.changes += 1;
                 entry.has_no_pages = entry.handles > 0;
+                entry.is_watched = false;
             }
         }
         let unreported =
@@ -122,8 +125,21 @@ impl OpenFiles {
 
     /// Marks all files as possibly changed after a gap in the read leases. Returns the open ones.
     pub fn mark_all_stale(&mut self) -> Vec<InodeId> {
-        self.open.values_mut().for_each(|entry| entry.changes += 1);
+        self.open
+            .values_mut()
+            .for_each(|entry| (entry.changes, entry.is_watched) = (entry.changes + 1, false));
         self.open.iter().filter(|(_, entry)| entry.is_open()).map(|(inode, _)| *inode).collect()
+    }
+
+    /// Records that the kernel keeps pages of a recalled file, because the leader goes on pushing its changes.
+    pub(crate) fn watch(&mut self, inode: InodeId) {
+        if let Some(entry) = self.open.get_mut(&inode) {
+            (entry.is_watched, entry.has_no_pages) = (true, false);
+        }
+    }
+
+    pub(crate) fn is_watched(&self, inode: InodeId) -> bool {
+        self.open.get(&inode).is_some_and(|entry| entry.is_watched)
     }
 
     /// Whether a program has any file open.

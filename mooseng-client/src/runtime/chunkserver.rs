@@ -5,6 +5,7 @@
 
 pub(crate) mod copy;
 mod gathered;
+mod group;
 pub(crate) mod pool;
 pub(crate) mod read;
 pub(crate) mod short_circuit;

@@ -1,7 +1,11 @@
 //! Caches read-ahead pieces until the program or the kernel has consumed them. The size is bounded in bytes.
+//!
+//! A piece that a stream is about to read is never evicted, because it would be fetched twice. The streams share the space.
 
-use std::collections::{HashMap, HashSet, VecDeque};
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,8 +14,12 @@ use mooseng_types::{CellId, InodeId};
 use parking_lot::Mutex;
 
 use crate::Result;
+use crate::file::read::ahead::Position;
 use crate::file::write::buffer::PIECE_SIZE;
 use crate::interrupt::{self, POLL_INTERVAL};
+
+/// A piece that has not been read for this long may be evicted.
+const IDLE: Duration = Duration::from_secs(5);
 
 /// Identifies a piece by file, MiB index and file state. A local write or another client's change starts a new state,
 /// which hides older pieces.
@@ -22,18 +30,49 @@ pub(crate) struct PieceKey {
     pub(crate) number: u64,
 }
 
-#[derive(Debug, Default)]
-struct Inner {
-    /// `None` while it is being read.
-    pieces: HashMap<PieceKey, Option<Bytes>>,
-    /// Insertion order; may name pieces that are gone.
-    order: VecDeque<PieceKey>,
-    /// Pieces being read that a reader waits for. The others need no wake-up.
-    awaited: HashSet<PieceKey>,
-    /// Claimed pieces whose fetch has not started. A reader that takes one over removes it.
-    queued: HashSet<PieceKey>,
-    /// Pieces that a reader has taken over, until their job leaves the queue.
-    abandoned: HashSet<PieceKey>,
+#[derive(Debug, PartialEq, Eq)]
+enum State {
+    Queued,
+    /// A reader has taken the piece over, but its job is still queued.
+    Abandoned,
+    Fetching,
+    Ready(Bytes),
+}
+
+#[derive(Debug)]
+struct Piece {
+    state: State,
+    /// The part of the file.
+    range: Range<u64>,
+    /// The piece is dropped when this many more bytes have been read.
+    unread: u64,
+    stream: Weak<AtomicU64>,
+    used: Duration,
+    /// Whether a reader waits for the fetch. Other fetches need no wake-up.
+    is_awaited: bool,
+}
+
+impl Piece {
+    fn is_ready(&self) -> bool {
+        matches!(self.state, State::Ready(_))
+    }
+
+    /// Whether its stream is about to read it.
+    fn is_needed(&self, now: Duration) -> bool {
+        now < self.used + IDLE
+            && self.stream.upgrade().is_some_and(|at| at.load(Ordering::Relaxed) < self.range.end)
+    }
+}
+
+type Pieces = HashMap<PieceKey, Piece>;
+
+/// Why a piece cannot be claimed.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Refusal {
+    /// It is cached, or being fetched.
+    Present,
+    /// The stream has used up its share of the cache.
+    Full,
 }
 
 /// How long a fetch takes in one cell: a moving average.
@@ -55,7 +94,7 @@ impl FetchTime {
 #[derive(Debug)]
 pub(crate) struct DataCache {
     pieces_max: usize,
-    inner: Mutex<Inner>,
+    pieces: Mutex<Pieces>,
     loaded: Condvar,
 }
 
@@ -64,120 +103,123 @@ pub(crate) struct DataCache {
 pub(crate) struct Loading {
     cache: Arc<DataCache>,
     key: PieceKey,
+    data: Option<Bytes>,
 }
 
 impl DataCache {
     pub(crate) fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             pieces_max: bytes_max / PIECE_SIZE as usize,
-            inner: Mutex::default(),
+            pieces: Mutex::default(),
             loaded: Condvar::default(),
         })
     }
 
-    /// Claims a missing piece. Returns `None` if it is cached or being read, or the cache is full.
-    pub(crate) fn claim(self: &Arc<Self>, key: PieceKey) -> Option<Loading> {
-        let mut inner = self.inner.lock();
-        let pieces_max = inner.limit_for(key.inode.cell(), self.pieces_max);
-        if inner.pieces.contains_key(&key) || !inner.evict_if_full(pieces_max) {
-            return None;
+    /// Claims a range of a piece for a stream. Without a stream, the piece is kept for repeated reads while there is room.
+    pub(crate) fn claim(
+        self: &Arc<Self>,
+        key: PieceKey,
+        range: Range<u64>,
+        stream: Option<&Position>,
+        now: Duration,
+    ) -> std::result::Result<Loading, Refusal> {
+        let mut pieces = self.pieces.lock();
+        if pieces.get(&key).is_some_and(|it| !it.is_ready() || it.range.start <= range.start) {
+            return Err(Refusal::Present);
         }
-        inner.pieces.insert(key, None);
-        inner.order.push_back(key);
-        inner.queued.insert(key);
-        Some(Loading { cache: Arc::clone(self), key })
+        let limit = self.limit_for(&pieces, key.inode.cell());
+        let unread = if stream.is_some() { range.end - range.start } else { u64::MAX };
+        let is_kept = |piece: &Piece| match stream {
+            Some(_) => !piece.is_ready() || piece.is_needed(now),
+            // Random reads of more data than fits would otherwise fetch a whole piece each.
+            None => !piece.is_ready() || now < piece.used + IDLE,
+        };
+        let stream = stream.map(Arc::downgrade).unwrap_or_default();
+        let kept = pieces.values().filter(|it| is_kept(it));
+        let (own, free) =
+            (kept.clone().filter(|it| it.stream.ptr_eq(&stream)).count(), limit.saturating_sub(kept.count()));
+        if own >= 2 * free {
+            return Err(Refusal::Full);
+        }
+        while pieces.len() >= limit
+            && let Some((&oldest, _)) =
+                pieces.iter().filter(|(_, it)| !is_kept(it)).min_by_key(|(_, it)| it.used)
+        {
+            pieces.remove(&oldest);
+        }
+        pieces
+            .insert(key, Piece { state: State::Queued, range, unread, stream, used: now, is_awaited: false });
+        Ok(Loading { cache: Arc::clone(self), key, data: None })
     }
 
-    /// The piece, after waiting for it if it is being read. A fetch that is stuck in the queue, behind those of other
-    /// files, is cancelled: the caller reads for itself.
-    pub(crate) fn get(&self, key: PieceKey) -> Result<Option<Bytes>> {
-        let waits = |inner: &mut Inner| {
-            let is_loading = matches!(inner.pieces.get(&key), Some(None)) && !inner.abandoned.contains(&key);
-            if is_loading {
-                inner.awaited.insert(key);
-            }
-            is_loading
+    /// Returns a range of the file from a piece, after waiting for its fetch. A fetch that is stuck in the queue, behind
+    /// those of other files, is cancelled: the caller reads for itself.
+    pub(crate) fn read(&self, key: PieceKey, range: Range<u64>, now: Duration) -> Result<Option<Bytes>> {
+        let waits = |pieces: &mut Pieces| {
+            pieces.get_mut(&key).is_some_and(|piece| {
+                piece.is_awaited = true;
+                matches!(piece.state, State::Queued | State::Fetching)
+            })
         };
         loop {
-            let mut inner = self.inner.lock();
-            if !self.loaded.wait_while_for(&mut inner, waits, POLL_INTERVAL).timed_out() {
-                return Ok(inner.pieces.get(&key).cloned().flatten());
+            let mut pieces = self.pieces.lock();
+            if !self.loaded.wait_while_for(&mut pieces, waits, POLL_INTERVAL).timed_out() {
+                return Ok(consume(&mut pieces, key, range, now));
             }
-            if inner.queued.remove(&key) {
-                inner.abandoned.insert(key);
+            if let Some(piece) = pieces.get_mut(&key).filter(|piece| piece.state == State::Queued) {
+                piece.state = State::Abandoned;
             }
-            drop(inner);
+            drop(pieces);
             interrupt::check()?;
         }
     }
 
-    /// Drops a fully read piece, which the kernel now caches.
-    pub(crate) fn taken(&self, key: PieceKey) {
-        self.inner.lock().remove(key);
+    /// Returns the size of the cache for a claim in `cell`. Unfinished fetches of other cells, which may be stalled,
+    /// count for at most half of it.
+    fn limit_for(&self, pieces: &Pieces, cell: CellId) -> usize {
+        let foreign = pieces.iter().filter(|(key, piece)| !piece.is_ready() && key.inode.cell() != cell);
+        self.pieces_max + foreign.count().saturating_sub(self.pieces_max / 2)
     }
 }
 
-impl Inner {
-    /// Returns the size of the cache for a claim in `cell`. Unfinished fetches of other cells, which may be stalled,
-    /// count for at most half of it.
-    fn limit_for(&self, cell: CellId, pieces_max: usize) -> usize {
-        if self.pieces.len() < pieces_max {
-            return pieces_max;
-        }
-        let foreign = self.pieces.iter().filter(|(key, data)| data.is_none() && key.inode.cell() != cell);
-        pieces_max + foreign.count().saturating_sub(pieces_max / 2)
+/// Reads from a piece, and drops it once the kernel has all of it.
+fn consume(pieces: &mut Pieces, key: PieceKey, range: Range<u64>, now: Duration) -> Option<Bytes> {
+    let piece = pieces.get_mut(&key)?;
+    let State::Ready(data) = &piece.state else { return None };
+    let inside =
+        range.start.checked_sub(piece.range.start)? as usize..(range.end - piece.range.start) as usize;
+    let data = data.slice_ref(data.get(inside)?);
+    (piece.unread, piece.used) = (piece.unread.saturating_sub(data.len() as u64), now);
+    if piece.unread == 0 {
+        pieces.remove(&key);
     }
-
-    fn remove(&mut self, key: PieceKey) {
-        if matches!(self.pieces.get(&key), Some(Some(_))) {
-            self.pieces.remove(&key);
-        }
-    }
-
-    /// Drops the oldest pieces that are not being read until one more fits.
-    fn evict_if_full(&mut self, pieces_max: usize) -> bool {
-        let mut remaining = self.order.len();
-        while self.pieces.len() >= pieces_max || self.order.len() > 2 * pieces_max {
-            let Some(oldest) = self.order.pop_front() else { break };
-            match self.pieces.get(&oldest) {
-                Some(None) => self.order.push_back(oldest),
-                _ => self.remove(oldest),
-            }
-            remaining -= 1;
-            if remaining == 0 {
-                break;
-            }
-        }
-        self.pieces.len() < pieces_max
-    }
+    Some(data)
 }
 
 impl Loading {
     /// The fetch starts. Returns `false` if a reader has taken the piece over meanwhile.
     pub(crate) fn start(&self) -> bool {
-        let mut inner = self.cache.inner.lock();
-        inner.abandoned.remove(&self.key);
-        inner.queued.remove(&self.key)
+        let mut pieces = self.cache.pieces.lock();
+        let queued = pieces.get_mut(&self.key).filter(|piece| piece.state == State::Queued);
+        queued.map(|piece| piece.state = State::Fetching).is_some()
     }
 
-    /// Stores the fetched piece.
-    pub(crate) fn complete(self, data: Bytes) {
-        if let Some(slot) = self.cache.inner.lock().pieces.get_mut(&self.key) {
-            *slot = Some(data);
-        }
+    /// Stores the fetched range.
+    pub(crate) fn complete(mut self, data: Bytes) {
+        self.data = Some(data);
     }
 }
 
 impl Drop for Loading {
     fn drop(&mut self) {
-        let mut inner = self.cache.inner.lock();
-        if matches!(inner.pieces.get(&self.key), Some(None)) {
-            inner.pieces.remove(&self.key);
+        let mut pieces = self.cache.pieces.lock();
+        let Some(piece) = pieces.get_mut(&self.key) else { return };
+        let is_awaited = piece.is_awaited;
+        match self.data.take() {
+            Some(data) => piece.state = State::Ready(data),
+            None => drop(pieces.remove(&self.key)),
         }
-        inner.queued.remove(&self.key);
-        inner.abandoned.remove(&self.key);
-        let is_awaited = inner.awaited.remove(&self.key);
-        drop(inner);
+        drop(pieces);
         if is_awaited {
             self.cache.loaded.notify_all();
         }
@@ -192,15 +234,40 @@ mod tests {
         PieceKey { inode: InodeId::from_raw(1), state: 0, number }
     }
 
+    impl DataCache {
+        fn claim_one(self: &Arc<Self>, key: PieceKey) -> Option<Loading> {
+            self.claim(key, 0..2, Some(&Position::default()), Duration::ZERO).ok()
+        }
+
+        fn get(&self, key: PieceKey) -> Result<Option<Bytes>> {
+            self.read(key, 0..1, Duration::ZERO)
+        }
+    }
+
+    #[test]
+    fn streams_share_the_cache_and_keep_unread_pieces() {
+        let cache = DataCache::new(9 << 20);
+        let streams: [Position; 4] = Default::default();
+        let fill = |stream: usize, now| {
+            let claim = |number| {
+                cache.claim(key(stream as u64 * 100 + number), 0..1, Some(&streams[stream]), now).ok()
+            };
+            (0..9).map_while(claim).map(|it| it.complete(Bytes::from_static(b"x"))).count()
+        };
+        assert_eq!([0, 1, 2, 3].map(|stream| fill(stream, Duration::ZERO)), [6, 2, 1, 0]);
+        assert!(cache.get(key(0)).unwrap().is_some() && cache.get(key(0)).unwrap().is_none());
+        assert_eq!(fill(3, IDLE), 6);
+    }
+
     #[test]
     fn eviction_takes_oldest_piece_but_none_being_fetched() {
         let cache = DataCache::new(2 << 20);
-        let loading = cache.claim(key(0)).unwrap();
-        cache.claim(key(1)).unwrap().complete(Bytes::from_static(b"1"));
-        cache.claim(key(2)).unwrap().complete(Bytes::from_static(b"2"));
+        let loading = cache.claim_one(key(0)).unwrap();
+        cache.claim_one(key(1)).unwrap().complete(Bytes::from_static(b"1"));
+        cache.claim_one(key(2)).unwrap().complete(Bytes::from_static(b"2"));
         assert_eq!(cache.get(key(1)).unwrap(), None);
         assert_eq!(cache.get(key(2)).unwrap().unwrap(), "2");
-        assert!(cache.claim(key(2)).is_none());
+        assert!(cache.claim_one(key(2)).is_none());
         loading.complete(Bytes::from_static(b"0"));
         assert_eq!(cache.get(key(0)).unwrap().unwrap(), "0");
     }
@@ -209,7 +276,7 @@ mod tests {
     fn reader_waits_for_fetch_and_wakes_if_it_is_dropped() {
         let cache = DataCache::new(8 << 20);
         for brings in [true, false] {
-            let loading = cache.claim(key(brings.into())).unwrap();
+            let loading = cache.claim_one(key(brings.into())).unwrap();
             assert!(loading.start());
             let other = Arc::clone(&cache);
             let reader = std::thread::spawn(move || other.get(key(brings.into())).unwrap());
@@ -225,17 +292,17 @@ mod tests {
     #[test]
     fn reader_takes_over_queued_fetch() {
         let cache = DataCache::new(8 << 20);
-        let queued = cache.claim(key(0)).unwrap();
+        let queued = cache.claim_one(key(0)).unwrap();
         assert_eq!(cache.get(key(0)).unwrap(), None);
         assert!(!queued.start());
         drop(queued);
-        assert!(cache.claim(key(0)).unwrap().start());
+        assert!(cache.claim_one(key(0)).unwrap().start());
     }
 
     #[test]
     fn interrupt_ends_wait_for_running_fetch() {
         let cache = DataCache::new(8 << 20);
-        let running = cache.claim(key(0)).unwrap();
+        let running = cache.claim_one(key(0)).unwrap();
         assert!(running.start());
         let waited = interrupt::within(Duration::ZERO, || cache.get(key(0)));
         assert!(matches!(waited, Err(crate::ClientError::Interrupted)));
@@ -246,9 +313,9 @@ mod tests {
     #[test]
     fn claim_fails_while_all_pieces_are_being_fetched() {
         let cache = DataCache::new(1 << 20);
-        let _loading = cache.claim(key(0)).unwrap();
-        assert!(cache.claim(key(1)).is_none());
-        assert!(DataCache::new(0).claim(key(0)).is_none());
+        let _loading = cache.claim_one(key(0)).unwrap();
+        assert!(cache.claim_one(key(1)).is_none());
+        assert!(DataCache::new(0).claim_one(key(0)).is_none());
     }
 
     #[test]
@@ -256,7 +323,7 @@ mod tests {
         let cache = DataCache::new(4 * PIECE_SIZE as usize);
         let claim_all = |cell| -> Vec<Loading> {
             let inode = CellId::from_raw(cell).root();
-            (0..9).filter_map(|number| cache.claim(PieceKey { inode, state: 0, number })).collect()
+            (0..9).filter_map(|number| cache.claim_one(PieceKey { inode, state: 0, number })).collect()
         };
         let (stalled, healthy) = (claim_all(1), claim_all(2));
         assert_eq!((stalled.len(), healthy.len()), (4, 2));

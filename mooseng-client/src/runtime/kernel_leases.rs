@@ -50,7 +50,7 @@ pub(crate) trait KernelCache: std::fmt::Debug + Send + Sync {
 pub(crate) struct RecalledInodes {
     /// The inodes that other clients have changed.
     pub(crate) inodes: Vec<InodeId>,
-    /// Those that are open, whose pages must be dropped.
+    /// Those whose pages are being dropped.
     pub(crate) open: Vec<InodeId>,
     /// Returns how long this client's oldest request has waited for the masters.
     pub(crate) longest_wait: Box<dyn Fn() -> Duration + Send>,
@@ -91,25 +91,15 @@ impl KernelLeases {
         !meta_cache.has_pass_ended(early_ack.pass) || meta_cache.now() < early_ack.until
     }
 
-    /// Drops the pages of a file that another client has changed, and raises the kernel's length to `length()`. An
-    /// invalidation is not enough: `copy_file_range`, `sendfile` and page faults use the length without refreshing it.
-    ///
-    /// `await_pages` returns whether the pages are gone. The old last page would show zeros behind the old end.
-    pub(crate) fn refresh_file(
-        &self,
-        inode: InodeId,
-        length: impl Fn() -> u64,
-        await_pages: impl FnOnce() -> bool,
-    ) {
-        let before = length();
-        self.pages.note(inode);
-        if await_pages() {
-            let sent = before.min(length());
-            self.kernel.extend(inode, sent);
-            if length() < sent {
-                // A truncation came between. The next short read corrects the length.
-                self.pages.note(inode);
-            }
+    /// Raises the kernel's length of a file to `before`, the length before its old pages were dropped: the old last page
+    /// would show zeros behind the old end. An invalidation is not enough, because `copy_file_range`, `sendfile` and page
+    /// faults use the length without refreshing it.
+    pub(crate) fn raise_length(&self, inode: InodeId, before: u64, length: impl Fn() -> u64) {
+        let sent = before.min(length());
+        self.kernel.extend(inode, sent);
+        if length() < sent {
+            // A truncation came between. The next short read corrects the length.
+            self.pages.note(inode);
         }
     }
 
@@ -122,7 +112,7 @@ impl KernelLeases {
         ack: impl FnOnce() + Send + 'static,
     ) {
         let RecalledInodes { inodes, open, longest_wait } = recalled;
-        open.iter().for_each(|inode| self.pages.note(*inode));
+
         let (pass, until) = (meta_cache.pass_needed(), meta_cache.now() + WAIT_MAX);
         let waiting = self.waiting.load(Ordering::Acquire);
         if waiting == 0 && open.is_empty() && meta_cache.await_pass(pass, Duration::ZERO) {

@@ -133,6 +133,7 @@ pub fn commit(meta: pb::RequestMeta, inode: InodeId, commit: &Commit) -> pb::Com
         release: commit.release,
         written: convert::ranges_to_wire(&chunk.written),
         blocks: None,
+        opens_tail: false,
     };
     pb::CommitWriteRequest {
         meta: Some(meta),

@@ -7,13 +7,14 @@
 //!
 //! No step blocks the thread that reads the connection. Each passes the acknowledgement on when it is complete.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::pb;
 use mooseng_types::InodeId;
-use parking_lot::Mutex;
+use parking_lot::MutexGuard;
 use prost::Message as _;
 
 use super::deferred_commits::SharedCommits;
@@ -23,6 +24,7 @@ use super::master::MasterClient;
 use super::messages::names::invalidations;
 use super::meta_cache::SharedCache;
 use super::op_queue::SharedOpQueue;
+use super::stale_pages::Written;
 use super::{Ack, AckChannel};
 use crate::lease::OpenFiles;
 use crate::writeback::OpQueue;
@@ -30,10 +32,19 @@ use crate::writeback::OpQueue;
 /// Wakes a thread.
 pub(crate) type Wake = Arc<dyn Fn() + Send + Sync>;
 
+/// The client's files, as far as a recall concerns them.
+pub(crate) trait RecalledFiles: Send + Sync {
+    fn opens(&self) -> MutexGuard<'_, OpenFiles>;
+    /// Has the kernel drop all pages of a file.
+    fn drop_pages(&self, inode: InodeId);
+    /// Has the kernel drop the pages that the commit of `version` has outdated. Returns `false` if it has done nothing.
+    fn follow(&self, inode: InodeId, version: u64, written: Written) -> bool;
+}
+
 /// Handles the recalls of inode leases that one master pushes.
 pub(crate) struct RecallHandler {
     meta_cache: Arc<SharedCache>,
-    opens: Arc<Mutex<OpenFiles>>,
+    files: Weak<dyn RecalledFiles>,
     dirty_files: Arc<DirtyFileQueue>,
     commits: Arc<SharedCommits>,
     /// Wakes the thread that starts deferred commits.
@@ -46,7 +57,7 @@ pub(crate) struct RecallHandler {
 impl RecallHandler {
     pub(crate) fn new(
         meta_cache: Arc<SharedCache>,
-        opens: Arc<Mutex<OpenFiles>>,
+        files: Weak<dyn RecalledFiles>,
         dirty_files: Arc<DirtyFileQueue>,
         commits: Arc<SharedCommits>,
         on_commit_due: Wake,
@@ -56,7 +67,7 @@ impl RecallHandler {
         let op_queue = Arc::clone(masters.op_queue());
         Self {
             meta_cache,
-            opens,
+            files,
             dirty_files,
             commits,
             on_commit_due,
@@ -71,10 +82,12 @@ impl RecallHandler {
         let Ok(recall) = pb::Forget::decode(body) else { return };
         let inodes: Vec<InodeId> = recall.inodes.iter().copied().map(InodeId::from_raw).collect();
         self.invalidate_client(&recall);
-        let Some(ack) = self.acknowledgement(&recall, &inodes) else { return };
+        let Some(files) = self.files.upgrade() else { return };
+        let (reply, open) = invalidate_files(&*files, &recall, &inodes);
+        let Some(ack) = self.acknowledgement(reply) else { return };
         let flush_and_ack = self.after_flush(&recall, inodes.clone(), ack);
         let commit_and_ack = self.after_commits(inodes.clone(), flush_and_ack);
-        self.invalidate_kernel(inodes, commit_and_ack);
+        self.invalidate_kernel(inodes, open, commit_and_ack);
     }
 
     /// Returns a function that starts the deferred commits of these inodes and then runs `next`.
@@ -93,9 +106,9 @@ impl RecallHandler {
     }
 
     /// Invalidates the kernel's cache, then runs `next`.
-    fn invalidate_kernel(&self, inodes: Vec<InodeId>, next: Ack) {
+    fn invalidate_kernel(&self, inodes: Vec<InodeId>, open: Vec<InodeId>, next: Ack) {
         let Some(kernel) = self.meta_cache.kernel_leases() else { return next() };
-        let open = inodes.iter().copied().filter(|inode| self.opens.lock().is_open(*inode)).collect();
+
         let masters = Weak::clone(&self.masters);
         let longest_wait =
             Box::new(move || masters.upgrade().map_or(Duration::MAX, |masters| masters.longest_wait()));
@@ -113,28 +126,50 @@ impl RecallHandler {
         })
     }
 
-    /// Builds the acknowledgement. It reports the opens that the masters do not know; later opens of these files go to
-    /// the masters.
-    fn acknowledgement(&self, recall: &pb::Forget, inodes: &[InodeId]) -> Option<Ack> {
-        let pb::Forget { session, number, read_epoch, .. } = *recall;
-        let (open_number, open) = self.opens.lock().recalled(inodes.iter().copied());
-        let open_inodes = open.iter().map(|inode| inode.raw()).collect();
+    /// Returns a function that completes and sends the acknowledgement.
+    fn acknowledgement(&self, reply: pb::AcknowledgeForgetRequest) -> Option<Ack> {
         let (send, dirty_files) = (self.channel.sender()?, Arc::downgrade(&self.dirty_files));
         let op_queue = Arc::downgrade(&self.op_queue);
         Some(Box::new(move || {
             let queues = dirty_files.upgrade().zip(op_queue.upgrade());
             let still_delegated =
                 queues.map(|(files, ops)| still_delegated(&files, &ops)).unwrap_or_default();
-            send(&pb::AcknowledgeForgetRequest {
-                session,
-                number,
-                read_epoch,
-                open_inodes,
-                open_number,
-                still_delegated,
-            });
+            send(&pb::AcknowledgeForgetRequest { still_delegated, ..reply });
         }))
     }
+}
+
+/// Marks the files as changed, and queues the invalidation of their pages. Returns the acknowledgement, and the files whose
+/// pages it waits for. It reports the opens that the masters do not know; later opens of these files go to the masters.
+fn invalidate_files(
+    files: &dyn RecalledFiles,
+    recall: &pb::Forget,
+    inodes: &[InodeId],
+) -> (pb::AcknowledgeForgetRequest, Vec<InodeId>) {
+    let mut opens = files.opens();
+    let (open_number, unreported) = opens.recalled(inodes.iter().copied());
+    let mut watched = BTreeSet::new();
+    for commit in &recall.commits {
+        let ranges = commit.written.iter().map(|range| range.start..range.end).collect();
+        let inode = InodeId::from_raw(commit.inode);
+        match files.follow(inode, commit.content_version, Written { ranges, length: commit.size }) {
+            true => watched.insert(inode),
+            false => watched.remove(&inode),
+        };
+    }
+    let open: Vec<InodeId> = inodes.iter().copied().filter(|inode| opens.is_open(*inode)).collect();
+    open.iter().filter(|inode| !watched.contains(inode)).for_each(|inode| files.drop_pages(*inode));
+    watched.iter().for_each(|inode| opens.watch(*inode));
+    let reply = pb::AcknowledgeForgetRequest {
+        session: recall.session,
+        number: recall.number,
+        read_epoch: recall.read_epoch,
+        open_inodes: unreported.into_iter().map(InodeId::raw).collect(),
+        open_number,
+        still_delegated: Vec::new(),
+        watched: watched.into_iter().map(InodeId::raw).collect(),
+    };
+    (reply, open)
 }
 
 /// Returns the inodes that an acknowledgement has not waited for, because their write-back waits for chunkservers.

@@ -35,6 +35,8 @@ pub(crate) struct SmallFile {
     pub(crate) change: Option<SetAttr>,
     /// How often the file's handles had been fenced when the content was taken.
     pub(crate) fences: u64,
+    /// Whether the client has given up the file's delegation, and buffers nothing else under it.
+    pub(crate) ends_delegation: bool,
 }
 
 impl SmallFile {
@@ -80,7 +82,12 @@ impl SmallFile {
         let set =
             self.attributes().map(|set| Change::SetAttr(pb::SetAttrRequest::new(meta, self.inode, set)));
         // The expected content version ensures that no other client has written to the file.
-        [late(write, Some(self.visible.content_version))].into_iter().chain(set.map(|set| late(set, None)))
+        [pb::BatchChange {
+            ends_delegation: self.ends_delegation,
+            ..late(write, Some(self.visible.content_version))
+        }]
+        .into_iter()
+        .chain(set.map(|set| late(set, None)))
     }
 
     /// Takes the answers to its entries. `None` if the batch ended before them.

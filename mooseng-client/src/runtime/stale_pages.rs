@@ -1,14 +1,27 @@
 //! The queue of files changed by another client whose cached pages must be dropped.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Range;
 use std::time::Duration;
 
 use mooseng_types::InodeId;
 use parking_lot::{Condvar, Mutex};
 
+/// With more ranges of one file, all of its pages are dropped.
+const RANGES_MAX: usize = 1024;
+
+/// The ranges that other clients have written, and the file's length afterwards.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Written {
+    pub(crate) ranges: Vec<Range<u64>>,
+    pub(crate) length: u64,
+}
+
 #[derive(Debug, Default)]
 struct State {
-    files: BTreeSet<InodeId>,
+    /// `None` stands for all pages.
+    files: BTreeMap<InodeId, Option<Written>>,
     /// The file whose cache is being dropped.
     in_progress: Option<InodeId>,
     /// Whether a consumer with a cache is registered.
@@ -18,7 +31,7 @@ struct State {
 
 impl State {
     fn has(&self, inode: InodeId) -> bool {
-        self.in_progress == Some(inode) || self.files.contains(&inode)
+        self.in_progress == Some(inode) || self.files.contains_key(&inode)
     }
 }
 
@@ -36,23 +49,40 @@ impl StalePages {
     }
 
     pub(crate) fn note(&self, inode: InodeId) {
+        self.note_written(inode, None);
+    }
+
+    /// Queues some ranges of a file, or all of it. Returns whether there is a cache.
+    pub(crate) fn note_written(&self, inode: InodeId, written: Option<Written>) -> bool {
         let mut state = self.state.lock();
-        if state.listening {
-            state.files.insert(inode);
-            self.changed.notify_all();
+        if !state.listening {
+            return false;
         }
+        match state.files.entry(inode) {
+            Entry::Vacant(entry) => drop(entry.insert(written)),
+            Entry::Occupied(mut entry) => match (entry.get_mut(), written) {
+                (Some(queued), Some(more)) if queued.ranges.len() < RANGES_MAX => {
+                    queued.ranges.extend(more.ranges);
+                    queued.length = more.length;
+                }
+                (queued, _) => *queued = None,
+            },
+        }
+        self.changed.notify_all();
+        true
     }
 
     /// Marks the previous file's cache as dropped and waits for the next file. Returns `None` after
     /// [`StalePages::stop`].
-    pub(crate) fn next(&self) -> Option<InodeId> {
+    pub(crate) fn next(&self) -> Option<(InodeId, Option<Written>)> {
         let mut state = self.state.lock();
         state.in_progress = None;
         self.changed.notify_all();
         let idle = |state: &mut State| state.files.is_empty() && !state.stopped;
         self.changed.wait_while(&mut state, idle);
-        state.in_progress = if state.stopped { None } else { state.files.pop_first() };
-        state.in_progress
+        let next = if state.stopped { None } else { state.files.pop_first() };
+        state.in_progress = next.as_ref().map(|(inode, _)| *inode);
+        next
     }
 
     /// Whether a cache of the file has yet to be dropped.

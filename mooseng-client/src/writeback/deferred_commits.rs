@@ -12,7 +12,7 @@ const FILES_MAX: usize = 4096;
 /// How long a commit is deferred. The leader honours a delegation for several times as long, so a recall finds no commit
 /// that has to wait for other clients.
 const DELAY: Duration = Duration::from_secs(1);
-/// How long an acknowledgement waits. Other clients get the data without the commit; they only lack its timestamp.
+/// How long an acknowledgement waits. Without the commit, the masters recover the length, but not the timestamp.
 const ACK_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Deferred commits, with acknowledgements of type `T`.

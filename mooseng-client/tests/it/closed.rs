@@ -51,7 +51,7 @@ fn log_until(world: &World, last: &str, meanwhile: impl Fn()) -> Vec<&'static st
 /// yet.
 fn look(world: &World, number: u64, inode: InodeId) -> Vec<&'static str> {
     let invalidation =
-        pb::Forget { session: 1, number, inodes: vec![inode.raw()], read_epoch: 1, changed: Vec::new() };
+        pb::Forget { session: 1, number, inodes: vec![inode.raw()], read_epoch: 1, ..Default::default() };
     log_until(world, "AcknowledgeForgetRequest", || _ = world.push(&invalidation))
 }
 

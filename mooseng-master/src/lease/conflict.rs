@@ -74,6 +74,11 @@ impl<'a> Access<'a> {
         leased
     }
 
+    /// Like [`Access::object`], for a lookup or a listing, which must not wait for chunkservers that are down.
+    pub(crate) fn named(&mut self, attr: &Attributes) -> bool {
+        !self.leases.tails.is_stalled(attr.inode) && self.object(attr)
+    }
+
     /// Accesses an object's attributes and returns the session's rights on it. With `delegate`, the session asks to
     /// buffer a file's attributes or a directory's entries.
     pub(crate) fn attributes(&mut self, attr: &Attributes, delegate: bool) -> Rights {
@@ -98,6 +103,7 @@ impl<'a> Access<'a> {
         if self.state.format_version() >= FormatVersion::DELEGATIONS {
             self.leases.check_conflict(inode, is_new, self.by, self.now.mono, &mut self.waits);
         }
+        self.leases.tails.check(self.state, inode, self.by, &mut self.waits);
         let grant = if kind == FileKind::File { LeaseTable::grant_file } else { LeaseTable::grant };
         !self.must_wait() && self.by.is_some_and(|by| grant(self.leases, by, inode, self.now.mono))
     }
@@ -143,6 +149,13 @@ impl LeaseTable {
             None if is_new && waits.inherited.is_none() => self.wait_for_inherited(waits, by, now),
             None => {}
         }
+    }
+
+    /// Whether a session other than `by` may have buffered changes of an inode.
+    pub(crate) fn may_be_buffered(&self, inode: InodeId, by: SessionId, now: Duration) -> bool {
+        self.delegations
+            .get(inode, now)
+            .map_or_else(|| self.has_inherited(by, now), |(holder, _)| holder != by)
     }
 
     /// Recalls the buffer rights on inodes that the leader itself will change. Returns whether it must wait. Meanwhile none

@@ -1,18 +1,20 @@
 //! The read lease state and pending invalidations of one session.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use mooseng_protocol::limits::INVALIDATE_MAX;
 use mooseng_types::{FileName, InodeId, SessionId};
 
+use super::pushes::{Part, Written};
 use super::table::FENCE;
 use crate::conn::ConnId;
 
 /// The interval for resending unacknowledged invalidations.
 const RESEND_EVERY: Duration = Duration::from_millis(250);
-/// The maximum number of names in one message. With more, the client invalidates their entire directories.
-const NAMES_MAX: usize = 1024;
+/// The maximum number of names and ranges in one message. The client invalidates further objects entirely.
+const PARTS_MAX: usize = 1024;
 
 /// A session that takes read leases.
 #[derive(Debug)]
@@ -36,9 +38,7 @@ pub(super) struct Holder {
 pub(super) struct Invalidation {
     pub(super) number: u64,
     pub(super) inode: InodeId,
-    /// Limits the invalidation to these names and the directory's attributes. If empty, the entire object is
-    /// invalidated.
-    names: Vec<FileName>,
+    pub(super) part: Part,
 }
 
 /// An invalidation message for a session.
@@ -51,6 +51,8 @@ pub(crate) struct InvalidationBatch {
     pub(crate) inodes: Vec<InodeId>,
     /// The directories among `inodes` whose lease continues, with their changed names.
     pub(crate) changed: BTreeMap<InodeId, Vec<FileName>>,
+    /// The commits of the files among `inodes` whose lease continues.
+    pub(crate) commits: Vec<Arc<Written>>,
 }
 
 impl Holder {
@@ -63,11 +65,10 @@ impl Holder {
         !self.is_over && now < self.until
     }
 
-    /// Queues an invalidation of these names of a directory, or of the entire object if there are none. Returns its
-    /// number.
-    pub(super) fn invalidate(&mut self, inode: InodeId, names: Vec<FileName>) -> u64 {
+    /// Queues an invalidation and returns its number.
+    pub(super) fn invalidate(&mut self, inode: InodeId, part: Part) -> u64 {
         self.last += 1;
-        self.pending.push_back(Invalidation { number: self.last, inode, names });
+        self.pending.push_back(Invalidation { number: self.last, inode, part });
         self.last
     }
 
@@ -93,23 +94,31 @@ impl Holder {
         if let Some(last) = events.last() {
             self.sent = Some((conn, now, last.number));
         }
-        let batch = |some: &[&Invalidation]| InvalidationBatch {
-            session,
-            epoch: self.epoch,
-            number: some.last().map_or(0, |it| it.number),
-            inodes: some.iter().map(|it| it.inode).collect(),
-            changed: changed_names(some),
-        };
-        events.chunks(INVALIDATE_MAX).map(batch).collect()
+        events.chunks(INVALIDATE_MAX).map(|some| InvalidationBatch::new(session, self.epoch, some)).collect()
     }
 }
 
-/// Returns the directories in which only some names are invalidated.
-fn changed_names(pending: &[&Invalidation]) -> BTreeMap<InodeId, Vec<FileName>> {
-    let mut changed = BTreeMap::<InodeId, Vec<FileName>>::new();
-    if pending.iter().map(|it| it.names.len()).sum::<usize>() <= NAMES_MAX {
-        pending.iter().for_each(|it| changed.entry(it.inode).or_default().extend_from_slice(&it.names));
-        pending.iter().filter(|it| it.names.is_empty()).for_each(|it| drop(changed.remove(&it.inode)));
+impl InvalidationBatch {
+    fn new(session: SessionId, epoch: u64, pending: &[&Invalidation]) -> Self {
+        let (mut changed, mut commits) = (BTreeMap::<InodeId, Vec<FileName>>::new(), Vec::new());
+        let (mut whole, mut parts) = (BTreeSet::new(), 0);
+        for it in pending {
+            match &it.part {
+                Part::Names(names) if parts + names.len() <= PARTS_MAX => {
+                    parts += names.len();
+                    changed.entry(it.inode).or_default().extend_from_slice(names);
+                }
+                Part::Written(written) if parts + written.ranges.len() < PARTS_MAX => {
+                    parts += written.ranges.len() + 1;
+                    commits.push(Arc::clone(written));
+                }
+                _ => drop(whole.insert(it.inode)),
+            }
+        }
+        changed.retain(|directory, _| !whole.contains(directory));
+        commits.retain(|it| !whole.contains(&it.attr.inode));
+        let (number, inodes) =
+            (pending.last().map_or(0, |it| it.number), pending.iter().map(|it| it.inode).collect());
+        Self { session, epoch, number, inodes, changed, commits }
     }
-    changed
 }

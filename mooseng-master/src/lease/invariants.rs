@@ -66,7 +66,7 @@ mod tests {
         table.opened(session, 1, now);
         assert!(table.grant(session, inodes[0], now));
         assert_violates(table.validate_change(&inodes, None, &Waits::default(), now), "may cache");
-        let waits = table.changed(&inodes, &[], None, now);
+        let waits = table.changed(&inodes, &[], || None, None, now);
         assert_eq!(table.validate_change(&inodes, None, &waits, now).and(table.validate()), Ok(()));
         assert_violates(table.validate_change(&inodes, None, &Waits::default(), now), "may cache");
         table.unacknowledged.clear();

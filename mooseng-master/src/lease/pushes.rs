@@ -1,18 +1,72 @@
-//! Decides whether changed names are pushed to the holders of a directory's read lease, or the lease is recalled.
+//! Decides whether changed names or written ranges are pushed to the holders of a read lease, or the lease is recalled.
 //!
 //! After a push, holders keep all other names cached, but the next change must wait for them again. A busy directory is
 //! therefore recalled.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use mooseng_types::{FileName, InodeId};
+use mooseng_meta::command::ContentCommand;
+use mooseng_meta::{Command, Reply};
+use mooseng_types::{Attributes, FileName, InodeId};
 
 /// The maximum number of names of one directory that are pushed within [`WINDOW`].
 const NAMES_MAX: usize = 16;
 const WINDOW: Duration = Duration::from_secs(1);
 /// The maximum number of holders for a push. With more, each change would wait for too many sessions.
 const HOLDERS_MAX: usize = 8;
+
+/// The same for the ranges of a file. Its readers would ask for the lease again at once.
+const READERS_MAX: usize = 256;
+/// A file up to this size is cheaper to read again than to keep watching.
+const SMALL_BYTES: u64 = 1 << 20;
+/// The maximum number of ranges of a commit. With more, neighbours are joined.
+const RANGES_MAX: usize = 64;
+
+/// The part of an object that an invalidation covers, besides its attributes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Part {
+    /// Everything, which ends the read lease.
+    Whole,
+    Names(Vec<FileName>),
+    Written(Arc<Written>),
+}
+
+/// What a commit has changed in a file.
+#[derive(PartialEq, Eq, Debug)]
+pub(crate) struct Written {
+    /// The attributes after the commit.
+    pub(crate) attr: Attributes,
+    pub(crate) ranges: Vec<Range<u64>>,
+}
+
+impl Written {
+    /// Returns the changes of an applied command, if it is a commit that is worth pushing.
+    pub(crate) fn by(command: &Command, reply: &Reply) -> Option<Self> {
+        let (Command::Content(ContentCommand::CommitWrite { chunks, .. }), &Reply::Attr(attr)) =
+            (command, reply)
+        else {
+            return None;
+        };
+        if chunks.is_empty() || attr.size <= SMALL_BYTES {
+            return None;
+        }
+        let mut ranges = Vec::new();
+        for chunk in chunks {
+            let (blocks, start) = (chunk.blocks.as_ref()?, chunk.index.start());
+            let changed = blocks.written.iter().chain(blocks.punched.iter()).chain(chunk.written.iter());
+            ranges.extend(changed.map(|range| start + u64::from(range.start)..start + u64::from(range.end)));
+        }
+        ranges.sort_unstable_by_key(|range| range.start);
+        let joined = |some: &[Range<u64>]| Some(some.first()?.start..some.iter().map(|it| it.end).max()?);
+        Some(Self {
+            attr,
+            ranges: ranges.chunks(ranges.len().div_ceil(RANGES_MAX).max(1)).filter_map(joined).collect(),
+        })
+    }
+}
 
 /// The number of names changed in the current window, by directory.
 #[derive(Debug, Default)]
@@ -22,23 +76,27 @@ pub(super) struct Pushes {
 }
 
 impl Pushes {
-    /// Returns the `changed` names to push to this many holders of an object, or none if its lease is recalled.
-    pub(super) fn names(
+    /// Returns the part of an object to invalidate for this many holders.
+    pub(super) fn part(
         &mut self,
         inode: InodeId,
         changed: &[(InodeId, FileName)],
+        written: Option<Written>,
         holders: usize,
         now: Duration,
-    ) -> Vec<FileName> {
+    ) -> Part {
+        if let Some(written) = written.filter(|it| it.attr.inode == inode && holders <= READERS_MAX) {
+            return Part::Written(Arc::new(written));
+        }
         if now >= self.until {
             *self = Self { counts: BTreeMap::new(), until: now + WINDOW };
         }
         let names = changed.iter().filter(|(directory, _)| *directory == inode);
         let count = self.counts.entry(inode).or_default();
         *count += names.clone().count();
-        if *count > NAMES_MAX || holders > HOLDERS_MAX {
-            return Vec::new();
+        if *count > NAMES_MAX || holders > HOLDERS_MAX || names.clone().next().is_none() {
+            return Part::Whole;
         }
-        names.map(|(_, name)| name.clone()).collect()
+        Part::Names(names.map(|(_, name)| name.clone()).collect())
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use mooseng_types::{FileName, InodeId, SessionId};
 
 use super::holder::Invalidation;
+use super::pushes::{Part, Written};
 use super::{InvalidationBatch, LeaseTable, Rights, Waits};
 use crate::conn::ConnId;
 
@@ -16,6 +17,7 @@ impl LeaseTable {
         &mut self,
         inodes: &[InodeId],
         names: &[(InodeId, FileName)],
+        written: impl Fn() -> Option<Written>,
         by: Option<SessionId>,
         now: Duration,
     ) -> Waits {
@@ -29,7 +31,7 @@ impl LeaseTable {
             let is_held =
                 |holders: &Vec<(SessionId, u64)>| holders.iter().any(|(holder, _)| Some(*holder) != by);
             if self.holders.get(&inode).is_some_and(is_held) && notified.insert(inode) {
-                self.invalidate_holders(inode, names, by, now);
+                self.invalidate_holders(inode, names, &written, by, now);
             }
             // Also wait for sessions that lost their lease to an earlier change and may not know it yet.
             for (session, epoch, number) in
@@ -48,12 +50,13 @@ impl LeaseTable {
         &mut self,
         inode: InodeId,
         names: &[(InodeId, FileName)],
+        written: impl Fn() -> Option<Written>,
         by: Option<SessionId>,
         now: Duration,
     ) {
         let Some(holders) = self.holders.get_mut(&inode) else { return };
-        let pushed = self.pushes.names(inode, names, holders.len(), now);
-        let (is_recalled, mut is_notified) = (pushed.is_empty(), false);
+        let pushed = self.pushes.part(inode, names, written(), holders.len(), now);
+        let (is_recalled, mut is_notified) = (pushed == Part::Whole, false);
         holders.retain(|&(session, epoch)| {
             if Some(session) == by {
                 return true;
@@ -107,16 +110,38 @@ impl LeaseTable {
         } else if rights == Rights::BUFFER_ENTRIES {
             self.directory_backoff.add(inode, now);
         }
-        let number = *self.unacknowledged.entry((inode, session)).or_insert_with(|| {
-            if let Some(holders) = self.holders.get_mut(&inode) {
-                let before = holders.len();
-                holders.retain(|(other, _)| *other != session);
-                client.leases = client.leases.saturating_sub(before - holders.len());
-            }
-            self.invalidations += 1;
-            client.invalidate(inode, Vec::new())
-        });
-        waits.add_ack(session, client.epoch, number);
+        let epoch = client.epoch;
+        if let Some(number) =
+            self.unacknowledged.get(&(inode, session)).copied().or_else(|| self.recall(session, inode))
+        {
+            waits.add_ack(session, epoch, number);
+        }
+    }
+
+    /// Recalls a session's lease on an inode. Returns the number of the invalidation.
+    fn recall(&mut self, session: SessionId, inode: InodeId) -> Option<u64> {
+        let client = self.clients.get_mut(&session)?;
+        if let Some(holders) = self.holders.get_mut(&inode) {
+            let before = holders.len();
+            holders.retain(|(other, _)| *other != session);
+            client.leases = client.leases.saturating_sub(before - holders.len());
+        }
+        self.invalidations += 1;
+        let number = client.invalidate(inode, Part::Whole);
+        self.unacknowledged.insert((inode, session), number);
+        Some(number)
+    }
+
+    /// Recalls the files whose commits were pushed up to this number, except the `watched` ones. The lease cannot just be
+    /// dropped, because the session may have been granted it again meanwhile.
+    pub(crate) fn recall_unwatched(&mut self, session: SessionId, epoch: u64, number: u64, watched: &[u64]) {
+        let Some(client) = self.clients.get(&session).filter(|client| client.epoch == epoch) else { return };
+        let pushed = client.pending.iter().take_while(|it| it.number <= number);
+        let pushed: BTreeSet<InodeId> =
+            pushed.filter(|it| matches!(it.part, Part::Written(_))).map(|it| it.inode).collect();
+        for inode in pushed.into_iter().filter(|inode| !watched.contains(&inode.raw())) {
+            self.recall(session, inode);
+        }
     }
 
     /// Returns the sessions with an unacknowledged invalidation of an object, each with its epoch and the number to
@@ -154,6 +179,7 @@ impl LeaseTable {
     /// Whether everything in `waits` has been acknowledged or has expired.
     pub(crate) fn is_satisfied(&self, waits: &Waits, now: Duration) -> bool {
         self.blockers(waits, now).next().is_none()
+            && waits.tails.iter().all(|wait| self.tails.has_ended(wait))
     }
 
     /// Iterates over the sessions for which `waits` still waits.

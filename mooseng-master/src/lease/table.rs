@@ -10,6 +10,7 @@ use super::backoff::Backoff;
 use super::delegations::Delegations;
 use super::holder::Holder;
 use super::pushes::Pushes;
+use super::tails::Tails;
 
 /// How long a client may use its read leases after sending a resume that succeeded.
 pub(crate) const TERM: Duration = Duration::from_secs(2);
@@ -52,6 +53,7 @@ pub(crate) struct LeaseTable {
     /// The unacknowledged invalidations by object and session, with the latest invalidation number.
     pub(super) unacknowledged: BTreeMap<(InodeId, SessionId), u64>,
     pub(super) pushes: Pushes,
+    pub(crate) tails: Tails,
     /// The buffer rights.
     pub(super) delegations: Delegations,
     /// Objects on which a read lease was recalled.

@@ -38,7 +38,7 @@ fn invalidations(leases: &mut LeaseTable, now: Duration) -> Vec<(SessionId, u64,
 fn reply_waits_for_all_holders_to_ack() {
     let mut leases = leases();
     assert!(leases.grant(A, FILE, MS) && leases.grant(B, FILE, MS) && leases.grant(C, FILE, MS));
-    let waits = leases.changed(&[FILE, InodeId::from_raw(8)], &[], Some(A), MS);
+    let waits = leases.changed(&[FILE, InodeId::from_raw(8)], &[], || None, Some(A), MS);
     assert_eq!(invalidations(&mut leases, MS), [(B, 1, vec![FILE]), (C, 1, vec![FILE])]);
     assert_eq!(invalidations(&mut leases, 2 * MS), [], "once");
     leases.acknowledge(B, 2, 1);
@@ -47,15 +47,15 @@ fn reply_waits_for_all_holders_to_ack() {
     assert_eq!(invalidations(&mut leases, 300 * MS), [(C, 1, vec![FILE])], "it is resent");
     leases.acknowledge(C, 2, 1);
     assert!(leases.is_satisfied(&waits, MS));
-    assert!(leases.changed(&[FILE], &[], Some(A), MS).is_empty(), "no other session has a lease");
-    assert!(!leases.changed(&[FILE], &[], Some(B), MS).is_empty(), "the writer keeps its lease");
+    assert!(leases.changed(&[FILE], &[], || None, Some(A), MS).is_empty(), "no other session has a lease");
+    assert!(!leases.changed(&[FILE], &[], || None, Some(B), MS).is_empty(), "the writer keeps its lease");
 }
 
 #[test]
 fn unresponsive_holder_delays_reply_until_expiry() {
     let mut leases = leases();
     leases.grant(B, FILE, MS);
-    let waits = leases.changed(&[FILE], &[], Some(A), 2000 * MS);
+    let waits = leases.changed(&[FILE], &[], || None, Some(A), 2000 * MS);
     assert!(!leases.is_satisfied(&waits, 2500 * MS) && leases.is_satisfied(&waits, 2501 * MS));
     assert_eq!(invalidations(&mut leases, 2501 * MS), []);
     assert!(!leases.resumed(B, 2, 2600 * MS), "it needs a new epoch");
@@ -67,7 +67,7 @@ fn expired_holder_resumes_if_nothing_changed() {
     let mut leases = leases();
     leases.grant(B, FILE, MS);
     assert!(leases.resumed(B, 2, 9000 * MS));
-    assert!(!leases.changed(&[FILE], &[], Some(A), 9000 * MS).is_empty());
+    assert!(!leases.changed(&[FILE], &[], || None, Some(A), 9000 * MS).is_empty());
     assert!(!leases.resumed(B, 1, 9000 * MS), "a delayed resume changes nothing");
     assert!(leases.resumed(B, 2, 9000 * MS));
 }
@@ -76,7 +76,7 @@ fn expired_holder_resumes_if_nothing_changed() {
 fn new_leader_waits_for_inherited_leases() {
     let mut leases = LeaseTable::default();
     leases.begin([A, B, C], MS);
-    let waits = leases.changed(&[FILE], &[], Some(A), MS);
+    let waits = leases.changed(&[FILE], &[], || None, Some(A), MS);
     assert!(!leases.is_satisfied(&waits, MS));
     leases.resumed(B, 0, MS);
     leases.resumed(C, 5, MS);
@@ -92,7 +92,7 @@ fn new_leader_waits_for_inherited_leases() {
 fn repeated_reply_waits_for_pending_acks() {
     let mut leases = leases();
     leases.grant(B, FILE, MS);
-    leases.changed(&[FILE], &[], Some(A), MS);
+    leases.changed(&[FILE], &[], || None, Some(A), MS);
     let again = leases.waits_for_retry(Some(A), MS);
     assert!(!leases.is_satisfied(&again, MS));
     leases.acknowledge(B, 2, 1);
@@ -108,7 +108,7 @@ fn contended_inode_backs_off() {
         for session in [A, B] {
             leases.resumed(session, 2, now);
             leases.grant(session, FILE, now);
-            let waits = leases.changed(&[FILE], &[], Some(session), now);
+            let waits = leases.changed(&[FILE], &[], || None, Some(session), now);
             conflicts += u32::from(!waits.is_empty());
             [A, B].into_iter().for_each(|client| leases.acknowledge(client, 2, u64::MAX));
         }
@@ -177,8 +177,8 @@ fn stale_entries_are_swept() {
 fn second_change_waits_for_first_ack() {
     let mut leases = leases();
     leases.grant(B, FILE, MS);
-    leases.changed(&[FILE], &[], Some(A), MS);
-    let second = leases.changed(&[FILE], &[], Some(C), MS);
+    leases.changed(&[FILE], &[], || None, Some(A), MS);
+    let second = leases.changed(&[FILE], &[], || None, Some(C), MS);
     assert!(!leases.is_satisfied(&second, MS), "it still caches the state before both changes");
     let later = 2000 * MS;
     assert!(leases.grant(C, FILE, later) && !delegate_entries(&mut leases, C, later));
@@ -191,8 +191,9 @@ fn second_change_waits_for_first_ack() {
 fn few_name_changes_push_and_many_recall() {
     let (mut leases, directory) = (leases(), InodeId::ROOT);
     let name = FileName::parse(b"new").unwrap();
-    let change =
-        |leases: &mut LeaseTable| leases.changed(&[directory; 2], &[(directory, name.clone())], Some(A), MS);
+    let change = |leases: &mut LeaseTable| {
+        leases.changed(&[directory; 2], &[(directory, name.clone())], || None, Some(A), MS)
+    };
     let pushed = |leases: &mut LeaseTable| leases.due(MS, |_| Some(ConnId::Framed(1))).remove(0).1.changed;
     leases.grant(B, directory, MS);
     for number in 1..=15 {
@@ -212,7 +213,26 @@ fn file_leases_never_back_off() {
     let mut leases = leases();
     for number in 1..10 {
         assert!(leases.grant_file(B, FILE, MS));
-        assert!(!leases.changed(&[FILE], &[], Some(A), MS).is_empty());
+        assert!(!leases.changed(&[FILE], &[], || None, Some(A), MS).is_empty());
         leases.acknowledge(B, 2, number);
     }
+}
+
+#[test]
+fn commits_are_pushed_while_the_holder_watches() {
+    let mut leases = leases();
+    assert!(leases.grant(B, FILE, MS));
+    let attr = mooseng_types::Attributes::new(FILE, mooseng_types::FileKind::File);
+    let written = || Some(Written { attr, ranges: vec![0..1, 5..9] });
+    let pushed = |leases: &mut LeaseTable| leases.due(MS, |_| Some(ConnId::Framed(1)))[0].1.commits.len();
+    for (number, watched) in [(1, &[FILE.raw()][..]), (2, &[])] {
+        let waits = leases.changed(&[FILE], &[], written, Some(A), MS);
+        assert!(pushed(&mut leases) == 1 && !leases.is_satisfied(&waits, MS));
+        leases.recall_unwatched(B, 2, number, watched);
+        leases.acknowledge(B, 2, number);
+        assert!(leases.is_satisfied(&waits, MS));
+    }
+    assert_eq!(pushed(&mut leases), 0, "the lease is recalled");
+    leases.acknowledge(B, 2, 3);
+    assert!(leases.changed(&[FILE], &[], written, Some(A), MS).is_empty());
 }

@@ -9,6 +9,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::SessionId;
 
 use super::LeaseTable;
+use super::tails::TailWait;
 use crate::conn::ConnId;
 
 /// The acknowledgements that a request or a reply waits for.
@@ -18,11 +19,12 @@ pub(crate) struct Waits {
     pub(super) acks: Vec<(SessionId, u64, u64)>,
     /// If set, no session except this one may still hold leases from an earlier leader.
     pub(super) inherited: Option<SessionId>,
+    pub(super) tails: Vec<TailWait>,
 }
 
 impl Waits {
     pub(crate) fn is_empty(&self) -> bool {
-        self.acks.is_empty() && self.inherited.is_none()
+        self.acks.is_empty() && self.inherited.is_none() && self.tails.is_empty()
     }
 
     pub(super) fn add_ack(&mut self, session: SessionId, epoch: u64, number: u64) {

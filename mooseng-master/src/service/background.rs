@@ -63,6 +63,9 @@ impl Service {
         }
         roles::prompt_successor(&mut self.cell_messages, group);
         let (cell, out) = (self.cells.state(group.cell()), &mut self.out);
+        if cell.leads && !awaits_timeline && group.must_serve_reads(now.mono).is_ok() {
+            super::leases::tails::poll(&mut cell.leases, &self.cluster.registry, out, group, now.mono);
+        }
         cell.locks(out).tick_locks(group, now.mono);
         let Parking { mut recaller, ledger, .. } = cell.parking(out);
         recaller.recall_for_quiesce(&ledger.quiescer, group.state(), now.mono);

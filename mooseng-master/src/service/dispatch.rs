@@ -12,7 +12,7 @@ use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
 use mooseng_types::quota::Account;
-use mooseng_types::{CellId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId};
+use mooseng_types::{CellId, ChunkId, ChunkIndex, FormatVersion, InodeId, ServerId, SessionId};
 use prost::Message;
 
 use super::admin::{self, balance, classes, health, regions, rescue, servers, settings, topology, trash};
@@ -72,6 +72,10 @@ pub(crate) enum Context {
     Empty,
     /// The attributes.
     Attr,
+    /// The attributes of a new file whose delegation this session returns.
+    Returning(SessionId),
+    /// The attributes after a commit that has asked to open the tail of this chunk.
+    Tail(ChunkId),
     /// The attributes of an object that got a new link in this directory.
     Linked(InodeId),
     /// The attributes of a created object, and its creator's rights.
@@ -344,6 +348,7 @@ fn receive_report(
     let scope = chunkserver::report(&mut service.cluster.registry, groups, now.mono, report)?;
     service.cells.chunks_reported(now.mono, ServerId::from_raw(report.server), &scope);
     super::restore::chunks::described(&mut service.cells, now.mono, &report.described);
+    super::leases::tails::measured(&mut service.cells, groups, report);
     respond(&pb::ChunkReportReply {})
 }
 

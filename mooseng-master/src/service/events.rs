@@ -15,7 +15,7 @@ use super::reply::{Applied, Replier};
 use super::rounds::Failure;
 use super::{Service, audit, eviction};
 use crate::group::{Event, Group, Now, Proposal, Ticket, Unready};
-use crate::lease::{Reservations, WaitingRequest, Waits};
+use crate::lease::{Reservations, WaitingRequest, Waits, Written};
 use crate::registry::lag::CommitHistory;
 use crate::repair::ReservedVersion;
 
@@ -34,7 +34,12 @@ impl Service {
                     if super::snapshots::trees::may_remove(&command) {
                         touched.inodes.extend(cell.leases.in_removed_snapshots(group.state()));
                     }
-                    cell.invalidator(&mut self.out).invalidate_changed(&touched, session, now.mono)
+                    cell.invalidator(&mut self.out).invalidate_changed(
+                        &touched,
+                        || Written::by(&command, &response),
+                        session,
+                        now.mono,
+                    )
                 });
                 // Applications have long seen a delegated operation, and its client waits for this reply before it
                 // acknowledges any invalidation. Delaying the reply could deadlock two clients.
@@ -181,6 +186,7 @@ impl Service {
     fn touched(&mut self, group: &Group, chunks: &[ChunkId], now: Duration) {
         let report_lag = self.cluster.config.repair.report_lag;
         if let Some(cell) = self.cells.led_mut(group.cell()) {
+            cell.leases.tails.chunks_changed(group.state(), chunks);
             for chunk in chunks {
                 let is_encoded =
                     || group.state().chunk(*chunk).is_some_and(|row| row.layout.code().is_some());

@@ -3,6 +3,7 @@
 
 pub(super) mod grant;
 pub(super) mod invalidate;
+pub(super) mod tails;
 
 use mooseng_meta::{Command, MetaState};
 use mooseng_protocol::status::CallError;
@@ -50,6 +51,9 @@ pub(super) fn delegation_conflicts(
         let is_new =
             || state.attributes(inode).is_ok_and(|attr| may_be_delegated(&attr, state.format_version(), now));
         leases.check_conflict(inode, awaits_inherited && is_new(), by, now.mono, &mut waits);
+        if !command.is_delegated() && !leases.tails.is_stalled(inode) {
+            leases.tails.check(state, inode, by, &mut waits);
+        }
     };
     command.each_object(&mut access);
     command.each_name(&mut |directory, name| {
@@ -60,6 +64,9 @@ pub(super) fn delegation_conflicts(
             access(attr.inode);
         }
     });
+    if let Some(inode) = state.awaited_tail(command) {
+        leases.tails.check(state, inode, None, &mut waits);
+    }
     waits
 }
 

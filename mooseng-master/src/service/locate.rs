@@ -44,8 +44,7 @@ impl Locator<'_> {
         Ok(pb::LocateReply { attr: Some(attr.into()), inline, chunks })
     }
 
-    /// Returns what a reader of a single-chunk file would request next. The session has just been granted a read lease on
-    /// it, so the session belongs to the caller.
+    /// Returns what a reader of a single-chunk file would request next. The session must belong to the caller.
     pub(super) fn content(&self, conn: ConnId, attr: &pb::Attr) -> Option<pb::LocateReply> {
         if attr.kind != u32::from(FileKind::File.raw()) || !(1..=CHUNK_SIZE).contains(&attr.size) {
             return None;

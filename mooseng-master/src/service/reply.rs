@@ -61,6 +61,11 @@ impl Replier<'_> {
             (Context::Attr | Context::Recalling(..) | Context::Resized(..), Reply::Attr(attr)) => {
                 attr_reply(attr, leases(self.cell, attr.inode)).encode_to_vec()
             }
+            (Context::Tail(chunk), Reply::Attr(attr)) => {
+                let is_tail_open = group.state().tails().get(&attr.inode).is_some_and(|it| it.chunk == chunk);
+                pb::AttrReply { is_tail_open, ..attr_reply(attr, leases(self.cell, attr.inode)) }
+                    .encode_to_vec()
+            }
             (Context::Linked(directory), Reply::Attr(attr)) => {
                 let directories = directories(group, &[directory], changed);
                 pb::AttrReply { directories, ..attr_reply(attr, leases(self.cell, attr.inode)) }
@@ -175,6 +180,9 @@ impl Replier<'_> {
             }
             (Context::Creation(Creation { session, open: Some(number), .. }), Reply::Attr(attr)) => {
                 self.cell.sessions.open(*session, attr.inode, *number);
+            }
+            (Context::Returning(session), Reply::Attr(attr)) => {
+                self.cell.leases.release(*session, attr.inode, Rights::BUFFER_DATA)
             }
             // The request may have been refused, or have got the stored reply of another. The session must then still expire.
             (Context::ClosedSession(session), _) if !group.state().session_exists(*session) => {

@@ -65,13 +65,13 @@ impl Service {
             Ok(Action::Propose { cell, request, command, context }) => {
                 let by = request.map(|request| request.id.session);
                 let state = groups.get(cell)?.state();
-                if super::restore::chunks::must_wait(
-                    &self.cluster,
-                    &self.cells.state(cell).ledger,
-                    state,
-                    now,
-                    &command,
-                ) {
+                let here = self.cells.state(cell);
+                let is_new = || request.is_none_or(|request| state.stored_reply(request.id).is_none());
+                if super::restore::chunks::must_wait(&self.cluster, &here.ledger, state, now, &command)
+                    || state
+                        .awaited_tail(&command)
+                        .is_some_and(|inode| here.leases.tails.is_stalled(inode) && is_new())
+                {
                     self.out.reply(conn, header, Err(&CallError::Refused(FsError::LeaseHeld)));
                     return None;
                 }

@@ -204,6 +204,7 @@ fn write_to_encoded_chunk_gets_patch() {
 
     let written = vec![pb::ByteRange { from: 3, to: 5 }];
     let chunk = pb::CommittedChunk {
+        opens_tail: false,
         blocks: None,
         index: 1,
         chunk: patch.chunk,

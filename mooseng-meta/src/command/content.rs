@@ -138,6 +138,9 @@ impl ContentCommand {
             Self::JoinChain { .. } | Self::Share(_) => FormatVersion::RESILIENCE,
             Self::CommitPacked { .. } => FormatVersion::PACKED,
             Self::Fallocate(_) => FormatVersion::POSIX,
+            Self::CommitWrite { chunks, .. } if chunks.iter().any(|it| it.opens_tail) => {
+                FormatVersion::RESILIENCE
+            }
             Self::CommitWrite { chunks, .. } if has_blocks(chunks) => FormatVersion::POSIX,
             Self::CommitWrite { chunks, .. } if has_patches(chunks) => FormatVersion::PATCHES,
             _ => FormatVersion::FIRST,
@@ -432,7 +435,7 @@ fn write_committed(w: &mut Writer, committed: &CommittedChunk, tag: u8) {
     w.index(committed.index);
     w.chunk(committed.chunk);
     w.version(committed.version);
-    w.u8(committed.release.into());
+    w.u8(u8::from(committed.release) | u8::from(committed.opens_tail) << 1);
     if tag != tag::COMMIT_WRITE {
         w.ranges(&committed.written);
     }
@@ -445,11 +448,14 @@ fn write_committed(w: &mut Writer, committed: &CommittedChunk, tag: u8) {
 }
 
 fn committed(r: &mut Reader<'_>, tag: u8) -> Result<CommittedChunk, CodecError> {
+    let (index, chunk, version) = (r.index()?, r.chunk()?, r.version()?);
+    let flags = Some(r.u8()?).filter(|flags| *flags < 4).ok_or(CodecError::Value("flags"))?;
     Ok(CommittedChunk {
-        index: r.index()?,
-        chunk: r.chunk()?,
-        version: r.version()?,
-        release: r.bool()?,
+        index,
+        chunk,
+        version,
+        release: flags & 1 != 0,
+        opens_tail: flags & 2 != 0,
         written: if tag == tag::COMMIT_WRITE { ByteRanges::new() } else { r.ranges()? },
         blocks: match tag {
             tag::COMMIT_BLOCKS => r.option(|r| Ok(BlockChanges::new(r.ranges()?, r.ranges()?)))?,

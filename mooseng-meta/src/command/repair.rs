@@ -1,11 +1,11 @@
 //! Commands that the masters initiate: adding and removing copies, and final deletion.
 
-use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, InodeId, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, FsError, InodeId, ServerId, TimeNs};
 
 use super::{Command, LeaseChanges, tag};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::Layout;
-use crate::op::{reap, replica};
+use crate::op::{reap, replica, tail};
 use crate::reply::Reply;
 use crate::tables::Tables;
 
@@ -73,6 +73,15 @@ pub enum RepairCommand {
         /// The chunks.
         chunks: Vec<ChunkId>,
     },
+    /// Closes an open tail that its writer has not closed.
+    RecoverTail {
+        /// The file.
+        inode: InodeId,
+        /// The index of the entry that has opened the tail.
+        opened: u64,
+        /// The length of the chunk's copies.
+        length: u32,
+    },
 }
 
 impl From<RepairCommand> for Command {
@@ -86,6 +95,7 @@ impl RepairCommand {
     pub(super) fn format_version(&self) -> FormatVersion {
         match self {
             Self::BeginSettle { .. } | Self::EndSettle { .. } => FormatVersion::CLASSES,
+            Self::RecoverTail { .. } => FormatVersion::RESILIENCE,
             Self::Reshape { .. } | Self::MovePart { .. } => FormatVersion::CODES,
             Self::AddReplica { .. }
             | Self::RemoveReplica { .. }
@@ -99,6 +109,7 @@ impl RepairCommand {
         match self {
             // A writer to an erasure-coded chunk may be waiting for the layout change.
             Self::ReapOrphans { .. } | Self::Reshape { .. } => LeaseChanges::Any,
+            Self::RecoverTail { inode, .. } => LeaseChanges::Of(*inode),
             Self::AddReplica { .. }
             | Self::RemoveReplica { .. }
             | Self::BeginSettle { .. }
@@ -108,8 +119,16 @@ impl RepairCommand {
         }
     }
 
-    pub(super) fn run(&self, t: &mut Tables) -> Result<Reply, FsError> {
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         match self {
+            Self::RecoverTail { inode, opened, length } => tail::recover(t, stamp, *inode, *opened, *length),
+            Self::AddReplica { chunk, .. }
+            | Self::RemoveReplica { chunk, .. }
+            | Self::BeginSettle { chunk, .. }
+                if !t.tails.is_empty() && t.chunk(*chunk).is_some_and(|row| t.is_tail(*chunk, &row)) =>
+            {
+                Err(FsError::Stale)
+            }
             Self::AddReplica { chunk, version, server } => replica::add(t, *chunk, *version, *server),
             Self::RemoveReplica { chunk, server } => replica::remove(t, *chunk, *server),
             Self::BeginSettle { chunk, granted } => replica::begin_reconcile(t, *chunk, *granted),
@@ -163,6 +182,12 @@ impl RepairCommand {
                 w.u8(tag::REAP_ORPHANS);
                 w.list(inodes, Writer::inode);
             }
+            Self::RecoverTail { inode, opened, length } => {
+                w.u8(tag::RECOVER_TAIL);
+                w.inode(*inode);
+                w.var(*opened);
+                w.var((*length).into());
+            }
             Self::ForgetDead { chunks } => {
                 w.u8(tag::FORGET_DEAD);
                 w.list(chunks, Writer::chunk);
@@ -188,6 +213,9 @@ impl RepairCommand {
             },
             tag::REAP_ORPHANS => Self::ReapOrphans { inodes: r.list(Reader::inode)? },
             tag::FORGET_DEAD => Self::ForgetDead { chunks: r.list(Reader::chunk)? },
+            tag::RECOVER_TAIL => {
+                Self::RecoverTail { inode: r.inode()?, opened: r.var()?, length: r.narrow()? }
+            }
             _ => return Ok(None),
         }))
     }

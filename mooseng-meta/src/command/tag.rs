@@ -139,3 +139,4 @@ pub(super) const GRANT_CREDIT: u8 = 152;
 pub(super) const RETURN_CREDIT: u8 = 153;
 pub(super) const CHANGE_TREES: u8 = 154;
 pub(super) const SHARE_CHUNKS: u8 = 155;
+pub(super) const RECOVER_TAIL: u8 = 156;

@@ -23,6 +23,8 @@ pub struct CommittedChunk {
     pub version: ChunkVersion,
     /// Whether the commit also releases the lease.
     pub release: bool,
+    /// Whether the writer will sync appends to the chunk without a commit.
+    pub opens_tail: bool,
     /// For a patch, the ranges written since the last commit.
     pub written: ByteRanges,
     /// The blocks written and punched since the last commit. Without them the chunk has no holes.
@@ -93,6 +95,7 @@ pub(crate) fn commit(
             t.set_lease(committed.chunk, &mut row, None);
         }
         t.put_chunk(committed.chunk, &row);
+        super::tail::committed(t, committed.chunk, &row, committed.opens_tail);
     }
     // The grant required the session to write the inline data into the chunk.
     if chunks.iter().any(|committed| committed.index.raw() == 0) && t.rows.contains(&key::inline(inode)) {

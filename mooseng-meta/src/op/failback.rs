@@ -142,6 +142,9 @@ fn move_content(t: &mut Tables, inode: InodeId) -> Result<(InodeId, usize), FsEr
         t.rows.put(&key::inline(copy), data);
         t.rows.delete(&key::inline(inode));
     }
+    if let Some(tail) = t.take_tail(inode) {
+        t.put_tail(copy, tail);
+    }
     let chunks = t.chunks_from(inode, ChunkIndex::from_raw(0), usize::MAX);
     for &(index, chunk) in &chunks {
         t.preserve_extent((inode, index));

@@ -41,6 +41,7 @@ pub(crate) fn cut(
         return Err(FsError::LeaseHeld);
     }
 
+    let active = active.into_iter().filter(|(chunk, row)| t.chunk(*chunk).as_ref() == Some(row)).collect();
     lapse::suspend_leases(t, next_id(t), active);
     let id = begin(t, stamp, SnapshotPhase::Open);
     let all = t.rows.snapshots_mut();
@@ -225,9 +226,9 @@ pub(crate) fn end_entry(t: &mut Tables) {
 }
 
 impl Tables {
-    /// Returns up to `limit` committed chunks that have an active write lease. Their bytes may change at any moment.
+    /// Returns up to `limit` committed chunks that have an active write lease or an open tail. Their bytes may change.
     pub(crate) fn leases_blocking_cut(&self, limit: usize) -> Vec<(ChunkId, ChunkRow)> {
-        let rows = self.active_leases();
+        let rows = self.active_leases().chain(self.other_tails(|holder| !self.lapsed.contains_key(&holder)));
         rows.filter(|(_, row)| !row.is_uncommitted() || row.below.is_some()).take(limit).collect()
     }
 

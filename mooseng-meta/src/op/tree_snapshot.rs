@@ -36,6 +36,7 @@ impl Tables {
     pub(crate) fn tree_leases(&self, root: InodeId) -> impl Iterator<Item = (ChunkId, ChunkRow)> {
         let mut is_within = self.within(root);
         self.leased_chunks(|_| true)
+            .chain(self.other_tails(|_| true))
             .filter(move |(_, row)| (!row.is_uncommitted() || row.below.is_some()) && is_within(row.inode))
     }
 

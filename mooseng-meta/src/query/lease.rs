@@ -1,6 +1,11 @@
 //! Finds the lease that would block a command. The leader checks this before proposing, so that a refusal needs no log
 //! entry.
 
+use std::collections::BTreeMap;
+
+use mooseng_types::InodeId;
+
+use crate::Tail;
 use crate::command::Command;
 use crate::lease_conflict::LeaseConflict;
 use crate::state::MetaState;
@@ -11,5 +16,19 @@ impl MetaState {
     #[must_use]
     pub fn lease_conflict(&self, command: &Command) -> Option<LeaseConflict> {
         command.lease_conflict(&self.tables)
+    }
+
+    /// Returns the open tails, by file.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn tails(&self) -> &BTreeMap<InodeId, Tail> {
+        &self.tables.tails
+    }
+
+    /// Returns the file because of whose open tail the command would be refused.
+    #[must_use]
+    #[doc(hidden)]
+    pub fn awaited_tail(&self, command: &Command) -> Option<InodeId> {
+        command.awaited_tail(&self.tables)
     }
 }

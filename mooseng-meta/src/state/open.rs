@@ -79,15 +79,16 @@ pub(super) fn needed<T: RowValue>(rows: &Overlay, key: &[u8]) -> Result<T, Forma
     stored(rows, key)?.ok_or_else(|| FormatError::Missing(key.escape_ascii().to_string()))
 }
 
-/// Loads a table whose keys are sessions.
-fn by_session<T: RowValue, V>(
+/// Loads a table whose keys are ids.
+fn by_id<K: Ord, T: RowValue, V>(
     rows: &Overlay,
     table: &[u8],
+    id: fn(u64) -> K,
     convert: impl Fn(T) -> V,
-) -> Result<BTreeMap<SessionId, V>, FormatError> {
+) -> Result<BTreeMap<K, V>, FormatError> {
     let decoded = rows.collect(table, &[], usize::MAX, |key, value| {
         T::decode(value)
-            .map(|row| (Number(key::number_at(key, 1)).session(), convert(row)))
+            .map(|row| (id(key::number_at(key, 1)), convert(row)))
             .map_err(|source| FormatError::Damaged { key: key.escape_ascii().to_string(), source })
     });
     decoded.into_iter().collect()
@@ -129,6 +130,7 @@ impl MetaState {
                 counters: Counters::default(),
                 windows: BTreeMap::new(),
                 lapsed: BTreeMap::new(),
+                tails: BTreeMap::new(),
                 accounting: Accounting::default(),
                 quotas: Quotas::default(),
                 locks: Locks::default(),
@@ -172,8 +174,10 @@ impl MetaState {
         rows.trees = trees::load(&rows)?;
         // The base row is read on demand and only validated here.
         stored::<Base>(&rows, &key::BASE)?;
-        let windows = by_session(&rows, b"a", |window: Window| window)?;
-        let lapsed = by_session(&rows, b"q", |Number(at)| TimeNs::from_raw(at.cast_signed()))?;
+        let windows = by_id(&rows, b"a", SessionId::from_raw, |window: Window| window)?;
+        let tails = by_id(&rows, b"W", InodeId::from_raw, |tail| tail)?;
+        let lapsed =
+            by_id(&rows, b"q", SessionId::from_raw, |Number(at)| TimeNs::from_raw(at.cast_signed()))?;
         let tables = Tables {
             accounting: usage::load_accounting(&rows)?,
             quotas: usage::load_quotas(&rows)?,
@@ -199,6 +203,7 @@ impl MetaState {
             counters,
             windows,
             lapsed,
+            tails,
             settings,
             cell,
             format_version,

@@ -180,7 +180,7 @@ impl Process {
             read_epoch,
             open_inodes,
             open_number,
-            still_delegated: Vec::new(),
+            ..Default::default()
         };
         self.ack_after_write_back(master, &it.inodes, request);
     }

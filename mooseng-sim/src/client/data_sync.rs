@@ -1,4 +1,4 @@
-//! `fdatasync`, which defers the commit of overwritten data while the file is delegated (see docs/design/small-files.md).
+//! `fdatasync`, which defers its commit while the file is delegated (see docs/design/small-files.md).
 
 use mooseng_client::file::Flush;
 use mooseng_client::lease::DelegationId;

@@ -13,8 +13,9 @@ use crate::oracle::{Completion, RECORD};
 pub(super) const JOURNAL: &str = "journal";
 
 impl Client {
-    /// Opens the journal, appends a few records, syncs or not, closes.
-    pub(super) async fn append(&mut self) -> Result<(), Expired> {
+    /// Opens the journal, appends a few records, syncs or not, closes. With a number of `logged` records, it
+    /// syncs the data of each instead, and leaves the commit to the background.
+    pub(super) async fn append(&mut self, logged: u64) -> Result<(), Expired> {
         let root = self.call.root();
         let attr = match self.call.create(root, JOURNAL, false).await? {
             Err(FsError::Exists) => self.call.lookup(root, JOURNAL).await,
@@ -35,6 +36,18 @@ impl Client {
             }
             Err(_) => return Err(Expired),
         };
+        for _ in 0..logged {
+            let (is_appended, begun) = (self.append_record(inode).await, self.call.port.now());
+            let outcome = process.sync_data(inode).await;
+            let reported = process.with(inode, |file| file.report_error(&mut errors, Syscall::Sync));
+            let is_synced = is_appended && outcome.and(reported).is_ok() && process.sessions_lost() == lost;
+            let made = if is_synced { Completion::Synced } else { Completion::Lost };
+            self.oracle.borrow_mut().journal.complete(self.incarnation, begun, self.call.port.now(), made);
+        }
+        if logged > 0 {
+            process.close(inode);
+            return Ok(());
+        }
         let records = 1 + self.call.port.rng(|rng| rng.below(3));
         let mut failed = false;
         for _ in 0..records {

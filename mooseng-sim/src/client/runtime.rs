@@ -63,10 +63,12 @@ impl Process {
                 let done = self.write_inline(inode, &job).await;
                 Event::WroteInline(job, done)
             }
-            Action::Commit(job) => {
-                let request = |meta| messages::sparse::commit(meta, inode, &job);
-                let done = self.for_attr(inode, "commit a write", request).await;
-                Event::Committed(job, done)
+            Action::Commit(mut job) => {
+                let reply = self
+                    .change_data(inode, "commit a write", |meta| messages::sparse::commit(meta, inode, &job))
+                    .await;
+                job.is_tail_open = reply.as_ref().is_ok_and(|reply| reply.is_tail_open);
+                Event::Committed(job, reply.and_then(|reply| Ok(convert::attr(reply.attr)?)))
             }
             Action::ReleaseLeases(job) => {
                 let indexes: Vec<_> = job.leases.iter().map(|key| key.index).collect();

@@ -56,6 +56,8 @@ pub(crate) enum Step {
     ReleaseLeases,
     /// Appends to the journal.
     Append,
+    /// Appends so many records to it, each with an `fdatasync`.
+    Log(u64),
     /// Writes a new file for a few seconds without a sync, closes it and checks its copies.
     Record,
     /// Runs an operation on the shared name.
@@ -154,7 +156,8 @@ impl Client {
                 self.check_holes(handle).await;
             }
             Step::ReleaseLeases => self.release_all_leases().await,
-            Step::Append => self.append().await?,
+            Step::Append => self.append(0).await?,
+            Step::Log(records) => self.append(records).await?,
             Step::Record => self.record(12).await?,
             Step::Name(op) => self.shared_name(SHARED, op).await.map(drop)?,
             Step::OpenLocally => {

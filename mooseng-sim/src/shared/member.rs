@@ -238,7 +238,15 @@ impl Member {
         self.chunks.insert(chunk, bytes);
         let written: ByteRanges =
             self.state.chunk(chunk).and_then(|row| row.below).map(|_| at..at + 1).into_iter().collect();
-        let chunks = vec![CommittedChunk { index, chunk, version, release: true, written, blocks: None }];
+        let chunks = vec![CommittedChunk {
+            index,
+            chunk,
+            version,
+            release: true,
+            opens_tail: false,
+            written,
+            blocks: None,
+        }];
         self.commit = Some(ContentCommand::CommitWrite {
             session,
             inode,

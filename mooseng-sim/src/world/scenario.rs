@@ -16,6 +16,7 @@ mod mirrors;
 mod regions;
 mod repair;
 mod small_files;
+mod tails;
 mod trees;
 
 use std::time::Duration;
@@ -48,6 +49,7 @@ impl Scenario {
             chains::ALL,
             leases::ALL,
             small_files::ALL,
+            tails::ALL,
             locks::ALL,
             repair::ALL,
             regions::ALL,

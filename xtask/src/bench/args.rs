@@ -18,10 +18,10 @@ pub(crate) struct BenchArgs {
     /// Repetitions of each fault in the `failover` and `servers` suites.
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) rounds: u32,
-    /// Number of files in `everyday` [default: 4000], `sustained` [default: 10000 and 100000], `million`, `scale` and `small-copies`, and of chunk copies in `start` [default: 1000000].
+    /// Number of files in `everyday` and `sharing` [default: 4000], `sustained` [default: 10000 and 100000], `million`, `scale` and `small-copies`, and of chunk copies in `start` [default: 1000000].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1000..=10_000_000))]
     pub(super) files: Option<u64>,
-    /// Take the files of `everyday` from this directory instead of from `cargo vendor`.
+    /// Take the files of `everyday` and `sharing` from this directory instead of from `cargo vendor`.
     #[arg(long, value_name = "DIR")]
     pub(super) source: Option<PathBuf>,
     /// Measure this `mooseng` binary instead of making a release build.
@@ -54,6 +54,9 @@ pub(crate) struct BenchArgs {
     /// Send every read of all MooseNG clusters through a socket, as from another machine.
     #[arg(long, conflicts_with = "dir")]
     pub(super) remote_reads: bool,
+    /// Put this round-trip time between all processes of MooseNG and of MooseFS; implies --remote-reads.
+    #[arg(long, conflicts_with_all = ["dir", "counts"], value_parser = clap::value_parser!(u64).range(1..=20))]
+    pub(super) rtt_ms: Option<u64>,
     /// What fsync waits for on the MooseNG mount.
     #[arg(long, value_enum, default_value = "disk")]
     pub(super) fsync_mode: FsyncMode,
@@ -108,6 +111,9 @@ impl Group {
 pub(crate) enum SuiteName {
     /// tar, git, rsync, rm and SQLite on real source files; compares with MooseFS unless another peer is given.
     Everyday,
+    /// Cold reads, hand-overs, shared directories, locks and synced appends on four mounts; compares with MooseFS, with
+    /// and without syncs, unless another peer is given.
+    Sharing,
     /// Writes and deletes 20 KiB files until all background work is done; compares with MooseFS, with and without syncs,
     /// and SeaweedFS unless another peer is given.
     Sustained,

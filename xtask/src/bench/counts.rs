@@ -9,6 +9,7 @@ mod bulk;
 mod costs;
 mod perf;
 mod proc;
+mod sharing;
 mod small_files;
 
 use std::fs;
@@ -100,6 +101,7 @@ pub(crate) fn run(cluster: &mut Cluster, scratch: &Path, workload: Workload) -> 
     tree(&mut table, cluster, &directory, workload.operations)?;
     locks(&mut table, cluster, workload.operations)?;
     small_files::count(&mut table, cluster)?;
+    sharing::count(&mut table, cluster)?;
     ensure!(table.over.is_empty(), "limits exceeded:\n  {}", table.over.join("\n  "));
     Ok(())
 }

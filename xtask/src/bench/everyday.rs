@@ -30,9 +30,9 @@ const VENDOR_LIMIT: Duration = Duration::from_secs(600);
 
 /// The tree, with an archive and a git repository of it, outside all targets.
 pub(super) struct Source {
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     /// Each file's relative path and size.
-    files: Vec<(PathBuf, u64)>,
+    pub(super) files: Vec<(PathBuf, u64)>,
 }
 
 impl Source {
@@ -136,10 +136,11 @@ pub(super) fn rounds(
     source: &Source,
     targets: &mut [Box<dyn Target>],
     report: &mut Report,
+    run_round: fn(&mut Runner<'_>, &Source) -> Result<()>,
 ) -> Result<()> {
     for round in 1..=args.runs {
         for target in targets.iter_mut() {
-            println!("round {round}: everyday on {}", target.name());
+            println!("round {round} on {}", target.name());
             let scratch = &source.directory;
             run_round(&mut Runner { target: target.as_mut(), report, scratch, tiny: args.tiny }, source)?;
             if !args.tiny {
@@ -153,7 +154,7 @@ pub(super) fn rounds(
     Ok(())
 }
 
-fn run_round(runner: &mut Runner<'_>, source: &Source) -> Result<()> {
+pub(super) fn run_round(runner: &mut Runner<'_>, source: &Source) -> Result<()> {
     let work = tempfile::Builder::new().prefix("xtask-bench-").tempdir_in(runner.target.directory())?;
     let (directory, files) = (work.path(), source.files.len() as u64);
     let origin = |name: &str| source.directory.join(name);

@@ -28,6 +28,7 @@ const PACKAGES: [&str; 6] =
 pub(crate) struct MooseFs {
     base: PathBuf,
     mount: PathBuf,
+    more_mounts: Vec<PathBuf>,
     chunkservers: u16,
     /// Whether metadata and data are synced, as far as MooseFS supports it.
     syncs: bool,
@@ -38,7 +39,14 @@ pub(crate) struct MooseFs {
 pub(crate) fn start(base: &Path, chunkservers: u16, syncs: bool) -> Result<MooseFs> {
     let netns = Netns::create(name(syncs), &[ADDRESS])?;
     install()?;
-    let peer = MooseFs { base: base.join("state"), mount: base.join("mnt"), chunkservers, syncs, netns };
+    let peer = MooseFs {
+        base: base.join("state"),
+        mount: base.join("mnt"),
+        more_mounts: Vec::new(),
+        chunkservers,
+        syncs,
+        netns,
+    };
     peer.configure().context("configure the peer")?;
     peer.launch().context("start the peer")?;
     Ok(peer)
@@ -48,7 +56,7 @@ fn name(syncs: bool) -> &'static str {
     if syncs { Peer::MoosefsDurable } else { Peer::Moosefs }.name()
 }
 
-fn install() -> Result<()> {
+pub(super) fn install() -> Result<()> {
     if PROGRAMS.iter().all(|program| shell::has_program(program)) {
         return Ok(());
     }
@@ -73,6 +81,11 @@ fn install() -> Result<()> {
 }
 
 impl MooseFs {
+    /// Puts a round-trip time between its processes.
+    pub(super) fn delayed(self, rtt: Option<Duration>) -> Result<Self> {
+        rtt.map_or(Ok(()), |rtt| self.netns.delay(ADDRESS, rtt)).map(|()| self)
+    }
+
     fn configure(&self) -> Result<()> {
         let user = if shell::finish(Command::new("id").arg("mfs"), STOP_LIMIT)?.status.success() {
             "mfs"
@@ -140,7 +153,7 @@ impl MooseFs {
                 self.inside("ss", |command| command.args(["-Htn", "state", "established", &filter]))?;
             Ok(connections.lines().count() >= usize::from(self.chunkservers))
         })?;
-        self.mount_it()?;
+        self.mount_at(&self.mount)?;
         self.inside("mfssetgoal", |command| command.args(["-r", COPIES]).arg(&self.mount))?;
         self.inside("mfssettrashtime", |command| command.args(["-r", "0"]).arg(&self.mount))?;
         // A connected chunkserver may not be registered yet; a successful write proves that it is.
@@ -149,12 +162,12 @@ impl MooseFs {
         Ok(fs::remove_file(&probe)?)
     }
 
-    fn mount_it(&self) -> Result<()> {
+    fn mount_at(&self, point: &Path) -> Result<()> {
         let options = format!("mfsmaster={ADDRESS},mfsport={}", PORT + 2);
         // A master that syncs each change is unresponsive for a while after a load.
-        let mount = || self.inside("mfsmount", |command| command.arg(&self.mount).args(["-o", &options]));
+        let mount = || self.inside("mfsmount", |command| command.arg(point).args(["-o", &options]));
         (1..MOUNT_TRIES).fold(mount(), |mounted, _| mounted.or_else(|_| mount()))?;
-        wait::until(START_LIMIT, "the peer's mount", || Ok(mounts::is_mounted(&self.mount)))
+        wait::until(START_LIMIT, "the peer's mount", || Ok(mounts::is_mounted(point)))
     }
 
     /// Runs a program in the network namespace.
@@ -212,8 +225,9 @@ impl MooseFs {
         pids.filter(ours).collect()
     }
 
-    fn unmount(&self) {
+    fn unmount(&mut self) {
         let pids = self.clients();
+        self.more_mounts.drain(..).for_each(|point| mounts::unmount(&point));
         mounts::unmount(&self.mount);
         end(&pids);
     }
@@ -269,7 +283,17 @@ impl Target for MooseFs {
 
     fn remount(&mut self) -> Result<()> {
         self.unmount();
-        self.mount_it()
+        self.mount_at(&self.mount)
+    }
+
+    fn more_mounts(&mut self, count: usize) -> Result<Vec<PathBuf>> {
+        for number in self.more_mounts.len()..count {
+            let point = self.mount.with_extension(number.to_string());
+            fs::create_dir_all(&point)?;
+            self.more_mounts.push(point.clone());
+            self.mount_at(&point)?;
+        }
+        Ok(self.more_mounts.clone())
     }
 
     fn disks(&self) -> Vec<PathBuf> {

@@ -8,6 +8,7 @@ use anyhow::Result;
 use super::FsyncMode;
 use super::target::{Pids, Target};
 use crate::cluster::{Cluster, Options};
+use crate::extra_mount::ExtraMount;
 use crate::status::Status;
 use crate::{shell, wait};
 
@@ -21,6 +22,8 @@ const LIMIT: Duration = Duration::from_secs(20);
 
 pub(crate) struct MooseNg {
     name: &'static str,
+    /// Dropped before the cluster.
+    mounts: Vec<ExtraMount>,
     cluster: Cluster,
     setup: Setup,
     /// How traffic is protected, according to the cluster.
@@ -61,7 +64,7 @@ pub(super) fn start(name: &'static str, scratch: &Path, setup: Setup) -> Result<
         let mut set = cluster.mooseng(&["file", "class", "--set", class]);
         shell::stdout_within(set.arg(cluster.mount_point()), LIMIT)?;
     }
-    Ok(MooseNg { name, traffic: traffic(&cluster)?, cluster, setup })
+    Ok(MooseNg { name, mounts: Vec::new(), traffic: traffic(&cluster)?, cluster, setup })
 }
 
 /// Describes how a cluster's traffic is protected.
@@ -100,13 +103,20 @@ impl Target for MooseNg {
 
     fn pids(&self) -> Pids {
         let (clients, servers): (Vec<_>, Vec<_>) =
-            self.cluster.serving_pids().into_iter().partition(|(name, _)| name == "mount");
+            self.cluster.serving_pids().into_iter().partition(|(name, _)| name.starts_with("mount"));
         let numbers = |pids: Vec<(String, u32)>| pids.into_iter().map(|(_, pid)| pid).collect();
         Pids { servers: numbers(servers), clients: numbers(clients) }
     }
 
     fn remount(&mut self) -> Result<()> {
         self.cluster.remount()
+    }
+
+    fn more_mounts(&mut self, count: usize) -> Result<Vec<PathBuf>> {
+        for number in self.mounts.len()..count {
+            self.mounts.push(ExtraMount::start(&self.cluster, &format!("mount-{number}"), "")?);
+        }
+        Ok(self.mounts.iter().map(|mount| mount.point().to_owned()).collect())
     }
 
     fn disks(&self) -> Vec<PathBuf> {

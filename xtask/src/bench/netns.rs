@@ -1,10 +1,15 @@
 //! A network namespace for a peer, whose daemons use fixed ports. Mounts and pids are shared with the host.
 
+mod delay;
+
 use std::ffi::OsStr;
+use std::fs::File;
+use std::os::fd::AsFd as _;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::shell;
 
@@ -28,6 +33,19 @@ impl Netns {
             ip(&["-n", &netns.0, "addr", "add", &format!("{address}/32"), "dev", "lo"])?;
         }
         Ok(netns)
+    }
+
+    /// Moves the calling thread, and all that it starts, into the namespace.
+    pub(super) fn enter(&self) -> Result<()> {
+        let link = File::open(format!("/run/netns/{}", self.0))?;
+        Ok(move_into_link_name_space(link.as_fd(), Some(LinkNameSpaceType::Network))?)
+    }
+
+    /// Puts this round-trip time between all programs in the namespace, which use `address`.
+    pub(super) fn delay(&self, address: &str, rtt: Duration) -> Result<()> {
+        let start = || self.enter().and_then(|()| delay::start(address, rtt));
+        std::thread::scope(|scope| scope.spawn(start).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
     /// Returns a command that runs `program` in the namespace.

@@ -21,6 +21,10 @@ pub(crate) trait Target {
     fn pids(&self) -> Pids;
     /// Unmounts and mounts again, so that the client has nothing cached.
     fn remount(&mut self) -> Result<()>;
+    /// Returns further mounts, which it keeps from the first call on.
+    fn more_mounts(&mut self, _count: usize) -> Result<Vec<PathBuf>> {
+        anyhow::bail!("{} has only one mount", self.name())
+    }
     /// The directories in which its servers keep file data.
     fn disks(&self) -> Vec<PathBuf> {
         Vec::new()

@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use mooseng_env::disk::OpenMode;
 use mooseng_protocol::pb;
+use mooseng_types::ChunkVersion;
 
 use super::Chunk;
 use crate::store::error::StoreError;
 use crate::store::sidecar::{self, HEADER_SIZE};
 
 impl Chunk {
-    /// Returns the copy's length in bytes.
-    pub(crate) fn measure(self: &Arc<Self>) -> Result<u64, StoreError> {
+    /// Returns the copy's version, and its length in bytes.
+    pub(crate) fn measure(self: &Arc<Self>) -> Result<(ChunkVersion, u64), StoreError> {
         let mut state = self.lock_for_read();
         self.check_present(&state)?;
         let length = self.body(&mut state, |length, _| length).map(|(_, length)| length);
-        self.handle_error(&mut state, length)
+        self.handle_error(&mut state, length).map(|length| (state.version, length))
     }
 
     /// Reads a shard's encoding from its sidecar.

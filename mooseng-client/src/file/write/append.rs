@@ -48,6 +48,13 @@ impl Append {
         Self { data, mtime, until, before: None, request_number: None, given_up, has_located: false }
     }
 
+    /// Saves the request for the file's size. Since the program's call began, the file must have received attributes
+    /// from the leader, or cached ones under a read lease.
+    #[must_use]
+    pub fn with_current_size(self) -> Self {
+        Self { has_located: true, ..self }
+    }
+
     /// Acquires the leases of all chunks that the data will occupy. The first excludes other appenders; without the
     /// second, that chunk's content is unknown. A grant reports the current length; if it changed, other chunks may be
     /// needed.

@@ -178,7 +178,7 @@ impl File {
     }
 
     fn take_piece(&mut self, which: Take, closing: bool, now: Duration) -> Option<Piece> {
-        let leases = &self.leases;
+        let (leases, tail) = (&self.leases, self.overwrites.ordered);
         let usable = |at: u64, length: usize, again: bool| {
             let index = ChunkIndex::of_offset(at);
             index.and_then(|index| Some((index, leases.get(&index)?))).is_some_and(|(index, lease)| {
@@ -186,6 +186,7 @@ impl File {
                     && (closing || !lease.closing)
                     && now >= lease.failures.not_before
                     && !lease.is_lost()
+                    && (lease.users == 0 || tail != Some(LeaseKey { index, number: lease.number }))
                     && match lease.writable(at - index.start(), length) {
                         Writable::Now => true,
                         Writable::Last => again || !which.continues(),
@@ -383,6 +384,8 @@ impl File {
             leases: Vec::new(),
             blocks: Vec::new(),
             is_final,
+            tail: None,
+            is_tail_open: false,
         };
         for index in batch {
             let lease = self.lease_of(*index);
@@ -399,7 +402,11 @@ impl File {
         let end = if is_final { u64::MAX } else { self.acked_end_of(batch) };
         (job.commit.size_at_least, job.commit.mtime) = (size_at_least.min(end), self.mtime);
         self.changing = true;
-        self.overwrites.committing();
+        let is_synced = |key: &LeaseKey| self.leases.get(&key.index).is_some_and(|lease| lease.synced > 0);
+        // Before its first sync, a copy could regain what an earlier writer has left beyond the end.
+        let last =
+            job.leases.last().map(|(key, _)| *key).filter(|key| is_final && !release && is_synced(key));
+        job.tail = self.overwrites.committing(last);
         Action::Commit(job)
     }
 

@@ -155,8 +155,16 @@ impl ContentHost for ClosedFiles {
     }
 
     fn refresh(&self, file: &mut SmallFile) -> bool {
-        let inode = self.inodes.get(file.inode).filter(|inode| !file.is_fenced(inode));
-        inode.map(|inode| self.small_files.refresh_content(&inode, file)).is_some()
+        let Some(inode) = self.inodes.get(file.inode).filter(|inode| !file.is_fenced(inode)) else {
+            return false;
+        };
+        // The right ends before the checks, so that nothing is buffered after them.
+        let is_given_up = self.meta_cache.enter().undelegate_if_contended(inode.id, self.meta_cache.now());
+        self.small_files.refresh_content(&inode, file);
+        let is_complete = || !inode.lock().file.has_untaken_data();
+        file.ends_delegation =
+            is_given_up && is_complete() && !self.masters.op_queue().read(|queue| queue.concerns(inode.id));
+        true
     }
 
     fn end(&self, file: SmallFile, outcome: SmallOutcome<Attributes>, begun: RequestStamp) {

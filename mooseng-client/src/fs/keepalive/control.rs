@@ -158,7 +158,7 @@ impl Control {
         let commits = Arc::clone(&client.queues.deferred_commits);
         let recalls = RecallHandler::new(
             meta_cache,
-            client.inodes.shared_opens(),
+            Arc::downgrade(&client.inodes) as _,
             dirty_files,
             commits,
             on_commit_due,

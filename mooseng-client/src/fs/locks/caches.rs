@@ -114,14 +114,11 @@ impl LockCaches {
             if inode.changes_at_lock.swap(changes, Ordering::AcqRel) != changes
                 && let Some(kernel) = self.meta_cache.kernel_leases()
             {
-                kernel.refresh_file(
-                    id,
-                    || inode.lock().file.size(),
-                    || {
-                        self.await_pages(id);
-                        true
-                    },
-                );
+                let length = || inode.lock().file.size();
+                let before = length();
+                self.stale_pages.note(id);
+                self.await_pages(id);
+                kernel.raise_length(id, before, length);
             }
         }
         let pass = self.meta_cache.pass_needed();

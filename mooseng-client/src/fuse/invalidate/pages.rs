@@ -10,7 +10,8 @@ use mooseng_types::InodeId;
 
 use super::Kernel;
 use crate::fuse::Calls;
-use crate::runtime::stale_pages::StalePages;
+use crate::runtime::kernel_leases::KernelCache;
+use crate::runtime::stale_pages::{StalePages, Written};
 
 /// Runs until the mount ends. It starts at most one thread for each stalled read.
 pub(crate) fn run_invalidator(
@@ -20,9 +21,12 @@ pub(crate) fn run_invalidator(
     clock: &Arc<dyn Clock>,
 ) {
     let threads = Threads::default();
-    while let Some(inode) = changes.next() {
+    while let Some((inode, written)) = changes.next() {
         if calls.await_reads(inode) {
-            kernel.invalidate_content(inode);
+            match written {
+                Some(written) => invalidate_written(kernel, inode, written),
+                None => kernel.invalidate_content(inode),
+            }
             kernel.mark_suspect(inode, clock.monotonic());
         } else if kernel.defer(inode) {
             let (for_thread, own_clock) = (Arc::clone(kernel), Arc::clone(clock));
@@ -41,4 +45,12 @@ fn invalidate_deferred(kernel: &Kernel, inode: InodeId, clock: &dyn Clock) {
         kernel.invalidate_content(inode);
         kernel.mark_suspect(inode, clock.monotonic());
     }
+}
+
+fn invalidate_written(kernel: &Kernel, inode: InodeId, written: Written) {
+    written.ranges.into_iter().for_each(|range| kernel.invalidate_pages(inode, range));
+    // The kernel would drop all pages if it found a new length in the attributes.
+    kernel.extend(inode, written.length);
+    // A local truncation may have come between.
+    kernel.invalidate_attributes(inode);
 }

@@ -68,9 +68,10 @@ impl MasterClient {
         Ok(messages::parse_grant(reply)?)
     }
 
-    pub(crate) fn commit_write(&self, inode: InodeId, commit: &CommitJob) -> Result<Attributes> {
+    pub(crate) fn commit_write(&self, inode: InodeId, commit: &mut CommitJob) -> Result<Attributes> {
         let reply =
             self.mutate_bound("commit a write", |meta| messages::sparse::commit(meta, inode, commit))?;
+        commit.is_tail_open = reply.is_tail_open;
         Ok(convert::attributes(reply.attr)?)
     }
 

@@ -35,9 +35,16 @@ impl MasterClient {
         Ok((attr_reply(&reply)?, reply.parent_leased))
     }
 
+    /// Prefetches the locations of small files, or their inline data.
+    pub(crate) fn locate_files(&self, files: &[InodeId]) -> Result<()> {
+        let request =
+            |session| pb::LocateFilesRequest { session, inodes: files.iter().map(|it| it.raw()).collect() };
+        self.keep_contents(self.query_now("locate files", request)?.contents)
+    }
+
     fn keep_contents(&self, contents: impl IntoIterator<Item = pb::LocateReply>) -> Result<()> {
         for content in contents {
-            self.contents.lock().keep(messages::parse_locate(content)?, self.clock.monotonic());
+            self.contents.lock().keep(messages::parse_locate(content)?, None, self.clock.monotonic());
         }
         Ok(())
     }
@@ -172,6 +179,18 @@ impl MasterClient {
             contents_max,
         })?;
         self.keep_contents(std::mem::take(&mut reply.contents))?;
+        if reply.reads_groups {
+            let neighbours = &mut self.contents.lock().neighbours;
+            for entry in reply.entries.iter().filter(|entry| entry.kind == u32::from(FileKind::File.raw())) {
+                let size = entry.attr.map_or(0, |attr| attr.size);
+                neighbours.listed(
+                    InodeId::from_raw(inode),
+                    &entry.name,
+                    InodeId::from_raw(entry.inode),
+                    size,
+                );
+            }
+        }
         Ok(dir_page(reply)?)
     }
 

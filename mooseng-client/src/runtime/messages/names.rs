@@ -117,7 +117,14 @@ pub fn delegated_op(op: &DelegatedOp) -> pb::BatchChange {
         _ => None,
     };
     let (made_ns, inode) = (Some(op.made.raw()), Some(op.inode.raw()));
-    pb::BatchChange { change: Some(change), made_ns, content_version: None, inode, replaced }
+    pb::BatchChange {
+        change: Some(change),
+        made_ns,
+        content_version: None,
+        inode,
+        replaced,
+        ends_delegation: false,
+    }
 }
 
 /// Returns the changes by other clients that an invalidation reports.

@@ -14,6 +14,7 @@ pub fn commit(meta: pb::RequestMeta, inode: InodeId, job: &CommitJob) -> pb::Com
     for (chunk, blocks) in request.chunks.iter_mut().zip(&job.blocks) {
         let (written, punched) = (ranges_to_wire(&blocks.written), ranges_to_wire(&blocks.punched));
         chunk.blocks = Some(pb::BlockChanges { written, punched });
+        chunk.opens_tail = job.tail.is_some_and(|(key, _)| key.index.raw() == chunk.index);
     }
     request
 }

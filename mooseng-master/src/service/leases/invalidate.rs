@@ -9,12 +9,23 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::SessionId;
 
 use crate::conn::ConnId;
-use crate::lease::{InvalidationBatch, LeaseTable, Waiters, WaitingReply, WaitingRequest, Waits};
+use crate::lease::{InvalidationBatch, LeaseTable, Waiters, WaitingReply, WaitingRequest, Waits, Written};
 use crate::registry::sessions::{Sessions, export_of};
 use crate::service::outbox::Outbox;
 
 /// The maximum number of requests that wait for write-back. Further ones are refused, and their senders retry.
 const REQUESTS_MAX: usize = 4096;
+
+fn pushed_commit(Written { attr, ranges }: &Written) -> pb::PushedCommit {
+    let written =
+        ranges.iter().map(|range| pb::WrittenRange { start: range.start, end: range.end }).collect();
+    pb::PushedCommit {
+        inode: attr.inode.raw(),
+        content_version: attr.content_version,
+        size: attr.size,
+        written,
+    }
+}
 
 /// Recalls a cell's inode leases, and keeps the requests and replies that wait for that.
 pub(in crate::service) struct Invalidator<'a> {
@@ -31,6 +42,7 @@ impl Invalidator<'_> {
         &mut self,
 
         touched: &ChangeSet,
+        written: impl Fn() -> Option<Written>,
         by: Option<SessionId>,
         now: Duration,
     ) -> Waits {
@@ -38,7 +50,7 @@ impl Invalidator<'_> {
         let waits = if touched.again {
             leases.waits_for_retry(by, now)
         } else {
-            leases.changed(&touched.inodes, &touched.names, by, now)
+            leases.changed(&touched.inodes, &touched.names, written, by, now)
         };
         self.mark_unresponsive();
         if !waits.is_empty() {
@@ -67,7 +79,7 @@ impl Invalidator<'_> {
         let due = self.leases.due(now, |session| self.sessions.conn(session));
         self.mark_unresponsive();
         for (conn, invalidation) in due {
-            let InvalidationBatch { session, epoch, number, inodes, changed } = invalidation;
+            let InvalidationBatch { session, epoch, number, inodes, changed, commits } = invalidation;
             // The directory may have left the session's export, so its names are not sent.
             let is_confined = self.sessions.client(session).is_some_and(|it| export_of(&it).is_some());
             let changed =
@@ -84,6 +96,7 @@ impl Invalidator<'_> {
                     inodes,
                     read_epoch: epoch,
                     changed: changed.collect(),
+                    commits: commits.iter().map(|it| pushed_commit(it)).collect(),
                 },
             );
         }

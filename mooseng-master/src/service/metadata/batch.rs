@@ -9,7 +9,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_types::{FormatVersion, InodeId, TimeNs};
 
 use super::call::Call;
-use super::changes::ChangeRequest;
+use super::changes::{ChangeRequest, session_of};
 use super::operation::Change;
 use crate::service::confine::Screen;
 use crate::service::dispatch::{Context, at_most};
@@ -83,7 +83,12 @@ impl Change for pb::BatchRequest {
                 (None, None) => command,
                 (None, Some(_)) => return Err(BadMessage { field: "made_ns" }.into()),
             });
-            contexts.push(context);
+            contexts.push(match context {
+                Context::Attr | Context::Recalling(..) if change.ends_delegation => {
+                    Context::Returning(session_of(meta))
+                }
+                other => other,
+            });
         }
         Ok(ChangeRequest::new(self.meta, CommandBatch::new(commands)?, Context::Batch(contexts)))
     }

@@ -1,7 +1,7 @@
 //! Handlers of the namespace requests that the leader answers without a log entry.
 
 use mooseng_meta::{ConfineCommand, MetaState};
-use mooseng_protocol::limits::{CONTENTS_MAX, LISTING_MAX, RELEASE_MAX};
+use mooseng_protocol::limits::{CONTENTS_MAX, GROUP_FILES_MAX, LISTING_MAX, RELEASE_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
 use mooseng_types::permission::{SEARCH, is_trusted_attribute};
@@ -42,7 +42,7 @@ impl Operation for pb::LookupRequest {
             }
             found => found?,
         };
-        let leased = access.object(&attr);
+        let leased = access.named(&attr);
         if access.must_wait() {
             return Ok(access.wait());
         }
@@ -120,7 +120,7 @@ impl Operation for pb::ReaddirRequest {
         let listing = state.readdir(inode(self.inode), self.cookie, entries_max)?;
         let entries = listing.entries.into_iter().map(|entry| {
             let attr = self.plus.then(|| state.attributes(entry.inode).ok()).flatten();
-            let leased = attr.as_ref().is_some_and(|attr| access.object(attr));
+            let leased = attr.as_ref().is_some_and(|attr| access.named(attr));
             pb::DirEntry {
                 inode: entry.inode.raw(),
                 name: entry.name.into_bytes().into(),
@@ -144,6 +144,7 @@ impl Operation for pb::ReaddirRequest {
             parent: listing.parent.raw(),
             leased,
             contents,
+            reads_groups: state.format_version() >= FormatVersion::RESILIENCE,
         })
     }
 }
@@ -361,6 +362,41 @@ impl Screened for pb::LocateRequest {
 
     fn check(&self, screen: &Screen<'_>) -> Result<(), FsError> {
         screen.view.check_read(inode(self.inode))
+    }
+}
+
+impl Operation for pb::LocateFilesRequest {
+    const SINCE: FormatVersion = FormatVersion::RESILIENCE;
+
+    fn serve(self, call: &mut Call<'_>) -> Result<Action, CallError> {
+        at_most(self.inodes.len(), GROUP_FILES_MAX, "inodes")?;
+        let (by, conn, now) = (session(self.session), call.conn, call.now.mono);
+        let state = call.state_in(by.cell())?;
+        call.may_use(by)?;
+        let leases = &call.cells.state(state.cell()).leases;
+        let settled = self
+            .inodes
+            .into_iter()
+            .map(inode)
+            .filter(|file| !leases.may_be_buffered(*file, by, now) && !state.tails().contains_key(file));
+        let files: Vec<pb::Attr> =
+            settled.filter_map(|file| Some(state.attributes(file).ok()?.into())).collect();
+        let contents = files.iter().filter_map(|attr| call.locator(state, self.session).content(conn, attr));
+        respond(&pb::LocateFilesReply {
+            contents: contents.filter(|it| it.encoded_len() <= CONTENT_BYTES_MAX).collect(),
+        })
+    }
+}
+
+impl Screened for pb::LocateFilesRequest {
+    fn session(&self) -> u64 {
+        self.session
+    }
+
+    fn screen(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        at_most(self.inodes.len(), GROUP_FILES_MAX, "inodes")?;
+        self.inodes.retain(|raw| screen.admits(*raw) && screen.view.check_read(inode(*raw)).is_ok());
+        Ok(())
     }
 }
 

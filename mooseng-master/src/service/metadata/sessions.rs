@@ -232,6 +232,7 @@ impl Operation for pb::AcknowledgeForgetRequest {
         let Call { groups, now, .. } = *call;
         at_most(self.open_inodes.len(), INVALIDATE_MAX, "open_inodes")?;
         at_most(self.still_delegated.len(), WRITE_BACK_MAX, "still_delegated")?;
+        at_most(self.watched.len(), INVALIDATE_MAX, "watched")?;
         let session = session(self.session);
         let cell = groups.of_session(session)?.cell();
         call.may_use(session)?;
@@ -240,6 +241,7 @@ impl Operation for pb::AcknowledgeForgetRequest {
             here.sessions.open(session, InodeId::from_raw(*raw), self.open_number);
         }
         let retained: Vec<InodeId> = self.still_delegated.iter().copied().map(InodeId::from_raw).collect();
+        here.leases.recall_unwatched(session, self.read_epoch, self.number, &self.watched);
         here.leases.acknowledge_retaining(session, self.read_epoch, self.number, &retained);
         here.invalidator(call.out).poll_invalidations(now.mono);
         respond(&pb::Empty {})

@@ -60,12 +60,15 @@ impl Change for pb::CommitWriteRequest {
         at_most(self.chunks.len(), COMMIT_MAX, "chunks")?;
         // Older format versions cannot log the block changes.
         let has_holes = call.supports(inode(self.inode).cell(), FormatVersion::POSIX);
+        let has_tails = call.supports(inode(self.inode).cell(), FormatVersion::RESILIENCE);
+        let tail = self.chunks.last().filter(|it| it.opens_tail && has_tails).map(|it| it.chunk);
         let chunk = |chunk: &pb::CommittedChunk| {
             Ok(CommittedChunk {
                 index: ChunkIndex::from_raw(chunk.index),
                 chunk: ChunkId::from_raw(chunk.chunk),
                 version: ChunkVersion::from_raw(chunk.version),
                 release: chunk.release,
+                opens_tail: tail == Some(chunk.chunk),
                 written: ranges(&chunk.written)?,
                 blocks: chunk.blocks.as_ref().filter(|_| has_holes).map(block_changes).transpose()?,
             })
@@ -77,7 +80,11 @@ impl Change for pb::CommitWriteRequest {
             mtime: self.mtime_ns.map(TimeNs::from_raw),
             chunks: self.chunks.iter().map(chunk).collect::<Result<_, CallError>>()?,
         };
-        Ok(ChangeRequest::new(self.meta, command, Context::Attr))
+        Ok(ChangeRequest::new(
+            self.meta,
+            command,
+            tail.map(ChunkId::from_raw).map_or(Context::Attr, Context::Tail),
+        ))
     }
 }
 

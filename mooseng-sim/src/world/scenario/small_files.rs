@@ -74,10 +74,7 @@ fn writer_dies_before_commit(driver: &mut Driver<'_>) {
     });
     driver.start(0, [SaveDocument(Save::Rename)]);
     driver.wait_for_delayed("the reply to a packed write");
-    driver.world.scripts.remove(&0);
-    if let Some(task) = driver.world.clients.remove(&0) {
-        driver.world.end_task(task);
-    }
+    super::tails::kill_writer(driver);
     driver.discard();
 }
 

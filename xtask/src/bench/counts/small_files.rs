@@ -173,7 +173,7 @@ fn measure(
 }
 
 /// Returns the mount's requests to masters and to chunkservers between two scrapes.
-fn round_trips(before: &BTreeMap<String, u64>, after: &BTreeMap<String, u64>) -> (f64, f64) {
+pub(super) fn round_trips(before: &BTreeMap<String, u64>, after: &BTreeMap<String, u64>) -> (f64, f64) {
     let (mut to_masters, mut to_chunkservers) = (0.0, 0.0);
     for (name, count) in after.iter().filter(|(name, _)| !BACKGROUND.contains(&name.as_str())) {
         let is_for_data = ["Write", "SyncChunk", "ReadChunk"].iter().any(|it| name.starts_with(it));

@@ -100,6 +100,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("disk show", "chunkserver-1 DISK", Masters, 0),
     ("file check", "MOUNT/tree", Mount, 0),
     ("file class", "MOUNT/tree", Mount, 0),
+    ("bench", "MOUNT --seconds 1 --size-mib 1", Mount, 0),
     ("du", "MOUNT/tree", Mount, 0),
     ("quota list", "", Leader, 0),
     ("quota remove", "--user 7 --dry-run", Leader, 1),

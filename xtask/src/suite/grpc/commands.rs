@@ -19,6 +19,7 @@ const ATTEMPTS: usize = 12;
 /// The commands that make no administrative call, always use frames, set up a machine, or do not end.
 const EXEMPT: &[&str] = &[
     "up",
+    "bench",
     "clone",
     "snapshot diff",
     "snapshot restore",

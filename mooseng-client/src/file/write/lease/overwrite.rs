@@ -13,8 +13,8 @@ impl WriteLease {
     }
 
     /// Whether readers of the committed chunk, which begins at the file offset `start`, get all acknowledged data.
-    /// `has_holes` says whether the file may have holes.
-    pub(crate) fn only_overwrites(&self, start: u64, has_holes: bool) -> bool {
+    /// `has_holes` says whether the file may have holes, and `is_tail` whether the chunk is an open tail.
+    pub(crate) fn is_in_file(&self, start: u64, has_holes: bool, is_tail: bool) -> bool {
         if self.confirmed <= self.committed.max(self.deferred) {
             return true;
         }
@@ -25,13 +25,15 @@ impl WriteLease {
         is_committed_version
             && is_plain
             && !self.closing
-            && self.acked_end <= start + valid_length
+            && (is_tail || self.acked_end <= start + valid_length)
             && self.blocks.changes_no_allocation(has_holes)
     }
 
-    /// Records that the synced changes are part of the file without a commit.
-    pub(crate) fn defer_commit(&mut self) {
+    /// Records that the synced changes are part of the file without a commit. `size` is its committed length.
+    pub(crate) fn defer_commit(&mut self, size: u64) {
         self.deferred = self.deferred.max(self.synced);
-        self.acked_end = 0;
+        if self.acked_end <= size {
+            self.acked_end = 0;
+        }
     }
 }

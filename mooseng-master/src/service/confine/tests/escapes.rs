@@ -34,6 +34,7 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     read!(GetParentRequest { inode: x, session });
     read!(OpenRequest { inode: x, session, number: 1 });
     read!(LocateRequest { inode: x, session, count: 1 });
+    read!(LocateFilesRequest { inodes: vec![x], session });
     read!(MapDataRequest { inode: x, session });
     read!(CheckSpaceRequest { inode: x });
     read!(QueryLockRequest { inode: x, session, lock: lock(true) });

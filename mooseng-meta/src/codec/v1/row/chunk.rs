@@ -2,10 +2,12 @@
 
 use mooseng_types::{ByteRanges, FormatVersion, ReplicaId, ServerId};
 
+use super::pin::reader;
 use super::{FORMAT, RowValue};
 use crate::chunk::{ChunkRow, PatchBase};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::{Layout, Stripe};
+use crate::op::tail::Tail;
 
 /// The format of rows that distinguish shards from full copies.
 const WITH_SHARDS: u8 = 2;
@@ -18,6 +20,24 @@ const SPARSE: u8 = 4;
 mod tag {
     pub(super) const COPIES: u8 = 0;
     pub(super) const STRIPED: u8 = 1;
+}
+
+impl Tail {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let mut w = Writer::new(FORMAT, 24);
+        w.chunk(self.chunk);
+        w.session(self.writer);
+        w.var(self.opened);
+        w.finish()
+    }
+}
+
+impl RowValue for Tail {
+    fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let mut r = reader(bytes)?;
+        let row = Self { chunk: r.chunk()?, writer: r.session()?, opened: r.var()? };
+        r.finish(row)
+    }
 }
 
 impl Writer {

@@ -13,7 +13,7 @@ mod tag {
     pub(super) const PRESERVED: u8 = 2;
 }
 
-fn reader(bytes: &[u8]) -> Result<Reader<'_>, CodecError> {
+pub(super) fn reader(bytes: &[u8]) -> Result<Reader<'_>, CodecError> {
     match Reader::new(bytes)? {
         (FORMAT, r) => Ok(r),
         (other, _) => Err(CodecError::Format(other)),

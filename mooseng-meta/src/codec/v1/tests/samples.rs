@@ -147,6 +147,7 @@ fn commands_of_level_6() -> [Command; 2] {
 fn command_of_level_8() -> Command {
     let (chunk, version) = (ChunkId::from_raw(9), ChunkVersion::from_raw(3));
     let committed = |index, written| CommittedChunk {
+        opens_tail: false,
         index: ChunkIndex::from_raw(index),
         chunk,
         version,

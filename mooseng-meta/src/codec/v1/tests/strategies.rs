@@ -313,6 +313,7 @@ fn file_commands() -> impl Strategy<Value = Command> {
         option::of((ranges(), ranges()).prop_map(|(written, punched)| BlockChanges::new(written, punched)));
     let committed = (indexes(), chunks(), versions(), any::<bool>(), ranges(), blocks.boxed()).prop_map(
         |(index, chunk, version, release, written, blocks)| CommittedChunk {
+            opens_tail: !release && blocks.is_some(),
             index,
             chunk,
             version,

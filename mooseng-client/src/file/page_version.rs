@@ -1,0 +1,52 @@
+//! The content version of the kernel's pages, which follows other clients' commits range by range. Pure.
+
+/// After this many commits without an open or a read request, the pages are not worth delaying the writer for.
+const UNUSED_MAX: u32 = 64;
+
+/// The content version that the kernel's pages of a file have once its queued invalidations are done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PageVersion {
+    pub(crate) version: u64,
+    /// The commits since the pages were last known to be used.
+    pub(crate) unused: u32,
+}
+
+/// Which pages a commit invalidates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outdated {
+    /// Those that it has written.
+    Written,
+    /// All, because they have missed an earlier change.
+    All,
+}
+
+impl PageVersion {
+    pub(crate) fn new(version: u64) -> Self {
+        Self { version, unused: 0 }
+    }
+
+    /// Follows the commit that has produced `version`. Returns `None` if the client should stop following.
+    pub(crate) fn follow(&mut self, version: u64) -> Option<Outdated> {
+        // A resent or overtaken commit has an outdated length.
+        let outdated =
+            if version.checked_sub(1) == Some(self.version) { Outdated::Written } else { Outdated::All };
+        (self.unused < UNUSED_MAX).then(|| {
+            *self = Self { version: self.version.max(version), unused: self.unused + 1 };
+            outdated
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_survive_only_an_unbroken_series_of_commits() {
+        let mut pages = PageVersion::new(1);
+        let kept = [2, 3, 5, 6, 6, 7].map(|version| pages.follow(version) == Some(Outdated::Written));
+        assert_eq!(kept, [true, true, false, true, false, true]);
+        assert_eq!((8..200).filter_map(|version| pages.follow(version)).count(), UNUSED_MAX as usize - 6);
+        assert_eq!(pages.version, 65, "commits that were not followed leave the pages old");
+    }
+}

@@ -1,0 +1,45 @@
+//! Reads several small files from one chunkserver in one request.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use mooseng_protocol::pb;
+use mooseng_types::ReplicaId;
+
+use super::ChunkClient;
+use crate::chunk::Placement;
+use crate::file::read::group::Member;
+use crate::file::{ReadReply, ReadRequest};
+use crate::runtime::{messages, wire};
+
+impl ChunkClient {
+    /// Returns the verified content of each file, as far as the server has it.
+    pub(crate) fn read_group(
+        &self,
+        server: &Placement,
+        members: &[Member],
+        timeout: Duration,
+    ) -> Vec<Option<Bytes>> {
+        let whole = |length| ReadRequest { place: 0, index: 0, offset: 0, length, whole: true, others: true };
+        let reads =
+            members.iter().map(|it| messages::read_chunk(&it.source, whole(it.size()), false)).collect();
+        let request = pb::ReadChunksRequest { reads };
+        let reply =
+            self.with_stream(server, |stream| wire::call(&self.metrics, stream, &request, timeout, || false));
+        let chunks = reply.map(|reply| reply.chunks).unwrap_or_default();
+        self.metrics.moved().received(chunks.iter().map(|chunk| chunk.data.len()).sum());
+        members.iter().zip(chunks).map(|(member, chunk)| verified(member, chunk)).collect()
+    }
+}
+
+fn verified(member: &Member, chunk: pb::ChunkData) -> Option<Bytes> {
+    let read = chunk.read.filter(|read| member.source.accepts(read.version))?;
+    let (copy, payload) = (ReplicaId::full_copy(member.source.chunk.chunk), (read.offset.into(), chunk.data));
+    match ReadReply::verified(copy, payload, &read.checksums, read.copy_length.into(), (0, member.size())) {
+        // A slice would keep the whole reply in memory.
+        ReadReply::Bytes { offset: 0, bytes, damaged, .. } if damaged.is_empty() => {
+            Some(Bytes::copy_from_slice(&bytes))
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,216 @@
+//! Recovers the lengths of open tails from their copies (docs/design/synced-appends.md).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use mooseng_meta::{ChunkRow, MetaState};
+use mooseng_types::{ChunkId, ChunkVersion, InodeId, ServerId, SessionId};
+
+use super::{LeaseTable, Waits};
+
+/// A tail that has been open for this long is recovered. Its writer would have closed it after a second.
+const AGE_MAX: Duration = Duration::from_secs(3);
+/// The interval at which questions and proposals are repeated, and how long the first answer waits for the others.
+const REPEAT_EVERY: Duration = Duration::from_millis(500);
+/// A recovery has stalled if no server has answered for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+
+/// What the leader knows of a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum CopyStatus {
+    Up,
+    Away,
+    Lost,
+}
+
+/// A step of a recovery.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum TailStep {
+    Measure(ServerId, ChunkId),
+    /// Report that no server answers.
+    Warn,
+    /// Propose this length; `None` if every copy is lost.
+    Close(Option<u32>),
+}
+
+/// A request's wait for a recovery. It also ends when the recovery stalls.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct TailWait {
+    tail: TailId,
+    was_stalled: bool,
+}
+
+/// A file, and the log entry that has opened its tail.
+type TailId = (InodeId, u64);
+
+#[derive(Debug, Default)]
+struct Recovery {
+    /// When the writer's delegation was found to have ended.
+    recalled_at: Option<Duration>,
+    ask_at: Duration,
+    propose_at: Duration,
+    lengths: BTreeMap<ServerId, u32>,
+    is_stalled: bool,
+}
+
+/// The running recoveries: at most one for each open tail.
+#[derive(Debug, Default)]
+pub(crate) struct Tails {
+    recoveries: BTreeMap<TailId, Recovery>,
+    /// At this time, the tails that were opened up to this log entry are too old.
+    next_sweep: (Duration, u64),
+}
+
+impl Tails {
+    fn recover(&mut self, state: &MetaState, inode: InodeId) -> Option<TailWait> {
+        let tail = (inode, state.tails().get(&inode)?.opened);
+        Some(TailWait { tail, was_stalled: self.recoveries.entry(tail).or_default().is_stalled })
+    }
+
+    /// Makes an access wait for the file's open tail, unless it comes from the holder of its write lease.
+    pub(crate) fn check(
+        &mut self,
+        state: &MetaState,
+        inode: InodeId,
+        by: Option<SessionId>,
+        waits: &mut Waits,
+    ) {
+        let holder = || state.chunk(state.tails().get(&inode)?.chunk)?.lease;
+        if by.is_none() || holder() != by {
+            waits.tails.extend(self.recover(state, inode));
+        }
+    }
+
+    /// Whether the recovery of the file's tail waits for servers that do not answer.
+    pub(crate) fn is_stalled(&self, inode: InodeId) -> bool {
+        self.recoveries.range((inode, 0)..=(inode, u64::MAX)).any(|(_, recovery)| recovery.is_stalled)
+    }
+
+    pub(super) fn has_ended(&self, wait: &TailWait) -> bool {
+        self.recoveries.get(&wait.tail).is_none_or(|recovery| recovery.is_stalled != wait.was_stalled)
+    }
+
+    /// Ends the recoveries that a change of these chunks has made unnecessary, and begins those of ended leases.
+    pub(crate) fn chunks_changed(&mut self, state: &MetaState, chunks: &[ChunkId]) {
+        if state.tails().is_empty() {
+            return self.recoveries.clear();
+        }
+        for (chunk, row) in chunks.iter().filter_map(|chunk| Some((*chunk, state.chunk(*chunk)?))) {
+            let tail = state.tails().get(&row.inode);
+            let closed = (row.inode, 0)..(row.inode, tail.map_or(u64::MAX, |tail| tail.opened));
+            self.recoveries.extract_if(closed, |_, _| true).for_each(drop);
+            if row.lease.is_none() && tail.is_some_and(|tail| tail.chunk == chunk) {
+                self.recover(state, row.inode);
+            }
+        }
+    }
+
+    /// Records the version and the length of a server's copy.
+    pub(crate) fn measured(
+        &mut self,
+        row: &ChunkRow,
+        opened: u64,
+        server: ServerId,
+        copy: (ChunkVersion, u32),
+    ) {
+        let is_current =
+            copy.0 >= row.committed && row.layout.copies().is_ok_and(|listed| listed.contains(&server));
+        if let Some(recovery) = self.recoveries.get_mut(&(row.inode, opened)).filter(|_| is_current) {
+            recovery.lengths.insert(server, copy.1);
+        }
+    }
+}
+
+impl LeaseTable {
+    /// Advances the recoveries, and returns the steps that are due.
+    pub(crate) fn poll_tails(
+        &mut self,
+        state: &MetaState,
+        status: impl Fn(ServerId, ChunkId) -> CopyStatus,
+        now: Duration,
+    ) -> Vec<(TailId, TailStep)> {
+        let (mut tails, mut steps) = (std::mem::take(&mut self.tails), Vec::new());
+        if now >= tails.next_sweep.0 {
+            let (_, old) = std::mem::replace(&mut tails.next_sweep, (now + AGE_MAX, state.applied_index()));
+            for (inode, _) in state.tails().iter().filter(|(_, tail)| tail.opened <= old) {
+                tails.recover(state, *inode);
+            }
+        }
+        tails.recoveries.retain(|&(inode, opened), recovery| {
+            let Some(chunk) =
+                state.tails().get(&inode).filter(|tail| tail.opened == opened).map(|it| it.chunk)
+            else {
+                return false;
+            };
+            let is_due = now >= recovery.ask_at || !recovery.lengths.is_empty();
+            if is_due && (recovery.recalled_at.is_some() || !self.recall_all(&[inode], now)) {
+                let listed = state.chunk(chunk).and_then(|row| Some(row.layout.copies().ok()?.to_vec()));
+                let copies: Vec<_> = listed.into_iter().flatten().map(|it| (it, status(it, chunk))).collect();
+                steps.extend(
+                    recovery.poll(chunk, &copies, now).into_iter().map(|step| ((inode, opened), step)),
+                );
+            }
+            true
+        });
+        self.tails = tails;
+        steps
+    }
+}
+
+impl Recovery {
+    fn poll(&mut self, chunk: ChunkId, copies: &[(ServerId, CopyStatus)], now: Duration) -> Vec<TailStep> {
+        let waited = now.saturating_sub(*self.recalled_at.get_or_insert(now));
+        let silent =
+            copies.iter().filter(|(it, status)| *status == CopyStatus::Up && !self.lengths.contains_key(it));
+        let mut steps: Vec<TailStep> = silent.map(|(server, _)| TailStep::Measure(*server, chunk)).collect();
+        let shortest = self.lengths.values().min().copied();
+        let is_known = match shortest {
+            Some(_) => steps.is_empty() || waited >= REPEAT_EVERY,
+            None => self.is_stalled && copies.iter().all(|(_, status)| *status == CopyStatus::Lost),
+        };
+        let due = if is_known { &mut self.propose_at } else { &mut self.ask_at };
+        if now < *due {
+            return Vec::new();
+        }
+        *due = now + REPEAT_EVERY;
+        if is_known {
+            return vec![TailStep::Close(shortest)];
+        }
+        if waited >= STALLED_AFTER && !std::mem::replace(&mut self.is_stalled, true) {
+            steps.push(TailStep::Warn);
+        }
+        steps
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CopyStatus::{Away, Lost, Up};
+    use super::*;
+
+    const CHUNK: ChunkId = ChunkId::from_raw(1);
+    const A: ServerId = ServerId::from_raw(1);
+    const B: ServerId = ServerId::from_raw(2);
+
+    #[test]
+    fn shortest_answer_counts_and_a_silent_server_is_not_awaited_for_long() {
+        let (mut recovery, both) = (Recovery::default(), [(A, Up), (B, Up)]);
+        assert_eq!(
+            recovery.poll(CHUNK, &both, Duration::ZERO),
+            [A, B].map(|it| TailStep::Measure(it, CHUNK))
+        );
+        recovery.lengths.insert(A, 9);
+        assert_eq!(recovery.poll(CHUNK, &both, Duration::ZERO), []);
+        assert_eq!(recovery.poll(CHUNK, &both, REPEAT_EVERY), [TailStep::Close(Some(9))]);
+        recovery.lengths.insert(B, 5);
+        assert_eq!(recovery.poll(CHUNK, &both, 2 * REPEAT_EVERY), [TailStep::Close(Some(5))]);
+    }
+
+    #[test]
+    fn tail_stays_open_while_a_copy_may_return() {
+        let mut recovery = Recovery::default();
+        let mut poll = |status, step| recovery.poll(CHUNK, &[(A, Lost), (B, status)], STALLED_AFTER * step);
+        assert_eq!([0, 1, 999].map(|step| poll(Away, step)), [vec![], vec![TailStep::Warn], vec![]]);
+        assert_eq!(poll(Lost, 1000), [TailStep::Close(None)]);
+    }
+}

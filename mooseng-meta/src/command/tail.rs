@@ -1,0 +1,33 @@
+//! The commands that must wait until a file's open tail is closed, even if they come from its writer.
+
+use mooseng_types::InodeId;
+
+use super::{AttrCommand, Command, ContentCommand};
+use crate::tables::Tables;
+
+impl Command {
+    /// Returns a file with an open tail on whose length the command depends. Wrapped changes are checked when they run.
+    pub(crate) fn awaited_tail(&self, t: &Tables) -> Option<InodeId> {
+        let is_open = |inode: &InodeId| t.tails.contains_key(inode);
+        let file = match self {
+            Self::Attr(AttrCommand::SetAttr { inode, change, .. }) => change.size.map(|_| *inode),
+            Self::Content(command) => match command {
+                ContentCommand::GrantWrite { inode, index, .. }
+                | ContentCommand::GrantParts { inode, index, .. } => {
+                    (t.chunk(t.tails.get(inode)?.chunk)?.index == *index).then_some(*inode)
+                }
+                ContentCommand::JoinChain { inode, chunk, .. } => {
+                    (t.tails.get(inode)?.chunk == *chunk).then_some(*inode)
+                }
+                ContentCommand::Fallocate(it) => Some(it.inode),
+                ContentCommand::Share(it) => [it.from.0, it.to.0].into_iter().find(is_open),
+                ContentCommand::CommitWrite { .. }
+                | ContentCommand::CommitPacked { .. }
+                | ContentCommand::WriteInline { .. }
+                | ContentCommand::ReleaseLease { .. } => None,
+            },
+            _ => None,
+        };
+        file.filter(is_open)
+    }
+}

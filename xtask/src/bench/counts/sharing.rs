@@ -1,0 +1,172 @@
+//! Limits the round trips and the fetched bytes of a mount that reads what another has written, and of an appender.
+
+use std::fs::{self, File};
+use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::fs::{Advice, fadvise};
+
+use super::Table;
+use super::small_files::round_trips;
+use crate::cluster::Cluster;
+use crate::extra_mount::ExtraMount;
+use crate::random::Random;
+
+const FILES: u64 = 307;
+const FILE_BYTES: usize = 9000;
+const RECORDS: u64 = 300;
+const HAND_OVERS: u64 = 60;
+const MIB: usize = 1 << 20;
+const LARGE: usize = 24 * MIB;
+const PAGE: usize = 4096;
+
+/// What the cluster's mount has done.
+struct Used {
+    to_masters: f64,
+    to_chunkservers: f64,
+    bytes: f64,
+    seconds: f64,
+}
+
+struct Meter<'a, 'b> {
+    table: &'a mut Table<'b>,
+    cluster: &'a Cluster,
+}
+
+pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster) -> Result<()> {
+    cluster.remount_with("local_reads", "false")?;
+    let other = ExtraMount::start(cluster, "writer", "")?;
+    let (mut meter, here) = (Meter { table, cluster }, cluster.mount_point());
+    small_reads(&mut meter, here, other.point())?;
+    hand_overs(&mut meter, &here.join("queue"), &other.point().join("queue"))?;
+    large_reads(&mut meter, &here.join("shared"), &other.point().join("shared"))?;
+    appends(&mut meter, &here.join("appended"), &other.point().join("appended"))
+}
+
+fn small_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
+    let content = |number: u64| Random::seeded(number).bytes(FILE_BYTES);
+    for (name, step, most) in [("read in order", 1, 0.2), ("read shuffled", 115, 1.2)] {
+        let path = |top: &Path, number| top.join(format!("{name}/{number:03}"));
+        fs::create_dir(there.join(name))?;
+        (0..FILES).try_for_each(|number| fs::write(path(there, number), content(number)))?;
+        File::open(there.join(name))?.sync_all()?;
+        let used = meter.during(name, || {
+            (0..FILES).map(|at| at * step % FILES).try_for_each(|number| {
+                ensure!(fs::read(path(here, number))? == content(number), "file {number} differs");
+                Ok(())
+            })
+        })?;
+        meter.limit(name, "round trips", (used.to_masters + used.to_chunkservers) / FILES as f64, most);
+    }
+    Ok(())
+}
+
+/// A file costs its creator a create, a commit and a rename, but no recall.
+fn hand_overs(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
+    fs::create_dir(here)?;
+    let content = Random::seeded(5).bytes(FILE_BYTES);
+    let hand_over = |number: u64| {
+        let (temporary, name) = (here.join("temporary"), number.to_string());
+        fs::write(&temporary, &content).and_then(|()| fs::rename(&temporary, here.join(&name)))?;
+        expect(&File::open(there.join(name))?, 0, &content)
+    };
+    let recalls = || {
+        anyhow::Ok(meter.cluster.scrape("mount")?.requests().get("AcknowledgeForget").copied().unwrap_or(0))
+    };
+    let before = recalls()?;
+    (0..HAND_OVERS).try_for_each(hand_over)?;
+    let recalled = recalls()? - before;
+    ensure!(recalled > 0, "the first file was not recalled");
+    meter.limit("hand-over", "recalls", recalled as f64 / HAND_OVERS as f64, 0.3);
+    Ok(())
+}
+
+fn large_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
+    let mut content = Random::seeded(3).bytes(LARGE);
+    let writer = File::create(there)?;
+    writer.write_all_at(&content, 0).and_then(|()| writer.sync_all())?;
+    let reader = File::open(here)?;
+    let stride = || (MIB..LARGE).step_by(MIB).try_for_each(|at| expect(&reader, at, &content[at..][..PAGE]));
+    meter.fetches("4 KiB of each MiB", LARGE / MIB * PAGE, 2.0, stride)?;
+    fadvise(&reader, 0, None, Advice::DontNeed)?;
+    meter.fetches("stream", LARGE, 1.1, || expect(&reader, 0, &content))?;
+    meter.fetches("after commits", LARGE, 0.1, || {
+        for at in [5 * MIB + 7, LARGE, LARGE + 3] {
+            writer.write_all_at(b"new", at as u64).and_then(|()| writer.sync_all())?;
+            content.splice(at..content.len().min(at + 3), *b"new");
+            expect(&reader, 0, &content).and_then(|()| expect(&File::open(here)?, 0, &content))?;
+        }
+        Ok(())
+    })?;
+    drop(reader);
+    let reread = |length: usize| {
+        let reader = File::open(here)?;
+        ensure!(reader.metadata()?.len() == length as u64, "the length is old");
+        (0..4).try_for_each(|_| expect(&reader, 0, &content[..2 * MIB]))
+    };
+    for (name, length) in [("opened at a shrink", 2 * MIB), ("opened at a growth", 2 * MIB + 1)] {
+        writer.set_len(length as u64)?;
+        meter.fetches(name, length, 2.1, || reread(length))?;
+    }
+    let _local = File::options().write(true).open(here)?;
+    meter.fetches("beside a writer", 2 * MIB, 2.1, || reread(2 * MIB + 1))
+}
+
+fn expect(file: &File, offset: usize, content: &[u8]) -> Result<()> {
+    let mut found = vec![0; content.len()];
+    file.read_exact_at(&mut found, offset as u64)?;
+    ensure!(found == content, "the bytes from {offset} on differ");
+    Ok(())
+}
+
+fn appends(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
+    let (mut log, record) =
+        (File::options().append(true).create(true).open(here)?, Random::seeded(4).bytes(PAGE));
+    for (name, syncs) in [("append", false), ("append, fdatasync", true)] {
+        let mut append =
+            |_| log.write_all(&record).and_then(|()| if syncs { log.sync_data() } else { Ok(()) });
+        let used = meter.during(name, || Ok((0..RECORDS).try_for_each(&mut append)?))?;
+        // Each second, the tail is closed and opened, and the delegation renewed.
+        let most = 0.05 + 6.0 * used.seconds / RECORDS as f64;
+        meter.limit(name, "round trips to masters", used.to_masters / RECORDS as f64, most);
+        meter.limit(name, "round trips to chunkservers", used.to_chunkservers / RECORDS as f64, 1.05);
+    }
+    ensure!(fs::read(there)? == record.repeat(2 * RECORDS as usize), "another mount lacks synced records");
+    Ok(())
+}
+
+impl Meter<'_, '_> {
+    fn during(&self, name: &str, work: impl FnOnce() -> Result<()>) -> Result<Used> {
+        const FETCHED: &str = "mooseng_mount_read_bytes_total";
+        let (before, start) = (self.cluster.scrape("mount")?, Instant::now());
+        work().with_context(|| name.to_owned())?;
+        let (seconds, after) = (start.elapsed().as_secs_f64(), self.cluster.scrape("mount")?);
+        let (to_masters, to_chunkservers) = round_trips(&before.requests(), &after.requests());
+        Ok(Used {
+            to_masters,
+            to_chunkservers,
+            bytes: (after.sum(FETCHED)? - before.sum(FETCHED)?) as f64,
+            seconds,
+        })
+    }
+
+    /// Requires that `work` fetches at `most` a multiple of `bytes`.
+    fn fetches(
+        &mut self,
+        name: &str,
+        bytes: usize,
+        most: f64,
+        work: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        self.during(name, work)
+            .map(|used| self.limit(name, "bytes fetched per byte", used.bytes / bytes as f64, most))
+    }
+
+    fn limit(&mut self, name: &str, what: &str, found: f64, most: f64) {
+        println!("{name:<18} {found:>6.3} {what}, limit {most:.3}");
+        self.table.limit(name, what, found, most);
+    }
+}
