@@ -22,6 +22,18 @@ pub struct PatchBase {
     pub patched: ByteRanges,
 }
 
+/// The open tail of a file: a chunk whose copies may have synced bytes beyond its valid length.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[doc(hidden)]
+pub struct Tail {
+    /// The chunk.
+    pub chunk: ChunkId,
+    /// The session that has opened it. Its lease may have ended since.
+    pub writer: SessionId,
+    /// The index of the log entry that has opened it.
+    pub opened: u64,
+}
+
 /// The masters' record of a chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChunkRow {

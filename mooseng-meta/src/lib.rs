@@ -141,4 +141,4 @@ pub use crate::compat::{
 };
 
 #[doc(hidden)]
-pub use crate::op::tail::Tail;
+pub use crate::chunk::Tail;

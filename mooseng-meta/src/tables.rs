@@ -9,7 +9,7 @@ use mooseng_types::{
 };
 
 use crate::cells::{CellMap, CellState};
-use crate::chunk::ChunkRow;
+use crate::chunk::{ChunkRow, Tail};
 use crate::clock::LogClock;
 use crate::codec::v1::row::chunk::DeadChunk;
 use crate::codec::v1::row::{Indexed, Number, RowValue, decode};
@@ -43,7 +43,7 @@ pub(crate) struct Tables {
     /// The lapsed sessions, with the steady time at which each lapsed. Mirrors table `q`.
     pub(crate) lapsed: BTreeMap<SessionId, TimeNs>,
     /// Mirrors table `W`.
-    pub(crate) tails: BTreeMap<InodeId, crate::Tail>,
+    pub(crate) tails: BTreeMap<InodeId, Tail>,
     /// The sessions that are confined to exports.
     pub(crate) confined: ConfinedSessions,
     pub(crate) accounting: crate::usage::Accounting,

@@ -5,21 +5,10 @@ use mooseng_types::{CHUNK_SIZE, ChunkId, FsError, InodeId, SessionId, TimeNs};
 
 use super::allocation::Recount;
 use super::{lapse, lease};
-use crate::chunk::ChunkRow;
+use crate::chunk::{ChunkRow, Tail};
 use crate::key;
 use crate::reply::Reply;
 use crate::tables::Tables;
-
-/// The open tail of a file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Tail {
-    /// The chunk.
-    pub chunk: ChunkId,
-    /// The session that has opened it. Its lease may have ended since.
-    pub writer: SessionId,
-    /// The index of the log entry that has opened it.
-    pub opened: u64,
-}
 
 /// Closes the tail of a committed chunk, and opens it again if the writer asks for that.
 pub(super) fn committed(t: &mut Tables, chunk: ChunkId, row: &ChunkRow, opens: bool) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use mooseng_types::InodeId;
 
-use crate::Tail;
+use crate::chunk::Tail;
 use crate::command::Command;
 use crate::lease_conflict::LeaseConflict;
 use crate::state::MetaState;

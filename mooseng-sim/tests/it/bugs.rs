@@ -136,6 +136,13 @@ fn assert_passes(scenario: &str) {
 }
 
 #[test]
+fn synced_appends_survive_without_their_commit() {
+    for event in ["writer-dies", "power-cut", "chain-breaks", "second-writer"] {
+        assert_passes(&format!("tail-{event}"));
+    }
+}
+
+#[test]
 fn a_round_survives_a_crash_at_every_step() {
     assert_passes("mirror-round-sweep");
 }

@@ -52,6 +52,8 @@ pub(crate) struct Server {
 /// One file in a cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
+    /// Whether the masters open the tails that commits ask for.
+    pub(super) has_tails: bool,
     pub(crate) now: Duration,
     pub(crate) size: u64,
     pub(crate) content_version: u64,
@@ -286,7 +288,8 @@ impl Cluster {
                 let done = self.write_inline(job.piece.offset, &job.piece.data, job.append.is_some());
                 Event::WroteInline(job, done)
             }
-            Action::Commit(job) => {
+            Action::Commit(mut job) => {
+                job.is_tail_open = self.has_tails && job.tail.is_some();
                 self.log.push("commit");
                 let done = self.commit(client, &job.commit);
                 Event::Committed(job, done)

@@ -209,3 +209,22 @@ fn only_frequent_overwrites_request_a_delegation() {
     cluster.write(&mut a, LENGTH, b"growth");
     assert!(!a.wants_delegation(Duration::ZERO, at(6500)));
 }
+
+#[test]
+fn append_defers_only_in_a_confirmed_tail_under_the_same_delegation() {
+    for (has_tails, after, defers) in
+        [(true, HELD, true), (false, HELD, false), (true, Some(DelegationId(2)), false)]
+    {
+        let (mut cluster, mut a) = delegated();
+        cluster.has_tails = has_tails;
+        let commits = [HELD, HELD, HELD, after].map(|after| {
+            let end = a.size();
+            cluster.write(&mut a, end, b"log");
+            a.wants_delegation(Duration::ZERO, cluster.now);
+            fdatasync(&mut cluster, &mut a, [HELD, after]).contains(&"commit")
+        });
+        assert_eq!(commits, [true, true, true, !defers]);
+        fsync(&mut cluster, 1, &mut a).unwrap();
+        assert_eq!(durable(&mut cluster, LENGTH, 99), b"log".repeat(4));
+    }
+}

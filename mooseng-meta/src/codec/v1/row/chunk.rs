@@ -4,10 +4,9 @@ use mooseng_types::{ByteRanges, FormatVersion, ReplicaId, ServerId};
 
 use super::pin::reader;
 use super::{FORMAT, RowValue};
-use crate::chunk::{ChunkRow, PatchBase};
+use crate::chunk::{ChunkRow, PatchBase, Tail};
 use crate::codec::{CodecError, Reader, Writer};
 use crate::layout::{Layout, Stripe};
-use crate::op::tail::Tail;
 
 /// The format of rows that distinguish shards from full copies.
 const WITH_SHARDS: u8 = 2;
