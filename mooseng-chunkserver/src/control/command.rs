@@ -177,11 +177,12 @@ pub(crate) fn reconcile(store: &Store, events: &CopyEvents, copy: ReconcileTarge
 /// Reports the length of a copy that is an open tail.
 pub(crate) fn measure(store: &Store, events: &CopyEvents, copy: ReplicaId, opened: u64) {
     match store.find(copy).map(|chunk| chunk.measure()) {
-        Some(Ok((version, length))) => events.measured(pb::MeasuredTail {
+        Some(Ok((version, length, in_doubt))) => events.measured(pb::MeasuredTail {
             chunk: copy.chunk().raw(),
             opened,
             version: version.raw(),
             length: length as u32,
+            in_doubt,
         }),
         Some(Err(error)) => tracing::warn!(%error, "failed to measure a copy; the leader will ask again"),
         None => events.record(copy, CopyEvent::Lost),

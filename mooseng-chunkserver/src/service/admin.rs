@@ -128,7 +128,7 @@ impl Admin {
                 let bytes = copies
                     .iter()
                     .filter_map(|id| store.find(*id)?.measure().ok())
-                    .map(|(_, length)| length)
+                    .map(|(_, length, _)| length)
                     .sum();
                 Ok(AdminReply::Measured(pb::MeasureCopiesReply { bytes }))
             }

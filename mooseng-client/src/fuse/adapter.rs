@@ -650,13 +650,10 @@ impl Filesystem for Adapter {
             let listed = fs.list((ids, ino, fh), offset, true, |entry| {
                 let Some(attr) = &entry.attr else { return false };
                 let (name, generation) = (OsStr::from_bytes(entry.name), fs.generation(attr));
+                // The attributes at a junction are not the cell's answer.
+                let attr =
+                    if is_cell_root(attr.inode) { convert::file_attr(attr) } else { fs.record_attr(attr) };
                 let add = |reply: &mut ReplyDirectoryPlus| {
-                    // The attributes at a junction are not the cell's answer.
-                    let attr = if is_cell_root(attr.inode) {
-                        convert::file_attr(attr)
-                    } else {
-                        fs.record_attr(attr)
-                    };
                     reply.add(entry.ino, entry.cookie, name, &entry.ttl, &attr, generation)
                 };
                 call.fill(!entry.is_dot(), add).unwrap_or(true)

@@ -3,9 +3,11 @@
 //! A write-only program would copy every byte into fresh pages that it never reads, which costs more than any other
 //! step of a write. A writer therefore bypasses the cache unless another handle uses it. The kernel drops cached pages
 //! before a direct write, so a reader that opens the file later could cache the old bytes again while the write is in
-//! flight. From then on, the mount drops the pages after each direct write too.
+//! flight. From then on, the mount drops the pages after each direct write too, and before it reports the
+//! length that such a write gives the file.
 
 use std::collections::hash_map::Entry;
+use std::ops::Range;
 
 use ahash::HashMap;
 use mooseng_types::InodeId;
@@ -19,6 +21,8 @@ struct Handles {
     all: usize,
     /// Whether any handle has used the cache since the first was opened.
     has_cached: bool,
+    /// The ranges of the direct writes in flight.
+    writing: Vec<Range<u64>>,
 }
 
 impl Bypass {
@@ -33,6 +37,21 @@ impl Bypass {
     /// Whether all handles of the file have bypassed the cache.
     pub(super) fn is_bypassed(&self, inode: InodeId) -> bool {
         self.0.get(&inode).is_some_and(|handles| !handles.has_cached)
+    }
+
+    pub(super) fn begin_write(&mut self, inode: InodeId, range: Range<u64>) {
+        self.0.entry(inode).and_modify(|handles| handles.writing.push(range));
+    }
+
+    pub(super) fn end_write(&mut self, inode: InodeId, range: &Range<u64>) {
+        self.0.entry(inode).and_modify(|handles| handles.writing.retain(|other| other != range));
+    }
+
+    /// Returns the ranges below `length` that are being written past pages which the kernel may have.
+    pub(super) fn overtaken(&self, inode: InodeId, length: u64) -> Vec<Range<u64>> {
+        let writing =
+            self.0.get(&inode).filter(|handles| handles.has_cached).into_iter().flat_map(|it| &it.writing);
+        writing.map(|range| range.start..range.end.min(length)).filter(|range| !range.is_empty()).collect()
     }
 
     /// Unregisters a closed handle.

@@ -35,6 +35,7 @@ pub(super) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
 impl FuseFs {
     /// Records and converts attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attributes) -> fuser::FileAttr {
+        self.publish_writes(attr.inode, attr.size);
         self.kernel.record_attr(attr, self.client.clock.monotonic());
         self.junctions.record_attr(attr);
         let atime = system_time(self.client.access_times.access_time(attr));

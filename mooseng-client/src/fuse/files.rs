@@ -116,22 +116,41 @@ impl FuseFs {
         let are_dropped =
             self.client.stale_pages.await_dropped(&[inode], PAGES_WAIT) && !self.kernel.is_deferred(inode);
         if are_dropped {
+            self.publish_writes(inode, attr.size);
             kernel.raise_length(inode, attr.size, || file.inode.lock().file.size());
         }
         are_dropped && !self.kernel.may_have_longer(attr)
     }
 
-    /// Completes a write that ends at `range.end` as the kernel sees it.
-    fn finish_write(&self, file: &OpenFile, range: Range<u64>, flags: OpenFlags) -> Result<()> {
-        let inode = file.inode();
-        self.kernel.record_length(inode, range.end);
-        if self.may_bypass()
-            && file.bypasses_pages.load(Ordering::Relaxed)
-            && !self.bypass.lock().is_bypassed(inode)
-        {
-            self.kernel.invalidate_pages(inode, range);
+    /// Must precede telling the kernel a length that may include a direct write in flight. The old last page would show
+    /// zeros, and a reply that the kernel discards would give a program a length that it cannot map.
+    pub(super) fn publish_writes(&self, inode: InodeId, length: u64) {
+        let ranges = self.bypass.lock().overtaken(inode, length);
+        for range in ranges {
+            self.kernel.invalidate_pages(inode, range.clone());
+            self.kernel.extend(inode, range.end);
         }
-        self.sync_written(file, flags)
+    }
+
+    /// Runs the write of a range, and keeps the kernel's pages coherent with it.
+    fn write_coherently(
+        &self,
+        file: &OpenFile,
+        range: Range<u64>,
+        write: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let inode = file.inode();
+        let is_direct = file.bypasses_pages.load(Ordering::Relaxed);
+        self.kernel.record_length(inode, range.end);
+        if is_direct {
+            self.bypass.lock().begin_write(inode, range.clone());
+        }
+        let written = write().inspect_err(|_| self.client.stale_pages.note(inode));
+        if is_direct {
+            self.publish_writes(inode, if written.is_ok() { range.end } else { 0 });
+            self.bypass.lock().end_write(inode, &range);
+        }
+        written
     }
 
     /// Handles a read through a handle with these flags. Returns whether the access time changed.
@@ -221,7 +240,7 @@ impl FuseFs {
         }
         let access = OpenFlags(handle.flags).acc_mode();
         self.add_page_writer(handle.inode, access);
-        if self.may_bypass() {
+        if !self.features.writes_back {
             self.bypass.lock().open(handle.inode, bypasses && access == OpenAccMode::O_WRONLY);
         }
         self.files.insert(FileHandle(handle.number), file);
@@ -251,7 +270,7 @@ impl FuseFs {
             return if is_limited { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() };
         }
         let bypasses =
-            self.may_bypass() && self.bypass.lock().open(inode, flags.acc_mode() == OpenAccMode::O_WRONLY);
+            self.bypass.lock().open(inode, self.may_bypass() && flags.acc_mode() == OpenAccMode::O_WRONLY);
         if bypasses || (flags.0 & libc::O_APPEND != 0 && flags.acc_mode() != OpenAccMode::O_RDONLY) {
             FopenFlags::FOPEN_DIRECT_IO
         } else {
@@ -288,19 +307,16 @@ impl FuseFs {
                     self.kernel.invalidate_attributes(file.inode());
                     return Ok(());
                 }
-                self.append(&file, write.offset, data)
-                    .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
-                return self.finish_write(&file, range, write.flags);
+                self.write_coherently(&file, range, || self.append(&file, write.offset, data))?;
+                return self.sync_written(&file, write.flags);
             }
             // The kernel may cache these bytes, so the masters must report when other clients overwrite them.
             if !self.bypass.lock().is_bypassed(file.inode()) {
                 self.client.attrs.revalidate(&file.inode);
             }
             interrupt::check()?;
-            self.client
-                .write(&file, write.offset, data)
-                .inspect_err(|_| self.client.stale_pages.note(file.inode()))?;
-            self.finish_write(&file, range, write.flags)
+            self.write_coherently(&file, range, || self.client.write(&file, write.offset, data))?;
+            self.sync_written(&file, write.flags)
         });
         if is_write_back && let Err(error) = &written {
             self.unreported.keep(Scope::Cell(self.client.cell()), error.clone());

@@ -74,8 +74,8 @@ impl<'a> Access<'a> {
         leased
     }
 
-    /// Like [`Access::object`], for a lookup or a listing, which must not wait for chunkservers that are down.
-    pub(crate) fn named(&mut self, attr: &Attributes) -> bool {
+    /// Like [`Access::object`], for a listing, which must not wait for chunkservers that are down.
+    pub(crate) fn listed(&mut self, attr: &Attributes) -> bool {
         !self.leases.tails.is_stalled(attr.inode) && self.object(attr)
     }
 

@@ -23,6 +23,16 @@ pub(crate) enum CopyStatus {
     Lost,
 }
 
+/// How far the length of a copy counts. Only the most trusted copies are considered.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Trust {
+    Intact,
+    /// It has all synced bytes only if its disk honours syncs.
+    InDoubt,
+    /// It lacks even committed bytes.
+    Short,
+}
+
 /// A step of a recovery.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum TailStep {
@@ -49,7 +59,7 @@ struct Recovery {
     recalled_at: Option<Duration>,
     ask_at: Duration,
     propose_at: Duration,
-    lengths: BTreeMap<ServerId, u32>,
+    lengths: BTreeMap<ServerId, (Trust, u32)>,
     is_stalled: bool,
 }
 
@@ -105,18 +115,21 @@ impl Tails {
         }
     }
 
-    /// Records the version and the length of a server's copy.
+    /// Records the version and the length of a server's copy, and whether it is in doubt.
     pub(crate) fn measured(
         &mut self,
         row: &ChunkRow,
         opened: u64,
         server: ServerId,
-        copy: (ChunkVersion, u32),
+        (version, length, is_in_doubt): (ChunkVersion, u32, bool),
     ) {
         let is_current =
-            copy.0 >= row.committed && row.layout.copies().is_ok_and(|listed| listed.contains(&server));
+            version >= row.committed && row.layout.copies().is_ok_and(|listed| listed.contains(&server));
         if let Some(recovery) = self.recoveries.get_mut(&(row.inode, opened)).filter(|_| is_current) {
-            recovery.lengths.insert(server, copy.1);
+            let trust = if is_in_doubt { Trust::InDoubt } else { Trust::Intact };
+            recovery
+                .lengths
+                .insert(server, (if length < row.valid_length { Trust::Short } else { trust }, length));
         }
     }
 }
@@ -163,10 +176,13 @@ impl Recovery {
         let silent =
             copies.iter().filter(|(it, status)| *status == CopyStatus::Up && !self.lengths.contains_key(it));
         let mut steps: Vec<TailStep> = silent.map(|(server, _)| TailStep::Measure(*server, chunk)).collect();
-        let shortest = self.lengths.values().min().copied();
-        let is_known = match shortest {
-            Some(_) => steps.is_empty() || waited >= REPEAT_EVERY,
-            None => self.is_stalled && copies.iter().all(|(_, status)| *status == CopyStatus::Lost),
+        let best = self.lengths.values().min().filter(|(trust, _)| *trust != Trust::Short);
+        let is_spent = |(it, status): &(ServerId, CopyStatus)| {
+            *status == CopyStatus::Lost || self.lengths.contains_key(it)
+        };
+        let (is_known, shortest) = match best {
+            Some((_, length)) => (steps.is_empty() || waited >= REPEAT_EVERY, Some(*length)),
+            None => (self.is_stalled && copies.iter().all(is_spent), None),
         };
         let due = if is_known { &mut self.propose_at } else { &mut self.ask_at };
         if now < *due {
@@ -193,17 +209,19 @@ mod tests {
     const B: ServerId = ServerId::from_raw(2);
 
     #[test]
-    fn shortest_answer_counts_and_a_silent_server_is_not_awaited_for_long() {
+    fn shortest_trusted_answer_counts_and_a_silent_server_is_not_awaited_for_long() {
         let (mut recovery, both) = (Recovery::default(), [(A, Up), (B, Up)]);
         assert_eq!(
             recovery.poll(CHUNK, &both, Duration::ZERO),
             [A, B].map(|it| TailStep::Measure(it, CHUNK))
         );
-        recovery.lengths.insert(A, 9);
+        recovery.lengths.insert(A, (Trust::Intact, 9));
         assert_eq!(recovery.poll(CHUNK, &both, Duration::ZERO), []);
         assert_eq!(recovery.poll(CHUNK, &both, REPEAT_EVERY), [TailStep::Close(Some(9))]);
-        recovery.lengths.insert(B, 5);
-        assert_eq!(recovery.poll(CHUNK, &both, 2 * REPEAT_EVERY), [TailStep::Close(Some(5))]);
+        for (step, trust, length) in [(2, Trust::Intact, 5), (3, Trust::InDoubt, 9), (4, Trust::Short, 9)] {
+            recovery.lengths.insert(B, (trust, 5));
+            assert_eq!(recovery.poll(CHUNK, &both, step * REPEAT_EVERY), [TailStep::Close(Some(length))]);
+        }
     }
 
     #[test]

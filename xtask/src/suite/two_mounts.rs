@@ -9,6 +9,7 @@ mod content;
 mod driver;
 mod exclusive;
 mod first_write;
+mod followed;
 mod kernel_cache;
 mod length;
 mod listings;
@@ -62,6 +63,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("first write", &|| first_write::first_write(points, rounds(context))),
         ("blocks", &|| concurrent::blocks(points, rounds(context))),
         ("appends", &|| concurrent::appends(points, rounds(context))),
+        ("followed", &|| followed::followed(points[0], rounds(context))),
         ("mapped", &|| concurrent::mapped(points, rounds(context))),
         ("open files", &|| open_files::polled(&cluster, points)),
         ("frozen reader", &|| open_files::frozen(&a, &b)),

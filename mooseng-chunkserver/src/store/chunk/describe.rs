@@ -11,12 +11,12 @@ use crate::store::error::StoreError;
 use crate::store::sidecar::{self, HEADER_SIZE};
 
 impl Chunk {
-    /// Returns the copy's version, and its length in bytes.
-    pub(crate) fn measure(self: &Arc<Self>) -> Result<(ChunkVersion, u64), StoreError> {
+    /// Returns the copy's version, its length in bytes, and whether it is in doubt.
+    pub(crate) fn measure(self: &Arc<Self>) -> Result<(ChunkVersion, u64, bool), StoreError> {
         let mut state = self.lock_for_read();
         self.check_present(&state)?;
         let length = self.body(&mut state, |length, _| length).map(|(_, length)| length);
-        self.handle_error(&mut state, length).map(|length| (state.version, length))
+        self.handle_error(&mut state, length).map(|length| (state.version, length, state.in_doubt))
     }
 
     /// Reads a shard's encoding from its sidecar.

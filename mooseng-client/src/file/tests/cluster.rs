@@ -94,6 +94,7 @@ impl Cluster {
             log: Vec::new(),
             no_space_for: None,
             refuse_commits: 0,
+            has_tails: false,
             code: None,
             copies: 2,
             next_chunk: 100,

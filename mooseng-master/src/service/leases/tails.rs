@@ -60,7 +60,7 @@ pub(in crate::service) fn measured(cells: &mut Cells, groups: &Groups, report: &
         let chunk = ChunkId::from_raw(it.chunk);
         let row = groups.get(chunk.cell()).and_then(|group| group.state().chunk(chunk));
         if let Some((cell, row)) = cells.led_mut(chunk.cell()).zip(row) {
-            let copy = (ChunkVersion::from_raw(it.version), it.length);
+            let copy = (ChunkVersion::from_raw(it.version), it.length, it.in_doubt);
             cell.leases.tails.measured(&row, it.opened, ServerId::from_raw(report.server), copy);
         }
     }

@@ -42,7 +42,7 @@ impl Operation for pb::LookupRequest {
             }
             found => found?,
         };
-        let leased = access.named(&attr);
+        let leased = access.object(&attr);
         if access.must_wait() {
             return Ok(access.wait());
         }
@@ -120,7 +120,7 @@ impl Operation for pb::ReaddirRequest {
         let listing = state.readdir(inode(self.inode), self.cookie, entries_max)?;
         let entries = listing.entries.into_iter().map(|entry| {
             let attr = self.plus.then(|| state.attributes(entry.inode).ok()).flatten();
-            let leased = attr.as_ref().is_some_and(|attr| access.named(attr));
+            let leased = attr.as_ref().is_some_and(|attr| access.listed(attr));
             pb::DirEntry {
                 inode: entry.inode.raw(),
                 name: entry.name.into_bytes().into(),

@@ -48,7 +48,7 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster) -> Result<()> 
 
 fn small_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
     let content = |number: u64| Random::seeded(number).bytes(FILE_BYTES);
-    for (name, step, most) in [("read in order", 1, 0.2), ("read shuffled", 115, 1.2)] {
+    for (name, step, most) in [("read in order", 1, 0.17), ("read shuffled", 115, 1.17)] {
         let path = |top: &Path, number| top.join(format!("{name}/{number:03}"));
         fs::create_dir(there.join(name))?;
         (0..FILES).try_for_each(|number| fs::write(path(there, number), content(number)))?;
@@ -59,6 +59,8 @@ fn small_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<(
                 Ok(())
             })
         })?;
+        // Timers report closed files and access times, and end the wait for a late group.
+        let most = most + 8.0 * used.seconds / FILES as f64;
         meter.limit(name, "round trips", (used.to_masters + used.to_chunkservers) / FILES as f64, most);
     }
     Ok(())
@@ -76,11 +78,13 @@ fn hand_overs(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()
     let recalls = || {
         anyhow::Ok(meter.cluster.scrape("mount")?.requests().get("AcknowledgeForget").copied().unwrap_or(0))
     };
-    let before = recalls()?;
+    let (before, start) = (recalls()?, Instant::now());
     (0..HAND_OVERS).try_for_each(hand_over)?;
     let recalled = recalls()? - before;
     ensure!(recalled > 0, "the first file was not recalled");
-    meter.limit("hand-over", "recalls", recalled as f64 / HAND_OVERS as f64, 0.3);
+    // The reader's access times arrive in batches, each of which recalls read leases.
+    let most = 0.2 + 2.0 * start.elapsed().as_secs_f64() / HAND_OVERS as f64;
+    meter.limit("hand-over", "recalls", recalled as f64 / HAND_OVERS as f64, most);
     Ok(())
 }
 
