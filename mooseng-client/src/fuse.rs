@@ -5,6 +5,7 @@ mod adapter;
 mod bypass;
 mod caller;
 mod calls;
+mod coherence;
 pub(crate) mod control;
 mod convert;
 mod copy;

@@ -198,6 +198,15 @@ impl InodeTable {
         self.remembered.lock().get(&inode).map(|pages| pages.version)
     }
 
+    /// Whether the kernel's pages of a file follow other clients' commits up to these attributes, or will.
+    pub(crate) fn pages_follow(&self, attr: &Attributes) -> bool {
+        let is_watched = self.opens().is_watched(attr.inode);
+        let pages = || {
+            self.get(attr.inode).and_then(|it| it.lock().file.pages()).or_else(|| self.remembered(attr.inode))
+        };
+        is_watched || pages() == Some(attr.content_version)
+    }
+
     /// Returns a loaded file's attributes as local programs see them.
     pub(crate) fn loaded_attr(&self, inode: InodeId) -> Option<Attributes> {
         self.get(inode)?.lock().visible()

@@ -150,7 +150,8 @@ impl Reader {
     fn read_ahead(self: &Arc<Self>, file: &OpenFile, state: u64, read: Range<u64>, size: u64, now: Duration) {
         let (inode, space) = (&file.inode, self.config.read_ahead_bytes as u64);
         let mut ahead = inode.read_ahead.lock();
-        let is_kept = file.lacks_cache.load(Ordering::Relaxed) && size <= space / 2;
+        let lacks_cache = file.lacks_cache.load(Ordering::Relaxed);
+        let is_kept = lacks_cache && size <= space / 2;
         let is_whole = read == (0..size) && size <= PIECE_SIZE;
         if space == 0 || !ahead.is_calm(state, now) || (is_whole && !is_kept) {
             return;
@@ -160,7 +161,7 @@ impl Reader {
             let claimed = self.cache.claim(key, range.clone(), stream.filter(|_| !is_kept), now);
             claimed.map(|loading| self.prefetch(inode, loading, state, range)) != Err(Refusal::Full)
         };
-        if is_kept {
+        if is_kept || (lacks_cache && ahead.is_repeated(&read)) {
             let start = read.start - read.start % PIECE_SIZE;
             fetch(start..size.min(start + PIECE_SIZE), None);
         }

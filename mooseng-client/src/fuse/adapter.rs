@@ -194,7 +194,7 @@ impl Filesystem for Adapter {
             }
             let result = if is_write_back { result } else { fs.stale_if_gone(ids.thread, result) };
             call.finish(result, |reply, attr| {
-                reply.attr(&fs.timeouts(&attr, None, Duration::MAX).0, &fs.record_attr(&attr));
+                reply.attr(&fs.timeouts(&attr, None, Duration::MAX).0, &fs.record_changed_attr(&attr));
             });
         });
     }

@@ -8,6 +8,7 @@
 
 use std::collections::hash_map::Entry;
 use std::ops::Range;
+use std::time::Duration;
 
 use ahash::HashMap;
 use mooseng_types::InodeId;
@@ -23,6 +24,8 @@ struct Handles {
     has_cached: bool,
     /// The ranges of the direct writes in flight.
     writing: Vec<Range<u64>>,
+    /// Until this time, a direct writer counts as extending the file.
+    growing_until: Duration,
 }
 
 impl Bypass {
@@ -39,8 +42,15 @@ impl Bypass {
         self.0.get(&inode).is_some_and(|handles| !handles.has_cached)
     }
 
-    pub(super) fn begin_write(&mut self, inode: InodeId, range: Range<u64>) {
-        self.0.entry(inode).and_modify(|handles| handles.writing.push(range));
+    pub(super) fn begin_write(&mut self, inode: InodeId, range: Range<u64>, growing_until: Option<Duration>) {
+        if let Some(handles) = self.0.get_mut(&inode) {
+            handles.writing.push(range);
+            handles.growing_until = growing_until.unwrap_or(handles.growing_until);
+        }
+    }
+
+    pub(super) fn is_growing(&self, inode: InodeId, now: Duration) -> bool {
+        self.0.get(&inode).is_some_and(|handles| now < handles.growing_until)
     }
 
     pub(super) fn end_write(&mut self, inode: InodeId, range: &Range<u64>) {

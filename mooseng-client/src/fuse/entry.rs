@@ -35,7 +35,12 @@ pub(super) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
 impl FuseFs {
     /// Records and converts attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attributes) -> fuser::FileAttr {
-        self.publish_writes(attr.inode, attr.size);
+        self.prepare_length(attr);
+        self.record_changed_attr(attr)
+    }
+
+    /// Like `record_attr`, for the reply to a `SETATTR`. The kernel always applies that, and holds up write-back until then.
+    pub(super) fn record_changed_attr(&self, attr: &Attributes) -> fuser::FileAttr {
         self.kernel.record_attr(attr, self.client.clock.monotonic());
         self.junctions.record_attr(attr);
         let atime = system_time(self.client.access_times.access_time(attr));

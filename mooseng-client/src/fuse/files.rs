@@ -1,6 +1,5 @@
 //! Requests on open files: open, create, write, sync, release.
 
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,9 +21,6 @@ use crate::posix::{Cause, Name, OpenMode};
 use crate::runtime::kernel_leases::KernelCache as _;
 use crate::types::NewNode;
 use crate::{Loss, Result, interrupt};
-
-/// How long an open waits for old pages to be dropped. That can take as long as another file's stalled write.
-const PAGES_WAIT: Duration = Duration::from_secs(1);
 
 /// A write request without its data.
 #[derive(Debug, Clone, Copy)]
@@ -97,60 +93,6 @@ impl FuseFs {
             open_flags |= FopenFlags::FOPEN_NOFLUSH;
         }
         Ok(self.add_handle(file, flags, open_flags, request))
-    }
-
-    /// Brings the kernel's length and pages of a file that is being opened up to date. Returns whether they are.
-    fn prepare_cache(&self, file: &OpenFile, attr: &Attributes, pages: Pages) -> bool {
-        let (inode, has_grown) = (attr.inode, pages != Pages::Right && self.kernel.has_shorter(attr));
-        // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted there.
-        let is_noted = self.client.stale_pages.is_noted(inode);
-        let is_trusted = self.kernel.opens(attr, pages, self.client.clock.monotonic()) && !is_noted;
-        if self.features.writes_back || (is_trusted && !has_grown && pages != Pages::Old) {
-            return true;
-        }
-        let Some(kernel) = self.client.meta_cache.kernel_leases() else { return is_trusted };
-        mooseng_env::waits::begin();
-        if pages != Pages::Right {
-            self.client.stale_pages.note(inode);
-        }
-        let are_dropped =
-            self.client.stale_pages.await_dropped(&[inode], PAGES_WAIT) && !self.kernel.is_deferred(inode);
-        if are_dropped {
-            self.publish_writes(inode, attr.size);
-            kernel.raise_length(inode, attr.size, || file.inode.lock().file.size());
-        }
-        are_dropped && !self.kernel.may_have_longer(attr)
-    }
-
-    /// Must precede telling the kernel a length that may include a direct write in flight. The old last page would show
-    /// zeros, and a reply that the kernel discards would give a program a length that it cannot map.
-    pub(super) fn publish_writes(&self, inode: InodeId, length: u64) {
-        let ranges = self.bypass.lock().overtaken(inode, length);
-        for range in ranges {
-            self.kernel.invalidate_pages(inode, range.clone());
-            self.kernel.extend(inode, range.end);
-        }
-    }
-
-    /// Runs the write of a range, and keeps the kernel's pages coherent with it.
-    fn write_coherently(
-        &self,
-        file: &OpenFile,
-        range: Range<u64>,
-        write: impl FnOnce() -> Result<()>,
-    ) -> Result<()> {
-        let inode = file.inode();
-        let is_direct = file.bypasses_pages.load(Ordering::Relaxed);
-        self.kernel.record_length(inode, range.end);
-        if is_direct {
-            self.bypass.lock().begin_write(inode, range.clone());
-        }
-        let written = write().inspect_err(|_| self.client.stale_pages.note(inode));
-        if is_direct {
-            self.publish_writes(inode, if written.is_ok() { range.end } else { 0 });
-            self.bypass.lock().end_write(inode, &range);
-        }
-        written
     }
 
     /// Handles a read through a handle with these flags. Returns whether the access time changed.
@@ -294,7 +236,7 @@ impl FuseFs {
                 if !self.features.writes_back && self.client.handles.written_by_mapping(file.inode()) {
                     self.kernel.invalidate_own_change(file.inode());
                 }
-                return self.write_back(&file, write.offset, data);
+                return self.write_back_coherently(&file, range, data);
             }
             let is_unprivileged =
                 write.write_flags.contains(WriteFlags::FUSE_WRITE_KILL_SUIDGID) || write.ids.is_mapped;

@@ -27,6 +27,8 @@ use crate::file::Pages;
 use crate::posix::STICKY;
 use crate::runtime::kernel_leases::KernelCache;
 
+/// A file counts as growing for this long.
+pub(super) const GROWING: Duration = Duration::from_secs(1);
 const SHARDS: usize = 16;
 /// Maximum number of tracked files per shard.
 const TRACKED_MAX: usize = 8192;
@@ -54,6 +56,10 @@ struct SentAttr {
     size: u64,
     /// An upper bound of the length that the kernel has.
     longest: u64,
+    /// The last two times at which another client had extended the file.
+    grown_at: [Option<Duration>; 2],
+    /// The mode and the owners.
+    access: (u16, u32, u32),
     until: Duration,
     has_acl: bool,
     is_sticky: bool,
@@ -107,6 +113,8 @@ impl Kernel {
             content_version,
             size: attr.size,
             longest,
+            grown_at: shard.sent.get(&attr.inode).map_or([None; 2], |sent| sent.grown_at),
+            access: (attr.mode, attr.uid, attr.gid),
             until,
             has_acl,
             is_sticky: attr.mode & STICKY != 0,
@@ -146,11 +154,31 @@ impl Kernel {
         self.shard(attr.inode).lock().sent.get(&attr.inode).is_none_or(|sent| sent.longest > attr.size)
     }
 
-    /// Records that the kernel extends a file to this length.
-    pub(super) fn record_length(&self, inode: InodeId, length: u64) {
-        if let Some(sent) = self.shard(inode).lock().sent.get_mut(&inode) {
+    /// Records that the kernel extends a file to this length. Returns whether the file may have been shorter.
+    pub(super) fn record_length(&self, inode: InodeId, length: u64) -> bool {
+        self.shard(inode).lock().sent.get_mut(&inode).is_none_or(|sent| {
             sent.longest = sent.longest.max(length);
-        }
+            sent.size < length
+        })
+    }
+
+    /// Returns a lower bound of the kernel's length of a file, if another client has extended it and the kernel can do
+    /// without the other attributes.
+    pub(super) fn note_growth(&self, attr: &Attributes, now: Duration) -> Option<u64> {
+        let mut shard = self.shard(attr.inode).lock();
+        let sent = shard.sent.get_mut(&attr.inode).filter(|sent| sent.longest < attr.size)?;
+        sent.grown_at = [sent.grown_at[1], Some(now)];
+        (sent.access == (attr.mode, attr.uid, attr.gid)).then_some(sent.size)
+    }
+
+    /// Whether another client keeps extending a file.
+    pub(super) fn is_growing(&self, inode: InodeId, now: Duration) -> bool {
+        self.shard(inode)
+            .lock()
+            .sent
+            .get(&inode)
+            .and_then(|sent| sent.grown_at[0])
+            .is_some_and(|at| now < at + GROWING)
     }
 
     /// Records that the last attributes sent to the kernel may be outdated.
@@ -254,10 +282,14 @@ impl KernelCache for Kernel {
     }
 
     fn extend(&self, inode: InodeId, length: u64) {
-        self.record_length(inode, length);
         let Some(device) = self.device.get() else { return };
         waits::begin();
         self.root.nodes(inode).for_each(|node| notify::extend(device, node, length));
+        self.record_length(inode, length);
+        if let Some(last) = length.checked_sub(1) {
+            // That has left an empty page. Its reader would hold on to it, and see zeros if the file grew again meanwhile.
+            self.invalidate_pages(inode, last..length);
+        }
     }
 
     fn invalidate_listing(&self, directory: InodeId) {

@@ -152,7 +152,7 @@ fn invalidate_files(
     for commit in &recall.commits {
         let ranges = commit.written.iter().map(|range| range.start..range.end).collect();
         let inode = InodeId::from_raw(commit.inode);
-        match files.follow(inode, commit.content_version, Written { ranges, length: commit.size }) {
+        match files.follow(inode, commit.content_version, ranges) {
             true => watched.insert(inode),
             false => watched.remove(&inode),
         };

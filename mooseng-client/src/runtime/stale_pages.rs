@@ -11,12 +11,8 @@ use parking_lot::{Condvar, Mutex};
 /// With more ranges of one file, all of its pages are dropped.
 const RANGES_MAX: usize = 1024;
 
-/// The ranges that other clients have written, and the file's length afterwards.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Written {
-    pub(crate) ranges: Vec<Range<u64>>,
-    pub(crate) length: u64,
-}
+/// The ranges that other clients have written.
+pub(crate) type Written = Vec<Range<u64>>;
 
 #[derive(Debug, Default)]
 struct State {
@@ -61,10 +57,7 @@ impl StalePages {
         match state.files.entry(inode) {
             Entry::Vacant(entry) => drop(entry.insert(written)),
             Entry::Occupied(mut entry) => match (entry.get_mut(), written) {
-                (Some(queued), Some(more)) if queued.ranges.len() < RANGES_MAX => {
-                    queued.ranges.extend(more.ranges);
-                    queued.length = more.length;
-                }
+                (Some(queued), Some(more)) if queued.len() < RANGES_MAX => queued.extend(more),
                 (queued, _) => *queued = None,
             },
         }

@@ -73,6 +73,12 @@ impl ReadAhead {
         now >= self.calm_at
     }
 
+    /// Whether a read returns to a piece that was read lately, without continuing a stream.
+    pub(crate) fn is_repeated(&self, read: &Range<u64>) -> bool {
+        let is_near = |it: &Stream| it.start / PIECE_SIZE == read.start / PIECE_SIZE;
+        self.streams.iter().any(is_near) && !self.streams.iter().any(|it| it.accepts(read))
+    }
+
     /// Records a read, and calls `fetch` with the ranges to prefetch until it refuses one. Each lies within a piece.
     pub(crate) fn on_read(
         &mut self,

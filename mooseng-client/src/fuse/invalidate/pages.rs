@@ -10,8 +10,8 @@ use mooseng_types::InodeId;
 
 use super::Kernel;
 use crate::fuse::Calls;
-use crate::runtime::kernel_leases::KernelCache;
-use crate::runtime::stale_pages::{StalePages, Written};
+
+use crate::runtime::stale_pages::StalePages;
 
 /// Runs until the mount ends. It starts at most one thread for each stalled read.
 pub(crate) fn run_invalidator(
@@ -24,7 +24,7 @@ pub(crate) fn run_invalidator(
     while let Some((inode, written)) = changes.next() {
         if calls.await_reads(inode) {
             match written {
-                Some(written) => invalidate_written(kernel, inode, written),
+                Some(ranges) => ranges.into_iter().for_each(|range| kernel.invalidate_pages(inode, range)),
                 None => kernel.invalidate_content(inode),
             }
             kernel.mark_suspect(inode, clock.monotonic());
@@ -45,12 +45,4 @@ fn invalidate_deferred(kernel: &Kernel, inode: InodeId, clock: &dyn Clock) {
         kernel.invalidate_content(inode);
         kernel.mark_suspect(inode, clock.monotonic());
     }
-}
-
-fn invalidate_written(kernel: &Kernel, inode: InodeId, written: Written) {
-    written.ranges.into_iter().for_each(|range| kernel.invalidate_pages(inode, range));
-    // The kernel would drop all pages if it found a new length in the attributes.
-    kernel.extend(inode, written.length);
-    // A local truncation may have come between.
-    kernel.invalidate_attributes(inode);
 }

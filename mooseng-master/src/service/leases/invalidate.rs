@@ -19,12 +19,7 @@ const REQUESTS_MAX: usize = 4096;
 fn pushed_commit(Written { attr, ranges }: &Written) -> pb::PushedCommit {
     let written =
         ranges.iter().map(|range| pb::WrittenRange { start: range.start, end: range.end }).collect();
-    pb::PushedCommit {
-        inode: attr.inode.raw(),
-        content_version: attr.content_version,
-        size: attr.size,
-        written,
-    }
+    pb::PushedCommit { inode: attr.inode.raw(), content_version: attr.content_version, written }
 }
 
 /// Recalls a cell's inode leases, and keeps the requests and replies that wait for that.

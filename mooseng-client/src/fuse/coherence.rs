@@ -1,0 +1,116 @@
+//! Keeps the kernel's pages and length of a file in step (docs/design/reading.md).
+//!
+//! The last page is padded with zeros, which a reader would take for data once the length rises. The page must go first.
+
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mooseng_types::{Attributes, FileKind, InodeId};
+
+use super::FuseFs;
+use super::invalidate::GROWING;
+use crate::file::Pages;
+use crate::runtime::kernel_leases::KernelCache as _;
+use crate::{OpenFile, Result};
+
+/// How long an open waits for old pages to be dropped. That can take as long as another file's stalled write.
+const PAGES_WAIT: Duration = Duration::from_secs(1);
+
+impl FuseFs {
+    /// Brings the kernel's length and pages of a file that is being opened up to date. Returns whether the new handle may
+    /// rely on them.
+    pub(super) fn prepare_cache(&self, file: &OpenFile, attr: &Attributes, pages: Pages) -> bool {
+        let (inode, now) = (attr.inode, self.now());
+        let has_grown = self.kernel.note_growth(attr, now).is_some()
+            || (pages != Pages::Right && self.kernel.has_shorter(attr));
+        // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted there.
+        let is_noted = self.client.stale_pages.is_noted(inode);
+        let is_trusted = self.kernel.opens(attr, pages, now) && !is_noted;
+        if self.features.writes_back {
+            return true;
+        }
+        let is_current = (is_trusted && !has_grown && pages != Pages::Old) || self.refresh(file, attr, pages);
+        // The kernel takes a page before it reads the length, so no order of invalidations is safe while a file grows.
+        is_current && !self.kernel.is_growing(inode, now) && !self.bypass.lock().is_growing(inode, now)
+    }
+
+    fn refresh(&self, file: &OpenFile, attr: &Attributes, pages: Pages) -> bool {
+        let (inode, Some(kernel)) = (attr.inode, self.client.meta_cache.kernel_leases()) else {
+            return false;
+        };
+        mooseng_env::waits::begin();
+        if pages != Pages::Right {
+            self.client.stale_pages.note(inode);
+        }
+        let are_dropped =
+            self.client.stale_pages.await_dropped(&[inode], PAGES_WAIT) && !self.kernel.is_deferred(inode);
+        if are_dropped {
+            self.publish_writes(inode, attr.size);
+            kernel.raise_length(inode, attr.size, || file.inode.lock().file.size());
+        }
+        are_dropped && !self.kernel.may_have_longer(attr)
+    }
+
+    /// Raises the kernel's length before it gets these attributes. By itself it would raise the length first, and then drop
+    /// all pages. If it discarded them, a program would get a length that it cannot map.
+    pub(super) fn prepare_length(&self, attr: &Attributes) {
+        if attr.kind != FileKind::File || self.features.writes_back {
+            return;
+        }
+        self.publish_writes(attr.inode, attr.size);
+        let Some(old_end) = self.kernel.note_growth(attr, self.now()) else { return };
+        let follows = self.client.inodes.pages_follow(attr);
+        if follows || self.client.inodes.opens().is_open(attr.inode) {
+            self.kernel.invalidate_pages(attr.inode, if follows { old_end } else { 0 }..attr.size);
+            self.kernel.extend(attr.inode, attr.size);
+        }
+    }
+
+    /// Shows readers of the page cache the direct writes in flight, up to `length`.
+    fn publish_writes(&self, inode: InodeId, length: u64) {
+        let ranges = self.bypass.lock().overtaken(inode, length);
+        for range in ranges {
+            self.kernel.invalidate_pages(inode, range.clone());
+            self.kernel.extend(inode, range.end);
+        }
+    }
+
+    /// Runs a program's write of a range.
+    pub(super) fn write_coherently(
+        &self,
+        file: &OpenFile,
+        range: Range<u64>,
+        write: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let (inode, is_direct) = (file.inode(), file.bypasses_pages.load(Ordering::Relaxed));
+        let extends = self.kernel.record_length(inode, range.end);
+        if is_direct {
+            self.bypass.lock().begin_write(inode, range.clone(), extends.then(|| self.now() + GROWING));
+        }
+        let written = write().inspect_err(|_| self.client.stale_pages.note(inode));
+        if is_direct {
+            self.publish_writes(inode, if written.is_ok() { range.end } else { 0 });
+            self.bypass.lock().end_write(inode, &range);
+        }
+        written
+    }
+
+    /// Writes back pages of a mapping, except for the bytes of a direct write in flight, which they may predate.
+    pub(super) fn write_back_coherently(
+        &self,
+        file: &OpenFile,
+        range: Range<u64>,
+        data: &[u8],
+    ) -> Result<()> {
+        let newer: rangemap::RangeSet<u64> =
+            self.bypass.lock().overtaken(file.inode(), range.end).into_iter().collect();
+        newer.gaps(&range).try_for_each(|part| {
+            self.write_back(
+                file,
+                part.start,
+                &data[(part.start - range.start) as usize..(part.end - range.start) as usize],
+            )
+        })
+    }
+}
