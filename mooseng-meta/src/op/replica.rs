@@ -86,14 +86,26 @@ pub(crate) fn end_reconcile(t: &mut Tables, chunk: ChunkId, version: ChunkVersio
     }
 
     // Readers may get other bytes from now on, so the content tag changes.
-    t.record_pins(chunk, &row);
-    t.mark_chunk_changed(chunk, &row);
+    for view in mirrored_views(t, chunk, &row) {
+        t.record_pins(chunk, &view);
+        t.mark_chunk_changed(chunk, &view);
+    }
     row.committed = version;
     row.differs = false;
     // The chosen copy may be an older one that missed a punch.
     allocation::forget_holes(t, &mut row);
     t.put_chunk(chunk, &row);
     Ok(Reply::Done)
+}
+
+/// Returns a chunk as each file sees it that has it in place, if that may concern a mirror.
+fn mirrored_views(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Vec<ChunkRow> {
+    if !row.is_shared() || t.rows.snapshots().snapshots.is_empty() {
+        return vec![row.clone()];
+    }
+    let files =
+        t.references(chunk, usize::MAX).into_iter().map(|it| it.0).take_while(|holder| holder.table == 0);
+    files.filter_map(|it| t.chunk_at(it.at.0, it.at.1)).filter(|it| it.0 == chunk).map(|it| it.1).collect()
 }
 
 /// Changes a chunk's layout. The new copies or shards were built from committed data under a version reserved for them.

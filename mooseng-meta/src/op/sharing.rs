@@ -100,7 +100,9 @@ impl Tables {
             return;
         }
         // No snapshot contains a committed chunk that was leased at its cut, and later grants have passed here.
-        let idle = self.chunk_at(at.0, at.1).filter(|(_, row)| row.lease.is_none() && !row.is_uncommitted());
+        let idle = self.chunk_at(at.0, at.1).filter(|(chunk, row)| {
+            row.lease.is_none() && !row.is_uncommitted() && !self.is_tail(*chunk, row)
+        });
         if let Some((table, cover)) = due {
             idle.iter().for_each(|(chunk, row)| self.hold_extent(*chunk, row, Holder { table, at }));
             let value = idle.as_ref().map(|(chunk, _)| Number(chunk.raw()).encode().into());

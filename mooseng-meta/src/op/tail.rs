@@ -31,13 +31,13 @@ pub(crate) fn recover(
 ) -> Result<Reply, FsError> {
     let chunk = t.tails.get(&inode).filter(|tail| tail.opened == opened).ok_or(FsError::Stale)?.chunk;
     let (mut row, mut file) = (t.chunk(chunk).ok_or(FsError::Stale)?, t.need_file(inode)?);
+    t.preserve_extent(row.position());
     t.drop_tail(chunk, &row);
     t.touched.chunks.push(chunk);
     if length <= row.valid_length || u64::from(length) > CHUNK_SIZE || row.layout.code().is_some() {
         return Ok(Reply::Done);
     }
     lapse::end_suspension(t, chunk);
-    t.preserve_extent(row.position());
     t.record_pins(chunk, &row);
     let size = file.size.max(row.index.start() + u64::from(length));
     let recount = Recount::begin(t, (inode, &file), size, [row.index]);

@@ -311,6 +311,18 @@ proptest! {
 }
 
 #[test]
+fn round_keeps_a_shared_chunk_that_is_reconciled() {
+    let mut model = Model::new();
+    model.cut(&[0]);
+    model.world.attr(World::truncate(model.file, 1, None));
+    model.abandon(0);
+    model.cut(&[0]);
+    model.settle();
+    model.acknowledge(0);
+    model.assert_nothing_leaks();
+}
+
+#[test]
 fn only_changed_chunks_are_pinned() {
     let mut model = Model::new();
     model.cut(&[0]);
