@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::extra_mount::ExtraMount;
 use crate::random::Random;
 
-const FILES: u64 = 307;
+const FILES: u64 = 509;
 const FILE_BYTES: usize = 9000;
 const RECORDS: u64 = 300;
 const HAND_OVERS: u64 = 60;
@@ -43,12 +43,18 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster) -> Result<()> 
     small_reads(&mut meter, here, other.point())?;
     hand_overs(&mut meter, &here.join("queue"), &other.point().join("queue"))?;
     large_reads(&mut meter, &here.join("shared"), &other.point().join("shared"))?;
+    reopens(&mut meter, here, other.point())?;
     appends(&mut meter, &here.join("appended"), &other.point().join("appended"))
 }
 
 fn small_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
     let content = |number: u64| Random::seeded(number).bytes(FILE_BYTES);
-    for (name, step, most) in [("read in order", 1, 0.17), ("read shuffled", 115, 1.17)] {
+    // Without a listing, the first files are looked up and read singly.
+    for (name, lists, step, most) in [
+        ("list and read", true, 1, 0.2),
+        ("read in order", false, 1, 0.3),
+        ("read shuffled", false, 191, 1.2),
+    ] {
         let path = |top: &Path, number| top.join(format!("{name}/{number:03}"));
         fs::create_dir(there.join(name))?;
         (0..FILES).try_for_each(|number| fs::write(path(there, number), content(number)))?;
@@ -98,25 +104,36 @@ fn large_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<(
     fadvise(&reader, 0, None, Advice::DontNeed)?;
     meter.fetches("stream", LARGE, 1.1, || expect(&reader, 0, &content))?;
     meter.fetches("after commits", LARGE, 0.1, || {
-        for at in [5 * MIB + 7, LARGE, LARGE + 3] {
+        for at in [5 * MIB + 7, LARGE, 9 * MIB - 1] {
             writer.write_all_at(b"new", at as u64).and_then(|()| writer.sync_all())?;
             content.splice(at..content.len().min(at + 3), *b"new");
             expect(&reader, 0, &content).and_then(|()| expect(&File::open(here)?, 0, &content))?;
         }
         Ok(())
     })?;
-    drop(reader);
-    let reread = |length: usize| {
-        let reader = File::open(here)?;
-        ensure!(reader.metadata()?.len() == length as u64, "the length is old");
-        (0..4).try_for_each(|_| expect(&reader, 0, &content[..2 * MIB]))
-    };
-    for (name, length) in [("opened at a shrink", 2 * MIB), ("opened at a growth", 2 * MIB + 1)] {
+    Ok(())
+}
+
+/// A descriptor that is opened right after a change reads its file once.
+fn reopens(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
+    let content = Random::seeded(6).bytes(3 * MIB);
+    for (name, top, length) in [
+        ("opened at a shrink", there, MIB),
+        ("opened at a growth", there, 3 * MIB),
+        ("beside a writer", here, 2 * MIB),
+    ] {
+        fs::write(there.join(name), &content[..2 * MIB])?;
+        fs::read(here.join(name))?;
+        let writer = File::options().write(true).open(top.join(name))?;
         writer.set_len(length as u64)?;
-        meter.fetches(name, length, 2.1, || reread(length))?;
+        writer.write_all_at(&content[..length], 0).and_then(|()| writer.sync_all())?;
+        meter.fetches(name, length, 2.1, || {
+            let reader = File::open(here.join(name))?;
+            ensure!(reader.metadata()?.len() == length as u64, "the length is old");
+            (0..4).try_for_each(|_| expect(&reader, 0, &content[..length]))
+        })?;
     }
-    let _local = File::options().write(true).open(here)?;
-    meter.fetches("beside a writer", 2 * MIB, 2.1, || reread(2 * MIB + 1))
+    Ok(())
 }
 
 fn expect(file: &File, offset: usize, content: &[u8]) -> Result<()> {
