@@ -17,8 +17,8 @@ use crate::multiregion::placement::Candidate;
 #[derive(Debug, Default)]
 pub(super) struct Kept {
     led: BTreeSet<CellId>,
-    /// The number of removed cells at the last heartbeat.
-    removed: usize,
+    /// The removed cells at the last heartbeat.
+    removed: BTreeSet<CellId>,
 }
 
 /// The cells that a server's last full report did not cover.
@@ -94,12 +94,12 @@ impl Registry {
         self.servers.values_mut().for_each(|server| server.coverage.await_cell(cell));
     }
 
-    /// Drops a cell's reports.
+    /// Drops a cell's reports, unless the root cell has taken them over after its removal.
     pub(crate) fn end_leading(&mut self, cell: CellId) {
         self.kept.led.remove(&cell);
         if self.kept.led.is_empty() {
             self.discard_reports();
-        } else {
+        } else if !(self.kept.removed.contains(&cell) && self.kept.led.contains(&CellId::ROOT)) {
             self.copies.remove_cell(cell, &mut self.debris);
             self.servers.values_mut().for_each(|server| server.drop_cell(cell));
         }
@@ -110,7 +110,10 @@ impl Registry {
     pub(crate) fn follow_cells(&mut self, map: &CellMap, is_hosted: impl Fn(CellId) -> bool) {
         let stopped: Vec<CellId> = self.kept.led.iter().copied().filter(|cell| !is_hosted(*cell)).collect();
         stopped.iter().for_each(|cell| self.end_leading(*cell));
-        let has_changed = std::mem::replace(&mut self.kept.removed, map.removed.len()) != map.removed.len();
+        let has_changed = self.kept.removed.len() != map.removed.len();
+        if has_changed {
+            self.kept.removed.clone_from(&map.removed);
+        }
         let is_due = (has_changed || !stopped.is_empty()) && self.kept.led.contains(&CellId::ROOT);
         // Any removed cell stands for all of them, because a full report covers them all.
         if let Some(&cell) = map.removed.last().filter(|_| is_due) {
@@ -227,5 +230,7 @@ mod tests {
         assert!(server.owes_report() && server.has_reported(CellId::ROOT));
         page(&mut registry, &map, true);
         assert_eq!(known(&registry), [1, 0, 1]);
+        registry.end_leading(CELLS[2]);
+        assert_eq!(known(&registry), [1, 0, 1], "the cell's group may stop after that report");
     }
 }

@@ -49,12 +49,7 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster) -> Result<()> 
 
 fn small_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
     let content = |number: u64| Random::seeded(number).bytes(FILE_BYTES);
-    // Without a listing, the first files are looked up and read singly.
-    for (name, lists, step, most) in [
-        ("list and read", true, 1, 0.2),
-        ("read in order", false, 1, 0.3),
-        ("read shuffled", false, 191, 1.2),
-    ] {
+    for (name, step, most) in [("read in order", 1, 0.2), ("read shuffled", 191, 1.2)] {
         let path = |top: &Path, number| top.join(format!("{name}/{number:03}"));
         fs::create_dir(there.join(name))?;
         (0..FILES).try_for_each(|number| fs::write(path(there, number), content(number)))?;
