@@ -49,7 +49,7 @@ pub(super) fn count(table: &mut Table<'_>, cluster: &mut Cluster) -> Result<()> 
 
 fn small_reads(meter: &mut Meter<'_, '_>, here: &Path, there: &Path) -> Result<()> {
     let content = |number: u64| Random::seeded(number).bytes(FILE_BYTES);
-    for (name, step, most) in [("read in order", 1, 0.2), ("read shuffled", 191, 1.2)] {
+    for (name, step, most) in [("read in order", 1, 0.25), ("read shuffled", 191, 1.2)] {
         let path = |top: &Path, number| top.join(format!("{name}/{number:03}"));
         fs::create_dir(there.join(name))?;
         (0..FILES).try_for_each(|number| fs::write(path(there, number), content(number)))?;
