@@ -29,7 +29,7 @@ struct Handles {
 }
 
 impl Bypass {
-    /// Registers a new handle, which `wants` to bypass the cache only if it cannot read. Returns whether it may.
+    /// Registers a new handle. `wants` is set for a write-only one. Returns whether it bypasses the cache.
     pub(super) fn open(&mut self, inode: InodeId, wants: bool) -> bool {
         let handles = self.0.entry(inode).or_default();
         handles.all += 1;
@@ -57,7 +57,7 @@ impl Bypass {
         self.0.entry(inode).and_modify(|handles| handles.writing.retain(|other| other != range));
     }
 
-    /// Returns the ranges below `length` that are being written past pages which the kernel may have.
+    /// Returns the ranges of the direct writes in flight, up to `length`, if the kernel may have old pages of them.
     pub(super) fn overtaken(&self, inode: InodeId, length: u64) -> Vec<Range<u64>> {
         let writing =
             self.0.get(&inode).filter(|handles| handles.has_cached).into_iter().flat_map(|it| &it.writing);

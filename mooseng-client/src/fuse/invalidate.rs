@@ -162,8 +162,8 @@ impl Kernel {
         })
     }
 
-    /// Returns a lower bound of the kernel's length of a file, if another client has extended it and the kernel can do
-    /// without the other attributes.
+    /// Records that another client has extended a file, if so. Returns the length that the kernel got last, unless the mode
+    /// or an owner has changed too: raising the length would make the kernel discard those.
     pub(super) fn note_growth(&self, attr: &Attributes, now: Duration) -> Option<u64> {
         let mut shard = self.shard(attr.inode).lock();
         let sent = shard.sent.get_mut(&attr.inode).filter(|sent| sent.longest < attr.size)?;

@@ -48,6 +48,7 @@ pub(crate) struct Overwrites {
     last_sync: Option<Duration>,
     last_size: u64,
     next_request: Duration,
+    /// The frequent `fdatasync` calls in a row that have extended the file.
     appends: u32,
     /// The next commit should open the tail.
     wants_tail: bool,
@@ -71,8 +72,8 @@ impl Overwrites {
         matches!(self.exposure, Hidden(_))
     }
 
-    /// Records that a commit of chunks is sent. No other commit is in flight. Returns whether it should open the tail of
-    /// its `last` chunk.
+    /// Records that a commit of chunks is sent. No other commit is in flight. Returns its `last` lease and the
+    /// delegation, if it should open that tail.
     pub(crate) fn committing(&mut self, last: Option<LeaseKey>) -> Option<(LeaseKey, DelegationId)> {
         let wants_tail = std::mem::take(&mut self.wants_tail);
         self.tail = None;
