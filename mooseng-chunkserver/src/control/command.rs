@@ -176,7 +176,7 @@ pub(crate) fn reconcile(store: &Store, events: &CopyEvents, copy: ReconcileTarge
 
 /// Reports the length of a copy that is an open tail.
 pub(crate) fn measure(store: &Store, events: &CopyEvents, copy: ReplicaId, opened: u64) {
-    match store.find(copy).map(|chunk| chunk.measure()) {
+    match store.find(copy).map(|chunk| chunk.seal().and_then(|()| chunk.measure())) {
         Some(Ok((version, length, in_doubt))) => events.measured(pb::MeasuredTail {
             chunk: copy.chunk().raw(),
             opened,

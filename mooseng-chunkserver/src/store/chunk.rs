@@ -118,6 +118,8 @@ pub(super) struct OpenCopy {
     pub(super) table: Vec<u32>,
     /// The header on the disk says dirty.
     pub(super) dirty: bool,
+    /// The leader has taken its length, so the lease of its version may write no more.
+    pub(super) is_sealed: bool,
     /// Counts the changes of the data file.
     pub(super) changes: u64,
     /// The last change covered by a completed sync.

@@ -36,7 +36,7 @@ pub enum StoreError {
         /// The version that the reader named.
         need: ChunkVersion,
     },
-    /// The copy has seen a newer lease than the caller's.
+    /// The copy has seen a newer lease than the caller's, or is sealed.
     #[error("{part}: the copy has version {have}, the lease is of version {lease}")]
     Fenced {
         /// The copy or shard.

@@ -19,6 +19,7 @@ const FORMAT_SHARD: u16 = 2;
 const DIRTY: u16 = 1;
 const INTERRUPTED: u16 = 2;
 const IN_DOUBT: u16 = 4;
+const SEALED: u8 = 8;
 const ORIGIN_AT: usize = 52;
 const ENCODING_AT: usize = 56;
 const CRC_AT: usize = HEADER_SIZE - 4;
@@ -50,6 +51,17 @@ pub(crate) struct HeaderFlags {
     pub(crate) version: ChunkVersion,
     pub(crate) interrupted: bool,
     pub(crate) in_doubt: bool,
+}
+
+/// Marks an encoded header: the lease of its version may write no more.
+pub(super) fn seal(sector: &mut [u8; HEADER_SIZE]) {
+    sector[10] |= SEALED;
+    let crc = crc32c::crc32c(&sector[..CRC_AT]);
+    sector[CRC_AT..].copy_from_slice(&crc.to_le_bytes());
+}
+
+pub(super) fn is_sealed(sector: &[u8; HEADER_SIZE]) -> bool {
+    sector[10] & SEALED != 0
 }
 
 /// Why a sidecar is invalid.

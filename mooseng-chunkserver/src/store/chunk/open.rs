@@ -32,6 +32,7 @@ impl OpenCopy {
             length,
             table: Vec::with_capacity(blocks(length)),
             dirty,
+            is_sealed: false,
             changes: u64::from(dirty),
             synced: 0,
             last_write: now,
@@ -107,6 +108,7 @@ impl Chunk {
             return Err(broken(why));
         }
         let mut copy = OpenCopy::new(data, length, header.dirty, Duration::ZERO);
+        copy.is_sealed = sidecar::is_sealed(&sector);
         if header.dirty {
             self.recover(&mut copy, state, &*meta)?;
         } else {
@@ -265,6 +267,7 @@ impl Chunk {
         }
         copy.sidecar = Some(self.store_dirty(flags)?);
         copy.dirty = true;
+        copy.is_sealed &= !adopted;
         self.set_version(state, version);
         Ok(())
     }
@@ -309,8 +312,11 @@ impl Chunk {
         if self.disk.create_log.version(self.id()).is_none() {
             meta.sync_data().map_err(|source| self.disk_failure(source))?;
         }
-        meta.write_all_at(&self.sector(self.clean_header(flags, &table, copy.length)), 0)
-            .map_err(self.io())?;
+        let mut sector = self.sector(self.clean_header(flags, &table, copy.length));
+        if copy.is_sealed {
+            sidecar::seal(&mut sector);
+        }
+        meta.write_all_at(&sector, 0).map_err(self.io())?;
         meta.sync_data()
             .and_then(|()| self.disk.retire_create_record(self.id()))
             .map_err(|source| self.disk_failure(source))?;

@@ -99,7 +99,11 @@ impl Chunk {
             // None of the chunk was ever committed, and the writer resends all of it.
             self.truncate_locked(state, now, token, 0)?;
         }
+        let have = state.version;
         let copy = self.opened(state, now)?;
+        if copy.is_sealed && token.version == have {
+            return Err(StoreError::Fenced { part: self.id(), have, lease: have });
+        }
         let Payload { offset, bytes, checksums, is_hole } = payload;
         let end = payload.end();
         let growth = if is_hole { 0 } else { end.saturating_sub(copy.length) };
@@ -311,6 +315,22 @@ impl Chunk {
             _ => Ok(()),
         };
         self.handle_error(&mut state, done)
+    }
+
+    /// Syncs the copy, and durably refuses further writes under its version.
+    pub(crate) fn seal(self: &Arc<Self>) -> Result<(), StoreError> {
+        let mut state = self.lock_for_write()?;
+        self.check_present(&state)?;
+        let sealed = self.open_unused(&mut state).map(drop).and_then(|()| {
+            let (flags, copy) = (state.flags(), self.open_unused(&mut state)?);
+            copy.is_sealed = true;
+            self.sync_data_file(copy).and_then(|()| self.store_clean(copy, flags))
+        });
+        match self.handle_error(&mut state, sealed) {
+            // The file must stay deletable, and a full disk takes no appends.
+            Err(StoreError::NoSpace { .. }) => Ok(()),
+            sealed => sealed,
+        }
     }
 
     pub(in crate::store) fn sync_data_file(&self, copy: &mut OpenCopy) -> Result<(), StoreError> {

@@ -115,3 +115,19 @@ fn power_cut_prevents_recreation_under_same_lease() {
     let chunk = store.find(id(1)).unwrap();
     assert!(matches!(put(&chunk, &first, 1000, &[2; 10]), Err(StoreError::Interrupted { .. })));
 }
+
+#[test]
+fn measured_tail_is_durable_and_needs_a_new_version() {
+    let (memory, disk, store, events) = memory(u64::MAX);
+    put(&store.find_or_place(id(1)).unwrap(), &token(id(1), 1, 1, true), 0, b"log").unwrap();
+    crate::control::command::measure(&store, &events, id(1), 7);
+    let append =
+        |store: &Store, version| put(&store.find(id(1)).unwrap(), &token(id(1), 1, version, false), 3, b"s");
+    assert!(matches!(append(&store, 1), Err(StoreError::Fenced { .. })));
+    drop(store);
+    memory.power_cut(|| false);
+    let (store, _) = open(&disk, Path::new(ROOT));
+    assert!(matches!(append(&store, 1), Err(StoreError::Fenced { .. })));
+    (0..2).for_each(|_| append(&store, 2).unwrap());
+    assert_eq!(get(&store.find(id(1)).unwrap(), 0, 4).unwrap(), b"logs");
+}

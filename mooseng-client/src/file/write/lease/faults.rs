@@ -63,6 +63,8 @@ impl WriteLease {
                 return Verdict::NoWritableCopy;
             }
             ChunkCause::Fenced | ChunkCause::TokenExpired | ChunkCause::TokenInvalid => {
+                // A sealed copy refuses the version of a lease that is still held.
+                self.params.renew |= fault.cause == ChunkCause::Fenced;
                 self.phase = Phase::Wanted;
             }
             ChunkCause::Interrupted if !self.is_unsynced() => {
