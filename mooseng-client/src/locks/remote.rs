@@ -29,8 +29,9 @@ impl FileLocks {
         } else if let Some((lock, ticket)) = self.cancelled.pop() {
             (Action::Query(Query::Cancel, lock, ticket), None)
         } else if let Some(at) = self.next_call(now) {
+            let action = self.request(&self.calls[at], may_delegate);
             self.calls[at].is_notified = false;
-            (self.request(&self.calls[at], may_delegate), Some(self.calls[at].id))
+            (action, Some(self.calls[at].id))
         } else {
             return;
         };
@@ -54,11 +55,13 @@ impl FileLocks {
 
     fn request(&self, call: &Call, delegate: bool) -> Action {
         let Call { lock, ticket, .. } = *call;
+        // A notice names no waiter, but a sole one needs no query to learn that its turn has come.
+        let is_reserved = call.is_notified && self.calls.len() == 1;
         match (call.kind, call.stage) {
             (CallKind::Test, _) => Action::Query(Query::Test, lock, ticket),
             // Most probes end in a refusal, and a query needs no log record.
             (CallKind::Try, Stage::Pending(_)) if ticket != 0 => Action::Query(Query::Test, lock, ticket),
-            (CallKind::Wait, Stage::Pending(_)) => Action::Query(Query::Wait, lock, ticket),
+            (CallKind::Wait, Stage::Pending(_)) if !is_reserved => Action::Query(Query::Wait, lock, ticket),
             (kind, _) => {
                 let own = self.held.of_owner(lock.owner);
                 let downgrades = lock.mode == LockMode::Shared && surplus::has_exclusive(own, lock.range);

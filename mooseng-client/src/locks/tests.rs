@@ -161,7 +161,10 @@ fn waiter_keeps_its_ticket_and_cancels_it() {
     client.with(|locks, now| locks.ready(FILE, now));
     client.answer(FILE, Ok(Outcome::Pending(9)));
     let asked = Action::Query(Query::Wait, whole(1), 9);
-    assert_eq!(client.answer(FILE, Ok(Outcome::Pending(9))), asked, "the notice overtook the reply");
+    assert!(
+        matches!(client.answer(FILE, Ok(Outcome::Pending(9))), Action::Acquire { ticket: 9, .. }),
+        "the notice overtook the reply"
+    );
     client.pass(SECOND);
     assert_eq!(client.answer(FILE, Ok(Outcome::Pending(9))), asked);
     client.with(|locks, now| locks.interrupt(call, FILE, now));
