@@ -247,6 +247,12 @@ impl File {
         self.is_clean().then(|| self.content.cache_key())
     }
 
+    /// Returns the key and the length of the part that may be cached. Appends change neither that part nor its key.
+    pub(crate) fn cacheable(&self) -> (u64, u64) {
+        let (key, unchanged) = self.content.prefix();
+        (key, if self.is_clean() { self.size } else { unchanged.min(self.size) })
+    }
+
     /// Whether all local changes are committed.
     #[must_use]
     pub fn is_clean(&self) -> bool {
@@ -357,10 +363,14 @@ impl File {
         if self.buffer.is_empty() {
             self.fence.dirtied(self.content.others());
         }
+        if offset >= self.size {
+            self.content.appended(self.size, self.is_clean());
+        } else {
+            self.content.touch();
+        }
         let full = self.buffer.write(offset, data, appended);
         self.size = self.size.max(offset + data.len() as u64);
         self.mtime = Some(mtime);
-        self.content.touch();
         full
     }
 

@@ -57,6 +57,10 @@ pub(crate) struct Content {
     /// Incremented whenever cached locations may be stale.
     location_generation: u64,
     cache_key: u64,
+    /// The changes in `cache_key` that only appended.
+    appends: u64,
+    /// No byte below this offset has changed since the file was last clean.
+    dirty_from: u64,
     /// Whether another client has changed the content since this flag was last taken.
     foreign: bool,
     /// The number of observed changes by other clients.
@@ -74,6 +78,8 @@ impl Content {
             located: BTreeMap::new(),
             location_generation: 0,
             cache_key: u64::from(seed) << 32,
+            appends: 0,
+            dirty_from: 0,
             foreign: false,
             others: 0,
             pages: None,
@@ -102,6 +108,21 @@ impl Content {
     /// Records a local change of the content.
     pub(crate) fn touch(&mut self) {
         self.cache_key += 1;
+        self.dirty_from = 0;
+    }
+
+    /// Records a local write behind the end of a file of this size.
+    pub(crate) fn appended(&mut self, size: u64, was_clean: bool) {
+        self.cache_key += 1;
+        self.appends += 1;
+        if was_clean {
+            self.dirty_from = size;
+        }
+    }
+
+    /// Returns a key that appends do not change, and how much of a dirty file is committed under it.
+    pub(crate) fn prefix(&self) -> (u64, u64) {
+        (self.cache_key - self.appends, self.dirty_from)
     }
 
     pub(crate) fn inline(&self) -> Option<&Bytes> {

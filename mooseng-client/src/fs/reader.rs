@@ -1,4 +1,4 @@
-//! The read path: executes a read plan against the chunkservers, through the read-ahead cache while the file is clean.
+//! The read path: executes a read plan against the chunkservers, through the read-ahead cache for committed data.
 
 mod groups;
 mod seek;
@@ -90,14 +90,14 @@ impl Reader {
         self.attrs.revalidate(inode);
         // An interrupted revalidation must not count as a completed one.
         self.masters.check_wait()?;
-        let (size, key, small) = {
+        let (size, (key, cacheable), small) = {
             let mut core = inode.lock();
             if let Some(pages) = core.file.page_version() {
                 pages.unused = 0;
             }
             let is_small =
                 core.file.size() <= SMALL_BYTES && core.is_evictable() && self.config.read_ahead_bytes > 0;
-            (core.file.size(), core.file.cache_key(), is_small.then(|| core.visible()).flatten())
+            (core.file.size(), core.file.cacheable(), is_small.then(|| core.visible()).flatten())
         };
         if offset >= size || length == 0 {
             return Ok(Bytes::new());
@@ -106,9 +106,9 @@ impl Reader {
         if let Some(data) = small.and_then(|attr| self.read_grouped(&attr, offset..offset + length)) {
             return Ok(data);
         }
-        match key {
-            Some(key) => self.read_through_cache(file, key, offset, length, size),
-            None => self.read_range(inode, offset, length, Mode::Demand),
+        match offset + length <= cacheable {
+            true => self.read_through_cache(file, key, offset, length, cacheable),
+            false => self.read_range(inode, offset, length, Mode::Demand),
         }
     }
 
@@ -180,7 +180,7 @@ impl Reader {
             let begun = this.clock.monotonic();
             let read = this.read_range(&inode, range.start, range.end - range.start, Mode::Ahead);
             // Data read while the content changed matches no version of it.
-            let still = inode.lock().file.cache_key() == Some(state);
+            let still = inode.lock().file.cacheable().0 == state;
             if let (Ok(data), true) = (read, still) {
                 this.fetch_time.note(this.clock.monotonic().saturating_sub(begun));
                 loading.complete(data);

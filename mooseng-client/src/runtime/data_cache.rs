@@ -21,7 +21,7 @@ use crate::interrupt::{self, POLL_INTERVAL};
 /// A piece that has not been read for this long may be evicted.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Identifies a piece by file, MiB index and file state. A local write or another client's change starts a new state,
+/// Identifies a piece by file, MiB index and file state. An overwrite or another client's change starts a new state,
 /// which hides older pieces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct PieceKey {

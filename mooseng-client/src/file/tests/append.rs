@@ -160,3 +160,21 @@ fn append_to_damaged_sole_copy_fails_fast_despite_recalls() {
     };
     assert!(matches!(error, ClientError::Lost(Loss::Unwritable(_))), "{error}");
 }
+
+#[test]
+fn only_appends_keep_the_committed_part_cacheable() {
+    let (mut cluster, mut a) = (Cluster::new(2), file());
+    cluster.open(&mut a);
+    cluster.write(&mut a, 0, &pattern(9000, 1));
+    fsync(&mut cluster, 1, &mut a).unwrap();
+    let (key, _) = a.cacheable();
+    for end in [9000, 9003] {
+        cluster.write(&mut a, end, b"log");
+        assert_eq!(a.cacheable(), (key, 9000));
+    }
+    fsync(&mut cluster, 1, &mut a).unwrap();
+    assert_eq!(a.cacheable(), (key, 9006));
+    cluster.write(&mut a, 9005, b"over");
+    cluster.write(&mut a, 9009, b"log");
+    assert_eq!(a.cacheable(), (key + 1, 0));
+}
