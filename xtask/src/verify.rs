@@ -1,12 +1,13 @@
 //! `verify` runs all quick checks without changing files; `fix` applies automatic fixes.
 
 use std::path::Path;
+use std::process::Command;
 use std::time::Instant;
 
 use anyhow::Result;
 
 use crate::cargo::{self, BUILD_LIMIT};
-use crate::{javascript, licences, shell, tidy};
+use crate::{javascript, licences, shell, skip, tidy};
 
 pub(crate) fn verify(root: &Path) -> Result<()> {
     let start = Instant::now();
@@ -14,6 +15,7 @@ pub(crate) fn verify(root: &Path) -> Result<()> {
     cargo::run(root, &["fmt", "--all", "--check"])?;
     licences::notices(root)?;
     javascript::check(root)?;
+    python(root)?;
     cargo::run(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
     cargo::run(
         root,
@@ -26,6 +28,18 @@ pub(crate) fn verify(root: &Path) -> Result<()> {
     shell::visible(&mut doc, BUILD_LIMIT)?;
     println!("verify: all good in {} s", start.elapsed().as_secs());
     Ok(())
+}
+
+/// Lints the Python programs, all of which are tests.
+fn python(root: &Path) -> Result<()> {
+    if !shell::has_program("flake8") && !skip::is_forbidden() {
+        println!("python: SKIPPED: needs flake8");
+        return Ok(());
+    }
+    shell::visible(
+        Command::new("flake8").args(["--max-line-length=120", "xtask/src"]).current_dir(root),
+        BUILD_LIMIT,
+    )
 }
 
 /// Checks the fuzz targets, a separate workspace that only `fuzz` builds. They are not linked here, so no C++ compiler

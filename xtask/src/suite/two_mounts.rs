@@ -63,7 +63,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("first write", &|| first_write::first_write(points, rounds(context))),
         ("blocks", &|| concurrent::blocks(points, rounds(context))),
         ("appends", &|| concurrent::appends(points, rounds(context))),
-        ("followed", &|| followed::followed(points[0], rounds(context))),
+        ("followed", &|| followed::followed(points, rounds(context))),
         ("mapped", &|| concurrent::mapped(points, rounds(context))),
         ("open files", &|| open_files::polled(&cluster, points)),
         ("frozen reader", &|| open_files::frozen(&a, &b)),
