@@ -1,5 +1,8 @@
 //! Storage classes: the goal for each state of an object's content.
 
+#[doc(hidden)]
+pub mod derived;
+
 use std::fmt;
 
 use crate::goal::{Goal, Strictness};

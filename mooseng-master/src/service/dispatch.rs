@@ -98,6 +98,8 @@ pub(crate) enum Context {
     Changed(String),
     /// A storage class was created or changed.
     PutClass,
+    /// A class was created for a request that assigns it.
+    DerivedClass,
     /// Objects were assigned a class.
     SetClass,
     /// A deleted object was restored.

@@ -104,6 +104,11 @@ impl Replier<'_> {
             (Context::PutClass, Reply::Class(id)) => {
                 classes::put_reply(self.cluster, group, now.mono, id)?.encode_to_vec()
             }
+            (Context::DerivedClass, _) => {
+                return Err(CallError::Unavailable {
+                    message: "the class has just been created; repeat the request".into(),
+                });
+            }
             (Context::SetClass, Reply::Changed(changed)) => pb::SetClassReply { changed }.encode_to_vec(),
             (Context::Restored, Reply::Attr(attr)) => {
                 pb::RestoreTrashReply { inode: attr.inode.raw() }.encode_to_vec()

@@ -1,5 +1,6 @@
 //! Storage class definitions and assignments.
 
+use mooseng_types::class::derived;
 use mooseng_types::{
     CLASSES_MAX, ClassId, ClassName, FormatVersion, FsError, Goal, InodeId, StorageClass, TimeNs,
 };
@@ -88,6 +89,7 @@ pub(crate) fn change(t: &mut Tables, id: ClassId, class: &StorageClass) -> Resul
         return Err(FsError::Exists);
     }
     put(t, id, class);
+    update_derived(t, &known, class);
     Ok(Reply::Class(id))
 }
 
@@ -112,10 +114,30 @@ pub(crate) fn import(t: &mut Tables, classes: &[StorageClass], replace: bool) ->
             None => changes.push((free.next().ok_or(FsError::NoSpace)?, class)),
         }
     }
+    changes.iter().for_each(|(_, class)| update_derived(t, &known, class));
     for &(id, class) in &changes {
         put(t, id, class);
     }
     Ok(Reply::Changed(u32::try_from(changes.len()).unwrap_or(u32::MAX)))
+}
+
+/// Gives the classes that are derived from `base` its new definition.
+fn update_derived(t: &mut Tables, known: &[(ClassId, StorageClass)], base: &StorageClass) {
+    for (id, class) in known {
+        if t.format_version >= FormatVersion::RESILIENCE
+            && derived::split(class.name.as_str()) == (base.name.as_str(), Some(class.trash_retention_s))
+        {
+            put(
+                t,
+                *id,
+                &StorageClass {
+                    name: class.name.clone(),
+                    trash_retention_s: class.trash_retention_s,
+                    ..base.clone()
+                },
+            );
+        }
+    }
 }
 
 /// Removes an unused class.

@@ -7,6 +7,7 @@ use mooseng_meta::{ClassCommand, Command, MetaState, SET_CLASS_MAX};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_types::class::derived;
 use mooseng_types::{CLASSES_MAX, ClassId, ClassName, ClassState, FormatVersion, InodeId, StorageClass};
 
 use crate::group::{Group, Groups};
@@ -224,7 +225,15 @@ fn remove(
 /// Assigns a class to objects.
 fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
     at_most(it.inodes.len(), SET_CLASS_MAX, "inodes")?;
-    let (id, class) = find(group.state(), &it.name)?;
+    let state = group.state();
+    let (id, class) = match find(state, &it.name) {
+        Ok(found) => found,
+        Err(unknown) => {
+            let class = derived::define(&it.name, |base| Some(state.class_named(base)?.1)).ok_or(unknown)?;
+            let Some(base) = state.class_named(&class.name) else { return derive(group, class, &it) };
+            base
+        }
+    };
     // Other cells confine the goals to their own region.
     if group.cell() == mooseng_types::CellId::ROOT {
         must_survive_regions(group.state(), &class)?;
@@ -239,6 +248,29 @@ fn set(group: &Group, it: pb::SetClassRequest) -> Result<Action, CallError> {
         return respond(&pb::SetClassReply { changed: u32::try_from(changed).unwrap_or(u32::MAX) });
     }
     propose(group, ClassCommand::Set { id, inodes }, Context::SetClass)
+}
+
+/// Creates a derived class at its first use. The caller then repeats its request.
+fn derive(group: &Group, class: StorageClass, it: &pb::SetClassRequest) -> Result<Action, CallError> {
+    let (state, name) = (group.state(), &class.name);
+    require_version(state, FormatVersion::RESILIENCE, "derived classes")?;
+    if group.cell() != mooseng_types::CellId::ROOT {
+        return rejected(format!(
+            "{} has no class {name} yet: first give it to an object in the root cell",
+            group.cell()
+        ));
+    }
+    if state.classes().len() >= derived::CLASSES_MAX {
+        return rejected(format!(
+            "there are too many classes to add {name}: remove unused ones with `mooseng class remove`"
+        ));
+    }
+    must_differ_beyond_case(state, None, &class)?;
+    must_survive_regions(state, &class)?;
+    if it.dry_run {
+        return respond(&pb::SetClassReply { changed: count(it.inodes.len()) });
+    }
+    propose(group, ClassCommand::Import { classes: vec![class], replace: false }, Context::DerivedClass)
 }
 
 /// Returns the classes of objects and, for the first object, where a new chunk would be placed and why.

@@ -68,8 +68,12 @@ pub(crate) fn dispatch(
         _ => {
             let attr = state.attributes(inode(decode::<pb::GetOriginalRequest>(body)?.inode))?;
             let (mode, capabilities) = state.hidden_privileges(attr.inode).unwrap_or((attr.mode, None));
-            let class = state.class_for(attr.inode).map(|class| class.name.to_string()).unwrap_or_default();
-            respond(&pb::GetOriginalReply { mode: mode.into(), capabilities, class })
+            let mut reply = pb::GetOriginalReply { mode: mode.into(), capabilities, ..Default::default() };
+            if let Some(class) = state.class_for(attr.inode) {
+                (reply.class, reply.keep, reply.trash_retention_s) =
+                    (class.name.to_string(), class.keep.to_string(), class.trash_retention_s);
+            }
+            respond(&reply)
         }
     }
 }

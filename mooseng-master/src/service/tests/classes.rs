@@ -215,3 +215,31 @@ fn classes_require_their_format_version() {
     assert_eq!(leader.core.state().servers()[0].place.rack, "r1");
     assert!(!beat(&mut leader));
 }
+
+#[test]
+fn derived_class_appears_at_its_first_use_and_follows_its_base() {
+    let mut leader = leader();
+    create(&mut leader, "gold", "2").unwrap();
+    for name in ["3", "gold.trash-24h"] {
+        assert!(set(&mut leader, name, &[1]).unwrap_err().contains("repeat"));
+        assert_eq!(set(&mut leader, name, &[1]), Ok(1));
+    }
+    assert_eq!([set(&mut leader, "gold.trash-0h", &[1]), set(&mut leader, "gold", &[1])], [Ok(1), Ok(0)]);
+    for name in ["10", "lead.trash-1h", "gold.trash-1d", "gold.trash-24h.trash-1h"] {
+        assert!(set(&mut leader, name, &[1]).unwrap_err().contains("no class"), "{name}");
+    }
+    put(
+        &mut leader,
+        &pb::PutClassRequest { change: "gold".into(), class: class("gold", "3"), ..Default::default() },
+    )
+    .unwrap();
+    let listed = leader.call(ADMIN, &pb::ListClassesRequest { name: "gold.trash-24h".into() }).unwrap();
+    let derived = listed.classes[0].class.as_ref().unwrap();
+    assert_eq!((derived.keep.as_str(), derived.trash_retention_s), ("3", 86_400));
+    assert!(
+        (0..256).any(|hours| set(&mut leader, &format!("1.trash-{hours}h"), &[])
+            .unwrap_err()
+            .contains("too many"))
+    );
+    create(&mut leader, "silver", "2").unwrap();
+}
