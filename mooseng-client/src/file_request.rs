@@ -31,7 +31,7 @@ pub enum FileRequest {
         /// The first chunk index.
         from_index: u32,
     },
-    /// The numbers and names of the chunkservers: a `ClusterStatusReply` with nothing else.
+    /// The numbers, names and addresses of the chunkservers: a `ClusterStatusReply` with nothing else.
     Servers,
     /// The storage class: an `ExplainClassReply` with only its `objects`.
     Class,
@@ -61,6 +61,8 @@ pub enum FileRequest {
     HoldSnapshot(u64),
     /// Removes it.
     ReleaseSnapshot(u64),
+    /// Like `Quotas`, without those of its owners. Any reader may ask.
+    DirectoryQuotas,
 }
 
 /// Why a mount did not carry out a [`FileRequest`].
@@ -127,6 +129,7 @@ impl FileRequest {
             Self::Servers => format!("{PREFIX}servers"),
             Self::Usage => format!("{PREFIX}usage"),
             Self::Quotas => format!("{PREFIX}quotas"),
+            Self::DirectoryQuotas => format!("{PREFIX}quotas.directories"),
             Self::Original => format!("{PREFIX}original"),
             Self::Changes { other, cursor } => {
                 cursor.iter().fold(format!("{PREFIX}changes.{other}"), |name, byte| format!("{name}.{byte}"))
@@ -147,6 +150,7 @@ impl FileRequest {
             ("servers", "") => Self::Servers,
             ("usage", "") => Self::Usage,
             ("quotas", "") => Self::Quotas,
+            ("quotas", "directories") => Self::DirectoryQuotas,
             ("original", "") => Self::Original,
             ("changes", numbers) => {
                 let mut numbers = numbers.split('.');

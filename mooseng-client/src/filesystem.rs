@@ -76,9 +76,14 @@ impl FileSystem {
 
     /// Connects with the configuration and the credential files that `mooseng mount` would use.
     pub fn connect_default() -> io::Result<Self> {
-        let mut options =
-            ClientOptions::load(discovery::default_config().as_deref(), &[]).map_err(error::of_config)?;
-        discovery::prefer_users_credentials(&mut options, &[]);
+        Self::connect_overriding(None, &[])
+    }
+
+    /// Connects with a configuration file, or the default one, and other values for some of its keys.
+    pub fn connect_overriding(config: Option<&Path>, overrides: &[(String, String)]) -> io::Result<Self> {
+        let config = config.map(Path::to_owned).or_else(discovery::default_config);
+        let mut options = ClientOptions::load(config.as_deref(), overrides).map_err(error::of_config)?;
+        discovery::prefer_users_credentials(&mut options, overrides);
         Self::connect_with(options)
     }
 

@@ -11,7 +11,7 @@ use super::error::ensure;
 use super::{FileSystem, Metadata, Target};
 use crate::posix::time::time_ns;
 use crate::posix::{CellFs, require};
-use crate::{ClientError, Result};
+use crate::{ClientError, FileRequest, Result};
 
 impl FileSystem {
     /// Returns an object's attributes.
@@ -103,6 +103,22 @@ impl FileSystem {
         self.update("set_flags", target.into(), move |fs, cell, object| {
             require(matches!(object.kind, FileKind::File | FileKind::Directory), FsError::NotSupported)?;
             cell.set_flags(fs.ids(), object.inode, flags.restrictions())
+        })
+    }
+
+    /// Returns the name of an object's storage class.
+    pub fn class(&self, target: impl Into<Target>) -> io::Result<String> {
+        self.query("class", target.into(), |_, cell, object| {
+            Ok(cell.client.file_requests.class_of(object.inode)?)
+        })
+    }
+
+    /// Sets the storage class, which new objects inherit from their directory. Only root and the owner may.
+    pub fn set_class(&self, target: impl Into<Target>, class: &str) -> io::Result<()> {
+        let request = FileRequest::SetClass(class.into());
+        self.update("set_class", target.into(), move |fs, cell, object| {
+            let _change = cell.client.admission.writable()?;
+            cell.client.file_requests.apply_to(object.inode, fs.ids().uid, &request)
         })
     }
 

@@ -3,6 +3,7 @@
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mooseng_types::FsError;
@@ -94,6 +95,11 @@ impl File {
             cell.client.access_times.record_read(source.file.inode());
             cell.client.copy_range((&source.file, from), (file, to), length)
         })
+    }
+
+    /// Makes [`File::copy_range`] share this file's data even below 1 MiB, where a copy would be faster.
+    pub fn prefer_sharing(&self) {
+        self.handle().file.prefers_sharing.store(true, Ordering::Relaxed);
     }
 
     /// Makes the file's content, attributes and name durable, like `fsync(2)`.

@@ -45,9 +45,10 @@ impl FileRequests {
                 FileRequest::Chunks { .. } | FileRequest::Servers | FileRequest::Class => {
                     self.is_named_reader(inode, uid, groups)?
                 }
-                FileRequest::Usage | FileRequest::Original | FileRequest::Changes { .. } => {
-                    self.is_reader(inode, uid, groups)?
-                }
+                FileRequest::Usage
+                | FileRequest::DirectoryQuotas
+                | FileRequest::Original
+                | FileRequest::Changes { .. } => self.is_reader(inode, uid, groups)?,
                 _ => false,
             };
         if !is_permitted
@@ -82,6 +83,10 @@ impl FileRequests {
             return Err(FsError::NotPermitted.into());
         }
         self.masters.relay(inode, request, false).map(drop)
+    }
+
+    pub(crate) fn class_of(&self, inode: InodeId) -> Result<String> {
+        self.masters.class_of(inode)
     }
 
     fn is_owner(&self, inode: InodeId, uid: Option<u32>) -> Result<bool> {

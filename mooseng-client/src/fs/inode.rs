@@ -270,6 +270,8 @@ pub struct OpenFile {
     pub(crate) bypasses_pages: AtomicBool,
     /// The program did not ask for that, so the client caches what the handle reads.
     pub(crate) lacks_cache: AtomicBool,
+    /// Copies share its chunks however small it is.
+    pub(crate) prefers_sharing: AtomicBool,
 }
 
 // After a panic in the client, every call with the handle fails.
@@ -301,6 +303,7 @@ impl OpenFile {
             is_released: AtomicBool::new(false),
             is_lost: AtomicBool::new(false),
             lacks_cache: AtomicBool::new(false),
+            prefers_sharing: AtomicBool::new(false),
         })
     }
 

@@ -119,8 +119,8 @@ impl Transfer<'_> {
         let ends_both = from + wanted == source_size && range.start + wanted >= target_size;
         let length = if ends_both { wanted } else { wanted - wanted % CHUNK_SIZE };
         // A small copy is faster than a log entry, but a clone must not take space.
-        let is_worthwhile =
-            source_size >= if self.source.is_in_snapshot() { INLINE_MAX + 1 } else { PIECE_SIZE };
+        let is_clone = self.source.is_in_snapshot() || self.source.prefers_sharing.load(Ordering::Relaxed);
+        let is_worthwhile = source_size >= if is_clone { INLINE_MAX + 1 } else { PIECE_SIZE };
         if length == 0
             || !is_worthwhile
             || source.id == target.id

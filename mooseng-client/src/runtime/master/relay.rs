@@ -31,6 +31,7 @@ impl MasterClient {
                 let named = |it: pb::ServerStatus| pb::ServerStatus {
                     id: it.id,
                     name: it.name,
+                    address: it.address,
                     ..Default::default()
                 };
                 let servers = status.servers.into_iter().map(named).collect();
@@ -39,9 +40,12 @@ impl MasterClient {
             FileRequest::Usage => {
                 self.send_relayed(&pb::GetUsageRequest { inode: inode.raw() })?.encode_to_vec()
             }
-            FileRequest::Quotas => {
-                self.send_relayed(&pb::GetQuotasRequest { inode: inode.raw(), owners: true })?.encode_to_vec()
-            }
+            FileRequest::Quotas | FileRequest::DirectoryQuotas => self
+                .send_relayed(&pb::GetQuotasRequest {
+                    inode: inode.raw(),
+                    owners: *request == FileRequest::Quotas,
+                })?
+                .encode_to_vec(),
             FileRequest::Original => {
                 self.query_now("describe", |_| pb::GetOriginalRequest { inode: inode.raw() })?.encode_to_vec()
             }
@@ -71,6 +75,10 @@ impl MasterClient {
                 self.send_relayed(&pb::RescueChunkRequest { chunk, force, dry_run })?.encode_to_vec()
             }
         })
+    }
+
+    pub(crate) fn class_of(&self, inode: InodeId) -> Result<String> {
+        Ok(self.send_relayed(&pb::GetOriginalRequest { inode: inode.raw() })?.class)
     }
 
     /// Returns the export of a client that is confined.
