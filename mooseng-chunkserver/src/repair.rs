@@ -8,4 +8,3 @@ pub(crate) mod fetch;
 pub(crate) mod patch;
 pub(crate) mod queue;
 pub(crate) mod throttle;
-pub(crate) mod token_bucket;

@@ -4,9 +4,11 @@ mod accounts;
 mod admin;
 mod command;
 mod exit;
+mod import;
 mod interrupt;
 mod layout;
 mod machine;
+mod mfs;
 mod monitor;
 mod mount_tools;
 mod output;
@@ -145,6 +147,8 @@ enum Command {
     Snapshot(command::snapshot::SnapshotCommand),
     /// Make a writable copy of a file, directory or snapshot that shares its data
     Clone(command::clone::CloneArgs),
+    /// Copy a tree into the cluster, from MooseFS or any other file system; repeat it to copy the changes
+    Import(import::ImportArgs),
     /// List, restore and purge deleted files and directories
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
@@ -236,10 +240,13 @@ fn main() -> ExitCode {
     if let Some(program) = programs::named(&args) {
         return (program.run)(args);
     }
-    let cli: Cli = match exit::parse(args) {
-        Ok(cli) => cli,
-        Err(code) => return code,
-    };
+    if let Some(tool) = mfs::named(&args) {
+        return tool.run(args);
+    }
+    exit::parse(args).map_or_else(|code| code, run)
+}
+
+fn run(cli: Cli) -> ExitCode {
     let done = match cli.command {
         _ if cli.target.cell.is_some() && !cli.command.takes_cell() => {
             Err(exit::Exit::Usage.error(anyhow::anyhow!("--cell does not apply to this command: omit it")))
@@ -273,6 +280,7 @@ fn main() -> ExitCode {
         Command::Du(args) => command::du::run(&cli.target, &args),
         Command::Quota(command) => command::quota::run(&cli.target, &command),
         Command::Snapshot(command) => command::snapshot::run(&cli.target, &command),
+        Command::Import(args) => import::run(&cli.target, &args),
         Command::Clone(args) => command::clone::run(&args),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
         Command::Completions(args) => command::manual::completions(&args, Cli::command()),

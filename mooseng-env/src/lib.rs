@@ -37,6 +37,8 @@ pub mod standby;
 pub mod text;
 pub mod threads;
 #[doc(hidden)]
+pub mod token_bucket;
+#[doc(hidden)]
 pub mod version;
 pub mod waits;
 mod warning_limit;

@@ -11,10 +11,11 @@ mod empty;
 mod everyday;
 mod failover;
 mod groups;
+mod import;
 mod load;
 mod metadata;
 mod million;
-mod moosefs;
+pub(crate) mod moosefs;
 mod mooseng;
 mod netns;
 mod rebuild;
@@ -166,6 +167,7 @@ pub(crate) fn run(
         Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
         Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
         Some(SuiteName::SmallCopies) => return small_copies::run(root, args, scratch.path()),
+        Some(SuiteName::Import) => return import::run(root, args, scratch.path()),
         Some(SuiteName::Snapshots) => return snapshots::run(root, args, scratch.path()),
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),
         Some(SuiteName::Regions) => return regions::run(root, args, scratch.path()),

@@ -15,6 +15,24 @@ use crate::{cargo, shell};
 /// The names in `/sbin`. A mount has the type `fuse.mooseng` in the mount table, which `umount(8)` looks up.
 const MOUNT_HELPERS: [&str; 4] =
     ["mount.mooseng", "mount.fuse.mooseng", "umount.mooseng", "umount.fuse.mooseng"];
+/// The commands of MooseFS that the binary stands in for.
+pub(crate) const MFS_TOOLS: [&str; 15] = [
+    "mfsgetgoal",
+    "mfssetgoal",
+    "mfsgetsclass",
+    "mfssetsclass",
+    "mfsgettrashtime",
+    "mfssettrashtime",
+    "mfsgetquota",
+    "mfssetquota",
+    "mfsdelquota",
+    "mfsdirinfo",
+    "mfsfileinfo",
+    "mfscheckfile",
+    "mfsmakesnapshot",
+    "mfsrmsnapshot",
+    "mfsmount",
+];
 const SCRIPTS: [&str; 2] = ["postinst", "prerm"];
 
 #[derive(Debug, Args)]

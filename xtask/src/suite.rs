@@ -35,6 +35,7 @@ mod loop_disk;
 mod machines;
 mod manual;
 mod membership;
+mod migration;
 mod mirrors;
 mod outages;
 mod package;
@@ -232,6 +233,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("procedures", Idle, |context| minutes(context.scale(15, 30)), procedures::run),
     suite("outages", Idle, |_| minutes(10), outages::run),
     suite("locks", Idle, |context| minutes(context.scale(8, 20) + 2 * locks::rounds(context)), locks::run),
+    suite("migration", Idle, |context| minutes(context.scale(10, 30)), migration::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("small_files", Idle, |_| minutes(12), small_files::run),
     suite("health", Idle, |_| minutes(10), health::run),

@@ -6,10 +6,10 @@
 //! maximum without clients. The baseline is measured when fetching cannot be the cause: before it starts, and at the
 //! minimum rate.
 
+use mooseng_env::token_bucket::TokenBucket;
 use std::time::Duration;
 
 use crate::repair::client_latency::LatencySample;
-use crate::repair::token_bucket::TokenBucket;
 
 /// Interval between samples of client latency.
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);

@@ -73,12 +73,26 @@ fn normalize(path: &Path) -> PathBuf {
 impl Cells {
     /// Returns the masters of the primary or selected cell at a typed path, and the path from their cell's root.
     pub(crate) fn place(&self, typed: &Path) -> anyhow::Result<(Masters, Vec<u8>)> {
-        let path = from_root(self, typed)?;
-        let Some(junction) = self.junction_at(&path) else { return Ok((self.masters(CellId::ROOT), path)) };
+        Ok(self.place_from_root(from_root(self, typed)?))
+    }
+
+    /// The same for a path from the file system root.
+    pub(crate) fn place_from_root(&self, path: Vec<u8>) -> (Masters, Vec<u8>) {
+        let Some(junction) = self.junction_at(&path) else { return (self.masters(CellId::ROOT), path) };
         let selected = Some(self.chosen().cell())
             .filter(|cell| self.junction(*cell).is_some_and(|it| it.id == junction.id));
         let cell = selected.unwrap_or_else(|| self.serving(junction));
         let below = Some(&path[junction.path.len()..]).filter(|below| !below.is_empty());
-        Ok((self.masters(cell), below.unwrap_or(b"/").to_vec()))
+        (self.masters(cell), below.unwrap_or(b"/").to_vec())
+    }
+
+    /// Changes the quota of the directory at a path from the file system root.
+    pub(crate) fn set_quota(&self, path: Vec<u8>, limits: pb::SetQuotaRequest) -> anyhow::Result<()> {
+        let (masters, path) = self.place_from_root(path);
+        super::call_leader(
+            &masters,
+            &pb::SetQuotaRequest { account: Some(pb::QuotaAccount::default()), path: path.into(), ..limits },
+        )
+        .map(drop)
     }
 }

@@ -4,7 +4,7 @@ mod exchange;
 mod explain;
 mod import;
 mod list;
-mod put;
+pub(crate) mod put;
 mod remove;
 mod view;
 

@@ -79,7 +79,7 @@ impl Drop for Hold<'_> {
     }
 }
 
-fn split(path: &Path) -> Result<(Directory, &OsStr)> {
+pub(crate) fn split(path: &Path) -> Result<(Directory, &OsStr)> {
     let name =
         path.file_name().with_context(|| format!("{} does not end with a name", output::path(path)))?;
     Ok((
@@ -92,6 +92,20 @@ fn split(path: &Path) -> Result<(Directory, &OsStr)> {
 fn clone(source: &Object, destination: &Path) -> Result<u64> {
     ensure!(destination.symlink_metadata().is_err(), "{} exists: give a new name", output::path(destination));
     let (parent, new_name) = split(destination)?;
+    with_frozen(source, &parent, |from, name| {
+        let stage = Stage::new(&parent)?;
+        let copier = Copier::new(&stage)?;
+        copier.place((from, name), &stage, new_name, RenameFlags::NOREPLACE)?;
+        Ok(copier.objects.into_inner())
+    })
+}
+
+/// Calls `work` with an entry that shows `source` at one instant, and can be cloned into `parent`.
+pub(crate) fn with_frozen<T>(
+    source: &Object,
+    parent: &Directory,
+    work: impl FnOnce(&Directory, &OsStr) -> Result<T>,
+) -> Result<T> {
     let place = |stat: &Metadata| (stat.dev(), InodeId::from_raw(stat.ino()).cell());
     ensure!(
         place(&source.stat) == place(&parent.stat(".".as_ref())?),
@@ -102,12 +116,7 @@ fn clone(source: &Object, destination: &Path) -> Result<u64> {
     } else {
         split(&source.path)?
     };
-    let copy = |from: &Directory| {
-        let stage = Stage::new(&parent)?;
-        let copier = Copier::new(&stage)?;
-        copier.place((from, name), &stage, new_name, RenameFlags::NOREPLACE)?;
-        Ok(copier.objects.into_inner())
-    };
+    let copy = |from: &Directory| work(from, name);
     if is_in_snapshot(source.stat.ino()) {
         return copy(&from);
     }

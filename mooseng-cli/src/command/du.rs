@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -29,20 +29,20 @@ pub(crate) struct DuArgs {
 }
 
 #[derive(Debug, Serialize)]
-struct Totals {
+pub(crate) struct Totals {
     path: String,
-    files: u64,
-    directories: u64,
-    others: u64,
-    length_bytes: u64,
-    allocated_bytes: u64,
-    stored_bytes: u64,
+    pub(crate) files: u64,
+    pub(crate) directories: u64,
+    pub(crate) others: u64,
+    pub(crate) length_bytes: u64,
+    pub(crate) allocated_bytes: u64,
+    pub(crate) stored_bytes: u64,
 }
 
 pub(crate) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
     let (access, mut rows, mut failure) = (Access::new(target), Vec::new(), None);
     for path in &args.paths {
-        match measure(&access, path, args.one_cell) {
+        match access.object(path).and_then(|root| measure(&access, &root, args.one_cell)) {
             Ok(totals) if args.json => output::json_line(&totals)?,
             Ok(it) => {
                 let sizes = [it.length_bytes, it.allocated_bytes, it.stored_bytes].map(output::bytes);
@@ -56,7 +56,7 @@ pub(crate) fn run(target: &Target, args: &DuArgs) -> anyhow::Result<ExitCode> {
     failure.map_or(Ok(ExitCode::SUCCESS), Err)
 }
 
-fn measure(access: &Access<'_>, path: &Path, one_cell: bool) -> anyhow::Result<Totals> {
+pub(crate) fn measure(access: &Access<'_>, root: &Object, one_cell: bool) -> anyhow::Result<Totals> {
     let ask = |it: &Object| {
         access.or_as_admin(
             it,
@@ -64,8 +64,8 @@ fn measure(access: &Access<'_>, path: &Path, one_cell: bool) -> anyhow::Result<T
             &pb::GetUsageRequest { inode: it.stat.ino() },
         )
     };
-    let root = access.object(path)?;
-    let mut cells = vec![ask(&root)?];
+
+    let mut cells = vec![ask(root)?];
     for junction in std::mem::take(&mut cells[0].junctions).iter().filter(|_| !one_cell) {
         let below = ask(&access.object(&root.path.join(OsStr::from_bytes(&junction.path)))?)?;
         // The cell's root takes the place of the junction.

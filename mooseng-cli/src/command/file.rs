@@ -6,7 +6,7 @@ mod class;
 mod du;
 pub(crate) mod objects;
 mod repair;
-mod walk;
+pub(crate) mod walk;
 
 use std::process::ExitCode;
 

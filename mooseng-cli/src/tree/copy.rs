@@ -13,7 +13,7 @@ use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
 use rustix::fs::{CWD, FileType, Mode, RenameFlags};
 
-use super::attributes::Original;
+use super::attributes::{Original, Style};
 use super::directory::{Directory, Stage};
 
 /// The threads beside the caller. Their requests share log entries.
@@ -29,6 +29,7 @@ pub(crate) struct Copier<'a> {
     idle_helpers: AtomicUsize,
     is_interrupted: Arc<AtomicBool>,
     pub(crate) objects: AtomicU64,
+    pub(crate) style: Style,
 }
 
 impl<'a> Copier<'a> {
@@ -41,6 +42,7 @@ impl<'a> Copier<'a> {
             idle_helpers: HELPERS.into(),
             is_interrupted,
             objects: 0.into(),
+            style: Style::default(),
         })
     }
 
@@ -88,9 +90,9 @@ impl<'a> Copier<'a> {
         self.objects.fetch_add(1, Relaxed);
         let (path, copy, context) =
             (from.entry(name), to.entry(new_name), || format!("copy {}", from.show(name)));
-        let original = Original::read(&path, stat).with_context(context)?;
+        let original = Original { style: self.style, ..Original::read(&path, stat).with_context(context)? };
         if !stat.is_dir() {
-            return if stat.nlink() > 1 {
+            return if stat.nlink() > 1 && !self.style.splits_links {
                 self.link(&original, &copy)
             } else {
                 copy_leaf(&original, &copy, class)

@@ -133,6 +133,8 @@ pub(crate) enum SuiteName {
     Rebuild,
     /// A million small files: the chunkservers' memory, and the time to replace a lost one's copies.
     SmallCopies,
+    /// `mooseng import` from MooseFS, beside `rsync`.
+    Import,
     /// Snapshots and clones, and what they and quotas cost other calls.
     Snapshots,
     /// Startup time and memory of a chunkserver with a million small copies on one disk.

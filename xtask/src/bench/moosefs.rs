@@ -81,6 +81,11 @@ pub(super) fn install() -> Result<()> {
 }
 
 impl MooseFs {
+    /// Moves this thread into its network, outside which its tools do not work. Returns its mount point.
+    pub(crate) fn enter(&self) -> Result<PathBuf> {
+        self.netns.enter().map(|()| self.mount.clone())
+    }
+
     /// Puts a round-trip time between its processes.
     pub(super) fn delayed(self, rtt: Option<Duration>) -> Result<Self> {
         rtt.map_or(Ok(()), |rtt| self.netns.delay(ADDRESS, rtt)).map(|()| self)

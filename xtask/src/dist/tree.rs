@@ -32,6 +32,9 @@ pub(super) fn stage(root: &Path, binary: &Path, stage: &Path, prefix: &str) -> R
     copy(binary, &mooseng)?;
     shell::stdout(Command::new("strip").arg(&mooseng)).context("strip the binary, which needs binutils")?;
     stage_notices(root, &stage.join("share/doc/mooseng"))?;
+    super::MFS_TOOLS
+        .iter()
+        .try_for_each(|name| link("../../../bin/mooseng", &stage.join("lib/mooseng/mfs").join(name)))?;
     DAEMONS.iter().try_for_each(|name| link("mooseng", &stage.join("bin").join(name)))?;
     COPIED.iter().try_for_each(|(from, to)| copy(&root.join(from), &stage.join(to)))?;
     for (name, path) in COMPLETIONS {

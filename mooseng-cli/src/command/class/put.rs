@@ -205,6 +205,16 @@ pub(super) fn send(
     Ok(reply.class.context("the leader's reply contains no class")?.into())
 }
 
+/// Makes a derived class available in all cells. Only the root cell creates one at its first use.
+pub(crate) fn derive(masters: &Masters, name: &str) -> anyhow::Result<()> {
+    admin::call_leader(
+        masters,
+        &pb::SetClassRequest { name: name.into(), inodes: Vec::new(), dry_run: false },
+    )?;
+    await_cells(masters, &[name]);
+    Ok(())
+}
+
 /// Waits until the cells that answer have inherited these new classes, so that the next command can assign them.
 pub(super) fn await_cells(masters: &Masters, names: &[&str]) {
     // The classes are stored, so a failure here must not fail the command.

@@ -11,10 +11,12 @@ use anyhow::{Context as _, anyhow};
 use mooseng_client::{FileRequest, FileRequestError};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
+use mooseng_types::{CellId, InodeId};
 use parking_lot::Mutex;
 
 use super::objects::Object;
 use crate::admin::{self, Cells, Chunk, Masters, Transport};
+use crate::command::class::put;
 use crate::exit::Exit;
 use crate::{Target, output};
 
@@ -55,7 +57,7 @@ impl<'a> Access<'a> {
         cells.map_or_else(|| Ok(Vec::new()), |cells| cells.silent_below(path))
     }
 
-    fn cells(&self) -> anyhow::Result<&Cells> {
+    pub(crate) fn cells(&self) -> anyhow::Result<&Cells> {
         let open = || Cells::open(self.target).map_err(|error| (Exit::of(&error), format!("{error:#}")));
         self.cells.get_or_init(open).as_ref().map_err(|(exit, why)| exit.error(anyhow!("{why}")))
     }
@@ -67,7 +69,7 @@ impl<'a> Access<'a> {
     }
 
     /// Lists the chunks of a file.
-    pub(super) fn chunks(&self, file: &Object) -> anyhow::Result<Vec<Chunk>> {
+    pub(crate) fn chunks(&self, file: &Object) -> anyhow::Result<Vec<Chunk>> {
         let (mut chunks, mut from_index) = (Vec::new(), 0);
         loop {
             let request = pb::ListChunksRequest { inode: file.stat.ino(), from_index, ..Default::default() };
@@ -103,9 +105,12 @@ impl<'a> Access<'a> {
     }
 
     /// Returns 1 if the object had another class, else 0.
-    pub(super) fn set_class(&self, object: &Object, name: &str, dry_run: bool) -> anyhow::Result<u32> {
+    pub(crate) fn set_class(&self, object: &Object, name: &str, dry_run: bool) -> anyhow::Result<u32> {
         let request = pb::SetClassRequest { name: name.into(), inodes: vec![object.stat.ino()], dry_run };
-        Ok(self.change(object, &FileRequest::SetClass(name.into()), &request, dry_run)?.changed)
+        let set = || Ok(self.change(object, &FileRequest::SetClass(name.into()), &request, dry_run)?.changed);
+        let may_lack_class = !dry_run && InodeId::from_raw(object.stat.ino()).cell() != CellId::ROOT;
+        let derive = || self.masters().is_ok_and(|masters| put::derive(masters, name).is_ok());
+        set().or_else(|error| if may_lack_class && derive() { set() } else { Err(error) })
     }
 
     pub(super) fn rescue(

@@ -22,11 +22,11 @@ const CONCURRENCY: usize = 8;
 
 /// Counts the objects that could not be examined or changed.
 #[derive(Debug, Default)]
-pub(super) struct Skipped(pub(super) u64);
+pub(crate) struct Skipped(pub(crate) u64);
 
 impl Skipped {
     /// Reports and counts the failure of one object, unless it was removed meanwhile. Fails if the others would too.
-    pub(super) fn filter<T>(&mut self, result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
+    pub(crate) fn filter<T>(&mut self, result: anyhow::Result<T>) -> anyhow::Result<Option<T>> {
         let error = match result {
             Ok(value) => return Ok(Some(value)),
             Err(error) if Exit::of(&error) == Exit::NoLeader => return Err(error),
@@ -43,7 +43,7 @@ impl Skipped {
         Ok(None)
     }
 
-    pub(super) fn require_none(&self) -> anyhow::Result<()> {
+    pub(crate) fn require_none(&self) -> anyhow::Result<()> {
         ensure!(self.0 == 0, "{} objects were skipped, so the result is incomplete", self.0);
         Ok(())
     }
@@ -51,7 +51,7 @@ impl Skipped {
 
 /// Passes `root` and everything below it on the same file system to `visit`, parents first. It enters other cells,
 /// and counts one that does not answer as skipped.
-pub(super) fn walk(
+pub(crate) fn walk(
     access: &Access<'_>,
     root: &Object,
     label: &str,
@@ -86,7 +86,7 @@ pub(super) fn walk(
 }
 
 /// Applies `work` to every object, several at a time. Returns the results in order.
-pub(super) fn in_parallel<T: Send>(objects: &[&Object], work: impl Fn(&Object) -> T + Sync) -> Vec<T> {
+pub(crate) fn in_parallel<T: Send>(objects: &[&Object], work: impl Fn(&Object) -> T + Sync) -> Vec<T> {
     let work = &work;
     thread::scope(|scope| {
         let shares = objects.chunks(objects.len().div_ceil(CONCURRENCY).max(1));

@@ -46,16 +46,16 @@ mount_timeout=TIME: keep trying to reach the masters for this long. The default 
 pub(crate) struct StartArgs {
     /// Comma-separated masters, and the directory of the cluster to mount [default: the configured masters, and /]
     #[arg(value_name = "MASTERS[:/SUBDIR]")]
-    source: Option<String>,
+    pub(crate) source: Option<String>,
     /// Directory to mount on
     #[arg(value_name = "DIR")]
-    mount_point: PathBuf,
+    pub(crate) mount_point: PathBuf,
     /// Comma-separated mount options: ro, allow_other, config=FILE, or any configuration key as KEY=VALUE
     #[arg(short, long, long_help = OPTIONS_HELP)]
-    options: Vec<String>,
+    pub(crate) options: Vec<String>,
     /// Stay in the foreground, and log to standard error
     #[arg(long)]
-    foreground: bool,
+    pub(crate) foreground: bool,
 }
 
 /// What to mount, where and how.
@@ -94,7 +94,7 @@ pub(crate) fn run(target: &Target, args: &StartArgs) -> anyhow::Result<ExitCode>
 }
 
 /// Whether the file holds the certificate for the other commands, which the environment may name.
-fn is_for_administrator(path: &Path) -> bool {
+pub(crate) fn is_for_administrator(path: &Path) -> bool {
     let identity = IdentityFile::load(path).ok().flatten().and_then(|file| Identity::of(&file.chain).ok());
     identity.is_some_and(|it| it.subject.role == Role::Admin)
 }

@@ -105,6 +105,7 @@ const COMMANDS: &[(&str, &str, Needs, i32)] = &[
     ("quota list", "", Leader, 0),
     ("quota remove", "--user 7 --dry-run", Leader, 1),
     ("quota set", "/ --bytes 1TiB --dry-run", Leader, 0),
+    ("import", "MOUNT/missing /copy", Mount, 1),
     ("clone", "MOUNT/tree MOUNT/tree", Mount, 1),
     ("snapshot create", "/ --dry-run", Leader, 0),
     ("snapshot diff", "MOUNT/tree none", Mount, 1),

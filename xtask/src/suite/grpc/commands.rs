@@ -21,6 +21,7 @@ const EXEMPT: &[&str] = &[
     "up",
     "bench",
     "clone",
+    "import",
     "snapshot diff",
     "snapshot restore",
     "backup restore",

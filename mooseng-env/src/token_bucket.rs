@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// A bandwidth limiter.
 #[derive(Debug)]
-pub(crate) struct TokenBucket {
+pub struct TokenBucket {
     /// 0 for unlimited.
     bytes_per_s: u64,
     /// The time until which earlier transfers use up the budget.
@@ -14,17 +14,17 @@ pub(crate) struct TokenBucket {
 
 impl TokenBucket {
     /// Creates a limiter; 0 means unlimited.
-    pub(crate) fn new(bytes_per_s: u64) -> Self {
+    pub fn new(bytes_per_s: u64) -> Self {
         Self { bytes_per_s, free_at: Duration::ZERO }
     }
 
     /// Changes the rate for future transfers.
-    pub(crate) fn set(&mut self, bytes_per_s: u64) {
+    pub fn set(&mut self, bytes_per_s: u64) {
         self.bytes_per_s = bytes_per_s;
     }
 
     /// Accounts for transferred bytes and returns how long to sleep.
-    pub(crate) fn spend(&mut self, now: Duration, bytes: u64) -> Duration {
+    pub fn spend(&mut self, now: Duration, bytes: u64) -> Duration {
         if self.bytes_per_s == 0 {
             return Duration::ZERO;
         }

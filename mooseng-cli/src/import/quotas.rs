@@ -1,0 +1,84 @@
+//! Carries over the quotas of MooseFS. They are lifted during a pass, because a source may exceed its own, and may have
+//! hard links across their borders.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use mooseng_protocol::pb::SetQuotaRequest;
+use mooseng_types::quota::UNLIMITED;
+
+use super::item::Item;
+use super::job::Job;
+use super::moosefs::Quota;
+use super::state::{Table, as_bytes, as_path};
+
+/// Converts a quota. `copies` is the goal of its directory.
+fn convert(quota: &Quota, copies: u64) -> SetQuotaRequest {
+    let limits = |[inodes, length, size, real_size]: [Option<u64>; 4]| {
+        let bytes = [length, size, real_size.map(|it| it / copies)].into_iter().flatten().min();
+        [inodes, bytes].map(|limit| limit.or(Some(UNLIMITED)))
+    };
+    let ([soft_inodes, soft_bytes], [hard_inodes, hard_bytes]) = (limits(quota.soft), limits(quota.hard));
+    // A soft limit above the hard one has no effect.
+    let below = |soft: Option<u64>, hard: Option<u64>| if soft > hard { Some(UNLIMITED) } else { soft };
+    SetQuotaRequest {
+        soft_inodes: below(soft_inodes, hard_inodes),
+        hard_inodes,
+        soft_bytes: below(soft_bytes, hard_bytes),
+        hard_bytes,
+        grace_s: quota.grace_s,
+        ..Default::default()
+    }
+}
+
+fn unlimited() -> SetQuotaRequest {
+    convert(&Quota::default(), 1)
+}
+
+fn set(job: &Job<'_>, directory: &Path, limits: &SetQuotaRequest) -> Result<()> {
+    let path: PathBuf = job.destination.path.join(directory).components().collect();
+    job.administer(|cells| cells.set_quota(as_bytes(&path).into(), limits.clone()))
+}
+
+/// Remembers a directory's quota for the end of the pass.
+pub(super) fn note(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
+    let (Some(quota), path) = (&item.moosefs.quota, item.path()) else { return Ok(()) };
+    if quota.soft[2..].iter().chain(&quota.hard[2..]).any(Option::is_some) {
+        job.report
+            .omit("quotas on size and realsize, which become limits on the length", Some(&item.shown()));
+    }
+    let is_known = job.state.get::<SetQuotaRequest>(Table::Quotas, as_bytes(&path))?.is_some();
+    if job.args.dry_run {
+        return Ok(());
+    }
+    if quota.soft.iter().chain(&quota.hard).all(Option::is_none) {
+        return if is_known { job.state.remove(Table::Quotas, as_bytes(&path)) } else { Ok(()) };
+    }
+    job.state.put(
+        Table::Quotas,
+        as_bytes(&path),
+        &convert(quota, job.classes.copies(&item.moosefs).unwrap_or(1)),
+    )?;
+    if is_known || item.copy.is_none() { Ok(()) } else { set(job, &path, &unlimited()) }
+}
+
+fn set_all(job: &Job<'_>, choose: fn(SetQuotaRequest) -> SetQuotaRequest) -> Result<()> {
+    for row in job.state.scan(Table::Quotas, &[]) {
+        let (key, limits) = row?;
+        if !job.destination.find(as_path(&key)).is_some_and(|it| it.is_dir()) {
+            job.state.remove(Table::Quotas, &key)?;
+        } else if let Err(error) = set(job, as_path(&key), &choose(limits)) {
+            job.report.fail(&job.source.join(as_path(&key)), &error.context("cannot set its quota"));
+            job.check()?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn lift(job: &Job<'_>) -> Result<()> {
+    set_all(job, |_| unlimited())
+}
+
+pub(super) fn apply(job: &Job<'_>) -> Result<()> {
+    set_all(job, |limits| limits)
+}

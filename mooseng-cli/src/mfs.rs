@@ -1,0 +1,88 @@
+//! The commands of MooseFS 3, as adapters over the native ones (docs/migrating.md).
+
+mod call;
+mod info;
+mod mount;
+mod numbers;
+mod policy;
+mod quota;
+mod snapshot;
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args as _, FromArgMatches as _};
+
+use self::call::Call;
+use self::policy::Property::{Class, Goal, TrashTime};
+use crate::{Target, output};
+
+pub(crate) struct Tool {
+    name: &'static str,
+    /// As for `getopt(3)`.
+    options: &'static str,
+    usage: &'static str,
+    /// An error is one of the whole call. Those of single paths go to standard output.
+    act: fn(&Call<'_>) -> Result<ExitCode>,
+}
+
+const fn tool(
+    name: &'static str,
+    options: &'static str,
+    usage: &'static str,
+    act: fn(&Call<'_>) -> Result<ExitCode>,
+) -> Tool {
+    Tool { name, options, usage, act }
+}
+
+static ALL: [Tool; 15] = [
+    tool("mfsgetgoal", "nhHkmgr", "[-nhHkmgr] PATH...", |call| policy::get(call, Goal)),
+    tool("mfssetgoal", "nhHkmgr", "[-nhHkmgr] GOAL[+|-] PATH...", |call| policy::set(call, Goal)),
+    tool("mfsgetsclass", "nhHkmgr", "[-nhHkmgr] PATH...", |call| policy::get(call, Class)),
+    tool("mfssetsclass", "nhHkmgr", "[-nhHkmgr] CLASS PATH...", |call| policy::set(call, Class)),
+    tool("mfsgettrashtime", "nhHkmgr", "[-nhHkmgr] PATH...", |call| policy::get(call, TrashTime)),
+    tool("mfssettrashtime", "nhHkmgr", "[-nhHkmgr] SECONDS[+|-] PATH...", |call| {
+        policy::set(call, TrashTime)
+    }),
+    tool("mfsgetquota", "nhHkmg", "[-nhHkmg] DIR...", quota::get),
+    tool(
+        "mfssetquota",
+        "nhHkmgp:i:I:l:L:s:S:r:R:",
+        "[-nhHkmg] [-i|-I INODES] [-l|-L LENGTH] [-p SECONDS] DIR...",
+        quota::set,
+    ),
+    tool("mfsdelquota", "nhHkmgaAiIlLsSrR", "[-nhHkmgaAiIlL] DIR...", quota::delete),
+    tool("mfsdirinfo", "nhHkmgidfclsrp", "[-nhHkmgidfclsr] PATH...", info::directory),
+    tool("mfsfileinfo", "qcs", "[-q] FILE...", info::file),
+    tool("mfscheckfile", "nhHkmg", "[-nhHkmg] FILE...", info::check),
+    tool("mfsmakesnapshot", "ocp", "[-ocp] SOURCE... DESTINATION", snapshot::make),
+    tool("mfsrmsnapshot", "f", "[-f] PATH...", snapshot::remove),
+    tool("mfsmount", "hVfsdmnpo:c:H:P:S:B:L:", mount::USAGE, mount::run),
+];
+
+/// Returns the tool that the first argument names.
+pub(crate) fn named(args: &[OsString]) -> Option<&'static Tool> {
+    let name = Path::new(args.first()?).file_name()?;
+    ALL.iter().find(|tool| name == tool.name)
+}
+
+impl Tool {
+    pub(crate) fn run(&self, args: Vec<OsString>) -> ExitCode {
+        let act = || {
+            // Only the environment can select a cluster or a key.
+            let target = Target::from_arg_matches(
+                &Target::augment_args(clap::Command::new(self.name)).try_get_matches_from([self.name])?,
+            )?;
+            (self.act)(&Call::parse(&target, self.options, args)?)
+        };
+        act().unwrap_or_else(|error| {
+            let (name, error) =
+                (self.name, output::printable(&mooseng_env::excerpt::message(&format!("{error:#}"))));
+            writeln!(std::io::stderr(), "{name}: {error}\nusage: {name} {}", self.usage).ok();
+            ExitCode::FAILURE
+        })
+    }
+}

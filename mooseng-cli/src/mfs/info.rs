@@ -1,0 +1,128 @@
+//! `mfsdirinfo`, `mfsfileinfo` and `mfscheckfile`.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+use std::process::ExitCode;
+
+use anyhow::Result;
+use mooseng_client::FileRequest;
+use mooseng_protocol::pb;
+use mooseng_types::CHUNK_SIZE;
+use rustix::io::Errno;
+
+use super::call::{self, Call, require};
+use super::numbers::WIDE;
+use crate::admin::Chunk;
+use crate::command::du;
+use crate::command::file::objects::Object;
+
+pub(super) fn directory(call: &Call<'_>) -> Result<ExitCode> {
+    call.refuse("p", "use `mooseng file du`, which walks the tree")?;
+    call::each(&call.operands, |path, object| {
+        let it = du::measure(&call.access, object, false)?;
+        // The masters keep no such total.
+        let chunks = it.files.min(it.allocated_bytes).max(it.allocated_bytes.div_ceil(CHUNK_SIZE));
+        let rows = [
+            ('i', "inodes:", it.files + it.directories + it.others, ""),
+            ('d', " directories:", it.directories, ""),
+            ('f', " files:", it.files, ""),
+            ('c', "chunks:", chunks, ""),
+            ('l', "length:", it.length_bytes, "B"),
+            ('s', "size:", it.allocated_bytes, "B"),
+            ('r', "realsize:", it.stored_bytes, "B"),
+        ];
+        let selected: String = rows
+            .iter()
+            .filter(|it| call.has(it.0))
+            .map(|(_, _, number, unit)| call.numbers.show(*number, unit, 0) + "\t")
+            .collect();
+        let all = rows.map(|(_, label, number, unit)| {
+            format!("\n {label:14}{}", call.numbers.show(number, unit, WIDE))
+        });
+        call::print(
+            &selected,
+            path,
+            &if selected.is_empty() { format!(":{}", all.concat()) } else { String::new() },
+        );
+        Ok(())
+    })
+}
+
+/// Returns the committed chunks of a file.
+fn chunks(call: &Call<'_>, file: &Object) -> Result<Vec<Chunk>> {
+    require(file.stat.is_file(), Errno::PERM)?;
+    Ok(call.access.chunks(file)?.into_iter().filter(|it| it.version > 0).collect())
+}
+
+/// Returns the number of full copies that would survive as many losses.
+fn copies(chunk: &Chunk) -> u32 {
+    (chunk.live + 1).saturating_sub(chunk.data_shards.max(1))
+}
+
+pub(super) fn check(call: &Call<'_>) -> Result<ExitCode> {
+    call::answer(&call.operands, |file| {
+        // An index with a patch has two chunks.
+        let (mut by_index, mut counts, mut text) = (BTreeMap::new(), BTreeMap::new(), String::new());
+        for chunk in chunks(call, file)? {
+            by_index
+                .entry(chunk.index)
+                .and_modify(|it| *it = copies(&chunk).min(*it))
+                .or_insert(copies(&chunk));
+        }
+        by_index.values().for_each(|copies| *counts.entry(*copies).or_insert(0) += 1);
+        let holes =
+            by_index.keys().next_back().map_or(0, |last| u64::from(*last) + 1) - by_index.len() as u64;
+        let rows = counts.into_iter().map(|(copies, count)| {
+            (format!("chunks with {copies} {}:", if copies == 1 { "copy" } else { "copies" }), count)
+        });
+        for (label, count) in rows.chain((holes > 0).then(|| ("empty (zero) chunks:".into(), holes))) {
+            write!(text, "\n {label:24}{}", call.numbers.count(count))?;
+        }
+        Ok(text)
+    })
+}
+
+pub(super) fn file(call: &Call<'_>) -> Result<ExitCode> {
+    call.refuse("cs", "its checksums differ; use `mooseng scrub` or sha256sum")?;
+    if call.has('q') {
+        return check(call);
+    }
+    call::each(&call.operands, |path, file| {
+        let (chunks, line) = (chunks(call, file)?, crate::output::line);
+        let servers = call
+            .access
+            .or_as_admin(file, FileRequest::Servers.ask(&file.path), &pb::ClusterStatusRequest {})?
+            .servers;
+        call::print("", path, ":");
+        if chunks.is_empty() {
+            line(if file.stat.blocks() == 0 {
+                "\tno chunks - empty file"
+            } else {
+                "\tno chunks - stored in the metadata"
+            });
+        }
+        let mut next = 0;
+        for chunk @ Chunk { index, chunk: id, version, .. } in &chunks {
+            (std::mem::replace(&mut next, index + 1)..*index)
+                .for_each(|hole| line(&format!("\tchunk {hole}: empty")));
+            line(&format!("\tchunk {index}: {id:016X}_{version:08X} / (id:{id} ver:{version})"));
+            for (number, copy) in
+                (1..).zip(chunk.copies.iter().filter(|it| !["away", "lost"].contains(&it.state.as_str())))
+            {
+                let address = servers
+                    .iter()
+                    .find(|it| it.id == copy.server && !it.address.is_empty())
+                    .map_or(&copy.name, |it| &it.address);
+                line(&format!(
+                    "\t\tcopy {number}: {address} (status:{})",
+                    if copy.state == "stale" { "WRONG VERSION" } else { "VALID" }
+                ));
+            }
+            if copies(chunk) == 0 {
+                line("\t\tno valid copies !!!");
+            }
+        }
+        Ok(())
+    })
+}

@@ -1,0 +1,229 @@
+//! The tools for goals, classes and trash times. Each changes one part of the name of an object's derived class.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, bail};
+use mooseng_client::FileRequest;
+use mooseng_protocol::pb;
+use mooseng_types::ClassName;
+use mooseng_types::class::derived;
+use rustix::io::Errno;
+use rustix::process::geteuid;
+
+use super::call::{self, Call, require};
+use crate::command::file::objects::Object;
+use crate::command::file::walk::{Skipped, in_parallel, walk};
+
+const HOUR_S: u32 = 3600;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Property {
+    Goal,
+    Class,
+    TrashTime,
+}
+
+/// A goal or a time in seconds, or a named class.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Value {
+    Number(u32),
+    Name(String),
+}
+
+impl Property {
+    fn label(self) -> &'static str {
+        match self {
+            Self::Goal => "goal",
+            Self::Class => "storage class",
+            Self::TrashTime => "trashtime",
+        }
+    }
+
+    /// The default class counts as its number of copies.
+    fn of(self, class: &pb::GetOriginalReply) -> Value {
+        match derived::split(&class.class).0 {
+            _ if self == Self::TrashTime => Value::Number(class.trash_retention_s),
+            "default" if derived::copies(&class.keep).is_some() => Value::of_class(&class.keep),
+            base => Value::of_class(base),
+        }
+    }
+}
+
+impl Value {
+    fn of_class(name: &str) -> Self {
+        derived::copies(name).map_or_else(|| Self::Name(name.into()), |it| Self::Number(it.into()))
+    }
+}
+
+fn class_of(object: &Object) -> Result<pb::GetOriginalReply> {
+    FileRequest::Original.ask(&object.path).map_err(|error| match error {
+        mooseng_client::FileRequestError::Io(error) => error.into(),
+        other => other.into(),
+    })
+}
+
+/// Counts the results of `act` for the files and directories in a tree.
+fn tally<K: Ord + Send>(
+    call: &Call<'_>,
+    root: &Object,
+    act: impl Fn(&Object) -> Result<K> + Sync,
+) -> Result<BTreeMap<K, u64>> {
+    let (mut counts, mut skipped) = (BTreeMap::new(), Skipped::default());
+    walk(&call.access, root, "walking", &mut skipped, |batch, skipped| {
+        // The names of one file take turns, so that only the first counts as changed.
+        let (linked, single): (Vec<_>, Vec<_>) = batch
+            .iter()
+            .filter(|it| it.stat.is_file() || it.stat.is_dir())
+            .partition(|it| it.stat.is_file() && it.stat.nlink() > 1);
+        for result in in_parallel(&single, &act).into_iter().chain(linked.into_iter().map(&act)) {
+            // The masters refuse the class, whatever the object.
+            if result
+                .as_ref()
+                .is_err_and(|it| it.downcast_ref().and_then(Errno::from_io_error) == Some(Errno::INVAL))
+            {
+                return result.map(drop);
+            }
+            skipped.filter(result)?.into_iter().for_each(|key| *counts.entry(key).or_default() += 1);
+        }
+        Ok(())
+    })?;
+    skipped.require_none().map(|()| counts)
+}
+
+pub(super) fn get(call: &Call<'_>, property: Property) -> Result<ExitCode> {
+    call::answer(&call.operands, |object| {
+        if !call.has('r') {
+            return Ok(match property.of(&class_of(object)?) {
+                Value::Number(number) => format!(" {number}"),
+                Value::Name(name) => format!(" '{name}'"),
+            });
+        }
+        let line = |((is_directory, value), count)| {
+            let with =
+                |what: &str| format!("{} with {what}", if is_directory { "directories" } else { "files" });
+            let label = match value {
+                Value::Number(seconds) if property == Property::TrashTime => {
+                    format!("{:28}{seconds:10}", with("trashtime"))
+                }
+                Value::Number(goal) => format!("{:31}{goal}", with("goal")),
+                Value::Name(name) => format!("{:31}'{name}'", with("storage class")),
+            };
+            format!("\n {label} : {}", call.numbers.count(count))
+        };
+        Ok(tally(call, object, |it| Ok((it.stat.is_dir(), property.of(&class_of(it)?))))?
+            .into_iter()
+            .map(line)
+            .collect())
+    })
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Outcome {
+    Changed,
+    Unchanged,
+    Denied,
+}
+
+struct Change {
+    property: Property,
+    value: Value,
+    /// What the tool prints when it is done.
+    echo: String,
+    /// With `+` or `-`, how the value must compare with an object's.
+    only_if: Option<Ordering>,
+}
+
+impl Change {
+    fn parse(property: Property, typed: &str) -> Result<Self> {
+        let signs = [('+', Ordering::Greater), ('-', Ordering::Less)];
+        let signed = signs.iter().find_map(|(sign, order)| Some((typed.strip_suffix(*sign)?, Some(*order))));
+        let (text, only_if) = signed.filter(|_| property != Property::Class).unwrap_or((typed, None));
+        let (value, echo) = match property {
+            Property::Class => (Value::of_class(text), format!(" storage class: '{text}'")),
+            Property::Goal if derived::copies(text).is_some() => {
+                (Value::of_class(text), format!(" goal: {text}"))
+            }
+            Property::Goal => {
+                call::print("", typed.as_ref(), ": wrong goal definition");
+                bail!("a goal is a number from 1 to 9")
+            }
+            Property::TrashTime => {
+                let seconds = text
+                    .parse::<u32>()
+                    .ok()
+                    .or_else(|| mooseng_types::time::parse(text).ok()?.as_secs().try_into().ok());
+                let rounded = seconds.and_then(|it| it.checked_next_multiple_of(HOUR_S));
+                let (seconds, rounded) =
+                    seconds.zip(rounded).context("a trash time is a number of seconds, up to 136 years")?;
+                (Value::Number(rounded), format!(" {seconds}"))
+            }
+        };
+        Ok(Self { property, value, echo, only_if })
+    }
+
+    fn apply(&self, call: &Call<'_>, object: &Object) -> Result<Outcome> {
+        if !geteuid().is_root() && geteuid().as_raw() != object.stat.uid() {
+            return Ok(Outcome::Denied);
+        }
+        let class = class_of(object)?;
+        let present = self.property.of(&class);
+        if present == self.value
+            || self
+                .only_if
+                .is_some_and(|order| matches!(present, Value::Name(_)) || self.value.cmp(&present) != order)
+        {
+            return Ok(Outcome::Unchanged);
+        }
+        let name = match &self.value {
+            Value::Number(seconds) if self.property == Property::TrashTime => {
+                derived::name(derived::split(&class.class).0, *seconds)
+            }
+            Value::Number(goal) => derived::name(&goal.to_string(), class.trash_retention_s),
+            Value::Name(base) => require(ClassName::parse(base).is_ok(), Errno::INVAL)
+                .map(|()| derived::name(base, class.trash_retention_s))?,
+        };
+        let set = call.access.set_class(object, &name, false);
+        require(
+            !set.as_ref().is_err_and(|it| it.root_cause().to_string().starts_with("no class is called")),
+            Errno::INVAL,
+        )?;
+        Ok(if set? > 0 { Outcome::Changed } else { Outcome::Unchanged })
+    }
+}
+
+pub(super) fn set(call: &Call<'_>, property: Property) -> Result<ExitCode> {
+    let label = property.label();
+    let (typed, paths) = call.operands.split_first().with_context(|| format!("the {label} is missing"))?;
+    let change = Change::parse(property, &typed.to_string_lossy())?;
+    call::answer(paths, |object| {
+        if !call.has('r') {
+            let outcome = change.apply(call, object)?;
+            require(outcome != Outcome::Denied, Errno::PERM)?;
+            return Ok(if outcome == Outcome::Unchanged && change.only_if.is_some() {
+                format!(" {label} not changed")
+            } else {
+                change.echo.clone()
+            });
+        }
+        let (counts, width) = (
+            tally(call, object, |it| change.apply(call, it))?,
+            if property == Property::TrashTime { 23 } else { 27 },
+        );
+        let lines = [
+            (Outcome::Changed, format!("{label} changed:")),
+            (Outcome::Unchanged, format!("{label} not changed:")),
+            (Outcome::Denied, "permission denied:".into()),
+        ];
+        Ok(lines
+            .map(|(outcome, what)| {
+                format!(
+                    "\n inodes with {what:width$}{}",
+                    call.numbers.count(counts.get(&outcome).copied().unwrap_or(0))
+                )
+            })
+            .concat())
+    })
+}

@@ -1,0 +1,108 @@
+//! `mfsgetquota`, `mfssetquota` and `mfsdelquota`.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, Result, ensure};
+use mooseng_client::FileRequest;
+use mooseng_protocol::{pb, quota};
+use mooseng_types::quota::UNLIMITED;
+use rustix::io::Errno;
+
+use super::call::{self, Call, require};
+use super::numbers::{self, WIDE};
+use crate::admin;
+use crate::command::du;
+use crate::command::file::objects::Object;
+
+const DEFAULT_GRACE_S: u32 = 7 * 86_400;
+const OTHER_LIMITS: &str = "a quota limits only inodes and length; use -l or -L";
+
+fn show(call: &Call<'_>, directory: &Object) -> Result<String> {
+    require(directory.stat.is_dir(), Errno::PERM)?;
+    let inode = directory.stat.ino();
+    let reply = call.access.or_as_admin(
+        directory,
+        FileRequest::DirectoryQuotas.ask(&directory.path),
+        &pb::GetQuotasRequest { inode, owners: false },
+    )?;
+    let own = reply
+        .quotas
+        .iter()
+        .find(|it| it.account.is_some_and(|it| it.kind() == pb::AccountKind::Directory && it.id == inode));
+    let limits = [own.map(|it| it.soft), own.map(|it| it.hard)].map(|it| it.map(quota::amount));
+    let used = du::measure(&call.access, directory, true)?;
+    let rows = [
+        (
+            "inodes",
+            "",
+            (used.files + used.directories + used.others).saturating_sub(1),
+            limits.map(|it| Some(it?.inodes)),
+        ),
+        ("length", "B", used.length_bytes, limits.map(|it| Some(it?.bytes))),
+        ("size", "B", used.allocated_bytes, [None; 2]),
+        ("realsize", "B", used.stored_bytes, [None; 2]),
+    ];
+    let rows = rows.map(|(name, unit, used, limits)| {
+        let show = |number| call.numbers.show(number, unit, WIDE);
+        let [soft, hard] = limits.map(|it| {
+            it.filter(|it| *it != UNLIMITED).map_or_else(|| format!("{:>1$}", "-", show(0).len()), show)
+        });
+        format!("\n {name:8} | {} | {soft} | {hard} |", show(used))
+    });
+    let grace = own
+        .filter(|it| it.grace_s != DEFAULT_GRACE_S)
+        .map_or_else(|| "default".into(), |it| format!("{} seconds", it.grace_s));
+    Ok(format!(
+        " (current values | soft quota | hard quota) ; soft quota grace period: {grace}{}",
+        rows.concat()
+    ))
+}
+
+pub(super) fn get(call: &Call<'_>) -> Result<ExitCode> {
+    call::answer(&call.operands, |it| show(call, it))
+}
+
+/// The limits are those of `-i`, `-I`, `-l` and `-L`.
+fn change(call: &Call<'_>, limits: [Option<u64>; 4], grace_s: Option<u32>) -> Result<ExitCode> {
+    ensure!(limits != [None; 4], "no limit is named");
+    let ([soft_inodes, hard_inodes, soft_bytes, hard_bytes], cells) = (limits, call.access.cells()?);
+    call::answer(&call.operands, |directory| {
+        require(directory.stat.is_dir(), Errno::PERM)?;
+        cells.set_quota(
+            admin::from_root(cells, &directory.path)?,
+            pb::SetQuotaRequest {
+                soft_inodes,
+                hard_inodes,
+                soft_bytes,
+                hard_bytes,
+                grace_s,
+                ..Default::default()
+            },
+        )?;
+        show(call, directory)
+    })
+}
+
+pub(super) fn set(call: &Call<'_>) -> Result<ExitCode> {
+    call.refuse("sSrR", OTHER_LIMITS)?;
+    let number = |letter| {
+        call.value(letter)
+            .map(|text| {
+                numbers::parse(text)
+                    .with_context(|| format!("-{letter} takes a number such as 100, 5k or 1.5Gi"))
+            })
+            .transpose()
+    };
+    let grace_s = number('p')?.map(u32::try_from).transpose().context("-p is too large")?;
+    change(call, [number('i')?, number('I')?, number('l')?, number('L')?], grace_s.filter(|it| *it > 0))
+}
+
+pub(super) fn delete(call: &Call<'_>) -> Result<ExitCode> {
+    call.refuse("sSrR", OTHER_LIMITS)?;
+    change(
+        call,
+        ["ia", "IA", "la", "LA"].map(|letters| letters.chars().any(|it| call.has(it)).then_some(UNLIMITED)),
+        None,
+    )
+}

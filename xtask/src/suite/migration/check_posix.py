@@ -1,0 +1,46 @@
+"""Imports a local tree, as root and as an ordinary user."""
+
+import os
+import re
+
+from common import FILL, NEW, USER, compare, imported, sh
+
+source, copy = os.path.abspath("local"), f"{NEW}/local"
+both = f"{source} /local"
+os.mkdir(source)
+assert "mounted" in imported(f"--delete {both}", 1)["error"]
+sh(source, FILL + "sleep 3")
+times = "stat -c '%x %y %z' . data data/big zero"
+before = sh(source, times)
+imported(f"--verify {both}")
+assert sh(source, times) == before
+compare(source, copy)
+for pair in f"{copy} /local/data/in", f"{copy}/data /local":
+    assert "overlap" in imported(f"--delete {pair}", 1)["error"]
+
+sh(copy, f"echo damage 1<>data/big; touch -r {source}/data/big data/big")
+assert "contents differ" in imported(f"--dry-run --verify {both}", 1, failed=1)["failures"][0]["error"]
+imported(both, written_bytes=65536, read_bytes=3000000)
+
+sh(source, """mv data moved; rm zero symlink; mkdir symlink; echo a >symlink/a; rm -r include; echo a >include
+    echo two >>linked; echo c >acl/new; setfacl -b acl/new acl/named; setfattr -x user.a moved
+    fallocate -pl 1G sparse""")
+assert imported(both, 1, failed=1, extra=2, deleted=0)["written_bytes"] < 100
+sh(copy, "test -e zero -a -d include")
+imported(f"--delete {both}", deleted=2)
+compare(source, copy)
+imported(f"--state {source}-lost {both}", created=0)
+compare(source, copy)
+
+with open(os.environ["CONFIG"]) as file:
+    masters = re.search(r"masters = \[.*?\]", file.read(), re.S)[0]
+home = os.path.abspath("home")
+sh(".", f"""mkdir -p home/tree/closed home/tree/fixed; cd home; cp $MOOSENG_DATA/client.key .
+    printf '%s\\n' '{masters}' 'client_key_file = "{home}/client.key"' >mount.toml
+    echo a | tee tree/secret tree/closed/a tree/fixed/a tree/fixed/b; chown -R 1234:1234 .; chmod -R a-w tree/fixed""")
+mine = f"--delete --state {home} --config {home}/mount.toml {home}/tree /mine"
+imported(mine, user=USER)
+sh(home, "chmod 0 tree/secret tree/closed; echo b >tree/fixed/a; rm tree/fixed/b")
+for flag in "--dry-run", "":
+    imported(f"{flag} {mine}", 1, USER, failed=2, deleted=1)
+assert sh(f"{NEW}/mine", "cat secret closed/a fixed/*; stat -c %a fixed") == "a\na\nb\n555\n"
