@@ -25,7 +25,6 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Args;
 use mooseng_types::{size, time};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::job::Job;
 use crate::Target;
@@ -72,23 +71,31 @@ pub(crate) struct ImportArgs {
 }
 
 pub(crate) fn run(target: &Target, args: &ImportArgs) -> Result<ExitCode> {
-    // Each directory in progress takes two descriptors. If this fails, deep ones are listed as failures.
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).ok();
+    // Each directory in progress takes two descriptors.
+    mooseng_env::daemon::raise_open_files();
     let pool =
         rayon::ThreadPoolBuilder::new().num_threads(args.jobs.into()).stack_size(STACK_BYTES).build()?;
     let job = Job::new(target, args)?;
-    let done = pool.install(|| {
-        match (args.dry_run, args.verify) {
-            (false, _) => copy(&job)?,
-            (true, false) => walk::run(&job, &estimate::Estimate)?,
-            (true, true) => {}
-        }
-        if args.verify { walk::run(&job, &verify::Verify) } else { Ok(()) }
+    let ((running, ended), mut done) = (std::sync::mpsc::sync_channel(0), Ok(()));
+    pool.in_place_scope(|scope| {
+        scope.spawn(|_| {
+            let _running = running;
+            done = work(&job);
+        });
+        job.watch(&ended);
     });
     let available = done.and_then(|()| job.destination.available());
     let closed = job.destination.close();
     job.report.print(args, available.and_then(|bytes| closed.map(|()| bytes))?)
+}
+
+fn work(job: &Job<'_>) -> Result<()> {
+    match (job.args.dry_run, job.args.verify) {
+        (false, _) => copy(job)?,
+        (true, false) => walk::run(job, &estimate::Estimate)?,
+        (true, true) => {}
+    }
+    if job.args.verify { walk::run(job, &verify::Verify) } else { Ok(()) }
 }
 
 fn copy(job: &Job<'_>) -> Result<()> {

@@ -25,17 +25,7 @@ pub(crate) fn from_root(cells: &Cells, path: &Path) -> anyhow::Result<Vec<u8>> {
         return Ok(whole.as_os_str().as_bytes().to_vec());
     };
     let top = mount.metadata().with_context(|| output::path(&mount))?.ino();
-    let masters = cells.owner(top);
-    let mut prefix = masters.full_path(b"/");
-    if InodeId::from_raw(top) != masters.cell().root() {
-        let request = pb::FindNamesRequest { inodes: vec![top] };
-        let reply = call_scan(&masters, &request, "finding the mounted directory")?;
-        let found = reply.objects.first().and_then(|it| it.paths.first());
-        let found =
-            found.with_context(|| format!("the directory at {} was removed", output::path(&mount)))?;
-        prefix = masters.full_path(found);
-    }
-    let full = Path::new(std::ffi::OsStr::from_bytes(&prefix)).join(below);
+    let full = cells.path_of(top).with_context(|| output::path(&mount))?.join(below);
     Ok(normalize(&full).as_os_str().as_bytes().to_vec())
 }
 
@@ -71,6 +61,18 @@ fn normalize(path: &Path) -> PathBuf {
 }
 
 impl Cells {
+    /// Returns a directory's path from the file system root.
+    pub(crate) fn path_of(&self, directory: u64) -> anyhow::Result<PathBuf> {
+        let masters = self.owner(directory);
+        let full = |path: &[u8]| std::ffi::OsStr::from_bytes(&masters.full_path(path)).into();
+        if InodeId::from_raw(directory) == masters.cell().root() {
+            return Ok(full(b"/"));
+        }
+        let request = pb::FindNamesRequest { inodes: vec![directory] };
+        let reply = call_scan(&masters, &request, "finding the mounted directory")?;
+        Ok(full(reply.objects.first().and_then(|it| it.paths.first()).context("the directory was removed")?))
+    }
+
     /// Returns the masters of the primary or selected cell at a typed path, and the path from their cell's root.
     pub(crate) fn place(&self, typed: &Path) -> anyhow::Result<(Masters, Vec<u8>)> {
         Ok(self.place_from_root(from_root(self, typed)?))

@@ -86,6 +86,11 @@ impl Attributes {
             if_present(xattr_names(&source))?.into_iter().flatten().partition(|name| is_portable(name));
         let mut xattrs = read(&source, names.into_iter())?;
         xattrs.extend(item.acls.clone());
+        // MooseFS stores an ACL that only repeats the mode.
+        xattrs.retain(|name, value| {
+            name != AclKind::Access.attribute()
+                || !Acl::parse(value).is_ok_and(|acl| acl.is_none_or(|it| it.is_minimal()))
+        });
         let uid = Some(stat.uid()).filter(|uid| is_root || *uid == geteuid().as_raw());
         let gid = Some(stat.gid()).filter(|gid| {
             is_root || getgroups().into_iter().flatten().chain([getegid()]).any(|it| it.as_raw() == *gid)

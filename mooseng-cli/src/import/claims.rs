@@ -8,6 +8,8 @@ use parking_lot::{Condvar, Mutex};
 pub(super) enum Key {
     Inode(u64),
     Chunk(u64),
+    /// An inode of the destination.
+    Copy(u64),
 }
 
 #[derive(Debug, Default)]

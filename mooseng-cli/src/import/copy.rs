@@ -9,9 +9,10 @@ use mooseng_types::CellId;
 
 use super::attributes::{self, Attributes};
 use super::content::{self, Difference};
+use super::destination::if_found;
 use super::item::{Item, stamp};
 use super::job::Job;
-use super::state::{Record, as_bytes, as_path};
+use super::state::{Table, as_path};
 use super::walk::Visitor;
 use super::{prune, quotas, sharing};
 use crate::command::class::put::derive;
@@ -22,6 +23,9 @@ impl Visitor for Copy {
     const LABEL: &'static str = "importing";
 
     fn leaf(&self, job: &Job<'_>, item: &mut Item<'_>) -> Result<()> {
+        // Before the claim, another thread may have linked or taken over either copy.
+        item.record = job.state.record(item.stat.ino())?;
+        item.copy = item.copy.map(|_| anyhow::Ok(item.fs()?.metadata(&item.name)?)).transpose()?;
         if item.stat.nlink() > 1 && link(job, item)? {
             return Ok(());
         }
@@ -33,6 +37,9 @@ impl Visitor for Copy {
             && !(item.is_like(&copy)? && (copy.nlink == 1 || item.has_own_copy()))
         {
             clear(job, item)?;
+        }
+        if let Some(copy) = item.copy.filter(|_| !item.has_own_copy()) {
+            job.state.put(Table::Owners, &copy.inode.raw().to_be_bytes(), &item.stat.ino())?;
         }
         let copy = match source {
             Some(source) => {
@@ -107,7 +114,6 @@ fn clear(job: &Job<'_>, item: &mut Item<'_>) -> Result<()> {
 
 /// Links the name to the copy of another, if there is one. Returns whether that copy is up to date.
 fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
-    item.record = job.state.record(item.stat.ino())?;
     let Some(record) = item.record.clone() else { return Ok(false) };
     let (first, has_stamp) = (as_path(&record.path), record.stamp == stamp(&item.stat));
     // The source may have reused the inode number.
@@ -125,15 +131,17 @@ fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
             job.report.omit("hard links between cells", Some(&item.shown()));
             return Ok(false);
         }
-        count(job, item.copy.is_some(), true);
+        let existed = item.copy.is_some();
         clear(job, item)?;
-        job.destination.tree()?.hard_link(first, item.path()).context("cannot link it to its other name")?;
-        item.copy = Some(copy);
-        if record.pass != job.pass {
-            // The first name may be about to be deleted.
-            job.state
-                .put_record(item.stat.ino(), &Record { path: as_bytes(&item.path()).into(), ..record })?;
+        let linked = job.destination.tree()?.hard_link(first, item.path());
+        item.copy = if_found(item.fs()?.metadata(&item.name))?;
+        // The claim does not keep a directory above the first name from being replaced.
+        if !item.has_own_copy() && job.destination.find(first).is_none_or(|it| it.inode != copy.inode) {
+            return clear(job, item).map(|()| false);
         }
+        linked.context("cannot link it to its other name")?;
+        count(job, existed, true);
+        job.prefer_name(item)?;
     }
     Ok(item.is_unchanged() || (item.has_own_copy() && has_stamp && record.pass == job.pass))
 }

@@ -3,6 +3,7 @@
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::{Context as _, Result, ensure};
 use mooseng_client::FileSystem;
@@ -17,8 +18,9 @@ use crate::{Target, layout, output};
 
 pub(super) struct Destination {
     cluster: FileSystem,
-    /// From the file system root.
-    pub(super) path: PathBuf,
+    /// From the client's root, which may be that of an export.
+    path: PathBuf,
+    root: OnceLock<PathBuf>,
     /// The view of the directory. In a dry run it may not exist.
     pub(super) tree: Option<FileSystem>,
 }
@@ -122,7 +124,18 @@ impl Destination {
             .then(|| cluster.with_root(&path))
             .transpose()
             .with_context(shown)?;
-        Ok(Self { cluster, tree: tree.map(|it| it.no_follow()), path })
+        Ok(Self { cluster, tree: tree.map(|it| it.no_follow()), path, root: OnceLock::new() })
+    }
+
+    /// Returns the path for administrative calls.
+    pub(super) fn full_path(&self, cells: &Cells) -> Result<PathBuf> {
+        let root = match self.root.get() {
+            Some(root) => root,
+            None => cells
+                .path_of(self.cluster.metadata("/")?.inode.raw())
+                .map(|it| self.root.get_or_init(|| it))?,
+        };
+        Ok(root.join(self.path.strip_prefix("/")?))
     }
 
     pub(super) fn tree(&self) -> Result<&FileSystem> {

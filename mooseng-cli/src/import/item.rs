@@ -164,6 +164,8 @@ impl Item<'_> {
             .flatten()
             .map(|chunk| Key::Chunk(chunk.id))
             .chain([Key::Inode(self.stat.ino())])
+            .chain(self.copy.map(|it| Key::Copy(it.inode.raw())))
+            .chain(self.record.as_ref().map(|it| Key::Copy(it.inode)))
             .collect()
     }
 }

@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
@@ -75,22 +76,24 @@ impl<'a> Job<'a> {
         let stat = source.metadata().with_context(shown)?;
         ensure!(stat.is_dir(), "{} is not a directory", shown());
         let has_entries = rustix::fs::Dir::new(item::open(&source).with_context(shown)?)?.nth(2).is_some();
-        ensure!(
-            has_entries || !args.delete,
-            "{} is empty, so --delete would remove everything: check that it is mounted",
-            shown()
-        );
+
         let hides_acls = MooseFs::holds(&source);
         let moosefs = (hides_acls && !args.posix_only).then(MooseFs::find_tools).transpose()?;
         let path = destination::resolve(target, &args.destination)?;
         let state = State::open(args.state.as_deref(), &source, &path)?;
         let destination = Destination::open(target, args, &source, path, &state.directory)?;
+        ensure!(
+            has_entries || (!args.delete && destination.find(".".as_ref()).is_none_or(|it| it.size == 0)),
+            "{} is empty: check that it is mounted",
+            shown()
+        );
         let import = |it: &MooseFs| {
             Classes::import(&admin::masters(target)?, &it.classes(&source)?, args.dry_run, &report)
         };
         let classes = moosefs
             .as_ref()
-            .map(import)
+            // Another import may have just created a class.
+            .map(|it| import(it).or_else(|_| import(it)))
             .transpose()
             .context("cannot import the storage classes; --posix-only ignores them")?;
         if hides_acls {
@@ -130,6 +133,17 @@ impl<'a> Job<'a> {
         })
     }
 
+    /// Reports progress and signals also while all threads wait, until `done` is closed.
+    pub(super) fn watch(&self, done: &Receiver<()>) {
+        let mut has_told = false;
+        while done.recv_timeout(PAUSE_MAX) == Err(RecvTimeoutError::Timeout) {
+            self.report.show();
+            if self.is_interrupted.load(Ordering::Relaxed) && !std::mem::replace(&mut has_told, true) {
+                output::note("finishing the calls in progress; a second signal ends the import at once");
+            }
+        }
+    }
+
     /// Lists an object's failure, or stops the import if the others would fail too.
     pub(super) fn fail(&self, shown: &Path, error: &anyhow::Error) {
         use ErrorKind::{ConnectionAborted, NotConnected, ReadOnlyFilesystem, StorageFull};
@@ -138,6 +152,8 @@ impl<'a> Job<'a> {
             || error.is::<fjall::Error>()
         {
             self.fatal.get_or_init(|| format!("while importing {}: {error:#}", output::path(shown)));
+        } else if self.source.metadata().is_ok_and(|it| it.dev() != self.device) || !self.source.exists() {
+            self.fatal.get_or_init(|| "the source is no longer mounted".into());
         } else if self.check().is_ok() {
             self.report.fail(shown, error);
         }
@@ -198,6 +214,13 @@ impl<'a> Job<'a> {
             modified: item.stat.modified()?,
         });
         self.checkpoint_if_due()
+    }
+
+    /// Makes further links start from this name of a copy. The pass may still replace the recorded one.
+    pub(super) fn prefer_name(&self, item: &Item<'_>) -> Result<()> {
+        let path = as_bytes(&item.path()).to_vec();
+        let Some(record) = item.record.clone().filter(|it| it.path != path) else { return Ok(()) };
+        self.state.put_record(item.stat.ino(), &Record { path, ..record })
     }
 
     fn checkpoint_if_due(&self) -> Result<()> {

@@ -3,14 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Result;
-use mooseng_protocol::pb::SetQuotaRequest;
+use anyhow::{Result, ensure};
+use mooseng_protocol::pb::{GetQuotasRequest, SetQuotaRequest};
 use mooseng_types::quota::UNLIMITED;
 
 use super::item::Item;
 use super::job::Job;
 use super::moosefs::Quota;
 use super::state::{Table, as_bytes, as_path};
+use crate::admin::call_leader;
 
 /// Converts a quota. `copies` is the goal of its directory.
 fn convert(quota: &Quota, copies: u64) -> SetQuotaRequest {
@@ -36,8 +37,10 @@ fn unlimited() -> SetQuotaRequest {
 }
 
 fn set(job: &Job<'_>, directory: &Path, limits: &SetQuotaRequest) -> Result<()> {
-    let path: PathBuf = job.destination.path.join(directory).components().collect();
-    job.administer(|cells| cells.set_quota(as_bytes(&path).into(), limits.clone()))
+    job.administer(|cells| {
+        let path: PathBuf = job.destination.full_path(cells)?.join(directory).components().collect();
+        cells.set_quota(as_bytes(&path).into(), limits.clone())
+    })
 }
 
 /// Remembers a directory's quota for the end of the pass.
@@ -60,6 +63,22 @@ pub(super) fn note(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
         &convert(quota, job.classes.copies(&item.moosefs).unwrap_or(1)),
     )?;
     if is_known || item.copy.is_none() { Ok(()) } else { set(job, &path, &unlimited()) }
+}
+
+/// Fails if a directory's copy lacks its limits.
+pub(super) fn compare(job: &Job<'_>, item: &Item<'_>, inode: u64) -> Result<()> {
+    let quota = item.moosefs.quota.as_ref().filter(|it| it.soft.iter().chain(&it.hard).any(Option::is_some));
+    let Some(quota) = quota else { return Ok(()) };
+    let wanted = convert(quota, job.classes.copies(&item.moosefs).unwrap_or(1));
+    let reply =
+        job.administer(|cells| call_leader(&cells.owner(inode), &GetQuotasRequest { inode, owners: false }))?;
+    let own = reply.quotas.iter().find(|it| it.account.is_some_and(|it| it.id == inode));
+    let found = own.map(|it| [it.soft, it.hard].map(|limit| limit.map(|it| (it.inodes, it.bytes))));
+    ensure!(
+        found == Some([wanted.soft_inodes.zip(wanted.soft_bytes), wanted.hard_inodes.zip(wanted.hard_bytes)]),
+        "the quotas differ"
+    );
+    Ok(())
 }
 
 fn set_all(job: &Job<'_>, choose: fn(SetQuotaRequest) -> SetQuotaRequest) -> Result<()> {

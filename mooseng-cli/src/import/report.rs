@@ -76,8 +76,11 @@ impl Report {
     }
 
     pub(super) fn count(&self, change: impl FnOnce(&mut Totals)) {
-        let mut totals = self.totals.lock();
-        change(&mut totals);
+        change(&mut self.totals.lock());
+    }
+
+    pub(super) fn show(&self) {
+        let totals = self.totals.lock();
         let Some(phase) = &mut *self.phase.lock() else { return };
         let label = || format!("{}, {} read", phase.label, bytes(totals.read_bytes));
         if Progress::is_shown() {

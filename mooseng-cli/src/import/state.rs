@@ -28,6 +28,8 @@ pub(super) enum Table {
     Extra = 4,
     /// An inode or chunk, and the last dry run that has counted it.
     Counted = 5,
+    /// An inode of the destination, and the source inode that has taken it over from another.
+    Owners = 6,
 }
 
 /// The copy of a source inode.
@@ -139,8 +141,11 @@ impl State {
         })
     }
 
+    /// Returns a source inode's record, unless its copy belongs to another by now.
     pub(super) fn record(&self, inode: u64) -> Result<Option<Record>> {
-        self.get(Table::Records, &inode.to_be_bytes())
+        let Some(record) = self.get::<Record>(Table::Records, &inode.to_be_bytes())? else { return Ok(None) };
+        let owner: Option<u64> = self.get(Table::Owners, &record.inode.to_be_bytes())?;
+        Ok(owner.is_none_or(|it| it == inode).then_some(record))
     }
 
     pub(super) fn put_record(&self, inode: u64, record: &Record) -> Result<()> {

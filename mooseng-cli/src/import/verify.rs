@@ -34,6 +34,7 @@ fn compare(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
     if let Some(class) = job.classes.name(&item.moosefs) {
         ensure!(fs.class(&item.name)? == class, "the copy does not have the class {class}");
     }
+    super::quotas::compare(job, item, copy.inode.raw())?;
     Attributes::of(job, item)?.compare(item, &copy)
 }
 

@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use anyhow::{Result, ensure};
 use rayon::prelude::*;
 
+use super::claims::Key;
 use super::destination::if_found;
 use super::item::{self, Item, Level, Xattrs};
 use super::job::Job;
@@ -109,14 +110,14 @@ impl<V: Visitor> Walk<'_, V> {
         let is_reserved = copy.is_some_and(|it| crate::tree::changes::is_in_snapshot(it.inode.raw()));
         ensure!(!is_reserved, "the destination shows its snapshots under this name: rename it");
         let acls = if job.hides_acls { attributes::acls(&source, &stat)? } else { Xattrs::new() };
-        Ok(Item {
-            level,
-            name: name.into(),
-            record: job.state.record(stat.ino())?,
-            stat,
-            acls,
-            copy,
-            moosefs: Description::default(),
+        job.claims.with(&[Key::Inode(stat.ino())], || {
+            let record = job.state.record(stat.ino())?;
+            let item =
+                Item { level, name: name.into(), record, stat, acls, copy, moosefs: Description::default() };
+            if item.is_unchanged() {
+                job.prefer_name(&item)?;
+            }
+            Ok(item)
         })
     }
 

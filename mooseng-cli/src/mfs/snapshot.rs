@@ -91,6 +91,7 @@ fn place(source: &Path, destination: &Path) -> Result<PathBuf> {
 
 fn clone(source: &Path, to: &Path, style: Style, overwrites: bool) -> Result<()> {
     let source = Object::exactly_at(source)?;
+    require(!to.symlink_metadata().is_ok_and(|it| it.ino() == source.stat.ino()), Errno::INVAL)?;
     require(!source.stat.is_dir() || !to.starts_with(source.path.canonicalize()?), Errno::INVAL)?;
     let before = to.symlink_metadata().ok().filter(Metadata::is_dir);
     let (parent, name) = if before.is_some() { (Directory::open(to)?, ".".as_ref()) } else { split(to)? };

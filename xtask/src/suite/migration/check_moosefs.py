@@ -29,7 +29,7 @@ sh(source, "mfssettrashtime 86400 .\n" + FILL + """
     mfssetgoal -r 3 data; mfssettrashtime 7200 data/big
     mfsmakesnapshot data monday; mfsmakesnapshot data tuesday; mfssetgoal -r 1 tuesday; echo more >>data/two
     mfssetquota -p 99999 -i 2 -L 1Gi data; mfssetquota -I 1 acl; mfssetquota -S 1Gi empty
-    mfsseteattr -f noattrcache zero
+    mfsseteattr -f noattrcache zero; cp -a data/deep archived
 """)
 report = imported(f"--dry-run {both}", written_bytes=0)
 assert not os.path.exists(copy) and "labelled" not in sh(NEW, "mooseng class list")
@@ -71,6 +71,8 @@ sh(source, """echo new 1<>$'\\xff: 9\\n|-'; mfsmakesnapshot $'\\xff'* saved; rm 
     echo new 1<>data/big; mv tuesday moved; sleep 3""")
 assert imported(f"--delete --verify {both}", deleted=2)["written_bytes"] < 100_000
 compare_all()
+sh(copy, "mfsdelquota -A data")
+assert "quotas differ" in imported(f"--dry-run --verify {both}", 1, failed=1)["failures"][0]["error"]
 sh(copy, "mfsrmsnapshot friday; test ! -e friday")
 sh(copy, "mfsrmsnapshot data", 1)
 

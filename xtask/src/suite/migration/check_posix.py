@@ -32,6 +32,14 @@ compare(source, copy)
 imported(f"--state {source}-lost {both}", created=0)
 compare(source, copy)
 
+# Directories of hard links rotate, as in a backup scheme. The names in `kept` stay.
+sh(source, """mkdir a b c kept; for d in a b c; do for i in {1..20}; do echo $d$i >$d/$i; done; cp -al $d kept/; done
+    rm kept/c/1*; sleep 3""")
+for jobs in 16, 16, 1, 1:
+    imported(f"--delete --jobs {jobs} {both}")
+    compare(source, copy)
+    sh(source, "mv a t; mv b a; mv c b; mv t c")
+
 with open(os.environ["CONFIG"]) as file:
     masters = re.search(r"masters = \[.*?\]", file.read(), re.S)[0]
 home = os.path.abspath("home")

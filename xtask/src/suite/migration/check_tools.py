@@ -48,6 +48,7 @@ mfsmakesnapshot d/f d/z missing
 mfsmakesnapshot d/f missing/
 mfsmakesnapshot d missing/x
 mfsmakesnapshot d d/s/x
+mfsmakesnapshot -o d/f d
 umask 027; mfsmakesnapshot -c u plain; stat -c '%a %u' plain plain/f; mfsrmsnapshot plain n/d linked/ t; ls . n
 mfsrmsnapshot n d
 echo x >>n/f; touch n/s/mine; cp -a n/h n/copy; rm n/l n/p; mfsrmsnapshot -f n d; find n d | sort
