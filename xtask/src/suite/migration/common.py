@@ -49,6 +49,9 @@ def xattrs(path):
         except OSError:
             pass
     found.pop("user.mooseng.snapshot", None)
+    # An access ACL of three entries is the mode, and Linux file systems do not store it.
+    if len(found.get("system.posix_acl_access", "")) == 4 + 3 * 8:
+        del found["system.posix_acl_access"]
     return found
 
 
