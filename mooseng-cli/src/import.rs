@@ -24,13 +24,17 @@ use std::time::Duration;
 
 use anyhow::Result;
 use clap::Args;
+use mooseng_env::{Clock as _, SystemClock};
 use mooseng_types::{size, time};
 
 use self::job::Job;
+use self::state::Table;
 use crate::Target;
 
 /// A waiting thread takes on other directories, so its stack outgrows the depth of the tree.
 const STACK_BYTES: usize = 256 << 20;
+/// By then the masters have ended the session of a killed pass, whose leases would keep chunks from being shared.
+const PREDECESSOR_ENDS: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
@@ -99,6 +103,10 @@ fn work(job: &Job<'_>) -> Result<()> {
 }
 
 fn copy(job: &Job<'_>) -> Result<()> {
+    if job.state.get::<()>(Table::Running, &[])?.is_some() {
+        SystemClock::default().sleep(PREDECESSOR_ENDS);
+    }
+    job.state.put(Table::Running, &[], &())?;
     let copied = quotas::lift(job).and_then(|()| walk::run(job, &copy::Copy)).and_then(|()| prune::run(job));
-    copied.and(job.checkpoint()).and(quotas::apply(job))
+    copied.and(job.checkpoint()).and(quotas::apply(job)).and(job.state.remove(Table::Running, &[]))
 }

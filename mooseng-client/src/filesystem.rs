@@ -81,9 +81,20 @@ impl FileSystem {
 
     /// Connects with a configuration file, or the default one, and other values for some of its keys.
     pub fn connect_overriding(config: Option<&Path>, overrides: &[(String, String)]) -> io::Result<Self> {
+        Self::connect_as_instance(String::new(), config, overrides)
+    }
+
+    /// Like [`FileSystem::connect_overriding`], and ends the session of a dead process that had the same `instance`.
+    #[doc(hidden)]
+    pub fn connect_as_instance(
+        instance: String,
+        config: Option<&Path>,
+        overrides: &[(String, String)],
+    ) -> io::Result<Self> {
         let config = config.map(Path::to_owned).or_else(discovery::default_config);
         let mut options = ClientOptions::load(config.as_deref(), overrides).map_err(error::of_config)?;
         discovery::prefer_users_credentials(&mut options, overrides);
+        options.config.instance = instance;
         Self::connect_with(options)
     }
 

@@ -51,10 +51,9 @@ pub(super) fn resolve(target: &Target, typed: &Path) -> Result<PathBuf> {
 }
 
 fn connect(target: &Target, mut config: Option<&Path>, state: &Path) -> Result<FileSystem> {
-    // A session with the same name ends that of a killed import at once.
     let name = format!("{}:import-{:016x}", mooseng_env::host::name(), xxh3_64(as_bytes(state)));
     let mut keys = vec![
-        ("name", name),
+        ("name", name.clone()),
         ("mirrors", "false".into()),
         ("consistency", "strong".into()),
         ("acl", "true".into()),
@@ -76,7 +75,7 @@ fn connect(target: &Target, mut config: Option<&Path>, state: &Path) -> Result<F
             .map(|it| ("certificate_file", it.display().to_string())),
     );
     let keys: Vec<_> = keys.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-    FileSystem::connect_overriding(config, &keys)
+    FileSystem::connect_as_instance(name, config, &keys)
         .context("cannot connect as a client; --config names the configuration of a mount")
 }
 

@@ -30,6 +30,8 @@ pub(super) enum Table {
     Counted = 5,
     /// An inode of the destination, and the source inode that has taken it over from another.
     Owners = 6,
+    /// Has a row while a pass may hold write leases.
+    Running = 7,
 }
 
 /// The copy of a source inode.

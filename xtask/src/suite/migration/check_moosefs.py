@@ -57,6 +57,7 @@ time.sleep(3)
 assert imported(f"--delete {both}")["written_bytes"] < MIB
 compare_all()
 assert "A,B+C" in sh(NEW, "mooseng class show labelled")
+assert ":import-" not in sh(NEW, "mooseng session list")
 for name in "big", "small", "two":
     live, first, second = (chunks(f"{directory}/{name}") for directory in ("data", "monday", "tuesday"))
     assert first == second and live[0] == first[0] and (live == first) == (name != "two"), name
