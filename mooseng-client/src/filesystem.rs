@@ -9,6 +9,7 @@ mod credentials;
 mod dir;
 mod error;
 mod file;
+mod gateway;
 mod handle;
 mod limits;
 mod locks;

@@ -20,6 +20,8 @@ pub use crate::compat::keep_pages_small;
 /// ("info", "mooseng_master=debug"), `info` by default. A second call changes nothing.
 pub fn start_logging(json: bool) {
     let filter = EnvFilter::try_from_env("MOOSENG_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
+    // This library logs each missing object as an error, and signatures as details.
+    let filter = "s3s=off".parse().into_iter().fold(filter, EnvFilter::add_directive);
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).with_target(false);
     // Reporting a failed write to standard error would panic, so a full log disk would stop the daemon.

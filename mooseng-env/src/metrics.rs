@@ -107,7 +107,12 @@ impl Endpoint {
     #[must_use]
     pub fn start(daemon: Daemon, name: &str, listen: &str) -> Self {
         let assigned = std::env::var(LISTEN_VARIABLE).ok().filter(|_| listen == daemon.default_listen());
-        let listen = assigned.as_deref().unwrap_or(listen);
+        Self::start_as(daemon.name(), name, assigned.as_deref().unwrap_or(listen))
+    }
+
+    /// Like [`Endpoint::start`], for a daemon of any kind.
+    #[must_use]
+    pub fn start_as(daemon: &'static str, name: &str, listen: &str) -> Self {
         let shared = Arc::new(Shared {
             process: Process::new(daemon, name),
             source: Mutex::default(),

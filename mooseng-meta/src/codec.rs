@@ -108,6 +108,10 @@ impl<'a> Reader<'a> {
         Ok((format, Self(rest)))
     }
 
+    pub(crate) fn is_at_end(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn finish<T>(self, value: T) -> Result<T, CodecError> {
         if self.0.is_empty() { Ok(value) } else { Err(CodecError::Trailing(self.0.len())) }
     }

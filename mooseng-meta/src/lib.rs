@@ -53,6 +53,7 @@ mod reply;
 pub mod response;
 pub mod role;
 mod row;
+mod s3_key;
 pub mod security;
 pub mod server;
 pub mod session;
@@ -93,7 +94,7 @@ pub use command::{
     TokenCommand, TrashCommand, XattrMode,
 };
 pub use command::{ConfineCommand, TimelineCommand};
-pub use command::{ExportCommand, MemberCommand, PinCommand, ReserveChunks};
+pub use command::{ExportCommand, MemberCommand, PinCommand, Replacement, ReserveChunks};
 pub use command::{MERGE_PATHS_MAX, MergeCommand, SecurityCommand};
 pub use confinement::Confinement;
 pub use detached::{DetachedGoal, NO_FILE};
@@ -122,6 +123,7 @@ pub use reply::{Reply, WriteGrant};
 pub use response::{Grant, Response};
 pub use role::{Role, RoleStage, RoleState};
 pub use row::Row;
+pub use s3_key::S3Key;
 pub use server::{ServerMode, ServerPlace, ServerRow};
 pub use session::SessionRow;
 pub use settings::{Settings, Totals};

@@ -48,6 +48,7 @@ pub(crate) mod replica;
 pub(crate) mod reserve;
 pub(crate) mod restriction;
 pub(crate) mod role;
+pub(crate) mod s3_key;
 pub(crate) mod security;
 pub(crate) mod setting;
 pub(crate) mod share_chunks;

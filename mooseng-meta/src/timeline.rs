@@ -108,6 +108,7 @@ pub struct PolicyRows {
     pub(crate) mark: Mark,
     pub(crate) security: Security,
     pub(crate) exports: Vec<Export>,
+    pub(crate) s3_keys: Vec<crate::s3_key::S3Key>,
 }
 
 impl PolicyRows {

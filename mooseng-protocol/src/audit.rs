@@ -47,7 +47,7 @@ table! {
         FindNamesRequest BalanceStatusRequest ListClassesRequest ExplainClassRequest ListTrashRequest
         ListSettingsRequest GetTopologyRequest ListRegionsRequest ListSessionsRequest ListEventsRequest
         ListJoinTokensRequest ListLocksRequest ListCellsRequest AwaitRoundRequest GetRoleRequest ListConflictsRequest
-        GetSecurityRequest ListCertificatesRequest ListExportsRequest FindDirectoryRequest;
+        GetSecurityRequest ListCertificatesRequest ListExportsRequest FindDirectoryRequest ListS3KeysRequest;
     Each:
         RestoreQuarantinedRequest ScrubRequest SetDiskStateRequest AddMasterRequest RemoveMasterRequest
         TransferLeaderRequest UpgradeRequest PutClassRequest RemoveClassRequest ImportClassesRequest
@@ -55,7 +55,8 @@ table! {
         ChangeRegionsRequest EvictSessionRequest CreateJoinTokenRequest RevokeJoinTokenRequest RestartRequest
         BreakLocksRequest CreateCellRequest RemoveCellRequest AddMirrorRequest SetMirrorRequest PromoteRequest
         ChangeSecurityRequest IssueCertificateRequest RevokeCertificateRequest PutExportRequest RemoveExportRequest
-        ConfirmRestoreRequest SetQuotaRequest RemoveSnapshotRequest SetScheduleRequest;
+        ConfirmRestoreRequest SetQuotaRequest RemoveSnapshotRequest SetScheduleRequest CreateS3KeyRequest
+        RevokeS3KeyRequest;
     Bounded:
         SetClassRequest RescueChunkRequest RestoreTrashRequest ResolveConflictRequest;
 }

@@ -47,6 +47,8 @@ pub mod recall;
 mod role;
 pub mod rpc;
 pub mod rpc_metrics;
+#[doc(hidden)]
+pub mod s3;
 pub mod status;
 pub mod tls;
 pub mod token;

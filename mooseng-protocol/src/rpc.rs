@@ -113,6 +113,8 @@ macro_rules! with_requests {
             0x0172 SetAccessTimesRequest [Client] => Empty as operation,
             0x0173 GetParentRequest [Client] => GetParentReply as operation,
             0x0174 GetExportRequest [Client] => GetExportReply,
+            0x0175 ReplaceRequest [Client] => NamesReply as operation,
+            0x0176 DescribeNamesRequest [Client] => DescribeNamesReply as operation,
             0x0180 Recall [Master] => Empty,
             0x0181 LeaderChanged [Master] => Empty,
             0x0182 Forget [Master] => Empty,
@@ -229,6 +231,10 @@ macro_rules! with_requests {
             0x05a9 ListExportsRequest [Admin] => ListExportsReply,
             0x05aa RemoveExportRequest [Admin] => Export,
             0x05ab FindDirectoryRequest [Admin] => FindDirectoryReply,
+            0x05ac CreateS3KeyRequest [Admin] => S3Key,
+            0x05ad RevokeS3KeyRequest [Admin] => S3Key,
+            0x05ae ListS3KeysRequest [Admin] => S3KeysReply,
+            0x05af ServeS3Request [Client] => S3KeysReply,
         }
     };
 }

@@ -97,23 +97,24 @@ impl Connection {
         Ok(cell)
     }
 
-    /// Changes up to two objects of one cell, and those that lose the `removed` names,
+    /// Changes some objects in the cell of `at`, and those that lose the `removed` names,
     /// unless the program is fenced or the call is abandoned.
     pub(super) fn change<T>(
         &self,
         program: Program,
-        objects: [InodeId; 2],
+        at: InodeId,
+        objects: &[InodeId],
         removed: &[Name<'_>],
         change: impl FnOnce(&Arc<CellFs>, &[InodeId]) -> Result<T>,
     ) -> Result<T> {
-        let cell = self.cell(objects[0])?;
+        let cell = self.cell(at)?;
         if self.namespace.map().has_cells() {
             for other in self.cells.all_even_retired() {
                 let holds_lock = || other.client.locks.inspect(|locks| locks.is_holder(program));
                 other.check_tenure(&self.namespace, || program, holds_lock)?;
             }
         }
-        let mut running = self.changes.lock(&objects)?;
+        let mut running = self.changes.lock(objects)?;
         loop {
             let found = removed.iter().filter_map(|name| cell.target(*name).transpose());
             let named = found.map(|attr| Ok(attr?.inode)).collect::<Result<Vec<_>>>()?;
@@ -122,7 +123,7 @@ impl Connection {
                 return self.guarded(|| cell.under_fence(program, || change(&cell, &named))?)?;
             }
             drop(running);
-            running = self.changes.lock(&[&objects[..], &named].concat())?;
+            running = self.changes.lock(&[objects, &named].concat())?;
         }
     }
 

@@ -107,6 +107,15 @@ impl File {
         self.sync("sync_all", |cell, file| cell.client.fsync(file))
     }
 
+    /// Like [`File::sync_all`], with fewer requests for a small new file that will not change again.
+    #[doc(hidden)]
+    pub fn sync_complete(&self) -> io::Result<()> {
+        self.sync("sync_complete", |cell, file| {
+            cell.client.closed_files.save_complete(file);
+            cell.client.fsync(file)
+        })
+    }
+
     /// Like [`File::sync_all`], except that the modification time may become durable later.
     pub fn sync_data(&self) -> io::Result<()> {
         self.sync("sync_data", |cell, file| cell.client.fdatasync(file))
@@ -152,7 +161,9 @@ impl File {
         self.fs.connection.deliver(self.handle().scope(), synced)
     }
 
-    fn fetch(&self, offset: u64, length: usize) -> io::Result<Bytes> {
+    /// Reads up to 1 MiB, without a copy.
+    #[doc(hidden)]
+    pub fn fetch(&self, offset: u64, length: usize) -> io::Result<Bytes> {
         ensure(self.handle().mode.reads(), libc::EBADF)?;
         self.query("read", move |cell, file| {
             let data = cell.client.read(file, offset, length.min(TRANSFER_MAX) as u64)?;

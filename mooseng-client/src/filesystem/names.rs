@@ -140,7 +140,8 @@ impl FileSystem {
             check_rename(&from, &to, mode)?;
             Ok(fs.connection.change(
                 fs.credentials.program(),
-                [old.0, new.0],
+                old.0,
+                &[old.0, new.0],
                 &[old, new],
                 |cell, named| match named {
                     [source, target] if source == target && mode != RenameMode::NoReplace => Ok(()),

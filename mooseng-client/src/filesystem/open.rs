@@ -122,7 +122,7 @@ impl FileSystem {
         let handle = self.query("create_unnamed", directory.into(), move |fs, _, directory| {
             ensure(directory.kind == FileKind::Directory, libc::ENOTDIR)?;
             let (node, how) = (fs.credentials.node(FileKind::File, mode), OpenMode(libc::O_RDWR));
-            Ok(fs.change([directory.inode; 2], |cell| {
+            Ok(fs.connection.change(fs.credentials.program(), directory.inode, &[], &[], |cell, _| {
                 let (_, file) =
                     cell.create_unnamed(fs.ids(), directory.inode, node, fs.credentials.umask, how)?;
                 Ok(Handle::new(fs, cell, file, how))

@@ -87,12 +87,12 @@ impl FileSystem {
         objects: [InodeId; 2],
         change: impl FnOnce(&Arc<CellFs>) -> Result<T>,
     ) -> Result<T> {
-        self.connection.change(self.credentials.program(), objects, &[], |cell, _| change(cell))
+        self.connection.change(self.credentials.program(), objects[0], &objects, &[], |cell, _| change(cell))
     }
 
     /// Removes a name, which is a directory's if `is_directory`.
     pub(super) fn remove(&self, name: Name<'_>, is_directory: bool) -> Result<()> {
-        self.connection.change(self.credentials.program(), [name.0; 2], &[name], |cell, _| {
+        self.connection.change(self.credentials.program(), name.0, &[name.0], &[name], |cell, _| {
             if is_directory { cell.rmdir(self.ids(), name) } else { cell.unlink(self.ids(), name) }
         })
     }

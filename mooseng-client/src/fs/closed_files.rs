@@ -8,10 +8,11 @@ use std::sync::Arc;
 use mooseng_types::{FsError, InodeId};
 
 use super::executor::{Executor, WaitLimit};
-use super::inode::Inode;
+use super::inode::{Inode, OpenFile};
 use super::inode_table::InodeTable;
 use super::services::Base;
 use super::small_files::SmallFiles;
+use crate::cache::RequestStamp;
 use crate::file::{File, SmallOutcome};
 use crate::runtime::dirty_files::DirtyFileQueue;
 use crate::runtime::flusher::WriteBackQueue;
@@ -164,9 +165,24 @@ impl ClosedFiles {
     fn save_small(&self, files: &[Arc<Inode>]) {
         let begun = self.meta_cache.stamp();
         let inline = files.iter().filter(|inode| inode.lock().file.fits_inline());
-        let mut waiting: Vec<(&Arc<Inode>, SmallFile)> =
-            inline.filter_map(|inode| Some((inode, self.small_files.begin_content(inode)?))).collect();
-        // It has grown meanwhile.
+        self.commit_small(
+            inline.filter_map(|inode| Some((inode, self.small_files.begin_content(inode)?))).collect(),
+            begun,
+        );
+    }
+
+    /// Saves a complete new file without a write lease, if it is small. A flush handles the remainder.
+    pub(crate) fn save_complete(&self, file: &OpenFile) {
+        let begun = self.meta_cache.stamp();
+        let Some(mut content) = self.small_files.begin_content(&file.inode) else { return };
+        interrupt::masked(|| {
+            self.small_files.store_contents(&mut [&mut content]);
+            self.commit_small(vec![(&file.inode, content)], begun);
+        });
+    }
+
+    fn commit_small(&self, mut waiting: Vec<(&Arc<Inode>, SmallFile)>, begun: RequestStamp) {
+        // It has grown meanwhile, or the chunkservers have not stored it.
         for (inode, file) in waiting.extract_if(.., |(_, file)| !file.is_ready()) {
             self.small_files.end_content(inode, file, SmallOutcome::Withdrawn, begun);
         }

@@ -18,7 +18,10 @@ impl Namespace {
     /// Returns the root directory: that of the export, in the cell that serves it now, or else [`InodeId::ROOT`]. Fails
     /// with `ESTALE` if the export's cell has been removed.
     pub fn root(&self) -> Result<InodeId> {
-        let Some(export) = self.export() else { return Ok(InodeId::ROOT) };
+        self.export().map_or(Ok(InodeId::ROOT), |export| self.root_of(&export))
+    }
+
+    pub(crate) fn root_of(&self, export: &Export) -> Result<InodeId> {
         if export.cell == CellId::ROOT {
             return Ok(export.root);
         }
@@ -29,7 +32,7 @@ impl Namespace {
             }
             // A junction has the number of its first cell, which may have been removed since.
             let junction = map.junction_of(export.cell).map_or(export.cell.raw().into(), |it| it.id);
-            Some(root_in(&export, self.cell_at(map, junction)?))
+            Some(root_in(export, self.cell_at(map, junction)?))
         })
     }
 }

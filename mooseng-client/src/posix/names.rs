@@ -4,6 +4,7 @@ use mooseng_types::{Attributes, FileName, FsError, InodeId};
 
 use super::{CellFs, Ids};
 use crate::Result;
+use crate::runtime::master::gateway::Replacement;
 use crate::types::{Caller, NewNode, RenameMode};
 
 /// A directory, and a name in it.
@@ -31,6 +32,12 @@ impl CellFs {
     pub(crate) fn unlink(&self, ids: Ids<'_>, name: Name<'_>) -> Result<()> {
         self.check_remove(ids, name)?;
         self.remove_checked(ids, &[name], |remover| self.client.names.unlink(name.0, name.1, remover))
+    }
+
+    pub(crate) fn replace(&self, ids: Ids<'_>, name: Name<'_>, it: &Replacement) -> Result<()> {
+        self.check_remove(ids, name)?;
+        it.new.map(|new| self.check_link(ids, new, name.0)).transpose()?;
+        self.remove_checked(ids, &[name], |remover| self.client.names.replace(name, it, remover))
     }
 
     pub(crate) fn rmdir(&self, ids: Ids<'_>, name: Name<'_>) -> Result<()> {

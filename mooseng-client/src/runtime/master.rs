@@ -11,6 +11,7 @@ mod delegated;
 mod dial;
 mod files;
 mod followers;
+pub(crate) mod gateway;
 mod inodes;
 mod locks;
 mod map_reader;

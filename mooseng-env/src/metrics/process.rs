@@ -6,7 +6,6 @@ use mooseng_types::metrics::Samples;
 use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
 
-use super::Daemon;
 use crate::daemon::open_files_limit;
 
 mooseng_types::define_metrics! {
@@ -21,13 +20,13 @@ mooseng_types::define_metrics! {
 }
 
 pub(super) struct Process {
-    daemon: Daemon,
+    daemon: &'static str,
     name: Mutex<String>,
     started: Duration,
 }
 
 impl Process {
-    pub(super) fn new(daemon: Daemon, name: &str) -> Self {
+    pub(super) fn new(daemon: &'static str, name: &str) -> Self {
         Self {
             daemon,
             name: Mutex::new(name.to_owned()),
@@ -40,8 +39,8 @@ impl Process {
     }
 
     pub(super) fn collect(&self, is_ready: bool, samples: &mut Samples) {
-        samples.set(&INFO, &[self.daemon.name(), &self.name(), env!("CARGO_PKG_VERSION")], true);
-        samples.set(&READY, &[self.daemon.name()], is_ready);
+        samples.set(&INFO, &[self.daemon, &self.name(), env!("CARGO_PKG_VERSION")], true);
+        samples.set(&READY, &[self.daemon], is_ready);
         samples.set(&STARTED, &[], self.started);
         samples.set(
             &CPU,

@@ -11,6 +11,7 @@ pub(crate) mod masters;
 pub(crate) mod quotas;
 pub(crate) mod regions;
 pub(crate) mod rescue;
+pub(super) mod s3;
 pub(crate) mod servers;
 pub(crate) mod sessions;
 pub(crate) mod settings;
@@ -77,6 +78,7 @@ pub(super) fn cluster_status(
         joining: joining(group, now),
         master_number: group.config().id.number(),
         daemons: view.cluster.daemons(groups.root()),
+        gateways: view.cluster.daemons.gateways(now),
         mount_versions: view.cluster.count_versions(cell.iter().flat_map(|cell| cell.sessions.conns())),
         level: state.format_version().raw().into(),
         workers: cell.iter().flat_map(|cell| cell.workers.status()).map(worker).collect(),

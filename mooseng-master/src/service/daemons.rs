@@ -1,6 +1,7 @@
 //! The host, release and certificate of each master and chunkserver, and the releases of the mounts.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::pb;
@@ -14,6 +15,9 @@ use crate::group::Group;
 const DEPARTED_MAX: usize = 1024;
 /// The most releases of mounts in a reply. Clients state them as free text.
 const VERSIONS_MAX: usize = 64;
+const GATEWAYS_MAX: usize = 256;
+/// How long a gateway is listed after its last call.
+const GATEWAY_TERM: Duration = Duration::from_secs(10);
 
 /// What the open connections do not show.
 #[derive(Debug, Default)]
@@ -22,6 +26,21 @@ pub(crate) struct Daemons {
     pub(crate) host: String,
     /// By role and number. Retiring a dead host needs them.
     departed: BTreeMap<(Role, u64), pb::DaemonInfo>,
+    /// The URLs of the S3 gateways, and until when they are listed.
+    gateways: BTreeMap<String, Duration>,
+}
+
+impl Daemons {
+    pub(super) fn record_gateway(&mut self, url: String, now: Duration) {
+        self.gateways.retain(|other, until| *until > now && *other != url);
+        if self.gateways.len() < GATEWAYS_MAX && !url.is_empty() {
+            self.gateways.insert(url, now + GATEWAY_TERM);
+        }
+    }
+
+    pub(super) fn gateways(&self, now: Duration) -> Vec<String> {
+        self.gateways.iter().filter(|(_, until)| **until > now).map(|(url, _)| url.clone()).collect()
+    }
 }
 
 impl Cluster {

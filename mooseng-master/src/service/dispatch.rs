@@ -217,6 +217,7 @@ pub(super) fn dispatch(
         0x05a8..=0x05aa => {
             admin::exports::dispatch(&mut service.cell(CellId::ROOT).leases, groups, now, header.kind, body)
         }
+        0x05ac..=0x05af => admin::s3::dispatch(&mut service.cluster, groups.root(), now, header.kind, body),
         0x05b0..=0x05b7 => join::dispatch(groups.root(), now, from, header.kind, body),
         pb::RestartRequest::KIND => {
             let instance = decode::<pb::RestartRequest>(body)?.instance;

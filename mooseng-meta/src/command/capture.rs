@@ -59,6 +59,7 @@ impl Command {
         match self {
             Self::Own(delegated) => delegated.change().check_shared(t),
             Self::Name(NameCommand::RemoveAs { change, .. }) => Self::Name(*change.clone()).check_shared(t),
+            Self::Name(NameCommand::Replace(it)) => it.steps().try_for_each(|step| step.check_shared(t)),
             Self::Name(NameCommand::Create { name, .. })
             | Self::Trash(TrashCommand::Restore { name, .. }) => limits::check_name(name),
             Self::Name(NameCommand::Link { inode, new_name, .. }) => {

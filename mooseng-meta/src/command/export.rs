@@ -1,11 +1,12 @@
-//! Commands on exports.
+//! Commands on exports, and on the S3 keys for them.
 
 use mooseng_types::{Export, ExportId, FsError};
 
 use super::{ClusterCommand, Command, tag};
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::export_table;
+use crate::op::{export_table, s3_key};
 use crate::reply::Reply;
+use crate::s3_key::S3Key;
 use crate::tables::Tables;
 
 /// A change to the exports.
@@ -16,6 +17,9 @@ pub enum ExportCommand {
     Put(Box<Export>),
     /// Removes an export.
     Remove(ExportId),
+    /// Adds or revokes an S3 key.
+    #[doc(hidden)]
+    SetS3Key { key: S3Key, is_valid: bool },
 }
 
 impl From<ExportCommand> for Command {
@@ -29,6 +33,7 @@ impl ExportCommand {
         match self {
             Self::Put(export) => export_table::put(t, export),
             Self::Remove(id) => export_table::remove(t, *id),
+            Self::SetS3Key { key, is_valid } => s3_key::set(t, key, *is_valid),
         }
     }
 
@@ -37,6 +42,11 @@ impl ExportCommand {
             Self::Put(export) => {
                 w.u8(tag::PUT_EXPORT);
                 w.export(export);
+            }
+            Self::SetS3Key { key, is_valid } => {
+                w.u8(tag::SET_S3_KEY);
+                w.s3_key(key);
+                w.u8((*is_valid).into());
             }
             Self::Remove(id) => {
                 w.u8(tag::REMOVE_EXPORT);
@@ -50,6 +60,7 @@ impl ExportCommand {
         match tag {
             tag::PUT_EXPORT => Ok(Self::Put(Box::new(r.export()?))),
             tag::REMOVE_EXPORT => Ok(Self::Remove(ExportId::from_raw(r.narrow()?))),
+            tag::SET_S3_KEY => Ok(Self::SetS3Key { key: r.s3_key()?, is_valid: r.bool()? }),
             _ => Err(CodecError::Value("command")),
         }
     }

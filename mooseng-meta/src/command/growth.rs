@@ -56,6 +56,7 @@ fn check_name(t: &Tables, command: &NameCommand) -> Result<(), FsError> {
         NameCommand::Whiteout { parent, new_parent, uid, gid, .. } => {
             check_move(t, parent, new_parent).and(check_create(t, parent, uid, gid))
         }
+        NameCommand::Replace(ref it) => it.steps().try_for_each(|step| step.check_quotas(t)),
         NameCommand::RemoveAs { ref change, .. } => check_name(t, change),
         _ => Ok(()),
     }

@@ -1,11 +1,12 @@
 //! Commands that change directory entries.
 
+mod encoding;
+
 use bytes::Bytes;
 use mooseng_types::permission::{Actor, SET_GID};
 use mooseng_types::{Accessor, FileKind, FileName, FormatVersion, FsError, InodeId, NewObject, TimeNs};
 
-use super::{Command, tag};
-use crate::codec::{CodecError, Reader, Writer};
+use super::{Command, Replacement};
 use crate::conflict::Resolution;
 use crate::op::rename::RenameMode;
 use crate::op::view::View;
@@ -111,9 +112,12 @@ pub enum NameCommand {
     RemoveAs {
         /// The user.
         uid: u32,
-        /// An `Unlink`, `Rmdir`, `Rename` or `Whiteout`.
+        /// An `Unlink`, `Rmdir`, `Rename`, `Whiteout` or `Replace`.
         change: Box<Self>,
     },
+    /// Gives a name to an unnamed file, under a precondition.
+    #[doc(hidden)]
+    Replace(Box<Replacement>),
 }
 
 impl From<NameCommand> for Command {
@@ -127,6 +131,7 @@ impl NameCommand {
         match self {
             Self::Create { kind, target, .. } => create::check(*kind, target),
             Self::RemoveAs { change, .. } => change.check(),
+            Self::Replace(it) => it.check(),
             Self::Link { .. }
             | Self::Unlink { .. }
             | Self::Rmdir { .. }
@@ -142,7 +147,7 @@ impl NameCommand {
             Self::Create { umasked: 1.., .. } => FormatVersion::POSIX,
             Self::CreateUnnamed { .. } | Self::Whiteout { .. } => FormatVersion::POSIX,
             Self::Resolve(_) => FormatVersion::CELLS,
-            Self::RemoveAs { .. } => FormatVersion::RESILIENCE,
+            Self::RemoveAs { .. } | Self::Replace(_) => FormatVersion::RESILIENCE,
             _ => FormatVersion::FIRST,
         }
     }
@@ -162,6 +167,10 @@ impl NameCommand {
                 with(*other);
             }
             Self::RemoveAs { change, .. } => change.each_object(with),
+            Self::Replace(it) => {
+                with(it.parent);
+                it.new.iter().for_each(|new| with(new.0));
+            }
             Self::Resolve(it) => {
                 with(it.parent);
                 it.versions().for_each(|(_, inode)| with(*inode));
@@ -173,6 +182,7 @@ impl NameCommand {
         match self {
             Self::Unlink { parent, name } | Self::Rmdir { parent, name } => with(*parent, name),
             Self::RemoveAs { change, .. } => change.each_name(with),
+            Self::Replace(it) => with(it.parent, &it.name),
             Self::Rename { parent, name, new_parent, new_name, .. }
             | Self::Whiteout { parent, name, new_parent, new_name, .. } => {
                 with(*parent, name);
@@ -187,12 +197,13 @@ impl NameCommand {
         match self {
             Self::Create { name, target, .. } => name.as_bytes().len() + target.len(),
             Self::Resolve(it) => size_of_val(it.discard.as_slice()),
+            Self::Replace(it) => it.new.as_ref().map_or(0, |(_, name, value)| name.len() + value.len()),
+            Self::RemoveAs { change, .. } => change.payload(),
             Self::Link { .. }
             | Self::Unlink { .. }
             | Self::Rmdir { .. }
             | Self::Rename { .. }
             | Self::CreateUnnamed { .. }
-            | Self::RemoveAs { .. }
             | Self::Whiteout { .. } => 0,
         }
     }
@@ -253,6 +264,7 @@ impl NameCommand {
                 rename::leaving_whiteout(t, stamp, old, new, mode, *uid, *gid)
             }
             Self::Resolve(it) => conflict::resolve(t, stamp, it),
+            Self::Replace(it) => it.run(t, stamp),
             Self::RemoveAs { uid, change } => {
                 change.check_sticky(t, *uid).and_then(|()| change.run(t, stamp))
             }
@@ -312,6 +324,7 @@ impl NameCommand {
                 return Ok(change.admit(view)?.map(|it| Self::RemoveAs { uid: *uid, change: it.into() }));
             }
             Self::Resolve(_) => return Err(FsError::NotPermitted),
+            Self::Replace(it) => it.admit(view)?,
         }
         Ok(self.squashed(view))
     }
@@ -329,6 +342,7 @@ impl NameCommand {
             | Self::Rmdir { .. }
             | Self::Rename { .. }
             | Self::RemoveAs { .. }
+            | Self::Replace(_)
             | Self::Resolve(_) => return None,
         };
         *uid = if actor.has_uid(*uid) { *uid } else { view.confinement.anon_uid };
@@ -354,154 +368,8 @@ impl NameCommand {
             | Self::Rename { .. }
             | Self::Whiteout { .. }
             | Self::RemoveAs { .. }
+            | Self::Replace(_)
             | Self::Resolve(_) => false,
-        }
-    }
-
-    pub(super) fn encode(&self, w: &mut Writer) {
-        match self {
-            Self::Create { parent, name, kind, mode, umasked, uid, gid, rdev, target } => {
-                w.u8(if *umasked == 0 { tag::CREATE } else { tag::CREATE_UMASKED });
-                w.inode(*parent);
-                w.name(name);
-                w.u8(kind.raw());
-                for number in [u32::from(*mode), *uid, *gid, *rdev] {
-                    w.var(number.into());
-                }
-                w.bytes(target);
-                if *umasked != 0 {
-                    w.var((*umasked).into());
-                }
-            }
-            Self::Link { inode, new_parent, new_name } => {
-                w.u8(tag::LINK);
-                w.inode(*inode);
-                w.inode(*new_parent);
-                w.name(new_name);
-            }
-            Self::Unlink { parent, name } => {
-                w.u8(tag::UNLINK);
-                w.inode(*parent);
-                w.name(name);
-            }
-            Self::Rmdir { parent, name } => {
-                w.u8(tag::RMDIR);
-                w.inode(*parent);
-                w.name(name);
-            }
-            Self::Rename { parent, name, new_parent, new_name, mode } => {
-                w.u8(tag::RENAME);
-                w.inode(*parent);
-                w.name(name);
-                w.inode(*new_parent);
-                w.name(new_name);
-                w.u8(mode.raw());
-            }
-            Self::CreateUnnamed { parent, mode, umasked, uid, gid, is_linkable } => {
-                w.u8(tag::CREATE_UNNAMED);
-                w.inode(*parent);
-                for number in [u32::from(*mode), u32::from(*umasked), *uid, *gid] {
-                    w.var(number.into());
-                }
-                w.u8((*is_linkable).into());
-            }
-            Self::Whiteout { parent, name, new_parent, new_name, no_replace, uid, gid } => {
-                w.u8(tag::WHITEOUT);
-                w.inode(*parent);
-                w.name(name);
-                w.inode(*new_parent);
-                w.name(new_name);
-                w.u8((*no_replace).into());
-                w.var((*uid).into());
-                w.var((*gid).into());
-            }
-            Self::Resolve(it) => {
-                w.u8(tag::RESOLVE_CONFLICT);
-                it.encode(w);
-            }
-            Self::RemoveAs { uid, change } => {
-                w.u8(tag::REMOVE_AS);
-                w.var((*uid).into());
-                change.encode(w);
-            }
-        }
-    }
-
-    /// Decodes the command with this tag; `None` if it belongs to another family.
-    pub(super) fn decode(tag: u8, r: &mut Reader<'_>) -> Result<Option<Self>, CodecError> {
-        Ok(Some(match tag {
-            tag::CREATE | tag::CREATE_UMASKED => Self::Create {
-                parent: r.inode()?,
-                name: r.name()?,
-                kind: r.kind()?,
-                mode: r.narrow()?,
-                uid: r.narrow()?,
-                gid: r.narrow()?,
-                rdev: r.narrow()?,
-                target: r.bytes()?,
-                umasked: if tag == tag::CREATE { 0 } else { umasked(r)? },
-            },
-            tag::LINK => Self::Link { inode: r.inode()?, new_parent: r.inode()?, new_name: r.name()? },
-            tag::UNLINK => Self::Unlink { parent: r.inode()?, name: r.name()? },
-            tag::RMDIR => Self::Rmdir { parent: r.inode()?, name: r.name()? },
-            tag::RENAME => Self::Rename {
-                parent: r.inode()?,
-                name: r.name()?,
-                new_parent: r.inode()?,
-                new_name: r.name()?,
-                mode: RenameMode::from_raw(r.u8()?).ok_or(CodecError::Value("rename mode"))?,
-            },
-            tag::CREATE_UNNAMED => Self::CreateUnnamed {
-                parent: r.inode()?,
-                mode: r.narrow()?,
-                umasked: r.narrow()?,
-                uid: r.narrow()?,
-                gid: r.narrow()?,
-                is_linkable: r.bool()?,
-            },
-            tag::WHITEOUT => Self::Whiteout {
-                parent: r.inode()?,
-                name: r.name()?,
-                new_parent: r.inode()?,
-                new_name: r.name()?,
-                no_replace: r.bool()?,
-                uid: r.narrow()?,
-                gid: r.narrow()?,
-            },
-            tag::RESOLVE_CONFLICT => Self::Resolve(Box::new(Resolution::decode(r)?)),
-            tag::REMOVE_AS => Self::RemoveAs { uid: r.narrow()?, change: Box::new(removal(r)?) },
-            _ => return Ok(None),
-        }))
-    }
-}
-
-fn removal(r: &mut Reader<'_>) -> Result<NameCommand, CodecError> {
-    let change = match r.u8()? {
-        tag @ (tag::UNLINK | tag::RMDIR | tag::RENAME | tag::WHITEOUT) => NameCommand::decode(tag, r)?,
-        _ => None,
-    };
-    change.ok_or(CodecError::Value("removal"))
-}
-
-fn umasked(r: &mut Reader<'_>) -> Result<u16, CodecError> {
-    Some(r.narrow()?).filter(|bits| *bits != 0).ok_or(CodecError::Value("umask"))
-}
-
-impl RenameMode {
-    const fn raw(self) -> u8 {
-        match self {
-            Self::Replace => 0,
-            Self::NoReplace => 1,
-            Self::Exchange => 2,
-        }
-    }
-
-    const fn from_raw(raw: u8) -> Option<Self> {
-        match raw {
-            0 => Some(Self::Replace),
-            1 => Some(Self::NoReplace),
-            2 => Some(Self::Exchange),
-            _ => None,
         }
     }
 }

@@ -140,3 +140,5 @@ pub(super) const RETURN_CREDIT: u8 = 153;
 pub(super) const CHANGE_TREES: u8 = 154;
 pub(super) const SHARE_CHUNKS: u8 = 155;
 pub(super) const RECOVER_TAIL: u8 = 156;
+pub(super) const REPLACE: u8 = 157;
+pub(super) const SET_S3_KEY: u8 = 158;

@@ -29,6 +29,7 @@ pub(crate) fn reinstate(t: &mut Tables, lost: &PolicyRows) -> Result<Reply, FsEr
     }
     let [.., next_export, _, _] = lost.mark.issued;
     reinstate_exports(t, &lost.exports, next_export, is_amended);
+    super::s3_key::reinstate(t, &lost.s3_keys, restore.known_policy);
     t.raise_policy_version();
     t.timeline.restore = Restore {
         known_policy: lost.security.number,

@@ -8,6 +8,13 @@ use crate::security::{NodeCertificate, NodeId, Security};
 use crate::state::MetaState;
 
 impl MetaState {
+    /// Returns the valid keys of S3 gateways.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn s3_keys(&self) -> Vec<crate::s3_key::S3Key> {
+        self.tables.s3_keys()
+    }
+
     /// Returns the security policy. Only the root cell's has a meaning.
     #[must_use]
     pub fn security(&self) -> &Security {

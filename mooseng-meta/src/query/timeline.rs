@@ -100,7 +100,12 @@ impl MetaState {
     #[must_use]
     pub fn policy_rows(&self) -> PolicyRows {
         let exports = self.exports().map(|it| Export::clone(it)).collect();
-        let mut rows = PolicyRows { mark: self.mark(), security: self.security().clone(), exports };
+        let mut rows = PolicyRows {
+            mark: self.mark(),
+            security: self.security().clone(),
+            exports,
+            s3_keys: self.s3_keys(),
+        };
         if rows.encode().len() > PolicyRows::BYTES_MAX {
             // Paths are only shown.
             rows.exports.iter_mut().for_each(|it| it.path = b"/...".into());

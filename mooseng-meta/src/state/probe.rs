@@ -44,6 +44,7 @@ const TABLES: &[(&[u8], Decoder)] = &[
     (key::CHUNK_RESERVATIONS, decodes::<ChunkReservation>),
     (key::SESSION_RESERVATIONS, decodes::<SessionReservations>),
     (key::JOIN_TOKENS, decodes::<JoinToken>),
+    (key::S3_KEYS, decodes::<Vec<crate::s3_key::S3Key>>),
     (&key::INDEXED, decodes::<Indexed>),
     (&key::VALUES, decodes::<NamedValues>),
     (&key::TOPOLOGY, decodes::<Topology>),

@@ -118,3 +118,33 @@ fn file_records_directory_of_its_only_name() {
     assert_eq!([old, new].map(|file| world.state.directory_of(file)), [Ok(Some(directory)), Ok(None)]);
     assert_clean(&world);
 }
+
+#[test]
+fn replacement_happens_whole_and_only_if_the_name_is_as_expected() {
+    let mut world = world();
+    world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
+    world.make(ROOT, "directory", FileKind::Directory);
+    let [one, two] = [(); 2].map(|()| world.attr(unnamed(true)).inode);
+    let absent = Some((InodeId::from_raw(0), 0));
+    let replace = |name, expected, new: Option<InodeId>| {
+        let new = new.map(|inode| (inode, "user.a".into(), "b".into()));
+        NameCommand::Replace(Box::new(crate::Replacement {
+            parent: ROOT,
+            name: World::name(name),
+            expected,
+            new,
+        }))
+    };
+    world.done(replace("f", absent, Some(one)));
+    world.refused(FsError::Exists, replace("f", absent, Some(two)));
+    world.refused(FsError::Exists, replace("f", Some((one, 7)), Some(two)));
+    world.refused(FsError::IsDirectory, replace("directory", None, Some(two)));
+    world.refused(FsError::Invalid, replace("f", None, Some(one)));
+    world.done(NameCommand::RemoveAs { uid: 1, change: replace("f", Some((one, 0)), Some(two)).into() });
+    assert_eq!(world.lookup(ROOT, "f").unwrap().inode, two);
+    assert_eq!(world.state.getxattr(two, b"user.a").unwrap(), "b");
+    world.refused(FsError::Exists, replace("f", Some((one, 0)), None));
+    world.done(replace("f", Some((two, 0)), None));
+    assert_eq!(world.lookup(ROOT, "f"), Err(FsError::NotFound));
+    assert_clean(&world);
+}

@@ -29,6 +29,7 @@ fn backup() -> World {
     let mut world = World::new();
     world.done(ClusterCommand::RaiseLevel { level: FormatVersion::RESILIENCE });
     rotate(&mut world, "first");
+    (1..=3).for_each(|id| set_s3_key(&mut world, id, true));
     world.done(SecurityCommand::SetKey { key: SharedKey::Client, is_revoked: true });
     ["kept", "removed", "rekeyed", "restricted"]
         .into_iter()
@@ -116,5 +117,22 @@ fn late_policy_undoes_no_restriction_from_after_the_restore() {
         let both = state.export_by_name("restricted").unwrap();
         assert_eq!((both.read_only, both.squash, both.networks.len()), (true, Squash::All, 1));
         assert_eq!(crate::check(state), []);
+    }
+}
+
+fn set_s3_key(world: &mut World, id: u64, is_valid: bool) {
+    let key = crate::S3Key { id, export: None, uid: 1, gid: 2, created: TimeNs::default(), since: 0 };
+    world.done(ExportCommand::SetS3Key { key, is_valid });
+}
+
+#[test]
+fn s3_key_survives_a_restore_unless_either_history_has_revoked_it() {
+    let (mut lost, mut restored) = (lost(), recovered());
+    set_s3_key(&mut restored, 1, false);
+    set_s3_key(&mut restored, 9, true);
+    for (id, is_valid, left) in [(2, false, &[3, 9][..]), (4, true, &[3, 4, 9]), (4, false, &[3, 9])] {
+        set_s3_key(&mut lost, id, is_valid);
+        restored.done(policy_of(&lost));
+        assert_eq!(restored.state.s3_keys().iter().map(|it| it.id).collect::<Vec<_>>(), left);
     }
 }

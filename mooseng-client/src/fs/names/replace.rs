@@ -2,11 +2,32 @@
 
 use mooseng_types::{Attributes, FileName, FsError, InodeFlags, InodeId};
 
-use super::Names;
+use super::{Changed, Names, Target, bytes};
 use crate::Result;
+use crate::runtime::master::gateway::Replacement;
 use crate::types::RenameMode;
 
 impl Names {
+    /// Takes a name from its file, and gives it to an unnamed one, in one log entry.
+    pub(crate) fn replace(
+        &self,
+        (parent, name): (InodeId, &FileName),
+        it: &Replacement,
+        remover: Option<u32>,
+    ) -> Result<()> {
+        let _change =
+            if it.new.is_some() { Some(self.admission.writable()?) } else { self.admission.removable()? };
+        self.closed_files.flush_closed(None)?;
+        it.new.map(|new| self.complete_unnamed(new)).transpose()?;
+        let _spent = it.new.map(|new| self.quotas.for_link(new, parent)).transpose()?;
+        let _removal = self.begin_removal(self.cached_target(parent, name))?;
+        let replaced = self.change_names([parent; 2], || {
+            let names = vec![(parent, bytes(name), it.new.map_or(Target::Nowhere, Target::To))];
+            Ok(Changed { names, post_op: self.masters.replace((parent, name), it, remover)?, created: None })
+        });
+        replaced.map(drop)
+    }
+
     /// Before an unnamed file gets its name, commits its content and attributes, and fails if it has lost data.
     pub(super) fn complete_unnamed(&self, inode: InodeId) -> Result<()> {
         let is_unnamed = |attr: Attributes| attr.flags().has(InodeFlags::LINKABLE);

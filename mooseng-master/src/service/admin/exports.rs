@@ -156,7 +156,7 @@ fn remove(state: &MetaState, it: &pb::RemoveExportRequest) -> Result<Action, Cal
     }
 }
 
-fn propose(command: ExportCommand, context: Context) -> Action {
+pub(super) fn propose(command: ExportCommand, context: Context) -> Action {
     Action::Propose { cell: CellId::ROOT, request: None, command: Box::new(command.into()), context }
 }
 
@@ -183,6 +183,11 @@ pub(crate) fn not_applied(error: FsError, name: &str) -> CallError {
 /// Describes an administrator's command for the event log, as its subject and message.
 pub(crate) fn describe(state: &MetaState, command: &ExportCommand) -> Option<(String, String)> {
     let (name, done) = match command {
+        ExportCommand::SetS3Key { key, is_valid } => {
+            let (name, done) =
+                (mooseng_protocol::s3::access_key(key.id), if *is_valid { "created" } else { "revoked" });
+            return Some((name.clone(), format!("S3 key {name} of user {} was {done}", key.uid)));
+        }
         ExportCommand::Remove(id) => (&state.export_by_id(*id)?.name, "removed".to_owned()),
         ExportCommand::Put(export) => {
             let done = if export.id == ExportId::NEW { "created" } else { "changed" };

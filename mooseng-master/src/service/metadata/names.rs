@@ -1,6 +1,6 @@
 //! The operations that create, move and remove names.
 
-use mooseng_meta::{ClusterCommand, Command, NameCommand, RenameMode};
+use mooseng_meta::{ClusterCommand, Command, NameCommand, RenameMode, Replacement};
 use mooseng_protocol::convert::{BadMessage, kind as kind_of, mode};
 use mooseng_protocol::pb;
 use mooseng_protocol::status::CallError;
@@ -110,6 +110,31 @@ impl Change for pb::LinkRequest {
         let (new_parent, new_name) = (inode(self.new_parent), FileName::parse(&self.new_name)?);
         let command = NameCommand::Link { inode: inode(self.inode), new_parent, new_name };
         Ok(ChangeRequest::new(self.meta, command, Context::Linked(new_parent)))
+    }
+}
+
+impl Change for pb::ReplaceRequest {
+    const SINCE: FormatVersion = FormatVersion::RESILIENCE;
+
+    fn meta(&self) -> Option<pb::RequestMeta> {
+        self.meta
+    }
+
+    fn confine(&mut self, screen: &Screen<'_>) -> Result<(), CallError> {
+        self.inode.iter_mut().chain([&mut self.parent]).for_each(|it| screen.mask(it));
+        Ok(())
+    }
+
+    fn command(self, _: &mut Call<'_>) -> Result<ChangeRequest, CallError> {
+        let (parent, name) = (inode(self.parent), FileName::parse(&self.name)?);
+        let expected = self.expected_inode.map(|it| (inode(it), self.expected_version));
+        let new = self.inode.map(|it| (inode(it), self.xattr, self.value));
+        let command = NameCommand::Replace(Box::new(Replacement { parent, name, expected, new }));
+        let names = EntryChange { directories: [parent; 2], delegate_to: None };
+        Ok(ChangeRequest {
+            remover: self.remover,
+            ..ChangeRequest::new(self.meta, command, Context::EntryChange(names))
+        })
     }
 }
 

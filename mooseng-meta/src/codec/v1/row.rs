@@ -23,6 +23,7 @@ pub(crate) mod pin;
 mod quota;
 mod region;
 mod role;
+pub(crate) mod s3_key;
 mod security;
 mod shared;
 mod snapshot;

@@ -53,6 +53,9 @@ fn name_everywhere(rig: &mut Rig, x: u64) -> Vec<(u16, String)> {
     });
     change!(CreateRequest { parent: x, name: bytes("new"), kind: FileKind::File.raw().into() });
     change!(CreateUnnamedRequest { parent: x });
+    change!(ReplaceRequest { parent: x, name: name.clone() });
+    change!(ReplaceRequest { parent: here, name: bytes("new"), inode: Some(x), xattr: bytes("user.a") });
+    read!(DescribeNamesRequest { parent: x, names: vec![name.clone()] });
     change!(LinkRequest { inode: x, new_parent: here, new_name: bytes("new") });
     change!(LinkRequest { inode: here, new_parent: x, new_name: bytes("new") });
     change!(UnlinkRequest { parent: x, name: name.clone() });

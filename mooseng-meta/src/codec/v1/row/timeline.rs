@@ -88,6 +88,9 @@ impl PolicyRows {
         w.bytes(&self.mark.encode());
         w.bytes(&self.security.encode());
         w.each(&self.exports, Writer::export);
+        if !self.s3_keys.is_empty() {
+            w.each(&self.s3_keys, Writer::s3_key);
+        }
         w.finish()
     }
 
@@ -96,6 +99,7 @@ impl PolicyRows {
         let mut r = open(bytes)?;
         let (mark, security) = (Mark::decode(r.slice()?)?, Security::decode(r.slice()?)?);
         let exports = r.list(Reader::export)?;
-        r.finish(Self { mark, security, exports })
+        let s3_keys = if r.is_at_end() { Vec::new() } else { r.list(Reader::s3_key)? };
+        r.finish(Self { mark, security, exports, s3_keys })
     }
 }

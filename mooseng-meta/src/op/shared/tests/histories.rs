@@ -92,6 +92,16 @@ impl History {
                 }
                 .into()
             }
+            10 if z % 2 == 0 => {
+                let new = Some((file, "user.a".into(), "b".into()));
+                NameCommand::Replace(Box::new(crate::Replacement {
+                    parent: directory,
+                    name: new_name,
+                    expected: None,
+                    new,
+                }))
+                .into()
+            }
             10 => NameCommand::Link { inode: file, new_parent: directory, new_name }.into(),
             11..=12 => write(file).into(),
             13 => World::truncate(file, [0, 1, 9000][y % 3], Some(session)).into(),

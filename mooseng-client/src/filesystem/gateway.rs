@@ -1,0 +1,85 @@
+//! The calls that only a gateway needs (docs/design/s3.md). Their names are entries of the view's root.
+
+use std::io;
+
+use bytes::Bytes;
+use mooseng_protocol::rpc::Rpc;
+use mooseng_types::permission::{READ, SEARCH};
+use mooseng_types::{Export, FileName, InodeId};
+
+use super::walk::Subtree;
+use super::{Credentials, File, FileSystem, Metadata, Target};
+use crate::ClientError;
+use crate::runtime::master::gateway::Replacement;
+
+#[doc(hidden)]
+impl FileSystem {
+    /// Returns the view that a user has of an export. The caller enforces its other options.
+    pub fn with_export(&self, export: &Export, uid: u32, gid: u32) -> io::Result<Self> {
+        let namespace = &self.connection.namespace;
+        let credentials = Credentials::new(export.squash_uid(uid), export.squash_gid(gid));
+        Ok(Self {
+            subtree: Some(Subtree::new(namespace.root_of(export)?, namespace)),
+            credentials,
+            ..self.clone()
+        })
+    }
+
+    /// Sends a request to the root cell's leader.
+    pub fn ask_leader<R: Rpc<Reply: Send + 'static> + Clone + Send + 'static>(
+        &self,
+        request: R,
+    ) -> io::Result<R::Reply> {
+        self.run("ask_leader", move |fs| {
+            Ok(fs.connection.cell(InodeId::ROOT)?.client.masters.ask_leader(&request)?)
+        })
+    }
+
+    /// Durably gives a name and an attribute to a synced, unnamed file, or without one removes the name. Fails with
+    /// `EEXIST` if the name no longer has the `expected` content, or is no longer vacant.
+    pub fn replace(
+        &self,
+        name: &str,
+        expected: Option<Option<Metadata>>,
+        new: Option<(&File, (&'static str, Bytes))>,
+    ) -> io::Result<()> {
+        let name = FileName::parse(name.as_bytes()).map_err(ClientError::from)?;
+        let expected = expected.map(|old| old.map_or((0, 0), |it| (it.inode.raw(), it.content_version)));
+        let (new, xattr) = new.map(|(file, xattr)| (file.handle().file.inode(), xattr)).unzip();
+        let replacement = Replacement { expected, new, xattr: xattr.unwrap_or_default() };
+        self.walk("replace", move |walk| {
+            let (fs, parent) = (walk.fs, Target::from("/").find(walk)?.inode);
+            // Changes need to take turns only if some may be made under a delegation.
+            let turns = usize::from(!fs.connection.namespace.config().name_delay().is_zero());
+            Ok(fs.connection.change(
+                fs.credentials.program(),
+                parent,
+                &[parent][..turns],
+                &[(parent, &name)][..turns],
+                |cell, _| cell.replace(fs.ids(), (parent, &name), &replacement),
+            )?)
+        })
+    }
+
+    /// Looks up names in one request, each with the value of an attribute. That is empty for an unreadable object.
+    pub fn describe(
+        &self,
+        names: Vec<Bytes>,
+        xattr: &'static str,
+    ) -> io::Result<Vec<Option<(Metadata, Bytes)>>> {
+        self.query("describe", "/".into(), move |fs, cell, directory| {
+            cell.check_access_to(fs.ids(), directory, SEARCH)?;
+            let screen = |(attr, value): (_, Bytes)| {
+                let is_shown = value.is_empty() || cell.check_access_to(fs.ids(), &attr, READ).is_ok();
+                (Metadata(attr), if is_shown { value } else { Bytes::new() })
+            };
+            Ok(cell
+                .client
+                .masters
+                .describe_names(directory.inode, &names, xattr)?
+                .into_iter()
+                .map(|it| it.map(screen))
+                .collect())
+        })
+    }
+}

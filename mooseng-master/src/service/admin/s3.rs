@@ -1,0 +1,93 @@
+//! Requests about S3 keys, from administrators and gateways.
+
+use bytes::Bytes;
+use mooseng_meta::{ExportCommand, MetaState, S3Key};
+use mooseng_protocol::rpc::Rpc as _;
+use mooseng_protocol::status::CallError;
+use mooseng_protocol::{limits, pb, s3};
+use mooseng_types::{Export, FormatVersion, FsError};
+use prost::Message as _;
+
+use super::exports::{not_applied, propose};
+use crate::group::{Group, Now};
+use crate::service::cluster::Cluster;
+use crate::service::dispatch::{Action, Context, at_most, decode, rejected, require_version, respond};
+
+pub(crate) fn dispatch(
+    cluster: &mut Cluster,
+    root: &Group,
+    now: Now,
+    kind: u16,
+    body: Bytes,
+) -> Result<Action, CallError> {
+    root.must_serve_reads(now.mono)?;
+    let (state, cluster_key) = (root.state(), cluster.registry.credentials.cluster_key());
+    require_version(state, FormatVersion::RESILIENCE, "S3 gateways")?;
+    let Some(cluster_key) = cluster_key else { return rejected("this master has no cluster key".into()) };
+    let keys = state.s3_keys();
+    let with_secret = |key: &S3Key| pb::S3Key {
+        secret: s3::secret(cluster_key, key.id, key.created.raw()),
+        ..shown(state, key)
+    };
+    let set = |key, is_valid, reply: pb::S3Key| {
+        Ok(propose(ExportCommand::SetS3Key { key, is_valid }, Context::Prepared(reply.encode_to_vec())))
+    };
+    match kind {
+        pb::CreateS3KeyRequest::KIND => {
+            let key = plan(state, now, &decode(body)?)?;
+            match keys
+                .iter()
+                .find(|it| (it.id, it.export, it.uid, it.gid) == (key.id, key.export, key.uid, key.gid))
+            {
+                Some(same) => respond(&with_secret(same)),
+                None if keys.len() >= S3Key::COUNT_MAX => {
+                    rejected(format!("a cluster has at most {} S3 keys: revoke some first", S3Key::COUNT_MAX))
+                }
+                None => set(key, true, with_secret(&key)),
+            }
+        }
+        pb::RevokeS3KeyRequest::KIND => {
+            let id = decode::<pb::RevokeS3KeyRequest>(body)?.id;
+            // A repeated request finds no key.
+            keys.iter()
+                .find(|it| it.id == id)
+                .map_or_else(|| respond(&pb::S3Key::default()), |key| set(*key, false, shown(state, key)))
+        }
+        pb::ServeS3Request::KIND => {
+            let url = decode::<pb::ServeS3Request>(body)?.url;
+            at_most(url.len(), limits::TEXT_MAX, "url")?;
+            cluster.daemons.record_gateway(url, now.mono);
+            let exports =
+                state.exports().map(|it| pb::Export { path: "/".into(), ..(&**it).into() }).collect();
+            respond(&pb::S3KeysReply { keys: keys.iter().map(with_secret).collect(), exports })
+        }
+        _ => respond(&pb::S3KeysReply {
+            keys: keys.iter().map(|it| shown(state, it)).collect(),
+            exports: Vec::new(),
+        }),
+    }
+}
+
+fn plan(state: &MetaState, now: Now, it: &pb::CreateS3KeyRequest) -> Result<S3Key, CallError> {
+    let find = || {
+        Export::check_name(&it.export).or_else(|error| rejected(error.to_string()))?;
+        state
+            .export_by_name(&it.export)
+            .map(|it| it.id)
+            .ok_or_else(|| not_applied(FsError::NotFound, &it.export))
+    };
+    let export = (it.export != s3::WHOLE).then(find).transpose()?;
+    Ok(S3Key { id: it.id, export, uid: it.uid, gid: it.gid, created: now.wall, since: 0 })
+}
+
+fn shown(state: &MetaState, key: &S3Key) -> pb::S3Key {
+    let export = key.export.map_or(s3::WHOLE, |id| state.export_by_id(id).map_or("", |it| &it.name)).into();
+    pb::S3Key {
+        id: key.id,
+        export,
+        uid: key.uid,
+        gid: key.gid,
+        created_ns: key.created.raw(),
+        secret: String::new(),
+    }
+}

@@ -1,0 +1,93 @@
+//! The change of a name under a precondition (docs/design/s3.md).
+
+use bytes::Bytes;
+use mooseng_types::{FileName, FsError, InodeFlags, InodeId, TimeNs};
+
+use super::{AttrCommand, Command, NameCommand, tag};
+use crate::codec::{CodecError, Reader, Writer};
+use crate::op::view::View;
+use crate::op::xattr::{self, XattrMode};
+use crate::op::{create, unlink};
+use crate::reply::Reply;
+use crate::tables::Tables;
+
+/// Takes a name from its file, if it has one, and gives it to an unnamed file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+#[doc(hidden)]
+pub struct Replacement {
+    pub parent: InodeId,
+    pub name: FileName,
+    /// The inode and the content version at the name, both 0 for none. Any others give `EEXIST`.
+    pub expected: Option<(InodeId, u64)>,
+    /// The file, and the name and value of its first `user.` attribute. `None` only removes the name.
+    pub new: Option<(InodeId, Bytes, Bytes)>,
+}
+
+impl Replacement {
+    pub(super) fn check(&self) -> Result<(), FsError> {
+        match &self.new {
+            Some((_, name, value)) if name.starts_with(b"user.") => xattr::check(name, value),
+            Some(_) => Err(FsError::Invalid),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the commands whose limits apply to the new file.
+    pub(super) fn steps(&self) -> impl Iterator<Item = Command> {
+        self.new.clone().into_iter().flat_map(|(inode, name, value)| {
+            let link = NameCommand::Link { inode, new_parent: self.parent, new_name: self.name.clone() };
+            [AttrCommand::SetXattr { inode, name, value, mode: XattrMode::Any }.into(), link.into()]
+        })
+    }
+
+    pub(super) fn admit(&self, view: &View<'_>) -> Result<(), FsError> {
+        view.check_entries(self.parent)?;
+        view.check_removal(self.parent, &self.name, false)?;
+        self.steps().try_for_each(|step| view.check_command(&step))
+    }
+
+    pub(super) fn run(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
+        self.check()?;
+        t.need_live_dir(self.parent)?.flags.check_mutable()?;
+        let old = t.dentry(self.parent, &self.name).map(|it| it.inode);
+        let present = old.and_then(|inode| Some((inode, t.inode(inode)?.attr(inode).content_version)));
+        if self.expected.is_some_and(|it| it != present.unwrap_or((InodeId::from_raw(0), 0))) {
+            return Err(FsError::Exists);
+        }
+        let Some((inode, name, value)) = &self.new else {
+            return unlink::unlink(t, stamp, self.parent, &self.name);
+        };
+        let row = t.inode(*inode).filter(|it| it.flags.has(InodeFlags::LINKABLE) && it.xattr_names == 0);
+        row.ok_or(FsError::Invalid)?.flags.check_unrestricted()?;
+        if old.is_some() {
+            unlink::unlink(t, stamp, self.parent, &self.name)?;
+        }
+        // The checks above leave these no reason to fail.
+        xattr::set(t, stamp, *inode, xattr::Value { name, value, mode: XattrMode::Any })?;
+        create::link(t, stamp, *inode, self.parent, &self.name).map(|_| Reply::Done)
+    }
+
+    pub(super) fn encode(&self, w: &mut Writer) {
+        w.u8(tag::REPLACE);
+        w.inode(self.parent);
+        w.name(&self.name);
+        w.option(self.expected, |w, (inode, version)| {
+            w.inode(inode);
+            w.var(version);
+        });
+        w.option(self.new.as_ref(), |w, (inode, name, value)| {
+            w.inode(*inode);
+            w.bytes(name);
+            w.bytes(value);
+        });
+    }
+
+    pub(super) fn decode(r: &mut Reader<'_>) -> Result<Self, CodecError> {
+        Ok(Self {
+            parent: r.inode()?,
+            name: r.name()?,
+            expected: r.option(|r| Ok((r.inode()?, r.var()?)))?,
+            new: r.option(|r| Ok((r.inode()?, r.bytes()?, r.bytes()?)))?,
+        })
+    }
+}
