@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod disks;
 pub(crate) mod edit;
 pub(crate) mod files;
+pub(crate) mod gateway;
 pub(crate) mod service;
 pub(crate) mod setup;
 
@@ -80,6 +81,11 @@ impl Machine {
             Role::Chunkserver => "chunkserver.toml",
             Role::Client | Role::Admin => "mount.toml",
         })
+    }
+
+    /// The configuration of the daemon with this name.
+    pub(crate) fn daemon_config(&self, name: &str) -> PathBuf {
+        self.config_dir().join(name).with_extension("toml")
     }
 
     /// The file with the key that a role needs.

@@ -102,6 +102,9 @@ enum Command {
     /// Confine clients to directories, each with its own credential
     #[command(subcommand)]
     Export(command::export::ExportCommand),
+    /// Manage the access keys of the S3 gateways
+    #[command(subcommand)]
+    S3(command::s3::S3Command),
     /// List the mounted clients, or evict one
     #[command(subcommand)]
     Session(command::session::SessionCommand),
@@ -224,6 +227,8 @@ enum Daemon {
     Chunkserver(DaemonArgs),
     /// Run a mount
     Mount(DaemonArgs),
+    /// Run an S3 gateway
+    S3(command::s3::GatewayArgs),
 }
 
 #[derive(Debug, Args)]
@@ -276,6 +281,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Class(command) => command::class::run(&cli.target, &command),
         Command::Export(command) => command::export::run(&cli.target, &command),
         Command::File(command) => command::file::run(&cli.target, &command),
+        Command::S3(command) => command::s3::run(&cli.target, &command),
         Command::Bench(args) => command::bench::run(&args),
         Command::Du(args) => command::du::run(&cli.target, &args),
         Command::Quota(command) => command::quota::run(&cli.target, &command),
@@ -306,6 +312,7 @@ fn run_daemon(daemon: Daemon) -> ExitCode {
     match daemon {
         Daemon::Master(args) => mooseng_master::run(with_name("mooseng-master", args)),
         Daemon::Chunkserver(args) => mooseng_chunkserver::run(with_name("mooseng-chunkserver", args)),
+        Daemon::S3(args) => exit::finish(command::s3::serve(&args)),
         Daemon::Mount(args) => mooseng_client::run_supervised(with_name("mooseng-mount", args)),
     }
 }

@@ -55,6 +55,8 @@ pub(crate) struct Overview {
     versions: Versions,
     pub(crate) backup: Option<backup::Backup>,
     pub(crate) activity: Vec<Activity>,
+    /// The URLs of the S3 gateways.
+    gateways: Vec<String>,
     /// The worst first.
     pub(crate) findings: Vec<Finding>,
     /// Why some of the above is missing.
@@ -151,6 +153,7 @@ pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
         },
         backup: backup::Backup::of(&cluster),
         tls: Tls::of(&cluster),
+        gateways: cluster.reply.gateways.clone(),
         versions: Versions::of(&cluster),
         activity: activity(&cluster, chunks.as_ref(), &cells),
         findings,

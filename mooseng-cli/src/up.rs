@@ -10,6 +10,7 @@ mod metrics;
 mod proxy;
 mod regions;
 mod relocate;
+mod s3;
 mod system;
 mod web;
 
@@ -118,7 +119,8 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
         match start(&mut daemons, &masters, &layout, &mounts, args.rtt.is_some(), &secure, &mut signals) {
             Ok(true) => {
                 let web = web::start(&data, &layout);
-                announce(&data, &masters, &mounts, &layout, web.as_ref().map(HttpServer::address));
+                let (_gateway, s3) = s3::start(&data, &layout, &mounts).unzip();
+                announce(&data, &masters, &mounts, &layout, web.as_ref().map(HttpServer::address), s3);
                 watch(&mut daemons, links.as_ref(), args.respawn, &mut signals)
             }
             Ok(false) => Ok(()),
@@ -273,7 +275,14 @@ fn stop_requested(signals: &mut Signals) -> bool {
     signals.pending().any(|signal| signal != SIGCHLD)
 }
 
-fn announce(data: &Path, masters: &Masters, mounts: &[Mount], layout: &Layout, web: Option<SocketAddr>) {
+fn announce(
+    data: &Path,
+    masters: &Masters,
+    mounts: &[Mount],
+    layout: &Layout,
+    web: Option<SocketAddr>,
+    s3: Option<String>,
+) {
     let targets = metrics::targets_path(data);
     let data = data.display();
     output::line(&format!("cluster {} is up", layout.cluster_id));
@@ -289,6 +298,7 @@ fn announce(data: &Path, masters: &Masters, mounts: &[Mount], layout: &Layout, w
     output::line(&format!("  metrics targets {}", output::path(&targets)));
     mounts.iter().for_each(|mount| output::line(&format!("  mounted at {}", mount.point.display())));
     web.iter().for_each(|address| output::line(&format!("  web view http://{address}/")));
+    s3.iter().for_each(|url| output::line(&format!("  S3 gateway {url}")));
     let examples = layout.regions.as_ref().map(|it| examples::describe(masters, it)).unwrap_or_default();
     if !examples.is_empty() {
         output::line("example directories in every mount (all others are stretched over the regions):");
@@ -318,6 +328,10 @@ fn announce(data: &Path, masters: &Masters, mounts: &[Mount], layout: &Layout, w
                 "  kill -9 $(cat {data}/run/master-1.pid)   # the file system stays available"
             ));
         }
+    }
+    if let Some(url) = s3 {
+        output::line(&format!("  export $({mooseng} s3 key create --export / --user $(id -u))"));
+        output::line(&format!("  aws --endpoint-url {url} s3 mb s3://first-bucket"));
     }
     output::line("ready: stop with Ctrl-C");
 }

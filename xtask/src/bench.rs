@@ -21,6 +21,7 @@ mod netns;
 mod rebuild;
 mod regions;
 mod report;
+mod s3;
 mod scale;
 mod seaweedfs;
 mod servers;
@@ -167,6 +168,7 @@ pub(crate) fn run(
         Some(SuiteName::Servers) => return servers::run(root, args, scratch.path()),
         Some(SuiteName::Rebuild) => return rebuild::run(root, args, scratch.path()),
         Some(SuiteName::SmallCopies) => return small_copies::run(root, args, scratch.path()),
+        Some(SuiteName::S3) => return s3::run(root, args, scratch.path()),
         Some(SuiteName::Import) => return import::run(root, args, scratch.path()),
         Some(SuiteName::Snapshots) => return snapshots::run(root, args, scratch.path()),
         Some(SuiteName::Start) => return start::run(root, args, scratch.path()),

@@ -6,6 +6,7 @@ mod bench;
 mod cargo;
 mod chunks;
 mod cluster;
+mod conda;
 mod dist;
 mod extra_mount;
 mod fixture;

@@ -48,6 +48,7 @@ mod release_data;
 mod restart;
 mod restored;
 mod rolling_upgrade;
+mod s3;
 mod script;
 mod shard_loss;
 mod shared;
@@ -234,6 +235,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("outages", Idle, |_| minutes(10), outages::run),
     suite("locks", Idle, |context| minutes(context.scale(8, 20) + 2 * locks::rounds(context)), locks::run),
     suite("migration", Idle, |context| minutes(context.scale(10, 30)), migration::run),
+    suite("s3", Busy, |context| minutes(context.scale(20, 40)), s3::run),
     suite("heal", Idle, |context| minutes(context.scale(8, 20)), heal::run),
     suite("small_files", Idle, |_| minutes(12), small_files::run),
     suite("health", Idle, |_| minutes(10), health::run),

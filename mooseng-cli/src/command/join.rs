@@ -23,7 +23,7 @@ use crate::admin;
 use crate::exit::Exit;
 use crate::machine::certificates::KeyPairs;
 use crate::machine::setup::{Membership, Node, Setup};
-use crate::machine::{Machine, address, service};
+use crate::machine::{Machine, address, gateway, service};
 use crate::{Target, output};
 
 /// The limit for connecting to one master, and for its reply.
@@ -96,7 +96,14 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
     check_allowed(token, roles)?;
     let node = args.node.node(&machine, roles, || address::toward(&token.masters))?;
     let setup = Setup::open(machine.clone(), "join")?;
-    if !roles.needs_cluster_key() {
+    let s3 = args
+        .role
+        .contains(&NodeRole::S3)
+        .then(|| args.node.gateway(&node, || address::toward(&token.masters)))
+        .transpose()?;
+    if let Some(address) = &s3 {
+        setup.check_gateway(address)?;
+    } else if !roles.needs_cluster_key() {
         let remedy = "it can mount the file system; `mooseng join --renew` replaces its certificate";
         setup.refuse_existing(&[machine.config(Role::Client)], remedy)?;
     }
@@ -123,13 +130,20 @@ fn join(target: &Target, token: &JoinToken, args: &JoinArgs) -> anyhow::Result<(
     let master = grant.masters.iter().map(|master| master.address.clone()).collect();
     let own = Target { master, data: None, key_file: None, cell: None, ..target.clone() };
     let start = || args.node.start(&machine, &node, &admin::masters(&own)?);
-    let daemons = roles.needs_cluster_key().then(start).transpose()?;
+    let mut daemons = roles.needs_cluster_key().then(start).transpose()?.unwrap_or_default();
+    if let Some(address) = &s3 {
+        daemons.push(args.node.start_gateway(
+            &machine,
+            setup.write_gateway(address)?.url(),
+            &admin::masters(&own)?,
+        )?);
+    }
     setup.end()?;
     let joined = Joined {
         cluster_id: membership.cluster_id,
-        roles: roles.iter().map(Role::name).collect(),
+        roles: roles.iter().map(Role::name).chain(s3.map(|_| gateway::NAME)).collect(),
         masters: membership.masters.into_iter().map(|master| master.address).collect(),
-        daemons: daemons.unwrap_or_default(),
+        daemons,
     };
     if args.node.json {
         return output::json(&joined);
@@ -166,6 +180,7 @@ fn renew(token: &JoinToken, args: &JoinArgs) -> anyhow::Result<()> {
     let (grant, keys) = obtain(&setup, token, &Wish { roles, certified, hosts, renews: true })?;
     ensure!(grant.policy.is_some(), "the masters run a release without certificates: upgrade them");
     let files = setup.write_granted(&keys, &grant)?.iter().map(|path| output::json_path(path)).collect();
+    machine.daemon_config(gateway::NAME).exists().then(|| setup.share_credentials()).transpose()?;
     setup.end()?;
     let renewed = Renewed { cluster_id: cluster_id(&grant)?, files };
     if args.node.json {

@@ -32,6 +32,8 @@ pub(crate) enum NodeRole {
     Chunkserver,
     /// Only mounts the file system, as a server also can
     Client,
+    /// Serve the files over S3, as a client
+    S3,
 }
 
 /// Converts the values of `--role`.
@@ -39,7 +41,7 @@ pub(crate) fn roles(given: &[NodeRole]) -> anyhow::Result<Roles> {
     let role = |role: &NodeRole| match role {
         NodeRole::Master => Role::Master,
         NodeRole::Chunkserver => Role::Chunkserver,
-        NodeRole::Client => Role::Client,
+        NodeRole::Client | NodeRole::S3 => Role::Client,
     };
     Roles::of(given.iter().map(role)).ok_or_else(|| usage("give --role master, chunkserver or client"))
 }
@@ -88,12 +90,7 @@ impl NodeArgs {
         if !roles.needs_cluster_key() {
             return Ok(Node { region: self.region.clone(), ..Node::default() });
         }
-        let host = match &self.address {
-            Some(host) if host.is_wildcard() => return Err(usage("--address must name this machine")),
-            Some(host) => host.clone(),
-            None => Address::parse(&detect()?.to_string(), 0)?,
-        };
-        let port = self.port.or(Some(host.port()).filter(|port| *port > 0));
+        let (host, port) = self.host(detect)?;
         let next = port.map(|port| port.saturating_add(roles.has(Role::Master).into()));
         let at = |role, port| roles.has(role).then(|| host.with_port(port));
         Ok(Node {
@@ -102,6 +99,50 @@ impl NodeArgs {
             disks: self.disks(machine)?,
             region: self.region.clone(),
         })
+    }
+
+    fn host(
+        &self,
+        detect: impl FnOnce() -> anyhow::Result<IpAddr>,
+    ) -> anyhow::Result<(Address, Option<u16>)> {
+        let host = match &self.address {
+            Some(host) if host.is_wildcard() => return Err(usage("--address must name this machine")),
+            Some(host) => host.clone(),
+            None => Address::parse(&detect()?.to_string(), 0)?,
+        };
+        let port = self.port.or(Some(host.port()).filter(|port| *port > 0));
+        Ok((host, port))
+    }
+
+    /// Returns the address of a gateway, whose port follows those of the node's daemons.
+    pub(crate) fn gateway(
+        &self,
+        node: &Node,
+        detect: impl FnOnce() -> anyhow::Result<IpAddr>,
+    ) -> anyhow::Result<Address> {
+        let (host, port) = self.host(detect)?;
+        Ok(host.with_port(
+            port.map_or(mooseng_s3::PORT, |port| port.saturating_add(node.daemons().count() as u16)),
+        ))
+    }
+
+    /// Starts the gateway, and waits until the leader has heard from it.
+    pub(crate) fn start_gateway(
+        &self,
+        machine: &Machine,
+        url: String,
+        masters: &Masters,
+    ) -> anyhow::Result<Daemon> {
+        let mut service = Service::start(machine, crate::machine::gateway::NAME)?;
+        let name = self.wait(&mut service, masters, |status| {
+            status
+                .reply
+                .gateways
+                .contains(&url)
+                .then(|| "gateway".into())
+                .context("it has not called the masters")
+        })?;
+        Ok(Daemon { name, address: url, service })
     }
 
     fn disks(&self, machine: &Machine) -> anyhow::Result<Vec<PathBuf>> {
@@ -123,7 +164,7 @@ impl NodeArgs {
         let start = |role| {
             let config = machine.configured(role)?.context("the configuration has been removed")?;
             let address = if config.advertise.is_empty() { config.listen } else { config.advertise };
-            let mut service = Service::start(machine, role)?;
+            let mut service = Service::start(machine, role.name())?;
             let name = self.wait(&mut service, masters, |status| match role {
                 Role::Master => admit(masters, status, config.id),
                 _ => {

@@ -70,24 +70,25 @@ fn has_unit(machine: &Machine, unit: &str) -> bool {
 
 impl Service {
     /// Starts the daemon unless it runs.
-    pub(crate) fn start(machine: &Machine, role: Role) -> anyhow::Result<Self> {
+    pub(crate) fn start(machine: &Machine, role: &'static str) -> anyhow::Result<Self> {
         let unit = format!("mooseng-{role}.service");
         if !has_unit(machine, &unit) {
             return Self::spawn(machine, role);
         }
         let log = format!("journalctl -u {unit}");
         run("systemctl", &["enable", "--now", &unit]).with_context(|| format!("start {unit} (see {log})"))?;
-        let (config, stop) = (output::json_path(&machine.config(role)), format!("systemctl stop {unit}"));
-        Ok(Self { role: role.name(), unit: Some(unit), config, log, stop, child: None })
+        let (config, stop) =
+            (output::json_path(&machine.daemon_config(role)), format!("systemctl stop {unit}"));
+        Ok(Self { role, unit: Some(unit), config, log, stop, child: None })
     }
 
     /// Stops the daemon if it runs, and waits for its end.
-    pub(crate) fn stop(machine: &Machine, role: Role) -> anyhow::Result<()> {
+    pub(crate) fn stop(machine: &Machine, role: &'static str) -> anyhow::Result<()> {
         let unit = format!("mooseng-{role}.service");
         if has_unit(machine, &unit) {
             return run("systemctl", &["stop", &unit]).map(drop);
         }
-        let (config, clock) = (machine.config(role), SystemClock::default());
+        let (config, clock) = (machine.daemon_config(role), SystemClock::default());
         let started = started(&machine.run_dir().join(format!("{role}.pid")), &config);
         let pids = fs::read_dir("/proc")?.flatten().filter_map(|it| it.file_name().to_str()?.parse().ok());
         for pid in pids
@@ -107,9 +108,12 @@ impl Service {
     }
 
     /// Stops the daemon, or for a client the timer, and keeps it from starting at boot.
-    pub(crate) fn disable(machine: &Machine, role: Role) -> anyhow::Result<()> {
-        let unit =
-            if role == Role::Client { RENEWAL_TIMER.into() } else { format!("mooseng-{role}.service") };
+    pub(crate) fn disable(machine: &Machine, role: &'static str) -> anyhow::Result<()> {
+        let unit = if role == Role::Client.name() {
+            RENEWAL_TIMER.into()
+        } else {
+            format!("mooseng-{role}.service")
+        };
         if has_unit(machine, &unit) {
             run("systemctl", &["disable", "--now", &unit]).map(drop)
         } else {
@@ -117,11 +121,11 @@ impl Service {
         }
     }
 
-    fn spawn(machine: &Machine, role: Role) -> anyhow::Result<Self> {
-        let (config, log) = (machine.config(role), machine.log_dir().join(format!("{role}.log")));
+    fn spawn(machine: &Machine, role: &'static str) -> anyhow::Result<Self> {
+        let (config, log) = (machine.daemon_config(role), machine.log_dir().join(format!("{role}.log")));
         let pid_file = machine.run_dir().join(format!("{role}.pid"));
         let mut service = Self {
-            role: role.name(),
+            role,
             unit: None,
             config: output::json_path(&config),
             log: output::json_path(&log),
@@ -137,7 +141,7 @@ impl Service {
         let file = file.with_context(|| format!("open {}", service.log))?;
         let program = std::env::current_exe().context("locate the mooseng executable")?;
         let mut command = Command::new(&program);
-        command.args(["daemon", role.name(), "--config"]).arg(&config);
+        command.args(["daemon", role, "--config"]).arg(&config);
         // Its own process group keeps Ctrl-C and the shell's hang-up from the daemon.
         command.process_group(0).current_dir("/").env_remove("NOTIFY_SOCKET");
         command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file);
@@ -182,10 +186,10 @@ fn started(pid_file: &Path, config: &Path) -> Option<Pid> {
 
 /// Whether a process is the daemon with this configuration. One that was started by hand has no pid file, and one in a
 /// container has another file at the same path.
-fn is_daemon(pid: Pid, role: Role, config: &Path) -> bool {
+fn is_daemon(pid: Pid, role: &'static str, config: &Path) -> bool {
     let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let path = match command.split_terminator('\0').collect::<Vec<_>>()[..] {
-        [_, "daemon", name, "--config", path] if name == role.name() => path,
+        [_, "daemon", name, "--config", path] if name == role => path,
         [program, "--config", path] if program.ends_with(&format!("mooseng-{role}")) => path,
         _ => return false,
     };

@@ -276,7 +276,7 @@ pub(crate) fn master_list(role: Role, masters: &[pb::JoinPeer]) -> (&'static str
 }
 
 /// A host name may resolve to a loopback address on its own machine, so its daemon listens on all addresses.
-fn listen(address: &Address) -> String {
+pub(super) fn listen(address: &Address) -> String {
     if address.ip().is_some() { address.to_string() } else { format!("0.0.0.0:{}", address.port()) }
 }
 

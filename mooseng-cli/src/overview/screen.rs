@@ -28,6 +28,10 @@ impl Overview {
             row("masters", &masters(cluster)),
             row("servers", &servers(cluster)),
         ];
+        lines.extend(
+            (!self.gateways.is_empty())
+                .then(|| row("s3", &format!("{} up: {}", self.gateways.len(), self.gateways.join(", ")))),
+        );
         lines.extend(self.tls.exceptions().map(|text| row("tls", &text)));
         lines.extend(self.versions.mixture().iter().flat_map(|text| two_rows("versions", text)));
         if let Some(regions) = &self.regions {

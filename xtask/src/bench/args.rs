@@ -135,6 +135,8 @@ pub(crate) enum SuiteName {
     SmallCopies,
     /// `mooseng import` from MooseFS, beside `rsync`.
     Import,
+    /// The S3 gateway, beside SeaweedFS and MinIO.
+    S3,
     /// Snapshots and clones, and what they and quotas cost other calls.
     Snapshots,
     /// Startup time and memory of a chunkserver with a million small copies on one disk.

@@ -9,10 +9,11 @@ use anyhow::{Result, ensure};
 
 use crate::shell;
 
-const UNITS: [&str; 5] = [
+const UNITS: [&str; 6] = [
     "mooseng-master.service",
     "mooseng-chunkserver.service",
     "mooseng-web.service",
+    "mooseng-s3.service",
     "mooseng-renew.service",
     "mooseng-renew.timer",
 ];

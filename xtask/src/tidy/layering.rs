@@ -5,12 +5,12 @@ use super::Finding;
 use super::source::{Tree, directory};
 
 const BELOW_CLI: &[&str] =
-    &["types", "commit", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client"];
+    &["types", "commit", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client", "s3"];
 const BELOW_SIM: &[&str] =
     &["types", "history", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client", "cli"];
 
 /// Each crate with what it may import; a crate of ours that is not here is a finding.
-const LAYERS: [(&str, &[&str]); 15] = [
+const LAYERS: [(&str, &[&str]); 16] = [
     ("mooseng-types", &[]),
     ("mooseng-commit", &[]),
     ("mooseng-history", &["types"]),
@@ -21,6 +21,7 @@ const LAYERS: [(&str, &[&str]); 15] = [
     ("mooseng-master", &["types", "commit", "erasure", "meta", "env", "protocol"]),
     ("mooseng-chunkserver", &["types", "commit", "erasure", "env", "protocol"]),
     ("mooseng-client", &["types", "commit", "erasure", "env", "protocol"]),
+    ("mooseng-s3", &["types", "env", "protocol", "client"]),
     ("mooseng-cli", BELOW_CLI),
     ("mooseng-sim", BELOW_SIM),
     ("mooseng-scale", &["types", "env", "protocol"]),
@@ -66,7 +67,7 @@ fn imports(manifest: &str) -> Vec<(usize, &str, bool)> {
         let in_section = line.starts_with('[') && section.contains("dependencies.");
         let key = if in_section { section.rsplit('.').next() } else { table.then_some(line) };
         if let Some(name) = key.and_then(|key| key.strip_prefix("mooseng-")) {
-            let end = name.find(|c: char| !c.is_ascii_lowercase()).unwrap_or(name.len());
+            let end = name.find(|c: char| !c.is_ascii_alphanumeric()).unwrap_or(name.len());
             found.push((index + 1, name.get(..end).unwrap_or(name), for_tests));
         }
     }

@@ -5,7 +5,7 @@ use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
 
 /// Where the schema may be named: the protocol crate, and the files that speak to the wire.
-const RUNTIMES: [&str; 15] = [
+const RUNTIMES: [&str; 16] = [
     "mooseng-protocol/",
     "mooseng-master/src/server",
     // Requests are decoded and answered here; nothing below the service layer is exempt.
@@ -21,6 +21,7 @@ const RUNTIMES: [&str; 15] = [
     "mooseng-client/examples/wire.rs",
     "mooseng-client/examples/lookups.rs",
     "mooseng-client/examples/probe.rs",
+    "mooseng-s3/src/keys.rs",
     "mooseng-cli/src/",
     "mooseng-sim/src/",
     "mooseng-scale/src/",

@@ -110,7 +110,7 @@ pub(super) fn is_locked_out(target: &Target, config: &Config) -> bool {
 /// Stops the master, and gives the machine an administrator's certificate. Returns the certificate's name.
 /// This grants nothing new: the holder of the metadata and the cluster key controls the CA.
 pub(super) fn certify_administrator(machine: &Machine, config: &Config) -> anyhow::Result<String> {
-    Service::stop(machine, Role::Master)?;
+    Service::stop(machine, Role::Master.name())?;
     let (name, path) = (format!("restore-{}", config.name), machine.certificate(Role::Admin));
     let (key, enrolled_with) = (NodeKey::generate()?, pb::SharedKey::None);
     let subject = Subject { cluster: config.cluster, role: Role::Admin, name, export: 0, enrolled_with };
@@ -127,7 +127,7 @@ pub(super) fn certify_administrator(machine: &Machine, config: &Config) -> anyho
 
 /// Starts the master, and waits until it serves.
 pub(super) fn start(target: &Target, machine: &Machine, config: &Config) -> anyhow::Result<Masters> {
-    let mut service = Service::start(machine, Role::Master)?;
+    let mut service = Service::start(machine, Role::Master.name())?;
     let masters = client(target, config)?;
     let (clock, _progress) = (SystemClock::default(), output::Progress::new("starting the master", ""));
     loop {

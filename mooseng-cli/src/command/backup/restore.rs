@@ -112,7 +112,7 @@ pub(super) fn run(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCod
         output::note("continuing the unfinished restore of this backup; --replace begins it again");
     } else {
         if setup.is_some() {
-            Service::stop(&machine, Role::Master)?;
+            Service::stop(&machine, Role::Master.name())?;
         }
         ensure!(
             args.replace || recover::plan(&config).is_err(),

@@ -42,6 +42,9 @@ struct Created {
 }
 
 pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
+    if args.role.contains(&NodeRole::S3) {
+        return Err(node::usage("add the gateway afterwards, with `mooseng join --role s3`"));
+    }
     if !args.role.contains(&NodeRole::Master) {
         return Err(node::usage("the first machine needs a master: add it to --role"));
     }

@@ -281,8 +281,8 @@ impl Host {
         let machine = &self.setup.machine;
         self.texts.iter().try_for_each(|(role, text)| files::replace(&machine.config(*role), text))?;
         machine.remember(&self.masters)?;
-        self.daemons.keys().try_for_each(|role| Service::stop(machine, *role))?;
-        let start = |role: &Role| Ok((*role, Service::start(machine, *role)?));
+        self.daemons.keys().try_for_each(|role| Service::stop(machine, role.name()))?;
+        let start = |role: &Role| Ok((*role, Service::start(machine, role.name())?));
         let mut services = self.daemons.keys().map(start).collect::<anyhow::Result<BTreeMap<_, _>>>()?;
         let mut text = self.texts.get(&Role::Master).cloned();
         // An inner error ends the wait.
@@ -305,7 +305,7 @@ impl Host {
                     })
                 {
                     files::replace(&machine.config(Role::Master), &current)?;
-                    Service::stop(machine, Role::Master)?;
+                    Service::stop(machine, Role::Master.name())?;
                     services.extend([start(&Role::Master)?]);
                     *text = current;
                     bail!("the master restarts to find the others");

@@ -136,7 +136,7 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
             .iter()
             .filter(|it| it.role == role.name())
             .try_for_each(|it| revoke(root, it, false))?;
-        if local.contains(&role) { Service::disable(&Machine::this(), role) } else { Ok(()) }
+        if local.contains(&role) { Service::disable(&Machine::this(), role.name()) } else { Ok(()) }
     };
     let mut servers = led_status(&root)?.servers;
     servers.retain(|it| host.has(Role::Chunkserver, it.id.into()));
@@ -147,6 +147,9 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
     // The drain may have taken hours.
     checks::check_mounts(&root, host)?;
     cut_off(&root, Role::Client)?;
+    if local.contains(&Role::Client) {
+        Service::disable(&Machine::this(), crate::machine::gateway::NAME)?;
+    }
     cut_off(&root, Role::Chunkserver)?;
     for server in &servers {
         // The leader refuses until the server counts as down. Without TLS, only its operator can bring that about.

@@ -146,6 +146,9 @@ const SCRIPTS: &[&str] = &[
      export list
      1: export change none --read-only
      1: export remove none --yes
+     1: s3 key create --export none --user 0
+     s3 key list
+     1: s3 key revoke none
      export import /dev/null",
     "cell list
      cell show 0

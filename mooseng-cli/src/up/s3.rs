@@ -1,0 +1,27 @@
+//! The S3 gateway of `mooseng up`, which runs in that process.
+
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::Context as _;
+use mooseng_s3::{Config, Gateway};
+
+use crate::layout::{self, Layout, Mount};
+use crate::output;
+
+/// Counted from the first port. The proxy between regions has it only on other addresses.
+const PORT: u16 = 19;
+
+/// Returns the gateway and its URL. The cluster is usable without one.
+pub(super) fn start(data: &Path, layout: &Layout, mounts: &[Mount]) -> Option<(Gateway, String)> {
+    let serve = || {
+        let first: SocketAddr = layout.masters.first().context("no master")?.address.parse()?;
+        let mut config = Config::default();
+        config.listen = format!("127.0.0.1:{}", first.port().saturating_add(PORT));
+        config.metrics_listen.clear();
+        config.client_config = Some(layout::config_path(data, &mounts.first().context("no mount")?.name));
+        mooseng_env::daemon::raise_open_files();
+        Gateway::start(&config).map(|gateway| (gateway, config.url()))
+    };
+    serve().inspect_err(|error| output::note(&format!("there is no S3 gateway: {error:#}"))).ok()
+}

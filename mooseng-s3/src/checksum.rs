@@ -1,0 +1,150 @@
+//! The checksums of the headers `x-amz-checksum-*`.
+
+use base64_simd::STANDARD;
+use crc_fast::CrcAlgorithm;
+use s3s::checksum::ChecksumHasher;
+
+use crate::call::Call;
+use crate::error::{Result, require};
+
+const PREFIX: &str = "x-amz-checksum-";
+pub(crate) const ALGORITHMS: [&str; 5] = ["crc32", "crc32c", "crc64nvme", "sha1", "sha256"];
+
+/// The checksum fields of a message, in the order of [`ALGORITHMS`].
+macro_rules! fields {
+    ($it:expr) => {
+        [
+            &mut $it.checksum_crc32,
+            &mut $it.checksum_crc32c,
+            &mut $it.checksum_crc64nvme,
+            &mut $it.checksum_sha1,
+            &mut $it.checksum_sha256,
+        ]
+    };
+}
+pub(crate) use fields;
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Checksum {
+    #[prost(string, tag = "1")]
+    pub(crate) algorithm: String,
+    #[prost(string, tag = "2")]
+    pub(crate) value: String,
+    /// Whether it covers the checksums of the parts, instead of the content.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_composite: bool,
+}
+
+impl Checksum {
+    /// Returns the checksum that a request states, announces or asks for, without a value.
+    pub(crate) fn requested(call: &Call) -> Result<Option<Self>> {
+        let trailer = call.header("x-amz-trailer").map(str::to_ascii_lowercase);
+        let names = trailer.as_deref().into_iter().chain(call.headers.keys().map(|it| it.as_str()));
+        let mut stated = names
+            .filter_map(|it| it.strip_prefix(PREFIX))
+            .filter(|it| !["algorithm", "type", "mode"].contains(it));
+        let Some(algorithm) =
+            stated.next().or(call.header("x-amz-checksum-algorithm")).map(str::to_ascii_lowercase)
+        else {
+            return Ok(None);
+        };
+        require!(stated.all(|it| it == algorithm), InvalidRequest, "A request has at most one checksum.");
+        require!(
+            ALGORITHMS.contains(&&algorithm[..]),
+            NotImplemented,
+            "Use one of the checksums {}.",
+            ALGORITHMS.join(", ")
+        );
+        Ok(Some(Self { algorithm, ..Self::default() }))
+    }
+
+    pub(crate) fn hasher(&self) -> ChecksumHasher {
+        let [a, b, c, d, e] = ALGORITHMS.map(|it| it == self.algorithm);
+        ChecksumHasher {
+            crc32: a.then(Default::default),
+            crc32c: b.then(Default::default),
+            crc64nvme: c.then(Default::default),
+            sha1: d.then(Default::default),
+            sha256: e.then(Default::default),
+        }
+    }
+
+    pub(crate) fn finish(&mut self, hasher: ChecksumHasher) {
+        let mut sums = hasher.finalize();
+        self.value = fields!(sums).into_iter().find_map(Option::take).unwrap_or_default();
+    }
+
+    /// Compares the value with the request's header or trailer.
+    pub(crate) fn verify(&self, call: &Call) -> Result<()> {
+        let name = format!("{PREFIX}{}", self.algorithm);
+        let trailer = call.trailers.as_ref().and_then(|it| it.read(|all| all.get(&name).cloned())?);
+        require!(
+            trailer.is_some() || call.header("x-amz-trailer").is_none(),
+            IncompleteBody,
+            "The trailer {name} is missing."
+        );
+        let bare = self.value.split('-').next().unwrap_or_default();
+        let agrees = trailer.iter().chain(call.headers.get(&name)).all(|it| *it == self.value || it == bare);
+        require!(agrees, BadDigest, "The content does not have the stated {name}.");
+        Ok(())
+    }
+
+    pub(crate) fn kind(&self) -> &'static str {
+        if self.is_composite { "COMPOSITE" } else { "FULL_OBJECT" }
+    }
+
+    pub(crate) fn reply(&self, call: &mut Call) {
+        call.reply(&format!("{PREFIX}{}", self.algorithm), self.value.as_bytes());
+        call.reply("x-amz-checksum-type", self.kind().as_bytes());
+    }
+
+    pub(crate) fn fill(&self, fields: [&mut Option<String>; 5]) {
+        fields
+            .into_iter()
+            .zip(ALGORITHMS)
+            .for_each(|(field, name)| *field = (name == self.algorithm).then(|| self.value.clone()));
+    }
+
+    /// Computes the value from the checksums and lengths of parts.
+    pub(crate) fn combine(&mut self, parts: &[(&str, u64)]) {
+        let digests =
+            parts.iter().map(|(value, length)| (STANDARD.decode_to_vec(value).unwrap_or_default(), *length));
+        if self.is_composite {
+            let mut hasher = self.hasher();
+            digests.for_each(|(digest, _)| hasher.update(&digest));
+            self.finish(hasher);
+            self.value += &format!("-{}", parts.len());
+            return;
+        }
+        let (algorithm, unused) = match &self.algorithm[..] {
+            "crc32" => (CrcAlgorithm::Crc32IsoHdlc, 4),
+            "crc32c" => (CrcAlgorithm::Crc32Iscsi, 4),
+            _ => (CrcAlgorithm::Crc64Nvme, 0),
+        };
+        let number = |digest: Vec<u8>| digest.into_iter().fold(0, |high, byte| high << 8 | u64::from(byte));
+        let whole = digests.fold(0, |before, (digest, length)| {
+            crc_fast::checksum_combine(algorithm, before, number(digest), length)
+        });
+        self.value = STANDARD.encode_to_string(&whole.to_be_bytes()[unused..]);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_combine_to_the_crc_of_the_whole() {
+        for algorithm in &ALGORITHMS[..3] {
+            let [mut one, two, none, whole] = ["123", "456789", "", "123456789"].map(|data| {
+                let mut sum = Checksum { algorithm: algorithm.to_string(), ..Checksum::default() };
+                let mut hasher = sum.hasher();
+                hasher.update(data.as_bytes());
+                sum.finish(hasher);
+                sum
+            });
+            one.combine(&[(&one.value.clone(), 3), (&two.value, 6), (&none.value, 0)]);
+            assert_eq!(one, whole);
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! The conditional headers (RFC 9110).
+
+use s3s::{S3Error, S3ErrorCode};
+
+use crate::call::Call;
+use crate::error::{Result, require};
+use crate::label::Object;
+
+pub(crate) fn matches(tags: &str, object: &Object) -> bool {
+    let own = object.etag();
+    tags.split(',')
+        .map(|it| it.trim().trim_start_matches("W/").trim_matches('"'))
+        .any(|it| it == "*" || it == own.value())
+}
+
+/// Checks the conditions of a read, whose names begin with `prefix` for the source of a copy.
+pub(crate) fn check_read(call: &Call, prefix: &str, object: &Object) -> Result<()> {
+    let is_same = |tags: &str, date: &str| {
+        let by_date = || {
+            Some(
+                object.modified()
+                    <= httpdate::parse_http_date(call.header(&[prefix, date].concat())?).ok()?,
+            )
+        };
+        call.header(&[prefix, tags].concat()).map(|tags| matches(tags, object)).or_else(by_date)
+    };
+    require!(
+        is_same("if-match", "if-unmodified-since") != Some(false),
+        PreconditionFailed,
+        "The object has changed."
+    );
+    if is_same("if-none-match", "if-modified-since") != Some(true) {
+        return Ok(());
+    }
+    require!(prefix.is_empty(), PreconditionFailed, "The object has not changed.");
+    let mut error = S3Error::new(S3ErrorCode::NotModified);
+    error.set_headers(
+        object.etag().to_http_header().map(|it| (hyper::header::ETAG, it)).into_iter().collect(),
+    );
+    Err(error.into())
+}
+
+/// Whether the client still has the content to which its range refers.
+pub(crate) fn allows_range(call: &Call, object: &Object) -> bool {
+    call.header("if-range")
+        .is_none_or(|it| matches(it, object) || httpdate::parse_http_date(it).ok() == Some(object.modified()))
+}
+
+pub(crate) fn guard_write(call: &Call) -> bool {
+    call.header("if-match").or(call.header("if-none-match")).is_some()
+}
+
+pub(crate) fn check_write(call: &Call, old: Option<&Object>) -> Result<()> {
+    require!(old.is_some() || call.header("if-match").is_none(), NoSuchKey, "The key does not exist.");
+    let is_same = |name| call.header(name).zip(old).map(|(tags, old)| matches(tags, old));
+    require!(is_same("if-match") != Some(false), PreconditionFailed, "The object has changed.");
+    require!(is_same("if-none-match") != Some(true), PreconditionFailed, "The object exists.");
+    Ok(())
+}

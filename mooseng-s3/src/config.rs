@@ -1,0 +1,105 @@
+//! The gateway's configuration.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use mooseng_client::FileSystem;
+use mooseng_env::config::{self, ConfigError};
+use serde::{Deserialize, Serialize};
+
+/// The default port.
+pub const PORT: u16 = 9400;
+const METRICS_PORT: u16 = 9414;
+
+/// The keys of `s3.toml`.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct Config {
+    /// The address for S3 clients.
+    pub listen: String,
+    /// The address that `mooseng status` shows, if it differs.
+    pub advertise: String,
+    /// The certificate chain for HTTPS. Without it the gateway serves HTTP.
+    pub tls_certificate_file: Option<PathBuf>,
+    /// Its private key, unless that is in the same file.
+    pub tls_key_file: Option<PathBuf>,
+    /// The address of the metrics endpoint; empty for none.
+    pub metrics_listen: String,
+    /// How long a multipart upload is kept after its last part.
+    pub upload_expiry_s: u64,
+    /// The configuration of a mount.
+    pub client_config: Option<PathBuf>,
+    /// Other values for its keys.
+    pub client: toml::Table,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            listen: format!("127.0.0.1:{PORT}"),
+            advertise: String::new(),
+            tls_certificate_file: None,
+            tls_key_file: None,
+            metrics_listen: format!("127.0.0.1:{METRICS_PORT}"),
+            upload_expiry_s: 7 * 86_400,
+            client_config: None,
+            client: toml::Table::new(),
+        }
+    }
+}
+
+impl Config {
+    /// Reads and checks a file.
+    pub fn read(path: &Path) -> Result<Self, ConfigError> {
+        config::load(path, |text| {
+            let mut it: Self = config::parse(text)?;
+            config::address("listen", &mut it.listen, PORT)?;
+            for (key, value, port) in [
+                ("advertise", &mut it.advertise, PORT),
+                ("metrics_listen", &mut it.metrics_listen, METRICS_PORT),
+            ] {
+                (!value.is_empty()).then(|| config::address(key, value, port)).transpose()?;
+            }
+            match () {
+                () if it.upload_expiry_s == 0 => {
+                    Err(ConfigError::value("upload_expiry_s", "must be at least 1"))
+                }
+                () if it.tls_key_file.is_some() && it.tls_certificate_file.is_none() => {
+                    Err(ConfigError::value("tls_key_file", "needs tls_certificate_file"))
+                }
+                () => Ok(it),
+            }
+        })
+    }
+
+    /// Returns the endpoint for clients.
+    #[must_use]
+    pub fn url(&self) -> String {
+        let scheme = if self.tls_certificate_file.is_some() { "https" } else { "http" };
+        format!("{scheme}://{}", if self.advertise.is_empty() { &self.listen } else { &self.advertise })
+    }
+
+    pub(crate) fn upload_expiry(&self) -> Duration {
+        Duration::from_secs(self.upload_expiry_s)
+    }
+
+    pub(crate) fn connect(&self) -> std::io::Result<FileSystem> {
+        let name = format!("{}:s3-{}", mooseng_env::host::name(), self.listen);
+        let fixed = [
+            ("name", &name[..]),
+            ("name_delay_ms", "0"),
+            ("fsync", "disk"),
+            ("consistency", "strong"),
+            ("acl", "true"),
+            ("attr_timeout_ms", "0"),
+            ("entry_timeout_ms", "0"),
+        ];
+        let given = self
+            .client
+            .iter()
+            .map(|(key, value)| (key.clone(), value.as_str().map_or_else(|| value.to_string(), Into::into)));
+        let keys: Vec<_> = given.chain(fixed.map(|(key, value)| (key.into(), value.into()))).collect();
+        Ok(FileSystem::connect_as_instance(name, self.client_config.as_deref(), &keys)?.no_follow())
+    }
+}

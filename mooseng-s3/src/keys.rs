@@ -1,0 +1,146 @@
+//! Connects to the cluster, and keeps its access keys up to date.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use mooseng_client::FileSystem;
+use mooseng_env::{Clock as _, SystemClock};
+use mooseng_protocol::{pb, s3};
+use mooseng_types::{Export, InodeId};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::{S3Result, s3_error};
+use tokio::sync::watch;
+
+use crate::config::Config;
+
+const POLL_EVERY: Duration = Duration::from_secs(2);
+/// Unknown keys cause no more frequent requests.
+const PAUSE: Duration = Duration::from_millis(50);
+const FRESH_FOR: Duration = Duration::from_secs(5);
+/// How long a request waits for newer keys, if its own is known and if not.
+const WAITS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(20)];
+
+pub(crate) struct Key {
+    secret: SecretKey,
+    pub(crate) export: Arc<Export>,
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
+}
+
+/// What the masters have last said.
+#[derive(Default)]
+pub(crate) struct Table {
+    pub(crate) fs: Option<FileSystem>,
+    pub(crate) keys: HashMap<String, Arc<Key>>,
+    pub(crate) exports: Vec<Arc<Export>>,
+    asked: Option<Instant>,
+    failure: Option<String>,
+}
+
+impl Table {
+    pub(crate) fn is_fresh(&self) -> bool {
+        self.asked.is_some_and(|it| it.elapsed() < FRESH_FOR)
+    }
+
+    fn fetch(fs: &FileSystem, url: String) -> anyhow::Result<Self> {
+        let asked = Some(Instant::now());
+        let reply = fs
+            .ask_leader(pb::ServeS3Request { url })
+            .context("cannot read the S3 keys, which needs a credential for the whole file system")?;
+        let mut exports = reply
+            .exports
+            .iter()
+            .map(|it| Ok(Arc::new(it.try_into()?)))
+            .collect::<anyhow::Result<Vec<_>>>()?;
+        let whole =
+            Export { squash: mooseng_types::Squash::None, ..Export::new(s3::WHOLE, b"/", InodeId::ROOT) };
+        exports.push(Arc::new(whole));
+        let key = |it: pb::S3Key| {
+            let export = Arc::clone(exports.iter().find(|export| export.name == it.export)?);
+            Some((
+                s3::access_key(it.id),
+                Arc::new(Key { secret: it.secret.into(), export, uid: it.uid, gid: it.gid }),
+            ))
+        };
+        Ok(Self {
+            fs: Some(fs.clone()),
+            keys: reply.keys.into_iter().filter_map(key).collect(),
+            exports,
+            asked,
+            failure: None,
+        })
+    }
+}
+
+/// Checks that a gateway with this configuration could serve.
+pub fn probe(config: &Config) -> anyhow::Result<()> {
+    Table::fetch(&config.connect()?.with_timeout(WAITS[1]), String::new()).map(drop)
+}
+
+#[derive(Clone)]
+pub(crate) struct Keys {
+    pub(crate) table: watch::Receiver<Table>,
+    wake: SyncSender<()>,
+}
+
+impl Keys {
+    /// Starts a thread that connects at the first [`Self::refresh`], and ends after the last clone.
+    pub(crate) fn start(config: Config) -> std::io::Result<Self> {
+        let ((wake, woken), (sender, table)) = (sync_channel(1), watch::channel(Table::default()));
+        std::thread::Builder::new().name("s3-keys".into()).spawn(move || poll(&config, &woken, &sender))?;
+        Ok(Self { table, wake })
+    }
+
+    pub(crate) fn refresh(&self) {
+        self.wake.try_send(()).ok();
+    }
+}
+
+fn poll(config: &Config, woken: &Receiver<()>, table: &watch::Sender<Table>) {
+    let (mut connected, is_wanted) = (None, woken.recv().is_ok());
+    while is_wanted && !table.is_closed() {
+        let fs =
+            connected.take().map_or_else(|| config.connect().context("cannot connect to the cluster"), Ok);
+        match fs.and_then(|fs| Table::fetch(connected.insert(fs), config.url())) {
+            Ok(new) => drop(table.send_replace(new)),
+            Err(error) => table.send_modify(|it| {
+                if it.failure.replace(format!("{error:#}")) != it.failure {
+                    tracing::warn!("{error:#}; trying again");
+                }
+            }),
+        }
+        SystemClock::default().sleep(PAUSE);
+        woken.recv_timeout(POLL_EVERY).ok();
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Auth for Keys {
+    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+        let (arrived, is_known) = (Some(Instant::now()), self.table.borrow().keys.contains_key(access_key));
+        if !(is_known && self.table.borrow().is_fresh()) {
+            self.refresh();
+            tokio::time::timeout(
+                WAITS[usize::from(!is_known)],
+                self.table.clone().wait_for(|it| it.asked >= arrived),
+            )
+            .await
+            .ok();
+        }
+        let table = self.table.borrow();
+        match table.keys.get(access_key) {
+            Some(key) => Ok(key.secret.clone()),
+            None if table.asked >= arrived => {
+                Err(s3_error!(InvalidAccessKeyId, "The access key is unknown or revoked."))
+            }
+            None => Err(s3_error!(
+                ServiceUnavailable,
+                "{}",
+                table.failure.as_deref().unwrap_or("The masters do not answer.")
+            )),
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! What S3 knows of a file beyond its attributes, in one extended attribute (docs/design/s3.md).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use mooseng_client::FileSystem;
+use mooseng_client::filesystem::{Metadata, Target, XattrMode};
+use prost::Message;
+use s3s::dto::ETag;
+
+use crate::call::Call;
+use crate::checksum::Checksum;
+use crate::error::{Result, require};
+use crate::screen;
+
+pub(crate) const XATTR: &str = "user.mooseng.s3";
+const USER: &str = "x-amz-meta-";
+const STANDARD: [&str; 6] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+];
+const HEADER_BYTES_MAX: usize = 6 << 10;
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Label {
+    /// The first four fields identify the content that the others describe.
+    #[prost(uint64, tag = "1")]
+    pub(crate) inode: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) version: u64,
+    #[prost(uint64, tag = "3")]
+    pub(crate) size: u64,
+    #[prost(sfixed64, tag = "4")]
+    pub(crate) mtime: i64,
+    /// Empty if no gateway has seen the content. A directory with one is an object.
+    #[prost(string, tag = "5")]
+    pub(crate) etag: String,
+    #[prost(btree_map = "string, bytes", tag = "6")]
+    pub(crate) headers: BTreeMap<String, Vec<u8>>,
+    #[prost(message, optional, tag = "7")]
+    pub(crate) checksum: Option<Checksum>,
+    /// Marks a directory that exists only for the keys below it.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_implicit: bool,
+    /// The multipart upload that made an object.
+    #[prost(string, tag = "9")]
+    pub(crate) upload: String,
+    /// The key of an upload in progress.
+    #[prost(string, tag = "10")]
+    pub(crate) key: String,
+}
+
+fn is_stored(name: &str) -> bool {
+    name.starts_with(USER) || STANDARD.contains(&name)
+}
+
+impl Label {
+    pub(crate) fn of_request(call: &Call) -> Result<Self> {
+        // Version 4 lets a presigned URL carry metadata, and signs it.
+        let is_presigned = screen::query(&call.uri).all(|it| it.0 != "Signature");
+        let in_url = screen::query(&call.uri).filter(|it| is_presigned && it.0.starts_with(USER));
+        let mut headers: BTreeMap<String, Vec<u8>> =
+            in_url.map(|it| (it.0.to_lowercase(), it.1.as_bytes().into())).collect();
+        let stored = call.headers.iter().filter(|it| is_stored(it.0.as_str()) && it.0 != "content-encoding");
+        headers.extend(stored.map(|(name, value)| (name.to_string(), value.as_bytes().into())));
+        let codings = call.header("content-encoding").unwrap_or_default().split(',').map(str::trim);
+        let codings = codings.filter(|it| *it != "aws-chunked").collect::<Vec<_>>().join(", ");
+        headers.extend((!codings.is_empty()).then(|| ("content-encoding".into(), codings.into())));
+        let label = Self { headers, ..Self::default() };
+        require!(
+            label.encoded_len() <= HEADER_BYTES_MAX,
+            MetadataTooLarge,
+            "An object has at most 6 KiB of metadata."
+        );
+        Ok(label)
+    }
+
+    /// Returns the attribute's value for a file with this content.
+    pub(crate) fn sealed(&self, it: &Metadata) -> Bytes {
+        Self {
+            inode: it.inode.raw(),
+            version: it.content_version,
+            size: it.size,
+            mtime: it.mtime.raw(),
+            ..self.clone()
+        }
+        .encode_to_vec()
+        .into()
+    }
+
+    /// Labels the root of a view.
+    pub(crate) fn attach(&self, directory: &FileSystem, mode: XattrMode) -> io::Result<()> {
+        directory.set_xattr("/", XATTR, &self.encode_to_vec(), mode)
+    }
+}
+
+/// A file or directory, and what holds of its label.
+#[derive(Clone, Debug)]
+pub(crate) struct Object {
+    pub(crate) stat: Metadata,
+    pub(crate) label: Label,
+}
+
+impl Object {
+    /// Anyone who may write a file may also set the attribute, so its value is untrusted.
+    pub(crate) fn new((stat, value): (Metadata, Bytes)) -> Self {
+        let mut label = Label::decode(value).unwrap_or_default();
+        // A snapshot, clone or mirror has another inode.
+        let is_same = if label.inode == stat.inode.raw() {
+            label.version == stat.content_version
+        } else {
+            label.mtime == stat.mtime.raw()
+        };
+        let is_valid = (stat.is_dir() || (is_same && label.size == stat.size))
+            && label.etag.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
+        label.headers.retain(|name, _| name == "content-type" || (is_valid && is_stored(name)));
+        Self {
+            stat,
+            label: if is_valid { label } else { Label { headers: label.headers, ..Label::default() } },
+        }
+    }
+
+    pub(crate) fn read(fs: &FileSystem, target: impl Into<Target> + Copy) -> io::Result<Self> {
+        Ok(Self::new((fs.metadata(target)?, fs.xattr(target, XATTR)?.unwrap_or_default().into())))
+    }
+
+    /// Looks up names in a view's root, in one request.
+    pub(crate) fn describe<'a>(
+        directory: &FileSystem,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> io::Result<Vec<Option<Self>>> {
+        let names = names.into_iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
+        Ok(directory.describe(names, XATTR)?.into_iter().map(|it| it.map(Self::new)).collect())
+    }
+
+    /// Whether it is an object under a key that ends with a slash, or under one that does not.
+    pub(crate) fn suits(&self, has_slash: bool) -> bool {
+        if has_slash { self.stat.is_dir() && !self.label.etag.is_empty() } else { self.stat.is_file() }
+    }
+
+    pub(crate) fn is_unused(&self) -> bool {
+        self.stat.is_dir() && self.label.is_implicit && self.stat.size == 0
+    }
+
+    pub(crate) fn etag(&self) -> ETag {
+        let Self { stat, label } = self;
+        ETag::Strong(match label.etag.is_empty() {
+            // Clients take a tag without a dash for an MD5.
+            true => format!("{:x}-{:x}-{:x}", stat.inode.count(), stat.mtime.raw(), stat.content_version),
+            false => label.etag.clone(),
+        })
+    }
+
+    pub(crate) fn length(&self) -> u64 {
+        if self.stat.is_dir() { 0 } else { self.stat.size }
+    }
+
+    /// Returns the time in whole seconds, as HTTP has it.
+    pub(crate) fn modified(&self) -> SystemTime {
+        let time = if self.stat.is_dir() { self.stat.btime } else { self.stat.mtime };
+        SystemTime::UNIX_EPOCH + Duration::from_secs(time.timespec().0.try_into().unwrap_or(0))
+    }
+}

@@ -1,0 +1,220 @@
+//! The listings of objects and uploads.
+
+mod page;
+
+use std::collections::BTreeMap;
+
+use base64_simd::URL_SAFE_NO_PAD;
+use s3s::{dto, s3_error};
+
+use self::page::{Page, Query};
+use crate::call::Call;
+use crate::error::Result;
+use crate::label::Object;
+use crate::uploads::Upload;
+
+const PAGE_MAX: i32 = 1000;
+
+pub(crate) fn page_size(wanted: Option<i32>) -> Result<usize> {
+    Ok(wanted
+        .unwrap_or(PAGE_MAX)
+        .min(PAGE_MAX)
+        .try_into()
+        .map_err(|_| s3_error!(InvalidArgument, "The page size is negative."))?)
+}
+
+pub(crate) fn owner(uid: u32) -> dto::Owner {
+    dto::Owner { id: Some(uid.to_string()), display_name: Some(uid.to_string()) }
+}
+
+fn query(texts: [&Option<String>; 3], count: Option<i32>) -> Result<Query<'_>> {
+    let [prefix, delimiter, after] = texts.map(|it| it.as_deref().unwrap_or_default());
+    Ok(Query { prefix, delimiter, after, count: page_size(count)? })
+}
+
+/// Whether the client wants keys encoded as in a URL.
+#[derive(Clone, Copy)]
+struct Encoding(bool);
+
+impl Encoding {
+    fn text(self, text: &str) -> Option<String> {
+        Some(if self.0 { urlencoding::encode(text).replace("%2F", "/") } else { text.into() })
+    }
+
+    fn optional(self, text: &Option<String>) -> Option<String> {
+        self.text(text.as_deref().filter(|it| !it.is_empty())?)
+    }
+
+    fn prefixes<'a>(
+        self,
+        entries: impl IntoIterator<Item = &'a (String, Option<Object>)>,
+    ) -> Option<Vec<dto::CommonPrefix>> {
+        Some(
+            entries
+                .into_iter()
+                .filter(|it| it.1.is_none())
+                .map(|it| dto::CommonPrefix { prefix: self.text(&it.0) })
+                .collect(),
+        )
+    }
+
+    fn objects(self, page: &Page, with_owners: bool) -> Option<Vec<dto::Object>> {
+        let show = |key, it: &Object| dto::Object {
+            key: self.text(key),
+            e_tag: Some(it.etag()),
+            size: it.length().try_into().ok(),
+            last_modified: Some(it.modified().into()),
+            owner: with_owners.then(|| owner(it.stat.uid)),
+            storage_class: Some(dto::ObjectStorageClass::from_static("STANDARD")),
+            ..Default::default()
+        };
+        Some(page.entries.iter().filter_map(|(key, it)| Some(show(key, it.as_ref()?))).collect())
+    }
+}
+
+pub(crate) fn version_1(call: &mut Call, it: dto::ListObjectsInput) -> Result<dto::ListObjectsOutput> {
+    let query = query([&it.prefix, &it.delimiter, &it.marker], it.max_keys)?;
+    let (page, encode) = (query.run(call, &it.bucket)?, Encoding(it.encoding_type.is_some()));
+    Ok(dto::ListObjectsOutput {
+        contents: encode.objects(&page, true),
+        common_prefixes: encode.prefixes(&page.entries),
+        is_truncated: Some(page.next.is_some()),
+        next_marker: encode.optional(&page.next),
+        marker: encode.text(query.after),
+        prefix: encode.text(query.prefix),
+        delimiter: encode.optional(&it.delimiter),
+        max_keys: it.max_keys.or(Some(PAGE_MAX)),
+        name: Some(it.bucket),
+        encoding_type: it.encoding_type,
+        ..Default::default()
+    })
+}
+
+pub(crate) fn version_2(call: &mut Call, it: dto::ListObjectsV2Input) -> Result<dto::ListObjectsV2Output> {
+    let decode = |token| String::from_utf8(URL_SAFE_NO_PAD.decode_to_vec(token).ok()?).ok();
+    let token = it
+        .continuation_token
+        .as_ref()
+        .map(|it| decode(it).ok_or_else(|| s3_error!(InvalidArgument, "The token is not from a listing.")));
+    let after = token.transpose()?.filter(|it| !it.is_empty()).or(it.start_after.clone());
+    let query = query([&it.prefix, &it.delimiter, &after], it.max_keys)?;
+    let (page, encode) = (query.run(call, &it.bucket)?, Encoding(it.encoding_type.is_some()));
+    Ok(dto::ListObjectsV2Output {
+        key_count: page.entries.len().try_into().ok(),
+        contents: encode.objects(&page, it.fetch_owner == Some(true)),
+        common_prefixes: encode.prefixes(&page.entries),
+        is_truncated: Some(page.next.is_some()),
+        next_continuation_token: page.next.map(|key| URL_SAFE_NO_PAD.encode_to_string(key)),
+        continuation_token: it.continuation_token,
+        start_after: encode.optional(&it.start_after),
+        prefix: encode.text(query.prefix),
+        delimiter: encode.optional(&it.delimiter),
+        max_keys: it.max_keys.or(Some(PAGE_MAX)),
+        name: Some(it.bucket),
+        encoding_type: it.encoding_type,
+        ..Default::default()
+    })
+}
+
+/// Each object has the one version `null`. Many tools empty a bucket through this listing.
+pub(crate) fn versions(
+    call: &mut Call,
+    it: dto::ListObjectVersionsInput,
+) -> Result<dto::ListObjectVersionsOutput> {
+    let dto::ListObjectVersionsInput {
+        bucket,
+        prefix,
+        delimiter,
+        key_marker: marker,
+        max_keys,
+        encoding_type,
+        ..
+    } = it;
+    let it = version_1(
+        call,
+        dto::ListObjectsInput {
+            bucket,
+            prefix,
+            delimiter,
+            marker,
+            max_keys,
+            encoding_type,
+            ..Default::default()
+        },
+    )?;
+    let version = |dto::Object { key, e_tag, size, last_modified, owner, .. }| dto::ObjectVersion {
+        key,
+        e_tag,
+        size,
+        last_modified,
+        owner,
+        is_latest: Some(true),
+        version_id: Some("null".into()),
+        ..Default::default()
+    };
+    Ok(dto::ListObjectVersionsOutput {
+        versions: it.contents.map(|all| all.into_iter().map(version).collect()),
+        common_prefixes: it.common_prefixes,
+        is_truncated: it.is_truncated,
+        next_version_id_marker: it.next_marker.as_ref().map(|_| "null".into()),
+        next_key_marker: it.next_marker,
+        key_marker: it.marker,
+        prefix: it.prefix,
+        delimiter: it.delimiter,
+        max_keys: it.max_keys,
+        name: it.name,
+        encoding_type: it.encoding_type,
+        ..Default::default()
+    })
+}
+
+pub(crate) fn uploads(
+    call: &mut Call,
+    it: dto::ListMultipartUploadsInput,
+) -> Result<dto::ListMultipartUploadsOutput> {
+    let (query, encode) = (
+        query([&it.prefix, &it.delimiter, &it.key_marker], it.max_uploads)?,
+        Encoding(it.encoding_type.is_some()),
+    );
+    // Every id sorts before a tilde.
+    let (after, mut page) = (
+        (query.after, it.upload_id_marker.as_deref().filter(|it| !it.is_empty()).unwrap_or("~")),
+        BTreeMap::new(),
+    );
+    Upload::each(&call.bucket(&it.bucket)?, |Upload { id, plan, .. }| {
+        let (key, id) =
+            query.group(&plan.label.key).map_or((&plan.label.key[..], &id[..]), |group| (group, ""));
+        if !key.is_empty() && key.starts_with(query.prefix) && (key, id) > after {
+            page.insert(
+                (key.to_owned(), id.to_owned()),
+                (key.to_owned(), (!id.is_empty()).then(|| plan.clone())),
+            );
+        }
+        (page.len() > query.count + 1).then(|| page.pop_last());
+        Ok(())
+    })?;
+    let has_more = page.len() > query.count && page.pop_last().is_some();
+    let (next_key, next_upload_id_marker) = page.keys().next_back().filter(|_| has_more).cloned().unzip();
+    let show = |(key, id): &(String, String), plan: &Object| dto::MultipartUpload {
+        key: encode.text(key),
+        upload_id: Some(id.clone()),
+        initiated: Some(plan.modified().into()),
+        owner: Some(owner(plan.stat.uid)),
+        ..Default::default()
+    };
+    Ok(dto::ListMultipartUploadsOutput {
+        uploads: Some(page.iter().filter_map(|(name, (_, plan))| Some(show(name, plan.as_ref()?))).collect()),
+        common_prefixes: encode.prefixes(page.values()),
+        is_truncated: Some(next_key.is_some()),
+        next_key_marker: encode.optional(&next_key),
+        next_upload_id_marker,
+        key_marker: encode.text(query.after),
+        upload_id_marker: it.upload_id_marker,
+        prefix: encode.text(query.prefix),
+        delimiter: encode.optional(&it.delimiter),
+        max_uploads: query.count.try_into().ok(),
+        bucket: Some(it.bucket),
+        encoding_type: it.encoding_type,
+        ..Default::default()
+    })
+}

@@ -1,0 +1,153 @@
+//! Walks a bucket in the byte order of its keys.
+
+use std::io::{self, ErrorKind};
+use std::time::Instant;
+
+use mooseng_client::FileSystem;
+use mooseng_protocol::s3::NAMES_MAX;
+use s3s::s3_error;
+
+use crate::call::Call;
+use crate::error::{Result, if_found};
+use crate::label::Object;
+use crate::tree::{KEY_MAX, Place, STAGING};
+
+/// Follows a prefix in a bound that is above all its keys. UTF-8 lacks this byte.
+const BEYOND: u8 = 0xff;
+
+pub(super) struct Query<'a> {
+    pub(super) prefix: &'a str,
+    pub(super) delimiter: &'a str,
+    pub(super) after: &'a str,
+    pub(super) count: usize,
+}
+
+pub(super) struct Page {
+    /// The keys with their objects, and the common prefixes.
+    pub(super) entries: Vec<(String, Option<Object>)>,
+    /// The last entry, if more follow.
+    pub(super) next: Option<String>,
+}
+
+impl Query<'_> {
+    /// Returns the common prefix that stands for a key.
+    pub(super) fn group<'k>(&self, key: &'k str) -> Option<&'k str> {
+        let at =
+            key.strip_prefix(self.prefix).filter(|_| !self.delimiter.is_empty())?.find(self.delimiter)?;
+        Some(&key[..self.prefix.len() + at + self.delimiter.len()])
+    }
+
+    pub(super) fn run(&self, call: &Call, bucket: &str) -> Result<Page> {
+        let (bucket, directories) = (call.bucket(bucket)?, &call.shared.directories);
+        let top = bucket.metadata("/")?.inode;
+        let began = directories.resume(&(top, self.prefix.into(), self.after.into()));
+        let from = self
+            .group(self.after)
+            .map_or_else(|| above(self.after, 0), |it| above(it, BEYOND))
+            .max(self.prefix.into());
+        let mut walk = Walk { call, query: self, began, from, entries: Vec::new() };
+        match &self.prefix[..self.prefix.rfind('/').map_or(0, |at| at + 1)] {
+            "" => walk.directory(&bucket, "")?,
+            base => Place::new(bucket, base).map_or(Ok(()), |place| walk.start_at(&place, base))?,
+        }
+        let has_more = walk.is_full();
+        walk.entries.truncate(self.count);
+        let next = walk.entries.last().filter(|_| has_more).map(|it| it.0.clone());
+        next.iter().for_each(|key| directories.suspend((top, self.prefix.into(), key.clone()), began));
+        Ok(Page { entries: walk.entries, next })
+    }
+}
+
+fn above(key: &str, last: u8) -> Vec<u8> {
+    [key.as_bytes(), &[last]].concat()
+}
+
+struct Walk<'a> {
+    call: &'a Call,
+    query: &'a Query<'a>,
+    began: Instant,
+    /// No lower key is wanted any more.
+    from: Vec<u8>,
+    entries: Vec<(String, Option<Object>)>,
+}
+
+impl Walk<'_> {
+    fn is_full(&self) -> bool {
+        self.entries.len() > self.query.count
+    }
+
+    fn add(&mut self, key: &str, object: Option<Object>) {
+        if *key.as_bytes() >= *self.from {
+            self.from = above(key, if object.is_some() { 0 } else { BEYOND });
+            self.entries.push((key.into(), object));
+        }
+    }
+
+    fn start_at(&mut self, place: &Place<'_>, base: &str) -> Result<()> {
+        if let Some(marker) = place.occupant()?.filter(|it| it.suits(true)) {
+            self.add(base, Some(marker));
+        }
+        place.parent()?.map_or(Ok(()), |parent| self.descend(&parent, place.name, base))
+    }
+
+    /// Omitting an unreadable directory would make a backup incomplete without notice.
+    fn descend(&mut self, parent: &FileSystem, name: &str, base: &str) -> Result<()> {
+        match if_found(parent.with_root(name))?.map_or(Ok(()), |it| self.directory(&it, base)) {
+            Err(error) if error.kind() == Some(ErrorKind::NotFound) => Ok(()),
+            Err(error) if error.kind() == Some(ErrorKind::PermissionDenied) => {
+                Err(s3_error!(AccessDenied, "The key's user may not list {base:?}.").into())
+            }
+            done => done,
+        }
+    }
+
+    /// Returns the lowest name in a directory that may hold wanted keys.
+    fn first_name(&self, base: &str) -> Option<&[u8]> {
+        let rest =
+            self.from.strip_prefix(base.as_bytes()).or((*self.from < *base.as_bytes()).then_some(&[]))?;
+        Some(rest.split_inclusive(|byte| *byte == b'/').next().unwrap_or_default())
+    }
+
+    fn directory(&mut self, directory: &FileSystem, base: &str) -> Result<()> {
+        let (call, prefix) = (self.call, self.query.prefix.strip_prefix(base).unwrap_or_default());
+        let Some(first) = self.first_name(base) else { return Ok(()) };
+        let names = call.shared.directories.names(directory, first, Some(self.began))?;
+        let mut names =
+            names.take_while(|it| it.as_ref().ok().is_none_or(|it| it.starts_with(prefix))).fuse();
+        while !self.is_full()
+            && let Some(first) = self.first_name(base)
+        {
+            call.check_awaited()?;
+            let is_key = |name: &String| {
+                name.as_bytes() >= first
+                    && base.len() + name.len() <= KEY_MAX
+                    && name.trim_end_matches('/') != STAGING
+            };
+            let wanted = names.by_ref().filter(|it| it.as_ref().ok().is_none_or(is_key));
+            let batch = wanted
+                .take(NAMES_MAX.min(self.query.count + 1 - self.entries.len()))
+                .collect::<io::Result<Vec<_>>>()?;
+            if batch.is_empty() {
+                break;
+            }
+            let found = Object::describe(directory, batch.iter().map(|it| it.trim_end_matches('/')))?;
+            for (name, object) in batch.iter().zip(found) {
+                if let Some(object) = object.filter(|it| !it.is_unused() && !self.is_full()) {
+                    self.entry(directory, name, &[base, name].concat(), object)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, parent: &FileSystem, name: &str, key: &str, object: Object) -> Result<()> {
+        if let Some(group) = self.query.group(key) {
+            self.add(group, None);
+            return Ok(());
+        }
+        if object.suits(name.ends_with('/')) {
+            self.add(key, Some(object));
+        }
+        name.strip_suffix('/').map_or(Ok(()), |name| self.descend(parent, name, key))
+    }
+}

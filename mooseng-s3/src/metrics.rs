@@ -1,0 +1,54 @@
+//! The gateway's metrics.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hyper::StatusCode;
+use mooseng_types::metrics::{Counter, Histogram, Samples};
+use parking_lot::Mutex;
+
+mooseng_types::define_metrics! {
+    METRICS:
+    RESPONSES = Counter "mooseng_s3_responses_total" [status] "Responses, by HTTP status.";
+    DURATION = Histogram "mooseng_s3_operation_duration_seconds" [operation] "The time until a response begins.";
+    BYTES = Counter "mooseng_s3_bytes_total" [direction] "The content that clients have `read` and `written`.";
+    RUNNING = Gauge "mooseng_s3_operations" [] "Operations in progress.";
+}
+
+#[derive(Default)]
+pub(crate) struct Metrics {
+    responses: Mutex<BTreeMap<StatusCode, u64>>,
+    durations: Mutex<BTreeMap<&'static str, Histogram>>,
+    pub(crate) read: Counter,
+    pub(crate) written: Counter,
+}
+
+impl Metrics {
+    pub(crate) fn responded(&self, status: StatusCode) {
+        *self.responses.lock().entry(status).or_default() += 1;
+    }
+
+    pub(crate) fn ran(&self, operation: &'static str, took: Duration) {
+        self.durations.lock().entry(operation).or_default().record(took);
+    }
+
+    pub(crate) fn collect(&self, running: usize, samples: &mut Samples) {
+        self.responses
+            .lock()
+            .iter()
+            .for_each(|(status, count)| samples.set(&RESPONSES, &[status.as_str()], *count));
+        self.durations.lock().iter().for_each(|(name, it)| samples.set(&DURATION, &[name], it.value()));
+        samples.set(&BYTES, &["read"], self.read.get());
+        samples.set(&BYTES, &["written"], self.written.get());
+        samples.set(&RUNNING, &[], running);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn manual_names_every_metric() {
+        let manual = std::fs::read_to_string("../docs/s3.md").unwrap();
+        assert!(super::METRICS.iter().all(|it| manual.contains(it.name)));
+    }
+}

@@ -1,0 +1,163 @@
+//! Reads objects.
+
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use mooseng_client::filesystem::File;
+
+use s3s::{Body, S3Error, dto, s3_error};
+
+use crate::call::Call;
+use crate::error::{Result, require};
+use crate::label::Object;
+use crate::tree::Place;
+use crate::{conditions, screen};
+
+/// The most that the client reads at once.
+pub(crate) const PIECE_SIZE: u64 = 1 << 20;
+
+/// An object that stays readable when its key is replaced or deleted.
+pub(crate) struct Opened {
+    pub(crate) object: Object,
+    /// `None` for a directory.
+    pub(crate) file: Option<File>,
+}
+
+impl Opened {
+    pub(crate) fn at(place: &Place<'_>) -> Result<Self> {
+        let missing = || io::Error::from(ErrorKind::NotFound);
+        if place.has_slash {
+            return Ok(Self {
+                object: place.occupant()?.filter(|it| it.suits(true)).ok_or_else(missing)?,
+                file: None,
+            });
+        }
+        let parent = place.parent()?.ok_or_else(missing)?;
+        let is_other = |error: &io::Error| {
+            error.kind() != ErrorKind::NotFound && parent.metadata(place.name).is_ok_and(|it| !it.is_file())
+        };
+        let file =
+            parent.open(place.name).map_err(|error| if is_other(&error) { missing() } else { error })?;
+        Ok(Self { object: Object::read(&parent, &file)?, file: Some(file) })
+    }
+
+    /// A key that is no path names no object.
+    fn of(call: &Call, bucket: &str, key: &str) -> Result<Self> {
+        Self::at(&Place::new(call.bucket(bucket)?, key).map_err(|_| io::Error::from(ErrorKind::NotFound))?)
+    }
+
+    pub(crate) fn source(call: &Call, source: &dto::CopySource) -> Result<Self> {
+        let dto::CopySource::Bucket { bucket, key, version_id } = source else {
+            return Err(s3_error!(NotImplemented).into());
+        };
+        require!(
+            version_id.as_deref().is_none_or(|it| it == "null"),
+            NotImplemented,
+            "Objects have no versions."
+        );
+        let opened = Self::of(call, bucket, key)?;
+        conditions::check_read(call, "x-amz-copy-source-", &opened.object).map(|()| opened)
+    }
+
+    pub(crate) fn check_unchanged(&self) -> Result<()> {
+        let now = self.file.as_ref().map(File::metadata).transpose()?;
+        let is_same = now.is_none_or(|it| it.content_version == self.object.stat.content_version);
+        require!(is_same, SlowDown, "A program is changing the file: try again, or read it from a snapshot.");
+        Ok(())
+    }
+
+    /// Reads the beginning of a range. The last piece fails if the file has changed.
+    pub(crate) fn piece(&self, range: &Range<u64>) -> Result<Bytes> {
+        let length = (range.end - range.start).min(PIECE_SIZE - range.start % PIECE_SIZE);
+        let data = self
+            .file
+            .as_ref()
+            .map(|it| it.fetch(range.start, length as usize))
+            .transpose()?
+            .unwrap_or_default();
+        if range.start + length == range.end {
+            self.check_unchanged()?;
+        }
+        require!(data.len() as u64 == length, SlowDown, "A program has shortened the file: try again.");
+        Ok(data)
+    }
+
+    pub(crate) fn pieces(&self, mut range: Range<u64>) -> impl Iterator<Item = Result<Bytes>> {
+        std::iter::from_fn(move || {
+            let piece = (!range.is_empty()).then(|| self.piece(&range))?;
+            range.start = piece.as_ref().map_or(range.end, |it| range.start + it.len() as u64);
+            Some(piece)
+        })
+    }
+}
+
+/// Sets the headers of a GET or HEAD, and returns the range to send.
+fn describe(
+    call: &mut Call,
+    object: &Object,
+    range: Option<dto::Range>,
+    part: Option<i32>,
+) -> Result<Range<u64>> {
+    require!(part.is_none_or(|it| it == 1), NotImplemented, "An object has one part: ask for a range.");
+    conditions::check_read(call, "", object)?;
+    let range = range.filter(|_| conditions::allows_range(call, object));
+    let range = range
+        .map(|it| it.check(object.length()))
+        .transpose()
+        .map_err(S3Error::from)?
+        .filter(|it| !it.is_empty());
+    match (&range, &object.label.checksum) {
+        (Some(it), _) => call.reply(
+            "content-range",
+            format!("bytes {}-{}/{}", it.start, it.end - 1, object.length()).as_bytes(),
+        ),
+        (None, Some(checksum)) if call.header("x-amz-checksum-mode").is_some() => checksum.reply(call),
+        (None, _) => {}
+    }
+    let (range, mut headers) = (range.unwrap_or(0..object.length()), object.label.headers.clone());
+    headers.entry("content-type".into()).or_insert_with(|| "application/octet-stream".into());
+    // `s3s` sets these from the URL.
+    headers.retain(|name, _| screen::query(&call.uri).all(|it| it.0.strip_prefix("response-") != Some(name)));
+    headers.iter().for_each(|(name, value)| call.reply(name, value));
+    call.reply("accept-ranges", b"bytes");
+    call.reply("content-length", (range.end - range.start).to_string().as_bytes());
+    call.reply("etag", format!(r#""{}""#, object.etag().value()).as_bytes());
+    call.reply("last-modified", httpdate::fmt_http_date(object.modified()).as_bytes());
+    Ok(range)
+}
+
+pub(crate) fn head(call: &mut Call, it: dto::HeadObjectInput) -> Result<dto::HeadObjectOutput> {
+    let opened = Opened::of(call, &it.bucket, &it.key)?;
+    describe(call, &opened.object, it.range, it.part_number).map(|_| Default::default())
+}
+
+pub(crate) fn get(call: &mut Call, it: dto::GetObjectInput) -> Result<dto::GetObjectOutput> {
+    let opened = Opened::of(call, &it.bucket, &it.key)?;
+    let mut range = describe(call, &opened.object, it.range, it.part_number)?;
+    // Only an error in the first piece can still become the status. A later one breaks the connection.
+    let first = opened.pieces(range.clone()).next().transpose()?.unwrap_or_default();
+    range.start += first.len() as u64;
+    call.shared.metrics.read.add(first.len() as u64);
+    if range.is_empty() {
+        return Ok(dto::GetObjectOutput { body: Some(Body::from(first).into()), ..Default::default() });
+    }
+    let ((sender, mut rest), shared, turn) =
+        (tokio::sync::mpsc::channel(1), Arc::clone(&call.shared), Arc::clone(&call.turn));
+    tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        let count = |piece: &Bytes| shared.metrics.read.add(piece.len() as u64);
+        opened
+            .pieces(range)
+            .all(|piece| sender.blocking_send(piece.inspect(count).map_err(S3Error::from)).is_ok())
+    });
+    let pieces = stream::iter([Ok(first)]).chain(stream::poll_fn(move |context| rest.poll_recv(context)));
+    Ok(dto::GetObjectOutput { body: Some(dto::StreamingBlob::wrap(pieces)), ..Default::default() })
+}
+
+/// No object has tags. The AWS CLI asks before it copies a large one.
+pub(crate) fn tags(call: &mut Call, it: dto::GetObjectTaggingInput) -> Result<dto::GetObjectTaggingOutput> {
+    Opened::of(call, &it.bucket, &it.key).map(|_| Default::default())
+}

@@ -1,0 +1,96 @@
+//! Refuses the requests that `s3s` would wrongly accept, and the options that the gateway would ignore. Pure.
+
+use std::time::{Duration, SystemTime};
+
+use hyper::http::request::Parts;
+use hyper::{Method, Uri};
+use s3s::S3Result;
+
+use crate::error::require;
+
+const HEAD_BYTES_MAX: usize = 16 << 10;
+const EXPIRY_MAX_S: u64 = 7 * 86_400;
+const CLOCK_SKEW_S: u64 = 900;
+
+/// The beginnings of the names of options, and their values that ask for nothing.
+const UNSUPPORTED: [(&str, &[&str]); 12] = [
+    ("x-amz-acl", &["private", "bucket-owner-full-control"]),
+    ("x-amz-bucket-object-lock-", &["false"]),
+    ("x-amz-copy-source-server-side-encryption", &[]),
+    ("x-amz-grant-", &[]),
+    ("x-amz-if-match-", &[]),
+    ("x-amz-object-lock-", &[]),
+    ("x-amz-server-side-encryption", &[]),
+    ("x-amz-storage-class", &["standard"]),
+    ("x-amz-tagging", &["copy", "replace"]),
+    ("x-amz-website-", &[]),
+    ("x-amz-write-offset-bytes", &[]),
+    ("versionid", &["null"]),
+];
+
+pub(crate) fn query(uri: &Uri) -> form_urlencoded::Parse<'_> {
+    form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+}
+
+pub(crate) fn check(head: &Parts, now: SystemTime) -> S3Result<()> {
+    let bytes: usize = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+    let target = head.uri.path_and_query().map_or(0, |it| it.as_str().len());
+    require!(
+        bytes + target <= HEAD_BYTES_MAX,
+        InvalidRequest,
+        "The URL and the headers have at most 16 KiB."
+    );
+    let is_form = head
+        .headers
+        .get_all("content-type")
+        .iter()
+        .any(|it| it.as_bytes().to_ascii_lowercase().starts_with(b"multipart/form-data"));
+    require!(
+        !(is_form && head.method == Method::POST),
+        NotImplemented,
+        "Use a presigned PUT instead of a form."
+    );
+    check_signature(head, now)?;
+    head.headers.iter().try_for_each(|(name, value)| check_option(name.as_str(), value.as_bytes()))?;
+    query(&head.uri).try_for_each(|(name, value)| check_option(&name.to_ascii_lowercase(), value.as_bytes()))
+}
+
+fn check_option(name: &str, value: &[u8]) -> S3Result<()> {
+    let Some((_, harmless)) = UNSUPPORTED.iter().find(|it| name.starts_with(it.0)) else { return Ok(()) };
+    let is_harmless = value.is_empty() || harmless.iter().any(|it| value.eq_ignore_ascii_case(it.as_bytes()));
+    require!(is_harmless, NotImplemented, "The gateway cannot honour {}: omit it.", name.escape_debug());
+    Ok(())
+}
+
+/// Checks what the signature covers. `s3s` verifies it, and tries the three forms in the same order.
+fn check_signature(head: &Parts, now: SystemTime) -> S3Result<()> {
+    let parameter = |name: &str| query(&head.uri).find(|it| it.0 == name).map(|it| it.1);
+    let is_within =
+        |name, limit| parameter(name).and_then(|it| it.parse().ok()).is_some_and(|it: u64| it <= limit);
+    let header = head.headers.get("authorization").map(|it| it.to_str().unwrap_or_default());
+    let is_version_4 =
+        |it: &str| it.starts_with("AWS4-HMAC-SHA256 ") && it.matches("SignedHeaders=").count() == 1;
+    require!(header.is_none_or(is_version_4), InvalidRequest, "Please use AWS4-HMAC-SHA256.");
+    let (signed, expires_in_time) = if parameter("Signature").is_some() {
+        // Version 2 covers every `x-amz-` header.
+        let now = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
+        (None, is_within("Expires", now.as_secs() + EXPIRY_MAX_S + CLOCK_SKEW_S))
+    } else if parameter("X-Amz-Signature").is_some() {
+        (Some(parameter("X-Amz-SignedHeaders").unwrap_or_default()), is_within("X-Amz-Expires", EXPIRY_MAX_S))
+    } else {
+        (header.and_then(|it| it.split_once("SignedHeaders=")?.1.split(',').next()).map(Into::into), true)
+    };
+    require!(expires_in_time, AccessDenied, "A presigned URL must expire within seven days.");
+    for (name, value) in head.headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-")) {
+        let is_plain =
+            head.headers.get_all(name).iter().count() == 1 && str::from_utf8(value.as_bytes()).is_ok();
+        require!(is_plain, InvalidArgument, "The header {name} is repeated, or is not UTF-8.");
+        let is_signed = signed.as_ref().is_none_or(|list| list.split(';').any(|it| it == name.as_str()));
+        require!(
+            is_signed || name == "x-amz-content-sha256",
+            AccessDenied,
+            "The header {name} is not signed."
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Maps a key to a name in a bucket, and creates and prunes the directories above it.
+
+use std::io::{self, ErrorKind};
+
+use mooseng_client::FileSystem;
+use mooseng_client::filesystem::XattrMode;
+use mooseng_types::NAME_MAX;
+
+use crate::call::Call;
+use crate::error::{Result, if_found, require};
+use crate::label::{Label, Object};
+
+pub(crate) const KEY_MAX: usize = 1024;
+/// The directory of a bucket's multipart uploads.
+pub(crate) const STAGING: &str = ".mooseng-uploads";
+/// Attempts at a change while others keep changing the same names.
+const TRIES: u32 = 32;
+
+pub(crate) struct Place<'a> {
+    pub(crate) bucket: FileSystem,
+    above: Vec<&'a str>,
+    pub(crate) name: &'a str,
+    /// Whether the key stands for a directory.
+    pub(crate) has_slash: bool,
+}
+
+/// Repeats a change whose directory was pruned, or whose name was changed, meanwhile.
+pub(crate) fn retrying<T>(mut change: impl FnMut() -> Result<T>) -> Result<T> {
+    for _ in 0..TRIES {
+        match change() {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    Some(ErrorKind::NotFound | ErrorKind::AlreadyExists | ErrorKind::StaleNetworkFileHandle)
+                ) => {}
+            result => return result,
+        }
+    }
+    Err(io::Error::from(ErrorKind::StaleNetworkFileHandle).into())
+}
+
+/// Enters a directory, which is created if it is missing.
+pub(crate) fn provide(parent: &FileSystem, name: &str) -> io::Result<FileSystem> {
+    match parent.with_root(name) {
+        Err(error) if error.kind() == ErrorKind::NotFound => parent.create_dir(name)?,
+        entered => return entered,
+    }
+    let directory = parent.with_root(name)?;
+    Label { is_implicit: true, ..Label::default() }.attach(&directory, XattrMode::Create).map(|()| directory)
+}
+
+/// Removes a directory that a gateway has created for keys, if it has none.
+pub(crate) fn prune(parent: &FileSystem, name: &str) -> bool {
+    parent.metadata(name).is_ok_and(|it| it.size == 0)
+        && Object::read(parent, name).is_ok_and(|it| it.is_unused())
+        && parent.remove_dir(name).is_ok()
+}
+
+impl<'a> Place<'a> {
+    pub(crate) fn of(call: &Call, bucket: &str, key: &'a str) -> Result<Self> {
+        Self::new(call.bucket(bucket)?, key)
+    }
+
+    pub(crate) fn new(bucket: FileSystem, key: &'a str) -> Result<Self> {
+        let mut above: Vec<&str> = key.strip_suffix('/').unwrap_or(key).split('/').collect();
+        let fits = key.len() <= KEY_MAX && above.iter().all(|it| it.len() <= NAME_MAX);
+        require!(fits, KeyTooLongError, "A key has at most {KEY_MAX} bytes, and {NAME_MAX} between slashes.");
+        let is_path = !key.contains('\0') && above.iter().all(|it| !["", ".", "..", STAGING].contains(it));
+        require!(
+            is_path,
+            InvalidArgument,
+            "A key is a path, without NUL and the names '', '.', '..' and '{STAGING}'."
+        );
+        Ok(Self { bucket, name: above.pop().unwrap_or_default(), above, has_slash: key.ends_with('/') })
+    }
+
+    /// Returns the existing directories above the name, from the bucket down.
+    fn existing(&self) -> io::Result<Vec<FileSystem>> {
+        let mut chain = vec![self.bucket.clone()];
+        for (depth, name) in self.above.iter().enumerate() {
+            match chain[depth].with_root(name) {
+                Err(error) if error.kind() == ErrorKind::NotFound => break,
+                entered => chain.push(entered?),
+            }
+        }
+        Ok(chain)
+    }
+
+    /// Returns the directory whose permissions, class and quotas apply to a new object.
+    pub(crate) fn nearest(&self) -> io::Result<FileSystem> {
+        self.existing()?.pop().ok_or_else(|| ErrorKind::NotFound.into())
+    }
+
+    pub(crate) fn parent(&self) -> io::Result<Option<FileSystem>> {
+        if_found(self.above.iter().try_fold(self.bucket.clone(), |fs, name| fs.with_root(name)))
+    }
+
+    pub(crate) fn provide_parent(&self) -> Result<FileSystem> {
+        require!(if_found(self.bucket.metadata("/"))?.is_some_and(|it| it.nlink > 0), NoSuchBucket);
+        Ok(self.above.iter().try_fold(self.bucket.clone(), |fs, name| provide(&fs, name))?)
+    }
+
+    /// Returns what has the name, which need not be an object.
+    pub(crate) fn occupant(&self) -> io::Result<Option<Object>> {
+        self.parent()?.map_or(Ok(None), |parent| Ok(Object::describe(&parent, [self.name])?.pop().flatten()))
+    }
+
+    pub(crate) fn prune(&self) {
+        let mut chain = self.existing().unwrap_or_default();
+        chain.pop();
+        while chain.pop().is_some_and(|parent| prune(&parent, self.above[chain.len()])) {}
+    }
+}

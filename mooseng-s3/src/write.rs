@@ -1,0 +1,163 @@
+//! Creates, copies and deletes objects.
+
+use std::io::{self, ErrorKind};
+
+use mooseng_client::FileSystem;
+use mooseng_client::filesystem::XattrMode;
+
+use s3s::{S3Error, dto};
+
+use crate::call::Call;
+use crate::checksum::{Checksum, fields};
+use crate::error::{Result, if_found, require};
+use crate::label::{Label, Object, XATTR};
+use crate::read::{Opened, PIECE_SIZE};
+use crate::tree::{self, Place, retrying};
+use crate::{conditions, content};
+
+const DELETIONS_MAX: usize = 1000;
+
+pub(crate) fn put(call: &mut Call, it: dto::PutObjectInput) -> Result<dto::PutObjectOutput> {
+    let place = Place::of(call, &it.bucket, &it.key)?;
+    let mut label = Label { checksum: Checksum::requested(call)?, ..Label::of_request(call)? };
+    let object = if content::stated_length(call)? == 0 && place.has_slash {
+        content::receive(call, it.body, &mut io::sink(), &mut label)?;
+        put_directory(call, &place, &label)?
+    } else {
+        let mut file = content::begin(call, &place)?;
+        content::receive(call, it.body, &mut file, &mut label)?;
+        content::publish(call, &place, &file, label)?
+    };
+    Ok(dto::PutObjectOutput { e_tag: Some(object.etag()), ..Default::default() })
+}
+
+fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object> {
+    retrying(|| {
+        let (expected, parent) = (content::expectation(call, place)?, place.provide_parent()?);
+        // The creation of the directory decides between racing writers.
+        let is_exclusive = call.header("if-none-match") == Some("*");
+        require!(!is_exclusive || expected.flatten().is_none(), PreconditionFailed, "The directory exists.");
+        if is_exclusive || if_found(parent.metadata(place.name))?.is_none() {
+            parent.create_dir(place.name)?;
+        }
+        let directory = tree::provide(&parent, place.name)?;
+        label.attach(&directory, XattrMode::Any)?;
+        Ok(Object::read(&parent, place.name)?)
+    })
+}
+
+pub(crate) fn copy(call: &mut Call, it: dto::CopyObjectInput) -> Result<dto::CopyObjectOutput> {
+    let (source, place) = (Opened::source(call, &it.copy_source)?, Place::of(call, &it.bucket, &it.key)?);
+    let replaces = it.metadata_directive.is_some_and(|it| it.as_str() == dto::MetadataDirective::REPLACE);
+    let is_same = matches!(&it.copy_source, dto::CopySource::Bucket { bucket, key, .. } if **bucket == it.bucket && **key == it.key);
+    let (mut label, checksum) =
+        (Label { upload: String::new(), ..source.object.label.clone() }, Checksum::requested(call)?);
+    require!(
+        !is_same || replaces || checksum.is_some(),
+        InvalidRequest,
+        "A copy to the same key must replace the metadata."
+    );
+    if replaces {
+        label.headers = Label::of_request(call)?.headers;
+    }
+    let length = source.object.length();
+    let is_read = checksum.is_some() || length < PIECE_SIZE;
+    if is_read {
+        label.checksum = checksum.or(label.checksum.filter(|it| !it.is_composite));
+    }
+    let object = if is_same || (place.has_slash && length == 0) {
+        is_read
+            .then(|| content::digest(call, source.pieces(0..length), &mut io::sink(), &mut label))
+            .transpose()?;
+        relabel(call, &place, &source, label)?
+    } else {
+        let mut file = content::begin(call, &place)?;
+        match is_read {
+            true => drop(content::digest(call, source.pieces(0..length), &mut file, &mut label)?),
+            false => content::splice(call, &source, &file, 0)?,
+        }
+        content::publish(call, &place, &file, label)?
+    };
+    let mut result = dto::CopyObjectResult {
+        e_tag: Some(object.etag()),
+        last_modified: Some(object.modified().into()),
+        ..Default::default()
+    };
+    object.label.checksum.inspect(|it| it.fill(fields!(result)));
+    Ok(dto::CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
+}
+
+/// Changes only metadata, so that a file keeps its owner, mode and links.
+fn relabel(call: &Call, place: &Place<'_>, source: &Opened, label: Label) -> Result<Object> {
+    let Some(file) = source.file.as_ref().filter(|_| !place.has_slash) else {
+        return put_directory(call, place, &label);
+    };
+    conditions::check_write(call, Some(&source.object))?;
+    call.fs.set_xattr(file, XATTR, &label.sealed(&source.object.stat), XattrMode::Any)?;
+    Ok(Object { stat: source.object.stat, label })
+}
+
+/// A missing object counts as deleted.
+fn remove(call: &Call, bucket: &FileSystem, key: &str, tags: Option<&str>) -> Result<()> {
+    let Ok(place) = Place::new(bucket.clone(), key) else { return Ok(()) };
+    retrying(|| {
+        let is_meant = |it: &Object| if place.has_slash { it.stat.is_dir() } else { it.stat.is_file() };
+        let Some((parent, old)) = place.parent()?.zip(place.occupant()?.filter(is_meant)) else {
+            return Ok(());
+        };
+        require!(
+            tags.is_none_or(|it| conditions::matches(it, &old)),
+            PreconditionFailed,
+            "The object has changed."
+        );
+        call.check_awaited()?;
+        Ok(match place.has_slash {
+            false => parent.replace(place.name, tags.map(|_| Some(old.stat)), None),
+            true => match parent.remove_dir(place.name) {
+                Err(error) if error.kind() != ErrorKind::DirectoryNotEmpty => Err(error),
+                Err(_) if old.suits(true) => Label { is_implicit: true, ..Label::default() }
+                    .attach(&parent.with_root(place.name)?, XattrMode::Any),
+                _ => Ok(()),
+            },
+        }?)
+    })
+    .inspect(|()| place.prune())
+}
+
+pub(crate) fn delete(call: &mut Call, it: dto::DeleteObjectInput) -> Result<dto::DeleteObjectOutput> {
+    remove(call, &call.bucket(&it.bucket)?, &it.key, call.header("if-match")).map(|()| Default::default())
+}
+
+pub(crate) fn delete_many(call: &mut Call, it: dto::DeleteObjectsInput) -> Result<dto::DeleteObjectsOutput> {
+    require!(
+        it.delete.objects.len() <= DELETIONS_MAX,
+        MalformedXML,
+        "A request deletes at most {DELETIONS_MAX} keys."
+    );
+    let (bucket, mut deleted, mut errors) = (call.bucket(&it.bucket)?, Vec::new(), Vec::new());
+    let remove = |it: &dto::ObjectIdentifier| {
+        let is_plain = it.version_id.as_deref().is_none_or(|it| it == "null")
+            && it.size.is_none()
+            && it.last_modified_time.is_none();
+        require!(is_plain, NotImplemented, "Only a key and an ETag can select an object.");
+        remove(call, &bucket, &it.key, it.e_tag.as_ref().map(dto::ETag::value))
+    };
+    for object in it.delete.objects {
+        let (result, key, version_id) =
+            (remove(&object).map_err(S3Error::from), Some(object.key), object.version_id);
+        match result {
+            Ok(()) => deleted.push(dto::DeletedObject { key, version_id, ..Default::default() }),
+            Err(error) => errors.push(dto::Error {
+                code: Some(error.code().as_str().into()),
+                message: error.message().map(Into::into),
+                key,
+                version_id,
+            }),
+        }
+    }
+    Ok(dto::DeleteObjectsOutput {
+        deleted: (it.delete.quiet != Some(true)).then_some(deleted),
+        errors: Some(errors),
+        ..Default::default()
+    })
+}

@@ -1,0 +1,42 @@
+"""Two gateways race, and one is killed."""
+
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+from common import MIB, MOUNT, PORT, Bucket, code, fails, gateway, mooseng, new_key, send, sh, until
+
+key, (process, url) = new_key(), gateway(os.environ["CONFIG"])
+one, two = pair = [Bucket("race", key), Bucket("race", key, url)]
+one.create_bucket()
+with ThreadPoolExecutor(8) as pool:
+    for name in (f"{n}/d/f" for n in range(8)):
+        condition = {"IfNoneMatch": "*"}
+        for size in 1, 9000:
+            codes = list(pool.map(lambda n: code(pair[n % 2].put_object, name, b"%d" % n * size, **condition),
+                                  range(8)))
+            assert codes.count("PreconditionFailed") == 7, codes
+            assert one.read(name) == two.read(name) == b"%d" % codes.index(None) * size
+            condition = {"IfMatch": one.head_object(name)["ETag"]}
+    # One prunes the directories that the other needs.
+    list(pool.map(lambda n: [(pair[n].put_object(f"p/q/{n}"), pair[n].delete_object(f"p/q/{n}")) for _ in range(20)],
+                  range(2)))
+assert 'status="412"' in send("GET", f"http://127.0.0.1:{PORT + 15}/metrics").getresponse().read().decode()
+assert url in sh("$MOOSENG status || true")
+
+
+def chunks():
+    return mooseng("cluster status")["chunks"]
+
+
+two.put_object("kept", b"old")
+before = chunks()
+upload = two.create_multipart_upload("parts")["UploadId"]
+one.upload_part("parts", os.urandom(MIB), UploadId=upload, PartNumber=1)
+unfinished = send("PUT", two.url("put_object", "kept"), os.urandom(9 * MIB), {"content-length": str(10 * MIB)})
+until(lambda: chunks() >= before + 2)
+process.kill()
+process.wait()
+gateway(os.environ["CONFIG"], "upload_expiry_s = 2")
+until(lambda: chunks() <= before and ".mooseng-uploads" not in os.listdir(f"{MOUNT}/race"))
+assert one.read("kept") == b"old"
+fails("NoSuchUpload", one.list_parts, "parts", UploadId=upload)
