@@ -4,11 +4,14 @@ use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
 use mooseng_client::FileSystem;
 use mooseng_env::metrics::Source;
+use mooseng_types::InodeId;
 use mooseng_types::metrics::Samples;
+use quick_cache::sync::Cache;
 use s3s::{S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -19,11 +22,14 @@ use crate::sorted::Directories;
 
 /// Each has a thread. During an outage they outlast their connections.
 pub(crate) const OPERATIONS_MAX: usize = 1024;
+const LABELS_MAX: usize = 8192;
 
 pub(crate) struct Shared {
     pub(crate) keys: Keys,
     pub(crate) directories: Directories,
     pub(crate) metrics: Metrics,
+    /// The attributes of files, by inode, change time and content version.
+    pub(crate) labels: Cache<(InodeId, i64, u64), Bytes>,
     pub(crate) turns: Arc<Semaphore>,
 }
 
@@ -46,6 +52,7 @@ impl Shared {
             keys,
             directories: Directories::new(),
             metrics: Metrics::default(),
+            labels: Cache::new(LABELS_MAX),
             turns: Arc::new(Semaphore::new(OPERATIONS_MAX)),
         }
     }

@@ -148,11 +148,13 @@ pub(crate) fn publish(call: &Call, place: &Place<'_>, file: &File, label: Label)
         let parent = place.provide_parent()?;
         call.check_awaited()?;
         match parent.replace(place.name, expected, Some((file, (XATTR, label.sealed(&stat))))) {
-            Err(error) if error.kind() == ErrorKind::IsADirectory && tree::prune(&parent, place.name) => {
+            Err(error)
+                if error.kind() == ErrorKind::IsADirectory && tree::prune(call, &parent, place.name) =>
+            {
                 Err(std::io::Error::from(ErrorKind::AlreadyExists).into())
             }
             replaced => Ok(replaced?),
         }
     });
-    published.inspect_err(|_| place.prune()).map(|()| Object { stat, label })
+    published.inspect_err(|_| place.prune(call)).map(|()| Object { stat, label })
 }

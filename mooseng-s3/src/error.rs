@@ -81,6 +81,11 @@ impl From<Error> for S3Error {
                 StatusCode::INSUFFICIENT_STORAGE,
                 "The cluster is full: delete objects, or add disks.",
             ),
+            ErrorKind::ResourceBusy => custom(
+                "DirectoryInUse",
+                StatusCode::CONFLICT,
+                "A directory has snapshots or is a cell: have those removed first.",
+            ),
             ErrorKind::StaleNetworkFileHandle => s3_error!(SlowDown, "The key keeps changing: try again."),
             _ => {
                 tracing::warn!(%error, "a request has failed");

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use mooseng_client::FileSystem;
 use mooseng_client::filesystem::{Metadata, Target, XattrMode};
+use mooseng_types::InodeId;
 use prost::Message;
 use s3s::dto::ETag;
 
@@ -29,7 +30,7 @@ const HEADER_BYTES_MAX: usize = 6 << 10;
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Label {
-    /// The first four fields identify the content that the others describe.
+    /// The first five fields identify the content that the others describe.
     #[prost(uint64, tag = "1")]
     pub(crate) inode: u64,
     #[prost(uint64, tag = "2")]
@@ -38,6 +39,8 @@ pub(crate) struct Label {
     pub(crate) size: u64,
     #[prost(sfixed64, tag = "4")]
     pub(crate) mtime: i64,
+    #[prost(sfixed64, tag = "12")]
+    pub(crate) btime: i64,
     /// Empty if no gateway has seen the content. A directory with one is an object.
     #[prost(string, tag = "5")]
     pub(crate) etag: String,
@@ -54,6 +57,9 @@ pub(crate) struct Label {
     /// The key of an upload in progress.
     #[prost(string, tag = "10")]
     pub(crate) key: String,
+    /// A hash of the settings with which a gateway has created a directory.
+    #[prost(fixed64, tag = "11")]
+    pub(crate) settings: u64,
 }
 
 fn is_stored(name: &str) -> bool {
@@ -88,6 +94,7 @@ impl Label {
             version: it.content_version,
             size: it.size,
             mtime: it.mtime.raw(),
+            btime: it.btime.raw(),
             ..self.clone()
         }
         .encode_to_vec()
@@ -111,15 +118,15 @@ impl Object {
     /// Anyone who may write a file may also set the attribute, so its value is untrusted.
     pub(crate) fn new((stat, value): (Metadata, Bytes)) -> Self {
         let mut label = Label::decode(value).unwrap_or_default();
-        // A snapshot, clone or mirror has another inode.
-        let is_same = if label.inode == stat.inode.raw() {
-            label.version == stat.content_version
-        } else {
-            label.mtime == stat.mtime.raw()
-        };
-        let is_valid = (stat.is_dir() || (is_same && label.size == stat.size))
-            && label.etag.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
-        label.headers.retain(|name, _| name == "content-type" || (is_valid && is_stored(name)));
+        let (inode, has_time) = (InodeId::from_raw(label.inode), label.mtime == stat.mtime.raw());
+        // A snapshot has another inode, and another cell may count versions by itself.
+        let is_same = (label.btime, label.version, label.size)
+            == (stat.btime.raw(), stat.content_version, stat.size)
+            && (has_time || inode.cell() == stat.inode.cell());
+        let is_copy = inode != stat.inode && has_time && label.size == stat.size;
+        let is_valid =
+            (stat.is_dir() || is_same) && label.etag.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
+        label.headers.retain(|name, _| name == "content-type" || ((is_valid || is_copy) && is_stored(name)));
         Self {
             stat,
             label: if is_valid { label } else { Label { headers: label.headers, ..Label::default() } },

@@ -178,7 +178,7 @@ fn assemble(
     let parts = select(upload, listed)?;
     let (label, file, mut offset) = (label_of(call, upload, &parts)?, content::begin(call, place)?, 0);
     for (name, part) in parts {
-        let opened = Opened::at(&Place::new(upload.directory.clone(), &name)?)?;
+        let opened = Opened::at(call, &Place::new(upload.directory.clone(), &name)?)?;
         require!(
             opened.object.label.etag == part.label.etag,
             InvalidPart,

@@ -12,12 +12,13 @@ use s3s::{Body, S3Error, dto, s3_error};
 
 use crate::call::Call;
 use crate::error::{Result, require};
-use crate::label::Object;
+use crate::label::{Object, XATTR};
 use crate::tree::Place;
 use crate::{conditions, screen};
 
 /// The most that the client reads at once.
 pub(crate) const PIECE_SIZE: u64 = 1 << 20;
+const CACHED_BYTES_MAX: usize = 1024;
 
 /// An object that stays readable when its key is replaced or deleted.
 pub(crate) struct Opened {
@@ -27,7 +28,7 @@ pub(crate) struct Opened {
 }
 
 impl Opened {
-    pub(crate) fn at(place: &Place<'_>) -> Result<Self> {
+    pub(crate) fn at(call: &Call, place: &Place<'_>) -> Result<Self> {
         let missing = || io::Error::from(ErrorKind::NotFound);
         if place.has_slash {
             return Ok(Self {
@@ -41,12 +42,23 @@ impl Opened {
         };
         let file =
             parent.open(place.name).map_err(|error| if is_other(&error) { missing() } else { error })?;
-        Ok(Self { object: Object::read(&parent, &file)?, file: Some(file) })
+        let (stat, labels) = (file.metadata()?, &call.shared.labels);
+        let key = (stat.inode, stat.ctime.raw(), stat.content_version);
+        let value = labels
+            .get(&key)
+            .map_or_else(|| parent.xattr(&file, XATTR).map(|it| Bytes::from(it.unwrap_or_default())), Ok)?;
+        if value.len() <= CACHED_BYTES_MAX {
+            labels.insert(key, value.clone());
+        }
+        Ok(Self { object: Object::new((stat, value)), file: Some(file) })
     }
 
     /// A key that is no path names no object.
     fn of(call: &Call, bucket: &str, key: &str) -> Result<Self> {
-        Self::at(&Place::new(call.bucket(bucket)?, key).map_err(|_| io::Error::from(ErrorKind::NotFound))?)
+        Self::at(
+            call,
+            &Place::new(call.bucket(bucket)?, key).map_err(|_| io::Error::from(ErrorKind::NotFound))?,
+        )
     }
 
     pub(crate) fn source(call: &Call, source: &dto::CopySource) -> Result<Self> {

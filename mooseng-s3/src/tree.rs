@@ -8,7 +8,7 @@ use mooseng_types::NAME_MAX;
 
 use crate::call::Call;
 use crate::error::{Result, if_found, require};
-use crate::label::{Label, Object};
+use crate::label::{Label, Object, XATTR};
 
 pub(crate) const KEY_MAX: usize = 1024;
 /// The directory of a bucket's multipart uploads.
@@ -40,24 +40,59 @@ pub(crate) fn retrying<T>(mut change: impl FnMut() -> Result<T>) -> Result<T> {
 }
 
 /// Enters a directory, which is created if it is missing.
-pub(crate) fn provide(parent: &FileSystem, name: &str) -> io::Result<FileSystem> {
+fn provide(parent: &FileSystem, name: &str) -> io::Result<FileSystem> {
     match parent.with_root(name) {
         Err(error) if error.kind() == ErrorKind::NotFound => parent.create_dir(name)?,
         entered => return entered,
     }
     let directory = parent.with_root(name)?;
-    Label { is_implicit: true, ..Label::default() }.attach(&directory, XattrMode::Create).map(|()| directory)
+    Label { is_implicit: true, settings: settings(&directory)?, ..Label::default() }
+        .attach(&directory, XattrMode::Create)
+        .map(|()| directory)
 }
 
-/// Removes a directory that a gateway has created for keys, if it has none.
-pub(crate) fn prune(parent: &FileSystem, name: &str) -> bool {
-    parent.metadata(name).is_ok_and(|it| it.size == 0)
-        && Object::read(parent, name).is_ok_and(|it| it.is_unused())
-        && parent.remove_dir(name).is_ok()
+/// Returns a hash of a directory's owners, mode, class, ACLs and other extended attributes.
+pub(crate) fn settings(directory: &FileSystem) -> io::Result<u64> {
+    let (stat, mut names) = (directory.metadata("/")?, directory.xattr_names("/")?);
+    let mut all = [stat.uid, stat.gid, stat.mode.into()].map(u32::to_le_bytes).concat();
+    all.extend(directory.class("/")?.bytes());
+    names.sort();
+    for name in names.iter().filter(|it| *it != XATTR) {
+        all.extend([name.as_encoded_bytes(), &directory.xattr("/", name)?.unwrap_or_default()].concat());
+    }
+    Ok(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, &all))
+}
+
+/// Removes a directory that a gateway has created for keys, if it has none and nobody has configured it.
+pub(crate) fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
+    let remove = || {
+        let directory = parent.with_root(name)?;
+        let it = Object::read(&directory, "/")?;
+        let is_exported = call
+            .shared
+            .keys
+            .table
+            .borrow()
+            .exports
+            .iter()
+            .any(|export| export.root.count() == it.stat.inode.count());
+        let is_kept = !it.is_unused()
+            || is_exported
+            || parent.has_quota(name)?
+            || settings(&directory)? != it.label.settings;
+        if is_kept { Ok(false) } else { parent.remove_dir(name).map(|()| true) }
+    };
+    parent.metadata(name).is_ok_and(|it| it.size == 0) && remove().unwrap_or(false)
 }
 
 impl<'a> Place<'a> {
+    /// Returns the place for a new object.
     pub(crate) fn of(call: &Call, bucket: &str, key: &'a str) -> Result<Self> {
+        require!(
+            key.split('/').all(|it| it != mooseng_types::snapshot::DIRECTORY),
+            AccessDenied,
+            "Snapshots are read-only."
+        );
         Self::new(call.bucket(bucket)?, key)
     }
 
@@ -105,9 +140,9 @@ impl<'a> Place<'a> {
         self.parent()?.map_or(Ok(None), |parent| Ok(Object::describe(&parent, [self.name])?.pop().flatten()))
     }
 
-    pub(crate) fn prune(&self) {
+    pub(crate) fn prune(&self, call: &Call) {
         let mut chain = self.existing().unwrap_or_default();
         chain.pop();
-        while chain.pop().is_some_and(|parent| prune(&parent, self.above[chain.len()])) {}
+        while chain.pop().is_some_and(|parent| prune(call, &parent, self.above[chain.len()])) {}
     }
 }

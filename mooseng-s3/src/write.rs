@@ -37,13 +37,15 @@ fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object
         // The creation of the directory decides between racing writers.
         let is_exclusive = call.header("if-none-match") == Some("*");
         require!(!is_exclusive || expected.flatten().is_none(), PreconditionFailed, "The directory exists.");
-        if is_exclusive || if_found(parent.metadata(place.name))?.is_none() {
-            parent.create_dir(place.name)?;
-        }
-        let directory = tree::provide(&parent, place.name)?;
-        label.attach(&directory, XattrMode::Any)?;
-        Ok(Object::read(&parent, place.name)?)
+        let is_new = is_exclusive || if_found(parent.metadata(place.name))?.is_none();
+        is_new.then(|| parent.create_dir(place.name)).transpose()?;
+        let directory = parent.with_root(place.name)?;
+        let settings =
+            if is_new { tree::settings(&directory)? } else { Object::read(&directory, "/")?.label.settings };
+        Label { settings, ..label.clone() }.attach(&directory, XattrMode::Any)?;
+        Ok(Object::read(&directory, "/")?)
     })
+    .inspect_err(|_| place.prune(call))
 }
 
 pub(crate) fn copy(call: &mut Call, it: dto::CopyObjectInput) -> Result<dto::CopyObjectOutput> {
@@ -115,13 +117,15 @@ fn remove(call: &Call, bucket: &FileSystem, key: &str, tags: Option<&str>) -> Re
             false => parent.replace(place.name, tags.map(|_| Some(old.stat)), None),
             true => match parent.remove_dir(place.name) {
                 Err(error) if error.kind() != ErrorKind::DirectoryNotEmpty => Err(error),
-                Err(_) if old.suits(true) => Label { is_implicit: true, ..Label::default() }
-                    .attach(&parent.with_root(place.name)?, XattrMode::Any),
+                Err(_) if old.suits(true) => {
+                    Label { is_implicit: true, settings: old.label.settings, ..Label::default() }
+                        .attach(&parent.with_root(place.name)?, XattrMode::Any)
+                }
                 _ => Ok(()),
             },
         }?)
     })
-    .inspect(|()| place.prune())
+    .inspect(|()| place.prune(call))
 }
 
 pub(crate) fn delete(call: &mut Call, it: dto::DeleteObjectInput) -> Result<dto::DeleteObjectOutput> {

@@ -61,6 +61,14 @@ impl FileSystem {
         })
     }
 
+    /// Whether a subdirectory has a quota of its own.
+    pub fn has_quota(&self, name: &str) -> io::Result<bool> {
+        let parent = self.metadata("/")?.inode;
+        self.query("has_quota", name.into(), move |_, cell, it| {
+            Ok(!cell.client.quotas.are_alike(parent, it.inode)?)
+        })
+    }
+
     /// Looks up names in one request, each with the value of an attribute. That is empty for an unreadable object.
     pub fn describe(
         &self,

@@ -93,7 +93,7 @@ impl Quotas {
     }
 
     /// Whether two directories are under the same quotas, so that the masters will accept a rename.
-    pub(super) fn are_alike(&self, from: InodeId, to: InodeId) -> Result<bool> {
+    pub(crate) fn are_alike(&self, from: InodeId, to: InodeId) -> Result<bool> {
         Ok(from == to || self.tree(from)? == self.tree(to)?)
     }
 

@@ -41,6 +41,18 @@ b.put_object("mine/x")
 b.delete_objects(Delete={"Objects": [{"Key": key} for key in ("copy", "d/e/f", "mine/x", "none")]})
 assert os.listdir(root) == ["mine"]
 
+for setting in "chmod 700 set", "$MOOSENG quota set set --inodes 9", "setfacl -dm u:5:r set":
+    b.put_object("set/f", b"aaaa")
+    sh(f"{setting}; touch -r set/f t; printf bbbb >set/f; touch -r t set/f; cp -a set/f t", root)
+    assert b.read("t") == b"bbbb"
+    b.delete_object("set/f")
+    sh("rmdir set; rm t", root)
+b.put_object("meta", Metadata={"a": "1"})
+for value in "23":
+    b.copy_object("meta", CopySource="objects/meta", Metadata={"a": value}, MetadataDirective="REPLACE")
+    assert b.head_object("meta")["Metadata"] == {"a": value}
+b.delete_object("meta")
+
 sh("truncate -s 100M long", root)
 response = send("GET", b.url("get_object", "long")).getresponse()
 sh("echo x 1<>long; rm long", root)
