@@ -8,6 +8,7 @@ use bytes::Bytes;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{HeaderMap, Uri};
 use mooseng_client::FileSystem;
+use mooseng_client::filesystem::Cancellation;
 use mooseng_env::metrics::Source;
 use mooseng_types::InodeId;
 use mooseng_types::metrics::Samples;
@@ -20,7 +21,7 @@ use crate::keys::Keys;
 use crate::metrics::Metrics;
 use crate::sorted::Directories;
 
-/// Each has a thread. During an outage they outlast their connections.
+/// Each has a thread. One that has sent a change outlasts its connection.
 pub(crate) const OPERATIONS_MAX: usize = 1024;
 const LABELS_MAX: usize = 8192;
 
@@ -43,7 +44,17 @@ pub(crate) struct Call {
     pub(crate) trailers: Option<TrailingHeaders>,
     pub(crate) reply: HeaderMap,
     pub(crate) turn: Arc<OwnedSemaphorePermit>,
-    client: Weak<()>,
+    client: Weak<Waiting>,
+}
+
+/// Lasts while the client waits. Its end frees the thread, which an unreachable cell would otherwise keep.
+#[derive(Default)]
+struct Waiting(Cancellation);
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.0.cancel();
+    }
 }
 
 impl Shared {
@@ -86,15 +97,17 @@ impl Shared {
         );
         require!(method.is_safe() || !key.export.read_only, AccessDenied, "The key's export is read-only.");
         let turn = Arc::clone(&self.turns).try_acquire_owned().map_err(|_| s3_error!(SlowDown))?.into();
-        let (shared, waiting, begun) = (Arc::clone(self), Arc::new(()), Instant::now());
-        let client = Arc::downgrade(&waiting);
+        let (shared, waiting, begun) = (Arc::clone(self), Arc::new(Waiting::default()), Instant::now());
+        let (client, cancellation) = (Arc::downgrade(&waiting), waiting.0.clone());
         let work = move || -> Result<_> {
             let (fs, uid) = (fs.with_export(&key.export, key.uid, key.gid)?, key.export.squash_uid(key.uid));
             let mut call =
                 Call { shared, fs, uid, uri, headers, trailers, reply: HeaderMap::new(), turn, client };
             Ok(S3Response::with_headers(operation(&mut call, input)?, call.reply))
         };
-        let result = tokio::task::spawn_blocking(work).await.map_err(|_| s3_error!(InternalError))?;
+        let result = tokio::task::spawn_blocking(move || cancellation.run(work))
+            .await
+            .map_err(|_| s3_error!(InternalError))?;
         self.metrics.ran(name, begun.elapsed());
         Ok(result?)
     }

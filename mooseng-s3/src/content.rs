@@ -126,7 +126,11 @@ pub(crate) fn splice(call: &Call, source: &Opened, to: &File, offset: u64) -> Re
 /// Checks the request's conditions. If it has any, returns what has the name.
 pub(crate) fn expectation(call: &Call, place: &Place<'_>) -> Result<Option<Option<Object>>> {
     let old = conditions::guard_write(call).then(|| place.occupant()).transpose()?;
-    conditions::check_write(call, old.iter().flatten().find(|it| it.suits(place.has_slash))).map(|()| old)
+    conditions::check_write(
+        call,
+        old.iter().flatten().find(|it| !it.stat.is_dir() || it.suits(place.has_slash)),
+    )
+    .map(|()| old)
 }
 
 /// Creates the file for an object. It disappears with the gateway's session, unless it is published.

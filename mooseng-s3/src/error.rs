@@ -62,9 +62,12 @@ impl From<Error> for S3Error {
             Error::Io(error) => error,
         };
         match error.kind() {
-            ErrorKind::NotFound => s3_error!(NoSuchKey, "The key does not exist."),
+            ErrorKind::NotFound => s3_error!(
+                ServiceUnavailable,
+                "A directory, or the gateway's session, has been removed: try again."
+            ),
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => s3_error!(AccessDenied, "{error}"),
-            ErrorKind::InvalidInput => s3_error!(InvalidArgument, "{error}"),
+
             ErrorKind::FileTooLarge => s3_error!(EntityTooLarge, "{error}"),
             ErrorKind::IsADirectory | ErrorKind::NotADirectory => custom(
                 "KeyConflict",
@@ -79,13 +82,14 @@ impl From<Error> for S3Error {
             ErrorKind::StorageFull => custom(
                 "InsufficientStorage",
                 StatusCode::INSUFFICIENT_STORAGE,
-                "The cluster is full: delete objects, or add disks.",
+                "The cluster is full, or the metadata is too large for a shared directory.",
             ),
             ErrorKind::ResourceBusy => custom(
                 "DirectoryInUse",
                 StatusCode::CONFLICT,
                 "A directory has snapshots or is a cell: have those removed first.",
             ),
+            ErrorKind::Interrupted => s3_error!(RequestTimeout),
             ErrorKind::StaleNetworkFileHandle => s3_error!(SlowDown, "The key keeps changing: try again."),
             _ => {
                 tracing::warn!(%error, "a request has failed");

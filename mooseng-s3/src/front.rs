@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Body as _, Frame, Incoming};
-use hyper::header::{CONNECTION, CONTENT_RANGE, EXPECT, HeaderValue};
+use hyper::header::{ACCEPT_RANGES, CONNECTION, CONTENT_RANGE, EXPECT, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
@@ -55,8 +55,9 @@ impl Front {
             Err(error) => error.to_http_response()?,
             Ok(()) => {
                 let body = if has_body { bounded(body, Framing::of(&head.headers)) } else { Body::empty() };
-                let answer: BoxFuture<'static, Answer> =
-                    Box::pin(async move { Ok(self.service.call(Request::from_parts(head, body)).await?) });
+                let answer: BoxFuture<'static, Answer> = Box::pin(async move {
+                    Ok(escaped(self.service.call(Request::from_parts(head, body)).await?))
+                });
                 if copies { kept_alive(answer).await? } else { answer.await? }
             }
         };
@@ -70,6 +71,15 @@ impl Front {
         self.shared.metrics.responded(response.status());
         Ok(response)
     }
+}
+
+/// Escapes carriage returns in XML, which a parser would turn into newlines. Only objects have `Accept-Ranges`.
+fn escaped(mut response: HttpResponse) -> HttpResponse {
+    let xml = response.body().bytes().filter(|_| !response.headers().contains_key(ACCEPT_RANGES));
+    if let Some(xml) = xml.filter(|it| it.contains(&b'\r')) {
+        *response.body_mut() = String::from_utf8_lossy(&xml).replace('\r', "&#13;").into();
+    }
+    response
 }
 
 fn body_of(pieces: impl Stream<Item = Result<Bytes, StdError>> + Send + 'static) -> Body {

@@ -10,6 +10,7 @@ use mooseng_client::FileSystem;
 use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::{pb, s3};
 use mooseng_types::{Export, InodeId};
+use parking_lot::Mutex;
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::{S3Result, s3_error};
 use tokio::sync::watch;
@@ -84,6 +85,8 @@ pub fn probe(config: &Config) -> anyhow::Result<()> {
 pub(crate) struct Keys {
     pub(crate) table: watch::Receiver<Table>,
     wake: SyncSender<()>,
+    /// When the table was fetched for whose successor a request has waited in vain.
+    overdue: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Keys {
@@ -91,7 +94,7 @@ impl Keys {
     pub(crate) fn start(config: Config) -> std::io::Result<Self> {
         let ((wake, woken), (sender, table)) = (sync_channel(1), watch::channel(Table::default()));
         std::thread::Builder::new().name("s3-keys".into()).spawn(move || poll(&config, &woken, &sender))?;
-        Ok(Self { table, wake })
+        Ok(Self { table, wake, overdue: Arc::default() })
     }
 
     pub(crate) fn refresh(&self) {
@@ -121,7 +124,8 @@ fn poll(config: &Config, woken: &Receiver<()>, table: &watch::Sender<Table>) {
 impl S3Auth for Keys {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
         let (arrived, is_known) = (Some(Instant::now()), self.table.borrow().keys.contains_key(access_key));
-        if !(is_known && self.table.borrow().is_fresh()) {
+        let asked = self.table.borrow().asked;
+        if !(is_known && (self.table.borrow().is_fresh() || *self.overdue.lock() == asked)) {
             self.refresh();
             tokio::time::timeout(
                 WAITS[usize::from(!is_known)],
@@ -129,6 +133,7 @@ impl S3Auth for Keys {
             )
             .await
             .ok();
+            *self.overdue.lock() = asked;
         }
         let table = self.table.borrow();
         match table.keys.get(access_key) {

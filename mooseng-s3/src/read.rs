@@ -55,10 +55,10 @@ impl Opened {
 
     /// A key that is no path names no object.
     fn of(call: &Call, bucket: &str, key: &str) -> Result<Self> {
-        Self::at(
-            call,
-            &Place::new(call.bucket(bucket)?, key).map_err(|_| io::Error::from(ErrorKind::NotFound))?,
-        )
+        let missing = || s3_error!(NoSuchKey, "The key does not exist.");
+        let opened = Self::at(call, &Place::new(call.bucket(bucket)?, key).map_err(|_| missing())?);
+        opened
+            .map_err(|error| if error.kind() == Some(ErrorKind::NotFound) { missing().into() } else { error })
     }
 
     pub(crate) fn source(call: &Call, source: &dto::CopySource) -> Result<Self> {

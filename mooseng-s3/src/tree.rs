@@ -63,7 +63,7 @@ pub(crate) fn settings(directory: &FileSystem) -> io::Result<u64> {
     Ok(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, &all))
 }
 
-/// Removes a directory that a gateway has created for keys, if it has none and nobody has configured it.
+/// Removes a directory that a gateway has created for keys, if it has none and is as it was created.
 pub(crate) fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
     let remove = || {
         let directory = parent.with_root(name)?;
@@ -137,7 +137,13 @@ impl<'a> Place<'a> {
 
     /// Returns what has the name, which need not be an object.
     pub(crate) fn occupant(&self) -> io::Result<Option<Object>> {
-        self.parent()?.map_or(Ok(None), |parent| Ok(Object::describe(&parent, [self.name])?.pop().flatten()))
+        self.parent()?.map_or(Ok(None), |parent| {
+            match Object::describe(&parent, [self.name])?.pop().flatten() {
+                // A junction stands for the root of its cell.
+                Some(it) if it.stat.is_dir() => Ok(Some(Object::read(&parent, self.name).unwrap_or(it))),
+                found => Ok(found),
+            }
+        })
     }
 
     pub(crate) fn prune(&self, call: &Call) {

@@ -41,7 +41,7 @@ struct Package {
 
 /// Returns the notices. Fails if a crate's licence is not allowed, or its notice is missing.
 pub(crate) fn notices(root: &Path) -> Result<String> {
-    render(&dependencies(root)?)
+    render(&dependencies(root)?, &root.join("packaging/notices"))
 }
 
 fn dependencies(root: &Path) -> Result<Vec<Package>> {
@@ -57,7 +57,8 @@ fn dependencies(root: &Path) -> Result<Vec<Package>> {
     Ok(packages)
 }
 
-fn render(packages: &[Package]) -> Result<String> {
+/// `supplied` has a directory for each crate whose notice is only in its project's repository.
+fn render(packages: &[Package], supplied: &Path) -> Result<String> {
     let mut notices = INTRODUCTION.to_owned();
     let mut users = BTreeMap::<String, BTreeSet<&str>>::new();
     for package @ Package { name, version, repository, .. } in packages {
@@ -72,6 +73,9 @@ fn render(packages: &[Package]) -> Result<String> {
         for source in [package].into_iter().chain(packages.iter().filter(is_sibling)) {
             if texts.is_empty() {
                 collect(source.manifest_path.parent().context("a manifest has a directory")?, &mut texts)?;
+            }
+            if texts.is_empty() && supplied.join(&source.name).is_dir() {
+                collect(&supplied.join(&source.name), &mut texts)?;
             }
         }
         let has_notice = !texts.is_empty() || is_satisfied(licence, &WITHOUT_FILE);
@@ -134,7 +138,7 @@ mod tests {
             let path = directory.path().join("Cargo.toml");
             let json =
                 serde_json::json!({"name": "a", "version": "1", "license": licence, "manifest_path": path});
-            render(&[serde_json::from_value(json).unwrap()])
+            render(&[serde_json::from_value(json).unwrap()], Path::new("none"))
         };
         assert!(with("MIT").is_err() && with("0BSD").is_ok());
         fs::create_dir(directory.path().join("bundled")).unwrap();

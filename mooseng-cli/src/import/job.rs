@@ -135,10 +135,10 @@ impl<'a> Job<'a> {
 
     /// Reports progress and signals also while all threads wait, until `done` is closed.
     pub(super) fn watch(&self, done: &Receiver<()>) {
-        let mut has_told = false;
+        let mut has_noted = false;
         while done.recv_timeout(PAUSE_MAX) == Err(RecvTimeoutError::Timeout) {
             self.report.show();
-            if self.is_interrupted.load(Ordering::Relaxed) && !std::mem::replace(&mut has_told, true) {
+            if self.is_interrupted.load(Ordering::Relaxed) && !std::mem::replace(&mut has_noted, true) {
                 output::note("finishing the calls in progress; a second signal ends the import at once");
             }
         }

@@ -4,8 +4,6 @@
 //! runs on a worker. At the limit its caller returns, and the worker stops at the next point where that is safe.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
@@ -18,12 +16,18 @@ const CANCEL_POLL: Duration = Duration::from_millis(50);
 
 /// Cancels the calls of the views that have it; see [`FileSystem::with_cancellation`].
 #[derive(Debug, Clone, Default)]
-pub struct Cancellation(Arc<AtomicBool>);
+pub struct Cancellation(Interrupt);
 
 impl Cancellation {
     /// Makes the waiting calls and all later ones fail with `ECANCELED`.
     pub fn cancel(&self) {
-        self.0.store(true, Ordering::Release);
+        self.0.raise();
+    }
+
+    /// Runs calls of views without limits on this thread. After a cancellation, they stop waiting where that is safe.
+    #[doc(hidden)]
+    pub fn run<T>(&self, calls: impl FnOnce() -> T) -> T {
+        self.0.run(calls)
     }
 }
 
@@ -47,7 +51,7 @@ impl Limits {
 
     /// Returns the time until the deadline, or the error for a limit that is reached.
     pub(super) fn remaining(&self) -> io::Result<Duration> {
-        ensure(!self.cancellation.as_ref().is_some_and(|it| it.0.load(Ordering::Acquire)), libc::ECANCELED)?;
+        ensure(!self.cancellation.as_ref().is_some_and(|it| it.0.is_raised()), libc::ECANCELED)?;
         let left = self.deadline.map_or(Duration::MAX, |it| it.saturating_duration_since(Instant::now()));
         ensure(!left.is_zero(), libc::ETIMEDOUT).map(|()| left)
     }

@@ -131,6 +131,7 @@ pub(super) fn run(target: &Target, args: &TokenArgs) -> anyhow::Result<ExitCode>
                 let who =
                     if args.uses == 1 { "one machine".into() } else { format!("{} machines", args.uses) };
                 let (ttl, roles) = (output::duration(ttl), new.status.roles.join("|"));
+                let roles = if args.role.contains(&NodeRole::S3) { roles + "|s3" } else { roles };
                 output::note(&format!("within {ttl}, {who} can run: mooseng join TOKEN --role {roles}"));
             }
         }

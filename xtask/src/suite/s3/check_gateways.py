@@ -20,13 +20,39 @@ with ThreadPoolExecutor(8) as pool:
     # One prunes the directories that the other needs.
     list(pool.map(lambda n: [(pair[n].put_object(f"p/q/{n}"), pair[n].delete_object(f"p/q/{n}")) for _ in range(20)],
                   range(2)))
-assert 'status="412"' in send("GET", f"http://127.0.0.1:{PORT + 15}/metrics").getresponse().read().decode()
-assert url in sh("$MOOSENG status || true")
+
+
+def metrics():
+    return send("GET", f"http://127.0.0.1:{PORT + 15}/metrics").getresponse().read().decode()
+
+
+assert 'status="412"' in metrics()
+until(lambda: url in sh("$MOOSENG status || true"))
+# A request that its client has given up does not wait out an outage.
+sh("kill -STOP $(awk 1 $MOOSENG_DATA/run/master-*.pid)", ".")
+try:
+    waiting = send("GET", two.url("get_object", "unknown/"))
+    until(lambda: "mooseng_s3_operations 1" in metrics())
+    waiting.close()
+    until(lambda: "mooseng_s3_operations 0" in metrics())
+finally:
+    sh("kill -CONT $(awk 1 $MOOSENG_DATA/run/master-*.pid)", ".")
 
 
 def chunks():
     return mooseng("cluster status")["chunks"]
 
+
+# The loss of the session is an error that clients retry.
+before = chunks()
+unfinished = send("PUT", two.url("put_object", "kept"), os.urandom(2 * MIB), {"content-length": str(3 * MIB)})
+until(lambda: chunks() > before)
+session = next(it["id"] for it in mooseng("session list")["sessions"] if it["name"].endswith(f":{PORT + 16}"))
+mooseng(f"session evict {session} --yes")
+until(lambda: chunks() <= before)
+unfinished.send(bytes(MIB))
+assert unfinished.getresponse().status >= 500
+fails("NoSuchKey", one.read, "kept")
 
 two.put_object("kept", b"old")
 before = chunks()

@@ -51,7 +51,7 @@ b.put_object("meta", Metadata={"a": "1"})
 for value in "23":
     b.copy_object("meta", CopySource="objects/meta", Metadata={"a": value}, MetadataDirective="REPLACE")
     assert b.head_object("meta")["Metadata"] == {"a": value}
-b.delete_object("meta")
+assert b.delete_objects(Delete={"Objects": [{"Key": "Icon\r"}, {"Key": "meta"}]})["Deleted"][0]["Key"] == "Icon\r"
 
 sh("truncate -s 100M long", root)
 response = send("GET", b.url("get_object", "long")).getresponse()
