@@ -9,6 +9,7 @@ from common import MOUNT, PORT, Bucket, code, gateway, new_key, send, sh, start,
 
 os.unshare(os.CLONE_NEWNET)
 sh("ip link set lo up; mkdir m v1 v2 minio; for s in 20K 16M 512M; do head -c $s /dev/urandom >$s; done", ".")
+del os.environ["PORT"]  # SeaweedFS would listen there.
 QUIET = {"stdout": subprocess.DEVNULL, "stderr": subprocess.DEVNULL}
 dummy = {"aws_access_key_id": "dummy", "aws_secret_access_key": "dummy-secret"}
 os.environ.update(AWS_SECRET_ACCESS_KEY="dummy-secret", MINIO_ROOT_USER="dummy", MINIO_ROOT_PASSWORD="dummy-secret",
