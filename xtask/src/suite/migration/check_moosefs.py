@@ -79,5 +79,6 @@ sh(copy, "mfsrmsnapshot data", 1)
 
 # The way back, as in docs/migrating.md.
 sh(copy, "echo back >data/deep/linked; rm zero; touch -d 2020-01-01 . linked")
-sh(OLD, f"rsync -aHAXS --numeric-ids --delete --filter='-x user.mooseng.*' --filter='-x system.*' {copy}/ {source}/")
+back = f"rsync -aHAXS --numeric-ids --delete --filter='-x user.mooseng.*' --filter='-x system.*' {copy}/ {source}/"
+sh(OLD, f"{back}; {back}")
 compare(source, copy)
