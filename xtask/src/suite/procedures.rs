@@ -44,6 +44,9 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         result.with_context(|| format!("{}step {name}", site.machines.log_tails()))?;
         println!("procedures: {name}: {:.1} s", start.elapsed().as_secs_f64());
     }
+    site.machines
+        .get("moose1")?
+        .run("mooseng cluster token --role s3 | mooseng join - --role s3 --timeout 1m")?;
     named_files::check(site.machines.get("moose1")?)?;
     Ok(Outcome::Passed)
 }

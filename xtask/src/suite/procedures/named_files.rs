@@ -18,7 +18,7 @@ const ABSENT: [&str; 5] = [
     "/etc/mooseng/enabled-units",
 ];
 
-/// `machine` must have a master and a chunkserver.
+/// `machine` must have a master, a chunkserver and an S3 gateway.
 pub(super) fn check(machine: &Machine) -> Result<()> {
     let manual =
         machine.run("cd /usr/share/doc/mooseng; cat README.md; find docs -name '*.md' -exec cat {} +")?;
