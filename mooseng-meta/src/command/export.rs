@@ -18,8 +18,12 @@ pub enum ExportCommand {
     /// Removes an export.
     Remove(ExportId),
     /// Adds or revokes an S3 key.
-    #[doc(hidden)]
-    SetS3Key { key: S3Key, is_valid: bool },
+    SetS3Key {
+        /// The key.
+        key: S3Key,
+        /// Whether it is added.
+        is_valid: bool,
+    },
 }
 
 impl From<ExportCommand> for Command {

@@ -116,7 +116,6 @@ pub enum NameCommand {
         change: Box<Self>,
     },
     /// Gives a name to an unnamed file, under a precondition.
-    #[doc(hidden)]
     Replace(Box<Replacement>),
 }
 
