@@ -158,7 +158,7 @@ fn every_client_request_is_screened_or_forbidden() {
         }
     }
     let expected =
-        "Check ChunkHealth ListChunks BalanceStatus ListSettings GetTopology ListRegions GetSecurity";
+        "Check ChunkHealth ListChunks BalanceStatus ListSettings GetTopology ListRegions GetSecurity ServeS3";
     assert_eq!(forbidden.into_values().collect::<Vec<_>>().join(" "), expected);
 }
 
