@@ -43,23 +43,25 @@ def chunks():
     return mooseng("cluster status")["chunks"]
 
 
-# The loss of the session is an error that clients retry.
+def session():
+    return next(it for it in mooseng("session list")["sessions"] if it["name"].endswith(f":{PORT + 16}"))
+
+
+two.put_object("kept", b"old")
+until(lambda: session()["write_leases"] == 0 and mooseng("cluster status")["orphans"] == 0)
 before = chunks()
+# The loss of the session is an error that clients retry.
 unfinished = send("PUT", two.url("put_object", "kept"), os.urandom(2 * MIB), {"content-length": str(3 * MIB)})
-until(lambda: chunks() > before)
-session = next(it["id"] for it in mooseng("session list")["sessions"] if it["name"].endswith(f":{PORT + 16}"))
-mooseng(f"session evict {session} --yes")
+until(lambda: session()["write_leases"])
+mooseng(f"session evict {session()['id']} --yes")
 until(lambda: chunks() <= before)
 unfinished.send(bytes(MIB))
 assert unfinished.getresponse().status >= 500
-fails("NoSuchKey", one.read, "kept")
 
-two.put_object("kept", b"old")
-before = chunks()
 upload = two.create_multipart_upload("parts")["UploadId"]
 one.upload_part("parts", os.urandom(MIB), UploadId=upload, PartNumber=1)
 unfinished = send("PUT", two.url("put_object", "kept"), os.urandom(9 * MIB), {"content-length": str(10 * MIB)})
-until(lambda: chunks() >= before + 2)
+until(lambda: session()["write_leases"])
 process.kill()
 process.wait()
 gateway(os.environ["CONFIG"], "upload_expiry_s = 2")
