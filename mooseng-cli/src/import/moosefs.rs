@@ -20,7 +20,7 @@ const GETTERS: [&str; 3] = ["mfsgetsclass", "mfsgettrashtime", "mfsgeteattr"];
 const NAMES_MAX: usize = 128;
 /// A larger file gets a run of its own, which bounds the output.
 const BYTES_MAX: u64 = 8 << 30;
-/// The largest tree that is examined with one request, during which the MooseFS master serves nobody else.
+/// The largest tree that is examined with one request, during which the MooseFS master serves no other client.
 const TREE_MAX: u64 = 100_000;
 
 /// The class, the trash time and the extra attributes, as the tools print them.

@@ -3,7 +3,7 @@
 use super::{ClassName, StorageClass};
 use crate::goal::Goal;
 
-/// Users may derive classes until there are this many. The rest is left to administrators.
+/// Users may derive classes until there are this many. Only administrators can create more.
 pub const CLASSES_MAX: usize = super::CLASSES_MAX - 32;
 const INFIX: &str = ".trash-";
 const HOUR_S: u32 = 3600;
