@@ -2,7 +2,7 @@
 //!
 //! A request is the name of a virtual extended attribute. Reading it returns the leader's reply; for a change, that of
 //! a dry run. Writing it makes the change, so the kernel refuses changes on a read-only mount. The daemon's side is
-//! `fs/file_requests.rs`.
+//! `operations/file_requests.rs`.
 
 use std::io;
 use std::path::Path;

@@ -59,8 +59,8 @@ use self::reply::Reply;
 pub(crate) use self::router::{Mounted, Router};
 use self::stale::StaleRetries;
 use self::succession::Succession;
-use crate::fs::Client;
-use crate::fs::inode::OpenFile;
+use crate::operations::Client;
+use crate::operations::inode::OpenFile;
 use crate::posix::{CellFs, Duties, FrontEnd, Ids, Root};
 pub(crate) use crate::posix::{Scope, Unreported};
 

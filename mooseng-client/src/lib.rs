@@ -17,7 +17,7 @@
 //! | [`file`](mod@file) | pure: the state machine of one file's data |
 //! | [`locks`] | pure: advisory locks, their delegations and their waiters |
 //! | `runtime` | connections, threads and queues |
-//! | `fs` | [`Client`] and its operations |
+//! | `operations` | [`Client`] and its operations |
 //! | `namespace` | [`Namespace`]: one client per cell, and the cell map |
 //! | `posix` | permissions, the other POSIX rules and the routing between cells, for both front ends |
 //! | [`filesystem`] | the front end for programs |
@@ -36,7 +36,6 @@ mod error;
 pub mod file;
 mod file_request;
 pub mod filesystem;
-mod fs;
 #[cfg(feature = "fuse")]
 mod fuse;
 mod interrupt;
@@ -46,6 +45,7 @@ pub mod locks;
 #[cfg(feature = "fuse")]
 mod mount;
 mod namespace;
+mod operations;
 mod posix;
 mod program;
 pub mod rpc;
@@ -61,8 +61,6 @@ pub use config::{ClientConfig, ClientOptions, FsyncMode};
 pub use error::{ClientError, Loss, Unreadable};
 pub use file_request::{FileRequest, FileRequestError};
 pub use filesystem::FileSystem;
-pub use fs::Client;
-pub use fs::inode::OpenFile;
 #[cfg(feature = "fuse")]
 pub use mount::{ControlError, is_dead_mount, run, sync_mount, unmount};
 #[doc(hidden)]
@@ -72,6 +70,8 @@ pub use mount::{
     upgrade_mount,
 };
 pub use namespace::Namespace;
+pub use operations::Client;
+pub use operations::inode::OpenFile;
 pub use runtime::messages;
 pub use types::{Caller, DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 

@@ -18,8 +18,8 @@ use self::roles::Roles;
 use self::watcher::Watcher;
 use crate::cell_map::CellMap;
 use crate::config::{ClientConfig, ClientOptions};
-use crate::fs::{Client, Resources, START_TIMEOUT};
 use crate::ledger::Ledger;
+use crate::operations::{Client, Resources, START_TIMEOUT};
 use crate::runtime::master::MapReader;
 use crate::{ClientError, Result, interrupt};
 
@@ -115,7 +115,7 @@ impl Namespace {
                 Err(error) => return Err(error),
             }
         }
-        self.start_threads(home).map_err(crate::fs::no_thread)?;
+        self.start_threads(home).map_err(crate::operations::no_thread)?;
         match interrupt::within(ROOT_WAIT, || self.await_open(home)) {
             Err(ClientError::Interrupted) => {
                 tracing::warn!(

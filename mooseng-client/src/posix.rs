@@ -35,7 +35,7 @@ pub(crate) use self::privileges::Cause;
 pub(crate) use self::root::Root;
 pub(crate) use self::unreported::{Scope, Unreported};
 use crate::Result;
-use crate::fs::Client;
+use crate::operations::Client;
 
 /// The caches of a front end, as far as the rules depend on them. The defaults suit a front end without any.
 pub(crate) trait FrontEnd: Debug + Send + Sync {

@@ -1,136 +1,49 @@
-//! The project's task runner: `cargo xtask verify`, `fix`, `tidy`, `test`, `bench`, `fuzz` and `dist`.
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a command-line tool")]
+//! `cargo xtask`: builds `testing/harness`, which has all tasks, and hands over to it.
+//!
+//! This program has no dependencies, so that it starts at once and Cargo's progress is visible.
+#![expect(clippy::print_stderr, reason = "a command-line tool")]
 
-mod api;
-mod bench;
-mod cargo;
-mod chunks;
-mod cluster;
-mod conda;
-mod dist;
-mod extra_mount;
-mod fixture;
-mod fuzz;
-mod javascript;
-mod licences;
-mod metrics;
-mod mounts;
-mod random;
-mod regions;
-mod release;
-mod shell;
-mod skip;
-mod stall;
-mod status;
-mod suite;
-mod test;
-mod tidy;
-mod tree;
-mod verify;
-mod wait;
+use std::env;
+use std::ffi::OsString;
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitCode};
 
-use std::path::{Path, PathBuf};
-use std::process::ExitCode;
-
-use anyhow::{Context as _, Result};
-use clap::{Args, Parser, Subcommand};
-
-use crate::suite::{Context, Outcome};
-
-#[derive(Parser)]
-#[command(name = "xtask", about = "Checks, tests and measures MooseNG")]
-struct Cli {
-    #[command(subcommand)]
-    task: Task,
-}
-
-#[derive(Subcommand)]
-enum Task {
-    /// Check formatting, clippy, tidy, licences and docs without changing files.
-    Verify,
-    /// Format the code and apply clippy's fixes.
-    Fix,
-    /// Check only the repository's file rules.
-    Tidy,
-    /// Run unit tests, doc tests, the simulator, and the end-to-end suites on a mounted cluster.
-    Test(test::TestArgs),
-    /// Benchmark MooseNG, a directory, or a peer alongside MooseNG.
-    Bench(bench::BenchArgs),
-    /// Fuzz every decoder.
-    Fuzz(fuzz::FuzzArgs),
-    /// Build the Debian package and the tarball.
-    Dist(dist::DistArgs),
-    /// Write the data fixture of an earlier release with that release's binary.
-    Fixture {
-        /// The commit of the release.
-        #[arg(value_parser = release::ALL)]
-        release: String,
-    },
-    /// Run one suite in this process (used by `test`).
-    #[command(hide = true)]
-    Suite(SuiteArgs),
-    /// Make the lock calls on standard input (used by the suite `locks`).
-    #[command(hide = true)]
-    LockAgent,
-}
-
-#[derive(Args)]
-struct SuiteArgs {
-    name: String,
-    #[arg(long)]
-    binary: PathBuf,
-    #[arg(long)]
-    scratch: PathBuf,
-    #[arg(long)]
-    port_base: u16,
-    #[arg(long)]
-    rounds: Option<u32>,
-    #[arg(long)]
-    seed: Option<u64>,
-    /// Run only these steps of the suite `applications`, `mirrors`, `shared_dirs` or `two_mounts`.
-    #[arg(long, value_delimiter = ',')]
-    steps: Vec<String>,
-    #[arg(long)]
-    full: bool,
-}
+const HARNESS: &str = "mooseng-harness";
 
 fn main() -> ExitCode {
-    match run(Cli::parse().task) {
-        Ok(code) => code,
-        Err(error) => {
-            eprintln!("xtask: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    let arguments: Vec<OsString> = env::args_os().skip(1).collect();
+    launch(&arguments).unwrap_or_else(|error| {
+        eprintln!("xtask: cannot start {HARNESS}: {error}");
+        ExitCode::FAILURE
+    })
 }
 
-fn run(task: Task) -> Result<ExitCode> {
-    wait::catch_signals()?;
-    match task {
-        Task::Verify => verify::verify(&root()?)?,
-        Task::Fix => verify::fix(&root()?)?,
-        Task::Tidy => tidy::run(&root()?)?,
-        Task::LockAgent => suite::locks::agent::serve()?,
-        Task::Test(args) => test::run(&root()?, &args)?,
-        Task::Bench(args) => bench::run(&root()?, &args, test::run_timed)?,
-        Task::Fuzz(args) => fuzz::run(&root()?, &args)?,
-        Task::Dist(args) => dist::run(&root()?, &args)?,
-        Task::Fixture { release } => fixture::write(&root()?, &release)?,
-        Task::Suite(SuiteArgs { name, binary, scratch, port_base, rounds, seed, steps, full }) => {
-            let context = Context { root: root()?, binary, scratch, port_base, full, rounds, seed, steps };
-            if let Outcome::Skipped(reason) = suite::run(&context, &name)? {
-                println!("{name}: SKIPPED: {reason}");
-                return Ok(ExitCode::from(suite::SKIPPED));
-            }
-        }
+/// Returns only if the harness did not start.
+fn launch(arguments: &[OsString]) -> io::Result<ExitCode> {
+    // The harness generates the load of a benchmark, so it must be optimised for one.
+    let (profile, directory) = match arguments.first().and_then(|task| task.to_str()) {
+        Some("bench") => ("release", "release"),
+        _ => ("dev", "debug"),
+    };
+    // With `--workspace`, the dependencies get the same features as in the tests, and are built once.
+    let mut cargo = command(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    if !cargo.args(["build", "--workspace", "--bin", HARNESS, "--profile", profile]).status()?.success() {
+        return Ok(ExitCode::FAILURE);
     }
-    Ok(ExitCode::SUCCESS)
+    let launcher = env::current_exe()?;
+    let target = launcher.parent().and_then(Path::parent).ok_or(io::ErrorKind::NotFound)?;
+    Err(command(target.join(directory).join(HARNESS).into()).arg0("xtask").args(arguments).exec())
 }
 
-/// The root of the repository around the working directory. A compiled-in path would be wrong once cargo reuses a
-/// build from another checkout.
-fn root() -> Result<PathBuf> {
-    let here = std::env::current_dir().context("read the working directory")?;
-    let root = here.ancestors().find(|directory| directory.join("xtask/Cargo.toml").is_file());
-    root.map(Path::to_owned).with_context(|| format!("{} is not in a checkout of MooseNG", here.display()))
+/// Returns a command without the variables that `cargo run` has set for this package. The build script of `ring` reruns
+/// if they differ from the last build's, and nearly every crate is then rebuilt.
+fn command(program: OsString) -> Command {
+    let mut command = Command::new(program);
+    let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    for name in names.filter(|name| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")) {
+        command.env_remove(name);
+    }
+    command
 }

@@ -13,7 +13,7 @@ use super::handle::Handle;
 use super::{FileSystem, Metadata};
 use crate::Result;
 use crate::file::write::buffer::PIECE_SIZE;
-use crate::fs::inode::OpenFile;
+use crate::operations::inode::OpenFile;
 use crate::posix::{Allocation, Cause, CellFs, Scope, check_same_cell, require};
 
 /// The most that one read or write transfers. A failed write is then no partial one.

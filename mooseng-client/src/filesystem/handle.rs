@@ -8,7 +8,7 @@ use mooseng_types::Attributes;
 
 use super::FileSystem;
 use super::connection::Connection;
-use crate::fs::inode::OpenFile;
+use crate::operations::inode::OpenFile;
 use crate::posix::{CellFs, OpenMode, Scope};
 use crate::{ClientError, Result, interrupt};
 

@@ -9,7 +9,7 @@ use super::calls::Call;
 use crate::Result;
 use crate::file::Pages;
 use crate::file::write::buffer::PIECE_SIZE;
-use crate::fs::inode::OpenFile;
+use crate::operations::inode::OpenFile;
 use crate::posix::Cause;
 use crate::runtime::kernel_leases::KernelCache as _;
 

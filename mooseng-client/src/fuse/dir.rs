@@ -19,7 +19,7 @@ use super::entry::{KERNEL_LEASE_TTL, SHORT_TTL};
 use super::junctions::is_cell_root;
 use crate::Result;
 use crate::cache::{KernelLease, RequestStamp};
-use crate::fs::{Client, FetchedPage};
+use crate::operations::{Client, FetchedPage};
 use crate::posix::blank_directory;
 use crate::types::DirPage;
 

@@ -8,7 +8,7 @@ use super::FuseFs;
 use super::caller::Ids;
 use crate::Result;
 use crate::file::Piece;
-use crate::fs::inode::OpenFile;
+use crate::operations::inode::OpenFile;
 use crate::runtime::flusher::Rescue;
 
 /// The size of `struct fsxattr`.

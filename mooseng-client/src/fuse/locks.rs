@@ -24,11 +24,11 @@ use self::processes::Processes;
 use super::FuseFs;
 use super::calls::Request;
 use super::convert::errno;
-use crate::fs::inode::OpenFile;
-use crate::fs::locks::{Done, LockService};
 use crate::interrupt::{self, POLL_INTERVAL};
 use crate::ledger::{Ledger, Records};
 use crate::locks::CallKind;
+use crate::operations::inode::OpenFile;
+use crate::operations::locks::{Done, LockService};
 use crate::program::Program;
 use crate::{ClientError, Result};
 

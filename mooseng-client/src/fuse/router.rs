@@ -24,7 +24,7 @@ use super::reply::Reply;
 use super::succession::{Protocol, Succession};
 use super::{FuseFs, Root, Unreported, caller, entry};
 use crate::Namespace;
-use crate::fs::Client;
+use crate::operations::Client;
 use crate::posix::{Cells, Outage};
 use crate::runtime::kernel_leases::{KernelCache as _, KernelLeases};
 

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use super::FuseFs;
 use super::caller::Ids;
 use crate::Result;
-use crate::fs::inode::OpenFile;
+use crate::operations::inode::OpenFile;
 use crate::posix::Allocation;
 
 /// After this many holes that turn out to be dirty pages, a search has the rest of the file written back.

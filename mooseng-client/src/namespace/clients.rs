@@ -12,8 +12,8 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{Namespace, OpenHook};
 use crate::cell_map::{Cell, CellMap};
-use crate::fs::{Client, START_TIMEOUT, no_thread};
 use crate::interrupt::{self, POLL_INTERVAL};
+use crate::operations::{Client, START_TIMEOUT, no_thread};
 use crate::runtime::cell_link::CellLink;
 use crate::{ClientError, Result};
 

@@ -6,7 +6,7 @@ use mooseng_types::{CellId, Export, InodeId};
 
 use super::Namespace;
 use crate::Result;
-use crate::fs::root_in;
+use crate::operations::root_in;
 
 impl Namespace {
     /// Returns the export to which the client's certificate confines it.

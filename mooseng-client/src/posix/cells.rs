@@ -8,7 +8,7 @@ use mooseng_types::{CellId, Consistency, FsError};
 use parking_lot::{Mutex, RwLock};
 
 use super::{CellFs, require};
-use crate::fs::Client;
+use crate::operations::Client;
 use crate::{Namespace, Result};
 
 /// The cells that have had a call.

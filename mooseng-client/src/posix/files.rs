@@ -6,7 +6,7 @@ use mooseng_types::permission::{READ, SEARCH, WRITE};
 use mooseng_types::{Attributes, FsError, InodeId};
 
 use super::{Cause, CellFs, Ids, Name};
-use crate::fs::inode::OpenFile;
+use crate::operations::inode::OpenFile;
 use crate::types::NewNode;
 use crate::{Result, interrupt};
 

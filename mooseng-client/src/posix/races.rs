@@ -6,7 +6,7 @@ use mooseng_types::{Accessor, Acl, AclKind, Attributes, FileKind, FsError, Inode
 
 use super::ids::Privilege;
 use super::{Cause, CellFs, Ids, Name, OpenMode, STICKY};
-use crate::fs::inode::OpenFile;
+use crate::operations::inode::OpenFile;
 use crate::types::RenameMode;
 use crate::{ClientError, Result};
 

@@ -181,7 +181,7 @@ impl Router {
         }
         inheritance.restore_locks(&fs, &records);
         inheritance.handles.into_values().for_each(|handle| fs.inherit_handle(handle));
-        self.retry(cell, || start_locks(&fs.client, &self.kernel).map_err(crate::fs::no_thread));
+        self.retry(cell, || start_locks(&fs.client, &self.kernel).map_err(crate::operations::no_thread));
         // The masters may have revoked locks while no process was listening.
         fs.client.masters.revocations.heard();
         fs.client.locks.tick();

@@ -1,0 +1,53 @@
+//! `SEEK_DATA` and `SEEK_HOLE` of `lseek(2)`.
+
+use std::sync::Arc;
+
+use super::Reader;
+use crate::Result;
+use crate::file::DataMap;
+use crate::file::seek::Whence;
+use crate::operations::inode::{Inode, OpenFile};
+
+impl Reader {
+    /// Implements [`Client::seek_data`](crate::Client::seek_data).
+    pub(crate) fn seek_data(&self, file: &OpenFile, offset: u64) -> Result<Option<u64>> {
+        self.seek(&file.inode, offset, Whence::Data)
+    }
+
+    /// Implements [`Client::seek_hole`](crate::Client::seek_hole).
+    pub(crate) fn seek_hole(&self, file: &OpenFile, offset: u64) -> Result<Option<u64>> {
+        self.seek(&file.inode, offset, Whence::Hole)
+    }
+
+    fn seek(&self, inode: &Inode, offset: u64, whence: Whence) -> Result<Option<u64>> {
+        self.attrs.revalidate(inode);
+        let mut at = offset;
+        loop {
+            self.masters.check_wait()?;
+            // The dirty blocks are taken first, so that any that a commit cleans meanwhile are in the map.
+            let (size, dirty, known) = {
+                let core = inode.lock();
+                (core.file.size(), core.file.dirty_blocks(at), core.file.data_map(at))
+            };
+            if at >= size {
+                return Ok((whence == Whence::Hole && offset < size).then_some(size));
+            }
+            let map = known.map_or_else(|| self.fetch_data_map(inode, at), Ok)?;
+            at = map.seek(&dirty, at, whence);
+            if at < size.min(map.section.end) {
+                return Ok(Some(at));
+            }
+            if at < map.section.end {
+                return Ok((whence == Whence::Hole).then_some(size));
+            }
+        }
+    }
+
+    pub(crate) fn fetch_data_map(&self, inode: &Inode, offset: u64) -> Result<Arc<DataMap>> {
+        let requested_at = self.meta_cache.next_stamp();
+        let map = Arc::new(self.masters.map_data(inode.id, offset)?);
+        self.inodes.visible(map.attr, requested_at);
+        inode.lock().file.cache_data_map(Arc::clone(&map));
+        Ok(map)
+    }
+}

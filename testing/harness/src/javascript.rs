@@ -1,0 +1,49 @@
+//! The JavaScript tools, pinned in `testing/js`: ESLint and the TypeScript compiler for `verify`, and the browser driver.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+
+use crate::{shell, skip};
+
+pub(crate) const DIRECTORY: &str = "testing/js";
+const LIMIT: Duration = Duration::from_secs(300);
+/// The oldest major version of Node.js that the tools run on.
+const NODE_MIN: u32 = 20;
+
+/// Installs the tools unless they are current. Returns the reason if this machine cannot run them.
+pub(crate) fn install(root: &Path) -> Result<Option<String>> {
+    let version = shell::stdout(Command::new("node").arg("--version")).unwrap_or_default();
+    let major = version.trim_start_matches('v').split('.').next().and_then(|major| major.parse::<u32>().ok());
+    if major.is_none_or(|major| major < NODE_MIN) || !shell::has_program("npm") {
+        return Ok(Some(format!("needs npm and Node.js {NODE_MIN} or later")));
+    }
+    let directory = root.join(DIRECTORY);
+    let wanted = fs::read(directory.join("package-lock.json"))?;
+    let installed = directory.join("node_modules/.installed-lock.json");
+    if fs::read(&installed).ok().as_ref() != Some(&wanted) {
+        let mut npm = Command::new("npm");
+        npm.args(["ci", "--ignore-scripts", "--no-audit", "--no-fund"]).current_dir(&directory);
+        shell::visible(&mut npm, LIMIT)?;
+        fs::write(installed, wanted)?;
+    }
+    Ok(None)
+}
+
+/// Lints all JavaScript, and checks the types of the web view.
+pub(crate) fn check(root: &Path) -> Result<()> {
+    if let Some(reason) = install(root)? {
+        ensure!(!skip::is_forbidden(), "the JavaScript checks cannot be skipped in CI: {reason}");
+        println!("javascript: SKIPPED: {reason}");
+        return Ok(());
+    }
+    let run = |tool: &str, args: &[&str]| {
+        let mut command = Command::new(root.join(DIRECTORY).join("node_modules/.bin").join(tool));
+        shell::visible(command.args(args).current_dir(root), LIMIT)
+    };
+    run("eslint", &["--config", "testing/js/eslint.config.js", "--max-warnings", "0", "."])?;
+    run("tsc", &["--project", DIRECTORY])
+}
