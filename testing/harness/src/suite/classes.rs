@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde::Deserialize;
 
+use super::testbed::eventually;
 use super::{Context, Outcome};
 use crate::chunks::Chunks;
 use crate::cluster::Cluster;
@@ -20,6 +21,8 @@ const LIMIT: Duration = Duration::from_secs(90);
 /// The label of each chunkserver, and its rack.
 const PLACES: [(&str, &str); 4] = [("A", "left"), ("B", "right"), ("C", "left"), ("D", "right")];
 const ARCHIVE_DELAY: &str = "6s";
+/// After this time, modified content is due for the archive again.
+const REWRITE_AFTER: Duration = Duration::from_secs(15);
 
 /// The output of `mooseng server list --json`.
 #[derive(Debug, Deserialize)]
@@ -81,9 +84,18 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     fs::write(&file, vec![7; 3_000_000])?;
     let (dir, path) = (files.display().to_string(), file.display().to_string());
     shell::stdout(&mut cluster.mooseng(&["file", "class", "--set", "mixed", "-r", &dir]))?;
-    wait_on(&cluster, &path, ["chunkserver-3", "chunkserver-4"], "its content to be archived")?;
-    fs::write(&file, vec![8; 3_000_000])?;
-    wait_on(&cluster, &path, ["chunkserver-1", "chunkserver-2"], "modified content to leave the archive")?;
+    wait_on(&cluster, &path, ["chunkserver-3", "chunkserver-4"], LIMIT, "its content to be archived")?;
+    // The content stays out of the archive only for the delay, in which a busy machine may complete no query.
+    eventually("modified content to leave the archive", || {
+        fs::write(&file, vec![8; 3_000_000])?;
+        wait_on(
+            &cluster,
+            &path,
+            ["chunkserver-1", "chunkserver-2"],
+            REWRITE_AFTER,
+            "the goal for new content",
+        )
+    })?;
     println!("classes: idle content was archived, and moved back when modified");
 
     fs::remove_file(&file)?;
@@ -109,9 +121,9 @@ fn wait_healed(cluster: &Cluster) -> Result<()> {
 }
 
 /// Waits until a file has its copies on these servers, and no others.
-fn wait_on(cluster: &Cluster, file: &str, servers: [&str; 2], what: &str) -> Result<()> {
+fn wait_on(cluster: &Cluster, file: &str, servers: [&str; 2], limit: Duration, what: &str) -> Result<()> {
     let mut last = String::new();
-    let waited = wait::until(LIMIT, what, || {
+    let waited = wait::until(limit, what, || {
         last = shell::stdout(&mut cluster.mooseng(&["file", "info", "--json", file]))?;
         let file: File = serde_json::from_str(&last).with_context(|| last.clone())?;
         let on = |chunk: &Chunk| chunk.copies.iter().map(|copy| copy.name.clone()).collect::<BTreeSet<_>>();

@@ -157,6 +157,10 @@ fn unlinked_but_open(_: &Context, top: &Path) -> Result<()> {
 }
 
 fn git(context: &Context, top: &Path) -> Result<()> {
+    if !shell::has_program("git") {
+        crate::skip::note("git is not installed");
+        return Ok(());
+    }
     let repository = top.join("repository");
     let git = |directory: &Path, args: &[&str]| {
         let mut command = Command::new("git");

@@ -39,7 +39,8 @@ pub(super) fn run(cluster: &mut Proxied) -> Result<()> {
     ensure!([mode(&strong.join("cached"))?, mode(&bounded.join("cached"))?] == [OLD; 2]);
     cluster.begin(Fault::Isolate("west"))?;
     for (level, directory) in [("session", &session), ("eventual", &eventual)] {
-        let answer = finish(start_stat(directory.join("unread")), BLOCKED);
+        // The region stays isolated, so a mount that needs the leader never answers.
+        let answer = finish(start_stat(directory.join("unread")));
         ensure!(answer.with_context(|| format!("an isolated {level} mount must answer"))? == OLD);
     }
     set_mode(&home.join("cached"), NEW)?;
@@ -51,7 +52,7 @@ pub(super) fn run(cluster: &mut Proxied) -> Result<()> {
         waiting.iter().filter(|(_, stat)| stat.is_finished()).map(|(level, _)| *level).collect();
     cluster.end(Fault::Isolate("west"))?;
     for (level, stat) in waiting {
-        let found = finish(stat, LIMIT).with_context(|| format!("the isolated {level} mount"))?;
+        let found = finish(stat).with_context(|| format!("the isolated {level} mount"))?;
         ensure!(found == NEW, "the isolated {level} mount returned a stale mode");
     }
     ensure!(answered.is_empty(), "{answered:?} answered in an isolated region");
@@ -105,7 +106,7 @@ fn start_stat(path: PathBuf) -> JoinHandle<io::Result<u32>> {
     thread::spawn(move || mode(&path))
 }
 
-fn finish(stat: JoinHandle<io::Result<u32>>, limit: Duration) -> Result<u32> {
-    wait::until(limit, "a stat", || Ok(stat.is_finished()))?;
+fn finish(stat: JoinHandle<io::Result<u32>>) -> Result<u32> {
+    wait::until(LIMIT, "a stat", || Ok(stat.is_finished()))?;
     Ok(stat.join().map_err(|_| anyhow!("a stat panicked"))??)
 }

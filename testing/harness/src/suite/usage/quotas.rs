@@ -58,17 +58,28 @@ fn programs(cluster: &Cluster) -> Result<()> {
     quota(cluster, "set /q --bytes 4MiB --inodes 100")?;
     quota(cluster, "set --user 4242 --bytes 1MiB")?;
     quota(cluster, "set --group 4242 --inodes 1")?;
-    for script in [
+    let run_all = |scripts: &[&str]| {
+        scripts
+            .iter()
+            .try_for_each(|script| sh(cluster.mount_point(), &format!("{FULL}; {script}")).map(drop))
+    };
+    run_all(&[
         "full cp big q/; full truncate -s 5M q/big; full fallocate -l 5M q/big; rm q/big",
         "full mv big q/; test -s big; rm -f q/big; mv small q/; mv q/small .",
         "exec 3>q/gone; rm q/gone; full sh -c 'head -c 5M /dev/zero >&3'",
-        "full chown 4242 big; chown 4242 small; full dd if=big of=small oflag=append conv=notrunc bs=64k",
-        "mkdir team; chgrp 4242 team; chmod g+s team; full touch team/f; rmdir team; chgrp 4242 big",
+    ])?;
+    if rustix::process::geteuid().is_root() {
+        run_all(&[
+            "full chown 4242 big; chown 4242 small; full dd if=big of=small oflag=append conv=notrunc bs=64k",
+            "mkdir team; chgrp 4242 team; chmod g+s team; full touch team/f; rmdir team; chgrp 4242 big",
+        ])?;
+    } else {
+        crate::skip::note("the quotas of other users and groups need root");
+    }
+    run_all(&[
         r#"truncate -s 1M q/f; test "$(df -k --output=size,used,itotal,iused q | tail -1 | xargs)" = '4096 1024 100 1'"#,
         "truncate -s 4M q/f; dd if=big of=q/f bs=1M count=4 conv=notrunc,fsync; mv q renamed",
-    ] {
-        sh(cluster.mount_point(), &format!("{FULL}; {script}"))?;
-    }
+    ])?;
     let (list, health) =
         (quota(cluster, "list --near")?, shell::finish(&mut cluster.mooseng(&["health"]), LIMIT)?.stdout);
     ensure!(list.contains("/renamed") && health.contains("QUOTA_NEAR_LIMIT"), "{list}{health}");
