@@ -16,12 +16,13 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/vendor-completions/_mooseng"),
 ];
 /// Files and directories of the repository, and their installed places.
-const COPIED: [(&str, &str); 7] = [
+const COPIED: [(&str, &str); 8] = [
     ("contrib", "share/mooseng"),
     ("LICENSE", "share/doc/mooseng/copyright"),
     ("README.md", "share/doc/mooseng/README.md"),
     ("ARCHITECTURE.md", "share/doc/mooseng/ARCHITECTURE.md"),
     ("CONTRIBUTING.md", "share/doc/mooseng/CONTRIBUTING.md"),
+    ("SECURITY.md", "share/doc/mooseng/SECURITY.md"),
     ("docs", "share/doc/mooseng/docs"),
     ("examples", "share/doc/mooseng/examples"),
 ];
