@@ -20,7 +20,7 @@ tests:
           - exp_labels: {cluster: a, severity: critical, health_id: CHUNKS_ENDANGERED}
             exp_annotations:
               summary: "Chunks have one copy left."
-              runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+              runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
       - {eval_time: 8m, alertname: MooseNGChunksEndangered, exp_alerts: []}
 
   - name: the severity of a finding selects the alert
@@ -38,7 +38,7 @@ tests:
           - exp_labels: {cluster: a, severity: critical, health_id: MASTER_DOWN}
             exp_annotations:
               summary: "A master is unreachable, and the next failure stops the cluster."
-              runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+              runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
 
   - name: a cluster whose masters are all down has no leader
     interval: 1m
@@ -55,14 +55,14 @@ tests:
           - exp_labels: {cluster: a, severity: critical, health_id: NO_LEADER}
             exp_annotations:
               summary: "No master is known to lead."
-              runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/health.md#conditions
+              runbook_url: file:///usr/share/doc/mooseng/docs/health.md#conditions
       - eval_time: 6m
         alertname: MooseNGDaemonDown
         exp_alerts:
           - exp_labels: {job: mooseng, cluster: a, instance: m1, severity: warning}
             exp_annotations:
               summary: "m1 does not answer scrapes."
-              runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/metrics.md#alerts
+              runbook_url: file:///usr/share/doc/mooseng/docs/metrics.md#alerts
 
   - name: low space warns before it is critical
     interval: 1m
@@ -79,14 +79,14 @@ tests:
           - exp_labels: {cluster: a, severity: warning}
             exp_annotations:
               summary: "Less than 10 % of the capacity is free."
-              runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/metrics.md#alerts
+              runbook_url: file:///usr/share/doc/mooseng/docs/metrics.md#alerts
       - eval_time: 30m
         alertname: MooseNGOutOfSpace
         exp_alerts:
           - exp_labels: {cluster: a, severity: critical}
             exp_annotations:
               summary: "Less than 2 % of the capacity is free."
-              runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/metrics.md#alerts
+              runbook_url: file:///usr/share/doc/mooseng/docs/metrics.md#alerts
 
   - name: one damaged copy is reported for an hour
     interval: 1m
@@ -101,7 +101,7 @@ tests:
           - exp_labels: {instance: c1, disk: /d, severity: warning}
             exp_annotations:
               summary: "c1 found damaged copies on /d."
-              runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/metrics.md#alerts
+              runbook_url: file:///usr/share/doc/mooseng/docs/metrics.md#alerts
       - {eval_time: 80m, alertname: MooseNGDamagedCopies, exp_alerts: []}
 
   - name: only the master with a slow log is reported
@@ -126,4 +126,4 @@ tests:
           - exp_labels: {instance: m1, severity: warning}
             exp_annotations:
               summary: "The metadata disk of m1 is slow."
-              runbook_url: https://github.com/mooseng/mooseng/blob/main/docs/metrics.md#alerts
+              runbook_url: file:///usr/share/doc/mooseng/docs/metrics.md#alerts

@@ -5,7 +5,7 @@ mod mounts;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 
 use super::machines::{INSTALL, Init, Machine, Machines};
 use super::{Context, Outcome};
@@ -76,6 +76,8 @@ fn check_files(machine: &Machine, prefix: &str) -> Result<()> {
          nm ../bin/mooseng 2>&1 | grep -q 'no symbols'
          test -s doc/mooseng/examples/mooseng-master.toml
          test -s mooseng/prometheus/alerts.yml -a -s mooseng/grafana/mooseng.json
+         runbooks=$(grep -o 'doc/mooseng/[^#]*' mooseng/prometheus/alerts.yml)
+         ls $runbooks doc/mooseng/SECURITY.md >/dev/null
          bash -c '. bash-completion/completions/mooseng; COMP_WORDS=(mooseng umo); COMP_CWORD=1
                   _mooseng mooseng umo mooseng; echo $COMPREPLY'"
     );
@@ -99,17 +101,16 @@ fn check_units(machine: &Machine, prefix: &str) -> Result<()> {
     machine.expect("ps -u mooseng -ww -o args= | sort", &expected)
 }
 
-/// Verifies every crate's package, and runs the README's `cargo install` line on this repository's last commit.
+/// Verifies every crate's package, and runs the manual's `cargo install` line.
 fn build_from_source(root: &Path, scratch: &Path) -> Result<()> {
     // Cargo caches the packed crates by version and target directory, so a reused one would verify against old sources.
     let target = scratch.join("target").display().to_string();
     cargo::run(root, &["package", "--workspace", "--locked", "--allow-dirty", "--target-dir", &target])?;
-    let readme = std::fs::read_to_string(root.join("README.md"))?;
-    let line = readme.lines().find_map(|line| line.strip_prefix("cargo install --git ")).unwrap_or_default();
-    let arguments: Vec<&str> = line.split_whitespace().skip(1).take_while(|word| *word != "#").collect();
-    ensure!(!arguments.is_empty(), "the README has no line `cargo install --git URL CRATE`");
-    let mut install = cargo::command(scratch, &["install", "--debug", "--git"]);
-    install.arg(format!("file://{}", root.display())).args(arguments).arg("--root").arg(scratch);
+    let page = std::fs::read_to_string(root.join("docs/packages.md"))?;
+    let arguments = page.lines().find_map(|line| line.strip_prefix("cargo install "));
+    let arguments = arguments.context("docs/packages.md has no `cargo install` line")?;
+    let mut install = cargo::command(root, &["install", "--debug"]);
+    install.args(arguments.split_whitespace()).arg("--root").arg(scratch);
     shell::visible(install.arg("--target-dir").arg(target), cargo::BUILD_LIMIT)?;
     shell::stdout(Command::new(scratch.join("bin/mooseng")).args(["daemon", "master", "--version"])).map(drop)
 }
