@@ -6,6 +6,7 @@ mod channel;
 mod control;
 mod metrics;
 mod options;
+mod place;
 mod point;
 mod server;
 mod setup;
@@ -13,7 +14,6 @@ mod source;
 mod stop;
 mod successor;
 mod supervisor;
-mod table;
 
 use std::ffi::{CString, OsString};
 use std::io::{self, Write as _};
@@ -38,11 +38,11 @@ pub use self::control::{
     ControlError, UnmountMode, mount_points, mount_source, sync_mount, unmount, unmount_unsynced,
     upgrade_mount,
 };
+use self::place::Place;
 pub use self::point::is_dead_mount;
 use self::server::Server;
 use self::setup::Setup;
 use self::source::Source;
-use self::table::Place;
 use crate::config::{ClientConfig, ClientOptions, MountFlag};
 use crate::error::ClientError;
 use crate::fuse::{Adapter, Mounted};
@@ -180,7 +180,7 @@ fn serve(
     let config = namespace.config();
     let place = Place {
         point: config.mount_point.clone(),
-        device: table::at(&config.mount_point).map(|it| it.device),
+        device: mooseng_env::mount_table::at(&config.mount_point).map(|it| it.device),
     };
     place.device.iter().for_each(|device| point::raise_read_ahead(device));
     let bequest = ledger.client_id().zip(server.router.offer.get()).map(|(client_id, offer)| {

@@ -12,7 +12,6 @@ mod names;
 mod outage;
 mod permissions;
 mod privileges;
-pub(crate) mod procfs;
 mod races;
 mod root;
 pub(crate) mod time;

@@ -22,10 +22,14 @@ pub mod known_masters;
 pub mod late_address;
 pub mod metrics;
 #[doc(hidden)]
+pub mod mount_table;
+#[doc(hidden)]
 pub mod mounts;
 #[doc(hidden)]
 pub mod owner;
 mod parallel;
+#[doc(hidden)]
+pub mod procfs;
 #[doc(hidden)]
 pub mod reserved_port;
 pub mod restart;

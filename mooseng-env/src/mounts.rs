@@ -1,8 +1,8 @@
 //! The mount points of this machine, to tell a disk from the empty directory that it should be mounted on.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
+
+use crate::mount_table::{self, Entry};
 
 /// What is mounted, and what should be.
 #[derive(Debug)]
@@ -17,20 +17,17 @@ impl Mounts {
     /// Reads the mount table of this process, and `/etc/fstab`. A file that cannot be read has no entries.
     #[must_use]
     pub fn read() -> Self {
-        let [mounted, fstab] =
-            ["/proc/self/mounts", "/etc/fstab"].map(|it| std::fs::read(it).unwrap_or_default());
-        Self::parse(&mounted, &fstab)
+        Self::new(&mount_table::read().unwrap_or_default(), &std::fs::read("/etc/fstab").unwrap_or_default())
     }
 
-    /// Parses two tables in the format of `fstab(5)`.
-    #[must_use]
-    pub fn parse(mounted: &[u8], fstab: &[u8]) -> Self {
-        let points =
-            |table: &[u8]| table.split(|byte| *byte == b'\n').filter_map(mount_point).collect::<Vec<_>>();
-        let is_own = |line: &&[u8]| line.split(|byte| *byte == b' ').nth(2) == Some(b"fuse.mooseng");
-        let own = mounted.split(|byte| *byte == b'\n').filter(is_own).filter_map(mount_point).collect();
-        // The table of a process in a chroot lacks its root.
-        Self { mounted: [points(mounted), vec!["/".into()]].concat(), planned: points(fstab), own }
+    fn new(table: &[Entry], fstab: &[u8]) -> Self {
+        let point = |entry: &Entry| entry.point.clone();
+        Self {
+            // The table of a process in a chroot lacks its root.
+            mounted: table.iter().map(point).chain(["/".into()]).collect(),
+            planned: fstab.split(|byte| *byte == b'\n').filter_map(planned_point).collect(),
+            own: table.iter().filter(|entry| entry.is_mooseng).map(point).collect(),
+        }
     }
 
     /// Whether `path` is in a mount of MooseNG.
@@ -62,27 +59,25 @@ fn resolve(path: &Path) -> PathBuf {
     path.ancestors().find_map(through).unwrap_or_else(|| path.to_owned())
 }
 
-fn mount_point(line: &[u8]) -> Option<PathBuf> {
+/// Returns the mount point in a line of `fstab(5)`.
+fn planned_point(line: &[u8]) -> Option<PathBuf> {
     let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
     fields.next().filter(|source| !source.starts_with(b"#"))?;
-    let (mut rest, mut point) = (fields.next()?, Vec::new());
-    while let [first, tail @ ..] = rest {
-        let digits = tail.get(..3).filter(|_| *first == b'\\');
-        let escaped = digits.and_then(|digits| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok());
-        point.push(escaped.unwrap_or(*first));
-        rest = if escaped.is_some() { &tail[3..] } else { tail };
-    }
-    Some(OsString::from_vec(point).into())
+    fields.next().map(mount_table::unescape)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn entry(point: &str, kind: &str) -> Entry {
+        mount_table::parse(format!("2 1 0:1 / {point} rw - {kind} source rw").as_bytes()).unwrap()
+    }
+
     #[test]
     fn bare_mount_point_is_recognized() {
         let fstab = b"a /bay/1/ xfs\r\n  b\t/bay/no\\0402 xfs\n#c /bay/3 xfs\nd none swap\n\n";
-        let mounts = Mounts::parse(b"z /bay xfs\na /bay/1 xfs\n", fstab);
+        let mounts = Mounts::new(&[entry("/bay", "xfs"), entry("/bay/1", "xfs")], fstab);
         let missing = |path, before: Option<&str>| mounts.missing(Path::new(path), before.map(Path::new));
         assert_eq!(mounts.point_of(Path::new("/bay/1/chunks")), Path::new("/bay/1"));
         assert_eq!(missing("/bay/1/chunks", Some("/bay")), None);
@@ -93,7 +88,7 @@ mod tests {
 
     #[test]
     fn own_file_system_is_recognized() {
-        let mounts = Mounts::parse(b"m1:/ /bay fuse.mooseng rw\na /bay/1 xfs rw\n", b"");
+        let mounts = Mounts::new(&[entry("/bay", "fuse.mooseng"), entry("/bay/1", "xfs")], b"");
         assert_eq!(
             ["/bay/x", "/bay/1/x", "/x"].map(|it| mounts.is_mooseng(Path::new(it))),
             [true, false, false]

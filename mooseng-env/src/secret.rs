@@ -43,11 +43,7 @@ impl Secret {
             return None;
         }
         let mut bytes = Zeroizing::new([0; SIZE]);
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
-            for &digit in pair {
-                *byte = *byte << 4 | u8::try_from(char::from(digit).to_digit(16)?).ok()?;
-            }
-        }
+        hex_simd::decode(&digits, hex_simd::Out::from_slice(bytes.as_mut_slice())).ok()?;
         Some(Self(bytes))
     }
 
@@ -69,8 +65,7 @@ impl Secret {
 
     /// Writes 64 hexadecimal digits to a file that only its owner can read, replacing any existing file.
     pub fn save(&self, path: &Path) -> io::Result<()> {
-        let digits: Zeroizing<String> =
-            Zeroizing::new(self.0.iter().map(|byte| format!("{byte:02x}")).collect());
+        let digits = Zeroizing::new(hex_simd::encode_to_string(self.bytes(), hex_simd::AsciiCase::Lower));
         let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
         // An existing file would otherwise keep its mode.
         file.set_permissions(Permissions::from_mode(0o600))?;
@@ -131,7 +126,7 @@ mod tests {
     fn secret_is_64_hex_digits() {
         let bytes = |text: &str| Secret::parse(text).map(|secret| *secret.bytes());
         let counted: [u8; SIZE] = std::array::from_fn(|at| at as u8 * 7);
-        let digits: String = counted.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = hex_simd::encode_to_string(counted, hex_simd::AsciiCase::Lower);
         assert_eq!(bytes(&digits), Some(counted));
         assert_eq!(bytes(&format!(" {}\n", digits.to_uppercase())), Some(counted));
         for wrong in

@@ -90,7 +90,7 @@ impl fmt::Display for Principal {
         match &self.credential.certificate {
             Some(certificate) => {
                 write!(f, "{} {} (node ", self.role, certificate.name.escape_debug())?;
-                certificate.node.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
+                f.write_str(&hex_simd::encode_to_string(certificate.node, hex_simd::AsciiCase::Lower))?;
                 if certificate.export != 0 {
                     write!(f, ", export {}", certificate.export)?;
                 }

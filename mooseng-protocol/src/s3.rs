@@ -21,8 +21,6 @@ pub fn access_key(id: u64) -> String {
 #[must_use]
 pub fn secret(cluster_key: &[u8; 32], id: u64, created_ns: i64) -> String {
     let mac = hmac(cluster_key).chain_update(b"MooseNG S3 key 1").chain_update(id.to_be_bytes());
-    finish(mac.chain_update(created_ns.to_be_bytes()))[..20]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    let digest = finish(mac.chain_update(created_ns.to_be_bytes()));
+    hex_simd::encode_to_string(&digest[..20], hex_simd::AsciiCase::Lower)
 }

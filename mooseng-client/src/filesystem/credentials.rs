@@ -3,10 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
+use mooseng_env::procfs;
 use mooseng_types::FileKind;
 use rustix::process::{getegid, geteuid, getgroups};
 
-use crate::posix::{Ids, procfs};
+use crate::posix::Ids;
 use crate::program::Program;
 use crate::types::{Caller, NewNode};
 
@@ -30,7 +31,7 @@ impl Credentials {
     /// Returns the effective ids, the groups and the umask of this process.
     pub fn of_process() -> io::Result<Self> {
         // `umask(2)` cannot read the mask without changing it for other threads.
-        let status = procfs::status(std::process::id());
+        let status = procfs::own_status();
         let umask = procfs::field(&status, "Umask:").and_then(|it| u16::from_str_radix(it, 8).ok());
         Ok(Self::new(geteuid().as_raw(), getegid().as_raw())
             .with_groups(getgroups()?.iter().map(|group| group.as_raw()))

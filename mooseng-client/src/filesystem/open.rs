@@ -4,6 +4,7 @@ use std::io::{self, Read as _, Write as _};
 use std::path::Path;
 use std::sync::Arc;
 
+use mooseng_env::procfs;
 use mooseng_types::permission::WRITE;
 use mooseng_types::{Attributes, FileKind};
 
@@ -11,7 +12,7 @@ use super::error::{ensure, os};
 use super::handle::Handle;
 use super::walk::{LastLink, Place, Walk, stale_if_gone};
 use super::{File, FileSystem};
-use crate::posix::{OpenMode, procfs};
+use crate::posix::OpenMode;
 
 /// How to open a file, as in [`std::fs::OpenOptions`].
 #[derive(Debug, Clone, Default)]

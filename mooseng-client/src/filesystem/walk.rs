@@ -5,12 +5,13 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use bytes::Bytes;
+use mooseng_env::procfs;
 use mooseng_types::permission::{SEARCH, WRITE};
 use mooseng_types::{Attributes, CellId, FileKind, FileName, FsError, InodeId};
 
 use super::FileSystem;
 use super::error::{ensure, os};
-use crate::posix::{Asked, Name, Root, STICKY, procfs};
+use crate::posix::{Asked, Name, Root, STICKY};
 use crate::{ClientError, Namespace, Result, interrupt};
 
 /// The limits of Linux: `PATH_MAX`, and the symbolic links in one path.

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use mooseng_env::procfs::{flags, mask, read, status};
 use mooseng_env::{Clock, waits};
-
-use crate::posix::procfs::{mask, read, status};
 
 /// The task flags `PF_EXITING` and `PF_SIGNALED`.
 const EXITING_BY_SIGNAL: u64 = 0x404;
@@ -21,9 +20,8 @@ pub(super) type Ids = crate::posix::Ids<'static>;
 
 /// Whether a signal is ending the thread, or will when its call returns. False if `/proc` does not tell.
 pub(super) fn is_killed(thread: u32) -> bool {
-    let flags = || read(thread, "stat").rsplit_once(')')?.1.split_whitespace().nth(6)?.parse::<u64>().ok();
     has_fatal_signal(&status(thread))
-        || flags().is_some_and(|flags| flags & EXITING_BY_SIGNAL == EXITING_BY_SIGNAL)
+        || flags(thread).is_some_and(|flags| flags & EXITING_BY_SIGNAL == EXITING_BY_SIGNAL)
 }
 
 /// The kernel turns a fatal signal into `SIGKILL` only if it dumps no core and no other signal is pending.

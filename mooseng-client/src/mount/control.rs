@@ -10,12 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use mooseng_env::{Clock as _, SystemClock};
+use mooseng_env::{Clock as _, SystemClock, mount_table};
 use rustix::fs::{CWD, Mode, OFlags};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::mount::{OpenTreeFlags, UnmountFlags};
 
-use super::table;
 use crate::fuse::BACKGROUND_MAX;
 use crate::fuse::control::{STATUS, SYNC, SYNCED, Status, UPGRADE, UPGRADED, VALUE_MAX};
 
@@ -140,7 +139,7 @@ pub fn unmount_unsynced(path: &Path, mode: UnmountMode) -> Result<()> {
 #[must_use]
 pub fn mount_source(path: &Path) -> Option<(OsString, PathBuf)> {
     let (resolved, point) = locate(path).ok()?;
-    let entry = table::at(&point).filter(|entry| entry.is_mooseng && resolved == point)?;
+    let entry = mount_table::at(&point).filter(|entry| entry.is_mooseng && resolved == point)?;
     Some((entry.source, point))
 }
 
@@ -159,8 +158,9 @@ pub fn upgrade_mount(path: &Path) -> Result<String> {
 /// Returns one mount point of each MooseNG file system.
 #[doc(hidden)]
 pub fn mount_points() -> Result<Vec<PathBuf>> {
-    let (entries, mut devices) = (table::read()?, std::collections::BTreeSet::new());
-    let is_on_top = |entry: &table::Entry| entries.iter().rfind(|it| it.point == entry.point) == Some(entry);
+    let (entries, mut devices) = (mount_table::read()?, std::collections::BTreeSet::new());
+    let is_on_top =
+        |entry: &mount_table::Entry| entries.iter().rfind(|it| it.point == entry.point) == Some(entry);
     let ours = entries.iter().filter(|it| it.is_mooseng && is_on_top(it) && devices.insert(&it.device));
     Ok(ours.map(|it| it.point.clone()).collect())
 }
@@ -168,7 +168,8 @@ pub fn mount_points() -> Result<Vec<PathBuf>> {
 /// The canonical form of `path`, and its mount point.
 fn locate(path: &Path) -> Result<(PathBuf, PathBuf)> {
     let file = open_path(path)?;
-    let entry = table::of(file.as_fd())?.filter(|entry| entry.is_mooseng).ok_or(ControlError::NotMooseng)?;
+    let entry =
+        mount_table::of(file.as_fd())?.filter(|entry| entry.is_mooseng).ok_or(ControlError::NotMooseng)?;
     Ok((std::fs::read_link(descriptor_path(&file))?, entry.point))
 }
 

@@ -4,11 +4,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use anyhow::{Context as _, anyhow, bail};
+use mooseng_env::mount_table;
 use rustix::fs::Access;
 use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
-
-use super::table;
 
 /// The kernel's read-ahead in KiB; its default for FUSE is an eighth of our largest request.
 const READ_AHEAD_KB: &str = "2048";
@@ -33,7 +32,7 @@ pub(super) fn check(path: &Path) -> anyhow::Result<PathBuf> {
         bail!("{publish} is not a directory: name one to mount at");
     }
     let resolved = path.canonicalize().with_context(|| format!("resolve {publish}"))?;
-    if let Some(entry) = table::at(&resolved).filter(|entry| !entry.is_automount) {
+    if let Some(entry) = mount_table::at(&resolved).filter(|entry| !entry.is_automount) {
         let source = entry.source.display();
         bail!("{publish} is in use: {source} is mounted there; unmount it, or name another directory");
     }

@@ -15,8 +15,8 @@ use signal_hook::iterator::{Handle, Signals};
 
 use super::channel::{Channel, Kind};
 use super::metrics::Monitor;
+use super::place::Place;
 use super::stop::{self, Event, Mount};
-use super::table::Place;
 use crate::fuse::{Adapter, Mounted, Router};
 use crate::namespace::Namespace;
 

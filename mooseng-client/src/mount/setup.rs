@@ -10,7 +10,7 @@ use mooseng_protocol::principal::PrincipalKey;
 use mooseng_types::InodeId;
 use prost::Message as _;
 
-use super::table::Place;
+use super::place::Place;
 use crate::config::ClientOptions;
 use crate::fuse::Mounted;
 use crate::fuse::succession::Protocol;

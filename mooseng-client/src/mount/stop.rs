@@ -13,7 +13,7 @@ use mooseng_types::InodeId;
 
 use super::channel::{Channel, Kind};
 use super::control;
-use super::table::Place;
+use super::place::Place;
 use crate::fuse::{Calls, Phase, Scope, Unreported};
 use crate::{Client, Namespace};
 

@@ -2,9 +2,9 @@
 
 use std::fs;
 
+use mooseng_env::procfs::{field, mask, status};
 use mooseng_types::{Export, Squash};
 
-use super::procfs::{field, mask, status};
 use crate::types::Caller;
 
 const CAP_DAC_OVERRIDE: u32 = 1;

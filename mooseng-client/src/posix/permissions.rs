@@ -4,12 +4,13 @@
 //! Under all squash the kernel checks nothing, because a user's files belong to another identity. For any other caller
 //! behind a mount, every check returns at once.
 
+use mooseng_env::procfs;
 use mooseng_types::permission::{Actor, CAPABILITIES, READ, SEARCH, SET_GID, SET_UID, WRITE};
 use mooseng_types::{
     Accessor, Acl, AclKind, Attributes, FileKind, FsError, InodeId, SetAttr, SetTime, Squash,
 };
 
-use super::{CellFs, Ids, Name, OpenMode, procfs, require};
+use super::{CellFs, Ids, Name, OpenMode, require};
 use crate::Result;
 use crate::cell_map::PinnedDirectory;
 use crate::types::{NewNode, RenameMode};

@@ -7,6 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::daemon::open_files_limit;
+use crate::procfs;
 
 mooseng_types::define_metrics! {
     METRICS:
@@ -58,11 +59,7 @@ impl Process {
 }
 
 fn resident_bytes() -> Option<u64> {
-    // The file contains the process's name, which may not be UTF-8.
-    let status = std::fs::read("/proc/self/status").ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+    procfs::number::<u64>(&procfs::own_status(), "VmRSS:").map(|kib| kib << 10)
 }
 
 /// Since Linux 6.2 the directory's size is the number, which saves listing it.

@@ -1,7 +1,6 @@
 //! Tests several cells hosted by the same masters. Each cell has its own files and ids; all share the log.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
 use mooseng_master::store::{FjallStore, StorePlace};
@@ -156,8 +155,7 @@ fn sole_daemon_that_reads_an_undecodable_row_exits_with_advice() {
     store.write(&batch);
     drop(store);
     let (key, config, id) = (data.join("key"), data.join("config.toml"), cluster.config(1).cluster);
-    fs::write(&key, CLUSTER_KEY.map(|byte| format!("{byte:02x}")).concat()).unwrap();
-    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
+    mooseng_env::secret::Secret::take(&mut { CLUSTER_KEY }).save(&key).unwrap();
     let own = "id = 1\nname = 'master-1'";
     let paths = format!("data = {data:?}\nkey_file = {key:?}\nmetrics_listen = '127.0.0.1:0'");
     fs::write(&config, format!("{own}\n{paths}\ncluster_id = '{id}'\nlisten = '{address}'\n[[peers]]\n{own}\naddress = '{address}'")).unwrap();

@@ -17,8 +17,7 @@ const TRACE: &str = include_str!("trace.txt");
 type Rows = BTreeMap<Vec<u8>, Option<Bytes>>;
 
 fn unhex(text: &str) -> Vec<u8> {
-    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
-    text.as_bytes().chunks(2).map(byte).collect()
+    hex_simd::decode_to_vec(text).unwrap()
 }
 
 fn store_of(rows: Rows) -> Arc<MemoryStore> {

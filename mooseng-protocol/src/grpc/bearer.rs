@@ -58,7 +58,7 @@ pub enum BearerError {
 #[must_use]
 pub fn issue(key: &PrincipalKey, expiry_unix_s: u64, method: Option<&str>) -> String {
     let claims = format!("{FORMAT}.{expiry_unix_s}.{}", method.unwrap_or(ALL_METHODS));
-    let digits = finish(mac(key, &claims)).map(|byte| format!("{byte:02x}")).concat();
+    let digits = hex_simd::encode_to_string(finish(mac(key, &claims)), hex_simd::AsciiCase::Lower);
     format!("{claims}.{digits}")
 }
 
@@ -102,10 +102,7 @@ impl<'a> Token<'a> {
         if !scheme.eq_ignore_ascii_case("bearer") || digits.len() != 2 * mac.len() {
             return None;
         }
-        let digit = |byte: u8| char::from(byte).to_digit(16);
-        for (byte, pair) in mac.iter_mut().zip(digits.as_bytes().chunks_exact(2)) {
-            *byte = (digit(pair[0])? << 4 | digit(pair[1])?) as u8;
-        }
+        hex_simd::decode(digits.as_bytes(), hex_simd::Out::from_slice(&mut mac)).ok()?;
         Some(Self { claims, expiry_unix_s: expiry.parse().ok()?, scope, mac })
     }
 }

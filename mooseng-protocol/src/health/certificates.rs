@@ -33,7 +33,7 @@ pub(super) fn certificates(summary: &pb::SecuritySummary, now_ns: i64) -> Vec<Fi
         let mut unnamed = total;
         for it in summary.overdue.iter().filter(|it| it.state == state) {
             let is_server = matches!(it.role.as_str(), "master" | "chunkserver");
-            let node: String = it.node.iter().map(|byte| format!("{byte:02x}")).collect();
+            let node = hex_simd::encode_to_string(&it.node, hex_simd::AsciiCase::Lower);
             let message =
                 format!("the certificate of {} {} {} (node {node})", it.role, it.name, when(it.expires_ns));
             found.push(Finding::new(

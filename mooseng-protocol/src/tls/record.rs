@@ -22,7 +22,7 @@ pub const OFFER_MAX: usize = 320 << 10;
 const LABEL: &[u8] = b"MooseNG policy record 1";
 
 fn subject(cluster: ClusterId, rows: &[u8]) -> Subject {
-    let name = fingerprint(rows).map(|byte| format!("{byte:02x}")).concat();
+    let name = hex_simd::encode_to_string(fingerprint(rows), hex_simd::AsciiCase::Lower);
     Subject { cluster, role: Role::Master, name, export: 0, enrolled_with: pb::SharedKey::None }
 }
 

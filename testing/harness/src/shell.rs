@@ -1,5 +1,7 @@
 //! Runs other programs with a time limit, and reports their output on failure.
 
+pub(crate) mod procfs;
+
 use std::fs::File;
 use std::io::{IsTerminal as _, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::FileExt as _;
@@ -161,7 +163,7 @@ pub(crate) fn kill_group(child: &mut Child) {
 
 /// Returns the process that does a daemon's work: the worker of a mount's supervisor, or else the daemon itself.
 pub(crate) fn serving(pid: u32) -> u32 {
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let children = procfs::read(pid, &format!("task/{pid}/children"));
     let mut children = children.split_whitespace().filter_map(|child| child.parse().ok());
     children
         .find(|child| {
@@ -185,17 +187,12 @@ fn send(pid: u32, signal: Signal) {
 /// Whether any thread of the process still runs. The main thread of a killed process is a zombie before the others have
 /// exited, and until then the process holds its locks and ports.
 pub(crate) fn is_alive(pid: u32) -> bool {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    let has_other_threads =
-        |fields: &str| fields.split(' ').nth(17).is_some_and(|count| !["0", "1"].contains(&count));
-    stat.rsplit_once(") ")
-        .is_some_and(|(_, fields)| !fields.starts_with(['Z', 'X']) || has_other_threads(fields))
+    procfs::Stat::of(pid).is_some_and(|stat| !matches!(stat.state, 'Z' | 'X') || stat.threads > 1)
 }
 
 /// The program of a process, as the kernel has it in `cmdline`.
 pub(crate) fn command_line(pid: u32) -> String {
-    let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).replace('\0', " ")
+    procfs::read(pid, "cmdline").replace('\0', " ")
 }
 
 /// Whether a program of that name is found in `PATH` (or in the places only root's `PATH` names).

@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
+use mooseng_env::procfs;
 use mooseng_env::secret::Secret;
 use mooseng_protocol::principal::{Keyring, Role};
 use rustix::process::{Pid, Signal, kill_process};
@@ -144,10 +145,8 @@ impl Masters {
 
     /// Returns a memory figure of a running master, such as `RssAnon`.
     pub(crate) fn memory_mib(&self, index: usize, field: &str) -> Option<u64> {
-        let status =
-            fs::read_to_string(format!("/proc/{}/status", self.processes[index].as_ref()?.id())).ok()?;
-        let value = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
-        Some(value.trim().strip_suffix(" kB")?.parse::<u64>().ok()? >> 10)
+        let status = procfs::status(self.processes[index].as_ref()?.id());
+        procfs::number::<u64>(&status, &format!("{field}:")).map(|kib| kib >> 10)
     }
 
     /// Returns the sockets of a running master, which include its few listeners.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
+use mooseng_env::procfs;
 use mooseng_types::InodeId;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -40,12 +41,7 @@ impl Processes {
         }
         let inode = |entry: std::fs::DirEntry| {
             let info = std::fs::read_to_string(entry.path()).ok()?;
-            info.lines()
-                .find_map(|line| line.strip_prefix("ino:"))?
-                .trim()
-                .parse()
-                .ok()
-                .map(InodeId::from_raw)
+            procfs::number(&info, "ino:").map(InodeId::from_raw)
         };
         let descriptors = std::fs::read_dir(format!("/proc/{thread}/fdinfo")).into_iter().flatten().flatten();
         let is_open = descriptors.filter_map(inode).any(|it| files.contains(&it));
@@ -73,8 +69,7 @@ impl Processes {
 }
 
 fn status_number(thread: u32, key: &str) -> Option<u32> {
-    let status = std::fs::read(format!("/proc/{thread}/status")).ok()?;
-    String::from_utf8_lossy(&status).lines().find_map(|line| line.strip_prefix(key))?.trim().parse().ok()
+    procfs::number(&procfs::status(thread), key)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 use std::time::Duration;
 
+use mooseng_env::procfs;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -88,7 +89,7 @@ impl Worker {
     /// Until then a killed process has no exit status, and its descriptors stay open.
     pub(super) fn has_ended(&mut self) -> bool {
         self.status().is_some()
-            || state(&self.directory()) == Some('Z')
+            || procfs::state(self.id()) == Some('Z')
                 && has_own_proc()
                 && self.thread_states().all(|state| !matches!(state, 'R' | 'S'))
     }
@@ -101,16 +102,7 @@ impl Worker {
         }
     }
 
-    fn directory(&self) -> PathBuf {
-        format!("/proc/{}", self.id()).into()
-    }
-
     fn thread_states(&self) -> impl Iterator<Item = char> {
-        let tasks = fs::read_dir(self.directory().join("task")).into_iter().flatten().flatten();
-        tasks.filter_map(|task| state(&task.path()))
+        procfs::threads(self.id()).filter_map(procfs::state)
     }
-}
-
-fn state(task: &Path) -> Option<char> {
-    fs::read_to_string(task.join("stat")).ok()?.rsplit_once(") ")?.1.chars().next()
 }

@@ -29,7 +29,7 @@ use crate::settings::{NamedValues, Settings, Totals};
 use crate::trash_row::TrashRow;
 
 fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex_simd::encode_to_string(bytes, hex_simd::AsciiCase::Lower)
 }
 
 fn inode_row() -> InodeRow {

@@ -221,13 +221,11 @@ impl MooseFs {
     /// The daemon of our mount point, found by its command line.
     fn clients(&self) -> Vec<u32> {
         let point = self.mount.display().to_string();
-        let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
         let ours = |pid: &u32| {
             let line = shell::command_line(*pid);
             line.starts_with("mfsmount") && line.contains(&point)
         };
-        pids.filter(ours).collect()
+        shell::procfs::pids().filter(ours).collect()
     }
 
     fn unmount(&mut self) {

@@ -89,7 +89,7 @@ impl Server {
         let (key, data) = (self.scratch.join("cluster.key"), self.scratch.join("data"));
         fs::write(&key, KEY)?;
         fs::create_dir(self.disk())?;
-        let cluster: String = CLUSTER.iter().map(|byte| format!("{byte:02x}")).collect();
+        let cluster = crate::tree::hex(&CLUSTER);
         let text = format!(
             "data = {data:?}\ndisks = [{:?}]\nkey_file = {key:?}\ncluster_id = {cluster:?}\n\
              listen = \"127.0.0.1:{port}\"\nmasters = [\"127.0.0.1:{}\"]\nreserve_bytes = 0\nscrub_days = 0\n",

@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result};
 use serde::Serialize;
 
 use super::target::Pids;
+use crate::shell::procfs::{self, Stat};
 
 /// `USER_HZ`: Linux shows times to programs in hundredths of a second on every machine.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -59,8 +60,7 @@ impl Snapshot {
 
 /// User and system time of a process in seconds; 0 if it has ended.
 pub(crate) fn processor_time(pid: u32) -> f64 {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    cpu_seconds(&stat).unwrap_or(0.0)
+    Stat::of(pid).as_ref().and_then(cpu_seconds).unwrap_or(0.0)
 }
 
 /// Returns the seconds for which all processors have worked or waited for a disk.
@@ -74,28 +74,20 @@ pub(crate) fn machine_busy_seconds() -> Result<f64> {
 
 /// User and system time of every process in seconds, without the kernel's own threads.
 fn every_process() -> BTreeMap<u32, f64> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let stat = |pid| std::fs::read_to_string(format!("/proc/{pid}/stat")).ok();
-    pids.filter(|pid| *pid > 2).filter_map(|pid| Some((pid, cpu_seconds(&stat(pid)?)?))).collect()
+    procfs::pids()
+        .filter(|pid| *pid > 2)
+        .filter_map(|pid| Some((pid, cpu_seconds(&Stat::of(pid)?)?)))
+        .collect()
 }
 
-/// From the text of `/proc/PID/stat`; nothing for a kernel thread, whose parent is kthreadd.
-fn cpu_seconds(stat: &str) -> Option<f64> {
-    // The name is in parentheses and may hold anything, also spaces and parentheses.
-    let (_, rest) = stat.rsplit_once(") ")?;
-    let fields: Vec<&str> = rest.split(' ').collect();
-    let ticks = |index: usize| fields.get(index)?.parse::<f64>().ok();
-    let is_kernel = fields.get(1) == Some(&"2");
-    if is_kernel { None } else { Some((ticks(11)? + ticks(12)?) / TICKS_PER_SECOND) }
+/// Returns nothing for a kernel thread, whose parent is kthreadd.
+fn cpu_seconds(stat: &Stat) -> Option<f64> {
+    (stat.parent != 2).then(|| stat.ticks as f64 / TICKS_PER_SECOND)
 }
 
 /// Resident memory of the processes together, in MiB.
 pub(crate) fn rss_mib(pids: &[u32]) -> f64 {
-    pids.iter()
-        .filter_map(|pid| std::fs::read_to_string(format!("/proc/{pid}/status")).ok())
-        .map(|text| rss_kib(&text))
-        .fold(0.0, |sum, part| sum + part)
+    pids.iter().filter_map(|pid| procfs::memory_kib(*pid, "VmRSS:")).fold(0.0, |sum, part| sum + part)
         / 1024.0
 }
 
@@ -115,24 +107,13 @@ pub(crate) fn each_mib(pids: &[u32], memory: Memory) -> Vec<(String, f64)> {
         Memory::Now => "VmRSS:",
     };
     let one = |pid: &u32| {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+        let command = procfs::read(*pid, "cmdline");
         let config = command.split('\0').find_map(|word| word.strip_suffix("/config.toml"));
         let part = config.and_then(|path| path.rsplit('/').next());
-        let program = status.lines().next().and_then(|line| line.strip_prefix("Name:"));
-        let name = part.or(program.map(str::trim)).unwrap_or("?").to_owned();
-        Some((name, field_kib(&status, field) / 1024.0))
+        let name = part.map_or_else(|| procfs::read(*pid, "comm").trim().to_owned(), str::to_owned);
+        Some((name, procfs::memory_kib(*pid, field)? / 1024.0))
     };
     pids.iter().filter_map(one).collect()
-}
-
-fn rss_kib(status: &str) -> f64 {
-    field_kib(status, "VmRSS:")
-}
-
-fn field_kib(status: &str, field: &str) -> f64 {
-    let line = status.lines().find_map(|line| line.strip_prefix(field));
-    line.and_then(|line| line.trim().trim_end_matches(" kB").parse().ok()).unwrap_or(0.0)
 }
 
 #[cfg(test)]
@@ -140,15 +121,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_parser_skips_parentheses_in_name() {
-        let stat = "12 (a) b (c) S 1 12 12 0 -1 4194560 1 2 3 4 150 50 9 9 20 0";
-        assert_eq!(cpu_seconds(stat), Some(2.0));
-        assert_eq!(cpu_seconds("12 (kworker) S 2 12 12 0 -1 4194560 1 2 3 4 150 50 9 9 20 0"), None);
+    fn kernel_threads_are_not_counted() {
+        let seconds = |parent| cpu_seconds(&Stat { state: 'S', parent, ticks: 200, threads: 1 });
+        assert_eq!([1, 2].map(seconds), [Some(2.0), None]);
     }
 
     #[test]
     fn memory_is_read() {
-        assert_eq!(rss_kib("Name:\tx\nVmRSS:\t  2048 kB\nThreads:\t1\n"), 2048.0);
         assert!(rss_mib(&[std::process::id()]) > 0.5);
         let peaks = each_mib(&[std::process::id()], Memory::Peak);
         assert!(peaks[0].1 >= rss_mib(&[std::process::id()]) / 2.0 && !peaks[0].0.is_empty(), "{peaks:?}");

@@ -3,6 +3,7 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
@@ -94,8 +95,7 @@ fn second_up(cluster: &Cluster) -> Result<()> {
 }
 
 fn options(cluster: &Cluster) -> Result<()> {
-    let usual =
-        flags(&fs::read_to_string("/proc/self/mounts")?, cluster.mount_point().to_str().unwrap_or_default());
+    let usual = flags(cluster.mount_point());
     for flag in ["rw", "nodev", "nosuid", "noatime"] {
         ensure!(usual.iter().any(|have| have == flag), "without {flag}: {usual:?}");
     }
@@ -105,7 +105,7 @@ fn options(cluster: &Cluster) -> Result<()> {
     }
     let mount =
         ExtraMount::start(cluster, "mount-options", "options = [\"dev\", \"suid\", \"ro\", \"noexec\"]")?;
-    let all = flags(&fs::read_to_string("/proc/self/mounts")?, mount.point().to_str().unwrap_or_default());
+    let all = flags(mount.point());
     for flag in ["ro", "noexec"] {
         ensure!(all.iter().any(|have| have == flag), "without {flag}: {all:?}");
     }
@@ -116,20 +116,7 @@ fn options(cluster: &Cluster) -> Result<()> {
 }
 
 /// The options of the mount at `point`.
-fn flags(table: &str, point: &str) -> Vec<String> {
-    let line = table.lines().find(|line| line.split(' ').nth(1) == Some(point));
-    let words = line.and_then(|line| line.split(' ').nth(3)).unwrap_or_default();
-    words.split(',').map(str::to_owned).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mount_options_are_parsed() {
-        let table = "proc /proc proc rw 0 0\nmooseng /a/mnt fuse.mooseng ro,noexec,user_id=0 0 0\n";
-        assert_eq!(flags(table, "/a/mnt"), ["ro", "noexec", "user_id=0"]);
-        assert_eq!(flags(table, "/b"), [""]);
-    }
+fn flags(point: &Path) -> Vec<String> {
+    let mount = mounts::table(point).into_iter().find(|mount| mount.point == point);
+    mount.map(|mount| mount.options).unwrap_or_default()
 }

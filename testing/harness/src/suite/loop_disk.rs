@@ -12,7 +12,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 pub(super) use self::shutdown::JournalFlush;
-use crate::{shell, wait};
+use crate::{mounts, shell, wait};
 
 /// With less than 1 GiB free, a `close` waits for its data and does not pack it. The images are sparse.
 pub(super) const DISK_BYTES: u64 = 2 << 30;
@@ -96,8 +96,7 @@ pub(super) fn thaw(point: &Path) {
 
 /// Thaws the disks that a killed suite may have left frozen.
 pub(super) fn thaw_below(top: &Path) {
-    let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let points =
-        table.lines().filter(|line| line.starts_with("/dev/loop")).filter_map(|line| line.split(' ').nth(1));
-    points.map(Path::new).filter(|point| point.starts_with(top)).for_each(thaw);
+    for mount in mounts::table(top).iter().filter(|mount| mount.source.starts_with("/dev/loop")) {
+        thaw(&mount.point);
+    }
 }

@@ -9,49 +9,43 @@ use std::{fs, io};
 
 /// One mount.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Entry {
+pub struct Entry {
     id: u64,
     /// "major:minor", which identifies the file system.
-    pub(super) device: String,
-    pub(super) point: PathBuf,
-    pub(super) source: OsString,
-    pub(super) is_mooseng: bool,
+    pub device: String,
+    /// The mount point.
+    pub point: PathBuf,
+    /// The device file, or the name that the file system gives instead.
+    pub source: OsString,
+    /// The type of the file system.
+    pub kind: String,
+    /// The options of the mount, then those of its file system, separated by commas.
+    pub options: String,
+    /// Whether the file system is MooseNG.
+    pub is_mooseng: bool,
     /// Whether it is the trigger of an automounter, which the real file system is mounted over.
-    pub(super) is_automount: bool,
-}
-
-/// Where a file system was mounted.
-#[derive(Debug, Clone)]
-pub(super) struct Place {
-    pub(super) point: PathBuf,
-    /// See [`Entry::device`]; `None` without `/proc`.
-    pub(super) device: Option<String>,
-}
-
-impl Place {
-    /// Whether the path leads elsewhere. After a lazy unmount, another file system may be mounted there.
-    pub(super) fn is_replaced(&self) -> bool {
-        self.device.is_some() && at(&self.point).map(|top| top.device) != self.device
-    }
+    pub is_automount: bool,
 }
 
 /// The topmost mount at a canonical path.
-pub(super) fn at(point: &Path) -> Option<Entry> {
+#[must_use]
+pub fn at(point: &Path) -> Option<Entry> {
     read().ok()?.into_iter().rfind(|entry| entry.point == point)
 }
 
 /// The mount that an open file is on.
-pub(super) fn of(file: BorrowedFd<'_>) -> io::Result<Option<Entry>> {
+pub fn of(file: BorrowedFd<'_>) -> io::Result<Option<Entry>> {
     let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
     let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     Ok(read()?.into_iter().find(|entry| Some(entry.id) == id))
 }
 
-pub(super) fn read() -> io::Result<Vec<Entry>> {
+/// Reads the mounts that this process sees. A mount follows those that it covers.
+pub fn read() -> io::Result<Vec<Entry>> {
     Ok(fs::read("/proc/self/mountinfo")?.split(|byte| *byte == b'\n').filter_map(parse).collect())
 }
 
-fn parse(line: &[u8]) -> Option<Entry> {
+pub(crate) fn parse(line: &[u8]) -> Option<Entry> {
     let fields: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
     let text = |at: usize| str::from_utf8(fields.get(at)?).ok();
     let separator = fields.iter().position(|field| *field == b"-")?;
@@ -62,13 +56,17 @@ fn parse(line: &[u8]) -> Option<Entry> {
         device: text(2)?.to_owned(),
         point: unescape(fields.get(4)?),
         source: unescape(fields.get(separator + 2)?).into(),
+        kind: String::from_utf8_lossy(fields.get(separator + 1)?).into_owned(),
+        options: [fields.get(5)?, fields.get(separator + 3)?]
+            .map(|list| String::from_utf8_lossy(list))
+            .join(","),
         is_automount: kind.0 == Some("autofs"),
         is_mooseng: matches!(kind, (Some("fuse.mooseng"), _) | (Some("fuse"), Some("mooseng"))),
     })
 }
 
 /// The kernel writes white space and backslashes as a backslash and three octal digits.
-fn unescape(mut field: &[u8]) -> PathBuf {
+pub(crate) fn unescape(mut field: &[u8]) -> PathBuf {
     let mut path = Vec::new();
     while let Some((&byte, rest)) = field.split_first() {
         let digits = rest.get(..3).filter(|_| byte == b'\\').and_then(|digits| str::from_utf8(digits).ok());
@@ -87,12 +85,14 @@ mod tests {
 
     #[test]
     fn mountinfo_line_is_parsed() {
-        let line = "36 35 0:52 / /mnt/a\\040b\\134040 rw shared:1 - fuse.mooseng mooseng rw";
+        let line = "36 35 0:52 / /mnt/a\\040b\\134040 nodev shared:1 - fuse.mooseng mooseng rw";
         let entry = Entry {
             id: 36,
             device: "0:52".into(),
             point: "/mnt/a b\\040".into(),
             source: "mooseng".into(),
+            kind: "fuse.mooseng".into(),
+            options: "nodev,rw".into(),
             is_mooseng: true,
             is_automount: false,
         };
@@ -106,6 +106,12 @@ mod tests {
             let line = line.replace("fuse.mooseng mooseng", kind);
             assert_eq!(parse(line.as_bytes()).unwrap().is_mooseng, is_mooseng, "{kind}");
         }
+    }
+
+    #[test]
+    fn mount_point_need_not_be_utf8() {
+        let entry = parse(b"36 35 0:52 / /mnt/\xff\\012 rw - tmpfs  rw").unwrap();
+        assert_eq!(entry.point.as_os_str().as_encoded_bytes(), b"/mnt/\xff\n");
     }
 
     #[test]
