@@ -22,6 +22,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const SERVERS: u32 = 6;
 /// The setting that delays the encoding of idle files.
 pub(super) const ENCODE_DELAY: &str = "encode_delay";
+const DIRTY_EXPIRE: &str = "dirty_expire_ms";
 const CHUNK: usize = 64 << 20;
 /// The most bytes that a mount sends at once.
 const IN_FLIGHT_MAX: usize = 8 << 20;
@@ -144,7 +145,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
 /// Checks that sequential writes are erasure-coded directly, even if a server dies meanwhile, and that a sync covers
 /// them all.
 fn encode_directly(cluster: &mut Cluster, dir: &Path, random: &mut Random) -> Result<Vec<TrackedFile>> {
-    shell::stdout(&mut cluster.mooseng(&["config", "set", ENCODE_DELAY, "1h"]))?;
+    encode_only_directly(cluster)?;
     let known = |name: &str, content| TrackedFile { path: dir.join(name), content };
     let files = vec![
         known("three chunks", random.bytes(2 * CHUNK + 12_345_678)),
@@ -162,12 +163,19 @@ fn encode_directly(cluster: &mut Cluster, dir: &Path, random: &mut Random) -> Re
     file.sync_all()?;
     cluster.kill_all();
     drop(file);
+    cluster.set_mount_key(DIRTY_EXPIRE, "5000")?;
     cluster.launch()?;
     expect_all(&files).context("encoded directly, with all daemons killed after the sync")?;
     wait_for_all(cluster, &files)?;
     shell::stdout(&mut cluster.mooseng(&["config", "set", ENCODE_DELAY, "1s"]))?;
     println!("erasure_coding: files were encoded directly, one while a chunkserver was down");
     Ok(files)
+}
+
+/// Leaves all encoding to the writer, however slow it is. Once its dirty data expired, it would continue in full copies.
+pub(super) fn encode_only_directly(cluster: &mut Cluster) -> Result<()> {
+    shell::stdout(&mut cluster.mooseng(&["config", "set", ENCODE_DELAY, "1h"]))?;
+    cluster.remount_with(DIRTY_EXPIRE, "3600000")
 }
 
 /// Writes the start of a file, and waits until `disk` has its share. The mount has then had an acknowledgement, before

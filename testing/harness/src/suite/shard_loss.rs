@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::erasure_coding::{ENCODE_DELAY, begin_shards, info, read_direct};
+use super::erasure_coding::{begin_shards, encode_only_directly, info, read_direct};
 use super::{Context, Outcome};
 use crate::cluster::{Cluster, Options};
 use crate::random::Random;
@@ -78,9 +78,9 @@ fn name(index: u32) -> String {
 impl Coded {
     /// Starts the cluster and writes the file `0`. Nothing is encoded later, so all shards were written directly.
     fn start(options: &Options, code: (u32, u32), content: Vec<u8>) -> Result<Self> {
-        let cluster = Cluster::start(options)?;
+        let mut cluster = Cluster::start(options)?;
         let class = format!("EC{}+{}", code.0, code.1);
-        shell::stdout(&mut cluster.mooseng(&["config", "set", ENCODE_DELAY, "1h"]))?;
+        encode_only_directly(&mut cluster)?;
         shell::stdout(cluster.mooseng(&["file", "class", "--set", &class]).arg(&options.mount))?;
         fs::write(options.mount.join("0"), &content)?;
         let coded = Self { cluster, code, content };
