@@ -35,7 +35,10 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     println!("copy_range: seed {seed}");
     let mut options = context.options();
     (options.masters, options.chunkservers) = (1, 4);
-    let cluster = Cluster::start(&options)?;
+    let mut cluster = Cluster::start(&options)?;
+    // The mount keeps its endpoint when it restarts.
+    cluster.set_mount_key("metrics_listen", &format!("{:?}", cluster.endpoint("mount")?))?;
+    erasure_coding::encode_only_directly(&mut cluster)?;
     let other = ExtraMount::start(&cluster, "other", "")?;
     let content = Random::seeded(seed).bytes(context.scale(12, 150) * MIB + 12_345);
     let (_, endpoints) = prometheus::read_targets(&cluster.data().join("prometheus-targets.json"))?;
@@ -67,8 +70,7 @@ impl Test {
         }
         let coded = self.path("coded").display().to_string();
         for words in [
-            &["config", "set", erasure_coding::ENCODE_DELAY, "1h"][..],
-            &["class", "create", "coded", "--keep", "@2+1"],
+            &["class", "create", "coded", "--keep", "@2+1"][..],
             &["file", "class", "--set", "coded", &coded],
         ] {
             shell::stdout(&mut self.cluster.mooseng(words))?;
