@@ -49,12 +49,15 @@ pub mod rpc;
 pub mod rpc_metrics;
 #[doc(hidden)]
 pub mod s3;
+#[doc(hidden)]
+pub mod schema;
 pub mod status;
 pub mod tls;
 pub mod token;
 pub mod transport;
 
-/// The generated messages and gRPC services.
+/// The generated messages and gRPC services of release 0.2.0. They never gain a field or a variant, and work with every
+/// later release.
 pub mod pb {
     #![expect(
         missing_docs,
@@ -64,7 +67,7 @@ pub mod pb {
         clippy::too_many_lines,
         reason = "generated; the documentation is in the .proto files"
     )]
-    include!(concat!(env!("OUT_DIR"), "/mooseng.v1.rs"));
+    include!(concat!(env!("OUT_DIR"), "/pb.rs"));
 }
 
 /// The encoded descriptor set of the schema, for gRPC reflection.

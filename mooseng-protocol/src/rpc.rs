@@ -1,7 +1,7 @@
 //! Every request with its number on the wire, the roles that may send it, and its reply. Numbers are never reused.
 
-use crate::pb;
 use crate::role::Role;
+use crate::schema;
 
 /// A request that travels as one frame.
 pub trait Rpc: prost::Message + Default {
@@ -17,11 +17,11 @@ pub trait Rpc: prost::Message + Default {
 
 macro_rules! rpcs {
     ($($kind:literal $request:ident [$($role:ident)*] => $reply:ident $(as $operation:ident)?,)*) => {
-        $(impl Rpc for pb::$request {
+        $(impl Rpc for schema::$request {
             const KIND: u16 = $kind;
             const NAME: &'static str = stringify!($request);
             const SENDERS: &'static [Role] = &[$(Role::$role,)*];
-            type Reply = pb::$reply;
+            type Reply = schema::$reply;
         })*
 
         /// The name of the request with this number, for logs and metrics.
@@ -37,7 +37,7 @@ macro_rules! rpcs {
         #[must_use]
         pub fn senders(kind: u16) -> &'static [Role] {
             match kind {
-                $($kind => <pb::$request as Rpc>::SENDERS,)*
+                $($kind => <schema::$request as Rpc>::SENDERS,)*
                 _ => &[],
             }
         }
@@ -246,6 +246,7 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
+    use crate::pb;
 
     #[test]
     fn invalidation_messages_match_golden_bytes() {

@@ -15,10 +15,10 @@ mod sparse;
 mod writes;
 
 use bytes::Bytes;
-use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::rpc::{self, Rpc};
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{FormatVersion, FsError};
 
 use self::call::Call;
@@ -32,7 +32,7 @@ macro_rules! routes {
         /// Serves a client's request about the namespace or its session.
         pub(super) fn dispatch(call: &mut Call<'_>, kind: u16, body: Bytes) -> Result<Action, CallError> {
             match kind {
-                $($($kind => $operation::<pb::$request>(call, body),)?)*
+                $($($kind => $operation::<schema::$request>(call, body),)?)*
                 pb::OpenSessionRequest::KIND => sessions::open_session(call, decode(body)?),
                 pb::StatFsRequest::KIND => reads::statfs(call),
                 _ => rejected(format!("unknown request {} ({kind:#x})", rpc::name(kind))),
@@ -40,7 +40,7 @@ macro_rules! routes {
         }
 
         $(const _: () = assert!(
-            is_operation::<pb::$request>() != stringify!($($operation)?).is_empty(),
+            is_operation::<schema::$request>() != stringify!($($operation)?).is_empty(),
             concat!("add or remove `as operation` for ", stringify!($request)),
         );)*
     };

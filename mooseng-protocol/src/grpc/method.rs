@@ -1,7 +1,7 @@
 //! The gRPC methods of the schema, each with the kind of its frame. The build script lists them.
 
-use crate::pb;
 use crate::rpc::Rpc;
+use crate::{pb, schema};
 
 /// The administration service of a master.
 pub const ADMIN: &str = pb::admin_server::SERVICE_NAME;

@@ -3,9 +3,9 @@
 
 use libfuzzer_sys::fuzz_target;
 use mooseng_protocol::convert;
-use mooseng_protocol::pb;
 use mooseng_protocol::recall::Recall;
 use mooseng_protocol::rpc::{self, Rpc};
+use mooseng_protocol::{pb, schema};
 use mooseng_types::{Attr, SetAttr};
 use prost::Message;
 
@@ -24,8 +24,8 @@ macro_rules! by_kind {
         fn request_and_reply(kind: u16, bytes: &[u8]) -> bool {
             match kind {
                 $($kind => {
-                    survives::<pb::$request>(bytes);
-                    survives::<<pb::$request as Rpc>::Reply>(bytes);
+                    survives::<schema::$request>(bytes);
+                    survives::<<schema::$request as Rpc>::Reply>(bytes);
                     true
                 })*
                 _ => false,

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use mooseng_meta::{Command, ConfineCommand};
 use mooseng_protocol::convert::id16;
-use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
+use mooseng_protocol::{pb, schema};
 use mooseng_types::FsError;
 use prost::Message as _;
 
@@ -22,7 +22,7 @@ macro_rules! screened {
         /// Screens a request and passes it on. One that is neither an operation nor listed here is refused.
         pub(super) fn dispatch(call: &mut GuestCall<'_>, body: Bytes) -> Result<Outcome, CallError> {
             match call.envelope.header.kind {
-                $($($kind => $operation::<pb::$request>(call, body),)?)*
+                $($($kind => $operation::<schema::$request>(call, body),)?)*
                 pb::ExplainClassRequest::KIND => operation::<pb::ExplainClassRequest>(call, body),
                 pb::SetClassRequest::KIND => operation::<pb::SetClassRequest>(call, body),
                 pb::GetUsageRequest::KIND => operation::<pb::GetUsageRequest>(call, body),

@@ -18,6 +18,7 @@ fn is_root(tree: &Tree, path: &str) -> bool {
     let by_place = matches!(
         parts.as_slice(),
         ["build.rs"]
+            | ["build", "main.rs"]
             | ["src", "main.rs" | "lib.rs"]
             | ["src", "bin", _]
             | ["src", "bin", _, "main.rs"]

@@ -5,7 +5,7 @@ use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
 
 /// Where the schema may be named: the protocol crate, and the files that speak to the wire.
-const RUNTIMES: [&str; 16] = [
+const RUNTIMES: [&str; 18] = [
     "mooseng-protocol/",
     "mooseng-master/src/server",
     // Requests are decoded and answered here; nothing below the service layer is exempt.
@@ -22,9 +22,11 @@ const RUNTIMES: [&str; 16] = [
     "mooseng-client/examples/lookups.rs",
     "mooseng-client/examples/probe.rs",
     "mooseng-s3/src/keys.rs",
+    "mooseng-admin/src/",
+    "mooseng-tree/src/",
     "mooseng-cli/src/",
-    "testing/sim/src/",
-    "testing/scale/src/",
+    "mooseng-admin/src/",
+    "mooseng-tree/src/",
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
@@ -35,11 +37,14 @@ pub(crate) fn check(tree: &Tree) -> Vec<Finding> {
         }
         for (index, line) in text.lines().enumerate() {
             let code = line.split_once("//").map_or(line, |(code, _)| code);
-            if code.contains("pb::") && has_word(code, "pb") {
+            if ["pb", "schema"]
+                .iter()
+                .any(|module| has_word(code, module) && code.contains(&format!("{module}::")))
+            {
                 findings.push(Finding::at(
                     path,
                     index + 1,
-                    "`pb::` outside the runtime layer: convert to the project's own types",
+                    "a generated message outside the runtime layer: convert to the project's own types",
                 ));
             }
         }
