@@ -27,16 +27,30 @@ pub(crate) fn target_directory(root: &Path) -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |path| root.join(path))
 }
 
-/// Builds the program `name` with all tests, and returns its path. Separate builds would select different features and
-/// rebuild the dependencies.
+/// Builds all tests and programs at once, which keeps every core busy.
+pub(crate) fn build_tests(root: &Path) -> Result<()> {
+    run(root, &["build", "--workspace", "--tests", "--bins"])
+}
+
+/// Builds the program `name`, and returns its path. Without `--workspace`, the dependencies would get other features
+/// than in the tests, and be rebuilt.
 pub(crate) fn build_debug(root: &Path, name: &str) -> Result<PathBuf> {
     // The suites look for `mooseng-script` beside `mooseng`.
-    run(root, &["build", "--workspace", "--tests", "--bin", name, "--bin", "mooseng-script"])?;
+    run(root, &["build", "--workspace", "--bin", name, "--bin", "mooseng-script"])?;
     Ok(target_directory(root).join("debug").join(name))
 }
 
 /// Makes a release build of `mooseng` and returns its path.
 pub(crate) fn build_release(root: &Path) -> Result<PathBuf> {
-    run(root, &["build", "--package", "mooseng-cli", "--bin", "mooseng", "--release"])?;
-    Ok(target_directory(root).join("release/mooseng"))
+    build_optimised(root, "release")
+}
+
+/// Builds `mooseng` as the packages have it, and returns its path.
+pub(crate) fn build_for_packages(root: &Path) -> Result<PathBuf> {
+    build_optimised(root, "packaging")
+}
+
+fn build_optimised(root: &Path, profile: &str) -> Result<PathBuf> {
+    run(root, &["build", "--package", "mooseng-cli", "--bin", "mooseng", "--profile", profile])?;
+    Ok(target_directory(root).join(profile).join("mooseng"))
 }

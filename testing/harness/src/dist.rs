@@ -37,7 +37,7 @@ const SCRIPTS: [&str; 2] = ["postinst", "prerm"];
 
 #[derive(Debug, Args)]
 pub(crate) struct DistArgs {
-    /// Package this `mooseng` binary instead of making a release build.
+    /// Package this `mooseng` binary instead of building one.
     #[arg(long)]
     binary: Option<PathBuf>,
     /// Write the files to this directory [default: target/dist].
@@ -59,7 +59,7 @@ pub(crate) struct Dist<'a> {
 pub(crate) fn run(root: &Path, args: &DistArgs) -> Result<()> {
     let binary = match &args.binary {
         Some(binary) => std::path::absolute(binary)?,
-        None => cargo::build_release(root)?,
+        None => cargo::build_for_packages(root)?,
     };
     let output = args.output.clone().unwrap_or_else(|| cargo::target_directory(root).join("dist"));
     let dist = Dist { root, binary: &binary, output: &std::path::absolute(output)?, is_quick: false };

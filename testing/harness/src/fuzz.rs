@@ -23,6 +23,7 @@ const RUSTFLAGS: &str = "--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanit
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 /// For one input; a decoder that takes longer hangs.
 const INPUT_LIMIT_S: u64 = 10;
+const DEFAULT_SECONDS: u64 = 20;
 const MEMORY_LIMIT_MB: u64 = 2048;
 /// Extra time for a run's startup and shutdown.
 const RUN_SLACK: Duration = Duration::from_secs(60);
@@ -32,11 +33,16 @@ pub(crate) struct FuzzArgs {
     /// Run only these targets (default: all).
     targets: Vec<String>,
     /// Seconds to run each target.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = DEFAULT_SECONDS)]
     seconds: u64,
     /// Regenerate the seed corpus and exit.
     #[arg(long)]
     write_seeds: bool,
+}
+
+/// Runs every target for the default time.
+pub(crate) fn run_all(root: &Path) -> Result<()> {
+    run(root, &FuzzArgs { targets: Vec::new(), seconds: DEFAULT_SECONDS, write_seeds: false })
 }
 
 pub(crate) fn run(root: &Path, args: &FuzzArgs) -> Result<()> {
@@ -50,7 +56,7 @@ pub(crate) fn run(root: &Path, args: &FuzzArgs) -> Result<()> {
     }
     let targets = chosen(targets(root)?, &args.targets)?;
     shell::visible(&mut cargo(root, &triple, &["build", "--bins"]), BUILD_LIMIT)?;
-    let programs = PathBuf::from("target/fuzz").join(triple).join("release");
+    let programs = PathBuf::from("target/fuzz").join(triple).join("fuzz");
     let mut crashed = Vec::new();
     for target in targets {
         wait::check_interrupt()?;
@@ -101,7 +107,7 @@ fn fuzz(root: &Path, programs: &Path, target: &str, seconds: u64) -> Result<()> 
 /// Cargo on the crate of the targets. `--target` keeps the flags away from build scripts and macros.
 fn cargo(root: &Path, triple: &str, args: &[&str]) -> Command {
     let mut command = cargo::command(root, args);
-    command.args(["--release", "--locked", "--manifest-path", "testing/fuzz/Cargo.toml"]);
+    command.args(["--profile=fuzz", "--locked", "--package=mooseng-fuzz", "--features=targets"]);
     command.args(["--target", triple, "--target-dir", "target/fuzz"]);
     command.env("RUSTFLAGS", RUSTFLAGS).env("RUSTC_BOOTSTRAP", "1");
     command

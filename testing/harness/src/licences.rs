@@ -1,4 +1,4 @@
-//! The licences of the crates in the `mooseng` binary: checks them, and collects their notices for the packages.
+//! The licence notices of the crates in the `mooseng` binary, for the packages. `deny.toml` lists the allowed licences.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -10,9 +10,6 @@ use serde::Deserialize;
 
 use crate::{cargo, shell};
 
-/// Licences that ask no more of a binary than a notice.
-const ALLOWED: [&str; 9] =
-    ["0BSD", "Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "BSL-1.0", "ISC", "MIT", "Unicode-3.0", "Zlib"];
 /// A crate under these needs no file: the first asks for no notice, and the second is the project's own licence.
 const WITHOUT_FILE: [&str; 2] = ["0BSD", "Apache-2.0"];
 const FILE_PREFIXES: [&str; 5] = ["LICENSE", "LICENCE", "COPYING", "COPYRIGHT", "NOTICE"];
@@ -39,7 +36,7 @@ struct Package {
     manifest_path: PathBuf,
 }
 
-/// Returns the notices. Fails if a crate's licence is not allowed, or its notice is missing.
+/// Returns the notices. Fails if a crate's notice is missing.
 pub(crate) fn notices(root: &Path) -> Result<String> {
     render(&dependencies(root)?, &root.join("packaging/notices"))
 }
@@ -63,7 +60,6 @@ fn render(packages: &[Package], supplied: &Path) -> Result<String> {
     let mut users = BTreeMap::<String, BTreeSet<&str>>::new();
     for package @ Package { name, version, repository, .. } in packages {
         let licence = package.license.as_deref().unwrap_or("none");
-        ensure!(is_satisfied(licence, &ALLOWED), "the licence of {name} {version} is not allowed: {licence}");
         writeln!(notices, "{name} {version}: {licence}")?;
         // Some projects publish their licence with only one of their crates.
         let is_sibling = |it: &&Package| {
@@ -78,7 +74,7 @@ fn render(packages: &[Package], supplied: &Path) -> Result<String> {
                 collect(&supplied.join(&source.name), &mut texts)?;
             }
         }
-        let has_notice = !texts.is_empty() || is_satisfied(licence, &WITHOUT_FILE);
+        let has_notice = !texts.is_empty() || needs_no_file(licence);
         ensure!(has_notice, "{name} {version} lacks the notice that {licence} requires");
         for text in texts {
             users.entry(text).or_default().insert(name);
@@ -106,15 +102,10 @@ fn collect(directory: &Path, texts: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Whether an SPDX expression can be met with these licences. Older crates write `/` for `OR`.
-fn is_satisfied(expression: &str, licences: &[&str]) -> bool {
-    if let Some((left, after)) = expression.split_once(')') {
-        let Some((before, inner)) = left.rsplit_once('(') else { return false };
-        let value = if is_satisfied(inner, licences) { licences[0] } else { "none" };
-        return is_satisfied(&format!("{before} {value} {after}"), licences);
-    }
-    let mut choices = expression.split('/').flat_map(|it| it.split(" OR "));
-    choices.any(|choice| choice.split(" AND ").all(|it| licences.contains(&it.trim())))
+/// Whether an SPDX expression is a plain choice that offers one of [`WITHOUT_FILE`]. Older crates write `/` for `OR`.
+fn needs_no_file(expression: &str) -> bool {
+    let mut choices = expression.split('/').flat_map(|choices| choices.split(" OR "));
+    !expression.contains(" AND ") && choices.any(|choice| WITHOUT_FILE.contains(&choice.trim()))
 }
 
 #[cfg(test)]
@@ -122,17 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expression_needs_one_choice_and_all_its_parts() {
-        for allowed in ["MIT / GPL-2.0", "(GPL-2.0 OR MIT) AND ISC", "GPL-2.0 AND ISC OR MIT"] {
-            assert!(is_satisfied(allowed, &ALLOWED), "{allowed}");
-        }
-        for refused in ["", "MIT-x", "MIT)", "MIT WITH x", "(MIT OR ISC) AND GPL-2.0", "MIT AND (A OR (B))"] {
-            assert!(!is_satisfied(refused, &ALLOWED), "{refused}");
-        }
-    }
-
-    #[test]
-    fn crate_needs_allowed_licence_and_its_notice() {
+    fn crate_needs_its_notice() {
         let directory = tempfile::tempdir().unwrap();
         let with = |licence: &str| {
             let path = directory.path().join("Cargo.toml");
@@ -140,9 +121,9 @@ mod tests {
                 serde_json::json!({"name": "a", "version": "1", "license": licence, "manifest_path": path});
             render(&[serde_json::from_value(json).unwrap()], Path::new("none"))
         };
-        assert!(with("MIT").is_err() && with("0BSD").is_ok());
+        assert!(with("MIT").is_err() && with("MIT OR 0BSD").is_ok() && with("MIT AND 0BSD").is_err());
         fs::create_dir(directory.path().join("bundled")).unwrap();
         fs::write(directory.path().join("bundled/License.txt"), "Copyright A").unwrap();
-        assert!(with("MIT").unwrap().contains("Copyright A") && with("AGPL-3.0").is_err());
+        assert!(with("MIT").unwrap().contains("Copyright A"));
     }
 }

@@ -20,6 +20,7 @@ mod regions;
 mod release;
 mod shell;
 mod skip;
+mod sources;
 mod stall;
 mod status;
 mod suite;
@@ -46,13 +47,13 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Check formatting, clippy, tidy, licences and docs without changing files.
+    /// Check formatting, clippy, tidy and licences without changing files.
     Verify,
     /// Format the code and apply clippy's fixes.
     Fix,
     /// Check only the repository's file rules.
     Tidy,
-    /// Run unit tests, doc tests, the simulator, and the end-to-end suites on a mounted cluster.
+    /// Run the unit tests, each simulated shape, and the main features on a real cluster.
     Test(test::TestArgs),
     /// Benchmark MooseNG, a directory, or a peer alongside MooseNG.
     Bench(bench::BenchArgs),

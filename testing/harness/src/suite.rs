@@ -68,6 +68,7 @@ mod testbed;
 mod tls;
 pub(crate) mod tools;
 mod two_mounts;
+mod unmounted;
 mod upgrade;
 mod usage;
 mod web;
@@ -100,7 +101,7 @@ pub(crate) struct Context {
     pub(crate) binary: PathBuf,
     /// A private directory, which is unmounted and removed afterwards.
     pub(crate) scratch: PathBuf,
-    /// The first of a hundred ports that no other suite uses.
+    /// The first of 200 ports that no other running suite uses.
     pub(crate) port_base: u16,
     /// Whether to use the large loads and run every variant.
     pub(crate) full: bool,
@@ -157,7 +158,7 @@ impl Context {
     /// Kills and unmounts the leftovers of this suite's clusters.
     pub(crate) fn sweep(&self) {
         loop_disk::thaw_below(&self.scratch);
-        for number in 0..3 {
+        for number in 0..4 {
             let options = self.options_for(number);
             crate::cluster::sweep(&options.data, &options.mount);
         }
@@ -167,9 +168,11 @@ impl Context {
     }
 }
 
-/// How a suite uses the machine, which decides what may run beside it.
+/// How a check uses the machine, which decides what may run beside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Usage {
+    /// It keeps all CPUs busy.
+    AllCores,
     /// It keeps a CPU busy.
     Busy,
     /// It mostly waits for timeouts.
@@ -194,7 +197,7 @@ const fn suite(
     Suite { name, usage, limit, run }
 }
 
-/// All suites, the longest of each usage first, so that the lanes end together.
+/// All suites. `test/tiers.rs` assigns them to tiers.
 pub(crate) const SUITES: &[Suite] = &[
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
@@ -251,6 +254,7 @@ pub(crate) const SUITES: &[Suite] = &[
     suite("prometheus", Idle, |_| minutes(10), prometheus::run),
     suite("tls", Idle, |_| minutes(12), tls::run),
     suite("exports", Idle, |_| minutes(8), exports::run),
+    suite("unmounted", Idle, |_| minutes(8), unmounted::run),
     suite("classes", Idle, |_| minutes(8), classes::run),
     suite("cli", Idle, |_| minutes(8), cli::run),
     suite("input", Idle, |_| minutes(6), input::run),

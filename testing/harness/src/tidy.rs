@@ -76,7 +76,7 @@ const RULES: [(&str, Rule); 14] = [
 /// Runs every rule over the tree at `root` and fails if one of them finds something.
 pub(crate) fn run(root: &Path) -> Result<()> {
     let tree = Tree::read(root)?;
-    ensure!(tree.len() > 0, "tidy: git lists no files in {}", root.display());
+    ensure!(tree.len() > 0, "tidy: there are no files in {}", root.display());
     let mut count = 0_usize;
     for (name, rule) in RULES {
         let mut findings = rule(&tree);
@@ -95,14 +95,11 @@ pub(crate) fn run(root: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
     use super::*;
 
     #[test]
     fn empty_tree_fails() {
         let root = tempfile::tempdir().unwrap();
-        crate::shell::stdout(Command::new("git").arg("init").arg(root.path())).unwrap();
         assert!(run(root.path()).unwrap_err().to_string().contains("no files"));
     }
 }

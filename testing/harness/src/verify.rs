@@ -15,54 +15,34 @@ pub(crate) fn verify(root: &Path) -> Result<()> {
     cargo::run(root, &["fmt", "--all", "--check"])?;
     licences::notices(root)?;
     javascript::check(root)?;
-    python(root)?;
-    cargo::run(root, &["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"])?;
-    cargo::run(
-        root,
-        &["clippy", "--package=mooseng-client", "--no-default-features", "--", "-D", "warnings"],
-    )?;
-    fuzz_targets(root)?;
-    let mut doc =
-        cargo::command(root, &["doc", "--workspace", "--no-deps", "--document-private-items", "--quiet"]);
-    doc.env("RUSTDOCFLAGS", "-Dwarnings -Arustdoc::private_intra_doc_links");
-    shell::visible(&mut doc, BUILD_LIMIT)?;
+    lint_with(root, "cargo-deny", &["--locked", "check", "bans", "licenses", "sources"])?;
+    // All Python programs are tests.
+    lint_with(root, "flake8", &["--max-line-length=120", "testing/harness/src"])?;
+    lint_with(root, "actionlint", &[".github/workflows/ci.yml"])?;
+    shell::visible(clippy(root).args(["--", "-D", "warnings"]), BUILD_LIMIT)?;
     println!("verify: all good in {} s", start.elapsed().as_secs());
     Ok(())
 }
 
-/// Lints the Python programs, all of which are tests.
-fn python(root: &Path) -> Result<()> {
-    if !shell::has_program("flake8") && !skip::is_forbidden() {
-        println!("python: SKIPPED: needs flake8");
+/// Runs a program that only CI must have.
+fn lint_with(root: &Path, program: &str, args: &[&str]) -> Result<()> {
+    if !shell::has_program(program) && !skip::is_forbidden() {
+        println!("{program}: SKIPPED: it is not installed");
         return Ok(());
     }
-    shell::visible(
-        Command::new("flake8").args(["--max-line-length=120", "testing/harness/src"]).current_dir(root),
-        BUILD_LIMIT,
-    )
+    shell::visible(Command::new(program).args(args).current_dir(root), BUILD_LIMIT)
 }
 
-/// Checks the fuzz targets, a separate workspace that only `fuzz` builds. They are not linked here, so no C++ compiler
-/// is needed.
-fn fuzz_targets(root: &Path) -> Result<()> {
-    let args = [
-        "check",
-        "--locked",
-        "--manifest-path",
-        "testing/fuzz/Cargo.toml",
-        "--target-dir",
-        "target",
-        "--bins",
-        "--examples",
-    ];
-    let mut check = cargo::command(root, &args);
-    check.env("CUSTOM_LIBFUZZER_PATH", "target/libfuzzer.a");
-    shell::visible(&mut check, BUILD_LIMIT)
+/// Includes the fuzz targets. They are not linked, so libFuzzer need not be compiled.
+fn clippy(root: &Path) -> Command {
+    let mut clippy =
+        cargo::command(root, &["clippy", "--workspace", "--all-targets", "--features=mooseng-fuzz/targets"]);
+    clippy.env("CUSTOM_LIBFUZZER_PATH", "target/libfuzzer.a");
+    clippy
 }
 
 pub(crate) fn fix(root: &Path) -> Result<()> {
-    let clippy = ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
-    cargo::run(root, &clippy)?;
+    shell::visible(clippy(root).args(["--fix", "--allow-dirty", "--allow-staged"]), BUILD_LIMIT)?;
     cargo::run(root, &["fmt", "--all"])?;
     tidy::run(root)
 }

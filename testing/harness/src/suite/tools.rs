@@ -16,101 +16,76 @@ pub(crate) struct Program {
     /// Its Debian package.
     pub(crate) package: &'static str,
     /// The suites that are skipped without it.
-    pub(crate) required_by: &'static [&'static str],
+    pub(crate) required_by: Names,
     /// The suites that run with fewer checks without it.
-    pub(crate) optional_for: &'static [&'static str],
+    pub(crate) optional_for: Names,
 }
 
-pub(crate) const PROGRAMS: [Program; 21] = [
-    Program { name: "chattr", package: "e2fsprogs", required_by: &["acl"], optional_for: &[] },
-    Program { name: "chromium", package: "chromium", required_by: &["web"], optional_for: &[] },
-    Program { name: "dpipe", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
-    Program { name: "dpkg-deb", package: "dpkg", required_by: &["package", "procedures"], optional_for: &[] },
-    Program { name: "fio", package: "fio", required_by: &[], optional_for: &["smoke"] },
-    Program {
-        name: "git",
-        package: "git",
-        required_by: &["applications", "smoke", "rolling_upgrade"],
-        optional_for: &[],
-    },
-    Program {
-        name: "ip",
-        package: "iproute2",
-        required_by: &["failover", "join", "package", "procedures", "regions_packets"],
-        optional_for: &["release_data"],
-    },
-    Program {
-        name: "mkfs.ext4",
-        package: "e2fsprogs",
-        required_by: &["differential", "power_cuts"],
-        optional_for: &[],
-    },
-    Program {
-        name: "mount",
-        package: "mount",
-        required_by: &["differential", "failover", "full_disk", "full_masters", "outages", "power_cuts"],
-        optional_for: &[],
-    },
-    Program { name: "npm", package: "npm", required_by: &["web"], optional_for: &[] },
-    Program {
-        name: "nsenter",
-        package: "util-linux",
-        required_by: &["failover", "join", "package", "procedures", "regions_packets"],
-        optional_for: &[],
-    },
-    Program {
-        name: "rsync",
-        package: "rsync",
-        required_by: &["applications", "acl"],
-        optional_for: &["smoke"],
-    },
-    Program {
-        name: "setfacl",
-        package: "acl",
-        required_by: &["acl", "mirrors", "release_data"],
-        optional_for: &[],
-    },
-    Program { name: "setfattr", package: "attr", required_by: &["acl"], optional_for: &[] },
-    Program {
-        name: "setpriv",
-        package: "util-linux",
-        required_by: &["applications", "acl"],
-        optional_for: &[],
-    },
-    Program {
-        name: "sqlite3",
-        package: "sqlite3",
-        required_by: &["applications", "outages", "mirrors"],
-        optional_for: &["smoke"],
-    },
-    Program { name: "systemd-analyze", package: "systemd", required_by: &["package"], optional_for: &[] },
-    Program {
-        name: "tar",
-        package: "tar",
-        required_by: &["acl", "counts", "release_data"],
-        optional_for: &[],
-    },
-    Program { name: "tmux", package: "tmux", required_by: &["web"], optional_for: &[] },
-    Program { name: "vde_plug", package: "vdeplug", required_by: &["regions_packets"], optional_for: &[] },
-    Program {
-        name: "wirefilter",
-        package: "vde-wirefilter",
-        required_by: &["regions_packets"],
-        optional_for: &[],
-    },
+type Names = &'static [&'static str];
+
+const fn program(
+    name: &'static str,
+    package: &'static str,
+    required_by: Names,
+    optional_for: Names,
+) -> Program {
+    Program { name, package, required_by, optional_for }
+}
+
+/// `.ci/run` installs the same programs.
+pub(crate) const PROGRAMS: &[Program] = &[
+    program("chattr", "e2fsprogs", &["acl"], &[]),
+    program("chromium", "chromium", &["web"], &[]),
+    program("dpipe", "vdeplug", &["regions_packets"], &[]),
+    program("dpkg-deb", "dpkg", &["package", "procedures"], &[]),
+    program("faketime", "faketime", &["health"], &[]),
+    program("fio", "fio", &[], &["smoke"]),
+    program("git", "git", &["applications", "rolling_upgrade", "surviving_mount", "api"], &["smoke", "unit"]),
+    program(
+        "ip",
+        "iproute2",
+        &["failover", "join", "package", "procedures", "regions_packets"],
+        &["release_data", "web"],
+    ),
+    program("mfschunkserver", "moosefs-chunkserver", &["migration"], &[]),
+    program("mfsmaster", "moosefs-master", &["migration"], &[]),
+    program("mfsmount", "moosefs-client", &["migration"], &[]),
+    program("mkfs.ext4", "e2fsprogs", &["applications", "differential", "power_cuts"], &["small_files"]),
+    program(
+        "mount",
+        "mount",
+        &["differential", "failover", "full_disk", "full_masters", "outages", "power_cuts"],
+        &[],
+    ),
+    program("npm", "npm", &["web"], &[]),
+    program("nsenter", "util-linux", &["failover", "join", "package", "procedures", "regions_packets"], &[]),
+    program("openssl", "openssl", &["tls"], &[]),
+    program("perf", "linux-perf", &[], &["counts"]),
+    program("pg_createcluster", "postgresql", &["applications", "snapshots"], &["surviving_mount"]),
+    program("pgrep", "procps", &["join", "package", "procedures"], &[]),
+    program("prometheus", "prometheus", &["prometheus"], &[]),
+    program("python3", "python3", &["migration", "surviving_mount"], &["signals", "sparse", "two_mounts"]),
+    program("rsync", "rsync", &["applications", "acl", "migration", "surviving_mount"], &["smoke"]),
+    program("setfacl", "acl", &["acl", "migration", "mirrors", "release_data", "s3"], &[]),
+    program("setfattr", "attr", &["acl", "migration"], &[]),
+    program("setpriv", "util-linux", &["applications", "acl"], &["cli"]),
+    program(
+        "sqlite3",
+        "sqlite3",
+        &["applications", "outages", "mirrors", "surviving_mount"],
+        &["locks", "smoke"],
+    ),
+    program("strace", "strace", &[], &["two_mounts"]),
+    program("strip", "binutils", &["package", "procedures"], &[]),
+    program("systemd-analyze", "systemd", &["package"], &[]),
+    program("tar", "tar", &["acl", "counts", "release_data"], &[]),
+    program("tmux", "tmux", &["web"], &[]),
+    program("vde_plug", "vdeplug", &["regions_packets"], &[]),
+    program("wirefilter", "vde-wirefilter", &["regions_packets"], &[]),
 ];
 
-/// Every suite needs this program. As root, `mooseng up` installs it.
-pub(crate) const FUSERMOUNT: Program =
-    Program { name: "fusermount3", package: "fuse3", required_by: &[], optional_for: &[] };
-
 /// With `--full`, suite `procedures` boots its machines with this program.
-pub(crate) const NSPAWN: Program = Program {
-    name: "systemd-nspawn",
-    package: "systemd-container",
-    required_by: &["procedures"],
-    optional_for: &[],
-};
+pub(crate) const NSPAWN: Program = program("systemd-nspawn", "systemd-container", &["procedures"], &[]);
 
 /// A test tool from crates.io. The crate, its program and any suite that runs it have the same name.
 #[derive(Debug)]

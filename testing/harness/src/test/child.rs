@@ -12,6 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use rustix::process::Signal;
 
 use super::TestArgs;
+use super::job::{Job, Load};
 use crate::suite::{self, Context, Outcome, Suite};
 use crate::{shell, wait};
 
@@ -31,26 +32,26 @@ pub(super) fn run(
     binary: &Path,
     port_base: u16,
     suite: &Suite,
+    job: &Job,
 ) -> Result<Outcome> {
-    println!("=== {}", suite.name);
     let scratch = tempfile::Builder::new().prefix("mooseng-test-").tempdir()?;
     let context = Context {
         root: root.to_owned(),
         binary: binary.to_owned(),
         scratch: scratch.path().to_owned(),
         port_base,
-        full: args.full,
+        full: job.load == Load::Large,
         rounds: args.rounds,
         seed: args.seed,
         steps: Vec::new(),
     };
     let mut command = Command::new(THIS_PROGRAM);
-    command.arg0("xtask").envs(args.variables());
+    command.arg0("xtask").envs(job.load.variables(args.seed));
     command.arg("suite").arg(suite.name).arg("--binary").arg(binary).arg("--scratch").arg(scratch.path());
-    command.arg(format!("--port-base={port_base}")).args(args.full.then_some("--full"));
+    command.arg(format!("--port-base={port_base}")).args(context.full.then_some("--full"));
     command.args(args.rounds.map(|rounds| format!("--rounds={rounds}")));
     command.args(args.seed.map(|seed| format!("--seed={seed}")));
-    command.args(args.steps.iter().map(|step| format!("--steps={step}")));
+    command.args(job.steps.iter().map(|step| format!("--steps={step}")));
     let mut output = shell::Output::of(&mut command)?;
     let mut child = command.process_group(0).spawn().context("start the suite")?;
     let ended = wait::until(

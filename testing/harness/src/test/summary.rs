@@ -1,5 +1,6 @@
 //! The results of a test run, and their summary.
 
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -9,38 +10,52 @@ use crate::suite::Outcome;
 use crate::wait;
 
 struct Entry {
-    name: &'static str,
+    name: String,
     result: Result<Outcome>,
     elapsed: Duration,
 }
 
 /// The results so far, shared by all lanes.
 #[derive(Default)]
-pub(super) struct Summary(Mutex<Vec<Entry>>);
+pub(super) struct Summary {
+    entries: Mutex<Vec<Entry>>,
+    stages: Mutex<Vec<(String, Duration)>>,
+}
 
 impl Summary {
     /// Runs one step, and records its result and duration.
-    pub(super) fn record(&self, name: &'static str, step: impl FnOnce() -> Result<Outcome>) {
+    pub(super) fn record(&self, name: impl Display, step: impl FnOnce() -> Result<Outcome>) {
         let start = Instant::now();
         let result = wait::check_interrupt().and_then(|()| step());
-        let entry = Entry { name, result, elapsed: start.elapsed() };
+        let entry = Entry { name: name.to_string(), result, elapsed: start.elapsed() };
         println!("=== {name}: {} ({} s)", entry.verdict(), entry.elapsed.as_secs());
-        self.0.lock().push(entry);
+        self.entries.lock().push(entry);
+    }
+
+    /// Runs a stage or its build, and records the duration.
+    pub(super) fn time<T>(&self, name: String, stage: impl FnOnce() -> T) -> T {
+        let start = Instant::now();
+        let result = stage();
+        self.stages.lock().push((name, start.elapsed()));
+        result
     }
 
     /// Prints the failures and a table of all steps, so that the end of a long log is enough. Fails if a step did.
     pub(super) fn finish(&self, elapsed: Duration, forbids_skips: bool) -> Result<()> {
-        let mut entries = self.0.lock();
+        let mut entries = self.entries.lock();
         entries.sort_by_key(|entry| std::cmp::Reverse(entry.elapsed));
         let mut failed = Vec::new();
         for Entry { name, result, .. } in entries.iter() {
             if let Err(error) = result {
                 println!("=== {name}: FAILED: {error:#}");
-                failed.push(*name);
+                failed.push(name.as_str());
             }
         }
         for entry in entries.iter() {
-            println!("{:<18} {:>5} s  {}", entry.name, entry.elapsed.as_secs(), entry.verdict());
+            println!("{:<26} {:>5} s  {}", entry.name, entry.elapsed.as_secs(), entry.verdict());
+        }
+        for (name, elapsed) in self.stages.lock().iter() {
+            println!("{name} took {} s", elapsed.as_secs());
         }
         let passed = entries.iter().filter(|entry| matches!(entry.result, Ok(Outcome::Passed))).count();
         let skipped = entries.len() - passed - failed.len();

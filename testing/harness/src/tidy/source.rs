@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::shell;
+use crate::sources;
 
 /// Larger files are treated as data, not text.
 const TEXT_BYTES_MAX: u64 = 4 << 20;
@@ -21,11 +20,8 @@ pub(crate) struct Tree {
 impl Tree {
     /// Reads what git tracks, and what it would track, below `root`.
     pub(crate) fn read(root: &Path) -> Result<Tree> {
-        let mut git = Command::new("git");
-        git.args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"]).current_dir(root);
-        let listing = shell::stdout(&mut git)?;
         let mut tree = Tree::default();
-        for path in listing.split('\0').filter(|path| !path.is_empty()) {
+        for path in &sources::list(root)? {
             let full = root.join(path);
             // The file may be deleted but still in the index. A link's target is checked separately.
             let Ok(meta) = full.symlink_metadata() else { continue };

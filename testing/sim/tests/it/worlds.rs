@@ -76,6 +76,13 @@ fn of_masters() -> Vec<CountedEvent> {
     CountedEvent::ALL.into_iter().filter(|what| !others.contains(what)).collect()
 }
 
+/// The quick tier runs this test alone.
+#[test]
+fn first_seed_of_each_shape_passes() {
+    let check = |shape| move || assert_no_violation(&[(1, shape, run(1, shape, None))]);
+    std::thread::scope(|scope| drop(Shape::ALL.map(|shape| scope.spawn(check(shape)))));
+}
+
 #[test]
 fn one_master_survives_crashes() {
     // These runs are about as short as the delay of a compaction. Those with outages must have one.

@@ -17,7 +17,7 @@ const SETTING: &str = r#"{"name": "balance_percent", "value": "37%"}"#;
 
 /// Looks in `PATH`, and where `.ci/run` installs it.
 pub(super) fn find(context: &Context) -> Option<PathBuf> {
-    let installed = context.root.join("target/tools/grpcurl/bin/grpcurl");
+    let installed = context.root.join("target/tools/ci/bin/grpcurl");
     shell::has_program("grpcurl").then(|| "grpcurl".into()).or(installed.is_file().then_some(installed))
 }
 
