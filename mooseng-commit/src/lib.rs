@@ -58,10 +58,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commit_is_that_of_own_checkout_or_package() {
-        let root = tempfile::tempdir().unwrap();
-        let (package, unpacked) = (root.path().join("a"), root.path().join("unpacked/a"));
-        let run = |line: &str| git(&package, &line.split(' ').collect::<Vec<_>>()).unwrap();
+    fn commit_is_that_of_own_checkout_or_package_needs_git() {
+        // A development dependency would be built again, with other features, for this crate alone.
+        let unique = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos();
+        let root = std::env::temp_dir().join(format!("mooseng-commit-{unique}"));
+        fs::create_dir(&root).unwrap();
+        let (package, unpacked) = (root.join("a"), root.join("unpacked/a"));
+        let run =
+            |line: &str| git(&package, &line.split(' ').collect::<Vec<_>>()).expect("this test needs git");
         assert_eq!(commit(&package), None);
         run("init");
         let [first, second] = [(); 2].map(|()| {
@@ -75,5 +79,6 @@ mod tests {
         assert_eq!((commit(&unpacked), head_files(&unpacked)), (None, Vec::new()));
         fs::write(unpacked.join(".cargo_vcs_info.json"), r#"{"git": {"sha1": "0123456789abcdef"}}"#).unwrap();
         assert_eq!(commit(&unpacked).as_deref(), Some("0123456789"));
+        fs::remove_dir_all(root).unwrap();
     }
 }

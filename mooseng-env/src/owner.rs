@@ -67,10 +67,9 @@ mod tests {
     }
 
     #[test]
-    fn new_files_belong_to_the_owner_of_the_directory() {
+    fn new_files_belong_to_the_owner_of_the_directory_needs_root() {
         let (dir, private) = (tempfile::tempdir().unwrap(), tempfile::NamedTempFile::new().unwrap());
-        // Any caller but root stays the owner.
-        drop(std::os::unix::fs::chown(&dir, Some(65_534), Some(65_533)));
+        std::os::unix::fs::chown(&dir, Some(65_534), Some(65_533)).expect("this test needs root");
         let data = dir.path().join("data");
         let acting = AsOwner::of(&data).unwrap();
         fs::create_dir(&data).unwrap();

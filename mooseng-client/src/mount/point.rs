@@ -91,10 +91,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mount_point_errors_include_remedy() {
-        if !Path::new("/dev/fuse").exists() {
-            return;
-        }
+    fn mount_point_errors_include_remedy_needs_fuse() {
+        assert!(Path::new("/dev/fuse").exists(), "this test needs /dev/fuse");
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("file");
         fs::write(&file, b"").unwrap();

@@ -1,4 +1,4 @@
-//! Tests a real mount over in-process masters and chunkservers, if the machine allows mounting.
+//! Tests a real mount over in-process masters and chunkservers.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -12,11 +12,8 @@ use crate::fake::{World, key};
 use crate::pattern;
 
 #[test]
-fn mount_serves_file_operations() {
-    if !Path::new("/dev/fuse").exists() || !rustix::process::geteuid().is_root() {
-        assert!(std::env::var("CI").as_deref() != Ok("true"), "CI needs root and /dev/fuse");
-        return;
-    }
+fn mount_serves_file_operations_needs_fuse() {
+    fs::File::options().read(true).write(true).open("/dev/fuse").expect("this test needs /dev/fuse");
     let world = World::new(2);
     let dir = tempfile::tempdir().unwrap();
     let socket = dir.path().join("notify");
