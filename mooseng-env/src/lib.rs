@@ -35,9 +35,9 @@ pub mod reserved_port;
 pub mod restart;
 pub mod secret;
 mod signal;
-#[doc(hidden)]
-pub mod stall;
 pub mod standby;
+#[doc(hidden)]
+pub mod stoppable_clock;
 pub mod text;
 pub mod threads;
 #[doc(hidden)]

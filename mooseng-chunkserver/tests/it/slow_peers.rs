@@ -73,7 +73,6 @@ fn hung_server_is_named_before_client_timeout() {
     let mut client = first.connect();
     write(&mut client, &write_request(&lease, 7, 0, b"x", &next.chain()), b"x").unwrap();
     next.hangs.store(true, Ordering::Relaxed);
-    let begun = Instant::now();
     // More than the sockets between the two hold: the server is stuck in sending, too.
     let bytes = pattern(1 << 20, 3);
     let mut streams: Vec<_> = (0..12).map(|_| first.connect()).collect();
@@ -88,8 +87,9 @@ fn hung_server_is_named_before_client_timeout() {
             .collect();
         writes.into_iter().map(|write| write.join().unwrap()).collect()
     });
-    // The client waits for 10 s.
-    mooseng_env::stall::assert_below(begun.elapsed(), Duration::from_secs(8));
+    let count = |reason: &str| errors.iter().filter(|error| error.to_string().contains(reason)).count();
+    assert_eq!(count("the request timed out"), 0, "{errors:?}");
+    assert!(count("has stopped responding") > 0, "no probe found the server silent: {errors:?}");
     assert!(errors.iter().any(|error| fault(error) == Some((2, ChunkCause::Silent))));
     for error in &errors {
         let (server, cause) = fault(error).unwrap();

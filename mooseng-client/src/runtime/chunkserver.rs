@@ -300,6 +300,9 @@ impl ChunkClient {
             self.server(&first.address).liveness.lock().responded(self.clock.monotonic());
             return Ok(());
         };
+        if !in_time() {
+            tracing::warn!(kind = R::NAME, server = first.address, "a request timed out");
+        }
         let mut fault = Fault::of(&error);
         if fault.cause == ChunkCause::Silent {
             // After the full timeout, any server of the chain may be the cause.

@@ -128,7 +128,11 @@ impl KernelLeases {
         // This fails only at shutdown, when the kernel no longer uses its cache.
         self.worker.try_submit(move || {
             while !(meta_cache.await_pass(pass, DEADLOCKED) && pages.await_dropped(&open, DEADLOCKED)) {
-                if longest_wait() >= DEADLOCKED || meta_cache.now() >= until {
+                let is_deadlocked = longest_wait() >= DEADLOCKED;
+                if is_deadlocked || meta_cache.now() >= until {
+                    if !is_deadlocked {
+                        tracing::warn!("a kernel invalidation timed out; acknowledging it early");
+                    }
                     *early_ack.lock() = EarlyAck { pass, until: meta_cache.now() + IN_FLIGHT };
                     for inode in inodes {
                         kernel.invalidate_attributes(inode);
@@ -200,7 +204,7 @@ impl KernelLeases {
 mod tests {
     use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-    use mooseng_env::SystemClock;
+    use mooseng_env::stoppable_clock::StoppableClock;
 
     use super::*;
 
@@ -230,7 +234,16 @@ mod tests {
     /// Returns the order of events when the oldest request has waited for `waited`. The directory is unlocked after the
     /// event `unlock_after`.
     fn order(waited: Duration, unlock_after: &str) -> Vec<&'static str> {
-        let meta_cache = Arc::new(SharedCache::new(IN_FLIGHT, Arc::new(SystemClock::default())));
+        let clock = Arc::<StoppableClock>::default();
+        clock.while_stopped(|| order_with_clock(&clock, waited, unlock_after))
+    }
+
+    fn order_with_clock(
+        clock: &Arc<StoppableClock>,
+        waited: Duration,
+        unlock_after: &str,
+    ) -> Vec<&'static str> {
+        let meta_cache = Arc::new(SharedCache::new(IN_FLIGHT, Arc::clone(clock) as _));
         let ((unlock, unlocked), (ack, events)) = (sync_channel(1), sync_channel(1000));
         let kernel = Locked { unlocked: Mutex::new(unlocked), ack: ack.clone() };
         let kernel_leases = KernelLeases::start(Arc::new(kernel), Arc::default()).unwrap();

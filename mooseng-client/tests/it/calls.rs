@@ -1,7 +1,6 @@
 //! Calls to the masters: retries, failover, sessions.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use mooseng_client::Client;
 use mooseng_env::reserved_port::ReservedPort;
@@ -11,7 +10,8 @@ use mooseng_protocol::rpc_metrics::RequestStats;
 use mooseng_types::{FsError, InodeId};
 
 use crate::fake::{Fault, World, key};
-use crate::{client, config, create, file_node, name, pattern, read_all};
+use crate::stalls::until;
+use crate::{client, client_and_clock, config, create, file_node, name, pattern, read_all};
 
 #[test]
 fn lost_reply_is_retried_exactly_once() {
@@ -59,24 +59,18 @@ fn request_keeps_its_number_across_leader_change() {
 fn announcement_avoids_timeout_on_frozen_leader() {
     let world = World::new(0);
     let (old, new) = (world.master(), world.master());
-    let client = Client::connect(config(vec![old, new.clone()]), key()).unwrap();
+    // The client does not know the new leader, so no probe finds it.
+    let (client, clock) = client_and_clock(old.clone());
+    let announce = |leader: &str| world.push(&pb::LeaderChanged { leader_address: leader.to_owned() });
+    until(|| announce(&old) > 0);
     world.fault("CreateRequest", Fault::Hang);
-    let done = Arc::new(AtomicBool::new(false));
-    let announcing = std::thread::spawn({
-        let (world, done) = (Arc::clone(&world), Arc::clone(&done));
-        move || {
-            // The control connections may not be established yet.
-            while !done.load(Ordering::Relaxed) {
-                world.push(&pb::LeaderChanged { leader_address: new.clone() });
-                std::thread::yield_now();
-            }
-        }
+    clock.while_stopped(|| {
+        std::thread::scope(|scope| {
+            scope.spawn(|| create(&client, "thawed"));
+            until(|| !world.state().hung.is_empty());
+            announce(&new);
+        })
     });
-    let start = std::time::Instant::now();
-    create(&client, "thawed");
-    done.store(true, Ordering::Relaxed);
-    announcing.join().unwrap();
-    mooseng_env::stall::assert_below(start.elapsed(), std::time::Duration::from_secs(3));
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod data;
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::net::TcpListener;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_ONE_WAY, FLAG_PUSH, FLAG_REPLY, Frame, Header};
@@ -93,6 +94,8 @@ pub(crate) struct State {
     pub(crate) hung: Vec<(u64, String)>,
     /// How many requests have reached a frozen chunkserver.
     pub(crate) held_by_frozen: usize,
+    /// The connections of those requests.
+    pub(crate) held_connections: Vec<std::sync::Weak<Socket>>,
     pub(crate) expired: HashSet<u64>,
     /// Whether sessions get read leases. No invalidations are sent.
     pub(crate) gives_read_leases: bool,
@@ -155,6 +158,14 @@ impl World {
         open.filter(|socket| socket.shutdown(std::net::Shutdown::Both).is_ok()).count()
     }
 
+    /// Returns how many requests to a server that is still frozen have timed out: the client has closed their connections.
+    pub(crate) fn timed_out_on_frozen(&self) -> usize {
+        let held: Vec<_> =
+            self.state().held_connections.iter().filter_map(std::sync::Weak::upgrade).collect();
+        let sockets: Vec<&Socket> = held.iter().map(Arc::as_ref).collect();
+        Socket::readable(&sockets, Duration::ZERO).unwrap().len()
+    }
+
     /// Pushes to every session, and returns how many are connected.
     pub(crate) fn push<R: Rpc>(&self, message: &R) -> usize {
         let header = Header { kind: R::KIND, flags: FLAG_PUSH, ..Header::default() };
@@ -205,7 +216,7 @@ impl World {
 
     fn wait_while_frozen(&self, id: u32) {
         while self.state().servers.get(&id).is_some_and(|server| server.frozen) {
-            std::thread::yield_now();
+            std::thread::park_timeout(Duration::from_millis(1));
         }
     }
 
@@ -216,8 +227,12 @@ impl World {
             if stream.reader().read_payload(&mut payload).is_err() {
                 return;
             }
-            let is_frozen = self.state().servers[&id].frozen;
-            self.state().held_by_frozen += usize::from(is_frozen);
+            let mut state = self.state();
+            if state.servers[&id].frozen {
+                state.held_by_frozen += 1;
+                state.held_connections.push(Arc::downgrade(stream.writer().socket()));
+            }
+            drop(state);
             self.wait_while_frozen(id);
             let mut state = self.state();
             state.log.push(rpc::name(frame.header.kind));

@@ -1,14 +1,18 @@
 //! File content: small files, chunks, broken chains, damaged copies, errors in the background.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mooseng_client::{Client, ClientConfig, OpenFile};
+use mooseng_env::procfs;
 use mooseng_protocol::pb;
 use mooseng_protocol::recall::{Recall, Recalled};
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_types::{CHUNK_SIZE, ChunkIndex, FsError, InodeId, SessionId, SetAttr};
 
 use crate::fake::{Fault, World};
-use crate::{client, create, pattern, read_all};
+use crate::stalls::until;
+use crate::{client, client_and_clock, create, pattern, read_all};
 
 const MIB: usize = 1 << 20;
 
@@ -140,18 +144,32 @@ fn broken_chain_continues_without_loss() {
 
 #[test]
 fn frozen_chain_head_is_excluded_before_write_timeout() {
+    // One piece uses the open connection, so only a probe finds the server silent. Further pieces fail to connect.
+    for pieces in [1, 3] {
+        write_to_frozen_chain_head(pieces);
+    }
+}
+
+fn write_to_frozen_chain_head(pieces: usize) {
     let world = World::new(2);
-    let writer = client(&world);
+    let (writer, clock) = client_and_clock(world.master());
     let (attr, file) = create(&writer, "silent");
-    let data = pattern(4 * MIB, 15);
+    let data = pattern((1 + pieces) * MIB, 15);
     writer.write(&file, 0, &data[..MIB]).unwrap();
     writer.flush(&file).unwrap();
     world.state().servers.get_mut(&1).unwrap().frozen = true;
-    let begun = std::time::Instant::now();
-    writer.write(&file, MIB as u64, &data[MIB..]).unwrap();
-    writer.fsync(&file).unwrap();
-    // A write has 10 s.
-    mooseng_env::stall::assert_below(begun.elapsed(), std::time::Duration::from_secs(8));
+    std::thread::scope(|scope| {
+        clock.while_stopped(|| {
+            scope.spawn(|| {
+                writer.write(&file, MIB as u64, &data[MIB..]).unwrap();
+                writer.fsync(&file).unwrap();
+            });
+            until(|| world.state().held_by_frozen > 0);
+            // Time for a probe, but a write has 10 s.
+            clock.advance(Duration::from_secs(1));
+            until(|| writer.requests().of(pb::WriteChunkRequest::KIND).unwrap().in_flight() == 0);
+        });
+    });
     assert_eq!(world.state().granted.last().unwrap(), &[1]);
     world.state().servers.get_mut(&1).unwrap().frozen = false;
     assert!(read_all(&client(&world), attr.inode) == data);
@@ -238,14 +256,14 @@ fn frozen_server_is_hedged_and_late_replies_are_skipped() {
     read_all();
     // One of the two is the one that reads of this chunk ask first.
     for frozen in [1, 2, 1, 2] {
+        world.state().held_connections.clear();
         world.state().servers.get_mut(&frozen).unwrap().frozen = true;
-        let begun = std::time::Instant::now();
         read_all();
-        // The read does not wait for its timeout.
-        mooseng_env::stall::assert_below(begun.elapsed(), std::time::Duration::from_secs(4));
+        assert_eq!(world.timed_out_on_frozen(), 0, "a read waited for its timeout");
         world.state().servers.get_mut(&frozen).unwrap().frozen = false;
         read_all();
     }
+    assert!(world.state().held_by_frozen > 0, "no read met a frozen server");
 }
 
 #[test]
@@ -336,10 +354,8 @@ fn recall_commits_and_releases_write_lease() {
 /// Returns the voluntary context switches of these threads (named as in `/proc/thread-self`).
 fn waits_of(threads: &[std::path::PathBuf]) -> u64 {
     let waits = |thread: &std::path::PathBuf| {
-        let status =
-            std::fs::read_to_string(std::path::Path::new("/proc").join(thread).join("status")).unwrap();
-        let line = status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"));
-        line.and_then(|count| count.trim().parse::<u64>().ok()).unwrap()
+        let id = thread.file_name().unwrap().to_str().unwrap().parse().unwrap();
+        procfs::number::<u64>(&procfs::status(id), "voluntary_ctxt_switches:").unwrap()
     };
     threads.iter().map(waits).sum()
 }
@@ -431,8 +447,8 @@ fn second_release_leaves_other_handles_open() {
     let second = client.open(attr.inode).unwrap();
     [&first, &first, &marker].into_iter().for_each(|file| client.release(file));
     let is_released = |inode: InodeId| world.state().released.contains(&inode.raw());
-    crate::stalls::until(|| is_released(marker.inode()));
+    until(|| is_released(marker.inode()));
     assert!(!is_released(attr.inode));
     client.release(&second);
-    crate::stalls::until(|| is_released(attr.inode));
+    until(|| is_released(attr.inode));
 }

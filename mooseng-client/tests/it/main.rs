@@ -23,17 +23,30 @@ use std::sync::Arc;
 
 use fake::World;
 use mooseng_client::{Caller, Client, ClientConfig, NewNode, OpenFile};
+use mooseng_env::SystemEntropy;
+use mooseng_env::stoppable_clock::StoppableClock;
 use mooseng_types::{Attr, FileKind, FileName, InodeId};
 
 /// Returns a configuration with short-circuit reads off.
 fn config(masters: Vec<String>) -> ClientConfig {
-    ClientConfig { masters, retry_ms: 3000, local_reads: false, ..ClientConfig::default() }
+    ClientConfig { masters, retry_ms: 30_000, local_reads: false, ..ClientConfig::default() }
 }
 
 fn client(world: &Arc<World>) -> Arc<Client> {
     let client = Client::connect(config(vec![world.master()]), fake::key()).unwrap();
     world.take_log();
     client
+}
+
+fn client_and_clock(master: String) -> (Arc<Client>, Arc<StoppableClock>) {
+    let clock = Arc::<StoppableClock>::default();
+    let client = Client::connect_with(
+        config(vec![master]),
+        fake::key(),
+        Arc::clone(&clock) as _,
+        Arc::new(SystemEntropy),
+    );
+    (client.unwrap(), clock)
 }
 
 fn name(text: &str) -> FileName {

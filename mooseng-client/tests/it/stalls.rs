@@ -27,11 +27,12 @@ pub(crate) fn stalled_file(world: &World, client: &Arc<Client>) -> Arc<OpenFile>
     file
 }
 
+#[track_caller]
 pub(crate) fn until(condition: impl Fn() -> bool) {
     let clock = SystemClock::default();
     let limit = clock.monotonic() + Duration::from_secs(50);
     while !condition() {
-        assert!(clock.monotonic() < limit);
+        assert!(clock.monotonic() < limit, "the condition was not reached");
         clock.sleep(Duration::from_millis(10));
     }
 }

@@ -2,9 +2,11 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
+use mooseng_env::stoppable_clock::StoppableClock;
 use mooseng_protocol::frame::{self, FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::handshake::{Caller, HANDSHAKE_MAX};
 use mooseng_protocol::pb;
@@ -13,24 +15,24 @@ use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::FrameStream;
 
-use crate::cluster::{TestCluster, caller, hello, saying};
+use crate::cluster::{LIMIT, TestCluster, caller, hello, saying};
 use crate::failover::{mkdir, names, open_session};
 
-const SECOND: Duration = Duration::from_secs(1);
-/// Allowance beyond a time limit for a busy machine.
-const SLACK: Duration = Duration::from_secs(4);
-
-/// Sends unexpected bytes to a master. Returns the bytes received until it closes the connection, and the elapsed time.
-fn send(cluster: &TestCluster, bytes: &[u8]) -> (Vec<u8>, Duration) {
+/// Sends unexpected bytes to a master.
+fn send(cluster: &TestCluster, bytes: &[u8]) -> TcpStream {
     let mut socket = TcpStream::connect(cluster.address(1)).unwrap();
-    socket.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let begun = Instant::now();
+    socket.set_read_timeout(Some(LIMIT)).unwrap();
     socket.write_all(bytes).unwrap();
+    socket
+}
+
+/// Returns the bytes received until the master closes the connection.
+fn read_until_closed(mut socket: TcpStream) -> Vec<u8> {
     let mut back = Vec::new();
     if let Err(error) = socket.read_to_end(&mut back) {
         assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset);
     }
-    (back, begun.elapsed())
+    back
 }
 
 fn request<R: Rpc>(request: &R) -> Vec<u8> {
@@ -39,32 +41,33 @@ fn request<R: Rpc>(request: &R) -> Vec<u8> {
 }
 
 fn refused(cluster: &TestCluster) -> (u64, u64) {
-    let mut stream = FrameStream::connect(&cluster.address(1), &caller(Role::Admin), SECOND).unwrap().0;
-    let status = stream.call(&pb::ClusterStatusRequest {}, &[], SECOND).unwrap();
+    let mut stream = FrameStream::connect(&cluster.address(1), &caller(Role::Admin), LIMIT).unwrap().0;
+    let status = stream.call(&pb::ClusterStatusRequest {}, &[], LIMIT).unwrap();
     let metrics = status.door.unwrap();
     (metrics.strangers, metrics.forbidden)
 }
 
 #[test]
 fn unauthenticated_peer_is_refused_and_counted() {
-    let cluster = TestCluster::new(1);
+    let clock = Arc::<StoppableClock>::default();
+    let cluster = TestCluster::with_clocks(&[Arc::clone(&clock)]);
+    cluster.client().leader();
+    let answer_to = |bytes: &[u8]| clock.while_stopped(|| read_until_closed(send(&cluster, bytes)));
     let keys = Keyring::derive(&[8; 32]);
     for role in Role::ALL {
         let outsider = Caller::new(hello(role), keys.of(role).clone(), mooseng_env::nonce);
-        let begun = Instant::now();
-        let error = FrameStream::connect(&cluster.address(1), &outsider, SLACK).unwrap_err();
+        let error =
+            clock.while_stopped(|| FrameStream::connect(&cluster.address(1), &outsider, LIMIT)).unwrap_err();
         assert!(matches!(&error, CallError::Rejected { message } if message.contains("key_file")), "{error}");
         assert!(!error.to_string().contains("master-1"), "{error}");
-        mooseng_env::stall::assert_below(begun.elapsed(), HANDSHAKE_MAX + SLACK);
     }
     assert_eq!(refused(&cluster), (4, 0));
-    let (answer, _) =
-        send(&cluster, &[request(&pb::StatFsRequest {}), request(&pb::ClusterStatusRequest {})].concat());
+    let answer = answer_to(&[request(&pb::StatFsRequest {}), request(&pb::ClusterStatusRequest {})].concat());
     let mut answer = BytesMut::from(&answer[..]);
     let frame = frame::decode(&mut answer).unwrap().unwrap();
     assert_eq!((frame.header.request, frame.header.flags), (5, FLAG_REPLY | FLAG_ERROR));
     assert!(answer.is_empty(), "one refusal, and nothing for the second request");
-    assert_eq!(send(&cluster, &[b'x'; 4096]).0, b"", "garbage is not answered");
+    assert_eq!(answer_to(&[b'x'; 4096]), b"", "garbage is not answered");
     // Once the new cluster requires TLS, the plaintext request counts as denied instead.
     let refusal = CallError::from_reply(prost::Message::decode(frame.body).unwrap());
     let denied = u64::from(matches!(refusal, CallError::Denied { .. }));
@@ -73,13 +76,19 @@ fn unauthenticated_peer_is_refused_and_counted() {
 
 #[test]
 fn handshake_times_out() {
-    let cluster = TestCluster::new(1);
-    let hello = request(&hello(Role::Client));
-    for said in [&b""[..], &hello[..40]] {
-        let (answer, took) = send(&cluster, said);
-        assert_eq!(answer, b"");
-        mooseng_env::stall::assert_below(took, HANDSHAKE_MAX + SLACK);
-    }
+    let clock = Arc::<StoppableClock>::default();
+    let cluster = TestCluster::with_clocks(&[Arc::clone(&clock)]);
+    cluster.client().leader();
+    let (hello, margin) = (request(&hello(Role::Client)), Duration::from_millis(100));
+    clock.while_stopped(|| {
+        let sockets = [&b""[..], &hello[..40]].map(|said| send(&cluster, said));
+        // The master accepts connections in order, so its reply shows that both handshakes have begun.
+        assert_eq!(refused(&cluster), (0, 0));
+        clock.advance(HANDSHAKE_MAX - margin);
+        assert_eq!(refused(&cluster), (0, 0), "the peers have time left");
+        clock.advance(margin);
+        assert_eq!(sockets.map(read_until_closed), [b""; 2]);
+    });
     assert_eq!(refused(&cluster), (2, 0));
 }
 
@@ -89,15 +98,15 @@ fn chunkserver_key_cannot_act_as_master() {
     let keys = Keyring::derive(&[7; 32]);
     for (claimed, had) in [(Role::Master, Role::Chunkserver), (Role::Admin, Role::Client)] {
         let pretender = Caller::new(hello(claimed), keys.of(had).clone(), mooseng_env::nonce);
-        let error = FrameStream::connect(&cluster.address(1), &pretender, SECOND).unwrap_err();
+        let error = FrameStream::connect(&cluster.address(1), &pretender, LIMIT).unwrap_err();
         assert!(error.to_string().contains("not proved"), "{error}");
     }
     // A chunkserver is admitted under its own role, but cannot send master messages.
     let chunkserver = caller(Role::Chunkserver);
-    let mut stream = FrameStream::connect(&cluster.address(1), &chunkserver, SECOND).unwrap().0;
+    let mut stream = FrameStream::connect(&cluster.address(1), &chunkserver, LIMIT).unwrap().0;
     let forbidden = |error: CallError| matches!(error, CallError::Forbidden { role: Role::Chunkserver, .. });
-    assert!(forbidden(stream.call(&pb::RaftFrame::default(), &[], SECOND).unwrap_err()));
-    assert!(forbidden(stream.call(&pb::SnapshotBegin::default(), &[], SECOND).unwrap_err()));
+    assert!(forbidden(stream.call(&pb::RaftFrame::default(), &[], LIMIT).unwrap_err()));
+    assert!(forbidden(stream.call(&pb::SnapshotBegin::default(), &[], LIMIT).unwrap_err()));
     assert_eq!(refused(&cluster), (2, 2));
 }
 
@@ -105,19 +114,19 @@ fn chunkserver_key_cannot_act_as_master() {
 fn client_role_is_enforced() {
     let mut cluster = TestCluster::new(1);
     let other = cluster.start_another();
-    let mut stream = FrameStream::connect(&cluster.address(1), &caller(Role::Client), SECOND).unwrap().0;
+    let mut stream = FrameStream::connect(&cluster.address(1), &caller(Role::Client), LIMIT).unwrap().0;
     let remove = pb::RemoveMasterRequest { master: other.to_string(), dry_run: false };
-    let error = stream.call(&remove, &[], SECOND).unwrap_err();
+    let error = stream.call(&remove, &[], LIMIT).unwrap_err();
     assert_eq!(error.to_string(), "a client must not send RemoveMasterRequest (0x504)");
     let add = pb::AddMasterRequest { master: other.to_string(), ..Default::default() };
     assert!(matches!(
-        stream.call(&add, &[], SECOND),
+        stream.call(&add, &[], LIMIT),
         Err(CallError::Forbidden { role: Role::Client, kind: 0x503 })
     ));
     let register = pb::RegisterServerRequest { uuid: vec![1; 16].into(), ..Default::default() };
-    assert!(matches!(stream.call(&register, &[], SECOND), Err(CallError::Forbidden { .. })));
+    assert!(matches!(stream.call(&register, &[], LIMIT), Err(CallError::Forbidden { .. })));
     // The connection remains usable.
-    let status = stream.call(&pb::ClusterStatusRequest {}, &[], SECOND).unwrap();
+    let status = stream.call(&pb::ClusterStatusRequest {}, &[], LIMIT).unwrap();
     assert_eq!(status.door.unwrap().forbidden, 3);
 }
 
@@ -128,9 +137,9 @@ fn session_is_bound_to_its_client() {
     let session = open_session(&mut client, 1);
     client.call(&mkdir(session, 1, "mine")).unwrap();
     let other = saying(pb::Hello { client_id: vec![2; 16].into(), ..hello(Role::Client) });
-    let mut stream = FrameStream::connect(&cluster.address(1), &other, SECOND).unwrap().0;
+    let mut stream = FrameStream::connect(&cluster.address(1), &other, LIMIT).unwrap().0;
     fn refused<R: Rpc>(stream: &mut FrameStream, request: &R) {
-        let error = stream.call(request, &[], SECOND).map(drop).unwrap_err();
+        let error = stream.call(request, &[], LIMIT).map(drop).unwrap_err();
         assert!(
             matches!(&error, CallError::Rejected { message } if message.contains("another client's")),
             "{error}"
@@ -143,7 +152,7 @@ fn session_is_bound_to_its_client() {
     refused(&mut stream, &pb::ReleaseRequest { session, inodes: vec![1], number: 9 });
     refused(&mut stream, &pb::LocateRequest { session, inode: 1, ..Default::default() });
     let open = pb::OpenSessionRequest { client_id: vec![1; 16].into(), ..Default::default() };
-    let error = stream.call(&open, &[], SECOND).unwrap_err();
+    let error = stream.call(&open, &[], LIMIT).unwrap_err();
     assert!(error.to_string().contains("the id of its hello"), "{error}");
     // The owner can still use the session, also over another connection and after a master restart.
     client = cluster.client();
@@ -152,7 +161,7 @@ fn session_is_bound_to_its_client() {
     cluster.stop(1);
     cluster.start(1);
     client.call(&mkdir(session, 3, "still mine")).unwrap();
-    let mut stream = FrameStream::connect(&cluster.address(1), &other, SECOND).unwrap().0;
+    let mut stream = FrameStream::connect(&cluster.address(1), &other, LIMIT).unwrap().0;
     refused(&mut stream, &mkdir(session, 4, "theirs"));
     assert_eq!(names(&mut client), ["mine", "mine too", "still mine"]);
 }

@@ -22,7 +22,8 @@ use mooseng_types::format_version::SUPPORTED;
 
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([3; 16]);
 pub(crate) const CLUSTER_KEY: [u8; 32] = [7; 32];
-const LIMIT: Duration = Duration::from_secs(20);
+/// Only a step that hangs takes this long.
+pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
 struct Running {
     inbox: Arc<Inbox>,
@@ -48,8 +49,17 @@ impl TestCluster {
     }
 
     pub(crate) fn with_cells(count: u64, cells: u16) -> Self {
+        Self::start_all(count, cells, BTreeMap::new())
+    }
+
+    /// Starts a master for each clock.
+    pub(crate) fn with_clocks(clocks: &[Arc<impl Clock>]) -> Self {
+        let by_id = (1..).zip(clocks).map(|(id, clock)| (id, Arc::clone(clock) as Arc<dyn Clock>));
+        Self::start_all(clocks.len() as u64, 1, by_id.collect())
+    }
+
+    fn start_all(count: u64, cells: u16, clocks: BTreeMap<u64, Arc<dyn Clock>>) -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let clocks = BTreeMap::new();
         let mut cluster = Self {
             dir,
             peers: Vec::new(),

@@ -10,7 +10,7 @@ use mooseng_protocol::status::CallError;
 use mooseng_protocol::transport::{FrameStream, Mux};
 use mooseng_types::{FileKind, FsError};
 
-use crate::cluster::{Client, TestCluster, caller, hello, saying};
+use crate::cluster::{Client, LIMIT, TestCluster, caller, hello, saying};
 
 pub(crate) fn open_session(client: &mut Client, id: u8) -> u64 {
     client.become_client(id);
@@ -100,7 +100,7 @@ fn nothing_is_acknowledged_without_majority() {
     }
     let second = Duration::from_secs(1);
     let (mut stream, _) =
-        FrameStream::connect(&cluster.address(leader), &caller(Role::Client), second).unwrap();
+        FrameStream::connect(&cluster.address(leader), &caller(Role::Client), LIMIT).unwrap();
     let error = stream.call(&mkdir(session, 1, "lost?"), &[], second).unwrap_err();
     assert!(error.is_retryable(), "{error}");
     for id in (1..=3).filter(|id| *id != leader) {
@@ -125,12 +125,11 @@ fn session_is_notified_of_new_leader() {
     let session = open_session(&mut client, 1);
     let leader = client.leader();
     let (heard, events) = sync_channel(16);
-    let second = Duration::from_secs(1);
     let listen = |id: u64| {
         let heard = heard.clone();
         let listener = saying(pb::Hello { node_id: session, ..hello(Role::Client) });
         let on_push = move |kind, body| drop(heard.try_send((id, kind, body)));
-        Mux::connect(&cluster.address(id), &listener, second, on_push).unwrap().0
+        Mux::connect(&cluster.address(id), &listener, LIMIT, on_push).unwrap().0
     };
     let others: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     let connections: Vec<_> = others.iter().map(|id| listen(*id)).collect();

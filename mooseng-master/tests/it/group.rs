@@ -1,13 +1,15 @@
 //! Tests online membership changes: adding and removing masters, and readmitting one that lost its disk.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::Arc;
 
+use mooseng_env::Clock as _;
+use mooseng_env::stoppable_clock::StoppableClock;
 use mooseng_master::store::FjallStore;
 use mooseng_meta::{Batch, MetaStore};
 use mooseng_protocol::pb;
 
-use crate::cluster::{Client, TestCluster};
+use crate::cluster::{Client, LIMIT, TestCluster};
 use crate::failover::{mkdir, names, open_session};
 use crate::recover::{own_role, status as own_status};
 
@@ -167,9 +169,35 @@ fn learner_replicates_without_voting() {
     client.call(&mkdir(session, 2, "b")).unwrap();
 }
 
+/// Stops the clock of three masters while one of them leads, and runs `action` with that one's number. On a busy machine,
+/// an election may be in progress at any moment.
+pub(crate) fn without_elections(
+    cluster: &mut TestCluster,
+    clock: &StoppableClock,
+    action: impl Fn(&mut TestCluster, u64),
+) -> u64 {
+    let deadline = clock.monotonic() + LIMIT;
+    loop {
+        let leader = cluster.client().leader();
+        let role_of = |id| if id == leader { "leader" } else { "follower" };
+        let has_run = clock.while_stopped(|| {
+            let is_settled = (1..=3).all(|id| own_role(cluster, id) == role_of(id));
+            if is_settled {
+                action(cluster, leader);
+            }
+            is_settled
+        });
+        if has_run {
+            return leader;
+        }
+        assert!(clock.monotonic() < deadline, "the masters agree on no leader");
+    }
+}
+
 #[test]
 fn leadership_transfers_on_request_and_stop() {
-    let mut cluster = TestCluster::new(3);
+    let clock = Arc::<StoppableClock>::default();
+    let mut cluster = TestCluster::with_clocks(&[(); 3].map(|()| Arc::clone(&clock)));
     let mut client = cluster.client();
     let session = open_session(&mut client, 1);
     client.wait_for("all have everything", |status| all_up_to_date(status, &VOTERS));
@@ -179,11 +207,13 @@ fn leadership_transfers_on_request_and_stop() {
     client.call(&transfer).unwrap();
     client.wait_for("it leads", |status| role(status, to) == Some("leader"));
     client.call(&mkdir(session, 1, "a")).unwrap();
-    let begun = std::time::Instant::now();
-    cluster.stop(to);
+    without_elections(&mut cluster, &clock, |cluster, leader| {
+        cluster.stop(leader);
+        cluster.until("a successor leads", || {
+            (1..=3).any(|id| id != leader && own_role(cluster, id) == "leader")
+        });
+    });
     client.call(&mkdir(session, 2, "b")).unwrap();
-    // A leadership transfer needs no election timeout, so it is faster than an election.
-    mooseng_env::stall::assert_below(begun.elapsed(), Duration::from_secs(5));
     assert_eq!(names(&mut client), ["a", "b"]);
 }
 

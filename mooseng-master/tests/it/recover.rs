@@ -9,14 +9,12 @@ use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_protocol::transport::FrameStream;
 
-use crate::cluster::{TestCluster, caller, hello, saying};
+use crate::cluster::{LIMIT, TestCluster, caller, hello, saying};
 use crate::failover::{mkdir, names, open_session};
 
-const SECOND: Duration = Duration::from_secs(1);
-
 pub(crate) fn status(cluster: &TestCluster, id: u64) -> pb::ClusterStatusReply {
-    let (mut stream, _) = FrameStream::connect(&cluster.address(id), &caller(Role::Client), SECOND).unwrap();
-    stream.call(&pb::ClusterStatusRequest {}, &[], SECOND).unwrap()
+    let (mut stream, _) = FrameStream::connect(&cluster.address(id), &caller(Role::Client), LIMIT).unwrap();
+    stream.call(&pb::ClusterStatusRequest {}, &[], LIMIT).unwrap()
 }
 
 /// Returns the role that a master reports for itself.
@@ -188,11 +186,11 @@ fn forged_messages_cannot_remove_master() {
         let claim = |role| saying(pb::Hello { epoch: 99, node_id: 9, ..hello(role) });
         for role in [Role::Chunkserver, Role::Client, Role::Admin] {
             let refused =
-                FrameStream::connect(&cluster.address(id), &claim(role), SECOND).map(drop).unwrap_err();
+                FrameStream::connect(&cluster.address(id), &claim(role), LIMIT).map(drop).unwrap_err();
             assert!(refused.to_string().contains("epoch"), "{refused}");
         }
         let (mut outsider, _) =
-            FrameStream::connect(&cluster.address(id), &claim(Role::Master), SECOND).unwrap();
+            FrameStream::connect(&cluster.address(id), &claim(Role::Master), LIMIT).unwrap();
         for from in 1..=4 {
             // This heartbeat claims a commit index that no master has.
             let beat = pb::RaftMessage {

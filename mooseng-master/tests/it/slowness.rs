@@ -1,17 +1,19 @@
 //! Tests masters whose event loop blocks, and a snapshot that takes long.
 
 use std::collections::HashSet;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
 use std::thread::ThreadId;
 use std::time::{Duration, Instant};
 
-use mooseng_env::{Clock, SystemClock, stall};
+use mooseng_env::Clock;
+use mooseng_env::stoppable_clock::StoppableClock;
 use mooseng_protocol::pb;
 use mooseng_types::TimeNs;
 
 use crate::cluster::TestCluster;
 use crate::failover::{mkdir, open_session};
+use crate::group::without_elections;
 use crate::recover::own_role;
 
 /// How long a hold lasts if a failed test does not end it.
@@ -20,7 +22,9 @@ const HOLD_MAX: Duration = Duration::from_secs(60);
 /// A clock that holds up the event loop, which alone reads the wall time, or the senders of snapshots, which sleep.
 #[derive(Debug, Default)]
 struct HoldingClock {
-    clock: SystemClock,
+    clock: Arc<StoppableClock>,
+    /// The pacemaker reads the time once in each round.
+    pacemaker_rounds: AtomicU64,
     holds_loop: AtomicBool,
     holds_senders: AtomicBool,
     senders: Mutex<HashSet<ThreadId>>,
@@ -40,6 +44,9 @@ impl HoldingClock {
 
 impl Clock for HoldingClock {
     fn monotonic(&self) -> Duration {
+        if std::thread::current().name() == Some("pacemaker") {
+            self.pacemaker_rounds.fetch_add(1, SeqCst);
+        }
         self.clock.monotonic()
     }
 
@@ -67,22 +74,28 @@ fn restart_with_clock(cluster: &mut TestCluster, id: u64) -> Arc<HoldingClock> {
 
 #[test]
 fn blocked_leader_is_replaced_only_after_seconds() {
-    let mut cluster = TestCluster::new(3);
-    let session = open_session(&mut cluster.client(), 1);
-    let clock = restart_with_clock(&mut cluster, 1);
+    let time = Arc::<StoppableClock>::default();
+    let clocks = [(); 3].map(|()| Arc::new(HoldingClock { clock: Arc::clone(&time), ..Default::default() }));
+    let mut cluster = TestCluster::with_clocks(&clocks);
     let mut client = cluster.client();
-    cluster.until("it leads", || {
-        drop(cluster.client().call(&pb::TransferLeaderRequest { master: "1".into(), dry_run: false }));
-        own_role(&cluster, 1) == "leader"
-    });
+    let session = open_session(&mut client, 1);
     client.call(&mkdir(session, 1, "before")).unwrap();
-    let begun = Instant::now();
-    clock.holds_loop.store(true, SeqCst);
-    cluster.until("another leads", || [2, 3].iter().any(|id| own_role(&cluster, *id) == "leader"));
-    let missing = Duration::from_secs(5).saturating_sub(begun.elapsed());
-    clock.holds_loop.store(false, SeqCst);
-    // A machine that starves the masters causes an earlier election.
-    stall::assert_below(missing, Duration::from_secs(1));
+    let clock_of = |id: u64| &clocks[id as usize - 1];
+    let is_replaced =
+        |cluster: &TestCluster, leader| (1..=3).any(|id| id != leader && own_role(cluster, id) == "leader");
+    let leader = without_elections(&mut cluster, &time, |cluster, leader| {
+        clock_of(leader).holds_loop.store(true, SeqCst);
+        let rounds = || clock_of(leader).pacemaker_rounds.load(SeqCst);
+        // Time passes no faster than the pacemaker and the followers run.
+        for step in 1..=45 {
+            time.advance(Duration::from_millis(100));
+            let before = rounds();
+            cluster.until("the pacemaker completes a round", || rounds() >= before + 2);
+            assert!(!is_replaced(cluster, leader), "the leader was replaced after {} ms", step * 100);
+        }
+    });
+    cluster.until("another leads", || is_replaced(&cluster, leader));
+    clock_of(leader).holds_loop.store(false, SeqCst);
     client.call(&mkdir(session, 2, "after")).unwrap();
 }
 

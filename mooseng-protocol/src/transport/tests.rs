@@ -218,5 +218,10 @@ fn unauthenticated_peer_is_limited_to_hello_size() {
     let header = Header { kind: pb::Hello::KIND, ..Header::default() };
     let long = frame::encode(header, &vec![0; OPENING_MAX + 1], 0).unwrap();
     let (refused, _) = unauthenticated_peer(|socket| socket.write_all(&long[..100]).unwrap());
-    assert!(matches!(refused, AcceptError::Stranger(_)), "the rest of the body is not awaited");
+    assert!(matches!(refused, AcceptError::Stranger(_)), "{refused:?}");
+    let has_timed_out = matches!(
+        refused,
+        AcceptError::Stranger(CallError::Transport(crate::status::TransportError::TimedOut { .. }))
+    );
+    assert!(!has_timed_out, "the rest of the body was awaited");
 }

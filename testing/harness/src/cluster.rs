@@ -375,15 +375,20 @@ impl Drop for Cluster {
 
 /// Returns the tails of the logs of the cluster in `data`.
 pub(crate) fn log_tails(data: &Path) -> String {
-    let logs = fs::read_dir(data.join("log")).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut words = String::new();
-    for path in [harness_file(data, "up.log"), harness_file(data, "remount.log")].into_iter().chain(logs) {
+    for path in logs(data) {
         let text = fs::read_to_string(&path).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         let last = lines.get(lines.len().saturating_sub(12)..).unwrap_or_default();
         words.push_str(&format!("--- {}\n{}\n", path.display(), last.join("\n")));
     }
     words
+}
+
+/// Lists the logs that the cluster in `data` may have.
+pub(crate) fn logs(data: &Path) -> impl Iterator<Item = PathBuf> {
+    let logs = fs::read_dir(data.join("log")).into_iter().flatten().flatten().map(|entry| entry.path());
+    [harness_file(data, "up.log"), harness_file(data, "remount.log")].into_iter().chain(logs)
 }
 
 /// Returns the configuration with a top-level key set, placed before the first table.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_env::{Buffer, BufferPool, waits};
 use mooseng_protocol::pb;
+use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::rpc_metrics::Outcome;
 use mooseng_protocol::status::{CallError, TransportError};
 use mooseng_protocol::transport::{FrameStream, Socket};
@@ -135,6 +136,10 @@ impl<'a> PendingReads<'a> {
             }
             let at = self.in_flight.iter().position(|pending| pending.silent >= self.timeout)?;
             let peer = self.in_flight.get_mut(at)?.stream.reader().peer().to_owned();
+            // Read-ahead gives up sooner, which is no fault.
+            if self.timeout >= READ_TIMEOUT {
+                tracing::warn!(kind = pb::ReadChunkRequest::NAME, server = peer, "a request timed out");
+            }
             let deadline_ms = u64::try_from(self.timeout.as_millis()).unwrap_or(u64::MAX);
             Some((at, Err(TransportError::TimedOut { peer, deadline_ms }.into())))
         })?;

@@ -179,6 +179,9 @@ impl MasterClient {
         match &outcome {
             Err(CallError::Transport(_)) => {
                 *lacks_reply = true;
+                if self.now() >= begun.0 + TRY_MAX {
+                    tracing::warn!(kind = R::NAME, server = &*view.leader, "a request timed out");
+                }
                 // If one idle connection was closed, the others to that master probably were too.
                 if reused {
                     self.pool.retain(|address| *address != *connection.address);

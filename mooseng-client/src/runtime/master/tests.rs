@@ -1,11 +1,12 @@
 //! Tests of the master client against mock masters, with real sockets and scripted replies.
 
+use std::cell::Cell;
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
-use std::time::Instant;
 
-use mooseng_env::{SystemClock, SystemEntropy, nonce};
+use mooseng_env::stoppable_clock::StoppableClock;
+use mooseng_env::{SystemEntropy, nonce};
 use mooseng_protocol::frame::{FLAG_ERROR, FLAG_REPLY, Header};
 use mooseng_protocol::principal::{Keyring, Role};
 use mooseng_protocol::status::CallError;
@@ -16,8 +17,10 @@ use crate::config::ClientConfig;
 use crate::runtime::meta_cache::SharedCache;
 
 const CLUSTER_KEY: [u8; 32] = [7; 32];
-/// Far above the time that any step takes, and far below the timeouts that a caller must not wait for.
-const SOON: Duration = Duration::from_millis(1500);
+/// Only a step that hangs takes this long.
+const LIMIT: Duration = Duration::from_secs(30);
+/// Long enough for the next round of probes, and far below the timeout of an attempt.
+const PROBE_STEP: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rule {
@@ -137,13 +140,18 @@ fn serve(socket: Arc<Socket>, shared: &Shared) {
 }
 
 fn client(masters: &[&MockMaster]) -> Arc<MasterClient> {
+    client_and_clock(masters).0
+}
+
+fn client_and_clock(masters: &[&MockMaster]) -> (Arc<MasterClient>, Arc<StoppableClock>) {
     let config = ClientConfig {
         masters: masters.iter().map(|master| master.address.clone()).collect(),
         retry_ms: 30_000,
         ..ClientConfig::default()
     };
     let options = ClientOptions::from(config.clone());
-    let clock: Arc<dyn Clock> = Arc::new(SystemClock::default());
+    let stoppable = Arc::<StoppableClock>::default();
+    let clock: Arc<dyn Clock> = Arc::clone(&stoppable) as _;
     let identity = Identity::of(
         &options,
         Credentials::open(&options, Some(Keyring::derive(&CLUSTER_KEY).of(Role::Client).clone())).unwrap(),
@@ -152,24 +160,27 @@ fn client(masters: &[&MockMaster]) -> Arc<MasterClient> {
     let metrics = RpcMetrics::new(Arc::clone(&clock));
     let meta_cache = Arc::new(SharedCache::new(config.cache_ttl(), Arc::clone(&clock)));
     let op_queue = SharedOpQueue::new(config.name_delay(), meta_cache, Arc::clone(&clock));
-    Arc::new(
-        MasterClient::connect(&options, identity, SOON, metrics, op_queue, clock, Arc::new(SystemEntropy))
-            .unwrap(),
-    )
+    let client =
+        MasterClient::connect(&options, identity, LIMIT, metrics, op_queue, clock, Arc::new(SystemEntropy));
+    (Arc::new(client.unwrap()), stoppable)
 }
 
-fn timed_query(client: &MasterClient) -> Duration {
-    let begun = Instant::now();
-    let make = |session| pb::ResumeSessionRequest { session, ..Default::default() };
+/// Returns the number of attempts that a query takes.
+fn query(client: &MasterClient) -> u32 {
+    let attempts = Cell::new(0);
+    let make = |session| {
+        attempts.set(attempts.get() + 1);
+        pb::ResumeSessionRequest { session, ..Default::default() }
+    };
     assert_eq!(client.query("query", make).unwrap().timeout_ms, 5);
-    begun.elapsed()
+    attempts.get()
 }
 
 /// Sends a request from a new thread, and returns once `responded` has received it.
-fn request_unanswered(client: &Arc<MasterClient>, responded: &Receiver<u16>) -> JoinHandle<Duration> {
+fn request_unanswered(client: &Arc<MasterClient>, responded: &Receiver<u16>) -> JoinHandle<u32> {
     responded.try_iter().for_each(drop);
     let querying = Arc::clone(client);
-    let caller = std::thread::spawn(move || timed_query(&querying));
+    let caller = std::thread::spawn(move || query(&querying));
     while responded.recv().unwrap() != pb::ResumeSessionRequest::KIND {}
     caller
 }
@@ -179,31 +190,33 @@ fn client_finds_leader_at_any_position() {
     let ((a, _a), (b, _b), (c, _c)) =
         (MockMaster::start(Rule::Follows), MockMaster::start(Rule::Follows), MockMaster::start(Rule::Target));
     let client = client(&[&a, &b, &c]);
-    mooseng_env::stall::assert_below(timed_query(&client), SOON);
+    assert_eq!(query(&client), 1, "the client has forgotten the leader");
     assert_eq!(*client.leader().0, *c.address);
 }
 
 #[test]
 fn leader_crash_stalls_only_until_election() {
     let ((a, _a), (b, responded)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Follows));
-    let client = client(&[&a, &b]);
-    timed_query(&client);
+    let (client, clock) = client_and_clock(&[&a, &b]);
+    query(&client);
     drop(a);
-    let caller = request_unanswered(&client, &responded);
-    b.set(Rule::Target);
-    mooseng_env::stall::assert_below(caller.join().unwrap(), SOON);
+    clock.while_stopped(|| {
+        let caller = request_unanswered(&client, &responded);
+        b.set(Rule::Target);
+        caller.join().unwrap();
+    });
 }
 
 #[test]
 fn restarted_leader_is_retried_at_once() {
     let (a, _a) = MockMaster::start(Rule::Target);
     let (b, _b) = MockMaster::start(Rule::Follows);
-    let client = client(&[&a, &b]);
-    timed_query(&client);
+    let (client, clock) = client_and_clock(&[&a, &b]);
+    query(&client);
     // Reset the connections but keep listening, which is how a restart looks to an idle client.
     a.shared.open.lock().drain(..).for_each(|socket| socket.shutdown(Shutdown::Both).unwrap());
     let term = client.leader().1;
-    mooseng_env::stall::assert_below(timed_query(&client), SOON);
+    assert_eq!(clock.while_stopped(|| query(&client)), 2);
     assert_eq!(client.leader().1, term, "the client switched to another master");
 }
 
@@ -237,38 +250,50 @@ fn follower_that_names_a_dead_leader_is_asked_again_without_a_handshake() {
 #[test]
 fn leader_announcement_wakes_caller_of_frozen_leader() {
     let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Target));
-    let client = client(&[&a, &b]);
-    timed_query(&client);
+    let (client, clock) = client_and_clock(&[&a, &b]);
+    query(&client);
     a.set(Rule::Frozen);
-    let caller = request_unanswered(&client, &responded);
-    client.watch().claimed(&b.address);
-    mooseng_env::stall::assert_below(caller.join().unwrap(), SOON);
+    clock.while_stopped(|| {
+        let caller = request_unanswered(&client, &responded);
+        client.watch().claimed(&b.address);
+        assert_eq!(caller.join().unwrap(), 2);
+    });
 }
 
 #[test]
 fn probe_finds_leader_after_missed_announcement() {
     let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Follows));
-    let client = client(&[&a, &b]);
-    let (mux, _) = Mux::connect(&b.address, &client.control_caller(), SOON, |_, _| {}).unwrap();
+    let (client, clock) = client_and_clock(&[&a, &b]);
+    let (mux, _) = Mux::connect(&b.address, &client.control_caller(), LIMIT, |_, _| {}).unwrap();
     client.watch().add_link(&b.address, &mux);
     a.set(Rule::Frozen);
-    let caller = request_unanswered(&client, &responded);
-    b.set(Rule::Target);
-    mooseng_env::stall::assert_below(caller.join().unwrap(), SOON);
+    clock.while_stopped(|| {
+        clock.advance(PROBE_STEP);
+        let caller = request_unanswered(&client, &responded);
+        // The first probe comes before the election.
+        while client.watch().probe_replies() == 0 && !caller.is_finished() {
+            clock.sleep(Duration::from_millis(1));
+        }
+        b.set(Rule::Target);
+        clock.advance(PROBE_STEP);
+        assert_eq!(caller.join().unwrap(), 2);
+    });
 }
 
 #[test]
 fn leader_announcement_wakes_dialling_caller() {
     let ((a, responded), (b, _b)) = (MockMaster::start(Rule::Target), MockMaster::start(Rule::Target));
-    let client = client(&[&a, &b]);
+    let (client, clock) = client_and_clock(&[&a, &b]);
     client.pool.retain(|_| false);
     a.set(Rule::Frozen);
     responded.try_iter().for_each(drop);
     let querying = Arc::clone(&client);
-    let caller = std::thread::spawn(move || timed_query(&querying));
-    assert_eq!(responded.recv().unwrap(), pb::Hello::KIND);
-    client.watch().claimed(&b.address);
-    assert!(caller.join().unwrap() < Duration::from_millis(900), "less than the time-out of a hello");
+    clock.while_stopped(|| {
+        let caller = std::thread::spawn(move || query(&querying));
+        assert_eq!(responded.recv().unwrap(), pb::Hello::KIND);
+        client.watch().claimed(&b.address);
+        assert_eq!(caller.join().unwrap(), 2);
+    });
 }
 
 #[test]
@@ -279,7 +304,7 @@ fn burst_of_calls_shares_connections() {
     std::thread::scope(|scope| {
         // The master answers nothing until all calls have begun.
         let _paused = a.shared.rule.lock();
-        (0..CALLERS).for_each(|_| drop(scope.spawn(|| timed_query(&client))));
+        (0..CALLERS).for_each(|_| drop(scope.spawn(|| query(&client))));
         while client.pending_since.lock().len() < CALLERS {
             std::thread::yield_now();
         }
@@ -296,7 +321,7 @@ fn interrupt_cancels_only_unsent_mutation() {
         let request = |_| pb::ResumeSessionRequest::default();
         interrupt::within(Duration::ZERO, || client.numbered(Kind::Change, "change", request))
     };
-    timed_query(&client);
+    query(&client);
     a.set(Rule::Frozen);
     responded.try_iter().for_each(drop);
     std::thread::scope(|scope| {

@@ -19,7 +19,7 @@ impl State {
                 self.along_chain(id, &request.chain, |server| {
                     let copy = server.adopt(request.chunk, request.version)?;
                     let end = request.offset as usize + payload.len();
-                    copy.resize(copy.len().max(end), 0);
+                    set_length(copy, copy.len().max(end));
                     copy[request.offset as usize..end].copy_from_slice(payload);
                     if request.sync {
                         server.synced.insert(request.chunk);
@@ -42,7 +42,7 @@ impl State {
             pb::TruncateChunkRequest::KIND => {
                 let request: pb::TruncateChunkRequest = decode_request(frame);
                 self.along_chain(id, &request.chain, |server| {
-                    server.adopt(request.chunk, request.version)?.resize(request.length as usize, 0);
+                    set_length(server.adopt(request.chunk, request.version)?, request.length as usize);
                     Ok(())
                 })?;
                 reply(&pb::TruncateChunkReply {})
@@ -100,6 +100,14 @@ impl State {
             checksums,
         })
     }
+}
+
+/// Unoptimised, `Vec::resize` takes seconds to fill a chunk, during which no fake server replies.
+fn set_length(copy: &mut Vec<u8>, length: usize) {
+    let mut resized = vec![0; length];
+    let kept = length.min(copy.len());
+    resized[..kept].copy_from_slice(&copy[..kept]);
+    *copy = resized;
 }
 
 impl Server {

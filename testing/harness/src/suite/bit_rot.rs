@@ -18,13 +18,14 @@ use super::{Context, Outcome};
 use crate::chunks::Chunks;
 use crate::cluster::Cluster;
 use crate::random::Random;
+use crate::stall::Timeout;
 use crate::tree;
 use crate::{shell, wait};
 
 const SERVERS: u32 = 6;
 const THREADS: usize = 3;
 const LIMIT: Duration = Duration::from_secs(120);
-/// The limit for one operation. It usually takes half a second, but the machine may be busy.
+/// The limit for one operation in a timed run. It usually takes half a second, but the machine may be busy.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// Acknowledged operations of the load while two servers are dead.
 const OPERATIONS: u64 = 60;
@@ -84,6 +85,7 @@ fn kill_pairs(context: &Context, cluster: &mut Cluster, dir: &Path, random: &mut
         "bit_rot: {pairs} pairs of servers were killed; the longest operation took {} ms",
         stall.as_millis()
     );
+    Timeout::Request.expect_none(cluster.data())?;
     ensure!(stall < crate::stall::limit(STALL_MAX), "an operation took {stall:?}");
     load.finish().map(drop)
 }

@@ -23,6 +23,7 @@ pub(crate) use self::net::sweep_leftovers;
 use super::shared::{KernelLeases, Shared};
 use super::{Context, Outcome};
 use crate::extra_mount::NO_KERNEL_LEASES;
+use crate::stall::Timeout;
 use crate::{shell, status, wait};
 
 const WORKERS: usize = 8;
@@ -33,7 +34,7 @@ const MASTERS: u8 = 3;
 /// Load before the fault, and after its end.
 const BEFORE: Duration = Duration::from_millis(700);
 const AFTER: Duration = Duration::from_millis(1500);
-/// A longer stall fails the benchmark for any fault, as does one of the fault's own length.
+/// A longer stall fails a timed run for any fault, as does one of the fault's own length.
 const STALL_MAX: Duration = Duration::from_secs(5);
 const SYNC_LIMIT: Duration = Duration::from_secs(60);
 const FSCK_LIMIT: Duration = Duration::from_secs(60);
@@ -133,6 +134,7 @@ impl Round {
         let fault_start = shared.now();
         self.fault.begin(deployment, &victim)?;
         wait::sleep(self.fault.lasts())?;
+        // The fault lasts until every worker has got past it.
         load.wait_for_progress().with_context(|| deployment.log_tails())?;
         let output = self.fault.end(deployment, &victim)?;
         if self.victim == Victim::Leader {
@@ -159,6 +161,7 @@ impl Round {
             stall.as_millis(),
             started.elapsed().as_secs(),
         );
+        Timeout::Request.expect_none(deployment.data())?;
         ensure!(
             stall < crate::stall::limit(self.fault.lasts().min(STALL_MAX)),
             "a client stalled for {} ms\n{}",

@@ -7,8 +7,10 @@ use anyhow::{Context as _, Result, bail};
 
 use super::stream::{self, StreamResult};
 use super::{Context, Outcome};
+use crate::cluster::Cluster;
+use crate::stall::Timeout;
 
-/// The limit for any call. Calls usually take a fraction of a second, but the machine may be busy; timeouts are longer.
+/// The limit for any call in a timed run. Calls usually take a fraction of a second.
 const STALL_MAX: Duration = Duration::from_secs(5);
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
@@ -17,7 +19,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     let first = cluster.mount_point().join("written-while-one-dies");
     let written = stream::write(&first, mib, 1, || cluster.kill("chunkserver-1"))
         .with_context(|| cluster.log_tails())?;
-    expect_no_stall("write", &written)?;
+    expect_no_stall(&cluster, "write", &written)?;
     cluster.remount()?;
     let back = stream::read(&first, mib, || Ok(())).with_context(|| cluster.log_tails())?;
     expect_hash("the file written while a chunkserver died", &written, &back)?;
@@ -31,16 +33,17 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     cluster.remount()?;
     let back =
         stream::read(&second, mib, || cluster.kill("chunkserver-2")).with_context(|| cluster.log_tails())?;
-    expect_no_stall("read", &back)?;
+    expect_no_stall(&cluster, "read", &back)?;
     expect_hash("the file read while a chunkserver died", &written, &back)?;
     Ok(Outcome::Passed)
 }
 
-fn expect_no_stall(what: &str, streamed: &StreamResult) -> Result<()> {
+fn expect_no_stall(cluster: &Cluster, what: &str, streamed: &StreamResult) -> Result<()> {
     let (stall, sync) = (streamed.stall.as_millis(), streamed.sync.as_millis());
     println!(
         "kill_chunkserver: longest stall of one call in the {what}: {stall} ms; the sync after it: {sync} ms"
     );
+    Timeout::Request.expect_none(cluster.data()).with_context(|| format!("the {what}"))?;
     if streamed.stall > crate::stall::limit(STALL_MAX) {
         bail!("a {what} stalled for {stall} ms when a chunkserver died");
     }

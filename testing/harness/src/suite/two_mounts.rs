@@ -72,7 +72,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         ("contested", &|| replaced::contested(points)),
         ("races", &|| races::races(points)),
         ("length", &|| length::extended(points, false)),
-        ("storm", &|| storm::storm(points)),
+        ("storm", &|| storm::storm(&cluster, points)),
         ("negative entries", &|| storm::negative_entries(points)),
         ("listings", &|| listings::listed(points, rounds(context), seed)),
         ("long listings", &|| listings::long(points)),

@@ -61,7 +61,7 @@ impl Deployment {
         1..=u8::try_from(self.options.masters).unwrap_or(u8::MAX)
     }
 
-    fn data(&self) -> &Path {
+    pub(super) fn data(&self) -> &Path {
         &self.options.data
     }
 

@@ -36,7 +36,8 @@ fn run(cluster: &mut dyn Stretched, fault: Fault, round: u64, seed: u64) -> Resu
     let mut stalls = Vec::new();
     for (region, writer) in writers.iter_mut().filter(|(region, _)| survivors.contains(region)) {
         let limit = crate::stall::limit(if ends(fault).contains(region) { END_STALL_MAX } else { STALL_MAX });
-        writer.wait_for_progress(limit + WRITE_LIMIT)?;
+        // The fault outlasts this wait, so a writer that depends on the lost region or link fails it.
+        writer.wait_for_progress(limit + WRITE_LIMIT).with_context(|| format!("the writer in {region}"))?;
         let stall = writer.synced().stall;
         ensure!(stall < limit, "the writer in {region} stalled for {} ms", stall.as_millis());
         stalls.push(format!("{region} {} ms", stall.as_millis()));

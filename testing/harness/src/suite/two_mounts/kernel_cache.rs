@@ -16,7 +16,7 @@ use crate::wait;
 
 /// Directories with one file each, since a recently changed one is not cached for long.
 const PLACES: u32 = 60;
-/// Deadline for a resumed mount to invalidate its kernel's cache.
+/// Deadline for a resumed mount to invalidate its kernel's cache. Otherwise the old entries stay for an hour.
 const LATEST: Duration = Duration::from_secs(2);
 const MODE: u32 = 0o600;
 

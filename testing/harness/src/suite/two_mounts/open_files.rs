@@ -78,6 +78,7 @@ pub(super) fn frozen(writes: &ExtraMount, reads: &ExtraMount) -> Result<()> {
     let written = fs::remove_file(other).and_then(|()| write(1));
     reads.signal(Signal::CONT);
     written?;
+    // Cached pages do not expire, so only a revalidation ends this wait.
     wait::until(crate::stall::limit(SHOWN_WITHIN), "what was written while the reader was frozen", || {
         shows(1)
     })?;

@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
 
+use crate::cluster::Cluster;
+use crate::stall::Timeout;
+
 const FILES: usize = 2000;
 /// New directories in which files are awaited, and the programs that create one in each.
 const PLACES: usize = 100;
@@ -14,17 +17,27 @@ const CREATORS: usize = 6;
 /// A deadlock ends when an acknowledgement times out, after a second. Shorter stalls depend on the machine and are only
 /// printed.
 const DEADLOCK: Duration = Duration::from_secs(1);
+/// One create per mount may be slowed by a busy machine.
+const SLOW_MAX: usize = 2;
 
-pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
+pub(super) fn storm(cluster: &Cluster, points: [&Path; 2]) -> Result<()> {
     let directories = points.map(|point| point.join("storm"));
     fs::create_dir(&directories[0])?;
+    let timeouts = || Timeout::Invalidation.logged(cluster.data()).map(|lines| lines.len());
+    let earlier = timeouts()?;
     let create = |mount: usize| -> Result<Vec<Duration>> {
         let timed = |number: usize| {
             // Gives this kernel entries to invalidate.
             directories[mount].join(format!("{}-{}", 1 - mount, number + 1)).try_exists()?;
             let started = Instant::now();
             File::create_new(directories[mount].join(format!("{mount}-{number}")))?;
-            Ok(started.elapsed())
+            let took = started.elapsed();
+            // After each slow create, since thousands of deadlocks would take an hour.
+            if took >= DEADLOCK || number == FILES - 1 {
+                let count = timeouts()? - earlier;
+                ensure!(count <= SLOW_MAX, "{count} deadlocks ended only by a timeout");
+            }
+            Ok(took)
         };
         (0..FILES).map(timed).collect()
     };
@@ -38,8 +51,10 @@ pub(super) fn storm(points: [&Path; 2]) -> Result<()> {
         "two_mounts: storm: {} creates, median {median:.1?}, p99 {p99:.1?}, longest {longest:.1?}",
         times.len()
     );
-    // One create per mount may have been slowed by a busy disk.
-    ensure!(times[times.len() - 3] < crate::stall::limit(DEADLOCK), "creates have waited for each other");
+    ensure!(
+        times[times.len() - 1 - SLOW_MAX] < crate::stall::limit(DEADLOCK),
+        "creates have waited for each other"
+    );
     for directory in &directories {
         ensure!(fs::read_dir(directory)?.count() == 2 * FILES, "{} lacks names", directory.display());
     }
