@@ -17,6 +17,7 @@ mod content;
 mod deferred;
 mod delegated;
 mod entry;
+mod exempt;
 mod export;
 mod growth;
 mod inherit;
@@ -200,11 +201,15 @@ impl Command {
         {
             return result;
         }
-        match () {
-            () if self.awaited_tail(t).is_some() => Err(FsError::LeaseHeld),
-            () if t.is_shared() => self.run_captured(t, stamp),
-            () if t.quotas.limits.is_empty() => self.dispatch(t, stamp),
-            () => self.run_within_quotas(t, stamp),
+        if self.awaited_tail(t).is_some() {
+            Err(FsError::LeaseHeld)
+        } else if t.is_shared() {
+            // A shared cell has no quotas.
+            self.run_captured(t, stamp)
+        } else if t.quotas.limits.is_empty() {
+            self.dispatch(t, stamp)
+        } else {
+            self.run_within_quotas(t, stamp)
         }
     }
 

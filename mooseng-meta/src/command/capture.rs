@@ -1,7 +1,9 @@
 //! Runs a client's command in a shared cell: checks the restrictions first, and updates the map afterwards.
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use mooseng_types::{FsError, TimeNs};
 
+use super::exempt::exempt_commands;
 use super::{AttrCommand, ClassCommand, Command, ContentCommand, NameCommand, RenameMode, TrashCommand};
 use crate::journal::Journal;
 use crate::op::shared::{self, limits};
@@ -31,7 +33,7 @@ impl Command {
                 &mut grant.attr
             }
             Ok(Reply::Attr(attr)) => attr,
-            _ => return result,
+            Ok(_) | Err(_) => return result,
         };
         if attr.nlink == 0 {
             // The file may have been linked back.
@@ -51,7 +53,7 @@ impl Command {
             }
             // The changes inside these are captured when they run.
             Self::Batch(_) | Self::Late(_) | Self::Lock(_) => Journal::Off,
-            Self::Repair(_) | Self::Cluster(_) | Self::Class(_) | Self::Trash(_) => Journal::Off,
+            exempt_commands!() => Journal::Off,
         }
     }
 
@@ -59,7 +61,9 @@ impl Command {
         match self {
             Self::Own(delegated) => delegated.change().check_shared(t),
             Self::Name(NameCommand::RemoveAs { change, .. }) => Self::Name(*change.clone()).check_shared(t),
-            Self::Name(NameCommand::Replace(it)) => it.steps().try_for_each(|step| step.check_shared(t)),
+            Self::Name(NameCommand::Replace(replacement)) => {
+                replacement.steps().try_for_each(|step| step.check_shared(t))
+            }
             Self::Name(NameCommand::Create { name, .. })
             | Self::Trash(TrashCommand::Restore { name, .. }) => limits::check_name(name),
             Self::Name(NameCommand::Link { inode, new_name, .. }) => {
@@ -81,7 +85,33 @@ impl Command {
                 limits::check_xattr(t, *inode, name, value)
             }
             Self::Attr(AttrCommand::SetAcl { value, .. }) => limits::check_acl(value),
-            _ => Ok(()),
+            // The changes inside these are checked when they run.
+            Self::Batch(_) | Self::Late(_) | Self::Lock(_) => Ok(()),
+            Self::Name(
+                NameCommand::Unlink { .. }
+                | NameCommand::Rmdir { .. }
+                | NameCommand::CreateUnnamed { .. }
+                | NameCommand::Resolve(_),
+            )
+            | Self::Attr(
+                AttrCommand::SetAttr { .. }
+                | AttrCommand::RemoveXattr { .. }
+                | AttrCommand::SetAccessTime { .. }
+                | AttrCommand::SetFlags { .. },
+            )
+            | Self::Content(
+                ContentCommand::GrantWrite { .. }
+                | ContentCommand::GrantParts { .. }
+                | ContentCommand::JoinChain { .. }
+                | ContentCommand::CommitWrite { .. }
+                | ContentCommand::CommitPacked { .. }
+                | ContentCommand::WriteInline { .. }
+                | ContentCommand::ReleaseLease { .. }
+                | ContentCommand::Fallocate(_)
+                | ContentCommand::Share(_),
+            )
+            | Self::Class(ClassCommand::Set { .. })
+            | exempt_commands!() => Ok(()),
         }
     }
 }

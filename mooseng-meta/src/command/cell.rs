@@ -123,7 +123,14 @@ impl CellCommand {
                 path.iter().for_each(|(parent, _)| with(*parent))
             }
             Self::Seal { cell, .. } => with(cell.root()),
-            _ => {}
+            Self::AddMirror { .. }
+            | Self::SetMirror { .. }
+            | Self::SetPrimary { .. }
+            | Self::Activate { .. }
+            | Self::SetVoters { .. }
+            | Self::BeginRemoval { .. }
+            | Self::CancelRemoval { .. }
+            | Self::Remove { .. } => {}
         }
     }
 

@@ -143,7 +143,10 @@ impl ContentCommand {
             }
             Self::CommitWrite { chunks, .. } if has_blocks(chunks) => FormatVersion::POSIX,
             Self::CommitWrite { chunks, .. } if has_patches(chunks) => FormatVersion::PATCHES,
-            _ => FormatVersion::FIRST,
+            Self::GrantWrite { .. }
+            | Self::CommitWrite { .. }
+            | Self::WriteInline { .. }
+            | Self::ReleaseLease { .. } => FormatVersion::FIRST,
         }
     }
 

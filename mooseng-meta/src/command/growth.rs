@@ -1,9 +1,11 @@
 //! Checks commands against the quotas. A missing object passes, so that the command reports it.
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use mooseng_types::quota::{Account, Amount};
 use mooseng_types::{FsError, InodeId, SetAttr, TimeNs};
 
-use super::{AttrCommand, Command, ContentCommand, NameCommand, TrashCommand};
+use super::exempt::exempt_commands;
+use super::{AttrCommand, ClassCommand, Command, ContentCommand, NameCommand, TrashCommand};
 use crate::op::usage;
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -15,7 +17,7 @@ impl Command {
     /// Executes the command in a cell that has quotas.
     pub(super) fn run_within_quotas(&self, t: &mut Tables, stamp: TimeNs) -> Result<Reply, FsError> {
         let outer = t.context.is_write_back;
-        t.context.is_write_back |= matches!(self, Self::Own(_) | Self::Late(_));
+        t.context.is_write_back |= self.is_write_back();
         if !t.context.is_write_back {
             // The earlier changes of a batch count.
             usage::settle(t);
@@ -25,6 +27,22 @@ impl Command {
         result
     }
 
+    /// Whether a client has already reported the change to a program as done.
+    fn is_write_back(&self) -> bool {
+        match self {
+            Self::Own(_) | Self::Late(_) => true,
+            Self::Name(_)
+            | Self::Attr(_)
+            | Self::Content(_)
+            | Self::Repair(_)
+            | Self::Cluster(_)
+            | Self::Class(_)
+            | Self::Trash(_)
+            | Self::Batch(_)
+            | Self::Lock(_) => false,
+        }
+    }
+
     fn check_quotas(&self, t: &Tables) -> Result<(), FsError> {
         match self {
             Self::Own(delegated) => delegated.change().check_quotas(t),
@@ -32,8 +50,18 @@ impl Command {
             Self::Attr(AttrCommand::SetAttr { inode, change, .. }) => check_attributes(t, *inode, change),
             Self::Content(command) => check_content(t, command),
             Self::Trash(TrashCommand::Restore { inode, parent, .. }) => check_first_name(t, *inode, *parent),
-            // The others add nothing, or wrap changes that are checked when they run.
-            _ => Ok(()),
+            // The changes inside these are checked when they run.
+            Self::Batch(_) | Self::Late(_) | Self::Lock(_) => Ok(()),
+            // Quotas count only inodes and lengths.
+            Self::Attr(
+                AttrCommand::SetXattr { .. }
+                | AttrCommand::RemoveXattr { .. }
+                | AttrCommand::SetAcl { .. }
+                | AttrCommand::SetAccessTime { .. }
+                | AttrCommand::SetFlags { .. },
+            )
+            | Self::Class(ClassCommand::Set { .. })
+            | exempt_commands!() => Ok(()),
         }
     }
 }
@@ -56,9 +84,17 @@ fn check_name(t: &Tables, command: &NameCommand) -> Result<(), FsError> {
         NameCommand::Whiteout { parent, new_parent, uid, gid, .. } => {
             check_move(t, parent, new_parent).and(check_create(t, parent, uid, gid))
         }
-        NameCommand::Replace(ref it) => it.steps().try_for_each(|step| step.check_quotas(t)),
+        NameCommand::Replace(ref replacement) => {
+            replacement.steps().try_for_each(|step| step.check_quotas(t))
+        }
         NameCommand::RemoveAs { ref change, .. } => check_name(t, change),
-        _ => Ok(()),
+        // The name exists, so the command creates nothing.
+        NameCommand::Create { .. } => Ok(()),
+        // The file counts from its first name on.
+        NameCommand::CreateUnnamed { .. } => Ok(()),
+        // Only shared cells have conflicts, and they have no quotas.
+        NameCommand::Resolve(_) => Ok(()),
+        NameCommand::Unlink { .. } | NameCommand::Rmdir { .. } => Ok(()),
     }
 }
 

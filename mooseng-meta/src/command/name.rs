@@ -147,7 +147,11 @@ impl NameCommand {
             Self::CreateUnnamed { .. } | Self::Whiteout { .. } => FormatVersion::POSIX,
             Self::Resolve(_) => FormatVersion::CELLS,
             Self::RemoveAs { .. } | Self::Replace(_) => FormatVersion::RESILIENCE,
-            _ => FormatVersion::FIRST,
+            Self::Create { .. }
+            | Self::Link { .. }
+            | Self::Unlink { .. }
+            | Self::Rmdir { .. }
+            | Self::Rename { .. } => FormatVersion::FIRST,
         }
     }
 

@@ -1,8 +1,10 @@
 //! The commands that a read-only cell, or a snapshot, accepts.
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use mooseng_types::lock::LockMode;
 use mooseng_types::{FileName, FormatVersion, FsError, InodeId};
 
+use super::exempt::exempt_commands;
 use super::{AttrCommand, ClassCommand, Command, ContentCommand, LockCommand, NameCommand, TrashCommand};
 use crate::op::{local, lost_found};
 use crate::reply::Reply;
@@ -12,17 +14,29 @@ use crate::tables::Tables;
 impl Command {
     /// Returns the result of a command that would change an object of a snapshot.
     pub(super) fn result_in_snapshot(&self, t: &Tables) -> Option<Result<Reply, FsError>> {
-        let (trees, mut is_shown) = (&t.rows.trees, false);
+        let trees = &t.rows.trees;
+        if trees.snapshots.is_empty() {
+            return None;
+        }
+        let mut is_shown = false;
         match self {
-            _ if trees.snapshots.is_empty() => {}
+            Self::Attr(AttrCommand::SetAccessTime { inode, .. }) => {
+                return trees.shows(*inode).then_some(Ok(Reply::Done));
+            }
+            // The changes inside these are checked when they run.
             Self::Batch(_) | Self::Lock(_) => {}
             Self::Class(ClassCommand::Set { inodes, .. }) => {
-                is_shown = inodes.iter().any(|it| trees.shows(*it))
+                is_shown = inodes.iter().any(|inode| trees.shows(*inode))
             }
-            _ => self.each_object(&mut |inode| is_shown |= trees.shows(inode)),
+            Self::Name(_)
+            | Self::Attr(_)
+            | Self::Content(_)
+            | Self::Late(_)
+            | Self::Own(_)
+            | Self::Trash(TrashCommand::Restore { .. })
+            | exempt_commands!() => self.each_object(&mut |inode| is_shown |= trees.shows(inode)),
         }
-        let is_read = matches!(self, Self::Attr(AttrCommand::SetAccessTime { .. }));
-        is_shown.then_some(if is_read { Ok(Reply::Done) } else { Err(FsError::ReadOnly) })
+        is_shown.then_some(Err(FsError::ReadOnly))
     }
 
     /// Returns the result in a read-only cell, or `None` if the command runs there as usual.
@@ -52,7 +66,15 @@ impl Command {
             | Self::Late(_)
             | Self::Own(_) => false,
             // The changes inside a batch or a lock command are checked when they run.
-            _ => true,
+            Self::Batch(_)
+            | Self::Lock(
+                LockCommand::Deny
+                | LockCommand::Return { .. }
+                | LockCommand::Revoke { .. }
+                | LockCommand::Acknowledge { .. }
+                | LockCommand::Create { .. },
+            )
+            | exempt_commands!() => true,
         };
         (!is_accepted).then_some(Err(FsError::ReadOnly))
     }

@@ -1,8 +1,10 @@
 //! The commands that must wait until a file's open tail is closed, even if they come from its writer.
+#![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use mooseng_types::InodeId;
 
-use super::{AttrCommand, Command, ContentCommand};
+use super::exempt::exempt_commands;
+use super::{AttrCommand, ClassCommand, Command, ContentCommand, NameCommand, TrashCommand};
 use crate::tables::Tables;
 
 impl Command {
@@ -26,7 +28,29 @@ impl Command {
                 | ContentCommand::WriteInline { .. }
                 | ContentCommand::ReleaseLease { .. } => None,
             },
-            _ => None,
+            Self::Batch(_) | Self::Late(_) | Self::Own(_) | Self::Lock(_) => None,
+            Self::Attr(
+                AttrCommand::SetXattr { .. }
+                | AttrCommand::RemoveXattr { .. }
+                | AttrCommand::SetAcl { .. }
+                | AttrCommand::SetAccessTime { .. }
+                | AttrCommand::SetFlags { .. },
+            )
+            | Self::Name(
+                NameCommand::Create { .. }
+                | NameCommand::Link { .. }
+                | NameCommand::Unlink { .. }
+                | NameCommand::Rmdir { .. }
+                | NameCommand::Rename { .. }
+                | NameCommand::CreateUnnamed { .. }
+                | NameCommand::Whiteout { .. }
+                | NameCommand::Resolve(_)
+                | NameCommand::RemoveAs { .. }
+                | NameCommand::Replace(_),
+            )
+            | Self::Class(ClassCommand::Set { .. })
+            | Self::Trash(TrashCommand::Restore { .. })
+            | exempt_commands!() => None,
         };
         file.filter(is_open)
     }
