@@ -8,16 +8,27 @@ use crate::key::{self, tree};
 /// What refers to a shared chunk: a position in a file, now or in the past.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Holder {
-    /// 0 for the file itself, the table of a snapshot's image, or [`Self::PIN`] and a mirror's snapshot.
+    /// [`Self::LIVE_FILE`], the table of a snapshot's image, or [`Self::PIN`] and a mirror's snapshot.
     pub(crate) table: u64,
     pub(crate) at: (InodeId, ChunkIndex),
 }
 
 impl Holder {
+    /// In place of a table: the file as it is now.
+    pub(crate) const LIVE_FILE: u64 = 0;
     pub(crate) const PIN: u64 = 1 << 63;
 
     pub(crate) fn file(at: (InodeId, ChunkIndex)) -> Self {
-        Self { table: 0, at }
+        Self { table: Self::LIVE_FILE, at }
+    }
+
+    pub(crate) fn is_live_file(self) -> bool {
+        self.table == Self::LIVE_FILE
+    }
+
+    /// Returns the table, if the holder is a snapshot's image.
+    pub(crate) fn image_table(self) -> Option<u64> {
+        (!self.is_live_file() && self.table < Self::PIN).then_some(self.table)
     }
 
     pub(crate) fn key(self, chunk: ChunkId) -> Vec<u8> {

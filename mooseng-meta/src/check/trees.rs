@@ -40,7 +40,7 @@ fn with_base(t: &Tables, top: ChunkId) -> impl Iterator<Item = ChunkId> {
 fn top_of(t: &Tables, Holder { table, at }: Holder) -> Option<ChunkId> {
     let key = key::file_chunk(at.0, at.1);
     match table {
-        0 => t.row(&key).map(Number::chunk),
+        Holder::LIVE_FILE => t.row(&key).map(Number::chunk),
         Holder::PIN.. => match t.row(&key::pin::pin(table - Holder::PIN, at))? {
             Pin::Preserved(extent) => Some(extent.chunk),
             Pin::Shared(_) | Pin::Released => None,

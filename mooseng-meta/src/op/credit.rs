@@ -33,7 +33,7 @@ impl Tables {
         let promised = self
             .credit_holders(account)
             .map(|(_, left)| left)
-            .chain(carries.iter().map(|(_, it)| it.amount()));
+            .chain(carries.iter().map(|(_, carry)| carry.amount()));
         let room = status.limit - status.used;
         (room, promised.fold(room, |free, promised| free - promised))
     }
@@ -51,8 +51,13 @@ impl Tables {
         // The shares shrink near the limit, and leave enough for further sessions.
         let shares = 8 + 4 * self.credit_holders(account).count() as u64;
         let share = (free - nameless - need).zip(SURPLUS_MAX, |spare, most| most.min(spare / shares));
-        let top_up = share - self.quotas.credit(account, session).left;
-        Ok(need + top_up.zip(need.zip(share, |need, share| if need > 0 { share } else { 0 }), u64::max))
+        let held = self.quotas.credit(account, session).left;
+        // A resource that has run out gets a whole share. The other is only topped up to one.
+        let surplus =
+            |need: u64, share: u64, held: u64| if need > 0 { share } else { share.saturating_sub(held) };
+        let inodes = surplus(need.inodes, share.inodes, held.inodes);
+        let bytes = surplus(need.bytes, share.bytes, held.bytes);
+        Ok(need + Amount { inodes, bytes })
     }
 
     /// Checks that the requesting session may add to these accounts.
@@ -63,10 +68,14 @@ impl Tables {
         is_write_back: bool,
     ) -> Result<(), FsError> {
         let is_allowed = |account: &Account| {
-            let credit = self.context.session.map(|it| self.quotas.credit(*account, it)).unwrap_or_default();
-            is_write_back && credit.overdraft.fits(OVERDRAFT_MAX)
-                || need.fits(credit.left)
-                || need.fits(credit.left + self.room(*account, self.steady_now()).1)
+            let credit =
+                self.context.session.map(|session| self.quotas.credit(*account, session)).unwrap_or_default();
+            let may_overdraw = is_write_back && credit.overdraft.fits(OVERDRAFT_MAX);
+            if may_overdraw || need.fits(credit.left) {
+                return true;
+            }
+            let (_, unpromised) = self.room(*account, self.steady_now());
+            need.fits(credit.left + unpromised)
         };
         if accounts.iter().all(is_allowed) { Ok(()) } else { Err(FsError::QuotaExceeded) }
     }
@@ -107,12 +116,12 @@ pub(super) fn end_session(t: &mut Tables, session: SessionId) {
 }
 
 fn excess(t: &Tables, account: Account) -> Amount {
-    t.quota_status(account, t.steady_now()).map_or(Amount::ZERO, |it| it.used - it.limit)
+    t.quota_status(account, t.steady_now()).map_or(Amount::ZERO, |status| status.used - status.limit)
 }
 
 /// Debits the growth that the totals have just received to the requesting session.
 pub(super) fn debit(t: &mut Tables, account: Account, growth: Amount) {
-    let Some(session) = t.context.session.filter(|it| t.windows.contains_key(it)) else { return };
+    let Some(session) = t.context.session.filter(|session| t.windows.contains_key(session)) else { return };
     let mut credit = t.quotas.credit(account, session);
     if !growth.fits(credit.left) {
         // One small write can make a sparse file arbitrarily long.

@@ -104,7 +104,7 @@ fn mirrored_views(t: &Tables, chunk: ChunkId, row: &ChunkRow) -> Vec<ChunkRow> {
         return vec![row.clone()];
     }
     let files =
-        t.references(chunk, usize::MAX).into_iter().map(|it| it.0).take_while(|holder| holder.table == 0);
+        t.references(chunk, usize::MAX).into_iter().map(|it| it.0).take_while(|holder| holder.is_live_file());
     files.filter_map(|it| t.chunk_at(it.at.0, it.at.1)).filter(|it| it.0 == chunk).map(|it| it.1).collect()
 }
 

@@ -46,7 +46,7 @@ impl Tables {
             None => Holder::file(at),
             Some((number, original)) => {
                 let image = self.rows.head(&key::file_chunk(original, at.1)).as_of(number);
-                Holder { table: image.map_or(0, |(table, _)| table), at: (original, at.1) }
+                Holder { table: image.map_or(Holder::LIVE_FILE, |(table, _)| table), at: (original, at.1) }
             }
         };
         Some(self.row::<Reference>(&holder.key(chunk))?.view(row, at))
@@ -96,7 +96,8 @@ impl Tables {
     pub(crate) fn preserve_extent(&mut self, at: ExtentId) {
         let key = key::file_chunk(at.0, at.1);
         let due = self.rows.image_due(&key, at.0);
-        if !self.shares_chunks() || due.is_none() && self.rows.snapshots().open().next().is_none() {
+        let may_be_needed = due.is_some() || self.rows.snapshots().open().next().is_some();
+        if !self.shares_chunks() || !may_be_needed {
             return;
         }
         // No snapshot contains a committed chunk that was leased at its cut, and later grants have passed here.
@@ -104,7 +105,9 @@ impl Tables {
             row.lease.is_none() && !row.is_uncommitted() && !self.is_tail(*chunk, row)
         });
         if let Some((table, cover)) = due {
-            idle.iter().for_each(|(chunk, row)| self.hold_extent(*chunk, row, Holder { table, at }));
+            if let Some((chunk, row)) = &idle {
+                self.hold_extent(*chunk, row, Holder { table, at });
+            }
             let value = idle.as_ref().map(|(chunk, _)| Number(chunk.raw()).encode().into());
             self.rows.put_tree_image(table, &key, &TreeImage { cover, value });
         }
@@ -125,7 +128,9 @@ impl Tables {
     pub(crate) fn release_extent(&mut self, chunk: ChunkId, holder: Holder) {
         let base = self.chunk(chunk).and_then(|row| row.below);
         self.release(chunk, holder);
-        base.into_iter().for_each(|base| self.release(base.chunk, holder));
+        if let Some(base) = base {
+            self.release(base.chunk, holder);
+        }
     }
 
     /// Makes a file's own chunk a shared one.
@@ -144,23 +149,35 @@ impl Tables {
 
     /// Sets or deletes a reference. A chunk that no file has counts for the oldest snapshot that holds it.
     pub(crate) fn set_reference(&mut self, chunk: ChunkId, holder: Holder, reference: Option<&Reference>) {
-        let payer = |t: &Self| {
-            t.references(chunk, 1).pop().map(|it| it.0.table).filter(|it| (1..Holder::PIN).contains(it))
-        };
-        let before = payer(self);
+        let old_payer = self.paying_table(chunk);
         match reference {
             Some(reference) => self.rows.put(&holder.key(chunk), reference.to_row()),
             None => self.rows.delete(&holder.key(chunk)),
         }
         // Its goal depends on its holders.
         self.touched.chunks.push(chunk);
-        let (after, bytes) = (payer(self), self.chunk(chunk).map_or(0, |row| row.own_bytes().cast_signed()));
-        for (table, change) in [(before, -bytes), (after, bytes)] {
-            if let Some(table) = table.filter(|_| before != after) {
-                let held = self.held_bytes(table).saturating_add_signed(change);
-                self.rows.put(&tree::numbered(tree::HELD_BYTES, table), Number(held).encode().into());
-            }
+        let new_payer = self.paying_table(chunk);
+        if new_payer == old_payer {
+            return;
         }
+        let bytes = self.chunk(chunk).map_or(0, |row| row.own_bytes().cast_signed());
+        if let Some(table) = old_payer {
+            self.add_held_bytes(table, -bytes);
+        }
+        if let Some(table) = new_payer {
+            self.add_held_bytes(table, bytes);
+        }
+    }
+
+    /// Returns the table of the snapshot for which a chunk counts.
+    fn paying_table(&self, chunk: ChunkId) -> Option<u64> {
+        let (first, _) = self.references(chunk, 1).pop()?;
+        first.image_table()
+    }
+
+    fn add_held_bytes(&mut self, table: u64, change: i64) {
+        let held = self.held_bytes(table).saturating_add_signed(change);
+        self.rows.put(&tree::numbered(tree::HELD_BYTES, table), Number(held).encode().into());
     }
 
     pub(crate) fn held_bytes(&self, table: u64) -> u64 {
@@ -171,7 +188,7 @@ impl Tables {
     pub(crate) fn release(&mut self, chunk: ChunkId, holder: Holder) {
         let Some(row) = self.chunk(chunk) else { return };
         self.set_reference(chunk, holder, None);
-        if holder.table == 0 && row.below.is_none() {
+        if holder.is_live_file() && row.below.is_none() {
             self.rows.discard(&tree::of_extent(tree::MERGEABLE, holder.at));
         }
         if self.references(chunk, 1).is_empty() { self.kill_row(chunk, row) } else { self.thaw(chunk) }
@@ -180,9 +197,12 @@ impl Tables {
     /// Gives a shared chunk back to a file that is its only holder. Underneath a patch, it waits to be merged instead.
     pub(crate) fn thaw(&mut self, chunk: ChunkId) {
         let Some(row) = self.chunk(chunk).filter(ChunkRow::is_shared) else { return };
-        let Ok([(Holder { table: 0, at }, reference)]) = <[_; 1]>::try_from(self.references(chunk, 2)) else {
+        let mut references = self.references(chunk, 2);
+        let Some((holder, reference)) = references.pop() else { return };
+        if !references.is_empty() || !holder.is_live_file() {
             return;
-        };
+        }
+        let at = holder.at;
         let mergeable = tree::of_extent(tree::MERGEABLE, at);
         if self.row(&key::file_chunk(at.0, at.1)).map(Number::chunk) != Some(chunk) {
             return self.rows.put(&mergeable, Bytes::from_static(&[1]));

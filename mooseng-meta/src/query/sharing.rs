@@ -62,7 +62,7 @@ impl MetaState {
         }
         let goal = |(Holder { table, at }, reference): (Holder, Reference)| {
             let (class, state) = match self.tables.inode(at.0) {
-                Some(file) if table == 0 || file.nlink > 0 => self.class_in_use(at.0, now)?,
+                Some(file) if table == Holder::LIVE_FILE || file.nlink > 0 => self.class_in_use(at.0, now)?,
                 _ => {
                     let image = self.image_of(Holder { table, at }).and_then(|it| self.tables.inode(it));
                     (self.class_or_default(image.map_or(reference.class, |it| it.class))?, ClassState::Keep)
