@@ -2,7 +2,6 @@
 //!
 //! The leases themselves are replicated in the chunk rows and fence by version, unlike the inode leases of `lease`.
 
-pub(crate) mod clones;
 pub(crate) mod copies;
 pub(crate) mod cut;
 pub(crate) mod parked;

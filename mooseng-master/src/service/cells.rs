@@ -106,7 +106,7 @@ impl Cells {
         }
         for &(chunk, is_full) in &scope.failed {
             if let Some(cell) = self.led_mut(chunk.cell()) {
-                cell.snapshots.cloner.failed(chunk);
+                cell.snapshots.copier.failed(chunk);
                 cell.workers.failed(now, chunk);
                 cell.parked.shortages.fetch_failed(chunk);
                 cell.imports.failed(now, server, chunk, is_full);

@@ -1,7 +1,7 @@
 //! Cuts snapshots, and has pinned chunks cloned before they are written (docs/design/mirrors.md).
 
-pub(super) mod clones;
 mod copies;
+pub(super) mod pinned;
 #[cfg(test)]
 mod tests;
 pub(super) mod trees;
@@ -25,8 +25,7 @@ use crate::lease::LeaseTable;
 use crate::multiregion::importer::Search;
 use crate::repair::Ledger;
 use crate::write_lease::Parked;
-use crate::write_lease::clones::{CLONES_MAX, Cloner, budget};
-use crate::write_lease::copies::Copier;
+use crate::write_lease::copies::{COPIES_MAX, Copier, Purpose};
 use crate::write_lease::cut::Cutter;
 use crate::write_lease::recalls::RECALLS_MAX;
 use crate::write_lease::stalls::Stalls;
@@ -48,9 +47,8 @@ pub(crate) struct Abandonment {
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotWork {
     pub(super) cutter: Cutter,
-    pub(super) cloner: Cloner,
+    pub(super) copier: Copier,
     stalls: Stalls,
-    copier: Copier,
     /// When the schedules and the patches are examined next, and the last patch that was.
     trees_due: Duration,
     merged_to: Option<mooseng_meta::ExtentId>,
@@ -59,6 +57,11 @@ pub(crate) struct SnapshotWork {
     review_at: Duration,
     /// Whether the last review found no open snapshot, pin or clone.
     is_clean: bool,
+}
+
+/// Returns the bytes that one snapshot may preserve, not counting redundancy, given the cell's raw capacity.
+fn budget(total_bytes: u64, free_bytes: u64) -> u64 {
+    (total_bytes / 20).min(free_bytes / 4)
 }
 
 fn propose(group: &mut Group, command: impl Into<Command>) {
@@ -200,10 +203,10 @@ impl SnapshotHandler<'_> {
         }
         let state = group.state();
         let (open, must_sweep): (Vec<_>, _) = (state.snapshots().open().collect(), state.has_pins_to_sweep());
-        let pending = state.pending_clones(CLONES_MAX);
+        let pending = state.pending_clones(COPIES_MAX);
         work.is_clean = open.is_empty() && pending.is_empty() && !must_sweep;
         work.review_at = now + REVIEW_EVERY;
-        pending.into_iter().for_each(|(extent, _)| work.cloner.want(extent, now));
+        pending.into_iter().for_each(|(extent, _)| work.copier.want(Purpose::Clone, extent, now));
         if must_sweep {
             propose(group, PinCommand::Sweep);
         }

@@ -1,4 +1,5 @@
-//! Drives the private copies of patches. The state records each pending one, so a new leader continues it.
+//! Drives the copies of chunks that snapshots make necessary. The state records each pending one, so a new leader
+//! continues it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,102 +7,189 @@ use std::time::Duration;
 use mooseng_meta::ExtentId;
 use mooseng_types::{ChunkId, ServerId};
 
-/// Copies in progress at once. Further writers stay parked.
+/// Copies of one purpose in progress at once. Further writers stay parked.
 pub(crate) const COPIES_MAX: usize = 64;
 /// The interval at which a step is repeated if it has had no effect.
 const REPEAT_EVERY: Duration = Duration::from_secs(2);
-/// After this time, the next attempt leaves out the servers that have not finished. Each attempt gets this much more.
+/// How long a writer waits for a clone before the round is abandoned.
+pub(crate) const CLONE_WAIT: Duration = Duration::from_secs(4);
+/// The wait doubles with each consecutive abandoned round, at most this often.
+const DOUBLINGS_MAX: u32 = 2;
+/// Servers on which a clone is attempted.
+const CLONE_ATTEMPTS_MAX: usize = 3;
+/// After this time, the next attempt at a private copy leaves out the servers that have not finished. Each attempt gets
+/// this much more.
 const ATTEMPT_LIMIT: Duration = Duration::from_secs(15);
-/// A copy that was not requested in this time gets no further attempt.
+/// A private copy that was not requested in this time gets no further attempt.
 const WANTED_FOR: Duration = Duration::from_secs(5);
 
-/// What the state and the reports say about a position.
+/// Who gets a copy.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Purpose {
+    /// The mirrors' snapshots that pin the chunk. They are abandoned if the copy fails.
+    Clone,
+    /// The file, in place of its patch. The copy is retried as long as it is wanted.
+    Private,
+}
+
+/// A server that has yet to report a pending chunk.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Awaited {
+    pub(crate) server: ServerId,
+    pub(crate) is_up: bool,
+}
+
+/// What the state and the reports say about an extent.
 #[derive(Clone, Debug)]
 pub(crate) enum CopyView {
     /// No copy is pending, and none is of use.
     Needless,
     /// No copy is pending.
     Needed,
-    /// The source of this pending chunk has changed.
+    /// This pending chunk is of no use any more.
     Outdated(ChunkId),
-    /// These servers have yet to report the pending chunk; each with whether it is up.
-    Pending(ChunkId, Vec<(ServerId, bool)>),
+    /// This chunk is pending. It is complete once no server is awaited.
+    Pending(ChunkId, Vec<Awaited>),
 }
 
 /// The next step of a copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum CopyStep {
-    /// Allocate a chunk, if possible without these servers.
+    /// Allocate a chunk, avoiding these servers.
     Begin(Vec<ServerId>),
-    /// Tell the servers to fill it.
+    /// Have the servers fill it.
     Fill(ChunkId),
-    /// Give it to the file, or discard it.
-    End(ChunkId, bool),
+    /// Give it to the snapshots or the file.
+    Install(ChunkId),
+    /// Delete it.
+    Discard(ChunkId),
+    /// Abandon the snapshots that pin the extent, for this reason.
+    Abandon(&'static str),
 }
 
 #[derive(Debug, Default)]
 struct Job {
-    wanted_at: Duration,
-    attempts: u32,
-    /// The chunk of the present attempt, and its deadline.
-    attempt: Option<(ChunkId, Duration)>,
+    first_wanted: Duration,
+    last_wanted: Duration,
+    /// The servers that the next attempt avoids.
     failed: Vec<ServerId>,
+    /// The last step, and when it was taken.
     last: Option<(CopyStep, Duration)>,
+    /// For a clone, the server that was last asked to fill it.
+    filler: Option<ServerId>,
+    /// For a private copy, the chunk of the present attempt and its deadline.
+    attempt: Option<(ChunkId, Duration)>,
+    attempts: u32,
 }
 
 impl Job {
-    fn next(&mut self, view: CopyView, now: Duration) -> Option<CopyStep> {
-        Some(match view {
-            CopyView::Needed if now < self.wanted_at + WANTED_FOR => CopyStep::Begin(self.failed.clone()),
-            CopyView::Needed | CopyView::Needless => return None,
-            CopyView::Outdated(chunk) => CopyStep::End(chunk, false),
-            CopyView::Pending(chunk, awaited) if awaited.is_empty() => CopyStep::End(chunk, true),
-            CopyView::Pending(chunk, awaited) => {
-                if self.attempt.is_none_or(|(known, _)| known != chunk) {
-                    self.attempts += 1;
-                    self.attempt = Some((chunk, now + ATTEMPT_LIMIT * self.attempts));
-                }
-                let is_late = self.attempt.is_some_and(|(_, deadline)| deadline <= now);
-                self.failed =
-                    awaited.into_iter().filter(|(_, is_up)| is_late || !is_up).map(|it| it.0).collect();
-                if self.failed.is_empty() { CopyStep::Fill(chunk) } else { CopyStep::End(chunk, false) }
+    /// Returns `None` when the job is over.
+    fn next(
+        &mut self,
+        purpose: Purpose,
+        view: CopyView,
+        now: Duration,
+        clone_wait: Duration,
+    ) -> Option<CopyStep> {
+        let is_late = now >= self.first_wanted + clone_wait;
+        match (view, purpose) {
+            (CopyView::Needless, _) => None,
+            (CopyView::Outdated(chunk), _) => Some(CopyStep::Discard(chunk)),
+            (CopyView::Pending(chunk, awaited), _) if awaited.is_empty() => Some(CopyStep::Install(chunk)),
+            (CopyView::Needed, Purpose::Clone) => Some(self.advance_clone(None, is_late)),
+            (CopyView::Pending(chunk, awaited), Purpose::Clone) => {
+                Some(self.advance_clone(Some((chunk, awaited[0])), is_late))
             }
-        })
-    }
-}
-
-/// The private copies of a cell.
-#[derive(Debug, Default)]
-pub(crate) struct Copier(BTreeMap<ExtentId, Job>);
-
-impl Copier {
-    /// Records that a copy is wanted, or pending.
-    pub(crate) fn want(&mut self, at: ExtentId, now: Duration) {
-        if self.0.len() < COPIES_MAX || self.has(at) {
-            self.0.entry(at).or_default().wanted_at = now;
+            (CopyView::Needed, Purpose::Private) => self.begin_private(now),
+            (CopyView::Pending(chunk, awaited), Purpose::Private) => {
+                Some(self.advance_private(chunk, &awaited, now))
+            }
         }
     }
 
-    pub(crate) fn has(&self, at: ExtentId) -> bool {
-        self.0.contains_key(&at)
+    fn advance_clone(&mut self, pending: Option<(ChunkId, Awaited)>, is_late: bool) -> CopyStep {
+        if let Some((_, Awaited { server, is_up: false })) = pending
+            && !self.failed.contains(&server)
+        {
+            self.failed.push(server);
+        }
+        if self.failed.len() >= CLONE_ATTEMPTS_MAX {
+            return CopyStep::Abandon("chunkservers failed to copy it");
+        }
+        if is_late {
+            return CopyStep::Abandon("the copy took too long");
+        }
+        match pending {
+            Some((chunk, awaited)) if !self.failed.contains(&awaited.server) => {
+                self.filler = Some(awaited.server);
+                CopyStep::Fill(chunk)
+            }
+            _ => CopyStep::Begin(self.failed.clone()),
+        }
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
+    fn begin_private(&self, now: Duration) -> Option<CopyStep> {
+        // The writer gets its turn before the new patch is merged.
+        let is_installed = matches!(self.last, Some((CopyStep::Install(_), _)));
+        let is_wanted = now < self.last_wanted + WANTED_FOR;
+        (is_wanted && !is_installed).then(|| CopyStep::Begin(self.failed.clone()))
     }
 
-    /// Returns the steps that are due.
+    fn advance_private(&mut self, chunk: ChunkId, awaited: &[Awaited], now: Duration) -> CopyStep {
+        if self.attempt.is_none_or(|(known, _)| known != chunk) {
+            self.attempts += 1;
+            self.attempt = Some((chunk, now + ATTEMPT_LIMIT * self.attempts));
+        }
+        let is_late = self.attempt.is_some_and(|(_, deadline)| deadline <= now);
+        let failed = awaited.iter().filter(|awaited| is_late || !awaited.is_up);
+        self.failed = failed.map(|awaited| awaited.server).collect();
+        if self.failed.is_empty() { CopyStep::Fill(chunk) } else { CopyStep::Discard(chunk) }
+    }
+}
+
+/// The copies in progress in a cell.
+#[derive(Debug, Default)]
+pub(crate) struct Copier(BTreeMap<Purpose, BTreeMap<ExtentId, Job>>);
+
+impl Copier {
+    /// Records that a copy is wanted, or pending.
+    pub(crate) fn want(&mut self, purpose: Purpose, at: ExtentId, now: Duration) {
+        let jobs = self.0.entry(purpose).or_default();
+        if jobs.len() < COPIES_MAX || jobs.contains_key(&at) {
+            let job = jobs.entry(at).or_insert(Job { first_wanted: now, ..Job::default() });
+            job.last_wanted = now;
+        }
+    }
+
+    pub(crate) fn has(&self, purpose: Purpose, at: ExtentId) -> bool {
+        self.0.get(&purpose).is_some_and(|jobs| jobs.contains_key(&at))
+    }
+
+    pub(crate) fn count(&self, purpose: Purpose) -> usize {
+        self.0.get(&purpose).map_or(0, BTreeMap::len)
+    }
+
+    /// Records that a server failed to create a chunk. A private copy ignores that, and asks again until its deadline.
+    pub(crate) fn failed(&mut self, chunk: ChunkId) {
+        for job in self.0.entry(Purpose::Clone).or_default().values_mut() {
+            if job.last.take_if(|(step, _)| *step == CopyStep::Fill(chunk)).is_some() {
+                job.failed.extend(job.filler);
+            }
+        }
+    }
+
+    /// Returns the steps that are due. `abandoned` is the number of consecutive abandoned rounds.
     pub(crate) fn turn(
         &mut self,
+        purpose: Purpose,
         now: Duration,
+        abandoned: u32,
         view: impl Fn(ExtentId) -> CopyView,
     ) -> Vec<(ExtentId, CopyStep)> {
+        let clone_wait = CLONE_WAIT * 2u32.pow(abandoned.min(DOUBLINGS_MAX));
         let mut due = Vec::new();
-        self.0.retain(|at, job| {
-            let view = view(*at);
-            // The writer gets its turn before the new patch is merged.
-            let is_done = matches!((&job.last, &view), (Some((CopyStep::End(_, true), _)), CopyView::Needed));
-            let Some(step) = job.next(view, now).filter(|_| !is_done) else { return false };
+        self.0.entry(purpose).or_default().retain(|at, job| {
+            let Some(step) = job.next(purpose, view(*at), now, clone_wait) else { return false };
             if job.last.as_ref().is_none_or(|(last, sent)| *last != step || now >= *sent + REPEAT_EVERY) {
                 job.last = Some((step.clone(), now));
                 due.push((*at, step));

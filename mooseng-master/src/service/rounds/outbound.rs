@@ -18,7 +18,7 @@ use crate::repair::Readability;
 use crate::service::cell_messages::CellMessages;
 use crate::service::pending::PendingProposals;
 use crate::service::snapshots::SnapshotHandler;
-use crate::service::snapshots::clones::locate_pinned;
+use crate::service::snapshots::pinned::locate_pinned;
 use crate::write_lease::cut::CutStatus;
 
 /// An open round is abandoned once its subscriber has been silent for this time. It is long, because a subscriber that

@@ -1,88 +1,237 @@
-//! Carries out the steps of private copies: for writers of shared patches, and to free the chunks under idle ones.
+//! Carries out the steps of copies: clones for writers of pinned extents, and private copies for writers of shared patches
+//! or to free the chunks under idle ones.
 
 use std::time::Duration;
 
 use mooseng_meta::command::TreeCommand;
-use mooseng_meta::{DETACHED_VERSION, ExtentId, MetaState};
+use mooseng_meta::{
+    Command, ContentCommand, DETACHED_VERSION, DetachedGoal, ExtentId, MetaState, PinCommand,
+};
 use mooseng_types::{ChunkId, ServerId};
 
-use super::{SnapshotHandler, propose};
+use super::{SnapshotHandler, pinned, propose};
 use crate::group::{Group, Now};
+use crate::multiregion::extent_source::ExtentSource;
 use crate::registry::Registry;
+use crate::repair::Readability;
 use crate::service::chunkserver::commands::send_command;
 use crate::service::placement::place;
 use crate::worker::{CloneChunk, ServerCommand};
 use crate::write_lease::NO_SESSION;
-use crate::write_lease::copies::{COPIES_MAX, CopyStep, CopyView};
+use crate::write_lease::copies::{Awaited, COPIES_MAX, CopyStep, CopyView, Purpose};
+use crate::write_lease::parked::blocking_pin;
 
 /// The patches that one review examines, and the copies up to which it starts merges.
 const EXAMINED_MAX: usize = 128;
 const MERGES_MAX: usize = 8;
 
-/// Returns the servers that have not reported a new chunk, each with whether it is up.
-fn awaited(registry: &Registry, state: &MetaState, chunk: ChunkId, now: Duration) -> Vec<(ServerId, bool)> {
+/// Returns the servers that have not reported a new chunk.
+fn awaited(registry: &Registry, state: &MetaState, chunk: ChunkId, now: Duration) -> Vec<Awaited> {
     let row = state.chunk(chunk);
     let replicas = row.iter().flat_map(|row| row.layout.replicas(chunk));
     replicas
         .filter(|(server, replica)| {
-            registry.copy(*server, *replica).is_none_or(|it| it.version != DETACHED_VERSION || it.in_doubt)
+            registry
+                .copy(*server, *replica)
+                .is_none_or(|copy| copy.version != DETACHED_VERSION || copy.in_doubt)
         })
-        .map(|(server, _)| (server, registry.get(server).is_some_and(|it| it.is_up(now))))
+        .map(|(server, _)| Awaited {
+            server,
+            is_up: registry.get(server).is_some_and(|known| known.is_up(now)),
+        })
         .collect()
 }
 
-fn view(registry: &Registry, state: &MetaState, at: ExtentId, now: Now) -> CopyView {
-    match state.pending_copy(at) {
-        Some((copy, true)) => CopyView::Pending(copy.chunk, awaited(registry, state, copy.chunk, now.mono)),
-        Some((copy, false)) => CopyView::Outdated(copy.chunk),
-        None if state.needs_copy(at) && state.idle_patch(at).is_some()
-            || state.is_worth_merging(at, now.wall) =>
-        {
-            CopyView::Needed
+/// Returns the only server of a clone.
+fn clone_server(state: &MetaState, chunk: ChunkId) -> Option<ServerId> {
+    state.chunk(chunk)?.layout.replicas(chunk).next().map(|(server, _)| server)
+}
+
+fn view(registry: &Registry, state: &MetaState, purpose: Purpose, at: ExtentId, now: Now) -> CopyView {
+    let (pending, is_of_use) = match purpose {
+        Purpose::Clone => {
+            let pending = state.pending_clone(at).map(|clone| clone.chunk);
+            (
+                pending.filter(|chunk| clone_server(state, *chunk).is_some()),
+                state.extent_to_clone(at).is_some(),
+            )
         }
+        Purpose::Private => match state.pending_copy(at) {
+            Some((copy, is_current)) => (Some(copy.chunk), is_current),
+            None => {
+                let blocks_writers = state.needs_copy(at) && state.idle_patch(at).is_some();
+                (None, blocks_writers || state.is_worth_merging(at, now.wall))
+            }
+        },
+    };
+    match pending {
+        Some(chunk) if is_of_use => CopyView::Pending(chunk, awaited(registry, state, chunk, now.mono)),
+        Some(chunk) => CopyView::Outdated(chunk),
+        None if is_of_use => CopyView::Needed,
         None => CopyView::Needless,
     }
 }
 
+/// Returns where a copy's data is; `None` while it cannot be read.
+fn source(
+    registry: &Registry,
+    state: &MetaState,
+    purpose: Purpose,
+    at: ExtentId,
+    now: Duration,
+) -> Option<ExtentSource> {
+    match purpose {
+        Purpose::Clone => pinned::source(registry, state, &state.extent_to_clone(at)?, now),
+        Purpose::Private => {
+            let (copy, _) = state.pending_copy(at)?;
+            let (patch, mut row) = state.idle_patch(at)?;
+            if !copy.merges {
+                row.below = None;
+            }
+            registry.extent_source(state, patch, &row, now)
+        }
+    }
+}
+
 impl SnapshotHandler<'_> {
-    /// Finds the copies that no parked writer leads to.
+    /// Finds the private copies that no parked writer leads to.
     pub(super) fn find_copies(&mut self, state: &MetaState, now: Now) {
         let copier = &mut self.work.copier;
         for at in state.pending_copies(COPIES_MAX) {
-            if !copier.has(at) {
-                copier.want(at, now.mono);
+            if !copier.has(Purpose::Private, at) {
+                copier.want(Purpose::Private, at, now.mono);
             }
         }
         for at in state.merge_candidates(self.work.merged_to.take(), EXAMINED_MAX) {
             self.work.merged_to = Some(at);
-            if copier.len() >= MERGES_MAX {
+            if copier.count(Purpose::Private) >= MERGES_MAX {
                 break;
             }
             if state.is_worth_merging(at, now.wall) {
-                copier.want(at, now.mono);
+                copier.want(Purpose::Private, at, now.mono);
             }
         }
     }
 
+    /// Starts private copies for the parked writers of shared patches, and advances those in progress.
     pub(super) fn poll_copies(&mut self, group: &mut Group, now: Now) {
         let (state, copier) = (group.state(), &mut self.work.copier);
-        let parked = self.parked.requests.iter().filter(|it| it.lease.holder == NO_SESSION);
+        let parked = self.parked.requests.iter().filter(|request| request.lease.holder == NO_SESSION);
         parked
-            .map(|it| (it.lease.inode, it.lease.index))
+            .map(|request| (request.lease.inode, request.lease.index))
             .filter(|at| state.needs_copy(*at))
-            .for_each(|at| copier.want(at, now.mono));
-        for (at, step) in copier.turn(now.mono, |at| view(&self.cluster.registry, state, at, now)) {
-            match step {
-                CopyStep::Begin(failed) => self.begin_copy(group, now.mono, at, &failed),
-                CopyStep::Fill(chunk) => drop(self.fill_copy(group.state(), now, at, chunk)),
-                CopyStep::End(chunk, is_complete) => {
-                    propose(group, TreeCommand::EndCopy(at, chunk, is_complete))
+            .for_each(|at| copier.want(Purpose::Private, at, now.mono));
+        self.advance_copies(group, now, Purpose::Private);
+    }
+
+    /// Starts clones for the parked writers of pinned extents, and advances those in progress.
+    pub(super) fn poll_clones(&mut self, group: &mut Group, now: Now) {
+        let (state, work) = (group.state(), &mut *self.work);
+        if state.snapshots().open().next().is_some() {
+            // A holder that retries an unreadable chunk gains nothing from the end of the round. Each retry postpones
+            // the verdict on the copies, so it waits for that too.
+            let is_futile = |command: &Command| {
+                let Command::Content(ContentCommand::GrantWrite { inode, index, .. }) = *command else {
+                    return false;
+                };
+                state.placed_chunk((inode, index)).is_some_and(|(chunk, row)| {
+                    row.lease.is_some()
+                        && (self.ledger.awaits_report(chunk, now.mono)
+                            || Readability::of(chunk, state, &self.cluster.registry, self.ledger, now.mono)
+                                != Readability::Readable)
+                })
+            };
+            let parked = self.parked.requests.iter().filter(|request| {
+                request.lease.holder == NO_SESSION && !is_futile(&request.proposal.command)
+            });
+            let pinned = parked.filter_map(|request| blocking_pin(state, &request.proposal.command));
+            pinned.for_each(|pin| work.copier.want(Purpose::Clone, (pin.inode, pin.index), now.mono));
+        }
+        self.advance_copies(group, now, Purpose::Clone);
+    }
+
+    fn advance_copies(&mut self, group: &mut Group, now: Now, purpose: Purpose) {
+        let abandoned = self.work.abandonments.values().map(|rounds| rounds.count).max().unwrap_or(0);
+        let view = |at| view(&self.cluster.registry, group.state(), purpose, at, now);
+        for (at, step) in self.work.copier.turn(purpose, now.mono, abandoned, view) {
+            if let Err(why) = self.take_step(group, now, purpose, at, step) {
+                let reason =
+                    format!("a writer of {} could not wait for a chunk to be preserved: {why}", at.0);
+                for snapshot in group.state().snapshots_pinning(at) {
+                    self.abandon_snapshot(group, snapshot, &reason);
                 }
             }
         }
     }
 
-    fn begin_copy(&mut self, group: &mut Group, now: Duration, at: ExtentId, failed: &[ServerId]) {
+    /// An error is the reason to abandon the snapshots that pin the extent.
+    fn take_step(
+        &mut self,
+        group: &mut Group,
+        now: Now,
+        purpose: Purpose,
+        extent: ExtentId,
+        step: CopyStep,
+    ) -> Result<(), &'static str> {
+        let is_complete = matches!(step, CopyStep::Install(_));
+        match (step, purpose) {
+            (CopyStep::Begin(failed), Purpose::Clone) => {
+                let server = self.clone_target(group.state(), extent, &failed, now.mono);
+                let server =
+                    server.ok_or("no chunkserver has made a copy, and no other has space for one")?;
+                self.cluster.registry.record_assignment(server);
+                // The loss of a mirror's clone only costs a round.
+                propose(group, PinCommand::BeginClone { extent, server, goal: DetachedGoal::OneCopy });
+            }
+            (CopyStep::Begin(failed), Purpose::Private) => {
+                self.begin_private_copy(group, now.mono, extent, &failed)
+            }
+            (CopyStep::Fill(chunk), _) => {
+                let sent = self.fill_copy(group.state(), now, purpose, extent, chunk);
+                if sent.is_none() && purpose == Purpose::Clone {
+                    return Err("its servers are down");
+                }
+            }
+            (CopyStep::Install(chunk) | CopyStep::Discard(chunk), Purpose::Clone) => {
+                let server = if is_complete { clone_server(group.state(), chunk) } else { None };
+                propose(group, PinCommand::EndClone { extent, chunk, server });
+            }
+            (CopyStep::Install(chunk) | CopyStep::Discard(chunk), Purpose::Private) => {
+                propose(group, TreeCommand::EndCopy(extent, chunk, is_complete));
+            }
+            (CopyStep::Abandon(why), _) => return Err(why),
+        }
+        Ok(())
+    }
+
+    /// Chooses the server of a clone: if possible one that has the chunk, so that no data crosses the network.
+    fn clone_target(
+        &self,
+        state: &MetaState,
+        extent: ExtentId,
+        failed: &[ServerId],
+        now: Duration,
+    ) -> Option<ServerId> {
+        let chunk = state.extent_to_clone(extent)?.chunk;
+        let layout = state.chunk(chunk)?.layout;
+        let candidates = self
+            .cluster
+            .registry
+            .candidates_for(state, now, failed)
+            .into_iter()
+            .map(|candidate| candidate.server);
+        let mut servers: Vec<_> = candidates
+            .filter(|server| {
+                self.cluster.registry.get(*server).is_some_and(|known| known.has_space_for_chunk())
+            })
+            .collect();
+        if layout.replicas(chunk).any(|(holder, _)| servers.contains(&holder)) {
+            servers.retain(|server| layout.replicas(chunk).any(|(holder, _)| holder == *server));
+        }
+        servers.get(chunk.raw().checked_rem(servers.len() as u64)? as usize).copied()
+    }
+
+    fn begin_private_copy(&mut self, group: &mut Group, now: Duration, at: ExtentId, failed: &[ServerId]) {
         let state = group.state();
         // Only a waiting writer justifies fewer copies than the goal has, and only once all servers had time to connect.
         let may_degrade =
@@ -90,7 +239,7 @@ impl SnapshotHandler<'_> {
         let mut choices =
             [failed, &[]].into_iter().map(|left_out| place(self.cluster, state, now, at.0, None, left_out));
         if let Some(choice) =
-            choices.find(|it| !it.placed.is_empty() && (it.missing.is_empty() || may_degrade))
+            choices.find(|choice| !choice.placed.is_empty() && (choice.missing.is_empty() || may_degrade))
         {
             choice.servers().into_iter().for_each(|server| self.cluster.registry.record_assignment(server));
             propose(group, TreeCommand::BeginCopy(at, choice.servers()));
@@ -98,17 +247,22 @@ impl SnapshotHandler<'_> {
     }
 
     /// Returns `None` while the source cannot be read.
-    fn fill_copy(&mut self, state: &MetaState, now: Now, at: ExtentId, chunk: ChunkId) -> Option<()> {
-        let ((copy, _), (patch, mut row)) = (state.pending_copy(at)?, state.idle_patch(at)?);
-        row.below.take_if(|_| !copy.merges);
-        let source = self.cluster.registry.extent_source(state, patch, &row, now.mono)?;
-        for (server, _) in awaited(&self.cluster.registry, state, chunk, now.mono) {
+    fn fill_copy(
+        &mut self,
+        state: &MetaState,
+        now: Now,
+        purpose: Purpose,
+        at: ExtentId,
+        chunk: ChunkId,
+    ) -> Option<()> {
+        let source = source(&self.cluster.registry, state, purpose, at, now.mono)?;
+        for Awaited { server, .. } in awaited(&self.cluster.registry, state, chunk, now.mono) {
             let source = source.clone().preferring(&self.cluster.registry.get(server)?.address);
             let clone = CloneChunk {
                 chunk,
                 version: DETACHED_VERSION,
                 source,
-                awaited: state.needs_copy(at),
+                awaited: purpose == Purpose::Clone || state.needs_copy(at),
                 import_rate: None,
                 is_remote: false,
                 base: None,

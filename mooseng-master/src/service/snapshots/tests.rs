@@ -10,7 +10,7 @@ use prost::Message;
 use crate::conn::ConnId;
 use crate::core::testing::{Leader, number};
 use crate::service::tests::leases::{grant, held, meta};
-use crate::write_lease::clones::CLONE_WAIT;
+use crate::write_lease::copies::CLONE_WAIT;
 use crate::write_lease::cut::{CutStatus, HOLD};
 
 use super::*;
@@ -125,7 +125,7 @@ impl Fixture {
         let (cluster, ledger) =
             (&core.service.cluster, &core.service.cells.get(CellId::ROOT).unwrap().ledger);
         Some(
-            super::clones::locate_pinned(cluster, ledger, core.state(), now, self.open()?, self.extent())??
+            super::pinned::locate_pinned(cluster, ledger, core.state(), now, self.open()?, self.extent())??
                 .chunk
                 .raw(),
         )
