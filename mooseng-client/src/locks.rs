@@ -8,8 +8,8 @@ mod job;
 mod programs;
 mod records;
 mod remote;
+mod role;
 mod surplus;
-mod tenure;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +21,7 @@ use mooseng_types::lock::{DELEGATIONS_MAX, Lock, LockKind, LockOwner, LockRange,
 use self::file::{FileLocks, Place, Totals};
 pub use self::job::{Action, CallKind, Conditions, Effect, Job, Outcome, Query};
 pub(crate) use self::records::Fate;
-pub use self::tenure::Tenure;
+pub use self::role::CellRole;
 use crate::Result;
 use crate::program::Program;
 
@@ -47,9 +47,9 @@ pub struct Locks {
     active: BTreeSet<InodeId>,
     /// The owners that have lost locks and still have the file open, with their last processes and their programs.
     fenced: BTreeMap<(InodeId, LockOwner), (u32, Vec<Program>)>,
-    /// Those of them whose lock has ended with a tenure.
+    /// Those of them whose lock has ended with the cell's generation.
     forfeited: BTreeSet<(InodeId, LockOwner)>,
-    tenure: Option<Tenure>,
+    role: Option<CellRole>,
     totals: Totals,
     /// The files whose records may have changed, if a ledger follows them.
     touched: Option<Vec<InodeId>>,

@@ -111,7 +111,7 @@ impl Connection {
         if self.namespace.map().has_cells() {
             for other in self.cells.all_even_retired() {
                 let holds_lock = || other.client.locks.inspect(|locks| locks.is_holder(program));
-                other.check_tenure(&self.namespace, || program, holds_lock)?;
+                other.check_cell_role(&self.namespace, || program, holds_lock)?;
             }
         }
         let mut running = self.changes.lock(objects)?;

@@ -24,7 +24,7 @@ pub(crate) enum Record {
         /// The locks apply within the mount only.
         is_local: bool,
         /// The generation of the cell's junction under which they were taken.
-        tenure: Option<u64>,
+        generation: Option<u64>,
     },
     /// A program holds this lock.
     Lock(InodeId, Lock),
@@ -133,9 +133,16 @@ impl Record {
                 [3, inode.raw(), number, request, flags, how.into(), is_fenced.into(), has_error.into()]
             }
             Self::AtRisk([a, b, c, d], risks) => [4, a.raw(), b.raw(), c.raw(), d.raw(), risks.0, 0, 0],
-            Self::Locked { inode, is_local, tenure } => {
-                [5, inode.raw(), is_local.into(), tenure.is_some().into(), tenure.unwrap_or(0), 0, 0, 0]
-            }
+            Self::Locked { inode, is_local, generation } => [
+                5,
+                inode.raw(),
+                is_local.into(),
+                generation.is_some().into(),
+                generation.unwrap_or(0),
+                0,
+                0,
+                0,
+            ],
             Self::Lock(inode, Lock { owner, mode, range, pid }) => {
                 let mode = (mode == LockMode::Exclusive).into();
                 [6, inode.raw(), owner.id, kind(owner), range.first(), range.last(), mode, pid.into()]
@@ -167,7 +174,7 @@ impl Record {
                 Self::Handle(Handle { inode, number: a, request: b, flags, how, is_fenced, has_error })
             }
             4 => Self::AtRisk([object, a, b, c].map(InodeId::from_raw), Risks(d)),
-            5 => Self::Locked { inode, is_local: a != 0, tenure: (b != 0).then_some(c) },
+            5 => Self::Locked { inode, is_local: a != 0, generation: (b != 0).then_some(c) },
             6 => {
                 let mode = if e == 0 { LockMode::Shared } else { LockMode::Exclusive };
                 Self::Lock(inode, Lock { owner, mode, range: LockRange::new(c, d)?, pid: f as u32 })

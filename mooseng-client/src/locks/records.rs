@@ -7,7 +7,7 @@ use mooseng_types::InodeId;
 use mooseng_types::lock::{Lock, LockMode, LockOwner, LockRange};
 
 use super::file::{FileLocks, Place};
-use super::{Action, Conditions, Locks, Tenure};
+use super::{Action, CellRole, Conditions, Locks};
 use crate::ledger::{Record, Standing};
 use crate::program::Program;
 
@@ -39,9 +39,9 @@ impl Locks {
             records.extend(programs.iter().map(|it| Record::Owner(inode, key.1, *it, standing)));
         }
         let Some(file) = self.files.get(&inode) else { return records };
-        let tenure =
-            if let Some(Tenure::Serving(generation)) = self.tenure { Some(generation) } else { None };
-        records.push(Record::Locked { inode, is_local: file.place == Place::Mount, tenure });
+        let generation =
+            if let Some(CellRole::Serving(generation)) = self.role { Some(generation) } else { None };
+        records.push(Record::Locked { inode, is_local: file.place == Place::Mount, generation });
         records.extend(file.held.iter().map(|lock| Record::Lock(inode, lock)));
         for owner in file.held.owners() {
             records
@@ -66,12 +66,12 @@ impl Locks {
         now: Conditions,
     ) {
         for record in records {
-            let Record::Locked { inode, is_local, tenure } = *record else { continue };
+            let Record::Locked { inode, is_local, generation } = *record else { continue };
             let mut file = FileLocks::new(inode, Conditions { is_supported: !is_local, ..now });
             file.recall();
             self.files.insert(inode, file);
             self.active.insert(inode);
-            self.tenure = self.tenure.or(tenure.map(Tenure::Serving));
+            self.role = self.role.or(generation.map(CellRole::Serving));
         }
         for record in records {
             if let Record::Lock(inode, lock) = *record

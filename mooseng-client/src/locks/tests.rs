@@ -269,14 +269,14 @@ proptest! {
 }
 
 #[test]
-fn end_of_a_tenure_fences_holders_and_voids_delegations() {
+fn end_of_a_generation_fences_holders_and_voids_delegations() {
     let outcomes =
-        [(Tenure::Mirror, libc::EROFS), (Tenure::Superseded, libc::ESTALE), (Tenure::Serving(3), 0)];
+        [(CellRole::Mirror, libc::EROFS), (CellRole::Superseded, libc::ESTALE), (CellRole::Serving(3), 0)];
     for (next, errno) in outcomes {
         let mut client = Client::delegated();
         let [held, waiting] = [1, 2].map(|id| client.call(FILE, Wait, whole(id)));
-        for tenure in [Tenure::Mirror, Tenure::Serving(1), Tenure::Serving(1)] {
-            client.with(|locks, now| assert!(locks.follow(tenure, now).is_empty()));
+        for role in [CellRole::Mirror, CellRole::Serving(1), CellRole::Serving(1)] {
+            client.with(|locks, now| assert!(locks.follow(role, now).is_empty()));
         }
         client.with(|locks, now| assert_eq!(locks.follow(next, now), [FILE]));
         assert!(client.locks.fenced_processes().eq([101]));
@@ -288,12 +288,12 @@ fn end_of_a_tenure_fences_holders_and_voids_delegations() {
 }
 
 #[test]
-fn end_of_a_tenure_releases_locks_at_the_masters_even_if_granted_late() {
+fn end_of_a_generation_releases_locks_at_the_masters_even_if_granted_late() {
     let mut client = Client::new();
-    client.with(|locks, now| drop(locks.follow(Tenure::Serving(1), now)));
+    client.with(|locks, now| drop(locks.follow(CellRole::Serving(1), now)));
     let calls = [FILE, OTHER].map(|inode| client.call(inode, Try, whole(1)));
     client.answer(FILE, Ok(Outcome::Granted));
-    client.with(|locks, now| drop(locks.follow(Tenure::Mirror, now)));
+    client.with(|locks, now| drop(locks.follow(CellRole::Mirror, now)));
     client.answer(OTHER, Ok(Outcome::Granted));
     assert_eq!(calls.map(|id| client.results[&id]), [0, libc::ESTALE]);
     for inode in [FILE, OTHER] {

@@ -10,7 +10,7 @@ use super::Namespace;
 use crate::cell_map::CellMap;
 use crate::cell_map::roles::millis;
 use crate::interrupt;
-use crate::locks::Tenure;
+use crate::locks::CellRole;
 use crate::runtime::cell_link::CellLink;
 
 /// How long a reading of the map serves refused or waiting calls, in milliseconds.
@@ -47,14 +47,14 @@ impl Namespace {
     }
 
     /// Returns what the locks of a cell are worth, by the map that also routes requests.
-    pub(crate) fn tenure(&self, cell: CellId) -> Tenure {
+    pub(crate) fn cell_role(&self, cell: CellId) -> CellRole {
         let map = self.map();
         match map.junction_of(cell).and_then(|it| Some((it, it.primary?))) {
-            None if cell != CellId::ROOT && map.cell(cell).is_none() => Tenure::Superseded,
-            None => Tenure::Serving(1),
-            Some((junction, primary)) if primary == cell => Tenure::Serving(junction.generation),
-            Some((junction, _)) if self.cell_at(&map, junction.id) == Some(cell) => Tenure::Mirror,
-            Some(_) => Tenure::Superseded,
+            None if cell != CellId::ROOT && map.cell(cell).is_none() => CellRole::Superseded,
+            None => CellRole::Serving(1),
+            Some((junction, primary)) if primary == cell => CellRole::Serving(junction.generation),
+            Some((junction, _)) if self.cell_at(&map, junction.id) == Some(cell) => CellRole::Mirror,
+            Some(_) => CellRole::Superseded,
         }
     }
 

@@ -82,7 +82,7 @@ impl<T: AsRef<CellFs>> Cells<T> {
         }
         for state in self.all_even_retired() {
             let fs = T::as_ref(&state);
-            fs.follow_tenure(&self.namespace);
+            fs.follow_cell_role(&self.namespace);
             tick_locks(&state);
             if fs.client.locks.inspect(|locks| locks.fenced_processes().next().is_none()) {
                 self.retired.lock().remove(&fs.client.cell());

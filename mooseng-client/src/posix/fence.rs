@@ -3,7 +3,7 @@
 use mooseng_types::{CellId, FsError};
 
 use super::{CellFs, require};
-use crate::locks::Tenure;
+use crate::locks::CellRole;
 use crate::program::Program;
 use crate::runtime::revocations::Subject;
 use crate::{Namespace, Result};
@@ -20,32 +20,32 @@ impl CellFs {
 
     /// Fails for a program that has lost a lock in this cell, wherever its change goes. One that `holds_lock` during a
     /// switch waits, because the successor grants locks before this client hears of it.
-    pub(crate) fn check_tenure(
+    pub(crate) fn check_cell_role(
         &self,
         namespace: &Namespace,
         program: impl FnOnce() -> Program,
         holds_lock: impl Fn() -> bool,
     ) -> Result<()> {
         self.client.admission.await_switch(holds_lock)?;
-        self.follow_tenure(namespace);
+        self.follow_cell_role(namespace);
         self.check_fence(program)
     }
 
     /// Fences the holders of this cell's locks if another cell has replaced it.
-    pub(crate) fn follow_tenure(&self, namespace: &Namespace) {
-        self.client.lock_caches.follow_tenure(|| namespace.tenure(self.client.cell()));
+    pub(crate) fn follow_cell_role(&self, namespace: &Namespace) {
+        self.client.lock_caches.follow_cell_role(|| namespace.cell_role(self.client.cell()));
     }
 
-    /// Brings the cell's tenure up to date for a lock call.
+    /// Brings the cell's role up to date for a lock call.
     pub(crate) fn prepare_lock(&self, namespace: &Namespace, is_exclusive: bool) {
         if self.client.cell() == CellId::ROOT {
             return;
         }
-        if is_exclusive && namespace.tenure(self.client.cell()) == Tenure::Mirror {
+        if is_exclusive && namespace.cell_role(self.client.cell()) == CellRole::Mirror {
             // The cell may have been promoted since the map was read.
             self.client.masters.cell().refresh();
         }
-        self.follow_tenure(namespace);
+        self.follow_cell_role(namespace);
     }
 
     fn check_fence(&self, program: impl FnOnce() -> Program) -> Result<()> {

@@ -13,7 +13,7 @@ use crate::fuse::{FuseFs, Reply, Router};
 use crate::locks::Locks;
 
 impl Router {
-    /// Sets or removes a lock, under the cell's present tenure.
+    /// Sets or removes a lock, under the cell's present role.
     pub(in crate::fuse) fn set_lock(
         self: &Arc<Self>,
         call: Request,
@@ -52,7 +52,7 @@ impl Router {
             return Ok(());
         }
         for fs in self.cells.all_even_retired() {
-            fs.posix.check_tenure(&self.namespace, || fs.program(request), || fs.holds_lock(request))?;
+            fs.posix.check_cell_role(&self.namespace, || fs.program(request), || fs.holds_lock(request))?;
             if fs.shares_flock(request, Locks::forfeited_flocks) || fs.serves_former_holder(request) {
                 return Err(FsError::LocksRevoked.into());
             }

@@ -7,7 +7,7 @@ use mooseng_types::InodeId;
 
 use super::LockCaches;
 use crate::Result;
-use crate::locks::{Locks, Tenure};
+use crate::locks::{CellRole, Locks};
 use crate::operations::locks::IsDeferred;
 
 /// The pause before a failed acknowledgement is repeated.
@@ -37,13 +37,13 @@ impl LockCaches {
         }
     }
 
-    /// Fences the holders of locks if the cell's tenure has ended. `tenure` runs under a mutex, so that an older answer
+    /// Fences the holders of locks if the cell's generation has ended. `role` runs under a mutex, so that an older answer
     /// never follows a newer one.
-    pub(crate) fn follow_tenure(&self, tenure: impl Fn() -> Tenure) {
-        if self.locks.inspect(|locks| locks.tenure() == Some(tenure())) {
+    pub(crate) fn follow_cell_role(&self, role: impl Fn() -> CellRole) {
+        if self.locks.inspect(|locks| locks.cell_role() == Some(role())) {
             return;
         }
-        for id in self.locks.update(|state, now| state.locks.follow(tenure(), now)) {
+        for id in self.locks.update(|state, now| state.locks.follow(role(), now)) {
             tracing::warn!(inode = %id, "another cell has taken over; programs that had locked this file must close it");
             let Some(inode) = self.inodes.get(id) else { continue };
             let core = inode.lock();

@@ -12,7 +12,7 @@ use crate::program::Program;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 #[doc(hidden)]
-pub enum Tenure {
+pub enum CellRole {
     /// They do, in this generation of its junction.
     Serving(u64),
     /// Another cell is the primary, and the client reads from this one.
@@ -22,12 +22,14 @@ pub enum Tenure {
 }
 
 impl Locks {
-    /// Records the cell's tenure. When one ends, waiting calls fail, and all locks are released and their holders fenced.
-    /// Returns the files that were locked.
+    /// Records the cell's role. When a generation ends, waiting calls fail, and all locks are released and their
+    /// holders fenced. Returns the files that were locked.
     #[doc(hidden)]
-    pub fn follow(&mut self, tenure: Tenure, now: Conditions) -> Vec<InodeId> {
+    pub fn follow(&mut self, role: CellRole, now: Conditions) -> Vec<InodeId> {
         let mut locked = Vec::new();
-        if !matches!(self.tenure.replace(tenure), Some(old @ Tenure::Serving(_)) if old != tenure) {
+        let old = self.role.replace(role);
+        let was_serving = matches!(old, Some(CellRole::Serving(_)));
+        if !was_serving || old == Some(role) {
             return locked;
         }
         for (&inode, file) in &mut self.files {
@@ -35,7 +37,9 @@ impl Locks {
                 self.fenced.insert((inode, owner), (pid, file.programs.of(owner).collect()));
                 self.forfeited.insert((inode, owner));
             }
-            locked.extend((!file.held.is_empty()).then_some(inode));
+            if !file.held.is_empty() {
+                locked.push(inode);
+            }
             file.forfeit(&mut self.totals);
         }
         self.active.extend(&locked);
@@ -43,40 +47,42 @@ impl Locks {
         locked
     }
 
-    pub(crate) fn tenure(&self) -> Option<Tenure> {
-        self.tenure
+    pub(crate) fn cell_role(&self) -> Option<CellRole> {
+        self.role
     }
 
     /// Returns the error for a lock that would exclude no writer. The masters cannot refuse one under a delegation.
     pub(super) fn refusal(&self, kind: CallKind, mode: LockMode) -> Option<FsError> {
-        match (self.tenure?, kind, mode) {
-            (Tenure::Mirror, CallKind::Try | CallKind::Wait, LockMode::Exclusive) => Some(FsError::ReadOnly),
-            (Tenure::Superseded, CallKind::Try | CallKind::Wait, _) => Some(FsError::Stale),
+        match (self.role?, kind, mode) {
+            (CellRole::Mirror, CallKind::Try | CallKind::Wait, LockMode::Exclusive) => {
+                Some(FsError::ReadOnly)
+            }
+            (CellRole::Superseded, CallKind::Try | CallKind::Wait, _) => Some(FsError::Stale),
             _ => None,
         }
     }
 
     /// Whether the program may have taken a lock that is still held.
     pub(crate) fn is_holder(&self, program: Program) -> bool {
-        self.files
-            .values()
-            .any(|file| file.held.owners().any(|owner| file.programs.of(owner).any(|it| it.may_be(program))))
+        self.files.values().any(|file| {
+            file.held.owners().any(|owner| file.programs.of(owner).any(|taker| taker.may_be(program)))
+        })
     }
 
     /// Returns the files on which a `flock` is held.
     pub(crate) fn held_flocks(&self) -> BTreeSet<InodeId> {
         let files =
-            self.files.values().filter(|file| file.held.owners().any(|it| it.kind == LockKind::Flock));
+            self.files.values().filter(|file| file.held.owners().any(|owner| owner.kind == LockKind::Flock));
         files.map(|file| file.inode).collect()
     }
 
-    /// Returns the files whose `flock` has ended with a tenure, while its description is open.
+    /// Returns the files whose `flock` has ended with the cell's generation, while its description is open.
     pub(crate) fn forfeited_flocks(&self) -> BTreeSet<InodeId> {
         let flocks = self.forfeited.iter().filter(|(_, owner)| owner.kind == LockKind::Flock);
         flocks.map(|(inode, _)| *inode).collect()
     }
 
-    /// Returns the processes whose locks have ended with a tenure, while they have the file open.
+    /// Returns the processes whose locks have ended with the cell's generation, while they have the file open.
     pub(crate) fn forfeited_processes(&self) -> BTreeSet<u32> {
         self.forfeited.iter().filter_map(|key| Some(self.fenced.get(key)?.0)).collect()
     }
