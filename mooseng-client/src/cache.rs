@@ -13,6 +13,7 @@ mod invalidate;
 mod kernel;
 mod listing;
 mod local;
+mod name_change;
 pub(crate) mod neighbours;
 pub(crate) mod prefetch;
 mod query;
@@ -31,6 +32,8 @@ pub use self::entry::{AttrReply, CachedAttr, Dentry, LookupResult, PostOpAttrs, 
 pub use self::invalidate::Invalidation;
 pub use self::kernel::{EndedLease, IN_FLIGHT, KernelLease};
 use self::listing::Listing;
+#[doc(hidden)]
+pub use self::name_change::{NameChange, OldName};
 use crate::lease::{Buffered, InodeLease};
 use crate::types::DirPage;
 
@@ -248,7 +251,8 @@ impl MetaCache {
     }
 
     /// Caches an object's attributes from a reply to a request made at `requested_at`.
-    pub(crate) fn insert_attributes(
+    #[doc(hidden)]
+    pub fn insert_attributes(
         &mut self,
         reply: &AttrReply<Attributes>,
         requested_at: RequestStamp,

@@ -40,6 +40,8 @@ use mooseng_env::BufferPool;
 use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{Attributes, ChunkCause, ChunkIndex, INLINE_MAX, InodeId, TimeNs, invariant};
 
+#[doc(hidden)]
+pub use self::action::Payload;
 pub use self::action::{
     Action, CommitJob, Event, InlineJob, LeaseKey, LocateJob, ReleaseJob, SyncJob, WriteJob,
 };
@@ -69,6 +71,8 @@ use self::write::overwrite::Overwrites;
 pub use self::write::packed::{PackedJob, SmallKind, SmallOutcome};
 pub use self::write::punch::{PauseWrites, Punch};
 pub use self::write::release::LeaseRelease;
+#[doc(hidden)]
+pub use self::write::small::{STORE_TRIES, SmallContent};
 use self::write::steps::Progress;
 pub use self::write::truncate::Truncate;
 use crate::ClientError;

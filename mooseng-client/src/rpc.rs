@@ -5,6 +5,7 @@ mod backoff;
 mod ids;
 mod leader;
 pub(crate) mod liveness;
+mod renewal;
 mod retry;
 mod router;
 mod timers;
@@ -13,6 +14,8 @@ pub use self::backoff::Backoff;
 pub use self::ids::RequestIds;
 pub(crate) use self::leader::MASTERS_MAX;
 pub use self::leader::{LeaderHint, LeaderView};
+#[doc(hidden)]
+pub use self::renewal::{AcrossSessions, WithinSession};
 pub use self::retry::{Kind, Next, Retry};
 pub(crate) use self::router::LogPosition;
 pub use self::router::ReadRouter;

@@ -29,7 +29,6 @@ pub(crate) mod remembered;
 pub(crate) mod reservations;
 pub(crate) mod revocations;
 mod scoped;
-pub(crate) mod small_file;
 pub(crate) mod stale_pages;
 pub(crate) mod thread_pool;
 pub(crate) mod timers;

@@ -8,6 +8,9 @@ pub(crate) mod credits;
 pub(crate) mod deferred_attrs;
 mod deferred_commits;
 mod dirty_files;
+mod local_change;
+#[doc(hidden)]
+pub mod name_order;
 mod op;
 mod op_queue;
 mod rejections;
@@ -15,6 +18,8 @@ pub mod reservations;
 
 pub use self::deferred_commits::DeferredCommits;
 pub use self::dirty_files::DirtyFiles;
+#[doc(hidden)]
+pub use self::local_change::LocalChange;
 pub use self::op::{DelegatedOp, EntryName, OpKind, OpResult, RejectedOp};
 pub(crate) use self::op_queue::CONTENT_WAIT;
 pub use self::op_queue::{Entry, Goal, Needs, OpQueue, Step};

@@ -87,7 +87,8 @@ impl MetaCache {
     }
 
     /// Applies the reply to a delegation request.
-    pub(crate) fn insert_delegation(
+    #[doc(hidden)]
+    pub fn insert_delegation(
         &mut self,
         reply: &AttrReply<Attributes>,
         requested_at: RequestStamp,

@@ -14,7 +14,8 @@ fn after(stamp: u64, now: Duration) -> RequestStamp {
 
 impl MetaCache {
     /// Caches a file's attributes after the masters have stored this client's writes.
-    pub(crate) fn record_saved(&mut self, attr: Attributes, begun: RequestStamp, stamp: u64, now: Duration) {
+    #[doc(hidden)]
+    pub fn record_saved(&mut self, attr: Attributes, begun: RequestStamp, stamp: u64, now: Duration) {
         // A change by another client would have invalidated the lease.
         let leased = self.objects.get(&attr.inode).is_some_and(|object| object.lease.may_cache());
         self.record_change(
@@ -38,7 +39,8 @@ impl MetaCache {
     }
 
     /// Records a local change of an object, and caches the new attributes if the reply has them.
-    pub(crate) fn record_change(
+    #[doc(hidden)]
+    pub fn record_change(
         &mut self,
         inode: InodeId,
         reply: Option<&AttrReply<Attributes>>,

@@ -54,6 +54,26 @@ pub struct ReleaseJob {
     pub(crate) held: bool,
 }
 
+impl ReleaseJob {
+    /// Returns the chunks of the leases.
+    #[doc(hidden)]
+    pub fn indexes(&self) -> Vec<ChunkIndex> {
+        self.leases.iter().map(|key| key.index).collect()
+    }
+}
+
+/// What the request of a [`WriteJob`] carries.
+#[derive(Debug)]
+#[doc(hidden)]
+pub enum Payload<'a> {
+    /// Only the length of a hole.
+    Hole,
+    /// Several pieces, each with its offset in the chunk.
+    Extents(Vec<(u64, &'a [u8])>),
+    /// One piece, with its offset in the chunk.
+    Piece(u64, &'a [u8]),
+}
+
 /// A piece to be written.
 #[derive(Debug)]
 pub struct WriteJob {
@@ -79,6 +99,17 @@ pub struct WriteJob {
 }
 
 impl WriteJob {
+    #[doc(hidden)]
+    pub fn payload(&self) -> Payload<'_> {
+        if self.is_hole() {
+            Payload::Hole
+        } else if self.more.is_empty() {
+            Payload::Piece(self.offset_in_chunk(), &self.piece.data)
+        } else {
+            Payload::Extents(self.extents())
+        }
+    }
+
     /// Returns the piece's offset in the chunk.
     #[must_use]
     pub fn offset_in_chunk(&self) -> u64 {

@@ -55,7 +55,8 @@ impl File {
     /// Returns the attributes that local programs see: the newest known ones plus uncommitted writes. `None` if none
     /// are known.
     #[must_use]
-    pub(crate) fn attributes(&self) -> Option<Attributes> {
+    #[doc(hidden)]
+    pub fn attributes(&self) -> Option<Attributes> {
         let mut attr = self.content.attr()?;
         if let Some((deferred, ..)) = &self.deferred_reply {
             // Its permissions show already.

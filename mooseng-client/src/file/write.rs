@@ -16,5 +16,6 @@ pub(crate) mod overwrite;
 pub(crate) mod packed;
 pub(crate) mod punch;
 pub(crate) mod release;
+pub(crate) mod small;
 pub(crate) mod steps;
 pub(crate) mod truncate;

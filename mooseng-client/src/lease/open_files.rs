@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use mooseng_types::validate::{Validate, Violation};
 use mooseng_types::{InodeId, invariant};
 
+use crate::ClientError;
+
 /// Files closed by one release.
 const RELEASE_MAX: usize = 256;
 
@@ -222,6 +224,24 @@ impl OpenFiles {
     pub fn end(&mut self, inode: InodeId, open: bool) {
         self.open.entry(inode).or_default().is_reported |= open;
         self.end_local(inode, open);
+    }
+
+    /// Ends an open that only reported local opens before a removal. After an error, the name must stay.
+    #[doc(hidden)]
+    pub fn end_report<T>(
+        &mut self,
+        inode: InodeId,
+        reply: Result<T, ClientError>,
+    ) -> Result<(), ClientError> {
+        self.end(inode, reply.is_ok());
+        match reply {
+            // That request opened no new handle.
+            Ok(_) => self.closed(inode),
+            // Another client has removed it, or this client may not open it, so there is nothing to preserve.
+            Err(ClientError::Refused(_)) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// Ends an open that was not sent to the masters.

@@ -18,8 +18,8 @@ use crate::runtime::dirty_files::DirtyFileQueue;
 use crate::runtime::flusher::WriteBackQueue;
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
+use crate::runtime::reservations::SmallFile;
 use crate::runtime::revocations::{Revocations, Subject};
-use crate::runtime::small_file::SmallFile;
 use crate::{Result, interrupt};
 
 /// Files per request; the masters limit the size of a log entry.
@@ -141,11 +141,9 @@ impl ClosedFiles {
     pub(crate) fn defer_write_back(&self, inode: &Inode) -> bool {
         let bytes = {
             let core = inode.lock();
-            if !core.file.is_unpublished() || core.is_evictable() {
-                return false;
-            }
-            if core.file.fits_inline() { 0 } else { core.file.buffered() as u64 }
+            core.file.deferrable_bytes().filter(|_| !core.is_evictable())
         };
+        let Some(bytes) = bytes else { return false };
         if self.orders_contents() {
             return self.queue_content(inode, bytes, || self.is_delegated(inode.id));
         }

@@ -14,15 +14,15 @@ use super::services::Base;
 use crate::cache::inline::Content;
 use crate::file::{
     Action, CommitJob, Event, EventTime, File, Flush, GrantParams, InlineJob, LeaseRelease, LocateJob,
-    Operation, Prepare, SendAhead, Step, SyncJob,
+    Operation, Payload, Prepare, SendAhead, SmallContent, Step, SyncJob,
 };
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::dirty_files::DirtyFileQueue;
 use crate::runtime::master::MasterClient;
 use crate::runtime::messages::WriteOptions;
 use crate::runtime::meta_cache::SharedCache;
+use crate::runtime::reservations::SmallFile;
 use crate::runtime::revocations::Subject;
-use crate::runtime::small_file::{SmallContent, SmallFile};
 use crate::runtime::workers::Workers;
 use crate::writeback::Needs;
 use crate::{ClientError, Result, interrupt};
@@ -181,18 +181,16 @@ impl Executor {
                 Event::Prepared(key, grant, done)
             }
             Action::Write(job) => {
-                let how = WriteOptions { sync: job.sync, continues: job.continues, exists: job.exists };
-                let done = match job.is_hole() {
-                    true => self.chunks.punch(&job, how),
-                    false if !job.more.is_empty() => {
-                        self.chunks.write_extents(&job.grant, &job.extents(), how)
-                    }
-                    false => self.chunks.write(&job.grant, job.offset_in_chunk(), &job.piece.data, how),
+                let how = WriteOptions::of_write(&job);
+                let done = match job.payload() {
+                    Payload::Hole => self.chunks.punch(&job, how),
+                    Payload::Extents(extents) => self.chunks.write_extents(&job.grant, &extents, how),
+                    Payload::Piece(offset, data) => self.chunks.write(&job.grant, offset, data, how),
                 };
                 Event::Wrote(job, done)
             }
             Action::Adopt(job) => {
-                let how = WriteOptions { sync: job.durable, continues: job.continues, exists: job.exists };
+                let how = WriteOptions::of_adoption(&job);
                 let done = self.chunks.write(&job.grant, 0, &[], how);
                 Event::Synced(job, done)
             }
@@ -203,7 +201,7 @@ impl Executor {
                 Event::Committed(job, done)
             }
             Action::ReleaseLeases(job) => {
-                let indexes: Vec<_> = job.leases.iter().map(|key| key.index).collect();
+                let indexes = job.indexes();
                 Event::Released(job, self.masters.release_leases(inode, &indexes))
             }
             Action::Locate(job) => {
@@ -239,14 +237,8 @@ impl Executor {
         {
             Some(visible) if job.append.is_none() => {
                 let content = SmallContent::Inline(InlineJob { piece: job.piece.clone(), append: None });
-                let file = SmallFile {
-                    inode,
-                    content,
-                    visible,
-                    change,
-                    fences: loaded.fences(),
-                    ends_delegation: false,
-                };
+                let file =
+                    SmallFile { change, fences: loaded.fences(), ..SmallFile::new(inode, content, visible) };
                 let saved = self.masters.save_small(std::iter::once(&file));
                 match saved.and_then(|mut results| results.swap_remove(0)) {
                     // Another client wrote first. A program is still waiting for this write, so it is ordered after

@@ -12,27 +12,17 @@ use super::attr_reader::AttrReader;
 use super::attr_sender::AttrSender;
 use super::closed_files::ClosedFiles;
 use super::dirs::Directories;
-use super::dirs::lookup::bytes;
 use super::executor::Executor;
 use super::inode_table::InodeTable;
 use super::quotas::Quotas;
 use super::services::Base;
-use crate::cache::{AttrReply, Dentry, LookupResult, PostOpAttrs, Target};
+use crate::cache::{AttrReply, LookupResult, NameChange, OldName, PostOpAttrs};
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::write_gate::Admitted;
 use crate::types::{Caller, NewNode, RenameMode};
+use crate::writeback::name_order::{RemoveOrder, RemoveStep, RenameOrder, RenameStep};
 use crate::{ClientError, Result};
-
-/// The result of a namespace change.
-pub(super) struct Changed {
-    /// The changed dentries.
-    pub(super) names: Vec<Dentry>,
-    /// Post-operation attributes; `None` if the masters do not send them.
-    pub(super) post_op: Option<PostOpAttrs<Attributes>>,
-    /// The object that was created or linked.
-    pub(super) created: Option<AttrReply<Attributes>>,
-}
 
 /// Creates, links, removes and renames names.
 #[derive(Debug)]
@@ -77,17 +67,14 @@ impl Names {
     fn change_names(
         &self,
         directories: [InodeId; 2],
-        change: impl FnOnce() -> Result<Changed>,
+        change: impl FnOnce() -> Result<NameChange>,
     ) -> Result<Option<Attributes>> {
         let begun = self.meta_cache.stamp();
         match change() {
-            Ok(Changed { names, post_op, created }) => {
-                match post_op {
-                    Some(post_op) => self.meta_cache.names_changed(names, &post_op, created.as_ref(), begun),
-                    // Anything may have changed.
-                    None => self.meta_cache.enter().new_epoch(),
-                }
-                Ok(created.map(|created| created.attr))
+            Ok(change) => {
+                let created = change.created.map(|created| created.attr);
+                self.meta_cache.names_changed(change, begun);
+                Ok(created)
             }
             Err(error) => {
                 // The outcome may be unknown, and the cached names may have been wrong.
@@ -106,8 +93,7 @@ impl Names {
     ) -> Result<Attributes> {
         let created = self.change_names([parent; 2], || {
             let (reply, post_op) = change()?;
-            let names = vec![(parent, bytes(name), Target::To(reply.attr.inode))];
-            Ok(Changed { names, post_op, created: Some(reply) })
+            Ok(NameChange::added((parent, name), reply, post_op))
         });
         created?.ok_or_else(|| FsError::Io.into())
     }
@@ -165,48 +151,56 @@ impl Names {
     /// Removes a name of anything but a directory. Fails if the sticky bit protects the name from the user `remover`.
     pub(crate) fn unlink(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
         let change = self.admission.removable()?;
-        let (target, is_ordered) = (self.cached_target(parent, name), self.closed_files.are_closed_ordered());
-        if !is_ordered {
-            self.closed_files.flush_closed(target)?;
-        }
-        self.remove(parent, name, false, remover, change, || {
-            if is_ordered {
-                self.closed_files.flush_closed(target)?;
-            }
-            self.masters.unlink(parent, name, remover)
-        })
+        let order = RemoveOrder::File { is_ordered: self.closed_files.are_closed_ordered() };
+        self.remove(parent, name, order, remover, change, || self.masters.unlink(parent, name, remover))
     }
 
     /// Removes an empty directory, with the check of `unlink`.
     pub(crate) fn rmdir(&self, parent: InodeId, name: &FileName, remover: Option<u32>) -> Result<()> {
         let change = self.admission.removable()?;
-        self.remove(parent, name, true, remover, change, || self.masters.rmdir(parent, name, remover))
+        self.remove(parent, name, RemoveOrder::Directory, remover, change, || {
+            self.masters.rmdir(parent, name, remover)
+        })
     }
 
     fn remove(
         &self,
         parent: InodeId,
         name: &FileName,
-        is_directory: bool,
+        order: RemoveOrder,
         remover: Option<u32>,
         change: Option<Admitted<'_>>,
         remove: impl FnOnce() -> Result<Option<PostOpAttrs<Attributes>>>,
     ) -> Result<()> {
-        let (names, of) = (vec![(parent, bytes(name), Target::Nowhere)], self.cached_target(parent, name));
-        let _removal = self.begin_removal(of)?;
-        let remove_here = || {
+        let is_directory = order == RemoveOrder::Directory;
+        let unflushed = if is_directory { None } else { self.cached_target(parent, name) };
+        let queue = |of| {
             self.are_cached_as_visible([of; 2])
                 && self.may_remove_cached(parent, name, remover)
                 && self.masters.op_queue().remove(parent, name, is_directory).is_some()
         };
-        let may_queue = change.is_some() && self.admission.may_defer_changes();
-        if may_queue && (remove_here() || self.attr_sender.request_delegation(parent)? && remove_here()) {
-            return Ok(());
+        let (mut of, mut _removal) = (None, None);
+        for step in order.steps() {
+            match step {
+                RemoveStep::FlushClosed => self.closed_files.flush_closed(unflushed)?,
+                RemoveStep::ReportOpens => {
+                    of = self.cached_target(parent, name);
+                    _removal = Some(self.begin_removal(of)?);
+                }
+                RemoveStep::Queue => {
+                    let may_queue = change.is_some() && self.admission.may_defer_changes();
+                    if may_queue && (queue(of) || self.attr_sender.request_delegation(parent)? && queue(of)) {
+                        return Ok(());
+                    }
+                }
+            }
         }
         let directory = of.filter(|_| is_directory).and_then(|of| self.inodes.cached_attr(of));
         let removed = self.change_names([parent; 2], || {
-            let post_op = remove()?.filter(|post_op| !post_op.others.is_empty());
-            Ok(Changed { names, post_op, created: None })
+            if order.flushes_before_request() {
+                self.closed_files.flush_closed(unflushed)?;
+            }
+            Ok(NameChange::removed((parent, name), remove()?))
         });
         if let (Ok(_), Some((directory, _))) = (&removed, directory) {
             // A program that has it open may still stat it after the masters have dropped it.
@@ -256,18 +250,7 @@ impl Names {
         for inode in unreported {
             let number = self.inodes.opens().begin(inode);
             let reply = self.masters.open(inode, number);
-            let mut opens = self.inodes.opens();
-            opens.end(inode, reply.is_ok());
-            if reply.is_ok() {
-                // That request opened no new handle.
-                opens.closed(inode);
-            }
-            drop(opens);
-            match reply {
-                // Another client has removed it, or this client may not open it, so there is nothing to preserve.
-                Ok(_) | Err(ClientError::Refused(_)) => {}
-                Err(error) => return Err(error),
-            }
+            self.inodes.opens().end_report(inode, reply)?;
         }
         Ok(removal)
     }
@@ -294,43 +277,48 @@ impl Names {
                 && [from, to].into_iter().all(|(parent, name)| self.may_remove_cached(parent, name, remover))
                 && self.masters.op_queue().rename(from, to, may_replace).is_some()
         };
-        // A program that renames a finished file into place relies on its content, and the old file is gone.
-        if may_queue && self.closed_files.are_closed_ordered() {
-            let [moved, there] = targets();
-            let may_replace = match moved.filter(|_| there.is_some() && mode == RenameMode::Replace) {
-                Some(moved) => self.closed_files.secure_content(moved)?,
-                None => false,
-            };
-            let _removal = self.begin_removal(there)?;
-            if queue([moved, there], may_replace) {
-                return Ok(());
+        let order = match may_queue {
+            true => RenameOrder::Queueable { is_ordered: self.closed_files.are_closed_ordered() },
+            false => RenameOrder::AtMasters,
+        };
+        let (mut moved, mut there, mut _removal) = (None, None, None);
+        for step in order.steps() {
+            match step {
+                RenameStep::QueueBehindContents => {
+                    let [moved, there] = targets();
+                    let may_replace = match moved.filter(|_| there.is_some() && mode == RenameMode::Replace) {
+                        Some(moved) => self.closed_files.secure_content(moved)?,
+                        None => false,
+                    };
+                    let _removal = self.begin_removal(there)?;
+                    if queue([moved, there], may_replace) {
+                        return Ok(());
+                    }
+                }
+                RenameStep::FlushClosed => self.closed_files.flush_closed(None)?,
+                RenameStep::SecureReplacement => self.secure_replacement(from, to, mode)?,
+                RenameStep::ReportOpens => {
+                    [moved, there] = targets();
+                    _removal = Some(self.begin_removal(there)?);
+                }
+                RenameStep::Queue => {
+                    if queue([moved, there], mode == RenameMode::Replace) {
+                        return Ok(());
+                    }
+                }
             }
-        }
-        self.closed_files.flush_closed(None)?;
-        self.secure_replacement(from, to, mode)?;
-        let [moved, there] = targets();
-        let _removal = self.begin_removal(there)?;
-        if may_queue && queue([moved, there], mode == RenameMode::Replace) {
-            return Ok(());
         }
         let renamed = self.change_names([from.0, to.0], || {
             let post_op = match whiteout {
                 Some(owner) => self.masters.whiteout(from, to, mode, owner, remover)?,
                 None => self.masters.rename(from, to, mode, remover)?,
             };
-            let post_op = post_op.filter(|post_op| !post_op.others.is_empty());
-            let target = |to: Option<InodeId>| {
-                let is_right =
-                    to.filter(|to| post_op.as_ref().is_some_and(|post_op| post_op.others.contains(to)));
-                is_right.map_or(Target::Somewhere, Target::To)
+            let old_name = match mode {
+                RenameMode::Exchange => OldName::Exchanged(there),
+                _ if whiteout.is_some() => OldName::Whiteout,
+                _ => OldName::Removed,
             };
-            let old = match mode {
-                RenameMode::Exchange => target(there),
-                _ if whiteout.is_some() => Target::Somewhere,
-                _ => Target::Nowhere,
-            };
-            let names = vec![(from.0, bytes(from.1), old), (to.0, bytes(to.1), target(moved))];
-            Ok(Changed { names, post_op, created: None })
+            Ok(NameChange::renamed(from, to, moved, old_name, post_op))
         });
         renamed.map(drop)
     }

@@ -6,20 +6,16 @@ use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
 use mooseng_env::Clock;
-use mooseng_types::{Attributes, ChunkId, FsError};
+use mooseng_types::{Attributes, ChunkId};
 
 use super::inode::{Core, Inode};
 use super::services::Base;
 use crate::cache::RequestStamp;
-use crate::file::{Event, EventTime, SmallKind, SmallOutcome};
+use crate::file::{EventTime, STORE_TRIES, SmallContent, SmallKind, SmallOutcome};
 use crate::runtime::chunkserver::ChunkClient;
 use crate::runtime::meta_cache::SharedCache;
-use crate::runtime::reservations::{HeldSlot, SharedReservations};
-use crate::runtime::small_file::{SmallContent, SmallFile};
+use crate::runtime::reservations::{HeldSlot, SharedReservations, SmallFile};
 use crate::writeback::reservations::{Reservation, packed_writes};
-
-/// The reservations that a file is tried on before it uses a write lease.
-const STORE_TRIES: usize = 3;
 
 /// One request to a chain.
 #[derive(Clone)]
@@ -63,8 +59,7 @@ impl SmallFiles {
 
     /// Returns how the file's dirty data can be saved in a batch now; `None` if it needs a write lease.
     pub(crate) fn small_kind(&self, core: &Core) -> Option<SmallKind> {
-        let may_pack = || core.file.class().is_some_and(|class| self.reservations.is_available(class));
-        core.file.small_kind().filter(|kind| *kind == SmallKind::Inline || may_pack())
+        core.file.batch_kind(|class| self.reservations.is_available(class))
     }
 
     /// Takes the content of a small file and its deferred attributes. Other changes of the file wait for
@@ -72,24 +67,14 @@ impl SmallFiles {
     pub(crate) fn begin_content(&self, inode: &Inode) -> Option<SmallFile> {
         let mut core = inode.lock();
         let visible = core.visible()?;
-        let content = match self.small_kind(&core)? {
-            SmallKind::Inline => SmallContent::Inline(core.file.begin_inline()?),
-            // The content must not become visible before attributes that are in flight.
-            SmallKind::Packed if core.attrs.is_sending() => return None,
-            SmallKind::Packed => {
-                let class = core.file.class()?;
-                SmallContent::Packed { job: core.file.begin_packed()?, class, stored: None }
-            }
-        };
+        let kind = self.small_kind(&core)?;
+        // The content must not become visible before attributes that are in flight.
+        if kind == SmallKind::Packed && core.attrs.is_sending() {
+            return None;
+        }
+        let content = SmallContent::begin(&mut core.file, kind)?;
         let change = core.attrs.begin();
-        Some(SmallFile {
-            inode: inode.id,
-            content,
-            visible,
-            change,
-            fences: inode.fences(),
-            ends_delegation: false,
-        })
+        Some(SmallFile { change, fences: inode.fences(), ..SmallFile::new(inode.id, content, visible) })
     }
 
     /// Adds the attributes that were deferred since the content was taken.
@@ -178,22 +163,10 @@ impl SmallFiles {
             core.attrs.end(matches!(outcome, SmallOutcome::Saved(_)));
         }
         let at = EventTime::new(self.clock.monotonic(), begun.stamp, self.meta_cache.next_stamp());
-        match (file.content, outcome) {
-            (SmallContent::Packed { job, stored, .. }, outcome) => {
-                if matches!(&outcome, SmallOutcome::Failed(error) if error.is(FsError::LeaseLost)) {
-                    stored.iter().for_each(HeldSlot::retire);
-                }
-                core.file.finish_packed(job, outcome, at);
-            }
-            (SmallContent::Inline(job), SmallOutcome::Withdrawn) => core.file.withdraw_inline(job),
-            // A data loss is recorded for programs that open the file later.
-            (SmallContent::Inline(job), SmallOutcome::Saved(attr)) => {
-                drop(core.file.apply_event(Event::WroteInline(job, Ok(attr)), at));
-            }
-            (SmallContent::Inline(job), SmallOutcome::Failed(error)) => {
-                drop(core.file.apply_event(Event::WroteInline(job, Err(error)), at));
-            }
+        if let Some(slot) = file.content.refused_slot(&outcome) {
+            slot.retire();
         }
+        drop(file.content.end(&mut core.file, outcome, at));
         let is_done = core.file.is_clean();
         drop(core);
         inode.wake();

@@ -50,7 +50,7 @@ use super::timers::SharedTimers;
 use super::wire::Identity;
 use crate::cache::inline::Contents;
 use crate::config::ClientOptions;
-use crate::rpc::{Kind, ReadRouter, RequestIds, Timers};
+use crate::rpc::{AcrossSessions, Kind, ReadRouter, RequestIds, Timers, WithinSession};
 use crate::writeback::credits::Credits;
 use crate::{ClientError, Result, interrupt};
 
@@ -58,10 +58,7 @@ pub(crate) use self::followers::{FollowerAnswer, FollowerRead};
 pub(crate) use self::map_reader::MapReader;
 pub(crate) use self::watch::Watch;
 
-/// Maximum number of session expiries during one operation, so that masters that reject every session are not retried
-/// forever.
-const RENEWALS_MAX: u32 = 4;
-/// The same for revocations of locks.
+/// Maximum number of revocations of locks during one operation, so that it is not retried forever.
 const REVOCATIONS_MAX: u32 = 16;
 /// How long a request that waits for a lease keeps its number. The session's window of numbers cannot move past it.
 const RENUMBER_AFTER: Duration = Duration::from_millis(500);
@@ -455,8 +452,7 @@ impl MasterClient {
         Err(FsError::LocksRevoked.into())
     }
 
-    /// Tries a request under one session, which is reclaimed if it has lapsed. The request keeps its number, so it
-    /// still runs exactly once.
+    /// Tries a request under one session, which is reclaimed if it has lapsed.
     fn attempts_in<R: Rpc>(
         &self,
         session: &Session,
@@ -464,23 +460,21 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {
-        let mut in_doubt = false;
-        for _ in 0..RENEWALS_MAX {
+        let mut call = WithinSession::default();
+        loop {
             let renewals = self.renewals();
-            let limit = if in_doubt { limit.in_doubt() } else { limit };
+            let limit = if call.is_in_doubt() { limit.in_doubt() } else { limit };
             let (result, is_in_doubt) = self.attempts(limit, what, &make);
-            in_doubt |= is_in_doubt;
-            if !result.as_ref().is_err_and(|error| error.is(FsError::SessionExpired)) {
-                return (result, in_doubt);
+            if !call.needs_renewal(&result, is_in_doubt) {
+                return (result, call.is_in_doubt());
             }
             if let Err(error) = self.renew(session.id, renewals) {
-                return (Err(error), in_doubt);
+                return (Err(error), call.is_in_doubt());
             }
-            if self.session().id != session.id {
-                break;
+            if !call.renewed(self.session().id == session.id) {
+                return (result, call.is_in_doubt());
             }
         }
-        (Err(FsError::SessionExpired.into()), in_doubt)
     }
 
     /// Sends a request under the current session, and under later ones if its kind permits.
@@ -490,18 +484,13 @@ impl MasterClient {
         what: &'static str,
         make: impl Fn(&Session) -> (Result<T>, bool),
     ) -> Result<T> {
-        for _ in 0..RENEWALS_MAX {
-            let session = self.session();
-            match make(&session) {
-                (Err(error), in_doubt) if error.is(FsError::SessionExpired) => {
-                    if let Some(error) = kind.expired(what, in_doubt) {
-                        return Err(error);
-                    }
-                }
-                (other, _) => return other,
+        let mut request = AcrossSessions::new(kind, what);
+        loop {
+            let (result, is_in_doubt) = make(&self.session());
+            if let Some(result) = request.conclude(result, is_in_doubt) {
+                return result;
             }
         }
-        Err(FsError::SessionExpired.into())
     }
 }
 

@@ -1,12 +1,16 @@
 //! Converts chunk operations to wire requests and parses their replies. The mount and the simulator both use these
 //! functions to run the actions of a file's core.
 
+#[doc(hidden)]
+pub mod batch;
 mod cells;
 pub mod gathered;
 pub mod locks;
 pub mod names;
 pub mod packed;
 mod regions;
+#[doc(hidden)]
+pub mod small_file;
 pub mod sparse;
 
 use std::sync::Arc;
@@ -20,7 +24,7 @@ use mooseng_types::{
 };
 
 use crate::chunk::{ChunkRef, Commit, Grant, Granted, GrantedShards, Located, Opened, PatchBase, Placement};
-use crate::file::{ChainReport, GrantParams, InlineJob, LocateJob, ReadRequest, Source};
+use crate::file::{ChainReport, GrantParams, InlineJob, LocateJob, ReadRequest, Source, SyncJob, WriteJob};
 
 #[doc(hidden)]
 #[expect(deprecated, reason = "released names")]
@@ -38,6 +42,18 @@ pub struct WriteOptions {
     pub continues: bool,
     /// Every copy has acknowledged a write under this lease, so a missing copy must not be recreated.
     pub exists: bool,
+}
+
+#[doc(hidden)]
+impl WriteOptions {
+    pub fn of_write(job: &WriteJob) -> Self {
+        Self { sync: job.sync, continues: job.continues, exists: job.exists }
+    }
+
+    /// For the empty write with which a chain adopts a version.
+    pub fn of_adoption(job: &SyncJob) -> Self {
+        Self { sync: job.durable, continues: job.continues, exists: job.exists }
+    }
 }
 
 /// Builds a write lease request.

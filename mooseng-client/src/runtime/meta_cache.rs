@@ -11,7 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::kernel_leases::KernelLeases;
 use super::kernel_log::KernelLog;
-use crate::cache::{AttrReply, Dentry, EndedLease, KernelLease, MetaCache, PostOpAttrs, RequestStamp};
+use crate::cache::{AttrReply, EndedLease, KernelLease, MetaCache, NameChange, RequestStamp};
 use crate::ledger::Ledger;
 
 /// Maximum wait before rechecking read lease expiry: a wait is extended while the machine is suspended, but leases are
@@ -291,15 +291,9 @@ impl SharedCache {
     }
 
     /// Records a local change of names, which may have created an object.
-    pub(crate) fn names_changed(
-        &self,
-        names: Vec<Dentry>,
-        post_op: &PostOpAttrs<Attributes>,
-        created: Option<&AttrReply<Attributes>>,
-        begun: RequestStamp,
-    ) {
+    pub(crate) fn names_changed(&self, change: NameChange, begun: RequestStamp) {
         let now = self.stamp();
-        self.enter().record_names(names, post_op, created, begun, now.stamp, now.at);
+        change.record(&mut self.enter(), begun, now);
     }
 
     /// Records the local removal of a directory, with its last attributes.

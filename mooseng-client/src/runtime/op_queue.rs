@@ -7,21 +7,21 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use mooseng_env::{Clock, Condvar};
-use mooseng_types::{Attributes, FileKind, FileName, InodeId, NewObject, SetAttr};
+use mooseng_types::{Attributes, FileName, InodeId, SetAttr};
 use parking_lot::Mutex;
 
 use super::Ack;
 use super::incidents::Incidents;
 use super::meta_cache::SharedCache;
+use super::reservations::SmallFile;
 use super::revocations::Revocations;
-use super::small_file::SmallFile;
-use crate::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
+use crate::cache::{MetaCache, OpTime, RequestStamp};
 use crate::ledger::{Record, Risks, Slot};
 use crate::program::Program;
 use crate::rpc::Timers;
 use crate::types::NewNode;
 use crate::writeback::Rejections;
-use crate::writeback::{DelegatedOp, Goal, OpKind, OpQueue, OpResult, RejectedOp, Step};
+use crate::writeback::{DelegatedOp, Goal, LocalChange, OpQueue, OpResult, RejectedOp, Step};
 use crate::{Loss, Result};
 
 pub(crate) use self::contents::ContentHost;
@@ -133,32 +133,12 @@ impl SharedOpQueue {
         if node.target.len() > TARGET_MAX {
             return None;
         }
-        let new = NewObject {
-            kind: node.kind,
-            mode: node.mode,
-            uid: node.caller.uid,
-            gid: node.caller.gid,
-            rdev: node.rdev,
-            target_bytes: node.target.len() as u64,
-        };
-        self.change(|cache, changes, when| {
-            let inode = changes.next_inode(when.asked.at)?;
-            let attr = cache.make_masked(parent, name, &new, umasked, inode, when)?;
-            // The masters apply the default ACL again, to the permissions that it has yielded here.
-            let node = NewNode { mode: node.mode & !0o777 | attr.mode & 0o777, ..node.clone() };
-            let kind = OpKind::Make { place: (parent, name.clone()), node, open };
-            Some((DelegatedOp { inode, made: attr.ctime, what: kind }, attr))
-        })
+        self.change(|local| local.make(parent, name, node, umasked, open))
     }
 
     /// Removes a name locally in a delegated directory: an empty directory or any other object.
     pub(crate) fn remove(&self, parent: InodeId, name: &FileName, is_directory: bool) -> Option<()> {
-        self.change(|cache, _, when| {
-            let AppliedOp { inode, made: timestamp, .. } =
-                cache.remove_name((parent, name), is_directory, when)?;
-            let kind = OpKind::Remove { place: (parent, name.clone()), is_directory };
-            Some((DelegatedOp { inode, made: timestamp, what: kind }, ()))
-        })
+        self.change(|local| Some((local.remove(parent, name, is_directory)?, ())))
     }
 
     /// Renames locally within delegated directories.
@@ -168,42 +148,29 @@ impl SharedOpQueue {
         to: (InodeId, &FileName),
         may_replace: bool,
     ) -> Option<()> {
-        self.change(|cache, _, when| {
-            let AppliedOp { inode, replaced, made: timestamp } =
-                cache.move_name(from, to, may_replace, when)?;
-            let kind = OpKind::Move { from: (from.0, from.1.clone()), to: (to.0, to.1.clone()), replaced };
-            Some((DelegatedOp { inode, made: timestamp, what: kind }, ()))
-        })
+        self.change(|local| Some((local.rename(from, to, may_replace)?, ())))
     }
 
     /// Sets attributes of a delegated directory or file locally. Returns the new attributes and the client's stamp of
     /// the change.
     pub(crate) fn set(&self, inode: InodeId, change: SetAttr) -> Option<(Attributes, u64)> {
-        self.change(|cache, changes, when| {
-            let is_file =
-                cache.attributes(inode, when.asked.at).is_some_and(|known| known.attr.kind == FileKind::File);
-            if is_file && !changes.may_set_file(when.asked.at) {
-                return None;
-            }
-            let (attr, takes_rights_away) = cache.change_attributes(inode, &change, when)?;
-            let op = DelegatedOp { inode, made: attr.ctime, what: OpKind::Set { change, takes_rights_away } };
-            Some((op, (attr, when.asked.stamp)))
+        self.change(|local| {
+            let stamp = local.stamp();
+            let (op, attr) = local.set(inode, change)?;
+            Some((op, (attr, stamp)))
         })
     }
 
-    fn change<T>(
-        &self,
-        change: impl FnOnce(&mut MetaCache, &OpQueue<Ack>, OpTime) -> Option<(DelegatedOp, T)>,
-    ) -> Option<T> {
+    fn change<T>(&self, change: impl FnOnce(LocalChange<'_, Ack>) -> Option<(DelegatedOp, T)>) -> Option<T> {
         self.await_space();
         // Hold both locks, so that a recall of the directory finds every change made in it.
         let mut cache = self.meta_cache.enter();
         let when = OpTime { asked: self.meta_cache.stamp(), wall: self.clock.wall() };
         let mut state = self.state.lock();
-        if state.closed || !state.changes.may_change(when.asked.at) {
+        if state.closed {
             return None;
         }
-        let (change, result) = change(&mut cache, &state.changes, when)?;
+        let (change, result) = change(LocalChange::begin(&mut cache, &state.changes, when)?)?;
         let slot = self.meta_cache.ledger.keep(Record::AtRisk(change.objects(), Risks::FSYNC | Risks::SYNC));
         let author = self.meta_cache.ledger.keep_author(change.inode, Revocations::program());
         let is_sooner = state.changes.changed_by(Revocations::program(), change, when.asked.at);

@@ -21,7 +21,7 @@ use super::deferred_commits::SharedCommits;
 use super::dirty_files::DirtyFileQueue;
 use super::kernel_leases::RecalledInodes;
 use super::master::MasterClient;
-use super::messages::names::invalidations;
+use super::messages::names::{acknowledge_recall, invalidations};
 use super::meta_cache::SharedCache;
 use super::op_queue::SharedOpQueue;
 use super::stale_pages::Written;
@@ -140,14 +140,14 @@ impl RecallHandler {
 }
 
 /// Marks the files as changed, and queues the invalidation of their pages. Returns the acknowledgement, and the files whose
-/// pages it waits for. It reports the opens that the masters do not know; later opens of these files go to the masters.
+/// pages it waits for.
 fn invalidate_files(
     files: &dyn RecalledFiles,
     recall: &pb::Forget,
     inodes: &[InodeId],
 ) -> (pb::AcknowledgeForgetRequest, Vec<InodeId>) {
     let mut opens = files.opens();
-    let (open_number, unreported) = opens.recalled(inodes.iter().copied());
+    let mut reply = acknowledge_recall(recall, &mut opens);
     let mut watched = BTreeSet::new();
     for commit in &recall.commits {
         let ranges = commit.written.iter().map(|range| range.start..range.end).collect();
@@ -160,15 +160,7 @@ fn invalidate_files(
     let open: Vec<InodeId> = inodes.iter().copied().filter(|inode| opens.is_open(*inode)).collect();
     open.iter().filter(|inode| !watched.contains(inode)).for_each(|inode| files.drop_pages(*inode));
     watched.iter().for_each(|inode| opens.watch(*inode));
-    let reply = pb::AcknowledgeForgetRequest {
-        session: recall.session,
-        number: recall.number,
-        read_epoch: recall.read_epoch,
-        open_inodes: unreported.into_iter().map(InodeId::raw).collect(),
-        open_number,
-        still_delegated: Vec::new(),
-        watched: watched.into_iter().map(InodeId::raw).collect(),
-    };
+    reply.watched = watched.into_iter().map(InodeId::raw).collect();
     (reply, open)
 }
 

@@ -1,5 +1,6 @@
 //! The lock around the client's chunk reservations, and the requests that renew them.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 
 use mooseng_env::Condvar;
@@ -50,6 +51,15 @@ impl HeldSlot {
     /// Stops using the reservation, because the masters have refused this id.
     pub(crate) fn retire(&self) {
         self.pool.lock().retire(&self.slot().reservation);
+    }
+}
+
+/// A pending write of a small file, which holds its reserved id.
+pub(crate) type SmallFile = super::messages::small_file::SmallFile<HeldSlot>;
+
+impl Borrow<Slot> for HeldSlot {
+    fn borrow(&self) -> &Slot {
+        self.slot()
     }
 }
 

@@ -11,7 +11,7 @@ use crate::file::SmallOutcome;
 use crate::operations::executor::WaitLimit;
 use crate::operations::inode::Inode;
 use crate::runtime::op_queue::ContentHost;
-use crate::runtime::small_file::SmallFile;
+use crate::runtime::reservations::SmallFile;
 use crate::writeback::{Goal, OpQueue};
 
 impl ClosedFiles {
@@ -66,9 +66,7 @@ impl ClosedFiles {
         };
         let (is_queued, is_secured) =
             self.masters.op_queue().read(|queue| (queue.is_queued(id), queue.has_secured(id)));
-        let file = &inode.lock().file;
-        let is_covered = is_secured && (is_queued || !file.has_untaken_data());
-        Ok(file.damage().is_none() && (is_covered || file.is_durable()))
+        Ok(inode.lock().file.may_replace_another(is_queued, is_secured))
     }
 
     /// Takes a content from its file, unless there is none or it needs the ordinary write path.

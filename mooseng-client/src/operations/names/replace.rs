@@ -2,8 +2,10 @@
 
 use mooseng_types::{Attributes, FileName, FsError, InodeFlags, InodeId};
 
-use super::{Changed, Names, Target, bytes};
+use super::Names;
 use crate::Result;
+use crate::cache::{NameChange, Target};
+use crate::operations::dirs::lookup::bytes;
 use crate::runtime::master::gateway::Replacement;
 use crate::types::RenameMode;
 
@@ -23,7 +25,11 @@ impl Names {
         let _removal = self.begin_removal(self.cached_target(parent, name))?;
         let replaced = self.change_names([parent; 2], || {
             let names = vec![(parent, bytes(name), it.new.map_or(Target::Nowhere, Target::To))];
-            Ok(Changed { names, post_op: self.masters.replace((parent, name), it, remover)?, created: None })
+            Ok(NameChange {
+                names,
+                post_op: self.masters.replace((parent, name), it, remover)?,
+                created: None,
+            })
         });
         replaced.map(drop)
     }

@@ -5,8 +5,8 @@ use mooseng_protocol::pb;
 use mooseng_types::{Acl, AclKind, Attributes, FsError, InodeFlags, InodeId};
 
 use super::MasterClient;
-use super::names::attr_reply;
 use crate::cache::AttrReply;
+use crate::runtime::messages::names::attr_reply;
 use crate::{ClientError, Result};
 
 /// Converts the reply to a request that masters of an earlier release do not know.

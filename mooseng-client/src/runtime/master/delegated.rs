@@ -3,9 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 
-use mooseng_protocol::convert::BadMessage;
 use mooseng_protocol::pb;
-use mooseng_protocol::pb::batch_change::Change;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_types::{FsError, InodeId};
 
@@ -13,29 +11,17 @@ use super::MasterClient;
 use crate::cache::RequestStamp;
 use crate::file::SmallOutcome;
 use crate::rpc::Kind;
-use crate::runtime::messages::names as messages;
+use crate::runtime::messages::batch::{self, Item};
 use crate::runtime::op_queue::{ContentHost, Task};
+use crate::runtime::reservations::HeldSlot;
 use crate::runtime::revocations::{Revocations, Subject};
 use crate::runtime::scoped::with_value;
-use crate::runtime::small_file::SmallFile;
-use crate::writeback::{DelegatedOp, Entry, Goal, Needs, OpQueue, OpResult, Step};
+use crate::writeback::{Entry, Goal, Needs, OpQueue, Step};
 use crate::{ClientError, Result, interrupt};
 
 thread_local! {
     /// What this thread's requests depend on; `None` for all queued operations.
     static NEEDS: Cell<Option<Needs>> = const { Cell::new(None) };
-}
-
-/// An entry of the batch in flight.
-enum Item {
-    Op(DelegatedOp),
-    Content(Box<SmallFile>),
-}
-
-impl Item {
-    fn into_content(self) -> Option<SmallFile> {
-        if let Self::Content(file) = self { Some(*file) } else { None }
-    }
 }
 
 impl MasterClient {
@@ -157,14 +143,8 @@ impl MasterClient {
         }
         let send = || Revocations::scope_since(Subject::Batch, since, || self.send_batch(&batch));
         // A batch that is sent again under a new number could conflict with itself.
-        let answers = match is_whole.then(|| interrupt::masked(send)) {
+        let answers = match is_whole.then(|| batch::answers(interrupt::masked(send))) {
             Some(Ok(answers)) => answers,
-            // The masters will never accept the first entry.
-            Some(Err(ClientError::Refused(error)))
-                if !matches!(error, FsError::SessionExpired | FsError::LocksRevoked) =>
-            {
-                vec![pb::BatchAnswer { refusal: error.code(), ..Default::default() }]
-            }
             Some(Err(error)) if !error.is(FsError::LocksRevoked) || self.revocations.fences() == since => {
                 for file in batch.into_iter().filter_map(Item::into_content) {
                     end(file, SmallOutcome::Failed(error.clone()));
@@ -179,47 +159,20 @@ impl MasterClient {
                 return Ok(());
             }
         };
-        let (mut answers, mut results, mut unanswered) =
-            (answers.into_iter(), Vec::<OpResult>::new(), Vec::new());
-        for item in batch {
-            let Some(file) = item.into_content() else {
-                results.extend(answers.next().map(messages::op_result));
-                continue;
-            };
-            match file.result(&mut answers) {
-                Some(Ok(attr)) => drop(end(file, SmallOutcome::Saved(self.op_queue.amended(attr)))),
-                Some(Err(error)) => drop(end(file, SmallOutcome::Failed(error))),
-                None => unanswered.push(file),
-            }
-        }
+        let (results, unanswered) = batch::distribute(batch, answers, |file, result| {
+            let result = result.map(|attr| self.op_queue.amended(attr));
+            end(file, result.map_or_else(SmallOutcome::Failed, SmallOutcome::Saved));
+        });
         self.op_queue.put_back(unanswered.into_iter());
         self.op_queue.on_reply(&results, begun);
         Ok(())
     }
 
-    fn send_batch(&self, batch: &[Item]) -> Result<Vec<pb::BatchAnswer>> {
+    fn send_batch(&self, batch: &[Item<HeldSlot>]) -> Result<pb::BatchReply> {
         let with_locks = self.op_queue.read(|queue| OpQueue::with_locks(queue).clone());
-        let convert = |op: &DelegatedOp| {
-            let mut entry = messages::delegated_op(op);
-            if let Some(Change::Create(create)) = &mut entry.change {
-                create.delegate_locks = with_locks.contains(&op.inode);
-            }
-            entry
-        };
         // A retry under another session is safe: each change is applied once and overwrites nothing newer.
-        let reply = self.numbered(Kind::Query, "flush delegated operations", |meta| {
-            let mut changes = Vec::with_capacity(batch.len());
-            for item in batch {
-                match item {
-                    Item::Op(op) => changes.push(convert(op)),
-                    Item::Content(file) => changes.extend(file.changes(meta)),
-                }
-            }
-            pb::BatchRequest { meta: Some(meta), changes }
-        })?;
-        if reply.answers.is_empty() {
-            return Err(BadMessage { field: "answers" }.into());
-        }
-        Ok(reply.answers)
+        self.numbered(Kind::Query, "flush delegated operations", |meta| {
+            batch::request(meta, batch, &with_locks)
+        })
     }
 }

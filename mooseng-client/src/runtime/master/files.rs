@@ -13,7 +13,8 @@ use crate::chunk::{Granted, Located, Opened};
 use crate::file::{ChainReport, CommitJob, DataMap, GrantParams, InlineJob, LocateJob};
 use crate::rpc::Kind;
 use crate::runtime::messages;
-use crate::runtime::small_file::{SmallFile, combined_result};
+use crate::runtime::messages::small_file::combined_result;
+use crate::runtime::reservations::SmallFile;
 use crate::writeback::OpQueue;
 
 impl MasterClient {

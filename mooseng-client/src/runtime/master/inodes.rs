@@ -4,8 +4,8 @@ use mooseng_protocol::pb;
 use mooseng_types::{Attributes, FileName, FsError, InodeId};
 
 use super::MasterClient;
-use super::names::attr_reply;
 use crate::cache::{AttrReply, PostOpAttrs};
+use crate::runtime::messages::names::attr_reply;
 use crate::runtime::messages::names::rename;
 use crate::types::{Caller, NewNode, RenameMode};
 use crate::writeback::access_times::Access;

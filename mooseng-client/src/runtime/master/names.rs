@@ -11,7 +11,9 @@ use super::MasterClient;
 use crate::Result;
 use crate::cache::{AttrReply, PostOpAttrs};
 use crate::runtime::messages;
-use crate::runtime::messages::names::{create, rename, rmdir, unlink};
+use crate::runtime::messages::names::{
+    attr_reply, create, delegates_directory, post_op, rename, rmdir, unlink,
+};
 use crate::types::{DirEntry, DirPage, FsStats, NewNode, RenameMode, XattrMode};
 use crate::writeback::Needs;
 
@@ -87,14 +89,10 @@ impl MasterClient {
         if reply.delegated {
             self.supports_deferred.store(true, Ordering::Relaxed);
         }
-        if reply.names_delegated || (reply.delegated && node.kind == FileKind::Directory) {
+        if delegates_directory(&reply, node.kind) {
             self.op_queue.permitted();
         }
-        let post_op = post_op(reply.directories.clone())?;
-        Ok((
-            attr_reply(&reply)?,
-            post_op.map(|post_op| PostOpAttrs { delegated: reply.names_delegated, ..post_op }),
-        ))
+        Ok((attr_reply(&reply)?, post_op(reply.directories, reply.names_delegated)?))
     }
 
     pub(crate) fn link(
@@ -109,7 +107,7 @@ impl MasterClient {
             new_parent: parent.raw(),
             new_name: bytes(name.as_bytes()),
         })?;
-        Ok((attr_reply(&reply)?, post_op(reply.directories)?))
+        Ok((attr_reply(&reply)?, post_op(reply.directories, false)?))
     }
 
     pub(crate) fn unlink(
@@ -157,8 +155,7 @@ impl MasterClient {
         if reply.names_delegated {
             self.op_queue.permitted();
         }
-        let post_op = post_op(reply.directories)?;
-        Ok(post_op.map(|post_op| PostOpAttrs { delegated: reply.names_delegated, ..post_op }))
+        Ok(post_op(reply.directories, reply.names_delegated)?)
     }
 
     pub(crate) fn readdir(
@@ -239,20 +236,6 @@ impl MasterClient {
             inodes: reply.inodes,
         })
     }
-}
-
-pub(super) fn attr_reply(reply: &pb::AttrReply) -> std::result::Result<AttrReply<Attributes>, BadMessage> {
-    Ok(AttrReply { attr: convert::attributes(reply.attr)?, leased: reply.leased, delegated: reply.delegated })
-}
-
-/// Returns the post-operation attributes of the directories. Masters of an earlier release do not send them.
-fn post_op(
-    directories: Option<pb::Directories>,
-) -> std::result::Result<Option<PostOpAttrs<Attributes>>, BadMessage> {
-    let Some(pb::Directories { attrs, others, .. }) = directories else { return Ok(None) };
-    let attrs = attrs.into_iter().map(Attributes::try_from).collect::<std::result::Result<_, _>>()?;
-    let others = others.into_iter().map(InodeId::from_raw).collect();
-    Ok(Some(PostOpAttrs { attrs, others, delegated: false }))
 }
 
 /// Converts a page of a listing.

@@ -1,11 +1,13 @@
 //! Wire requests for namespace changes, shared by the mount and the simulator.
 
 use bytes::Bytes;
+use mooseng_protocol::convert::{self, BadMessage};
 use mooseng_protocol::pb;
 use mooseng_protocol::pb::batch_change::Change;
-use mooseng_types::{FileName, FsError, InodeId};
+use mooseng_types::{Attributes, FileKind, FileName, FsError, InodeId};
 
-use crate::cache::Invalidation;
+use crate::cache::{AttrReply, Invalidation, PostOpAttrs};
+use crate::lease::OpenFiles;
 use crate::types::{NewNode, RenameMode};
 use crate::writeback::{DelegatedOp, EntryName, OpKind, OpResult};
 
@@ -17,7 +19,8 @@ fn bytes(name: &[u8]) -> Bytes {
 }
 
 /// Builds a create request. With `delegate_names`, the client also requests a delegation to create further names.
-pub(crate) fn create(
+#[doc(hidden)]
+pub fn create(
     parent: InodeId,
     name: &FileName,
     node: &NewNode,
@@ -43,7 +46,8 @@ pub(crate) fn create(
     }
 }
 
-pub(crate) fn unlink(
+#[doc(hidden)]
+pub fn unlink(
     meta: Option<pb::RequestMeta>,
     (parent, name): &EntryName,
     delegate_names: bool,
@@ -57,7 +61,8 @@ pub(crate) fn unlink(
     }
 }
 
-pub(crate) fn rmdir(
+#[doc(hidden)]
+pub fn rmdir(
     meta: Option<pb::RequestMeta>,
     (parent, name): &EntryName,
     delegate_names: bool,
@@ -71,7 +76,8 @@ pub(crate) fn rmdir(
     }
 }
 
-pub(crate) fn rename(
+#[doc(hidden)]
+pub fn rename(
     meta: Option<pb::RequestMeta>,
     from: &EntryName,
     to: &EntryName,
@@ -133,4 +139,42 @@ pub fn invalidations(recall: &pb::Forget) -> impl Iterator<Item = Invalidation<'
         let changed = recall.changed.iter().find(|changed| changed.directory == *raw);
         Invalidation { inode: InodeId::from_raw(*raw), names: changed.map(|changed| &changed.names[..]) }
     })
+}
+
+#[doc(hidden)]
+pub fn attr_reply(reply: &pb::AttrReply) -> Result<AttrReply<Attributes>, BadMessage> {
+    Ok(AttrReply { attr: convert::attributes(reply.attr)?, leased: reply.leased, delegated: reply.delegated })
+}
+
+/// Returns the post-operation attributes of the directories. Masters of an earlier release do not send them.
+#[doc(hidden)]
+pub fn post_op(
+    directories: Option<pb::Directories>,
+    delegated: bool,
+) -> Result<Option<PostOpAttrs<Attributes>>, BadMessage> {
+    let Some(pb::Directories { attrs, others, .. }) = directories else { return Ok(None) };
+    let attrs = attrs.into_iter().map(Attributes::try_from).collect::<Result<_, _>>()?;
+    let others = others.into_iter().map(InodeId::from_raw).collect();
+    Ok(Some(PostOpAttrs { attrs, others, delegated }))
+}
+
+/// Whether the reply to a create delegates the parent, or the new directory.
+#[doc(hidden)]
+pub fn delegates_directory(reply: &pb::AttrReply, created: FileKind) -> bool {
+    reply.names_delegated || (reply.delegated && created == FileKind::Directory)
+}
+
+/// Marks the recalled files as changed, and builds the acknowledgement. It reports the opens that the masters do not
+/// know; later opens of these files go to the masters.
+#[doc(hidden)]
+pub fn acknowledge_recall(recall: &pb::Forget, opens: &mut OpenFiles) -> pb::AcknowledgeForgetRequest {
+    let (open_number, unreported) = opens.recalled(recall.inodes.iter().copied().map(InodeId::from_raw));
+    pb::AcknowledgeForgetRequest {
+        session: recall.session,
+        number: recall.number,
+        read_epoch: recall.read_epoch,
+        open_inodes: unreported.into_iter().map(InodeId::raw).collect(),
+        open_number,
+        ..Default::default()
+    }
 }

@@ -8,7 +8,7 @@ use mooseng_types::{Attributes, InodeId};
 use super::SharedOpQueue;
 use crate::cache::RequestStamp;
 use crate::file::SmallOutcome;
-use crate::runtime::small_file::SmallFile;
+use crate::runtime::reservations::SmallFile;
 use crate::writeback::{Goal, OpQueue, Step};
 use crate::{Result, interrupt};
 

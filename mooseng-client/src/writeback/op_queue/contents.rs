@@ -282,7 +282,8 @@ impl<T> OpQueue<T> {
 
     /// Adds the renames and removals that follow a content to the attributes in the masters' answer to it.
     #[must_use]
-    pub(crate) fn amend(&self, attr: Attributes) -> Attributes {
+    #[doc(hidden)]
+    pub fn amend(&self, attr: Attributes) -> Attributes {
         let Some(content) = self.contents.get(attr.inode) else { return attr };
         let ctime = content.renamed.map_or(attr.ctime, |renamed| renamed.max(attr.ctime));
         attr.with(|it| (it.ctime, it.nlink) = (ctime, if content.is_removed { 0 } else { attr.nlink }))

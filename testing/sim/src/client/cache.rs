@@ -4,26 +4,18 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mooseng_client::cache::{AttrReply, CachedAttr, Dentry, LookupResult, PostOpAttrs, RequestStamp, Target};
-use mooseng_client::messages::names::invalidations;
-use mooseng_protocol::{convert, pb};
+use mooseng_client::cache::{CachedAttr, Dentry, LookupResult, RequestStamp, Target};
+use mooseng_client::messages::names::{acknowledge_recall, attr_reply, invalidations};
+use mooseng_protocol::pb;
 use mooseng_types::{FsError, InodeId};
 
 use super::Expired;
-use super::call::{Attr, as_reply};
+use super::call::Attr;
 use super::process::Process;
 use crate::bug::Bug;
 
 /// A result, and whether it came from the cache.
 pub(super) type Cached<T> = (Result<T, FsError>, bool);
-
-pub(super) fn attr_of(reply: &pb::AttrReply) -> Option<AttrReply> {
-    Some(AttrReply {
-        attr: convert::attr(reply.attr).ok()?,
-        leased: reply.leased,
-        delegated: reply.delegated,
-    })
-}
 
 fn name_in(directory: u64, name: &str, inode: Option<u64>) -> Dentry {
     let leads = inode.map_or(Target::Nowhere, |inode| Target::To(InodeId::from_raw(inode)));
@@ -61,8 +53,8 @@ impl Process {
 
     pub(super) fn cache_attr(&self, reply: &pb::AttrReply, asked: RequestStamp) {
         let now = self.timestamp();
-        if let Some(attr) = attr_of(reply) {
-            self.memory().cache.insert_attr(&attr, asked, now.stamp, now.at);
+        if let Ok(attr) = attr_reply(reply) {
+            self.memory().cache.insert_attributes(&attr, asked, now.stamp, now.at);
         }
     }
 
@@ -87,38 +79,8 @@ impl Process {
     /// Updates the cache after an attempted change to an object.
     pub(super) fn changed(&self, inode: u64, reply: Option<&pb::AttrReply>, begun: RequestStamp) {
         let now = self.timestamp();
-        let attr = reply.and_then(attr_of);
-        self.memory().cache.changed(InodeId::from_raw(inode), attr.as_ref(), begun, now.stamp, now.at);
-    }
-
-    /// Updates the cache after a name change, which may have created or linked an object. Unknown results are
-    /// invalidated.
-    pub(super) fn names_changed(
-        &self,
-        names: &[(u64, &str, Option<u64>)],
-        directories: Option<pb::Directories>,
-        delegated: bool,
-        made: Option<&pb::AttrReply>,
-        begun: RequestStamp,
-    ) {
-        let now = self.timestamp();
-        let mut memory = self.memory();
-        if delegated || made.is_some_and(|made| made.delegated) {
-            memory.delegated_ops.permitted();
-        }
-        let Some(pb::Directories { attrs, others, .. }) = directories else {
-            names.iter().for_each(|(directory, ..)| {
-                memory.cache.invalidate(InodeId::from_raw(*directory), now.stamp, now.at);
-            });
-            return;
-        };
-        let left = PostOpAttrs {
-            attrs: attrs.into_iter().filter_map(|attr| convert::attr(Some(attr)).ok()).collect(),
-            others: others.into_iter().map(InodeId::from_raw).collect(),
-            delegated,
-        };
-        let names = names.iter().map(|(directory, name, inode)| name_in(*directory, name, *inode)).collect();
-        memory.cache.names_changed(names, &left, made.and_then(attr_of).as_ref(), begun, now.stamp, now.at);
+        let attr = reply.and_then(|reply| attr_reply(reply).ok());
+        self.memory().cache.record_change(InodeId::from_raw(inode), attr.as_ref(), begun, now.stamp, now.at);
     }
 
     /// Marks a newly created directory as fully cached.
@@ -148,11 +110,7 @@ impl Process {
             let number = self.memory().opens.begin(inode);
             let request = |session| pb::OpenRequest { session, inode: inode.raw(), number };
             let opened = self.query("open", request).await;
-            let mut memory = self.memory();
-            memory.opens.end(inode, opened.is_ok());
-            if as_reply(opened)?.is_ok() {
-                memory.opens.closed(inode);
-            }
+            self.memory().opens.end_report(inode, opened).map_err(|_| Expired)?;
         }
         Ok(removal)
     }
@@ -167,21 +125,10 @@ impl Process {
                 memory.cache.apply_invalidation(change, now.stamp, now.at);
             }
         }
-        let (session, number, read_epoch) = (it.session, it.number, it.read_epoch);
-        let inodes = it.inodes.iter().map(|inode| InodeId::from_raw(*inode));
-        let (open_number, open) = self.memory().opens.recalled(inodes);
-        let open_inodes = match self.bug {
-            Some(Bug::HideLocalOpen) => Vec::new(),
-            _ => open.iter().map(|inode| inode.raw()).collect(),
-        };
-        let request = pb::AcknowledgeForgetRequest {
-            session,
-            number,
-            read_epoch,
-            open_inodes,
-            open_number,
-            ..Default::default()
-        };
+        let mut request = acknowledge_recall(it, &mut self.memory().opens);
+        if self.bug == Some(Bug::HideLocalOpen) {
+            request.open_inodes.clear();
+        }
         self.ack_after_write_back(master, &it.inodes, request);
     }
 

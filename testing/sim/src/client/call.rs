@@ -4,8 +4,11 @@
 use std::cell::Cell;
 
 use bytes::Bytes;
-use mooseng_client::ClientError;
+use mooseng_client::cache::{NameChange, OldName};
+use mooseng_client::messages::names::{self, attr_reply, post_op};
 use mooseng_client::rpc::Kind;
+use mooseng_client::writeback::name_order::{RemoveOrder, RemoveStep, RenameOrder, RenameStep};
+use mooseng_client::{ClientError, RenameMode};
 use mooseng_history::FileOp;
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
@@ -13,6 +16,7 @@ use mooseng_types::{FileKind, FsError, InodeId, SetAttr, SetTime, TimeNs};
 
 use super::Expired;
 use super::cache::Cached;
+use super::delegated::{new_node, place_of};
 use super::process::{Process, Result};
 use crate::bug::Bug;
 use crate::task::Port;
@@ -70,20 +74,22 @@ impl Caller {
         as_reply(self.process.change(Kind::Change, "change", request).await)
     }
 
-    /// Sends a request that creates a name.
+    /// Sends a request that creates a name for an object of this kind.
     async fn make<R: Rpc<Reply = pb::AttrReply>>(
         &self,
-        (parent, name): (u64, &str),
+        place: (u64, &str),
+        kind: FileKind,
         request: impl Fn(pb::RequestMeta) -> R,
     ) -> Replied<Attr> {
-        let begun = self.process.timestamp();
-        let answer = self.once(request).await?;
-        let reply = answer.as_ref().ok();
-        let inode = reply.and_then(|reply| reply.attr).map(|attr| attr.inode);
-        let directories = reply.and_then(|reply| reply.directories.clone());
-        let delegated = reply.is_some_and(|reply| reply.names_delegated);
-        self.process.names_changed(&[(parent, name, inode)], directories, delegated, reply, begun);
-        Ok(answer.map(|reply| reply.attr.unwrap_or_default()))
+        let (parent, name) = place_of(place);
+        let parse = |reply: &pb::AttrReply| {
+            let post_op = post_op(reply.directories.clone(), reply.names_delegated)?;
+            Ok((
+                NameChange::added((parent, &name), attr_reply(reply)?, post_op),
+                names::delegates_directory(reply, kind),
+            ))
+        };
+        Ok(self.change_names(&[parent], request, parse).await?.map(|reply| reply.attr.unwrap_or_default()))
     }
 
     /// A request that changes an object's attributes or content.
@@ -98,19 +104,27 @@ impl Caller {
         Ok(answer.map(|reply| reply.attr.unwrap_or_default()))
     }
 
-    /// Sends a request that removes or moves names; `names` gives their resulting targets.
-    async fn change_names<R: Rpc<Reply = pb::NamesReply>>(
+    /// Changes names in these directories and updates the cache. `parse` also returns whether a directory is delegated.
+    async fn change_names<R: Rpc>(
         &self,
-        names: &[(u64, &str, Option<u64>)],
+        directories: &[InodeId],
         request: impl Fn(pb::RequestMeta) -> R,
-    ) -> Replied<()> {
+        parse: impl FnOnce(&R::Reply) -> Result<(NameChange, bool)>,
+    ) -> Replied<R::Reply> {
         let begun = self.process.timestamp();
         let answer = self.once(request).await?;
-        let directories = answer.as_ref().ok().and_then(|reply| reply.directories.clone());
-        let directories = directories.filter(|left| !left.others.is_empty());
-        let delegated = answer.as_ref().is_ok_and(|reply| reply.names_delegated);
-        self.process.names_changed(names, directories, delegated, None, begun);
-        Ok(answer.map(drop))
+        let (now, mut memory) = (self.process.timestamp(), self.process.memory());
+        let Ok(reply) = &answer else {
+            directories.iter().for_each(|directory| memory.cache.invalidate(*directory, now.stamp, now.at));
+            return Ok(answer);
+        };
+        let (change, is_delegated) =
+            parse(reply).unwrap_or_else(|error| panic!("a malformed reply: {error}"));
+        if is_delegated {
+            memory.delegated_ops.permitted();
+        }
+        change.record(&mut memory.cache, begun, now);
+        Ok(answer)
     }
 
     /// Completes a delegated operation, sending it immediately unless it may be lost.
@@ -131,19 +145,7 @@ impl Caller {
         if let Some(attr) = self.process.create_delegated(place, kind, mode, None) {
             return self.finish_delegated(attr).await;
         }
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        let kind = u32::from(if dir { FileKind::Directory.raw() } else { FileKind::File.raw() });
-        let made = self
-            .make(place, |meta| pb::CreateRequest {
-                meta: Some(meta),
-                parent,
-                name: name.clone(),
-                kind,
-                mode,
-                delegate_names: true,
-                ..Default::default()
-            })
-            .await?;
+        let made = self.create_now(place, kind, mode, None).await?;
         if let (true, Ok(attr)) = (dir, &made) {
             self.process.cache_empty_directory(attr.inode);
         }
@@ -152,21 +154,19 @@ impl Caller {
 
     /// Creates a file and opens it for the session.
     pub(crate) async fn create_open(&self, parent: u64, name: &str, number: u64) -> Replied<Attr> {
-        let place = (parent, name);
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        self.make(place, |meta| pb::CreateRequest {
-            meta: Some(meta),
-            parent,
-            name: name.clone(),
-            kind: u32::from(FileKind::File.raw()),
-            mode: 0o644,
-            open: true,
-            open_number: number,
-            delegate: true,
-            delegate_names: true,
-            ..Default::default()
-        })
-        .await
+        self.create_now((parent, name), FileKind::File, 0o644, Some(number)).await
+    }
+
+    async fn create_now(
+        &self,
+        place: (u64, &str),
+        kind: FileKind,
+        mode: u32,
+        open: Option<u64>,
+    ) -> Replied<Attr> {
+        let (parent, name) = place_of(place);
+        let request = names::create(parent, &name, &new_node(kind, mode), open, true);
+        self.make(place, kind, |meta| pb::CreateRequest { meta: Some(meta), ..request.clone() }).await
     }
 
     /// Returns a name's cached target.
@@ -175,55 +175,57 @@ impl Caller {
     }
 
     pub(crate) async fn unlink(&self, parent: u64, name: &str) -> Replied<()> {
-        let target = self.cached_target(parent, name);
-        let flush_closed =
-            async || self.process.flush_closed(target.map(InodeId::from_raw)).await.map_err(|_| Expired);
-        if self.process.bug == Some(Bug::ReplaceBeforeContent) {
-            return self.unlink_now(parent, name).await;
+        let order = RemoveOrder::File { is_ordered: self.process.are_closed_ordered() };
+        match self.process.bug {
+            Some(Bug::ReplaceBeforeContent) => self.remove_now((parent, name), order).await,
+            _ => self.remove(parent, name, order).await,
         }
-        if !self.process.are_closed_ordered() {
-            flush_closed().await?;
-        }
-        let _removal = self.process.begin_removal(self.cached_target(parent, name)).await?;
-        let mut removed = self.process.remove_delegated((parent, name), false);
-        if removed.is_none()
-            && matches!(self.process.request_delegation(InodeId::from_raw(parent)).await, Ok(true))
-        {
-            removed = self.process.remove_delegated((parent, name), false);
-        }
-        match removed {
-            Some(()) => self.finish_delegated(()).await,
-            None => {
-                flush_closed().await?;
-                self.unlink_now(parent, name).await
-            }
-        }
-    }
-
-    async fn unlink_now(&self, parent: u64, name: &str) -> Replied<()> {
-        let gone = [(parent, name, None)];
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        let (name, delegate_names) = (&name, true);
-        self.change_names(&gone, |meta| {
-            let (meta, name) = (Some(meta), name.clone());
-            pb::UnlinkRequest { meta, parent, name, delegate_names, remover: None }
-        })
-        .await
     }
 
     pub(crate) async fn rmdir(&self, parent: u64, name: &str) -> Replied<()> {
-        let _removal = self.process.begin_removal(self.cached_target(parent, name)).await?;
-        if self.process.remove_delegated((parent, name), true).is_some() {
-            return self.finish_delegated(()).await;
+        self.remove(parent, name, RemoveOrder::Directory).await
+    }
+
+    async fn remove(&self, parent: u64, name: &str, order: RemoveOrder) -> Replied<()> {
+        let process = &self.process;
+        let unflushed = self.cached_target(parent, name).map(InodeId::from_raw);
+        let queue = || process.remove_delegated((parent, name), order == RemoveOrder::Directory).is_some();
+        let mut _removal = None;
+        for step in order.steps() {
+            match step {
+                RemoveStep::FlushClosed => process.flush_closed(unflushed).await.map_err(|_| Expired)?,
+                RemoveStep::ReportOpens => {
+                    _removal = Some(process.begin_removal(self.cached_target(parent, name)).await?)
+                }
+                RemoveStep::Queue => {
+                    let delegation = process.request_delegation(InodeId::from_raw(parent));
+                    if queue() || matches!(delegation.await, Ok(true)) && queue() {
+                        return self.finish_delegated(()).await;
+                    }
+                }
+            }
         }
-        let gone = [(parent, name, None)];
-        let name = Bytes::copy_from_slice(name.as_bytes());
-        let (name, delegate_names) = (&name, true);
-        self.change_names(&gone, |meta| {
-            let (meta, name) = (Some(meta), name.clone());
-            pb::RmdirRequest { meta, parent, name, delegate_names, remover: None }
-        })
-        .await
+        if order.flushes_before_request() {
+            process.flush_closed(unflushed).await.map_err(|_| Expired)?;
+        }
+        self.remove_now((parent, name), order).await
+    }
+
+    async fn remove_now(&self, place: (u64, &str), order: RemoveOrder) -> Replied<()> {
+        let place = place_of(place);
+        let parse = |reply: &pb::NamesReply| {
+            let post_op = post_op(reply.directories.clone(), reply.names_delegated)?;
+            Ok((NameChange::removed((place.0, &place.1), post_op), reply.names_delegated))
+        };
+        let answer = match order {
+            RemoveOrder::Directory => {
+                self.change_names(&[place.0], |meta| names::rmdir(Some(meta), &place, true), parse).await?
+            }
+            RemoveOrder::File { .. } => {
+                self.change_names(&[place.0], |meta| names::unlink(Some(meta), &place, true), parse).await?
+            }
+        };
+        Ok(answer.map(drop))
     }
 
     pub(crate) async fn link(&self, inode: u64, new_parent: u64, name: &str) -> Replied<Attr> {
@@ -231,7 +233,7 @@ impl Caller {
         let new_name = Bytes::copy_from_slice(name.as_bytes());
         let request =
             |meta| pb::LinkRequest { meta: Some(meta), inode, new_parent, new_name: new_name.clone() };
-        self.make((new_parent, name), request).await
+        self.make((new_parent, name), FileKind::File, request).await
     }
 
     /// Renames an entry. `replacement` is the moved file, if it replaces another and may not be durable yet.
@@ -245,50 +247,50 @@ impl Caller {
         if process.bug == Some(Bug::ReplaceBeforeContent) && replacement.is_some() {
             return self.rename_now(old, new).await;
         }
-        if process.are_closed_ordered() {
-            let may_replace = match replacement {
-                Some(inode) => process.secure_content(inode).await.map_err(|_| Expired)?,
-                None => true,
-            };
-            let _removal = process.begin_removal(self.cached_target(new.0, new.1)).await?;
-            if process.rename_delegated(old, new, may_replace).is_some() {
-                return self.finish_delegated(()).await;
+        let order = RenameOrder::Queueable { is_ordered: process.are_closed_ordered() };
+        let mut _removal = None;
+        for step in order.steps() {
+            match step {
+                RenameStep::QueueBehindContents => {
+                    let may_replace = match replacement {
+                        Some(inode) => process.secure_content(inode).await.map_err(|_| Expired)?,
+                        None => true,
+                    };
+                    let _removal = process.begin_removal(self.cached_target(new.0, new.1)).await?;
+                    if process.rename_delegated(old, new, may_replace).is_some() {
+                        return self.finish_delegated(()).await;
+                    }
+                }
+                RenameStep::FlushClosed => process.flush_closed(None).await.map_err(|_| Expired)?,
+                RenameStep::SecureReplacement => {
+                    if let Some(inode) = replacement {
+                        process.secure_replacement(inode).await.map_err(|_| Expired)?;
+                    }
+                }
+                RenameStep::ReportOpens => {
+                    _removal = Some(process.begin_removal(self.cached_target(new.0, new.1)).await?)
+                }
+                RenameStep::Queue => {
+                    if process.rename_delegated(old, new, true).is_some() {
+                        return self.finish_delegated(()).await;
+                    }
+                }
             }
         }
-        process.flush_closed(None).await.map_err(|_| Expired)?;
-        if let Some(inode) = replacement {
-            process.secure_replacement(inode).await.map_err(|_| Expired)?;
-        }
-        let _removal = process.begin_removal(self.cached_target(new.0, new.1)).await?;
-        match process.rename_delegated(old, new, true) {
-            Some(()) => self.finish_delegated(()).await,
-            None => self.rename_now(old, new).await,
-        }
+        self.rename_now(old, new).await
     }
 
     async fn rename_now(&self, old: (u64, &str), new: (u64, &str)) -> Replied<()> {
-        let moved = self.cached_target(old.0, old.1);
-        let bytes = |name: &str| Bytes::copy_from_slice(name.as_bytes());
-        let (name, new_name) = (bytes(old.1), bytes(new.1));
-        let request = |meta| pb::RenameRequest {
-            meta: Some(meta),
-            parent: old.0,
-            name: name.clone(),
-            new_parent: new.0,
-            new_name: new_name.clone(),
-            delegate_names: true,
-            ..Default::default()
+        let moved = self.cached_target(old.0, old.1).map(InodeId::from_raw);
+        let (from, to) = (place_of(old), place_of(new));
+        let request = |meta| names::rename(Some(meta), &from, &to, RenameMode::Replace, true);
+        let parse = |reply: &pb::NamesReply| {
+            let post_op = post_op(reply.directories.clone(), reply.names_delegated)?;
+            let change =
+                NameChange::renamed((from.0, &from.1), (to.0, &to.1), moved, OldName::Removed, post_op);
+            Ok((change, reply.names_delegated))
         };
-        let begun = self.process.timestamp();
-        let answer = self.once(request).await;
-        if let Ok(answer) = &answer {
-            let left = answer.as_ref().ok().and_then(|reply| reply.directories.clone());
-            let has_moved = |left: &pb::Directories| moved.is_some_and(|moved| left.others.contains(&moved));
-            let names = [(old.0, old.1, None), (new.0, new.1, moved)];
-            let delegated = answer.as_ref().is_ok_and(|reply| reply.names_delegated);
-            self.process.names_changed(&names, left.filter(has_moved), delegated, None, begun);
-        }
-        Ok(answer?.map(drop))
+        Ok(self.change_names(&[from.0, to.0], request, parse).await?.map(drop))
     }
 
     pub(crate) async fn write_inline(&self, inode: u64, offset: usize, data: &[u8]) -> Replied<Attr> {

@@ -5,59 +5,19 @@ use std::time::Duration;
 
 use mooseng_chunkserver::Request;
 use mooseng_client::cache::RequestStamp;
-use mooseng_client::file::{Event, EventTime, InlineJob, PackedJob, SmallKind, SmallOutcome};
-use mooseng_client::messages::{self, gathered, packed};
+use mooseng_client::file::{EventTime, STORE_TRIES, SmallContent, SmallOutcome};
+use mooseng_client::messages::small_file::SmallFile;
+use mooseng_client::messages::{gathered, packed};
 use mooseng_client::rpc::Kind;
 use mooseng_client::writeback::reservations::{ReserveOutcome, ReserveRequest, Slot, packed_writes};
-use mooseng_protocol::pb::{self, batch_change::Change};
-use mooseng_types::{Attr, ClassId, FsError, InodeId};
+use mooseng_types::{Attributes, ClassId, InodeId};
 
 use super::process::{POLL_INTERVAL, Process};
 use super::write_back::Job;
 use crate::bug::Bug;
 
-/// The reservations that a content is tried on before it uses a write lease.
-const STORE_TRIES: usize = 3;
-/// An upper bound on the size of a change in a log entry, without inline data.
-const CHANGE_BYTES: usize = 128;
-
 /// A content that was taken from its file.
-#[derive(Debug)]
-pub(super) struct Content {
-    pub(super) inode: InodeId,
-    /// The attributes that programs saw then.
-    visible: Attr,
-    body: Body,
-}
-
-#[derive(Debug)]
-enum Body {
-    Inline(InlineJob),
-    Packed {
-        job: PackedJob,
-        class: ClassId,
-        /// The chunk, once it is durable on all its servers.
-        stored: Option<Slot>,
-    },
-}
-
-impl Content {
-    /// Returns its entry of a batch; `None` while it needs chunkservers.
-    pub(super) fn change(&self, meta: pb::RequestMeta) -> Option<pb::BatchChange> {
-        let change = match &self.body {
-            Body::Inline(job) => Change::WriteInline(messages::write_inline(meta, self.inode, job)),
-            Body::Packed { job, stored, .. } => {
-                Change::CommitPacked(packed::commit_packed(self.inode, job, stored.as_ref()?.chunk))
-            }
-        };
-        Some(pb::BatchChange {
-            change: Some(change),
-            made_ns: Some(self.visible.ctime.raw()),
-            content_version: Some(self.visible.content_version),
-            ..Default::default()
-        })
-    }
-}
+pub(super) type Content = SmallFile<Slot>;
 
 impl Process {
     /// Takes these files' contents, and starts to store those that need chunkservers.
@@ -65,7 +25,7 @@ impl Process {
         let mut unstored = Vec::new();
         for inode in inodes {
             match self.take_content(inode) {
-                Some(content @ Content { body: Body::Inline(_), .. }) => self.stored(content),
+                Some(content) if content.is_ready() => self.stored(content),
                 Some(content) => unstored.push(content),
                 None => self.finish_or_fall_back(inode),
             }
@@ -77,22 +37,18 @@ impl Process {
 
     fn take_content(&self, inode: InodeId) -> Option<Content> {
         let class = self.with(inode, |file| file.class());
-        let class = class.filter(|class| !self.memory().reservations.is_paused(*class, self.port.now()));
+        let may_pack =
+            class.is_some_and(|class| !self.memory().reservations.is_paused(class, self.port.now()));
         self.with(inode, |file| {
-            let visible = file.visible()?;
-            let body = match file.small_kind()? {
-                SmallKind::Inline => Body::Inline(file.begin_inline()?),
-                SmallKind::Packed => Body::Packed { class: class?, job: file.begin_packed()?, stored: None },
-            };
-            Some(Content { inode, visible, body })
+            let (visible, kind) = (file.attributes()?, file.batch_kind(|_| may_pack)?);
+            Some(Content::new(inode, SmallContent::begin(file, kind)?, visible))
         })
     }
 
     /// Hands a content that needs only the masters to the queue.
     fn stored(&self, content: Content) {
-        let inline = if let Body::Inline(job) = &content.body { job.piece.data.len() } else { 0 };
         let mut memory = self.memory();
-        memory.delegated_ops.stored(content.inode, CHANGE_BYTES + inline, self.port.now());
+        memory.delegated_ops.stored(content.inode, content.logged_bytes(), self.port.now());
         memory.ready.insert(content.inode, content);
     }
 
@@ -102,7 +58,7 @@ impl Process {
             // Each try uses new ids, because a write that has failed may still arrive.
             let mut assigned = Vec::new();
             for content in &mut contents {
-                if let Body::Packed { job, class, stored: stored @ None } = &mut content.body
+                if let SmallContent::Packed { job, class, stored: stored @ None } = &mut content.content
                     && let Some(slot) = self.take_slot(*class, job.piece.data.len()).await
                 {
                     assigned.push((slot, job.piece.data.clone(), stored));
@@ -122,11 +78,9 @@ impl Process {
             }
         }
         for content in contents {
-            match content.body {
-                Body::Packed { stored: None, .. } => {
-                    self.end_content(content, SmallOutcome::Withdrawn, self.timestamp())
-                }
-                _ => self.stored(content),
+            match content.is_ready() {
+                true => self.stored(content),
+                false => self.end_content(content, SmallOutcome::Withdrawn, self.timestamp()),
             }
         }
     }
@@ -185,35 +139,25 @@ impl Process {
     }
 
     /// Applies the outcome of a request that was `begun` at that stamp to the file, and reports to the queue what remains.
-    pub(super) fn end_content(&self, content: Content, outcome: SmallOutcome, begun: RequestStamp) {
+    pub(super) fn end_content(
+        &self,
+        content: Content,
+        outcome: SmallOutcome<Attributes>,
+        begun: RequestStamp,
+    ) {
         let (inode, now) = (content.inode, self.timestamp());
         self.port.note(|| format!("content of {inode}: {outcome:?}"));
         if let SmallOutcome::Saved(attr) = &outcome {
-            self.memory().cache.saved(*attr, begun, now.stamp, now.at);
+            self.memory().cache.record_saved(*attr, begun, now.stamp, now.at);
         }
         let at = EventTime::new(now.at, begun.stamp, now.stamp);
-        match (content.body, outcome) {
-            (Body::Packed { job, stored, .. }, outcome) => {
-                if let Some(slot) = stored {
-                    let reservations = &mut self.memory().reservations;
-                    if matches!(&outcome, SmallOutcome::Failed(error) if error.is(FsError::LeaseLost)) {
-                        reservations.retire(&slot.reservation);
-                    }
-                    reservations.done(slot);
-                }
-                self.oracle.borrow_mut().packed += u64::from(matches!(outcome, SmallOutcome::Saved(_)));
-                self.with(inode, |file| file.end_packed(job, outcome, at));
-            }
-            (Body::Inline(job), SmallOutcome::Withdrawn) => {
-                self.with(inode, |file| file.withdraw_inline(job))
-            }
-            // The file keeps an error for the program that wrote.
-            (Body::Inline(job), SmallOutcome::Saved(attr)) => {
-                drop(self.with(inode, |file| file.apply(Event::WroteInline(job, Ok(attr)), at)));
-            }
-            (Body::Inline(job), SmallOutcome::Failed(error)) => {
-                drop(self.with(inode, |file| file.apply(Event::WroteInline(job, Err(error)), at)));
-            }
+        let is_saved = matches!(outcome, SmallOutcome::Saved(_));
+        if let Some(slot) = content.content.refused_slot(&outcome) {
+            self.memory().reservations.retire(&slot.reservation);
+        }
+        if let Some(slot) = self.with(inode, |file| content.content.end(file, outcome, at)) {
+            self.memory().reservations.done(slot);
+            self.oracle.borrow_mut().packed += u64::from(is_saved);
         }
         self.finish_or_fall_back(inode);
     }

@@ -2,10 +2,10 @@
 
 use mooseng_client::file::Flush;
 use mooseng_client::lease::DelegationId;
+use mooseng_client::messages::names::attr_reply;
 use mooseng_protocol::pb;
 use mooseng_types::InodeId;
 
-use super::cache::attr_of;
 use super::process::{Process, Result};
 use super::write_back::Job;
 use crate::bug::Bug;
@@ -43,10 +43,10 @@ impl Process {
     pub(super) async fn request_file_delegation(&self, inode: InodeId) {
         let asked = self.timestamp();
         let request = |session| pb::GetAttrRequest { inode: inode.raw(), session, delegate: true };
-        let reply = self.query("getattr", request).await.ok().and_then(|reply| attr_of(&reply));
+        let reply = self.query("getattr", request).await.ok().and_then(|reply| attr_reply(&reply).ok());
         if let Some(reply) = reply.filter(|reply| reply.delegated) {
             let now = self.timestamp();
-            self.memory().cache.apply_delegation(&reply, asked, now.stamp, now.at);
+            self.memory().cache.insert_delegation(&reply, asked, now.stamp, now.at);
         }
     }
 

@@ -1,19 +1,20 @@
 //! Delegated operations of a client (see docs/design/leases.md).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use mooseng_client::cache::{AppliedOp, MetaCache, OpTime, RequestStamp};
+use mooseng_client::cache::{OpTime, RequestStamp};
 use mooseng_client::file::SmallOutcome;
-use mooseng_client::messages::names::{delegated_op, op_result};
+use mooseng_client::messages::batch::{self, Item};
+use mooseng_client::messages::names::attr_reply;
 use mooseng_client::rpc::Kind;
 use mooseng_client::writeback::{
-    DelegatedOp, Entry, EntryName, Goal, OpKind, OpQueue, OpResult, RejectedOp, Step,
+    DelegatedOp, Entry, EntryName, Goal, LocalChange, OpResult, RejectedOp, Step,
 };
 use mooseng_client::{Caller, NewNode};
-use mooseng_protocol::{convert, pb};
-use mooseng_types::{FileKind, FileName, FsError, InodeId, NewObject, SetAttr, TimeNs};
+use mooseng_protocol::pb;
+use mooseng_types::{FileKind, FileName, InodeId, SetAttr, TimeNs};
 
-use super::cache::attr_of;
 use super::call::Attr;
 use super::process::{Process, Result};
 use super::write_back::Job;
@@ -26,8 +27,14 @@ type Confirm = (u64, pb::AcknowledgeForgetRequest);
 /// Polling interval for due work.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-fn place_of((directory, name): (u64, &str)) -> Option<EntryName> {
-    Some((InodeId::from_raw(directory), FileName::parse(name.as_bytes()).ok()?))
+pub(super) fn place_of((directory, name): (u64, &str)) -> EntryName {
+    let name =
+        FileName::parse(name.as_bytes()).unwrap_or_else(|_| panic!("a workload uses the name {name:?}"));
+    (InodeId::from_raw(directory), name)
+}
+
+pub(super) fn new_node(kind: FileKind, mode: u32) -> NewNode {
+    NewNode { kind, mode: mode as u16, rdev: 0, target: Vec::new(), caller: Caller::default() }
 }
 
 impl Process {
@@ -39,24 +46,15 @@ impl Process {
         mode: u32,
         open: Option<u64>,
     ) -> Option<Attr> {
-        let (place, mode) = (place_of(place)?, u16::try_from(mode).ok()?);
-        self.change_delegated(|cache, changes, when| {
-            let inode = changes.next_inode(when.asked.at)?;
-            let new = NewObject { kind, mode, uid: 0, gid: 0, rdev: 0, target_bytes: 0 };
-            let attr = cache.make((place.0, &place.1), &new, inode, when)?;
-            let node = NewNode { kind, mode, rdev: 0, target: Vec::new(), caller: Caller::default() };
-            let what = OpKind::Make { place, node, open };
-            Some((DelegatedOp { inode, made: attr.ctime, what }, attr.into()))
-        })
+        let (parent, name) = place_of(place);
+        self.change_delegated(|local| local.make(parent, &name, &new_node(kind, mode), 0, open))
+            .map(Attr::from)
     }
 
     /// Removes a name locally under a delegation.
     pub(super) fn remove_delegated(&self, place: (u64, &str), is_directory: bool) -> Option<()> {
-        let place = place_of(place)?;
-        self.change_delegated(|cache, _, when| {
-            let AppliedOp { inode, made, .. } = cache.remove_name((place.0, &place.1), is_directory, when)?;
-            Some((DelegatedOp { inode, made, what: OpKind::Remove { place, is_directory } }, ()))
-        })
+        let (parent, name) = place_of(place);
+        self.change_delegated(|local| Some((local.remove(parent, &name, is_directory)?, ())))
     }
 
     /// Moves a name locally under a delegation.
@@ -66,26 +64,15 @@ impl Process {
         to: (u64, &str),
         may_replace: bool,
     ) -> Option<()> {
-        let (from, to) = (place_of(from)?, place_of(to)?);
-        self.change_delegated(|cache, _, when| {
-            let done = cache.move_name((from.0, &from.1), (to.0, &to.1), may_replace, when)?;
-            let AppliedOp { inode, replaced, made } = done;
-            Some((DelegatedOp { inode, made, what: OpKind::Move { from, to, replaced } }, ()))
+        let (from, to) = (place_of(from), place_of(to));
+        self.change_delegated(|local| {
+            Some((local.rename((from.0, &from.1), (to.0, &to.1), may_replace)?, ()))
         })
     }
 
     /// Changes attributes locally under a delegation.
     pub(super) fn setattr_delegated(&self, object: InodeId, change: SetAttr) -> Option<Attr> {
-        self.change_delegated(|cache, changes, when| {
-            let is_file =
-                cache.attr(object, when.asked.at).is_some_and(|known| known.attr.kind == FileKind::File);
-            if is_file && !changes.may_set_file(when.asked.at) {
-                return None;
-            }
-            let (attr, takes_rights_away) = cache.set_attributes(object, &change, when)?;
-            let what = OpKind::Set { change, takes_rights_away };
-            Some((DelegatedOp { inode: object, made: attr.ctime, what }, attr.into()))
-        })
+        self.change_delegated(|local| local.set(object, change)).map(Attr::from)
     }
 
     /// Requests the delegation of a file or directory.
@@ -98,22 +85,19 @@ impl Process {
             }
         }
         let ask = |session| pb::GetAttrRequest { inode: object.raw(), session, delegate: true };
-        let Some(reply) = attr_of(&self.query_now("getattr", ask).await?) else { return Ok(false) };
+        let reply = attr_reply(&self.query_now("getattr", ask).await?)?;
         let now = self.timestamp();
-        self.memory().cache.apply_delegation(&reply, asked, now.stamp, now.at);
+        self.memory().cache.insert_delegation(&reply, asked, now.stamp, now.at);
         Ok(reply.delegated)
     }
 
     fn change_delegated<T>(
         &self,
-        change: impl FnOnce(&mut MetaCache, &OpQueue<Confirm>, OpTime) -> Option<(DelegatedOp, T)>,
+        change: impl FnOnce(LocalChange<'_, Confirm>) -> Option<(DelegatedOp, T)>,
     ) -> Option<T> {
         let when = OpTime { asked: self.timestamp(), wall: self.wall() };
         let memory = &mut *self.memory();
-        if !memory.delegated_ops.may_change(when.asked.at) {
-            return None;
-        }
-        let (change, result) = change(&mut memory.cache, &memory.delegated_ops, when)?;
+        let (change, result) = change(LocalChange::begin(&mut memory.cache, &memory.delegated_ops, when)?)?;
         memory.delegated_ops.changed(change, when.asked.at);
         Some(result)
     }
@@ -155,53 +139,39 @@ impl Process {
                         .jobs
                         .extend(inodes.into_iter().map(|inode| Job::Flush { inode, is_ordered: true }));
                 }
-                Step::Send(entries) => Box::pin(self.send_batch(&entries, begun)).await?,
+                Step::Send(entries) => Box::pin(self.send_batch(entries, begun)).await?,
             }
         }
     }
 
-    async fn send_batch(&self, entries: &[Entry], begun: RequestStamp) -> Result<()> {
+    async fn send_batch(&self, entries: Vec<Entry>, begun: RequestStamp) -> Result<()> {
         self.port.note(|| format!("batch: {entries:?}"));
-        let request = |meta| {
-            let change = |entry: &Entry| match entry {
-                Entry::Op(op) => delegated_op(op),
-                Entry::Content(inode) => {
-                    let change = self.memory().ready.get(inode).and_then(|content| content.change(meta));
-                    change.unwrap_or_else(|| {
-                        panic!("the queue sends the content of {inode}, which is not stored")
-                    })
-                }
-            };
-            pb::BatchRequest { meta: Some(meta), changes: entries.iter().map(change).collect() }
+        let item = |entry| match entry {
+            Entry::Op(op) => Item::Op(op),
+            Entry::Content(inode) => match self.memory().ready.remove(&inode) {
+                Some(content) => Item::Content(Box::new(content)),
+                None => panic!("the queue sends the content of {inode}, which is not stored"),
+            },
         };
-        let reply = self.numbered(Kind::Query, "flush delegated operations", request).await;
-        let (mut answers, mut results) = (reply.iter().flat_map(|reply| reply.answers.clone()), Vec::new());
-        for entry in entries {
-            let Entry::Content(inode) = entry else {
-                results.extend(answers.next().map(op_result));
-                continue;
-            };
-            let outcome = match (answers.next(), &reply) {
-                (_, Err(error)) => SmallOutcome::Failed(error.clone()),
-                // It is sent again.
-                (None, _) => continue,
-                (Some(answer), _) if answer.refusal > 0 => {
-                    SmallOutcome::Failed(FsError::from_code(answer.refusal).into())
-                }
-                (Some(answer), _) => {
-                    SmallOutcome::Saved(self.memory().delegated_ops.amended(convert::attr(answer.attr)?))
+        let batch: Vec<_> = entries.into_iter().map(item).collect();
+        let request = |meta| batch::request(meta, &batch, &BTreeSet::new());
+        let answers =
+            match batch::answers(self.numbered(Kind::Query, "flush delegated operations", request).await) {
+                Ok(answers) => answers,
+                Err(error) => {
+                    for content in batch.into_iter().filter_map(Item::into_content) {
+                        self.end_content(content, SmallOutcome::Failed(error.clone()), begun);
+                    }
+                    self.memory().delegated_ops.failed(self.port.now());
+                    return Err(error);
                 }
             };
-            let content = self.memory().ready.remove(inode);
-            content.into_iter().for_each(|content| self.end_content(content, outcome.clone(), begun));
-        }
-        match &reply {
-            Ok(_) => self.batch_replied(&results, begun),
-            Err(error) => {
-                self.memory().delegated_ops.failed(self.port.now());
-                return Err(error.clone());
-            }
-        }
+        let (results, unanswered) = batch::distribute(batch, answers, |content, result| {
+            let result = result.map(|attr| self.memory().delegated_ops.amend(attr));
+            self.end_content(content, result.map_or_else(SmallOutcome::Failed, SmallOutcome::Saved), begun);
+        });
+        self.memory().ready.extend(unanswered.into_iter().map(|content| (content.inode, content)));
+        self.batch_replied(&results, begun);
         Ok(())
     }
 

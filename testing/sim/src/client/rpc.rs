@@ -2,11 +2,11 @@
 
 use std::cell::RefCell;
 
-use mooseng_client::rpc::{Kind, Next, RequestIds, Retry};
+use mooseng_client::rpc::{AcrossSessions, Kind, Next, RequestIds, Retry, WithinSession};
 use mooseng_protocol::pb;
 use mooseng_protocol::rpc::Rpc;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{FsError, InodeId};
+use mooseng_types::InodeId;
 
 use super::process::{POLL_INTERVAL, Process, Result};
 use crate::bug::Bug;
@@ -33,11 +33,12 @@ impl Process {
         what: &'static str,
         make: impl Fn(u64) -> R,
     ) -> Result<R::Reply> {
+        let mut request = AcrossSessions::new(Kind::Query, what);
         loop {
             let session = self.session();
-            match self.call_in_session(session, what, || make(session)).await {
-                (Err(error), _) if error.is(FsError::SessionExpired) => {}
-                (other, _) => return other,
+            let (result, is_in_doubt) = self.call_in_session(session, what, || make(session)).await;
+            if let Some(result) = request.conclude(result, is_in_doubt) {
+                return result;
             }
         }
     }
@@ -72,10 +73,11 @@ impl Process {
         what: &'static str,
         make: impl Fn(pb::RequestMeta) -> R,
     ) -> Result<R::Reply> {
+        let mut request = AcrossSessions::new(kind, what);
         loop {
             let session = self.session();
             let number = RefCell::new(self.memory().ids.begin());
-            let mut tries = RefCell::new(0u32);
+            let tries = RefCell::new(0u32);
             let meta = || {
                 let mut number = number.borrow_mut();
                 *tries.borrow_mut() += 1;
@@ -85,18 +87,12 @@ impl Process {
                 }
                 pb::RequestMeta { session, seq: *number, acked_below: self.memory().ids.acked_below() }
             };
-            let (result, in_doubt) = self.call_in_session(session, what, || make(meta())).await;
-            *tries.get_mut() = 0;
+            let (result, is_in_doubt) = self.call_in_session(session, what, || make(meta())).await;
             if self.session() == session {
                 self.memory().ids.end(*number.borrow());
             }
-            match result {
-                Err(error) if error.is(FsError::SessionExpired) => {
-                    if let Some(error) = kind.expired(what, in_doubt) {
-                        return Err(error);
-                    }
-                }
-                other => return other,
+            if let Some(result) = request.conclude(result, is_in_doubt) {
+                return result;
             }
         }
     }
@@ -108,19 +104,18 @@ impl Process {
         what: &'static str,
         make: impl Fn() -> R,
     ) -> (Result<R::Reply>, bool) {
-        let mut in_doubt = false;
+        let mut call = WithinSession::default();
         loop {
             let renewals = self.memory().renewals;
-            let (answer, is_in_doubt) = self.tries(what, &make).await;
-            in_doubt |= is_in_doubt;
-            if !answer.as_ref().is_err_and(|error| error.is(FsError::SessionExpired)) {
-                return (answer, in_doubt);
+            let (result, is_in_doubt) = self.tries(what, &make).await;
+            if !call.needs_renewal(&result, is_in_doubt) {
+                return (result, call.is_in_doubt());
             }
             if let Err(error) = self.renew(session, renewals).await {
-                return (Err(error), in_doubt);
+                return (Err(error), call.is_in_doubt());
             }
-            if self.session() != session {
-                return (answer, in_doubt);
+            if !call.renewed(self.session() == session) {
+                return (result, call.is_in_doubt());
             }
         }
     }

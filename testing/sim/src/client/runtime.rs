@@ -6,8 +6,8 @@ use bytes::Bytes;
 use mooseng_chunkserver::Request;
 use mooseng_client::chunk::{Fault, Grant, Granted, Located, Opened, Placement};
 use mooseng_client::file::{
-    Action, Event, GrantParams, InlineJob, LeaseKey, LocateJob, Prepare, RangeRead, RangeStep, ReadReply,
-    ReadRequest, Source, Span, Split, SyncJob, WriteJob,
+    Action, Event, GrantParams, InlineJob, LeaseKey, LocateJob, Payload, Prepare, RangeRead, RangeStep,
+    ReadReply, ReadRequest, Source, Span, Split, SyncJob, WriteJob,
 };
 use mooseng_client::messages::{self, WriteOptions};
 use mooseng_client::rpc::Kind;
@@ -50,7 +50,7 @@ impl Process {
             Action::Adopt(job) if self.bug == Some(Bug::AdoptNothing) => Event::Synced(job, Ok(())),
             Action::Adopt(job) if self.is_written(&job) => Event::Synced(job, Ok(())),
             Action::Adopt(job) => {
-                let how = WriteOptions { sync: job.durable, continues: job.continues, exists: job.exists };
+                let how = WriteOptions::of_adoption(&job);
                 let done = self.write_chain(&job.grant, 0, &[], how).await;
                 Event::Synced(job, done)
             }
@@ -71,7 +71,7 @@ impl Process {
                 Event::Committed(job, reply.and_then(|reply| Ok(convert::attr(reply.attr)?)))
             }
             Action::ReleaseLeases(job) => {
-                let indexes: Vec<_> = job.leases.iter().map(|key| key.index).collect();
+                let indexes = job.indexes();
                 let done = self.release_leases(inode, &indexes).await;
                 Event::Released(job, done)
             }
@@ -90,16 +90,18 @@ impl Process {
     }
 
     async fn write(&self, job: WriteJob) -> Event {
-        let sync = job.sync && self.bug != Some(Bug::SkipSync);
-        let how = WriteOptions { sync, continues: job.continues, exists: job.exists };
-        let done = if !job.more.is_empty() {
-            let request = messages::gathered::write_extents(&job.grant, &job.extents(), self.with_bugs(how));
-            let payload: Vec<_> = job.pieces().map(|piece| &piece.data[..]).collect();
-            self.chain(&job.grant, Request::Extents(request), &payload.concat()).await
-        } else if job.is_hole() {
-            self.chain(&job.grant, Request::Write(messages::sparse::punch_chunk(&job, how)), &[]).await
-        } else {
-            self.write_chain(&job.grant, job.offset_in_chunk(), &job.piece.data, how).await
+        let mut how = WriteOptions::of_write(&job);
+        how.sync &= self.bug != Some(Bug::SkipSync);
+        let done = match job.payload() {
+            Payload::Hole => {
+                self.chain(&job.grant, Request::Write(messages::sparse::punch_chunk(&job, how)), &[]).await
+            }
+            Payload::Extents(extents) => {
+                let request = messages::gathered::write_extents(&job.grant, &extents, self.with_bugs(how));
+                let payload: Vec<_> = extents.iter().map(|(_, data)| *data).collect();
+                self.chain(&job.grant, Request::Extents(request), &payload.concat()).await
+            }
+            Payload::Piece(offset, data) => self.write_chain(&job.grant, offset, data, how).await,
         };
         if self.bug == Some(Bug::CloseUnchecked) && done.is_ok() {
             self.memory().written.insert((job.grant.chunk.chunk, job.grant.chunk.version));

@@ -90,10 +90,7 @@ impl Process {
     /// Defers the write-back of a new file that is being closed, as the production client does.
     pub(super) fn defer_write_back(&self, inode: InodeId) -> bool {
         let now = self.port.now();
-        let bytes = self.with(inode, |file| {
-            let bytes = if file.fits_inline() { 0 } else { file.buffered() as u64 };
-            (file.is_unpublished() && !file.is_clean()).then_some(bytes)
-        });
+        let bytes = self.with(inode, |file| file.deferrable_bytes().filter(|_| !file.is_clean()));
         let Some(bytes) = bytes.filter(|_| self.memory().cache.is_delegated(inode, now)) else {
             return false;
         };
@@ -133,8 +130,9 @@ impl Process {
     /// Whether a queued rename may replace another file with this one. Waits until the chunkservers have its content.
     pub(super) async fn secure_content(&self, inode: InodeId) -> Result<bool> {
         self.reach(Goal::Stored(inode)).await?;
+        let is_queued = self.memory().delegated_ops.is_queued(inode);
         let is_secured = self.memory().delegated_ops.has_secured(inode);
-        Ok(self.with(inode, |file| file.damage().is_none() && (is_secured || file.is_durable())))
+        Ok(self.with(inode, |file| file.may_replace_another(is_queued, is_secured)))
     }
 
     /// Makes a file durable before a rename replaces another with it. Fails if it has lost data.

@@ -1,34 +1,23 @@
 //! The content of a small new file on its way to the masters, with its deferred attributes.
 
+use std::borrow::Borrow;
+
 use mooseng_protocol::pb::batch_change::Change;
 use mooseng_protocol::{convert, pb};
-use mooseng_types::{Attributes, ClassId, FsError, InodeId, SetAttr, SetTime, TimeNs};
+use mooseng_types::{Attributes, FsError, InodeId, SetAttr, SetTime, TimeNs};
 
-use super::messages;
-use super::reservations::HeldSlot;
 use crate::Result;
-use crate::file::{InlineJob, PackedJob};
+use crate::file::SmallContent;
+use crate::writeback::reservations::Slot;
 
 /// An upper bound on the size of one change in a log entry, without inline data.
 const CHANGE_BYTES: usize = 128;
 
-/// The content of a small file.
-#[derive(Debug)]
-pub(crate) enum SmallContent {
-    Inline(InlineJob),
-    Packed {
-        job: PackedJob,
-        class: ClassId,
-        /// The chunk, once it is durable on all its servers.
-        stored: Option<HeldSlot>,
-    },
-}
-
 /// A pending write of a small file.
 #[derive(Debug)]
-pub(crate) struct SmallFile {
-    pub(crate) inode: InodeId,
-    pub(crate) content: SmallContent,
+pub struct SmallFile<S> {
+    pub inode: InodeId,
+    pub content: SmallContent<S>,
     /// The attributes that programs see.
     pub(crate) visible: Attributes,
     /// Further attribute changes not yet sent to the masters.
@@ -39,9 +28,14 @@ pub(crate) struct SmallFile {
     pub(crate) ends_delegation: bool,
 }
 
-impl SmallFile {
+impl<S: Borrow<Slot>> SmallFile<S> {
+    /// Creates a write without deferred attributes.
+    pub fn new(inode: InodeId, content: SmallContent<S>, visible: Attributes) -> Self {
+        Self { inode, content, visible, change: None, fences: 0, ends_delegation: false }
+    }
+
     /// Whether it can be sent to the masters: it is inline, or its chunk is stored.
-    pub(crate) fn is_ready(&self) -> bool {
+    pub fn is_ready(&self) -> bool {
         !matches!(self.content, SmallContent::Packed { stored: None, .. })
     }
 
@@ -58,13 +52,13 @@ impl SmallFile {
     }
 
     /// Returns an upper bound on its size in a log entry, with any attributes that may be added.
-    pub(crate) fn logged_bytes(&self) -> usize {
+    pub fn logged_bytes(&self) -> usize {
         let inline = if let SmallContent::Inline(job) = &self.content { job.piece.data.len() } else { 0 };
         inline + 2 * CHANGE_BYTES
     }
 
     /// Returns its entries of a batch request. It must be [ready](SmallFile::is_ready).
-    pub(crate) fn changes(&self, meta: pb::RequestMeta) -> impl Iterator<Item = pb::BatchChange> + use<> {
+    pub(crate) fn changes(&self, meta: pb::RequestMeta) -> impl Iterator<Item = pb::BatchChange> + use<S> {
         let made_ns = Some(self.timestamp().raw());
         let late = move |change, content_version| pb::BatchChange {
             change: Some(change),
@@ -73,9 +67,9 @@ impl SmallFile {
             ..Default::default()
         };
         let write = match &self.content {
-            SmallContent::Inline(job) => Change::WriteInline(messages::write_inline(meta, self.inode, job)),
+            SmallContent::Inline(job) => Change::WriteInline(super::write_inline(meta, self.inode, job)),
             SmallContent::Packed { job, stored: Some(slot), .. } => {
-                Change::CommitPacked(messages::packed::commit_packed(self.inode, job, slot.chunk()))
+                Change::CommitPacked(super::packed::commit_packed(self.inode, job, slot.borrow().chunk))
             }
             SmallContent::Packed { .. } => unreachable!("a chunk is stored before it is committed"),
         };
@@ -102,7 +96,7 @@ impl SmallFile {
 }
 
 /// Returns the combined result of a write and its attribute change.
-pub(super) fn combined_result(
+pub(crate) fn combined_result(
     inode: InodeId,
     written: pb::BatchAnswer,
     set: Option<pb::BatchAnswer>,
