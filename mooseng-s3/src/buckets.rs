@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use mooseng_client::FileSystem;
 use mooseng_client::filesystem::FileKind;
 use mooseng_types::permission::{SEARCH, WRITE};
-use s3s::{dto, s3_error};
+use s3s::dto;
 
 use crate::call::Call;
 use crate::error::{Result, if_found, require};
@@ -16,15 +16,18 @@ use crate::uploads::Upload;
 
 const PAGE_MAX: i32 = 10_000;
 
-pub(crate) fn list(call: &mut Call, it: dto::ListBucketsInput) -> Result<dto::ListBucketsOutput> {
-    let (prefix, count) =
-        (it.prefix.as_deref().unwrap_or_default(), it.max_buckets.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX));
-    let from = it.continuation_token.as_deref().unwrap_or_default().max(prefix);
+pub(crate) fn list(call: &mut Call, input: dto::ListBucketsInput) -> Result<dto::ListBucketsOutput> {
+    let (prefix, count) = (
+        input.prefix.as_deref().unwrap_or_default(),
+        input.max_buckets.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX),
+    );
+    let from = input.continuation_token.as_deref().unwrap_or_default().max(prefix);
     let (mut buckets, mut continuation_token) = (Vec::new(), None);
     for entry in call.shared.directories.names(&call.fs, from.as_bytes(), None)? {
         let entry = entry?;
-        let Some(name) =
-            entry.strip_suffix('/').filter(|it| it.starts_with(prefix) && s3s::path::check_bucket_name(it))
+        let Some(name) = entry
+            .strip_suffix('/')
+            .filter(|name| name.starts_with(prefix) && s3s::path::check_bucket_name(name))
         else {
             continue;
         };
@@ -33,9 +36,9 @@ pub(crate) fn list(call: &mut Call, it: dto::ListBucketsInput) -> Result<dto::Li
             break;
         }
         let found = Object::describe(&call.fs, [name])?.pop().flatten();
-        buckets.extend(found.map(|it| dto::Bucket {
+        buckets.extend(found.map(|directory| dto::Bucket {
             name: Some(name.into()),
-            creation_date: Some(it.modified().into()),
+            creation_date: Some(directory.modified().into()),
             ..Default::default()
         }));
     }
@@ -43,49 +46,51 @@ pub(crate) fn list(call: &mut Call, it: dto::ListBucketsInput) -> Result<dto::Li
         buckets: Some(buckets),
         continuation_token,
         owner: Some(owner(call.uid)),
-        prefix: it.prefix,
+        prefix: input.prefix,
     })
 }
 
 /// As in the region us-east-1, creating one's own bucket again succeeds. rclone does that before it uploads.
-pub(crate) fn create(call: &mut Call, it: dto::CreateBucketInput) -> Result<dto::CreateBucketOutput> {
-    match call.fs.create_dir(&it.bucket) {
+pub(crate) fn create(call: &mut Call, input: dto::CreateBucketInput) -> Result<dto::CreateBucketOutput> {
+    match call.fs.create_dir(&input.bucket) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let is_own = call.fs.with_root(&it.bucket).and_then(|it| it.access("/", WRITE)).is_ok();
+            let is_own =
+                call.fs.with_root(&input.bucket).and_then(|bucket| bucket.access("/", WRITE)).is_ok();
             require!(is_own, BucketAlreadyExists, "A file, or another user's directory, has this name.");
         }
         created => created?,
     }
-    Ok(dto::CreateBucketOutput { location: Some(format!("/{}", it.bucket)) })
+    Ok(dto::CreateBucketOutput { location: Some(format!("/{}", input.bucket)) })
 }
 
-pub(crate) fn head(call: &mut Call, it: dto::HeadBucketInput) -> Result<dto::HeadBucketOutput> {
-    Ok(call.bucket(&it.bucket)?.access("/", SEARCH).map(|()| Default::default())?)
+pub(crate) fn head(call: &mut Call, input: dto::HeadBucketInput) -> Result<dto::HeadBucketOutput> {
+    Ok(call.bucket(&input.bucket)?.access("/", SEARCH).map(|()| Default::default())?)
 }
 
 /// An empty location means us-east-1. The gateway accepts signatures for any region.
 pub(crate) fn location(
     call: &mut Call,
-    it: dto::GetBucketLocationInput,
+    input: dto::GetBucketLocationInput,
 ) -> Result<dto::GetBucketLocationOutput> {
-    call.bucket(&it.bucket).map(|_| Default::default())
+    call.bucket(&input.bucket).map(|_| Default::default())
 }
 
 /// An empty status means that versioning was never enabled.
 pub(crate) fn versioning(
     call: &mut Call,
-    it: dto::GetBucketVersioningInput,
+    input: dto::GetBucketVersioningInput,
 ) -> Result<dto::GetBucketVersioningOutput> {
-    call.bucket(&it.bucket).map(|_| Default::default())
+    call.bucket(&input.bucket).map(|_| Default::default())
 }
 
-pub(crate) fn delete(call: &mut Call, it: dto::DeleteBucketInput) -> Result<dto::DeleteBucketOutput> {
-    let bucket = call.bucket(&it.bucket)?;
-    let remove = || match call.fs.remove_dir(&it.bucket) {
+pub(crate) fn delete(call: &mut Call, input: dto::DeleteBucketInput) -> Result<dto::DeleteBucketOutput> {
+    let bucket = call.bucket(&input.bucket)?;
+    let remove = || match call.fs.remove_dir(&input.bucket) {
         Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => Ok(false),
         removed => removed.map(|()| true),
     };
     if !remove()? {
+        // A bucket that has objects must keep its uploads.
         sweep(&bucket, 0, false)?;
         Upload::each(&bucket, |upload| upload.discard())?;
         crate::uploads::tidy(&bucket);
@@ -106,9 +111,11 @@ fn sweep(directory: &FileSystem, depth: usize, removes: bool) -> Result<()> {
         let is_plain = entry.kind() == FileKind::Directory
             && depth < KEY_MAX / 2
             && !Object::read(directory, name)?.suits(true);
-        is_plain.then_some(()).ok_or_else(|| s3_error!(BucketNotEmpty, "The bucket still has {name:?}."))?;
+        require!(is_plain, BucketNotEmpty, "The bucket still has {name:?}.");
         sweep(&directory.with_root(name)?, depth + 1, removes)?;
-        removes.then(|| if_found(directory.remove_dir(name))).transpose()?;
+        if removes {
+            if_found(directory.remove_dir(name))?;
+        }
     }
     Ok(())
 }

@@ -85,13 +85,13 @@ impl Shared {
             trailing_headers: trailers,
             ..
         } = request;
-        let found = credentials.and_then(|it| {
+        let found = credentials.and_then(|credentials| {
             let table = self.keys.table.borrow();
-            table.fs.clone().zip(table.keys.get(&it.access_key).cloned())
+            table.fs.clone().zip(table.keys.get(&credentials.access_key).cloned())
         });
         let (fs, key) = found.ok_or_else(|| s3_error!(AccessDenied))?;
         require!(
-            extensions.get::<IpAddr>().is_some_and(|it| key.export.allows(*it)),
+            extensions.get::<IpAddr>().is_some_and(|address| key.export.allows(*address)),
             AccessDenied,
             "The key's export does not allow this address."
         );

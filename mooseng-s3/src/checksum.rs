@@ -12,13 +12,13 @@ pub(crate) const ALGORITHMS: [&str; 5] = ["crc32", "crc32c", "crc64nvme", "sha1"
 
 /// The checksum fields of a message, in the order of [`ALGORITHMS`].
 macro_rules! fields {
-    ($it:expr) => {
+    ($message:expr) => {
         [
-            &mut $it.checksum_crc32,
-            &mut $it.checksum_crc32c,
-            &mut $it.checksum_crc64nvme,
-            &mut $it.checksum_sha1,
-            &mut $it.checksum_sha256,
+            &mut $message.checksum_crc32,
+            &mut $message.checksum_crc32c,
+            &mut $message.checksum_crc64nvme,
+            &mut $message.checksum_sha1,
+            &mut $message.checksum_sha256,
         ]
     };
 }
@@ -39,16 +39,20 @@ impl Checksum {
     /// Returns the checksum that a request states, announces or asks for, without a value.
     pub(crate) fn requested(call: &Call) -> Result<Option<Self>> {
         let trailer = call.header("x-amz-trailer").map(str::to_ascii_lowercase);
-        let names = trailer.as_deref().into_iter().chain(call.headers.keys().map(|it| it.as_str()));
+        let names = trailer.as_deref().into_iter().chain(call.headers.keys().map(|name| name.as_str()));
         let mut stated = names
-            .filter_map(|it| it.strip_prefix(PREFIX))
-            .filter(|it| !["algorithm", "type", "mode"].contains(it));
+            .filter_map(|name| name.strip_prefix(PREFIX))
+            .filter(|name| !["algorithm", "type", "mode"].contains(name));
         let Some(algorithm) =
             stated.next().or(call.header("x-amz-checksum-algorithm")).map(str::to_ascii_lowercase)
         else {
             return Ok(None);
         };
-        require!(stated.all(|it| it == algorithm), InvalidRequest, "A request has at most one checksum.");
+        require!(
+            stated.all(|other| other == algorithm),
+            InvalidRequest,
+            "A request has at most one checksum."
+        );
         require!(
             ALGORITHMS.contains(&&algorithm[..]),
             NotImplemented,
@@ -59,13 +63,13 @@ impl Checksum {
     }
 
     pub(crate) fn hasher(&self) -> ChecksumHasher {
-        let [a, b, c, d, e] = ALGORITHMS.map(|it| it == self.algorithm);
+        let [crc32, crc32c, crc64nvme, sha1, sha256] = ALGORITHMS.map(|name| name == self.algorithm);
         ChecksumHasher {
-            crc32: a.then(Default::default),
-            crc32c: b.then(Default::default),
-            crc64nvme: c.then(Default::default),
-            sha1: d.then(Default::default),
-            sha256: e.then(Default::default),
+            crc32: crc32.then(Default::default),
+            crc32c: crc32c.then(Default::default),
+            crc64nvme: crc64nvme.then(Default::default),
+            sha1: sha1.then(Default::default),
+            sha256: sha256.then(Default::default),
         }
     }
 
@@ -77,14 +81,19 @@ impl Checksum {
     /// Compares the value with the request's header or trailer.
     pub(crate) fn verify(&self, call: &Call) -> Result<()> {
         let name = format!("{PREFIX}{}", self.algorithm);
-        let trailer = call.trailers.as_ref().and_then(|it| it.read(|all| all.get(&name).cloned())?);
+        let trailer =
+            call.trailers.as_ref().and_then(|trailers| trailers.read(|all| all.get(&name).cloned())?);
         require!(
             trailer.is_some() || call.header("x-amz-trailer").is_none(),
             IncompleteBody,
             "The trailer {name} is missing."
         );
+        // A client may omit a composite checksum's number of parts.
         let bare = self.value.split('-').next().unwrap_or_default();
-        let agrees = trailer.iter().chain(call.headers.get(&name)).all(|it| *it == self.value || it == bare);
+        let agrees = trailer
+            .iter()
+            .chain(call.headers.get(&name))
+            .all(|stated| *stated == self.value || stated == bare);
         require!(agrees, BadDigest, "The content does not have the stated {name}.");
         Ok(())
     }

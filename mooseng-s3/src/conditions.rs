@@ -9,18 +9,16 @@ use crate::label::Object;
 pub(crate) fn matches(tags: &str, object: &Object) -> bool {
     let own = object.etag();
     tags.split(',')
-        .map(|it| it.trim().trim_start_matches("W/").trim_matches('"'))
-        .any(|it| it == "*" || it == own.value())
+        .map(|tag| tag.trim().trim_start_matches("W/").trim_matches('"'))
+        .any(|tag| tag == "*" || tag == own.value())
 }
 
 /// Checks the conditions of a read, whose names begin with `prefix` for the source of a copy.
 pub(crate) fn check_read(call: &Call, prefix: &str, object: &Object) -> Result<()> {
     let is_same = |tags: &str, date: &str| {
         let by_date = || {
-            Some(
-                object.modified()
-                    <= httpdate::parse_http_date(call.header(&[prefix, date].concat())?).ok()?,
-            )
+            let since = httpdate::parse_http_date(call.header(&[prefix, date].concat())?).ok()?;
+            Some(object.modified() <= since)
         };
         call.header(&[prefix, tags].concat()).map(|tags| matches(tags, object)).or_else(by_date)
     };
@@ -35,17 +33,19 @@ pub(crate) fn check_read(call: &Call, prefix: &str, object: &Object) -> Result<(
     require!(prefix.is_empty(), PreconditionFailed, "The object has not changed.");
     let mut error = S3Error::new(S3ErrorCode::NotModified);
     error.set_headers(
-        object.etag().to_http_header().map(|it| (hyper::header::ETAG, it)).into_iter().collect(),
+        object.etag().to_http_header().map(|value| (hyper::header::ETAG, value)).into_iter().collect(),
     );
     Err(error.into())
 }
 
 /// Whether the client still has the content to which its range refers.
 pub(crate) fn allows_range(call: &Call, object: &Object) -> bool {
-    call.header("if-range")
-        .is_none_or(|it| matches(it, object) || httpdate::parse_http_date(it).ok() == Some(object.modified()))
+    call.header("if-range").is_none_or(|validator| {
+        matches(validator, object) || httpdate::parse_http_date(validator).ok() == Some(object.modified())
+    })
 }
 
+/// Whether a write has conditions.
 pub(crate) fn guard_write(call: &Call) -> bool {
     call.header("if-match").or(call.header("if-none-match")).is_some()
 }

@@ -53,23 +53,23 @@ impl Config {
     /// Reads and checks a file.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         config::load(path, |text| {
-            let mut it: Self = config::parse(text)?;
-            config::address("listen", &mut it.listen, PORT)?;
+            let mut parsed: Self = config::parse(text)?;
+            config::address("listen", &mut parsed.listen, PORT)?;
             for (key, value, port) in [
-                ("advertise", &mut it.advertise, PORT),
-                ("metrics_listen", &mut it.metrics_listen, METRICS_PORT),
+                ("advertise", &mut parsed.advertise, PORT),
+                ("metrics_listen", &mut parsed.metrics_listen, METRICS_PORT),
             ] {
-                (!value.is_empty()).then(|| config::address(key, value, port)).transpose()?;
-            }
-            match () {
-                () if it.upload_expiry_s == 0 => {
-                    Err(ConfigError::value("upload_expiry_s", "must be at least 1"))
+                if !value.is_empty() {
+                    config::address(key, value, port)?;
                 }
-                () if it.tls_key_file.is_some() && it.tls_certificate_file.is_none() => {
-                    Err(ConfigError::value("tls_key_file", "needs tls_certificate_file"))
-                }
-                () => Ok(it),
             }
+            if parsed.upload_expiry_s == 0 {
+                return Err(ConfigError::value("upload_expiry_s", "must be at least 1"));
+            }
+            if parsed.tls_key_file.is_some() && parsed.tls_certificate_file.is_none() {
+                return Err(ConfigError::value("tls_key_file", "needs tls_certificate_file"));
+            }
+            Ok(parsed)
         })
     }
 
@@ -86,6 +86,7 @@ impl Config {
 
     pub(crate) fn connect(&self) -> std::io::Result<FileSystem> {
         let name = format!("{}:s3-{}", mooseng_env::host::name(), self.listen);
+        // S3 promises that a change is durable and visible everywhere before its response.
         let fixed = [
             ("name", &name[..]),
             ("name_delay_ms", "0"),

@@ -53,13 +53,14 @@ pub(crate) fn digest(
 /// Returns the length of the content, which `s3s` has put in place of that of the chunks.
 pub(crate) fn stated_length(call: &Call) -> Result<u64> {
     let stated = call.header("content-length").or(call.header("x-amz-decoded-content-length"));
-    let length = stated.and_then(|it| it.parse().ok()).ok_or_else(|| s3_error!(MissingContentLength))?;
+    let length = stated.and_then(|text| text.parse().ok()).ok_or_else(|| s3_error!(MissingContentLength))?;
     require!(
         length <= BODY_BYTES_MAX,
         EntityTooLarge,
         "A request has at most 5 GiB: use a multipart upload."
     );
-    let is_chunked = call.header("x-amz-decoded-content-length").is_some_and(|it| Some(it) != stated);
+    let is_chunked =
+        call.header("x-amz-decoded-content-length").is_some_and(|decoded| Some(decoded) != stated);
     require!(!is_chunked, InvalidRequest, "A chunked body needs an x-amz-content-sha256 of STREAMING-*.");
     Ok(length)
 }
@@ -83,7 +84,7 @@ pub(crate) fn receive(
     to: &mut impl Write,
     label: &mut Label,
 ) -> Result<()> {
-    let decode = |text| base64_simd::STANDARD.decode_to_vec(text).ok().filter(|it| it.len() == 16);
+    let decode = |text| base64_simd::STANDARD.decode_to_vec(text).ok().filter(|digest| digest.len() == 16);
     let md5 = call
         .header("content-md5")
         .map(|text| decode(text).ok_or_else(|| s3_error!(InvalidDigest)))
@@ -98,11 +99,15 @@ pub(crate) fn receive(
     });
     require!(digest(call, pieces, to, label)? == length, IncompleteBody, "The body is shorter than stated.");
     require!(
-        md5.is_none_or(|it| hex(&it) == label.etag),
+        md5.is_none_or(|stated| hex(&stated) == label.etag),
         BadDigest,
         "The content does not have the stated MD5."
     );
-    label.checksum.iter().try_for_each(|it| it.verify(call).map(|()| it.reply(call)))
+    if let Some(checksum) = &label.checksum {
+        checksum.verify(call)?;
+        checksum.reply(call);
+    }
+    Ok(())
 }
 
 /// Copies a whole object to an offset. Within a cell the chunkservers do that, or the files share the data.
@@ -115,9 +120,12 @@ pub(crate) fn splice(call: &Call, source: &Opened, to: &File, offset: u64) -> Re
         rest.start += match to.copy_range(from, rest.start, at, (4 * CHUNK_SIZE).min(rest.end - rest.start)) {
             Ok(count @ 1..) => count,
             Err(error) if error.kind() != ErrorKind::CrossesDevices => return Err(error.into()),
-            _ => source
-                .piece(&rest)
-                .and_then(|it| Ok(to.write_all_at(&it, at).map(|()| it.len() as u64)?))?,
+            // Between cells, the gateway copies the data itself.
+            _ => {
+                let piece = source.piece(&rest)?;
+                to.write_all_at(&piece, at)?;
+                piece.len() as u64
+            }
         };
     }
     source.check_unchanged()
@@ -128,7 +136,7 @@ pub(crate) fn expectation(call: &Call, place: &Place<'_>) -> Result<Option<Optio
     let old = conditions::guard_write(call).then(|| place.occupant()).transpose()?;
     conditions::check_write(
         call,
-        old.iter().flatten().find(|it| !it.stat.is_dir() || it.suits(place.has_slash)),
+        old.iter().flatten().find(|object| !object.stat.is_dir() || object.suits(place.has_slash)),
     )
     .map(|()| old)
 }
@@ -148,13 +156,14 @@ pub(crate) fn publish(call: &Call, place: &Place<'_>, file: &File, label: Label)
     file.sync_complete()?;
     let stat = file.metadata()?;
     let published = retrying(|| {
-        let expected = expectation(call, place)?.map(|old| old.map(|it| it.stat));
+        let expected = expectation(call, place)?.map(|old| old.map(|object| object.stat));
         let parent = place.provide_parent()?;
         call.check_awaited()?;
         match parent.replace(place.name, expected, Some((file, (XATTR, label.sealed(&stat))))) {
             Err(error)
                 if error.kind() == ErrorKind::IsADirectory && tree::prune(call, &parent, place.name) =>
             {
+                // An unused directory had the name. This error causes another attempt.
                 Err(std::io::Error::from(ErrorKind::AlreadyExists).into())
             }
             replaced => Ok(replaced?),

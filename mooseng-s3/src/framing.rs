@@ -19,7 +19,7 @@ pub(crate) struct Framing {
 
 impl Framing {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        let mode = headers.get("x-amz-content-sha256").map_or(&[][..], |it| it.as_bytes());
+        let mode = headers.get("x-amz-content-sha256").map_or(&[][..], |value| value.as_bytes());
         Self {
             has_chunks: mode.starts_with(b"STREAMING-"),
             is_signed: mode.starts_with(b"STREAMING-AWS4"),
@@ -43,7 +43,7 @@ impl Framing {
                 false => output.extend([format!("{:x}\r\n", data.len()).into(), data, "\r\n".into()]),
             }
         }
-        output.extend(Some(input).filter(|it| !it.is_empty()));
+        output.extend(Some(input).filter(|rest| !rest.is_empty()));
         Ok(output)
     }
 
@@ -53,9 +53,10 @@ impl Framing {
         }
         let line = std::mem::take(&mut self.line);
         if line != b"\r\n" {
-            let digits = str::from_utf8(&line).ok().and_then(|it| it.split([';', '\r']).next());
-            self.left =
-                digits.and_then(|it| usize::from_str_radix(it, 16).ok()).ok_or("a chunk has no length")?;
+            let digits = str::from_utf8(&line).ok().and_then(|line| line.split([';', '\r']).next());
+            self.left = digits
+                .and_then(|digits| usize::from_str_radix(digits, 16).ok())
+                .ok_or("a chunk has no length")?;
             self.has_chunks = self.left > 0;
         }
         if self.is_signed && self.left > SIGNED_CHUNK_MAX {
@@ -71,7 +72,7 @@ mod tests {
 
     fn pass(is_signed: bool, body: &str, step: usize) -> Result<Vec<u8>, &'static str> {
         let mut framing = Framing { has_chunks: true, is_signed, ..Framing::default() };
-        let pieces = body.as_bytes().chunks(step).map(|it| framing.feed(Bytes::copy_from_slice(it)));
+        let pieces = body.as_bytes().chunks(step).map(|piece| framing.feed(Bytes::copy_from_slice(piece)));
         Ok(pieces.collect::<Result<Vec<_>, _>>()?.concat().concat())
     }
 

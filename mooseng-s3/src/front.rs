@@ -24,6 +24,7 @@ use crate::screen;
 /// How long a client may take for its headers, or pause in a body.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(60);
 const XML_BYTES_MAX: usize = 4 << 20;
+/// The interval of the blanks that keep a client from timing out.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const DECLARATION: &[u8] = br#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
@@ -37,8 +38,8 @@ pub(crate) struct Front {
 
 impl Front {
     pub(crate) fn new(shared: &Arc<Shared>) -> Self {
-        let (mut service, mut config) =
-            (S3ServiceBuilder::new(Operations(Arc::clone(shared))), S3Config::default());
+        let mut service = S3ServiceBuilder::new(Operations(Arc::clone(shared)));
+        let mut config = S3Config::default();
         config.xml_max_body_size = XML_BYTES_MAX;
         service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
         service.set_auth(shared.keys.clone());
@@ -50,7 +51,7 @@ impl Front {
         head.extensions.insert(peer);
         let (has_body, expects) = (!body.is_end_stream(), head.headers.contains_key(EXPECT));
         let copies = (head.method == Method::PUT && head.headers.contains_key("x-amz-copy-source"))
-            || (head.method == Method::POST && screen::query(&head.uri).any(|it| it.0 == "uploadId"));
+            || (head.method == Method::POST && screen::query(&head.uri).any(|(name, _)| name == "uploadId"));
         let mut response = match screen::check(&head, SystemTime::now()) {
             Err(error) => error.to_http_response()?,
             Ok(()) => {
@@ -64,8 +65,10 @@ impl Front {
         if response.status() == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
             *response.status_mut() = StatusCode::PARTIAL_CONTENT;
         }
-        // A part of the body may be unread. Without a body, botocore misreads the next response.
-        if if has_body { !response.status().is_success() } else { expects } {
+        let may_have_unread_body = has_body && !response.status().is_success();
+        // botocore then misreads the next response on the connection.
+        let expects_in_vain = expects && !has_body;
+        if may_have_unread_body || expects_in_vain {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         self.shared.metrics.responded(response.status());
@@ -76,7 +79,7 @@ impl Front {
 /// Escapes carriage returns in XML, which a parser would turn into newlines. Only objects have `Accept-Ranges`.
 fn escaped(mut response: HttpResponse) -> HttpResponse {
     let xml = response.body().bytes().filter(|_| !response.headers().contains_key(ACCEPT_RANGES));
-    if let Some(xml) = xml.filter(|it| it.contains(&b'\r')) {
+    if let Some(xml) = xml.filter(|xml| xml.contains(&b'\r')) {
         *response.body_mut() = String::from_utf8_lossy(&xml).replace('\r', "&#13;").into();
     }
     response
@@ -86,6 +89,7 @@ fn body_of(pieces: impl Stream<Item = Result<Bytes, StdError>> + Send + 'static)
     Body::http_body_unsync(StreamBody::new(pieces.map_ok(Frame::data)))
 }
 
+/// Limits the pauses in a body, and the size of its chunks.
 fn bounded(body: Incoming, framing: Framing) -> Body {
     let pieces = stream::try_unfold((body.into_data_stream(), framing), |(mut body, mut framing)| async {
         let Some(data) = timeout(IDLE_MAX, body.next()).await? else { return Ok(None) };

@@ -61,8 +61,11 @@ impl Gateway {
 }
 
 async fn sweep(mut keys: Keys, expiry: Duration) {
-    while let Ok((Some(fs), exports)) =
-        keys.table.wait_for(|it| it.fs.is_some()).await.map(|it| (it.fs.clone(), it.exports.clone()))
+    while let Ok((Some(fs), exports)) = keys
+        .table
+        .wait_for(|table| table.fs.is_some())
+        .await
+        .map(|table| (table.fs.clone(), table.exports.clone()))
     {
         tokio::task::spawn_blocking(move || uploads::expire(&fs, &exports, expiry)).await.ok();
         tokio::time::sleep(SWEEP_EVERY.min(expiry / 2)).await;

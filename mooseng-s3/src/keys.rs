@@ -22,7 +22,8 @@ const POLL_EVERY: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
 const FRESH_FOR: Duration = Duration::from_secs(5);
 /// How long a request waits for newer keys, if its own is known and if not.
-const WAITS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(20)];
+const KNOWN_WAIT: Duration = Duration::from_millis(500);
+const UNKNOWN_WAIT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Key {
     secret: SecretKey,
@@ -43,7 +44,7 @@ pub(crate) struct Table {
 
 impl Table {
     pub(crate) fn is_fresh(&self) -> bool {
-        self.asked.is_some_and(|it| it.elapsed() < FRESH_FOR)
+        self.asked.is_some_and(|asked| asked.elapsed() < FRESH_FOR)
     }
 
     fn fetch(fs: &FileSystem, url: String) -> anyhow::Result<Self> {
@@ -54,16 +55,16 @@ impl Table {
         let mut exports = reply
             .exports
             .iter()
-            .map(|it| Ok(Arc::new(it.try_into()?)))
+            .map(|export| Ok(Arc::new(export.try_into()?)))
             .collect::<anyhow::Result<Vec<_>>>()?;
         let whole =
             Export { squash: mooseng_types::Squash::None, ..Export::new(s3::WHOLE, b"/", InodeId::ROOT) };
         exports.push(Arc::new(whole));
-        let key = |it: pb::S3Key| {
-            let export = Arc::clone(exports.iter().find(|export| export.name == it.export)?);
+        let key = |key: pb::S3Key| {
+            let export = Arc::clone(exports.iter().find(|export| export.name == key.export)?);
             Some((
-                s3::access_key(it.id),
-                Arc::new(Key { secret: it.secret.into(), export, uid: it.uid, gid: it.gid }),
+                s3::access_key(key.id),
+                Arc::new(Key { secret: key.secret.into(), export, uid: key.uid, gid: key.gid }),
             ))
         };
         Ok(Self {
@@ -78,7 +79,7 @@ impl Table {
 
 /// Checks that a gateway with this configuration could serve.
 pub fn probe(config: &Config) -> anyhow::Result<()> {
-    Table::fetch(&config.connect()?.with_timeout(WAITS[1]), String::new()).map(drop)
+    Table::fetch(&config.connect()?.with_timeout(UNKNOWN_WAIT), String::new()).map(drop)
 }
 
 #[derive(Clone)]
@@ -109,9 +110,11 @@ fn poll(config: &Config, woken: &Receiver<()>, table: &watch::Sender<Table>) {
             connected.take().map_or_else(|| config.connect().context("cannot connect to the cluster"), Ok);
         match fs.and_then(|fs| Table::fetch(connected.insert(fs), config.url())) {
             Ok(new) => drop(table.send_replace(new)),
-            Err(error) => table.send_modify(|it| {
-                if it.failure.replace(format!("{error:#}")) != it.failure {
+            Err(error) => table.send_modify(|table| {
+                let failure = Some(format!("{error:#}"));
+                if table.failure != failure {
                     tracing::warn!("{error:#}; trying again");
+                    table.failure = failure;
                 }
             }),
         }
@@ -125,14 +128,14 @@ impl S3Auth for Keys {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
         let (arrived, is_known) = (Some(Instant::now()), self.table.borrow().keys.contains_key(access_key));
         let asked = self.table.borrow().asked;
-        if !(is_known && (self.table.borrow().is_fresh() || *self.overdue.lock() == asked)) {
+        // During an outage, only the first requests wait. Later ones use the old keys.
+        let is_usable = self.table.borrow().is_fresh() || *self.overdue.lock() == asked;
+        if !is_known || !is_usable {
             self.refresh();
-            tokio::time::timeout(
-                WAITS[usize::from(!is_known)],
-                self.table.clone().wait_for(|it| it.asked >= arrived),
-            )
-            .await
-            .ok();
+            let wait = if is_known { KNOWN_WAIT } else { UNKNOWN_WAIT };
+            tokio::time::timeout(wait, self.table.clone().wait_for(|table| table.asked >= arrived))
+                .await
+                .ok();
             *self.overdue.lock() = asked;
         }
         let table = self.table.borrow();

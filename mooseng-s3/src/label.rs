@@ -67,17 +67,22 @@ fn is_stored(name: &str) -> bool {
 }
 
 impl Label {
+    /// Collects the headers that are stored with an object.
     pub(crate) fn of_request(call: &Call) -> Result<Self> {
-        // Version 4 lets a presigned URL carry metadata, and signs it.
-        let is_presigned = screen::query(&call.uri).all(|it| it.0 != "Signature");
-        let in_url = screen::query(&call.uri).filter(|it| is_presigned && it.0.starts_with(USER));
+        // A URL may carry metadata only if the signature covers it, which one of version 2 does not.
+        let is_query_signed = screen::query(&call.uri).all(|(name, _)| name != "Signature");
+        let in_url = screen::query(&call.uri).filter(|(name, _)| is_query_signed && name.starts_with(USER));
         let mut headers: BTreeMap<String, Vec<u8>> =
-            in_url.map(|it| (it.0.to_lowercase(), it.1.as_bytes().into())).collect();
-        let stored = call.headers.iter().filter(|it| is_stored(it.0.as_str()) && it.0 != "content-encoding");
+            in_url.map(|(name, value)| (name.to_lowercase(), value.as_bytes().into())).collect();
+        let stored =
+            call.headers.iter().filter(|(name, _)| is_stored(name.as_str()) && *name != "content-encoding");
         headers.extend(stored.map(|(name, value)| (name.to_string(), value.as_bytes().into())));
+        // `aws-chunked` describes the request, not the object.
         let codings = call.header("content-encoding").unwrap_or_default().split(',').map(str::trim);
-        let codings = codings.filter(|it| *it != "aws-chunked").collect::<Vec<_>>().join(", ");
-        headers.extend((!codings.is_empty()).then(|| ("content-encoding".into(), codings.into())));
+        let codings = codings.filter(|coding| *coding != "aws-chunked").collect::<Vec<_>>().join(", ");
+        if !codings.is_empty() {
+            headers.insert("content-encoding".into(), codings.into());
+        }
         let label = Self { headers, ..Self::default() };
         require!(
             label.encoded_len() <= HEADER_BYTES_MAX,
@@ -88,13 +93,13 @@ impl Label {
     }
 
     /// Returns the attribute's value for a file with this content.
-    pub(crate) fn sealed(&self, it: &Metadata) -> Bytes {
+    pub(crate) fn sealed(&self, stat: &Metadata) -> Bytes {
         Self {
-            inode: it.inode.raw(),
-            version: it.content_version,
-            size: it.size,
-            mtime: it.mtime.raw(),
-            btime: it.btime.raw(),
+            inode: stat.inode.raw(),
+            version: stat.content_version,
+            size: stat.size,
+            mtime: stat.mtime.raw(),
+            btime: stat.btime.raw(),
             ..self.clone()
         }
         .encode_to_vec()
@@ -124,8 +129,8 @@ impl Object {
             == (stat.btime.raw(), stat.content_version, stat.size)
             && (has_time || inode.cell() == stat.inode.cell());
         let is_copy = inode != stat.inode && has_time && label.size == stat.size;
-        let is_valid =
-            (stat.is_dir() || is_same) && label.etag.bytes().all(|it| it.is_ascii_hexdigit() || it == b'-');
+        let is_valid = (stat.is_dir() || is_same)
+            && label.etag.bytes().all(|byte| byte.is_ascii_hexdigit() || byte == b'-');
         label.headers.retain(|name, _| name == "content-type" || ((is_valid || is_copy) && is_stored(name)));
         Self {
             stat,
@@ -142,8 +147,8 @@ impl Object {
         directory: &FileSystem,
         names: impl IntoIterator<Item = &'a str>,
     ) -> io::Result<Vec<Option<Self>>> {
-        let names = names.into_iter().map(|it| Bytes::copy_from_slice(it.as_bytes())).collect();
-        Ok(directory.describe(names, XATTR)?.into_iter().map(|it| it.map(Self::new)).collect())
+        let names = names.into_iter().map(|name| Bytes::copy_from_slice(name.as_bytes())).collect();
+        Ok(directory.describe(names, XATTR)?.into_iter().map(|found| found.map(Self::new)).collect())
     }
 
     /// Whether it is an object under a key that ends with a slash, or under one that does not.
@@ -151,6 +156,7 @@ impl Object {
         if has_slash { self.stat.is_dir() && !self.label.etag.is_empty() } else { self.stat.is_file() }
     }
 
+    /// Whether it is an empty directory that existed only for the keys below it.
     pub(crate) fn is_unused(&self) -> bool {
         self.stat.is_dir() && self.label.is_implicit && self.stat.size == 0
     }

@@ -28,7 +28,7 @@ pub(crate) fn owner(uid: u32) -> dto::Owner {
 }
 
 fn query(texts: [&Option<String>; 3], count: Option<i32>) -> Result<Query<'_>> {
-    let [prefix, delimiter, after] = texts.map(|it| it.as_deref().unwrap_or_default());
+    let [prefix, delimiter, after] = texts.map(|text| text.as_deref().unwrap_or_default());
     Ok(Query { prefix, delimiter, after, count: page_size(count)? })
 }
 
@@ -42,7 +42,7 @@ impl Encoding {
     }
 
     fn optional(self, text: &Option<String>) -> Option<String> {
-        self.text(text.as_deref().filter(|it| !it.is_empty())?)
+        self.text(text.as_deref().filter(|text| !text.is_empty())?)
     }
 
     fn prefixes<'a>(
@@ -52,29 +52,29 @@ impl Encoding {
         Some(
             entries
                 .into_iter()
-                .filter(|it| it.1.is_none())
-                .map(|it| dto::CommonPrefix { prefix: self.text(&it.0) })
+                .filter(|(_, object)| object.is_none())
+                .map(|(key, _)| dto::CommonPrefix { prefix: self.text(key) })
                 .collect(),
         )
     }
 
     fn objects(self, page: &Page, with_owners: bool) -> Option<Vec<dto::Object>> {
-        let show = |key, it: &Object| dto::Object {
+        let show = |key, object: &Object| dto::Object {
             key: self.text(key),
-            e_tag: Some(it.etag()),
-            size: it.length().try_into().ok(),
-            last_modified: Some(it.modified().into()),
-            owner: with_owners.then(|| owner(it.stat.uid)),
+            e_tag: Some(object.etag()),
+            size: object.length().try_into().ok(),
+            last_modified: Some(object.modified().into()),
+            owner: with_owners.then(|| owner(object.stat.uid)),
             storage_class: Some(dto::ObjectStorageClass::from_static("STANDARD")),
             ..Default::default()
         };
-        Some(page.entries.iter().filter_map(|(key, it)| Some(show(key, it.as_ref()?))).collect())
+        Some(page.entries.iter().filter_map(|(key, object)| Some(show(key, object.as_ref()?))).collect())
     }
 }
 
-pub(crate) fn version_1(call: &mut Call, it: dto::ListObjectsInput) -> Result<dto::ListObjectsOutput> {
-    let query = query([&it.prefix, &it.delimiter, &it.marker], it.max_keys)?;
-    let (page, encode) = (query.run(call, &it.bucket)?, Encoding(it.encoding_type.is_some()));
+pub(crate) fn version_1(call: &mut Call, input: dto::ListObjectsInput) -> Result<dto::ListObjectsOutput> {
+    let query = query([&input.prefix, &input.delimiter, &input.marker], input.max_keys)?;
+    let (page, encode) = (query.run(call, &input.bucket)?, Encoding(input.encoding_type.is_some()));
     Ok(dto::ListObjectsOutput {
         contents: encode.objects(&page, true),
         common_prefixes: encode.prefixes(&page.entries),
@@ -82,36 +82,35 @@ pub(crate) fn version_1(call: &mut Call, it: dto::ListObjectsInput) -> Result<dt
         next_marker: encode.optional(&page.next),
         marker: encode.text(query.after),
         prefix: encode.text(query.prefix),
-        delimiter: encode.optional(&it.delimiter),
-        max_keys: it.max_keys.or(Some(PAGE_MAX)),
-        name: Some(it.bucket),
-        encoding_type: it.encoding_type,
+        delimiter: encode.optional(&input.delimiter),
+        max_keys: input.max_keys.or(Some(PAGE_MAX)),
+        name: Some(input.bucket),
+        encoding_type: input.encoding_type,
         ..Default::default()
     })
 }
 
-pub(crate) fn version_2(call: &mut Call, it: dto::ListObjectsV2Input) -> Result<dto::ListObjectsV2Output> {
+pub(crate) fn version_2(call: &mut Call, input: dto::ListObjectsV2Input) -> Result<dto::ListObjectsV2Output> {
     let decode = |token| String::from_utf8(URL_SAFE_NO_PAD.decode_to_vec(token).ok()?).ok();
-    let token = it
-        .continuation_token
-        .as_ref()
-        .map(|it| decode(it).ok_or_else(|| s3_error!(InvalidArgument, "The token is not from a listing.")));
-    let after = token.transpose()?.filter(|it| !it.is_empty()).or(it.start_after.clone());
-    let query = query([&it.prefix, &it.delimiter, &after], it.max_keys)?;
-    let (page, encode) = (query.run(call, &it.bucket)?, Encoding(it.encoding_type.is_some()));
+    let token = input.continuation_token.as_ref().map(|token| {
+        decode(token).ok_or_else(|| s3_error!(InvalidArgument, "The token is not from a listing."))
+    });
+    let after = token.transpose()?.filter(|key| !key.is_empty()).or(input.start_after.clone());
+    let query = query([&input.prefix, &input.delimiter, &after], input.max_keys)?;
+    let (page, encode) = (query.run(call, &input.bucket)?, Encoding(input.encoding_type.is_some()));
     Ok(dto::ListObjectsV2Output {
         key_count: page.entries.len().try_into().ok(),
-        contents: encode.objects(&page, it.fetch_owner == Some(true)),
+        contents: encode.objects(&page, input.fetch_owner == Some(true)),
         common_prefixes: encode.prefixes(&page.entries),
         is_truncated: Some(page.next.is_some()),
         next_continuation_token: page.next.map(|key| URL_SAFE_NO_PAD.encode_to_string(key)),
-        continuation_token: it.continuation_token,
-        start_after: encode.optional(&it.start_after),
+        continuation_token: input.continuation_token,
+        start_after: encode.optional(&input.start_after),
         prefix: encode.text(query.prefix),
-        delimiter: encode.optional(&it.delimiter),
-        max_keys: it.max_keys.or(Some(PAGE_MAX)),
-        name: Some(it.bucket),
-        encoding_type: it.encoding_type,
+        delimiter: encode.optional(&input.delimiter),
+        max_keys: input.max_keys.or(Some(PAGE_MAX)),
+        name: Some(input.bucket),
+        encoding_type: input.encoding_type,
         ..Default::default()
     })
 }
@@ -119,7 +118,7 @@ pub(crate) fn version_2(call: &mut Call, it: dto::ListObjectsV2Input) -> Result<
 /// Each object has the one version `null`. Many tools empty a bucket through this listing.
 pub(crate) fn versions(
     call: &mut Call,
-    it: dto::ListObjectVersionsInput,
+    input: dto::ListObjectVersionsInput,
 ) -> Result<dto::ListObjectVersionsOutput> {
     let dto::ListObjectVersionsInput {
         bucket,
@@ -129,8 +128,8 @@ pub(crate) fn versions(
         max_keys,
         encoding_type,
         ..
-    } = it;
-    let it = version_1(
+    } = input;
+    let listed = version_1(
         call,
         dto::ListObjectsInput {
             bucket,
@@ -153,35 +152,31 @@ pub(crate) fn versions(
         ..Default::default()
     };
     Ok(dto::ListObjectVersionsOutput {
-        versions: it.contents.map(|all| all.into_iter().map(version).collect()),
-        common_prefixes: it.common_prefixes,
-        is_truncated: it.is_truncated,
-        next_version_id_marker: it.next_marker.as_ref().map(|_| "null".into()),
-        next_key_marker: it.next_marker,
-        key_marker: it.marker,
-        prefix: it.prefix,
-        delimiter: it.delimiter,
-        max_keys: it.max_keys,
-        name: it.name,
-        encoding_type: it.encoding_type,
+        versions: listed.contents.map(|all| all.into_iter().map(version).collect()),
+        common_prefixes: listed.common_prefixes,
+        is_truncated: listed.is_truncated,
+        next_version_id_marker: listed.next_marker.as_ref().map(|_| "null".into()),
+        next_key_marker: listed.next_marker,
+        key_marker: listed.marker,
+        prefix: listed.prefix,
+        delimiter: listed.delimiter,
+        max_keys: listed.max_keys,
+        name: listed.name,
+        encoding_type: listed.encoding_type,
         ..Default::default()
     })
 }
 
 pub(crate) fn uploads(
     call: &mut Call,
-    it: dto::ListMultipartUploadsInput,
+    input: dto::ListMultipartUploadsInput,
 ) -> Result<dto::ListMultipartUploadsOutput> {
-    let (query, encode) = (
-        query([&it.prefix, &it.delimiter, &it.key_marker], it.max_uploads)?,
-        Encoding(it.encoding_type.is_some()),
-    );
+    let query = query([&input.prefix, &input.delimiter, &input.key_marker], input.max_uploads)?;
+    let encode = Encoding(input.encoding_type.is_some());
     // Every id sorts before a tilde.
-    let (after, mut page) = (
-        (query.after, it.upload_id_marker.as_deref().filter(|it| !it.is_empty()).unwrap_or("~")),
-        BTreeMap::new(),
-    );
-    Upload::each(&call.bucket(&it.bucket)?, |Upload { id, plan, .. }| {
+    let after = (query.after, input.upload_id_marker.as_deref().filter(|id| !id.is_empty()).unwrap_or("~"));
+    let mut page = BTreeMap::new();
+    Upload::each(&call.bucket(&input.bucket)?, |Upload { id, plan, .. }| {
         let (key, id) =
             query.group(&plan.label.key).map_or((&plan.label.key[..], &id[..]), |group| (group, ""));
         if !key.is_empty() && key.starts_with(query.prefix) && (key, id) > after {
@@ -190,7 +185,10 @@ pub(crate) fn uploads(
                 (key.to_owned(), (!id.is_empty()).then(|| plan.clone())),
             );
         }
-        (page.len() > query.count + 1).then(|| page.pop_last());
+        // One entry beyond the page tells whether more follow.
+        if page.len() > query.count + 1 {
+            page.pop_last();
+        }
         Ok(())
     })?;
     let has_more = page.len() > query.count && page.pop_last().is_some();
@@ -209,12 +207,12 @@ pub(crate) fn uploads(
         next_key_marker: encode.optional(&next_key),
         next_upload_id_marker,
         key_marker: encode.text(query.after),
-        upload_id_marker: it.upload_id_marker,
+        upload_id_marker: input.upload_id_marker,
         prefix: encode.text(query.prefix),
-        delimiter: encode.optional(&it.delimiter),
+        delimiter: encode.optional(&input.delimiter),
         max_uploads: query.count.try_into().ok(),
-        bucket: Some(it.bucket),
-        encoding_type: it.encoding_type,
+        bucket: Some(input.bucket),
+        encoding_type: input.encoding_type,
         ..Default::default()
     })
 }

@@ -37,7 +37,10 @@ impl Metrics {
             .lock()
             .iter()
             .for_each(|(status, count)| samples.set(&RESPONSES, &[status.as_str()], *count));
-        self.durations.lock().iter().for_each(|(name, it)| samples.set(&DURATION, &[name], it.value()));
+        self.durations
+            .lock()
+            .iter()
+            .for_each(|(name, histogram)| samples.set(&DURATION, &[name], histogram.value()));
         samples.set(&BYTES, &["read"], self.read.get());
         samples.set(&BYTES, &["written"], self.written.get());
         samples.set(&RUNNING, &[], running);
@@ -49,6 +52,6 @@ mod tests {
     #[test]
     fn manual_names_every_metric() {
         let manual = std::fs::read_to_string("../docs/s3.md").unwrap();
-        assert!(super::METRICS.iter().all(|it| manual.contains(it.name)));
+        assert!(super::METRICS.iter().all(|metric| manual.contains(metric.name)));
     }
 }

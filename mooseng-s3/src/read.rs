@@ -18,6 +18,7 @@ use crate::{conditions, screen};
 
 /// The most that the client reads at once.
 pub(crate) const PIECE_SIZE: u64 = 1 << 20;
+/// The cache of labels counts entries, so their size must be bounded.
 const CACHED_BYTES_MAX: usize = 1024;
 
 /// An object that stays readable when its key is replaced or deleted.
@@ -32,21 +33,23 @@ impl Opened {
         let missing = || io::Error::from(ErrorKind::NotFound);
         if place.has_slash {
             return Ok(Self {
-                object: place.occupant()?.filter(|it| it.suits(true)).ok_or_else(missing)?,
+                object: place.occupant()?.filter(|object| object.suits(true)).ok_or_else(missing)?,
                 file: None,
             });
         }
         let parent = place.parent()?.ok_or_else(missing)?;
         let is_other = |error: &io::Error| {
-            error.kind() != ErrorKind::NotFound && parent.metadata(place.name).is_ok_and(|it| !it.is_file())
+            error.kind() != ErrorKind::NotFound
+                && parent.metadata(place.name).is_ok_and(|stat| !stat.is_file())
         };
         let file =
             parent.open(place.name).map_err(|error| if is_other(&error) { missing() } else { error })?;
         let (stat, labels) = (file.metadata()?, &call.shared.labels);
         let key = (stat.inode, stat.ctime.raw(), stat.content_version);
-        let value = labels
-            .get(&key)
-            .map_or_else(|| parent.xattr(&file, XATTR).map(|it| Bytes::from(it.unwrap_or_default())), Ok)?;
+        let value = labels.get(&key).map_or_else(
+            || parent.xattr(&file, XATTR).map(|value| Bytes::from(value.unwrap_or_default())),
+            Ok,
+        )?;
         if value.len() <= CACHED_BYTES_MAX {
             labels.insert(key, value.clone());
         }
@@ -66,7 +69,7 @@ impl Opened {
             return Err(s3_error!(NotImplemented).into());
         };
         require!(
-            version_id.as_deref().is_none_or(|it| it == "null"),
+            version_id.as_deref().is_none_or(|version| version == "null"),
             NotImplemented,
             "Objects have no versions."
         );
@@ -76,7 +79,7 @@ impl Opened {
 
     pub(crate) fn check_unchanged(&self) -> Result<()> {
         let now = self.file.as_ref().map(File::metadata).transpose()?;
-        let is_same = now.is_none_or(|it| it.content_version == self.object.stat.content_version);
+        let is_same = now.is_none_or(|stat| stat.content_version == self.object.stat.content_version);
         require!(is_same, SlowDown, "A program is changing the file: try again, or read it from a snapshot.");
         Ok(())
     }
@@ -87,7 +90,7 @@ impl Opened {
         let data = self
             .file
             .as_ref()
-            .map(|it| it.fetch(range.start, length as usize))
+            .map(|file| file.fetch(range.start, length as usize))
             .transpose()?
             .unwrap_or_default();
         if range.start + length == range.end {
@@ -100,7 +103,7 @@ impl Opened {
     pub(crate) fn pieces(&self, mut range: Range<u64>) -> impl Iterator<Item = Result<Bytes>> {
         std::iter::from_fn(move || {
             let piece = (!range.is_empty()).then(|| self.piece(&range))?;
-            range.start = piece.as_ref().map_or(range.end, |it| range.start + it.len() as u64);
+            range.start = piece.as_ref().map_or(range.end, |data| range.start + data.len() as u64);
             Some(piece)
         })
     }
@@ -113,18 +116,22 @@ fn describe(
     range: Option<dto::Range>,
     part: Option<i32>,
 ) -> Result<Range<u64>> {
-    require!(part.is_none_or(|it| it == 1), NotImplemented, "An object has one part: ask for a range.");
+    require!(
+        part.is_none_or(|number| number == 1),
+        NotImplemented,
+        "An object has one part: ask for a range."
+    );
     conditions::check_read(call, "", object)?;
     let range = range.filter(|_| conditions::allows_range(call, object));
     let range = range
-        .map(|it| it.check(object.length()))
+        .map(|range| range.check(object.length()))
         .transpose()
         .map_err(S3Error::from)?
-        .filter(|it| !it.is_empty());
+        .filter(|range| !range.is_empty());
     match (&range, &object.label.checksum) {
-        (Some(it), _) => call.reply(
+        (Some(range), _) => call.reply(
             "content-range",
-            format!("bytes {}-{}/{}", it.start, it.end - 1, object.length()).as_bytes(),
+            format!("bytes {}-{}/{}", range.start, range.end - 1, object.length()).as_bytes(),
         ),
         (None, Some(checksum)) if call.header("x-amz-checksum-mode").is_some() => checksum.reply(call),
         (None, _) => {}
@@ -132,7 +139,9 @@ fn describe(
     let (range, mut headers) = (range.unwrap_or(0..object.length()), object.label.headers.clone());
     headers.entry("content-type".into()).or_insert_with(|| "application/octet-stream".into());
     // `s3s` sets these from the URL.
-    headers.retain(|name, _| screen::query(&call.uri).all(|it| it.0.strip_prefix("response-") != Some(name)));
+    headers.retain(|name, _| {
+        screen::query(&call.uri).all(|(parameter, _)| parameter.strip_prefix("response-") != Some(name))
+    });
     headers.iter().for_each(|(name, value)| call.reply(name, value));
     call.reply("accept-ranges", b"bytes");
     call.reply("content-length", (range.end - range.start).to_string().as_bytes());
@@ -141,14 +150,14 @@ fn describe(
     Ok(range)
 }
 
-pub(crate) fn head(call: &mut Call, it: dto::HeadObjectInput) -> Result<dto::HeadObjectOutput> {
-    let opened = Opened::of(call, &it.bucket, &it.key)?;
-    describe(call, &opened.object, it.range, it.part_number).map(|_| Default::default())
+pub(crate) fn head(call: &mut Call, input: dto::HeadObjectInput) -> Result<dto::HeadObjectOutput> {
+    let opened = Opened::of(call, &input.bucket, &input.key)?;
+    describe(call, &opened.object, input.range, input.part_number).map(|_| Default::default())
 }
 
-pub(crate) fn get(call: &mut Call, it: dto::GetObjectInput) -> Result<dto::GetObjectOutput> {
-    let opened = Opened::of(call, &it.bucket, &it.key)?;
-    let mut range = describe(call, &opened.object, it.range, it.part_number)?;
+pub(crate) fn get(call: &mut Call, input: dto::GetObjectInput) -> Result<dto::GetObjectOutput> {
+    let opened = Opened::of(call, &input.bucket, &input.key)?;
+    let mut range = describe(call, &opened.object, input.range, input.part_number)?;
     // Only an error in the first piece can still become the status. A later one breaks the connection.
     let first = opened.pieces(range.clone()).next().transpose()?.unwrap_or_default();
     range.start += first.len() as u64;
@@ -156,9 +165,10 @@ pub(crate) fn get(call: &mut Call, it: dto::GetObjectInput) -> Result<dto::GetOb
     if range.is_empty() {
         return Ok(dto::GetObjectOutput { body: Some(Body::from(first).into()), ..Default::default() });
     }
-    let ((sender, mut rest), shared, turn) =
-        (tokio::sync::mpsc::channel(1), Arc::clone(&call.shared), Arc::clone(&call.turn));
+    let (sender, mut rest) = tokio::sync::mpsc::channel(1);
+    let (shared, turn) = (Arc::clone(&call.shared), Arc::clone(&call.turn));
     tokio::task::spawn_blocking(move || {
+        // The reader outlives the call, and counts as an operation.
         let _turn = turn;
         let count = |piece: &Bytes| shared.metrics.read.add(piece.len() as u64);
         opened
@@ -170,6 +180,9 @@ pub(crate) fn get(call: &mut Call, it: dto::GetObjectInput) -> Result<dto::GetOb
 }
 
 /// No object has tags. The AWS CLI asks before it copies a large one.
-pub(crate) fn tags(call: &mut Call, it: dto::GetObjectTaggingInput) -> Result<dto::GetObjectTaggingOutput> {
-    Opened::of(call, &it.bucket, &it.key).map(|_| Default::default())
+pub(crate) fn tags(
+    call: &mut Call,
+    input: dto::GetObjectTaggingInput,
+) -> Result<dto::GetObjectTaggingOutput> {
+    Opened::of(call, &input.bucket, &input.key).map(|_| Default::default())
 }

@@ -34,7 +34,7 @@ pub(crate) fn query(uri: &Uri) -> form_urlencoded::Parse<'_> {
 
 pub(crate) fn check(head: &Parts, now: SystemTime) -> S3Result<()> {
     let bytes: usize = head.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
-    let target = head.uri.path_and_query().map_or(0, |it| it.as_str().len());
+    let target = head.uri.path_and_query().map_or(0, |target| target.as_str().len());
     require!(
         bytes + target <= HEAD_BYTES_MAX,
         InvalidRequest,
@@ -44,7 +44,7 @@ pub(crate) fn check(head: &Parts, now: SystemTime) -> S3Result<()> {
         .headers
         .get_all("content-type")
         .iter()
-        .any(|it| it.as_bytes().to_ascii_lowercase().starts_with(b"multipart/form-data"));
+        .any(|value| value.as_bytes().to_ascii_lowercase().starts_with(b"multipart/form-data"));
     require!(
         !(is_form && head.method == Method::POST),
         NotImplemented,
@@ -56,20 +56,25 @@ pub(crate) fn check(head: &Parts, now: SystemTime) -> S3Result<()> {
 }
 
 fn check_option(name: &str, value: &[u8]) -> S3Result<()> {
-    let Some((_, harmless)) = UNSUPPORTED.iter().find(|it| name.starts_with(it.0)) else { return Ok(()) };
-    let is_harmless = value.is_empty() || harmless.iter().any(|it| value.eq_ignore_ascii_case(it.as_bytes()));
+    let Some((_, harmless)) = UNSUPPORTED.iter().find(|(prefix, _)| name.starts_with(prefix)) else {
+        return Ok(());
+    };
+    let is_harmless =
+        value.is_empty() || harmless.iter().any(|known| value.eq_ignore_ascii_case(known.as_bytes()));
     require!(is_harmless, NotImplemented, "The gateway cannot honour {}: omit it.", name.escape_debug());
     Ok(())
 }
 
 /// Checks what the signature covers. `s3s` verifies it, and tries the three forms in the same order.
 fn check_signature(head: &Parts, now: SystemTime) -> S3Result<()> {
-    let parameter = |name: &str| query(&head.uri).find(|it| it.0 == name).map(|it| it.1);
-    let is_within =
-        |name, limit| parameter(name).and_then(|it| it.parse().ok()).is_some_and(|it: u64| it <= limit);
-    let header = head.headers.get("authorization").map(|it| it.to_str().unwrap_or_default());
-    let is_version_4 =
-        |it: &str| it.starts_with("AWS4-HMAC-SHA256 ") && it.matches("SignedHeaders=").count() == 1;
+    let parameter = |name: &str| query(&head.uri).find(|(key, _)| key == name).map(|(_, value)| value);
+    let is_within = |name, limit| {
+        parameter(name).and_then(|text| text.parse().ok()).is_some_and(|seconds: u64| seconds <= limit)
+    };
+    let header = head.headers.get("authorization").map(|value| value.to_str().unwrap_or_default());
+    let is_version_4 = |header: &str| {
+        header.starts_with("AWS4-HMAC-SHA256 ") && header.matches("SignedHeaders=").count() == 1
+    };
     require!(header.is_none_or(is_version_4), InvalidRequest, "Please use AWS4-HMAC-SHA256.");
     let (signed, expires_in_time) = if parameter("Signature").is_some() {
         // Version 2 covers every `x-amz-` header.
@@ -78,14 +83,20 @@ fn check_signature(head: &Parts, now: SystemTime) -> S3Result<()> {
     } else if parameter("X-Amz-Signature").is_some() {
         (Some(parameter("X-Amz-SignedHeaders").unwrap_or_default()), is_within("X-Amz-Expires", EXPIRY_MAX_S))
     } else {
-        (header.and_then(|it| it.split_once("SignedHeaders=")?.1.split(',').next()).map(Into::into), true)
+        (
+            header
+                .and_then(|header| header.split_once("SignedHeaders=")?.1.split(',').next())
+                .map(Into::into),
+            true,
+        )
     };
     require!(expires_in_time, AccessDenied, "A presigned URL must expire within seven days.");
     for (name, value) in head.headers.iter().filter(|(name, _)| name.as_str().starts_with("x-amz-")) {
         let is_plain =
             head.headers.get_all(name).iter().count() == 1 && str::from_utf8(value.as_bytes()).is_ok();
         require!(is_plain, InvalidArgument, "The header {name} is repeated, or is not UTF-8.");
-        let is_signed = signed.as_ref().is_none_or(|list| list.split(';').any(|it| it == name.as_str()));
+        let is_signed =
+            signed.as_ref().is_none_or(|list| list.split(';').any(|listed| listed == name.as_str()));
         require!(
             is_signed || name == "x-amz-content-sha256",
             AccessDenied,

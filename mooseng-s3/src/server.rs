@@ -47,14 +47,9 @@ pub(crate) fn tls(config: &Config) -> anyhow::Result<Option<TlsAcceptor>> {
                 .with_single_cert(chain, key)?,
         )
     };
-    Ok(Some(
-        Arc::new(
-            load().context(
-                "tls_certificate_file and tls_key_file must hold a certificate and its key, as PEM",
-            )?,
-        )
-        .into(),
-    ))
+    let loaded = load()
+        .context("tls_certificate_file and tls_key_file must hold a certificate and its key, as PEM")?;
+    Ok(Some(Arc::new(loaded).into()))
 }
 
 /// Sets the options that connections inherit.

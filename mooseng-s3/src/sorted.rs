@@ -38,7 +38,7 @@ fn name_at(text: &str, start: u32) -> &str {
 
 impl Window {
     fn covers(&self, name: &[u8]) -> bool {
-        *self.from <= *name && self.until.as_ref().is_none_or(|it| name < it.as_bytes())
+        *self.from <= *name && self.until.as_ref().is_none_or(|until| name < until.as_bytes())
     }
 
     fn bytes(&self) -> usize {
@@ -51,6 +51,7 @@ impl Window {
             self.text.extend([name, "\0"]);
         }
         if self.bytes() > bytes_max {
+            // Dropping a whole quarter leaves room, so that sorting stays rare.
             self.sort();
             let (text, starts) = (std::mem::take(&mut self.text), std::mem::take(&mut self.starts));
             self.until = Some(name_at(&text, starts[starts.len() * 3 / 4]).into());
@@ -163,11 +164,11 @@ impl Directories {
         directory.access("/", READ)?;
         let cached = || {
             let mut all = self.known.lock();
-            let mut it = all.get_mut(&stat.inode)?;
-            if (it.stat.ctime, it.stat.mtime, it.stat.size) == (stat.ctime, stat.mtime, stat.size) {
-                it.checked = it.checked.max(checked);
+            let mut known = all.get_mut(&stat.inode)?;
+            if (known.stat.ctime, known.stat.mtime, known.stat.size) == (stat.ctime, stat.mtime, stat.size) {
+                known.checked = known.checked.max(checked);
             }
-            (it.checked >= began && it.window.covers(from)).then(|| Arc::clone(&it.window))
+            (known.checked >= began && known.window.covers(from)).then(|| Arc::clone(&known.window))
         };
         let _turn = (stat.size > MEDIUM_MAX && cached().is_none()).then(|| self.reading.lock());
         if let Some(window) = cached() {
@@ -178,9 +179,10 @@ impl Directories {
             .known
             .lock()
             .remove(&stat.inode)
-            .is_some_and(|(_, it)| it.window.until.is_some() || !it.window.from.is_empty());
+            .is_some_and(|(_, known)| known.window.until.is_some() || !known.window.from.is_empty());
         let whole = (!is_huge).then(|| Window::read(directory, &[])).transpose()?;
-        let window = whole.filter(|it| it.covers(from)).map_or_else(|| Window::read(directory, from), Ok)?;
+        let window =
+            whole.filter(|window| window.covers(from)).map_or_else(|| Window::read(directory, from), Ok)?;
         self.known.lock().insert(stat.inode, Known { window: Arc::clone(&window), stat, checked });
         Ok(window)
     }

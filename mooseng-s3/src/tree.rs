@@ -16,6 +16,7 @@ pub(crate) const STAGING: &str = ".mooseng-uploads";
 /// Attempts at a change while others keep changing the same names.
 const TRIES: u32 = 32;
 
+/// Where a key leads: a name, below some directories of a bucket.
 pub(crate) struct Place<'a> {
     pub(crate) bucket: FileSystem,
     above: Vec<&'a str>,
@@ -57,7 +58,7 @@ pub(crate) fn settings(directory: &FileSystem) -> io::Result<u64> {
     let mut all = [stat.uid, stat.gid, stat.mode.into()].map(u32::to_le_bytes).concat();
     all.extend(directory.class("/")?.bytes());
     names.sort();
-    for name in names.iter().filter(|it| *it != XATTR) {
+    for name in names.iter().filter(|name| *name != XATTR) {
         all.extend([name.as_encoded_bytes(), &directory.xattr("/", name)?.unwrap_or_default()].concat());
     }
     Ok(crc_fast::checksum(crc_fast::CrcAlgorithm::Crc64Nvme, &all))
@@ -67,7 +68,7 @@ pub(crate) fn settings(directory: &FileSystem) -> io::Result<u64> {
 pub(crate) fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
     let remove = || {
         let directory = parent.with_root(name)?;
-        let it = Object::read(&directory, "/")?;
+        let object = Object::read(&directory, "/")?;
         let is_exported = call
             .shared
             .keys
@@ -75,21 +76,21 @@ pub(crate) fn prune(call: &Call, parent: &FileSystem, name: &str) -> bool {
             .borrow()
             .exports
             .iter()
-            .any(|export| export.root.count() == it.stat.inode.count());
-        let is_kept = !it.is_unused()
+            .any(|export| export.root.count() == object.stat.inode.count());
+        let is_kept = !object.is_unused()
             || is_exported
             || parent.has_quota(name)?
-            || settings(&directory)? != it.label.settings;
+            || settings(&directory)? != object.label.settings;
         if is_kept { Ok(false) } else { parent.remove_dir(name).map(|()| true) }
     };
-    parent.metadata(name).is_ok_and(|it| it.size == 0) && remove().unwrap_or(false)
+    parent.metadata(name).is_ok_and(|stat| stat.size == 0) && remove().unwrap_or(false)
 }
 
 impl<'a> Place<'a> {
     /// Returns the place for a new object.
     pub(crate) fn of(call: &Call, bucket: &str, key: &'a str) -> Result<Self> {
         require!(
-            key.split('/').all(|it| it != mooseng_types::snapshot::DIRECTORY),
+            key.split('/').all(|name| name != mooseng_types::snapshot::DIRECTORY),
             AccessDenied,
             "Snapshots are read-only."
         );
@@ -98,9 +99,10 @@ impl<'a> Place<'a> {
 
     pub(crate) fn new(bucket: FileSystem, key: &'a str) -> Result<Self> {
         let mut above: Vec<&str> = key.strip_suffix('/').unwrap_or(key).split('/').collect();
-        let fits = key.len() <= KEY_MAX && above.iter().all(|it| it.len() <= NAME_MAX);
+        let fits = key.len() <= KEY_MAX && above.iter().all(|name| name.len() <= NAME_MAX);
         require!(fits, KeyTooLongError, "A key has at most {KEY_MAX} bytes, and {NAME_MAX} between slashes.");
-        let is_path = !key.contains('\0') && above.iter().all(|it| !["", ".", "..", STAGING].contains(it));
+        let is_path =
+            !key.contains('\0') && above.iter().all(|name| !["", ".", "..", STAGING].contains(name));
         require!(
             is_path,
             InvalidArgument,
@@ -131,7 +133,7 @@ impl<'a> Place<'a> {
     }
 
     pub(crate) fn provide_parent(&self) -> Result<FileSystem> {
-        require!(if_found(self.bucket.metadata("/"))?.is_some_and(|it| it.nlink > 0), NoSuchBucket);
+        require!(if_found(self.bucket.metadata("/"))?.is_some_and(|stat| stat.nlink > 0), NoSuchBucket);
         Ok(self.above.iter().try_fold(self.bucket.clone(), |fs, name| provide(&fs, name))?)
     }
 
@@ -140,15 +142,22 @@ impl<'a> Place<'a> {
         self.parent()?.map_or(Ok(None), |parent| {
             match Object::describe(&parent, [self.name])?.pop().flatten() {
                 // A junction stands for the root of its cell.
-                Some(it) if it.stat.is_dir() => Ok(Some(Object::read(&parent, self.name).unwrap_or(it))),
+                Some(object) if object.stat.is_dir() => {
+                    Ok(Some(Object::read(&parent, self.name).unwrap_or(object)))
+                }
                 found => Ok(found),
             }
         })
     }
 
+    /// Removes the unused directories above the name, from the lowest up.
     pub(crate) fn prune(&self, call: &Call) {
         let mut chain = self.existing().unwrap_or_default();
         chain.pop();
-        while chain.pop().is_some_and(|parent| prune(call, &parent, self.above[chain.len()])) {}
+        for (parent, name) in chain.iter().zip(&self.above).rev() {
+            if !prune(call, parent, name) {
+                break;
+            }
+        }
     }
 }

@@ -67,7 +67,7 @@ impl Upload {
                 bucket: bucket.clone(),
             })
         };
-        if id.len() == 32 && id.bytes().all(|it| it.is_ascii_hexdigit()) {
+        if id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
             if_found(open())
         } else {
             Ok(None)
@@ -75,7 +75,7 @@ impl Upload {
     }
 
     pub(crate) fn find(bucket: &FileSystem, key: &str, id: &str) -> Result<Self> {
-        let found = Self::open(bucket, id)?.filter(|it| it.plan.label.key == key);
+        let found = Self::open(bucket, id)?.filter(|upload| upload.plan.label.key == key);
         Ok(found.ok_or_else(|| s3_error!(NoSuchUpload, "The upload is complete, aborted or expired."))?)
     }
 
@@ -101,7 +101,12 @@ impl Upload {
                 let name = entry?.file_name().to_owned();
                 let part = owner.open_with(&name, OpenOptions::new().write(true)).ok();
                 if_found(self.directory.remove_file(&name))?;
-                part.filter(|it| it.metadata().is_ok_and(|it| it.nlink == 0)).map(|it| it.set_len(0));
+                // A file that has another name keeps its content.
+                if let Some(part) = part
+                    && part.metadata().is_ok_and(|stat| stat.nlink == 0)
+                {
+                    part.set_len(0).ok();
+                }
             }
             self.bucket.with_root(STAGING)?.remove_dir(&self.id)
         };
@@ -114,7 +119,7 @@ impl Upload {
 
 /// Removes a bucket's staging directory, if it is empty.
 pub(crate) fn tidy(bucket: &FileSystem) {
-    if bucket.metadata(STAGING).is_ok_and(|it| it.size == 0) {
+    if bucket.metadata(STAGING).is_ok_and(|stat| stat.size == 0) {
         as_root(bucket).remove_dir(STAGING).ok();
     }
 }
@@ -132,9 +137,13 @@ pub(crate) fn expire(fs: &FileSystem, exports: &[Arc<Export>], expiry: Duration)
         Ok(())
     };
     // The next sweep tries again what cannot be read now.
-    for top in exports.iter().flat_map(|it| fs.with_export(it, 0, 0)).map(|it| as_root(&it)) {
-        for entry in
-            top.read_dir("/").into_iter().flatten().flatten().filter(|it| it.kind() == FileKind::Directory)
+    for top in exports.iter().flat_map(|export| fs.with_export(export, 0, 0)).map(|view| as_root(&view)) {
+        for entry in top
+            .read_dir("/")
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| entry.kind() == FileKind::Directory)
         {
             top.with_root(entry.file_name()).and_then(|bucket| Upload::each(&bucket, discard_if_due)).ok();
         }

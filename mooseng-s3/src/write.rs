@@ -17,15 +17,15 @@ use crate::{conditions, content};
 
 const DELETIONS_MAX: usize = 1000;
 
-pub(crate) fn put(call: &mut Call, it: dto::PutObjectInput) -> Result<dto::PutObjectOutput> {
-    let place = Place::of(call, &it.bucket, &it.key)?;
+pub(crate) fn put(call: &mut Call, input: dto::PutObjectInput) -> Result<dto::PutObjectOutput> {
+    let place = Place::of(call, &input.bucket, &input.key)?;
     let mut label = Label { checksum: Checksum::requested(call)?, ..Label::of_request(call)? };
     let object = if content::stated_length(call)? == 0 && place.has_slash {
-        content::receive(call, it.body, &mut io::sink(), &mut label)?;
+        content::receive(call, input.body, &mut io::sink(), &mut label)?;
         put_directory(call, &place, &label)?
     } else {
         let mut file = content::begin(call, &place)?;
-        content::receive(call, it.body, &mut file, &mut label)?;
+        content::receive(call, input.body, &mut file, &mut label)?;
         content::publish(call, &place, &file, label)?
     };
     Ok(dto::PutObjectOutput { e_tag: Some(object.etag()), ..Default::default() })
@@ -38,7 +38,9 @@ fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object
         let is_exclusive = call.header("if-none-match") == Some("*");
         require!(!is_exclusive || expected.flatten().is_none(), PreconditionFailed, "The directory exists.");
         let is_new = is_exclusive || if_found(parent.metadata(place.name))?.is_none();
-        is_new.then(|| parent.create_dir(place.name)).transpose()?;
+        if is_new {
+            parent.create_dir(place.name)?;
+        }
         let directory = parent.with_root(place.name)?;
         let settings =
             if is_new { tree::settings(&directory)? } else { Object::read(&directory, "/")?.label.settings };
@@ -48,12 +50,15 @@ fn put_directory(call: &Call, place: &Place<'_>, label: &Label) -> Result<Object
     .inspect_err(|_| place.prune(call))
 }
 
-pub(crate) fn copy(call: &mut Call, it: dto::CopyObjectInput) -> Result<dto::CopyObjectOutput> {
-    let (source, place) = (Opened::source(call, &it.copy_source)?, Place::of(call, &it.bucket, &it.key)?);
-    let replaces = it.metadata_directive.is_some_and(|it| it.as_str() == dto::MetadataDirective::REPLACE);
-    let is_same = matches!(&it.copy_source, dto::CopySource::Bucket { bucket, key, .. } if **bucket == it.bucket && **key == it.key);
-    let (mut label, checksum) =
-        (Label { upload: String::new(), ..source.object.label.clone() }, Checksum::requested(call)?);
+pub(crate) fn copy(call: &mut Call, input: dto::CopyObjectInput) -> Result<dto::CopyObjectOutput> {
+    let (source, place) =
+        (Opened::source(call, &input.copy_source)?, Place::of(call, &input.bucket, &input.key)?);
+    let replaces = input
+        .metadata_directive
+        .is_some_and(|directive| directive.as_str() == dto::MetadataDirective::REPLACE);
+    let is_same = matches!(&input.copy_source, dto::CopySource::Bucket { bucket, key, .. } if **bucket == input.bucket && **key == input.key);
+    let mut label = Label { upload: String::new(), ..source.object.label.clone() };
+    let checksum = Checksum::requested(call)?;
     require!(
         !is_same || replaces || checksum.is_some(),
         InvalidRequest,
@@ -63,20 +68,22 @@ pub(crate) fn copy(call: &mut Call, it: dto::CopyObjectInput) -> Result<dto::Cop
         label.headers = Label::of_request(call)?.headers;
     }
     let length = source.object.length();
+    // Otherwise the data need not pass through the gateway.
     let is_read = checksum.is_some() || length < PIECE_SIZE;
     if is_read {
-        label.checksum = checksum.or(label.checksum.filter(|it| !it.is_composite));
+        label.checksum = checksum.or(label.checksum.filter(|stored| !stored.is_composite));
     }
     let object = if is_same || (place.has_slash && length == 0) {
-        is_read
-            .then(|| content::digest(call, source.pieces(0..length), &mut io::sink(), &mut label))
-            .transpose()?;
+        if is_read {
+            content::digest(call, source.pieces(0..length), &mut io::sink(), &mut label)?;
+        }
         relabel(call, &place, &source, label)?
     } else {
         let mut file = content::begin(call, &place)?;
-        match is_read {
-            true => drop(content::digest(call, source.pieces(0..length), &mut file, &mut label)?),
-            false => content::splice(call, &source, &file, 0)?,
+        if is_read {
+            content::digest(call, source.pieces(0..length), &mut file, &mut label)?;
+        } else {
+            content::splice(call, &source, &file, 0)?;
         }
         content::publish(call, &place, &file, label)?
     };
@@ -85,7 +92,9 @@ pub(crate) fn copy(call: &mut Call, it: dto::CopyObjectInput) -> Result<dto::Cop
         last_modified: Some(object.modified().into()),
         ..Default::default()
     };
-    object.label.checksum.inspect(|it| it.fill(fields!(result)));
+    if let Some(checksum) = &object.label.checksum {
+        checksum.fill(fields!(result));
+    }
     Ok(dto::CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
 }
 
@@ -103,50 +112,62 @@ fn relabel(call: &Call, place: &Place<'_>, source: &Opened, label: Label) -> Res
 fn remove(call: &Call, bucket: &FileSystem, key: &str, tags: Option<&str>) -> Result<()> {
     let Ok(place) = Place::new(bucket.clone(), key) else { return Ok(()) };
     retrying(|| {
-        let is_meant = |it: &Object| if place.has_slash { it.stat.is_dir() } else { it.stat.is_file() };
+        let is_meant =
+            |object: &Object| if place.has_slash { object.stat.is_dir() } else { object.stat.is_file() };
         let Some((parent, old)) = place.parent()?.zip(place.occupant()?.filter(is_meant)) else {
             return Ok(());
         };
         require!(
-            tags.is_none_or(|it| conditions::matches(it, &old)),
+            tags.is_none_or(|tags| conditions::matches(tags, &old)),
             PreconditionFailed,
             "The object has changed."
         );
         call.check_awaited()?;
-        Ok(match place.has_slash {
-            false => parent.replace(place.name, tags.map(|_| Some(old.stat)), None),
-            true => match parent.remove_dir(place.name) {
-                Err(error) if error.kind() != ErrorKind::DirectoryNotEmpty => Err(error),
-                Err(_) if old.suits(true) => {
-                    Label { is_implicit: true, settings: old.label.settings, ..Label::default() }
-                        .attach(&parent.with_root(place.name)?, XattrMode::Any)
-                }
-                _ => Ok(()),
-            },
-        }?)
+        if place.has_slash {
+            remove_directory(&parent, place.name, &old)?;
+        } else {
+            parent.replace(place.name, tags.map(|_| Some(old.stat)), None)?;
+        }
+        Ok(())
     })
     .inspect(|()| place.prune(call))
 }
 
-pub(crate) fn delete(call: &mut Call, it: dto::DeleteObjectInput) -> Result<dto::DeleteObjectOutput> {
-    remove(call, &call.bucket(&it.bucket)?, &it.key, call.header("if-match")).map(|()| Default::default())
+/// A directory with entries stays, but is no longer an object.
+fn remove_directory(parent: &FileSystem, name: &str, old: &Object) -> io::Result<()> {
+    match parent.remove_dir(name) {
+        Err(error) if error.kind() != ErrorKind::DirectoryNotEmpty => Err(error),
+        Err(_) if old.suits(true) => {
+            let label = Label { is_implicit: true, settings: old.label.settings, ..Label::default() };
+            label.attach(&parent.with_root(name)?, XattrMode::Any)
+        }
+        _ => Ok(()),
+    }
 }
 
-pub(crate) fn delete_many(call: &mut Call, it: dto::DeleteObjectsInput) -> Result<dto::DeleteObjectsOutput> {
+pub(crate) fn delete(call: &mut Call, input: dto::DeleteObjectInput) -> Result<dto::DeleteObjectOutput> {
+    remove(call, &call.bucket(&input.bucket)?, &input.key, call.header("if-match"))
+        .map(|()| Default::default())
+}
+
+pub(crate) fn delete_many(
+    call: &mut Call,
+    input: dto::DeleteObjectsInput,
+) -> Result<dto::DeleteObjectsOutput> {
     require!(
-        it.delete.objects.len() <= DELETIONS_MAX,
+        input.delete.objects.len() <= DELETIONS_MAX,
         MalformedXML,
         "A request deletes at most {DELETIONS_MAX} keys."
     );
-    let (bucket, mut deleted, mut errors) = (call.bucket(&it.bucket)?, Vec::new(), Vec::new());
-    let remove = |it: &dto::ObjectIdentifier| {
-        let is_plain = it.version_id.as_deref().is_none_or(|it| it == "null")
-            && it.size.is_none()
-            && it.last_modified_time.is_none();
+    let (bucket, mut deleted, mut errors) = (call.bucket(&input.bucket)?, Vec::new(), Vec::new());
+    let remove = |object: &dto::ObjectIdentifier| {
+        let is_plain = object.version_id.as_deref().is_none_or(|version| version == "null")
+            && object.size.is_none()
+            && object.last_modified_time.is_none();
         require!(is_plain, NotImplemented, "Only a key and an ETag can select an object.");
-        remove(call, &bucket, &it.key, it.e_tag.as_ref().map(dto::ETag::value))
+        remove(call, &bucket, &object.key, object.e_tag.as_ref().map(dto::ETag::value))
     };
-    for object in it.delete.objects {
+    for object in input.delete.objects {
         let (result, key, version_id) =
             (remove(&object).map_err(S3Error::from), Some(object.key), object.version_id);
         match result {
@@ -160,7 +181,7 @@ pub(crate) fn delete_many(call: &mut Call, it: dto::DeleteObjectsInput) -> Resul
         }
     }
     Ok(dto::DeleteObjectsOutput {
-        deleted: (it.delete.quiet != Some(true)).then_some(deleted),
+        deleted: (input.delete.quiet != Some(true)).then_some(deleted),
         errors: Some(errors),
         ..Default::default()
     })

@@ -43,7 +43,7 @@ impl Query<'_> {
         let began = directories.resume(&(top, self.prefix.into(), self.after.into()));
         let from = self
             .group(self.after)
-            .map_or_else(|| above(self.after, 0), |it| above(it, BEYOND))
+            .map_or_else(|| above(self.after, 0), |group| above(group, BEYOND))
             .max(self.prefix.into());
         let mut walk = Walk { call, query: self, began, from, entries: Vec::new() };
         match &self.prefix[..self.prefix.rfind('/').map_or(0, |at| at + 1)] {
@@ -52,12 +52,15 @@ impl Query<'_> {
         }
         let has_more = walk.is_full();
         walk.entries.truncate(self.count);
-        let next = walk.entries.last().filter(|_| has_more).map(|it| it.0.clone());
-        next.iter().for_each(|key| directories.suspend((top, self.prefix.into(), key.clone()), began));
+        let next = walk.entries.last().filter(|_| has_more).map(|(key, _)| key.clone());
+        if let Some(key) = &next {
+            directories.suspend((top, self.prefix.into(), key.clone()), began);
+        }
         Ok(Page { entries: walk.entries, next })
     }
 }
 
+/// Returns the lowest bound after a key with 0, or after all keys with this prefix with [`BEYOND`].
 fn above(key: &str, last: u8) -> Vec<u8> {
     [key.as_bytes(), &[last]].concat()
 }
@@ -84,7 +87,7 @@ impl Walk<'_> {
     }
 
     fn start_at(&mut self, place: &Place<'_>, base: &str) -> Result<()> {
-        if let Some(marker) = place.occupant()?.filter(|it| it.suits(true)) {
+        if let Some(marker) = place.occupant()?.filter(|object| object.suits(true)) {
             self.add(base, Some(marker));
         }
         place.parent()?.map_or(Ok(()), |parent| self.descend(&parent, place.name, base))
@@ -92,7 +95,7 @@ impl Walk<'_> {
 
     /// Omitting an unreadable directory would make a backup incomplete without notice.
     fn descend(&mut self, parent: &FileSystem, name: &str, base: &str) -> Result<()> {
-        match if_found(parent.with_root(name))?.map_or(Ok(()), |it| self.directory(&it, base)) {
+        match if_found(parent.with_root(name))?.map_or(Ok(()), |directory| self.directory(&directory, base)) {
             Err(error) if error.kind() == Some(ErrorKind::NotFound) => Ok(()),
             Err(error) if error.kind() == Some(ErrorKind::PermissionDenied) => {
                 Err(s3_error!(AccessDenied, "The key's user may not list {base:?}.").into())
@@ -112,8 +115,9 @@ impl Walk<'_> {
         let (call, prefix) = (self.call, self.query.prefix.strip_prefix(base).unwrap_or_default());
         let Some(first) = self.first_name(base) else { return Ok(()) };
         let names = call.shared.directories.names(directory, first, Some(self.began))?;
-        let mut names =
-            names.take_while(|it| it.as_ref().ok().is_none_or(|it| it.starts_with(prefix))).fuse();
+        let mut names = names
+            .take_while(|listed| listed.as_ref().ok().is_none_or(|name| name.starts_with(prefix)))
+            .fuse();
         while !self.is_full()
             && let Some(first) = self.first_name(base)
         {
@@ -123,16 +127,16 @@ impl Walk<'_> {
                     && base.len() + name.len() <= KEY_MAX
                     && name.trim_end_matches('/') != STAGING
             };
-            let wanted = names.by_ref().filter(|it| it.as_ref().ok().is_none_or(is_key));
+            let wanted = names.by_ref().filter(|listed| listed.as_ref().ok().is_none_or(is_key));
             let batch = wanted
                 .take(NAMES_MAX.min(self.query.count + 1 - self.entries.len()))
                 .collect::<io::Result<Vec<_>>>()?;
             if batch.is_empty() {
                 break;
             }
-            let found = Object::describe(directory, batch.iter().map(|it| it.trim_end_matches('/')))?;
+            let found = Object::describe(directory, batch.iter().map(|name| name.trim_end_matches('/')))?;
             for (name, object) in batch.iter().zip(found) {
-                if let Some(object) = object.filter(|it| !it.is_unused() && !self.is_full()) {
+                if let Some(object) = object.filter(|object| !object.is_unused() && !self.is_full()) {
                     self.entry(directory, name, &[base, name].concat(), object)?;
                 }
             }
