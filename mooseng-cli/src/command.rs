@@ -22,6 +22,7 @@ pub(crate) mod fsck;
 pub(crate) mod grpc;
 pub(crate) mod health;
 pub(crate) mod host;
+pub(crate) mod import;
 pub(crate) mod join;
 pub(crate) mod key;
 pub(crate) mod link;

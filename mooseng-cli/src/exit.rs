@@ -46,8 +46,17 @@ impl Exit {
 
     /// Returns the exit code of an error.
     pub(crate) fn of(error: &anyhow::Error) -> Self {
-        error.chain().find_map(|cause| cause.downcast_ref::<Classified>()).map_or(Self::Failed, |it| it.exit)
+        match (cause::<Classified>(error), cause(error)) {
+            (Some(classified), _) => classified.exit,
+            (None, Some(mooseng_admin::Error::NoLeader(_))) => Self::NoLeader,
+            (None, _) => Self::Failed,
+        }
     }
+}
+
+/// Finds a cause of this type, also inside an error of `mooseng-tree`.
+pub(crate) fn cause<E: std::error::Error + Send + Sync + 'static>(error: &anyhow::Error) -> Option<&E> {
+    error.downcast_ref().or_else(|| error.downcast_ref::<mooseng_tree::Error>()?.downcast_ref())
 }
 
 #[derive(Debug)]
@@ -121,6 +130,8 @@ mod tests {
     fn code_survives_context() {
         let error = Exit::NoLeader.error(anyhow!("inner").context("middle")).context("outer");
         assert_eq!((Exit::of(&error), format!("{error:#}")), (Exit::NoLeader, "outer: middle: inner".into()));
+        let from_library = anyhow!(mooseng_admin::Error::NoLeader(String::new())).context("outer");
+        assert_eq!(Exit::of(&from_library), Exit::NoLeader);
         assert_eq!(Exit::of(&anyhow!("other")), Exit::Failed);
     }
 }

@@ -1,10 +1,13 @@
 //! Lets a command clean up after a signal.
 
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
+use mooseng_tree::Observer;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::output;
 
 /// Returns a flag that the first signal sets. A second one ends the process.
 pub(crate) fn flag() -> io::Result<Arc<AtomicBool>> {
@@ -14,4 +17,19 @@ pub(crate) fn flag() -> io::Result<Arc<AtomicBool>> {
         signal_hook::flag::register(signal, Arc::clone(&is_interrupted))?;
     }
     Ok(is_interrupted)
+}
+
+/// Prints the notices of an operation on a tree, and stops it after a signal.
+#[derive(Debug, Default)]
+pub(crate) struct Terminal(OnceLock<Arc<AtomicBool>>);
+
+impl Observer for Terminal {
+    fn notice(&self, message: &str) {
+        output::note(message);
+    }
+
+    /// Signals are caught from the first call on. Before it, or if that fails, they end the process at once.
+    fn should_stop(&self) -> bool {
+        self.0.get_or_init(|| flag().unwrap_or_default()).load(Ordering::Relaxed)
+    }
 }

@@ -4,7 +4,6 @@ mod accounts;
 mod admin;
 mod command;
 mod exit;
-mod import;
 mod interrupt;
 mod layout;
 mod machine;
@@ -16,7 +15,6 @@ mod overview;
 mod programs;
 mod rtt;
 mod top;
-mod tree;
 mod up;
 mod web;
 
@@ -151,7 +149,7 @@ enum Command {
     /// Make a writable copy of a file, directory or snapshot that shares its data
     Clone(command::clone::CloneArgs),
     /// Copy a tree into the cluster, from MooseFS or any other file system; repeat it to copy the changes
-    Import(import::ImportArgs),
+    Import(command::import::ImportArgs),
     /// List, restore and purge deleted files and directories
     #[command(subcommand)]
     Trash(command::trash::TrashCommand),
@@ -286,7 +284,7 @@ fn run(cli: Cli) -> ExitCode {
         Command::Du(args) => command::du::run(&cli.target, &args),
         Command::Quota(command) => command::quota::run(&cli.target, &command),
         Command::Snapshot(command) => command::snapshot::run(&cli.target, &command),
-        Command::Import(args) => import::run(&cli.target, &args),
+        Command::Import(args) => command::import::run(&cli.target, &args),
         Command::Clone(args) => command::clone::run(&args),
         Command::Trash(command) => command::trash::run(&cli.target, &command),
         Command::Completions(args) => command::manual::completions(&args, Cli::command()),

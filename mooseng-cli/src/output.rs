@@ -1,7 +1,6 @@
 //! All CLI output. Results go to standard output, as a table or as JSON from the same value. Errors go to standard
 //! error, as one line with the remedy.
 
-mod escape;
 mod progress;
 mod table;
 
@@ -10,13 +9,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
+use mooseng_admin::escape;
 use mooseng_types::TimeNs;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::escape::{json_path, name, path, printable, raw_name, unescape};
 pub(crate) use self::progress::{Progress, duration};
 pub(crate) use self::table::Table;
+pub(crate) use mooseng_admin::escape::{json_path, name, path, printable, raw_name, unescape};
 
 /// The `schema` of JSON output. New keys keep the number; any other change raises it.
 const SCHEMA: u32 = 1;

@@ -102,7 +102,7 @@ impl Overview {
 /// Asks the masters. Fails only if none of them answers, and waits only seconds for one that is frozen.
 pub(crate) fn gather(masters: &Masters) -> anyhow::Result<Overview> {
     let mut cluster = admin::quick_status(masters)?;
-    let (masters, status) = (masters.clone().with_discovered(&cluster), cluster.clone());
+    let (masters, status) = (admin::with_discovered(masters.clone(), &cluster), cluster.clone());
     let is_led = cluster.leader().is_some();
     let has_details = is_led && !cluster.is_confined();
     let has_regions = has_details && cluster.level >= u32::from(FormatVersion::REGIONS.raw());

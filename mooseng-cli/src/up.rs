@@ -41,6 +41,8 @@ use crate::{Target, output, rtt};
 const START_MAX: Duration = Duration::from_secs(60);
 /// The polling interval during startup, and for signals while `link` is served.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The options of Docker and Podman that allow FUSE.
+const CONTAINER_OPTIONS: &str = "--device /dev/fuse --cap-add SYS_ADMIN --security-opt apparmor=unconfined";
 
 /// Arguments of `up`. The counts apply only when the cluster is created.
 #[derive(Debug, Args)]
@@ -66,6 +68,9 @@ pub(crate) struct UpArgs {
     /// Mount the file system here; with regions, at MOUNT/REGION for each
     #[arg(long, default_value = "./mnt")]
     mount: PathBuf,
+    /// Do not mount; serve only S3, the web view and the client library
+    #[arg(long)]
+    no_mount: bool,
     /// First port to use on 127.0.0.1, or with regions on 127.0.N.1 [default: 9421]
     #[arg(long)]
     port_base: Option<u16>,
@@ -79,13 +84,27 @@ pub(crate) struct UpArgs {
 /// The default data directory.
 const DATA_DEFAULT: &str = "./mooseng-data";
 
+/// Whether the cluster gets its mounts.
+#[derive(Debug, PartialEq, Eq)]
+enum Mounting {
+    Wanted,
+    Unwanted,
+    /// This machine or user cannot use FUSE, for this reason.
+    Unavailable(String),
+}
+
 pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     // Register first, so that a stop signal is never lost.
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGCHLD])?;
     let data = absolute(target.data.as_deref().unwrap_or(Path::new(DATA_DEFAULT)))?;
     let mount = absolute(&args.mount)?;
     let choices = args.security.read()?;
-    system::check()?;
+    let mounting = if args.no_mount {
+        Mounting::Unwanted
+    } else {
+        system::check()
+            .map_or_else(|error| Mounting::Unavailable(format!("{error:#}")), |()| Mounting::Wanted)
+    };
     std::fs::create_dir_all(&data).with_context(|| format!("create {}", data.display()))?;
     let _lock = lock(&data)?;
     let options = LayoutOptions {
@@ -99,33 +118,40 @@ pub(crate) fn run(target: &Target, args: &UpArgs) -> anyhow::Result<ExitCode> {
     relocate::relocate(&data, &layout)?;
     layout.write_keys(&data)?;
     layout.write_configs(&data, &mount)?;
-    metrics::write_targets(&data, &layout, &mount)?;
     let mut daemons = Daemons::new(&data, &layout, &mount)?;
     let mounts = layout.mounts(&mount);
-    // With regions, `mount` is no mount point itself, but another cluster may have it.
-    for point in std::iter::once(&mount).chain(mounts.iter().map(|mount| &mount.point)) {
-        system::clear_dead_mount(point)?;
-        ensure!(
-            !system::is_mounted(point)?,
-            "{} is in use: another `mooseng up` or mount has it; stop that one first, or choose another --mount",
-            point.display()
-        );
+    if mounting == Mounting::Wanted {
+        check_mount_points(&mount, &mounts)?;
     }
     check_ports_are_free(&layout)?;
     let links = layout.regions.as_ref().map(|regions| Links::start(&data, regions)).transpose()?;
     let masters = administrator(target, &data, &layout)?;
-    let secure = || secure(&choices, &masters, &data, &layout, &mounts);
-    let done =
-        match start(&mut daemons, &masters, &layout, &mounts, args.rtt.is_some(), &secure, &mut signals) {
-            Ok(true) => {
-                let web = web::start(&data, &layout);
-                let (_gateway, s3) = s3::start(&data, &layout, &mounts).unzip();
-                announce(&data, &masters, &mounts, &layout, web.as_ref().map(HttpServer::address), s3);
-                watch(&mut daemons, links.as_ref(), args.respawn, &mut signals)
-            }
-            Ok(false) => Ok(()),
-            Err(error) => Err(error),
-        };
+    let serve = || {
+        let mut startup =
+            Startup { daemons: &mut daemons, signals: &mut signals, clock: SystemClock::default() };
+        if !startup.servers(&masters, &layout, args.rtt.is_some())? {
+            return Ok(());
+        }
+        secure(&choices, &masters, &data, &layout, &mounts)?;
+        let Some(mounting) = startup.mounts(&mounts, mounting)? else { return Ok(()) };
+        let mounted = if mounting == Mounting::Wanted { &mounts[..] } else { &[] };
+        metrics::write_targets(&data, &layout, mounted)?;
+        let web = web::start(&data, &layout);
+        // The gateway uses a mount's configuration, but not the mount.
+        let (_gateway, s3) = s3::start(&data, &layout, &mounts).unzip();
+        announce(&data, &masters, mounted, &layout, web.as_ref().map(HttpServer::address), s3);
+        if let Mounting::Unavailable(reason) = &mounting {
+            output::line(&format!("not mounted: {reason}"));
+            output::line(&format!("  a container needs  {CONTAINER_OPTIONS}"));
+            output::line(&format!(
+                "  then start again to get {}; the cluster keeps its data",
+                output::path(&mount)
+            ));
+        }
+        output::line("ready: stop with Ctrl-C");
+        watch(&mut daemons, links.as_ref(), args.respawn, &mut signals)
+    };
+    let done = serve();
     // The mounts need the links to save their data.
     links.iter().for_each(Links::restore_all);
     let stopped = daemons.stop();
@@ -140,7 +166,7 @@ fn administrator(target: &Target, data: &Path, layout: &Layout) -> anyhow::Resul
     if target.cert_file.is_some() {
         return admin::masters(&Target { master, key_file: None, cell: None, ..target.clone() });
     }
-    Ok(Masters::new(master, layout.keys(data)?.of(Role::Admin).clone()))
+    Ok(admin::masters_at(master, layout.keys(data)?.of(Role::Admin).clone()))
 }
 
 /// Applies the security options, gives the mounts their certificates, and writes the CA's.
@@ -174,6 +200,19 @@ fn lock(data: &Path) -> anyhow::Result<DirLock> {
     }
 }
 
+fn check_mount_points(mount: &Path, mounts: &[Mount]) -> anyhow::Result<()> {
+    // With regions, `mount` is no mount point itself, but another cluster may have it.
+    for point in std::iter::once(mount).chain(mounts.iter().map(|mount| mount.point.as_path())) {
+        system::clear_dead_mount(point)?;
+        ensure!(
+            !system::is_mounted(point)?,
+            "{} is in use: another `mooseng up` or mount has it; stop that one first, or choose another --mount",
+            point.display()
+        );
+    }
+    Ok(())
+}
+
 /// A copy of a cluster has the original's addresses, id and keys. While the original runs, the copy's mount would use it.
 fn check_ports_are_free(layout: &Layout) -> anyhow::Result<()> {
     for master in &layout.masters {
@@ -188,19 +227,17 @@ fn check_ports_are_free(layout: &Layout) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts all daemons and waits until they serve. Returns `false` on a stop signal.
-fn start(
-    daemons: &mut Daemons,
-    masters: &Masters,
-    layout: &Layout,
-    mounts: &[Mount],
-    sets_rtt: bool,
-    secure: &dyn Fn() -> anyhow::Result<()>,
-    signals: &mut Signals,
-) -> anyhow::Result<bool> {
-    let clock = SystemClock::default();
-    // `missing` describes what the cluster still lacks.
-    let mut wait = |daemons: &mut Daemons, missing: &dyn Fn() -> anyhow::Result<Option<String>>| {
+/// The start of the daemons, which has one time limit.
+struct Startup<'a> {
+    daemons: &'a mut Daemons,
+    signals: &'a mut Signals,
+    clock: SystemClock,
+}
+
+impl Startup<'_> {
+    /// Waits while `missing` describes what the cluster still lacks. Returns `false` on a stop signal.
+    fn wait(&mut self, missing: impl Fn() -> anyhow::Result<Option<String>>) -> anyhow::Result<bool> {
+        let Self { daemons, signals, clock } = self;
         while let Some(state) = missing()? {
             ensure!(
                 clock.monotonic() < START_MAX,
@@ -214,44 +251,66 @@ fn start(
             clock.sleep(POLL_INTERVAL);
         }
         Ok(true)
-    };
-    daemons.start_servers()?;
-    if !wait(daemons, &|| Ok(missing_servers(masters, layout)))? {
-        return Ok(false);
     }
-    let is_new = std::cell::Cell::new(false);
-    // On a busy machine the masters may measure too long a round trip at first, and refuse the regions.
-    let register = |regions| match regions::register(masters, regions, sets_rtt) {
-        Ok(added) => {
-            is_new.set(added);
-            None
-        }
-        Err(error) => Some(format!("{error:#}")),
-    };
-    if !wait(daemons, &|| Ok(layout.regions.as_ref().and_then(register)))? {
-        return Ok(false);
-    }
-    if let Some(regions) = layout.regions.as_ref().filter(|_| is_new.get()) {
-        if !wait(daemons, &|| Ok(regions::missing_protection(masters)))? {
+
+    /// Starts masters and chunkservers, and waits until they serve. Returns `false` on a stop signal.
+    fn servers(&mut self, masters: &Masters, layout: &Layout, sets_rtt: bool) -> anyhow::Result<bool> {
+        self.daemons.start_servers()?;
+        if !self.wait(|| Ok(missing_servers(masters, layout)))? {
             return Ok(false);
         }
-        for step in [examples::create, examples::complete] {
-            step(masters, regions);
-            if !wait(daemons, &|| Ok(examples::missing_cells(masters)))? {
+        let is_new = std::cell::Cell::new(false);
+        // On a busy machine the masters may measure too long a round trip at first, and refuse the regions.
+        let register = |regions| match regions::register(masters, regions, sets_rtt) {
+            Ok(added) => {
+                is_new.set(added);
+                None
+            }
+            Err(error) => Some(format!("{error:#}")),
+        };
+        if !self.wait(|| Ok(layout.regions.as_ref().and_then(register)))? {
+            return Ok(false);
+        }
+        if let Some(regions) = layout.regions.as_ref().filter(|_| is_new.get()) {
+            if !self.wait(|| Ok(regions::missing_protection(masters)))? {
                 return Ok(false);
             }
-        }
-    }
-    secure()?;
-    mounts.iter().try_for_each(|mount| daemons.start(&mount.name))?;
-    wait(daemons, &|| {
-        for mount in mounts {
-            if !system::is_mounted(&mount.point)? {
-                return Ok(Some(format!("{} is not mounted", mount.point.display())));
+            for step in [examples::create, examples::complete] {
+                step(masters, regions);
+                if !self.wait(|| Ok(examples::missing_cells(masters)))? {
+                    return Ok(false);
+                }
             }
         }
-        Ok(None)
-    })
+        Ok(true)
+    }
+
+    /// Starts the mounts if they are wanted, and returns whether the cluster has them; `None` on a stop signal.
+    fn mounts(&mut self, mounts: &[Mount], mut mounting: Mounting) -> anyhow::Result<Option<Mounting>> {
+        if mounting == Mounting::Wanted {
+            let created: Vec<&Mount> = mounts.iter().filter(|mount| !mount.point.exists()).collect();
+            mounts.iter().try_for_each(|mount| self.daemons.start(&mount.name))?;
+            let refusal = match self.wait(|| missing_mount(mounts)) {
+                Ok(is_mounted) => return Ok(is_mounted.then_some(mounting)),
+                Err(error) => self.daemons.mount_refusal().ok_or(error)?,
+            };
+            mounting = Mounting::Unavailable(format!("this system forbids mounting ({refusal})"));
+            // Files that a user copied there would land on the local disk.
+            created.iter().for_each(|mount| drop(std::fs::remove_dir(&mount.point)));
+        }
+        self.daemons.omit_mounts()?;
+        Ok(Some(mounting))
+    }
+}
+
+/// `None` once all mounts have appeared.
+fn missing_mount(mounts: &[Mount]) -> anyhow::Result<Option<String>> {
+    for mount in mounts {
+        if !system::is_mounted(&mount.point)? {
+            return Ok(Some(format!("{} is not mounted", mount.point.display())));
+        }
+    }
+    Ok(None)
 }
 
 /// `None` once there is a leader and all chunkservers are up.
@@ -330,10 +389,11 @@ fn announce(
         }
     }
     if let Some(url) = s3 {
-        output::line(&format!("  export $({mooseng} s3 key create --export / --user $(id -u))"));
+        output::line(&format!(
+            "  export $({mooseng} s3 key create --export / --user $(id -u) --group $(id -g))"
+        ));
         output::line(&format!("  aws --endpoint-url {url} s3 mb s3://first-bucket"));
     }
-    output::line("ready: stop with Ctrl-C");
 }
 
 /// Waits for a stop signal. Meanwhile it serves `mooseng link` and reports daemons that die.

@@ -61,7 +61,7 @@ pub(crate) fn run(target: &Target, args: &WebArgs) -> anyhow::Result<ExitCode> {
         None if is_loopback => (Access::Local, String::new()),
         None => {
             let token = Secret::take(&mut nonce());
-            let digits: String = token.bytes().iter().map(|byte| format!("{byte:02x}")).collect();
+            let digits = hex_simd::encode_to_string(token.bytes(), hex_simd::AsciiCase::Lower);
             (Access::Token(token), format!("#token={digits}"))
         }
     };

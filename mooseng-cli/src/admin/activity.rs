@@ -90,7 +90,9 @@ pub(super) fn call_recent<R: Rpc>(masters: &Masters, request: &R) -> anyhow::Res
     call_leader(masters, request).map_err(|error| {
         // Those releases allow no role to send an unknown request.
         match error.downcast_ref() {
-            Some(CallError::Forbidden { role, .. }) if R::SENDERS.contains(role) => {
+            Some(mooseng_admin::Error::Call(CallError::Forbidden { role, .. }))
+                if R::SENDERS.contains(role) =>
+            {
                 anyhow::anyhow!("the masters are of an earlier release that lacks this command: upgrade them")
             }
             _ => error,

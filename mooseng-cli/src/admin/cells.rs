@@ -1,33 +1,33 @@
-//! The cell map, and calls to the cells that a command covers.
+//! The cells that a command covers, and calls to each of them.
 
 use std::ffi::OsStr;
+use std::ops::Deref;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::sync_channel;
-use std::thread;
-use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow};
+use mooseng_admin::{Cluster, is_at_or_below};
 use mooseng_protocol::health::leading_report;
 use mooseng_protocol::pb;
-use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, FormatVersion, InodeId};
+use mooseng_types::{CellId, FormatVersion};
 
-use super::{BACKGROUND_TIMEOUT, ClusterStatus, Masters, add_address, call_leader, paths, quick_status};
+use super::{ClusterStatus, Masters, call_leader, paths};
 use crate::exit::Exit;
 use crate::{Target, output};
-
-/// The reply timeout for the map, which a master has in memory.
-const MAP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long the other masters are waited for once one that does not lead has replied.
-const LEADER_PATIENCE: Duration = Duration::from_millis(1500);
 
 /// The cells of a cluster, and the one that `--cell` selects. A cluster without cells has only the root cell.
 #[derive(Clone, Debug)]
 pub(crate) struct Cells {
-    root: Masters,
-    pub(crate) map: pb::CellMap,
+    cluster: Cluster,
     pub(crate) selected: Option<CellId>,
+}
+
+impl Deref for Cells {
+    type Target = Cluster;
+
+    fn deref(&self) -> &Cluster {
+        &self.cluster
+    }
 }
 
 /// The cells that have not answered a command.
@@ -62,36 +62,31 @@ impl Cells {
 
     /// Fetches the map.
     pub(crate) fn of(masters: &Masters) -> anyhow::Result<Self> {
-        Ok(Self::new(masters, cell_map(masters)?))
+        Ok(Self { cluster: Cluster::fetch(masters)?, selected: None })
     }
 
     pub(crate) fn new(masters: &Masters, map: pb::CellMap) -> Self {
-        Self { root: masters.clone(), map, selected: None }
+        Self { cluster: Cluster::new(masters, map), selected: None }
     }
 
     /// Returns the error for a cell that the map lacks: `absence`, unless no leader can confirm that the map is current.
     pub(crate) fn absent(&self, absence: String) -> anyhow::Error {
-        match call_leader(&self.root, &pb::ListCellsRequest { current: true }) {
+        match call_leader(&self.masters(CellId::ROOT), &pb::ListCellsRequest { current: true }) {
             Ok(_) => anyhow!(absence),
             Err(error) => error.context("no master that answered knows such a cell"),
         }
     }
 
-    /// Whether there is any cell besides the root cell.
-    pub(crate) fn are_several(&self) -> bool {
-        self.map.cells.iter().any(|it| it.cell != 0)
-    }
-
     /// Returns the cell with this number, or the one that holds this path, on a mount or from the file system root.
     pub(crate) fn find(&self, word: &Path) -> anyhow::Result<CellId> {
-        let Some(digits) = word.to_str().filter(|it| it.bytes().all(|byte| byte.is_ascii_digit())) else {
-            return Ok(self.junction_of(word)?.map_or(CellId::ROOT, |it| first_cell(&self.map, it)));
+        let Some(digits) = word.to_str().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit())) else {
+            return Ok(self.junction_of(word)?.map_or(CellId::ROOT, |junction| self.serving(junction)));
         };
         let known = digits
             .parse()
             .ok()
             .map(CellId::from_raw)
-            .filter(|it| *it == CellId::ROOT || self.info(*it).is_some());
+            .filter(|cell| *cell == CellId::ROOT || self.info(*cell).is_some());
         known.with_context(|| format!("there is no cell {digits}: see mooseng cell list"))
     }
 
@@ -112,54 +107,6 @@ impl Cells {
         Ok(None)
     }
 
-    /// Returns the junction at or above a path from the file system root.
-    pub(crate) fn junction_at(&self, path: &[u8]) -> Option<&pb::Junction> {
-        self.map.junctions.iter().find(|it| paths::is_at_or_below(path, &it.path))
-    }
-
-    /// Returns a junction's primary, or the first usable member of a shared directory.
-    pub(crate) fn serving(&self, junction: &pb::Junction) -> CellId {
-        first_cell(&self.map, junction)
-    }
-
-    /// Returns a cell's junction; `None` for the root cell.
-    pub(crate) fn junction(&self, cell: CellId) -> Option<&pb::Junction> {
-        let id = self.info(cell)?.junction;
-        self.map.junctions.iter().find(|it| it.id == id)
-    }
-
-    pub(crate) fn info(&self, cell: CellId) -> Option<&pb::CellInfo> {
-        self.map.cells.iter().find(|it| it.cell == u32::from(cell.raw()))
-    }
-
-    /// Returns the masters, bound to a cell. Its leader and its other members are tried first.
-    pub(crate) fn masters(&self, cell: CellId) -> Masters {
-        let mut masters = self.root.with_cell(cell);
-        let Some(info) = self.info(cell).filter(|_| self.are_several()) else { return masters };
-        let leader = leading_report(info).map(|report| report.leader_address.as_str());
-        let members = info.masters.iter().map(|it| it.address.as_str());
-        masters.addresses.clear();
-        for address in leader.into_iter().chain(members).chain(self.root.addresses.iter().map(String::as_str))
-        {
-            if !address.is_empty() {
-                add_address(&mut masters.addresses, address);
-            }
-        }
-        if leader.is_none()
-            && info.report_age_ms.is_some_and(|age| u128::from(age) > masters.leader_timeout.as_millis())
-        {
-            // It has had the time for an election. Several such cells must not add up to minutes.
-            masters.leader_timeout = BACKGROUND_TIMEOUT;
-        }
-        masters.junction = self.junction(cell).map(|it| it.path.to_vec()).unwrap_or_default();
-        masters
-    }
-
-    /// Returns the masters of the cell that holds an inode, a chunk or a session.
-    pub(crate) fn owner(&self, id: u64) -> Masters {
-        self.masters(InodeId::from_raw(id).cell())
-    }
-
     /// Returns the masters of the selected cell, or else of the root cell.
     pub(crate) fn chosen(&self) -> Masters {
         self.masters(self.selected.unwrap_or(CellId::ROOT))
@@ -167,27 +114,20 @@ impl Cells {
 
     /// Returns the selected cell, or else all that are active, the root cell first.
     pub(crate) fn covered(&self) -> Vec<CellId> {
-        let others = self.map.cells.iter().filter(|it| it.cell != 0 && it.phase() == pb::CellPhase::Active);
-        let all = std::iter::once(CellId::ROOT).chain(others.filter_map(|it| cell_id(it.cell)));
+        let all = std::iter::once(CellId::ROOT).chain(self.active());
         self.selected.map_or_else(|| all.collect(), |cell| vec![cell])
     }
 
     /// Returns those of the covered cells that can hold anything at or below one of these paths from the root.
     pub(crate) fn covering(&self, paths: &[Vec<u8>]) -> Vec<CellId> {
         let holds = |cell: CellId, path: &[u8]| match self.junction(cell) {
-            Some(it) => paths::is_at_or_below(path, &it.path) || paths::is_at_or_below(&it.path, path),
+            Some(it) => is_at_or_below(path, &it.path) || is_at_or_below(&it.path, path),
             // Its trash may have entries from before a cell was created at that path.
             None => self.junction_at(path).is_none() || self.info(cell).and_then(leading_report).is_some(),
         };
         let is_wanted =
             |cell: &CellId| self.selected.is_some() || paths.iter().any(|path| holds(*cell, path));
         self.covered().into_iter().filter(is_wanted).collect()
-    }
-
-    /// Returns the active cells, other than the root cell, whose leaders have not reported recently.
-    pub(crate) fn silent(&self) -> Vec<CellId> {
-        let active = self.map.cells.iter().filter(|it| it.cell != 0 && it.phase() == pb::CellPhase::Active);
-        active.filter(|it| leading_report(it).is_none()).filter_map(|it| cell_id(it.cell)).collect()
     }
 
     /// Returns the local paths and the names of the silent cells below a path on a mount, where a system call would
@@ -199,11 +139,11 @@ impl Cells {
         }
         let path = paths::from_root(self, local)?;
         for cell in silent {
-            let Some(junction) = self.junction(cell).filter(|it| first_cell(&self.map, it) == cell) else {
+            let Some(junction) = self.junction(cell).filter(|junction| self.serving(junction) == cell) else {
                 continue;
             };
             let why = format!("{} does not answer: see mooseng health", self.masters(cell).cell_name());
-            if paths::is_at_or_below(&path, &junction.path) {
+            if is_at_or_below(&path, &junction.path) {
                 return Err(Exit::NoLeader.error(anyhow!("{}: {why}", output::path(local))));
             }
             let below = Path::new(OsStr::from_bytes(&junction.path)).strip_prefix(OsStr::from_bytes(&path));
@@ -248,88 +188,13 @@ pub(crate) fn cell_masters(target: &Target) -> anyhow::Result<Masters> {
     if target.cell.is_none() { super::masters(target) } else { Ok(Cells::open(target)?.chosen()) }
 }
 
-fn cell_id(number: u32) -> Option<CellId> {
-    u16::try_from(number).ok().map(CellId::from_raw)
-}
-
-/// The cell that a junction's path stands for: the one that accepts writes, or else the first usable member.
-fn first_cell(map: &pb::CellMap, junction: &pb::Junction) -> CellId {
-    let is_usable = |it: &pb::CellInfo| {
-        leading_report(it).is_some_and(|it| it.role.as_ref().is_some_and(|role| role.has_data))
-    };
-    let member = || {
-        map.cells
-            .iter()
-            .filter(|it| it.junction == junction.id)
-            .min_by_key(|it| !is_usable(it))
-            .map_or(junction.id, |it| it.cell)
-    };
-    cell_id(if junction.primary == 0 { member() } else { junction.primary }).unwrap_or(CellId::ROOT)
-}
-
-/// Returns the map from the root cell's leader, or without one the newest of the masters that reply.
-pub(crate) fn cell_map(masters: &Masters) -> anyhow::Result<pb::CellMap> {
-    let masters = masters.with_cell(CellId::ROOT);
-    let (sender, answers) = sync_channel(masters.addresses.len());
-    for address in masters.addresses.clone() {
-        let (masters, sender) = (masters.clone(), sender.clone());
-        let ask = move || drop(sender.send(ask_for_map(&masters, &address)));
-        thread::Builder::new().name("cell-map".into()).spawn(ask)?;
-    }
-    drop(sender);
-    let (mut newest, mut first_reply) = (None::<pb::CellMap>, None::<Instant>);
-    while let Ok(answer) = answers
-        .recv_timeout(first_reply.map_or(Duration::MAX, |at| LEADER_PATIENCE.saturating_sub(at.elapsed())))
-    {
-        match answer {
-            Ok((map, true)) => return Ok(map),
-            Ok((map, false)) => {
-                first_reply.get_or_insert_with(Instant::now);
-                newest =
-                    newest.into_iter().chain([map]).max_by_key(|it| (it.epoch, it.index, leading_cells(it)));
-            }
-            Err(_) => {}
-        }
-    }
-    if let Some(map) = newest {
-        return Ok(map);
-    }
-    // The masters may be starting, or of a release without cells.
-    let predates_cells =
-        || quick_status(&masters).is_ok_and(|it| it.level < FormatVersion::CELLS.raw().into());
-    match call_leader(&masters, &pb::ListCellsRequest { current: true }) {
-        Err(error) if Exit::of(&error) != Exit::NoLeader && predates_cells() => Ok(pb::CellMap::default()),
-        result => result,
-    }
-}
-
 /// Returns the map of a cluster whose status is known, with as few calls as possible.
 pub(crate) fn map_after(masters: &Masters, status: &ClusterStatus) -> anyhow::Result<pb::CellMap> {
-    let masters = masters.clone().with_discovered(status);
+    let masters = super::with_discovered(masters.clone(), status);
     match status.leader() {
         _ if status.level < FormatVersion::CELLS.raw().into() => Ok(pb::CellMap::default()),
         Some(_) => call_leader(&masters, &pb::ListCellsRequest { current: true }),
-        None => cell_map(&masters.in_background()),
-    }
-}
-
-fn leading_cells(map: &pb::CellMap) -> usize {
-    map.cells.iter().filter_map(leading_report).count()
-}
-
-/// Returns one master's map, and whether that master leads the root cell.
-fn ask_for_map(masters: &Masters, address: &str) -> Result<(pb::CellMap, bool), CallError> {
-    let ask = |address, current| masters.call(address, &pb::ListCellsRequest { current }, MAP_TIMEOUT);
-    let leader = match ask(address, true) {
-        Ok(map) => return Ok((map, true)),
-        Err(CallError::NotLeader { leader }) => leader,
-        Err(error @ CallError::Transport(_)) => return Err(error),
-        Err(_) => None,
-    };
-    let unasked = leader.filter(|leader| !masters.addresses.contains(leader));
-    match unasked.as_deref().map(|leader| ask(leader, true)) {
-        Some(Ok(map)) => Ok((map, true)),
-        _ => Ok((ask(address, false)?, false)),
+        None => Ok(Cluster::fetch(&masters.in_background())?.map),
     }
 }
 
@@ -348,9 +213,9 @@ pub(super) mod tests {
             ..Default::default()
         };
         let junctions: Vec<_> = (1..).zip(paths).map(junction).collect();
-        let ids = std::iter::once(0).chain(junctions.iter().map(|it| it.id));
+        let ids = std::iter::once(0).chain(junctions.iter().map(|junction| junction.id));
         let cells = ids.map(|cell| pb::CellInfo { cell, junction: cell, ..Default::default() }).collect();
-        let masters = Masters::new(Vec::new(), PrincipalKey::new(&[0; 32]));
+        let masters = crate::admin::masters_at(Vec::new(), PrincipalKey::new(&[0; 32]));
         Cells::new(&masters, pb::CellMap { junctions, cells, ..Default::default() })
     }
 
@@ -366,8 +231,9 @@ pub(super) mod tests {
     #[test]
     fn path_covers_its_cell_and_those_below() {
         let cells = cells(&["/a/east", "/b"]);
-        let covering =
-            |path: &str| -> Vec<u16> { cells.covering(&[path.into()]).iter().map(|it| it.raw()).collect() };
+        let covering = |path: &str| -> Vec<u16> {
+            cells.covering(&[path.into()]).iter().map(|cell| cell.raw()).collect()
+        };
         assert_eq!(
             ["/", "/a", "/a/east/x", "/bb"].map(covering),
             [vec![0, 1, 2], vec![0, 1], vec![1], vec![0]]

@@ -55,7 +55,7 @@ pub(crate) fn findings(masters: &Masters, status: &ClusterStatus) -> anyhow::Res
     let has = |version: FormatVersion| status.level >= u32::from(version.raw());
     let (mut chunks, mut classes, mut regions) = (None, None, None);
     if status.leader().is_some() {
-        let masters = &masters.clone().with_discovered(status);
+        let masters = &super::with_discovered(masters.clone(), status);
         chunks = Some(call_leader(masters, &pb::ChunkHealthRequest {})?);
         if has(FormatVersion::CLASSES) {
             classes = Some(call_leader(masters, &pb::ListClassesRequest::default())?);

@@ -57,7 +57,7 @@ pub(crate) struct Certificate {
 }
 
 pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex_simd::encode_to_string(bytes, hex_simd::AsciiCase::Lower)
 }
 
 pub(crate) fn mode_name(mode: pb::TlsMode) -> &'static str {

@@ -4,6 +4,7 @@
 //! from the leader of the latest epoch.
 
 use anyhow::Context as _;
+use mooseng_admin::Patience;
 use mooseng_protocol::pb;
 use mooseng_protocol::principal::Role;
 use mooseng_types::{ClusterId, FormatVersion};
@@ -13,7 +14,6 @@ use super::Masters;
 use super::rpc_metrics::RpcMetrics;
 use super::scrub::Scrub;
 use super::select::{is_named, select};
-use super::survey::{Patience, survey};
 use crate::exit::Exit;
 
 /// The cluster, as status shows it. A figure is `None` if the masters do not know it, or withhold it.
@@ -274,12 +274,12 @@ pub(crate) fn quick_status(masters: &Masters) -> anyhow::Result<ClusterStatus> {
 
 /// Returns each master's own reply, with the address at which it was reached.
 pub(crate) fn replies(masters: &Masters) -> anyhow::Result<Vec<(String, pb::ClusterStatusReply)>> {
-    survey(masters, Patience::Full)
+    Ok(masters.survey(Patience::Full)?)
 }
 
 fn status_with(masters: &Masters, patience: Patience) -> anyhow::Result<ClusterStatus> {
     let replies =
-        survey(masters, patience)?.into_iter().map(|(address, reply)| MasterReply::new(reply, &address));
+        masters.survey(patience)?.into_iter().map(|(address, reply)| MasterReply::new(reply, &address));
     merge(&replies.collect::<Vec<_>>()).context("no master has replied")
 }
 

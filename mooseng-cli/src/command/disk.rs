@@ -124,7 +124,7 @@ impl Disk {
 
 /// The disks of a server.
 fn disks(masters: &Masters, server: &Server) -> anyhow::Result<Vec<Disk>> {
-    let status = masters.call_server(server, &pb::ListDisksRequest {})?;
+    let status = admin::call_server(masters, server, &pb::ListDisksRequest {})?;
     Ok(status.disks.into_iter().map(|status| Disk::new(server, status)).collect())
 }
 
@@ -158,7 +158,7 @@ fn set_state(
     force: bool,
 ) -> anyhow::Result<()> {
     let request = pb::SetDiskStateRequest { disk: disk.disk.clone(), state: state.into(), force };
-    masters.call_server(server, &request).map(drop)
+    admin::call_server(masters, server, &request).map(drop)
 }
 
 #[cfg(test)]

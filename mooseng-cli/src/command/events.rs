@@ -64,7 +64,7 @@ impl EventsArgs {
 pub(crate) fn run(target: &Target, args: &EventsArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::cell_masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let (mut masters, stale) = (masters.with_discovered(&status), status.leader().is_none());
+    let (mut masters, stale) = (admin::with_discovered(masters, &status), status.leader().is_none());
     if stale {
         // Ask the master with the longest log first.
         let applied = |address: &String| {

@@ -211,7 +211,7 @@ fn admit(masters: &Masters, status: &ClusterStatus, id: u64) -> anyhow::Result<S
             let asks = status.joining.iter().any(|master| master.id == id);
             anyhow::ensure!(asks, "the leader has not heard from it");
             let request = pb::AddMasterRequest { master: id.to_string(), ..Default::default() };
-            admin::call_leader(&masters.clone().with_discovered(status), &request)?;
+            admin::call_leader(&admin::with_discovered(masters.clone(), status), &request)?;
         }
     }
     bail!("it is copying the metadata, for which the other masters must reach its port")

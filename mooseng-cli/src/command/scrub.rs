@@ -73,7 +73,7 @@ pub(crate) fn run(target: &Target, command: &ScrubCommand) -> anyhow::Result<Exi
     let bytes_per_s = if let ScrubCommand::Start { rate, .. } = command { *rate } else { None };
     let request = pb::ScrubRequest { action: action.into(), disk, bytes_per_s };
     let (mut did, mut failed) = (Vec::new(), Vec::new());
-    let replies = admin::in_parallel(&servers, |server| masters.call_server(server, &request));
+    let replies = admin::in_parallel(&servers, |server| admin::call_server(&masters, server, &request));
     for (server, reply) in servers.into_iter().zip(replies) {
         match reply {
             Ok(_) => did.push(server.name.as_str()),

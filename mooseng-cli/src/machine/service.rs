@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use mooseng_env::{Clock as _, SystemClock};
+use mooseng_env::{Clock as _, SystemClock, procfs};
 use mooseng_protocol::principal::Role;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
@@ -179,16 +179,16 @@ impl Service {
 /// Returns the process in the pid file, if it uses this configuration. Its pid may have been reused.
 fn started(pid_file: &Path, config: &Path) -> Option<Pid> {
     let pid = fs::read_to_string(pid_file).ok()?.trim().parse::<u32>().ok()?;
-    let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-    command.split(|byte| *byte == 0).find(|word| *word == config.as_os_str().as_encoded_bytes())?;
+    procfs::arguments(pid).iter().find(|word| *word == config.as_os_str())?;
     Pid::from_raw(pid.try_into().ok()?)
 }
 
 /// Whether a process is the daemon with this configuration. One that was started by hand has no pid file, and one in a
 /// container has another file at the same path.
 fn is_daemon(pid: Pid, role: &'static str, config: &Path) -> bool {
-    let command = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let path = match command.split_terminator('\0').collect::<Vec<_>>()[..] {
+    let arguments = procfs::arguments(pid.as_raw_pid().cast_unsigned());
+    let words: Vec<&str> = arguments.iter().map(|word| word.to_str().unwrap_or_default()).collect();
+    let path = match words[..] {
         [_, "daemon", name, "--config", path] if name == role => path,
         [program, "--config", path] if program.ends_with(&format!("mooseng-{role}")) => path,
         _ => return false,
@@ -201,9 +201,8 @@ fn is_daemon(pid: Pid, role: &'static str, config: &Path) -> bool {
 
 /// Whether a process has released its files. Its parent may not have reaped it.
 fn has_exited(pid: Pid) -> bool {
-    fs::read_to_string(format!("/proc/{pid}/status"))
-        .ok()
-        .is_none_or(|it| it.contains("State:\tZ") && it.contains("Threads:\t1\n"))
+    let process = pid.as_raw_pid().cast_unsigned();
+    procfs::state(process).is_none_or(|state| state == 'Z' && procfs::threads(process).count() <= 1)
 }
 
 /// Quotes a word for a shell, if it needs that.

@@ -291,5 +291,5 @@ fn ensure_empty(dir: &Path) -> anyhow::Result<()> {
 }
 
 fn hex(bytes: &[u8; 32]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]).collect()
+    hex_simd::encode_to_string(bytes, hex_simd::AsciiCase::Lower) + "\n"
 }

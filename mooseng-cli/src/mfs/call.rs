@@ -88,10 +88,10 @@ pub(super) fn require(is_met: bool, errno: Errno) -> Result<()> {
 }
 
 fn errno(error: &anyhow::Error) -> Option<Errno> {
-    match error.downcast_ref() {
+    match crate::exit::cause(error) {
         Some(FileRequestError::NotOwner | FileRequestError::Confined) => Some(Errno::PERM),
         Some(FileRequestError::Io(error)) => Errno::from_io_error(error),
-        _ => error.downcast_ref().and_then(Errno::from_io_error),
+        _ => crate::exit::cause(error).and_then(Errno::from_io_error),
     }
 }
 

@@ -70,7 +70,7 @@ fn change(call: &Call<'_>, limits: [Option<u64>; 4], grace_s: Option<u32>) -> Re
     call::answer(&call.operands, |directory| {
         require(directory.stat.is_dir(), Errno::PERM)?;
         cells.set_quota(
-            admin::from_root(cells, &directory.path)?,
+            &admin::from_root(cells, &directory.path)?,
             pb::SetQuotaRequest {
                 soft_inodes,
                 hard_inodes,

@@ -58,7 +58,7 @@ fn in_cell(masters: &Masters) -> anyhow::Result<Vec<(Ranked, String)>> {
         return Ok(Vec::new());
     }
     let request = pb::FindNamesRequest { inodes: worst.keys().copied().collect() };
-    let names = admin::call_leader_within(masters, &request, SCAN_TIMEOUT)?.objects;
+    let names = masters.call_leader_within(&request, SCAN_TIMEOUT)?.objects;
     Ok(names
         .iter()
         .filter_map(|it| Some((*worst.get(&it.inode)?, File::new(masters, it).describe())))

@@ -32,7 +32,7 @@ pub(super) struct Report {
 pub(super) fn status(given: &Masters, known: &Masters, clock: &impl Clock) -> anyhow::Result<Status> {
     let at = clock.monotonic();
     let overview = overview::gather(known)?;
-    let masters = given.clone().with_discovered(&overview.cluster);
+    let masters = admin::with_discovered(given.clone(), &overview.cluster);
     let cells = Cells::new(&masters, overview.map.clone());
     let sessions = || mounts(&cells).map_err(|error| format!("{error:#}"));
     let is_led = overview.leader.is_some() && overview.incomplete.is_none();

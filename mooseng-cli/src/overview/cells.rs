@@ -108,7 +108,7 @@ mod tests {
     fn data_is_not_safe_while_a_cell_is_in_trouble() {
         let safety = |map: &pb::CellMap| judge(&table(map), true, (Safety::Safe, String::new())).0;
         assert!(table(&test_cells(&[]).map).is_empty());
-        let mut map = test_cells(&["/east"]).map;
+        let mut map = test_cells(&["/east"]).map.clone();
         assert_eq!(safety(&map), Safety::Unavailable);
         map.cells[1].masters = vec![pb::CellMaster { number: 2, voter: true, ..Default::default() }];
         (map.cells[1].report, map.cells[1].report_age_ms) = (Some(pb::CellReport::default()), Some(0));

@@ -1,7 +1,7 @@
 //! The child processes of `up`.
 
 use std::fs::{self, File};
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
 use std::net::SocketAddr;
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use mooseng_env::metrics::LISTEN_VARIABLE;
-use mooseng_env::{Clock as _, SystemClock};
+use mooseng_env::{Clock as _, SystemClock, procfs};
 use mooseng_protocol::transport::PROXY_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
@@ -33,6 +33,8 @@ struct Daemon {
     metrics: Option<SocketAddr>,
     mount_point: Option<PathBuf>,
     child: Option<Child>,
+    /// The length of its log at its last start, if it has had one.
+    log_start: Option<u64>,
 }
 
 /// All daemons in start order: masters, chunkservers, mounts. They stop in reverse order.
@@ -49,7 +51,7 @@ impl Daemons {
             fs::create_dir_all(data.join(dir))
                 .with_context(|| format!("create {}", data.join(dir).display()))?;
         }
-        let metrics = super::metrics::addresses(layout, mount);
+        let metrics = super::metrics::addresses(layout, &layout.mounts(mount));
         let daemon = |name: &str, kind, region, mount_point| Daemon {
             name: name.to_owned(),
             kind,
@@ -58,6 +60,7 @@ impl Daemons {
             metrics: metrics.get(name).copied(),
             mount_point,
             child: None,
+            log_start: None,
         };
         let masters = layout.masters.iter().map(|it| daemon(&it.name, "master", it.region, None));
         let servers = layout.chunkservers.iter().map(|it| daemon(&it.name, "chunkserver", it.region, None));
@@ -79,9 +82,8 @@ impl Daemons {
         let pid: i32 = fs::read_to_string(self.pid_file(name)).ok()?.trim().parse().ok()?;
         test_kill_process(Pid::from_raw(pid)?).ok()?;
         // The pid may have been reused.
-        let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let config = config_path(&self.data, name);
-        let ours = command.split(|byte| *byte == 0).any(|arg| arg == config.as_os_str().as_encoded_bytes());
+        let ours = procfs::arguments(pid.cast_unsigned()).contains(&config.into_os_string());
         ours.then(|| pid.to_string())
     }
 
@@ -147,6 +149,7 @@ impl Daemons {
             system::clear_dead_mount(point)?;
             fs::create_dir_all(point).with_context(|| format!("create {}", point.display()))?;
         }
+        daemon.log_start = Some(log.metadata()?.len());
         let child = Command::new(std::env::current_exe().context("locate the mooseng executable")?)
             .env_remove(PROXY_VARIABLE)
             .envs(daemon.proxy.map(|proxy| (PROXY_VARIABLE, proxy.to_string())))
@@ -172,6 +175,26 @@ impl Daemons {
             let last = last_line(&self.log_file(name)).unwrap_or_default();
             bail!("{name} did not start: {last}");
         }
+        Ok(())
+    }
+
+    /// Returns the system's words if it has forbidden a mount's last start.
+    pub(crate) fn mount_refusal(&self) -> Option<&'static str> {
+        self.daemons.iter().filter(|daemon| daemon.kind == "mount").find_map(|mount| {
+            let mut log = File::open(self.log_file(&mount.name)).ok()?;
+            log.seek(SeekFrom::Start(mount.log_start?)).ok()?;
+            system::refusal(&std::io::read_to_string(log).ok()?)
+        })
+    }
+
+    /// Stops any mounts, and never starts them again.
+    pub(crate) fn omit_mounts(&mut self) -> anyhow::Result<()> {
+        self.stop_kind("mount")?;
+        for mount in self.daemons.iter().filter(|daemon| daemon.kind == "mount") {
+            // It may not have started.
+            drop(fs::remove_file(self.pid_file(&mount.name)));
+        }
+        self.daemons.retain(|daemon| daemon.kind != "mount");
         Ok(())
     }
 

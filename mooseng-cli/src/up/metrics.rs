@@ -12,13 +12,13 @@ use anyhow::Context as _;
 use mooseng_env::{Disk as _, FsDisk};
 use serde::Deserialize;
 
-use crate::layout::{Layout, Node, config_path};
+use crate::layout::{Layout, Mount, Node, config_path};
 
 /// The file with the endpoints, in the format of Prometheus's `file_sd_configs`.
 const TARGETS_FILE: &str = "prometheus-targets.json";
 
 /// Returns the address for each daemon, by name.
-pub(super) fn addresses(layout: &Layout, mount: &Path) -> BTreeMap<String, SocketAddr> {
+pub(super) fn addresses(layout: &Layout, mounts: &[Mount]) -> BTreeMap<String, SocketAddr> {
     let port = |node: &Node| node.address.parse::<SocketAddr>().map_or(0, |address| address.port());
     let address = |region: Option<u8>, host, port| {
         SocketAddr::from((Ipv4Addr::new(127, 0, region.unwrap_or(0), host), port))
@@ -27,7 +27,7 @@ pub(super) fn addresses(layout: &Layout, mount: &Path) -> BTreeMap<String, Socke
     let servers = layout.masters.iter().chain(&layout.chunkservers);
     let servers = servers.map(|node| (node.name.clone(), address(node.region, 2, port(node))));
     servers
-        .chain(layout.mounts(mount).into_iter().map(|it| (it.name, address(it.region, 3, first_port))))
+        .chain(mounts.iter().map(|mount| (mount.name.clone(), address(mount.region, 3, first_port))))
         .collect()
 }
 
@@ -37,13 +37,13 @@ pub(super) fn targets_path(data: &Path) -> PathBuf {
 }
 
 /// Writes the targets file. A daemon's own `metrics_listen` overrides the assigned address.
-pub(super) fn write_targets(data: &Path, layout: &Layout, mount: &Path) -> anyhow::Result<()> {
+pub(super) fn write_targets(data: &Path, layout: &Layout, mounts: &[Mount]) -> anyhow::Result<()> {
     let target = |(name, assigned): (String, SocketAddr)| {
         let address = configured(&config_path(data, &name)).unwrap_or_else(|| assigned.to_string());
         let labels = serde_json::json!({ "cluster": layout.cluster_id, "instance": name });
         (!address.is_empty()).then(|| serde_json::json!({ "targets": [address], "labels": labels }))
     };
-    let targets: Vec<_> = addresses(layout, mount).into_iter().filter_map(target).collect();
+    let targets: Vec<_> = addresses(layout, mounts).into_iter().filter_map(target).collect();
     let (path, text) = (targets_path(data), serde_json::to_string_pretty(&targets)? + "\n");
     FsDisk.write_whole(&path, text.as_bytes()).with_context(|| format!("write {}", path.display()))
 }

@@ -2,13 +2,14 @@
 //! error gives the command to run.
 
 use std::fs::{self, File};
-use std::io;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, bail, ensure};
+use mooseng_env::mount_table;
 use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 
 use crate::output;
@@ -22,9 +23,11 @@ pub(crate) fn check() -> anyhow::Result<()> {
     if !Path::new("/dev/fuse").exists() {
         fix(root, "/dev/fuse is missing", "modprobe fuse || mknod -m 666 /dev/fuse c 10 229")?;
     }
-    let opened = File::options().read(true).write(true).open("/dev/fuse");
-    if opened.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
-        fix(root, "this user cannot access /dev/fuse", "chmod 666 /dev/fuse")?;
+    if let Err(error) = File::options().read(true).write(true).open("/dev/fuse") {
+        // Only EACCES comes from the mode. A container that forbids the device gives EPERM.
+        let is_mode = !root && Errno::from_io_error(&error) == Some(Errno::ACCESS);
+        ensure!(!is_mode, "this user cannot access /dev/fuse: as root, run  chmod 666 /dev/fuse");
+        bail!("cannot open /dev/fuse: {error}");
     }
     if !in_path("fusermount3") {
         let command = if in_path("apt-get") {
@@ -46,6 +49,16 @@ pub(crate) fn check() -> anyhow::Result<()> {
         drop(lock);
     }
     Ok(())
+}
+
+/// Returns the system's words if the log of a failed mount shows that `mount(2)` is forbidden.
+///
+/// Only an attempt tells, because capabilities, seccomp and security modules all have a say. `fusermount3` reports the
+/// errno only as text, which it does not translate.
+pub(super) fn refusal(log: &str) -> Option<&'static str> {
+    let is_about_the_call = |line: &&str| line.contains("mount failed: ") || line.contains("calling mount()");
+    let line = log.lines().find(is_about_the_call)?;
+    ["Operation not permitted", "Permission denied"].into_iter().find(|words| line.contains(words))
 }
 
 fn fix(root: bool, what: &str, command: &str) -> anyhow::Result<()> {
@@ -74,23 +87,14 @@ fn in_path(program: &str) -> bool {
 /// Whether MooseNG is mounted at `mount`, alive or not.
 pub(crate) fn is_mounted(mount: &Path) -> anyhow::Result<bool> {
     let mount = resolved(mount).unwrap_or_else(|| mount.to_owned());
-    let table = fs::read_to_string("/proc/self/mountinfo").context("read /proc/self/mountinfo")?;
-    Ok(table.lines().any(|line| is_mooseng_mount(line, &mount)))
+    let table = mount_table::read().context("read /proc/self/mountinfo")?;
+    Ok(table.iter().any(|entry| entry.is_mooseng && entry.point == mount))
 }
 
 /// Resolves symbolic links without querying the mounted file system, which may be stuck.
 fn resolved(path: &Path) -> Option<PathBuf> {
     let place = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).ok()?;
     fs::read_link(format!("/proc/self/fd/{}", place.as_raw_fd())).ok()
-}
-
-/// Field 5 is the mount point with blanks as `\040`; the type follows the ` - ` (`proc(5)`).
-fn is_mooseng_mount(line: &str, mount: &Path) -> bool {
-    let escaped = mount.to_string_lossy().replace('\\', "\\134").replace(' ', "\\040").replace('\t', "\\011");
-    let point = line.split(' ').nth(4) == Some(&escaped);
-    // A mount by root without fusermount3 has no subtype, so the source identifies it.
-    let ours = |rest: &str| rest.starts_with("fuse.mooseng ") || rest.starts_with("fuse mooseng ");
-    point && line.split_once(" - ").is_some_and(|(_, rest)| ours(rest))
 }
 
 /// Detaches a MooseNG mount whose process is gone and reports that. Other mounts are left alone.
@@ -119,11 +123,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mount_is_identified_by_point_and_type() {
-        let line = "36 35 0:52 / /mnt/a\\040b rw,nosuid - fuse.mooseng mooseng rw,user_id=0";
-        assert!(is_mooseng_mount(line, Path::new("/mnt/a b")));
-        assert!(!is_mooseng_mount(line, Path::new("/mnt/a")));
-        assert!(is_mooseng_mount(&line.replace("fuse.mooseng", "fuse"), Path::new("/mnt/a b")));
-        assert!(!is_mooseng_mount(&line.replace("fuse.mooseng", "ext4"), Path::new("/mnt/a b")));
+    fn bad_mount_point_is_no_refusal() {
+        for (log, is_refusal) in [
+            ("fusermount3: mount failed: Operation not permitted", true),
+            ("Error calling mount() at \"/m\": EACCES: Permission denied", true),
+            ("fusermount3: mount failed: Invalid argument", false),
+            ("fusermount3: failed to access mountpoint /m: Permission denied", false),
+        ] {
+            assert_eq!(refusal(log).is_some(), is_refusal, "{log}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use mooseng_env::http::HttpServer;
 use mooseng_protocol::principal::Role;
 
-use crate::admin::Masters;
+use crate::admin;
 use crate::layout::Layout;
 use crate::{output, web};
 
@@ -19,7 +19,7 @@ pub(super) fn start(data: &Path, layout: &Layout) -> Option<HttpServer> {
     let serve = || {
         let addresses: Vec<String> = layout.masters.iter().map(|master| master.address.clone()).collect();
         let first: SocketAddr = addresses.first().context("no master")?.parse()?;
-        let masters = Masters::new(addresses, layout.keys(data)?.of(Role::Admin).clone());
+        let masters = admin::masters_at(addresses, layout.keys(data)?.of(Role::Admin).clone());
         web::serve_on_demand(masters, first.port().saturating_add(PORT))
     };
     serve().inspect_err(|error| output::note(&format!("there is no web view: {error:#}"))).ok()

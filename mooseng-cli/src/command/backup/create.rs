@@ -112,7 +112,8 @@ fn stream(masters: &Masters, file: &File) -> anyhow::Result<pb::StoredBackup> {
     // Without a leader, this gives the usual error and exit code.
     admin::call_leader(masters, &pb::GetTopologyRequest {})?;
     let mut sink = Writer { file, progress: Progress::new("backing up", "objects") };
-    let stored = collect(masters, &masters.addresses, SystemClock::default().wall(), &mut sink)?;
+    let stored =
+        collect(&admin::BackupNodes(masters), &masters.addresses, SystemClock::default().wall(), &mut sink)?;
     match file.sync_all() {
         // Pipes cannot be synced.
         Err(error) if error.kind() != std::io::ErrorKind::InvalidInput => {

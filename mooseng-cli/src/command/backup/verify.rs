@@ -69,7 +69,9 @@ fn verify_stored(
     let holders = survey.replies.into_iter().filter(|(_, reply)| reply.backups.iter().any(|it| it.id == id));
     let copies: Vec<Source> =
         holders.map(|(address, _)| Source::Server { address, id: id.clone() }).collect();
-    let verify = |copy: &Source| copy.verify(&masters, key, io::sink()).inspect_err(output::error).ok();
+    let verify = |copy: &Source| {
+        copy.verify(&admin::BackupNodes(&masters), key, io::sink()).inspect_err(output::error).ok()
+    };
     let mut whole: Vec<Verified> = copies.iter().filter_map(verify).collect();
     ensure!(
         whole.len() == copies.len(),

@@ -169,7 +169,7 @@ const HEAD: [&str; 9] =
     ["CELL", "PATH", "REGION", "PHASE", "LEADER", "VOTERS", "INODES", "USED", "REPLICATION"];
 
 pub(super) fn list(target: &Target, args: &ListArgs) -> anyhow::Result<()> {
-    let map = Cells::open(target)?.map;
+    let map = Cells::open(target)?.map.clone();
     let cells: Vec<Summary> = map.cells.iter().map(|info| Summary::in_map(&map, info)).collect();
     if args.json {
         return output::json(&Listed { schema: 1, cells: &cells });

@@ -9,7 +9,7 @@ use mooseng_protocol::{pb, tls};
 use serde::Serialize;
 
 use crate::admin::security::{Authority, Security};
-use crate::admin::{self, Masters, Transport};
+use crate::admin::{self, Masters};
 use crate::command::confirm::confirm;
 use crate::command::tls::ChangeArgs;
 use crate::output;
@@ -60,7 +60,7 @@ pub(super) fn run(masters: &Masters, command: &CaCommand) -> anyhow::Result<()> 
                 let (cert, key) = (tls::read_pem(cert)?, tls::read_pem(key)?);
                 tls::Authority::import(&cert, &key, tls::now())?;
                 new = pb::NewAuthority { certificate_pem: cert.to_string(), key_pem: key.to_string() };
-                masters = masters.over(Transport::EncryptedFrames);
+                masters = masters.over(mooseng_admin::Transport::EncryptedFrames);
             }
             options.apply(&masters, Change::RotateAuthority(new), "a new CA issues the certificates")?;
             if !options.dry_run {

@@ -123,7 +123,7 @@ fn row(it: &QuarantinedCopy) -> Vec<String> {
 fn pages(masters: &Masters, server: &Server) -> impl Iterator<Item = anyhow::Result<Vec<QuarantinedCopy>>> {
     let mut next = Some(pb::ListQuarantineRequest::default());
     std::iter::from_fn(move || {
-        let reply = match masters.call_server(server, &next.take()?) {
+        let reply = match admin::call_server(masters, server, &next.take()?) {
             Ok(reply) => reply,
             Err(error) => return Some(Err(error)),
         };
@@ -163,7 +163,7 @@ fn restore(target: &Target, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     }
     if !args.dry_run {
         let request = pb::RestoreQuarantinedRequest { chunk, index: copy.shard, version: copy.version };
-        masters.call_server(server, &request)?;
+        admin::call_server(&masters, server, &request)?;
     }
     if args.json {
         output::json(&Restored { schema: 1, restored: &copy, dry_run: args.dry_run })?;

@@ -132,7 +132,8 @@ fn store(masters: &Masters, changes: &[(&str, &Definition)], args: &ImportArgs) 
         let classes = changes.iter().map(|(_, it)| Definition::clone(it).into()).collect();
         let request = pb::ImportClassesRequest { classes, replace: args.replace, force: args.options.force };
         admin::call_leader(masters, &request)?;
-        super::put::await_cells(masters, &changes.iter().map(|(_, it)| it.name.as_str()).collect::<Vec<_>>());
+        let names: Vec<_> = changes.iter().map(|(_, class)| class.name.as_str()).collect();
+        masters.await_classes(&names, output::note);
         return Ok(());
     }
     for (stored, &(replaced, it)) in changes.iter().enumerate() {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use clap::Args;
-use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::pb;
 use mooseng_types::{size, time};
 use serde::Serialize;
@@ -16,10 +15,6 @@ use super::view::Class;
 use crate::Target;
 use crate::admin::{self, Masters};
 use crate::output;
-
-/// How long all cells together may take to inherit a class.
-const INHERIT_WAIT: Duration = Duration::from_secs(5);
-const INHERIT_POLL: Duration = Duration::from_millis(20);
 
 /// Options that define a class.
 #[derive(Debug, Args)]
@@ -200,41 +195,7 @@ pub(super) fn send(
     let request = pb::PutClassRequest { change: change.to_owned(), class, force, dry_run };
     let reply = admin::call_leader(masters, &request)?;
     if !dry_run && name != change {
-        await_cells(masters, &[&name]);
+        masters.await_classes(&[&name], output::note);
     }
     Ok(reply.class.context("the leader's reply contains no class")?.into())
-}
-
-/// Makes a derived class available in all cells. Only the root cell creates one at its first use.
-pub(crate) fn derive(masters: &Masters, name: &str) -> anyhow::Result<()> {
-    admin::call_leader(
-        masters,
-        &pb::SetClassRequest { name: name.into(), inodes: Vec::new(), dry_run: false },
-    )?;
-    await_cells(masters, &[name]);
-    Ok(())
-}
-
-/// Waits until the cells that answer have inherited these new classes, so that the next command can assign them.
-pub(super) fn await_cells(masters: &Masters, names: &[&str]) {
-    // The classes are stored, so a failure here must not fail the command.
-    let Ok(cells) = admin::Cells::of(&masters.clone().in_background()) else { return };
-    let (clock, silent) = (SystemClock::default(), cells.silent());
-    for cell in cells.covered().into_iter().skip(1) {
-        let masters = cells.masters(cell);
-        let knows = |name: &&str| {
-            let probe = pb::SetClassRequest { name: (*name).into(), inodes: Vec::new(), dry_run: true };
-            admin::call_leader(&masters, &probe).is_ok()
-        };
-        while silent.contains(&cell) || !names.iter().all(knows) {
-            if silent.contains(&cell) || clock.monotonic() > INHERIT_WAIT {
-                output::note(&format!(
-                    "{} does not have the change yet; it inherits it later",
-                    masters.cell_name()
-                ));
-                break;
-            }
-            clock.sleep(INHERIT_POLL);
-        }
-    }
 }

@@ -12,7 +12,7 @@ use mooseng_types::ClusterId;
 use serde::Serialize;
 
 use super::token::{self, NewToken};
-use crate::admin::Masters;
+use crate::admin;
 use crate::admin::provision::{self, SecurityArgs};
 use crate::command::node::{self, Daemon, NodeArgs, NodeRole};
 use crate::machine::setup::{Membership, Setup};
@@ -71,7 +71,7 @@ pub(super) fn run(args: &InitArgs) -> anyhow::Result<ExitCode> {
     };
     setup.write_keys(keys.of(Role::Client).bytes(), Some(key.bytes()))?;
     setup.write_configs(&node, &membership)?;
-    let masters = Masters::new(machine.masters()?, keys.of(Role::Admin).clone());
+    let masters = admin::masters_at(machine.masters()?, keys.of(Role::Admin).clone());
     let daemons = args.node.start(&machine, &node, &masters)?;
     setup.forbid_bootstrap()?;
     let region = node.region.clone().unwrap_or_default();

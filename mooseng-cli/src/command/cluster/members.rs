@@ -127,7 +127,8 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
     if interrupted.load(Ordering::Relaxed) {
         return Err(Exit::Interrupted.error(anyhow!("interrupted; nothing was changed")));
     }
-    let masters = if masters.cell() == CellId::ROOT { masters.with_discovered(&status) } else { masters };
+    let masters =
+        if masters.cell() == CellId::ROOT { admin::with_discovered(masters, &status) } else { masters };
     let name = status.master_word(&args.name)?;
     let request = pb::AddMasterRequest { master: name.clone(), learner: args.learner, dry_run: args.dry_run };
     let done = admin::call_leader(&masters, &request)?.done;
@@ -224,7 +225,7 @@ fn is_caught_up(master: &Master, commit: u64, learner: bool) -> bool {
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::cell_masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let masters = masters.with_discovered(&status);
+    let masters = admin::with_discovered(masters, &status);
     let master = status.master_word(&args.name)?;
     let leads = status.leader().zip(status.find(&master)).filter(|(leader, it)| leader.id == it.id);
     if let Some((leader, _)) = leads.filter(|_| args.transfer) {
@@ -257,7 +258,7 @@ pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitC
 pub(super) fn transfer(target: &Target, args: &TransferArgs) -> anyhow::Result<ExitCode> {
     let masters = admin::cell_masters(target)?;
     let status = admin::cluster_status(&masters)?;
-    let masters = masters.with_discovered(&status);
+    let masters = admin::with_discovered(masters, &status);
     let (to, took) = transfer_leadership(&masters, &status.master_word(&args.name)?, args.dry_run)?;
     if args.dry_run {
         let done = format!("transfer leadership to {to}");

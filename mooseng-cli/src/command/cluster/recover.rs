@@ -16,7 +16,7 @@ use mooseng_types::{CellId, MasterId};
 use serde::Serialize;
 
 use crate::Target;
-use crate::admin::{self, Masters};
+use crate::admin;
 use crate::exit::Exit;
 use crate::output;
 
@@ -199,7 +199,7 @@ fn ensure_group_is_down(config: &Config, plan: &Plan) -> anyhow::Result<()> {
     addresses.sort();
     addresses.dedup();
     let key = Keyring::derive(config.secret.bytes()).of(Role::Admin).clone();
-    let Ok(status) = admin::cluster_status(&Masters::new(addresses, key).with_cell(plan.cell)) else {
+    let Ok(status) = admin::cluster_status(&admin::masters_at(addresses, key).with_cell(plan.cell)) else {
         return Ok(());
     };
     if status.cluster_id != plan.cluster.to_string() {

@@ -80,7 +80,8 @@ pub(super) fn run(target: &Target, args: &RestartArgs) -> anyhow::Result<ExitCod
     let status = admin::cluster_status(&masters)?;
     let no_leader = || Exit::NoLeader.error(anyhow!("there is no leader: see `mooseng status`"));
     status.leader().ok_or_else(no_leader)?;
-    let mut rollout = Rollout { masters: masters.with_discovered(&status), accepted: BTreeSet::new() };
+    let mut rollout =
+        Rollout { masters: admin::with_discovered(masters, &status), accepted: BTreeSet::new() };
     let mut steps = rollout.plan(&status)?;
     let accepted = rollout.check(&status, args.force)?;
     for at in 0..steps.len() {
@@ -153,7 +154,7 @@ impl Rollout {
     ) -> anyhow::Result<(Vec<Hazard>, u64)> {
         let mut observe = |masters: &Masters, status: &ClusterStatus| {
             let index = status.leader().context("there is no leader")?.commit_index;
-            let chunks = admin::chunk_health(&masters.clone().with_discovered(status))?;
+            let chunks = admin::chunk_health(&admin::with_discovered(masters.clone(), status))?;
             anyhow::Ok((Snapshot::of(status, chunks), *committed.entry(masters.cell()).or_insert(index)))
         };
         let (root, index) = observe(&self.masters, status)?;

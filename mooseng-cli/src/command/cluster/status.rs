@@ -39,7 +39,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
         let has_cells = !is_root || admin::map_after(&masters, &status).is_ok_and(|map| map.cells.len() > 1);
         print(&status, &if has_cells { format!(" in {}", masters.cell_name()) } else { String::new() });
         if leader.is_some() && is_root {
-            let masters = masters.clone().with_discovered(&status);
+            let masters = admin::with_discovered(masters.clone(), &status);
             match health::persistent_findings(&masters, &status) {
                 Ok(findings) => {
                     findings.iter().for_each(|it| output::line(&format!("warning: {}", it.message)));

@@ -148,7 +148,7 @@ fn connect(masters: &Masters) -> anyhow::Result<(Masters, ClusterStatus)> {
             "the cluster is at format version {level}, join tokens need format version {needed}: upgrade all nodes, then run `mooseng cluster upgrade`"
         );
     }
-    Ok((masters.clone().with_discovered(&status), status))
+    Ok((admin::with_discovered(masters.clone(), &status), status))
 }
 
 /// Creates a token for one machine in any role.

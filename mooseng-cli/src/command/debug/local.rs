@@ -79,9 +79,17 @@ fn tail(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Lists the mounted disks and FUSE mounts. Other file systems may have credentials among their options.
 fn mounts() -> String {
-    let table = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let is_wanted = |line: &&str| line.starts_with("/dev/") || line.contains("mooseng");
-    table.lines().filter(is_wanted).map(|line| format!("{line}\n")).collect()
+    let line = |mount: mooseng_env::mount_table::Entry| {
+        format!(
+            "{} {} {} {}\n",
+            output::path(mount.source.as_ref()),
+            output::path(&mount.point),
+            mount.kind,
+            mount.options
+        )
+    };
+    let lines = mooseng_env::mount_table::read().unwrap_or_default().into_iter().map(line);
+    lines.filter(|line| line.starts_with("/dev/") || line.contains("mooseng")).collect()
 }
 
 /// Describes each MooseNG process, and where its threads wait. Command lines and environments may hold secrets.

@@ -16,7 +16,6 @@ use parking_lot::Mutex;
 
 use super::objects::Object;
 use crate::admin::{self, Cells, Chunk, Masters, Transport};
-use crate::command::class::put;
 use crate::exit::Exit;
 use crate::{Target, output};
 
@@ -109,7 +108,7 @@ impl<'a> Access<'a> {
         let request = pb::SetClassRequest { name: name.into(), inodes: vec![object.stat.ino()], dry_run };
         let set = || Ok(self.change(object, &FileRequest::SetClass(name.into()), &request, dry_run)?.changed);
         let may_lack_class = !dry_run && InodeId::from_raw(object.stat.ino()).cell() != CellId::ROOT;
-        let derive = || self.masters().is_ok_and(|masters| put::derive(masters, name).is_ok());
+        let derive = || self.masters().is_ok_and(|masters| masters.derive_class(name, output::note).is_ok());
         set().or_else(|error| if may_lack_class && derive() { set() } else { Err(error) })
     }
 

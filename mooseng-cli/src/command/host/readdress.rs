@@ -159,7 +159,7 @@ fn check_others(masters: &Masters, id: u64, to: &Address) -> anyhow::Result<()> 
     }
     let is_other =
         |address: &str| status.masters.iter().any(|it| it.id != id && it.voter && it.address == address);
-    for (address, reply) in admin::replies(&masters.clone().with_discovered(&status))? {
+    for (address, reply) in admin::replies(&admin::with_discovered(masters.clone(), &status))? {
         ensure!(
             reply.master_number > 0 || !is_other(&address),
             "the master at {address} runs an earlier release, which cannot accept the move: upgrade it first"

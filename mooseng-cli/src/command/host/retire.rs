@@ -52,7 +52,7 @@ struct Report<'a> {
 
 pub(super) fn run(target: &Target, args: &RetireArgs) -> anyhow::Result<()> {
     let masters = admin::masters(target)?;
-    let masters = masters.clone().with_discovered(&led_status(&masters)?);
+    let masters = admin::with_discovered(masters.clone(), &led_status(&masters)?);
     let (status, policy) = (led_status(&masters)?, security::status(&masters)?);
     let certificates = if policy.is_available { security::certificates(&masters)? } else { Vec::new() };
     let mut host = Selection::of(&args.names, &Daemon::all(&status, &certificates), &certificates)?;
@@ -165,7 +165,7 @@ fn retire(cells: &Cells, host: &Selection, local: &[Role]) -> anyhow::Result<()>
 /// Removes the host's masters from one cell.
 fn remove_masters(masters: &Masters, host: &Selection) -> anyhow::Result<()> {
     let status = led_status(masters)?;
-    let masters = masters.clone().with_discovered(&status);
+    let masters = admin::with_discovered(masters.clone(), &status);
     let members = status.masters.iter().filter(|it| it.role != "removed");
     let (mut leaving, staying): (Vec<_>, Vec<_>) = members.partition(|it| host.has(Role::Master, it.id));
     if leaving.iter().any(|it| it.role == "leader") {

@@ -136,7 +136,7 @@ pub(super) fn add(target: &Target, args: &AddArgs) -> anyhow::Result<ExitCode> {
         ensure!(request.add.iter().all(|added| added.name != name), "the region {name} is named twice");
         request.add.push(pb::Region { name, holds_data });
     }
-    send(&masters.with_discovered(&status), request, &args.common)
+    send(&admin::with_discovered(masters, &status), request, &args.common)
 }
 
 pub(super) fn remove(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode> {

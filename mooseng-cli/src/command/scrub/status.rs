@@ -101,7 +101,7 @@ pub(super) fn run(target: &Target, args: &StatusArgs) -> anyhow::Result<ExitCode
     servers.sort_by_key(|server| (&server.name, server.id));
     let (mut disks, mut failed, now_unix_s) = (Vec::new(), Vec::new(), status.now_unix_s());
     let replies =
-        admin::in_parallel(&servers, |server| masters.call_server(server, &pb::ListDisksRequest {}));
+        admin::in_parallel(&servers, |server| admin::call_server(&masters, server, &pb::ListDisksRequest {}));
     for (server, reply) in servers.into_iter().zip(replies) {
         match reply {
             Ok(reply) => {

@@ -61,7 +61,7 @@ pub(super) fn run(target: &Target, args: &DrainArgs) -> anyhow::Result<ExitCode>
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let server = status.find_server(&args.server)?;
-    let masters = masters.with_discovered(&status);
+    let masters = admin::with_discovered(masters, &status);
     let mode = if args.undo { pb::ServerMode::Normal } else { pb::ServerMode::Draining };
     let request = |dry_run| pb::SetServerModeRequest {
         server: server.id,

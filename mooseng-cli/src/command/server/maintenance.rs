@@ -48,7 +48,7 @@ pub(super) fn run(target: &Target, args: &MaintenanceArgs) -> anyhow::Result<Exi
         maintenance_s: seconds,
         ..Default::default()
     };
-    admin::call_leader(&masters.with_discovered(&status), &request)?;
+    admin::call_leader(&admin::with_discovered(masters, &status), &request)?;
     let name = output::name(&server.name);
     if args.json {
         let mode = if args.end { "normal" } else { "maintenance" };

@@ -29,7 +29,10 @@ pub(super) fn run(target: &Target, args: &RemoveArgs) -> anyhow::Result<ExitCode
     let masters = admin::masters(target)?;
     let status = admin::cluster_status(&masters)?;
     let server = status.find_server(&args.server)?;
-    admin::call_leader(&masters.with_discovered(&status), &pb::ForgetServerRequest { server: server.id })?;
+    admin::call_leader(
+        &admin::with_discovered(masters, &status),
+        &pb::ForgetServerRequest { server: server.id },
+    )?;
     let name = output::name(&server.name);
     if args.json {
         output::json(&Removed { schema: 1, removed: &server.name })?;

@@ -1,19 +1,18 @@
 //! `mooseng snapshot diff` and `restore`, which work through a mount.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use clap::Args;
 use mooseng_env::{Clock as _, SystemClock};
-use mooseng_types::{FileName, snapshot};
+use mooseng_tree::{Change, Snapshot};
+use mooseng_types::snapshot;
 use serde_json::json;
 
 use crate::command::confirm::confirm;
 use crate::command::file::objects::Object;
-use crate::tree::changes::{Change, Changes, is_in_snapshot};
-use crate::tree::directory::Directory;
-use crate::{Target, output, tree};
+use crate::interrupt::Terminal;
+use crate::{Target, output};
 
 #[derive(Debug, Args)]
 pub(crate) struct DiffArgs {
@@ -45,29 +44,14 @@ pub(crate) struct RestoreArgs {
     json: bool,
 }
 
-fn open(live: &Directory, name: &str) -> Result<Directory> {
-    let context = || format!("cannot open snapshot {}", output::name(name));
-    FileName::parse(name.as_bytes()).with_context(context)?;
-    let found = live
-        .enter(snapshot::DIRECTORY.as_ref())
-        .and_then(|all| all.enter(name.as_ref()))
-        .with_context(context)?;
-    ensure!(
-        is_in_snapshot(found.stat(".".as_ref())?.ino()),
-        "{} is an ordinary directory",
-        output::path(&found.shown)
-    );
-    Ok(found)
-}
-
-fn print(old: &Directory, new: &Directory, as_json: bool) -> Result<()> {
+fn print(changes: Vec<(PathBuf, Change)>, as_json: bool) -> Result<()> {
     let (mut rows, here) = (Vec::new(), Path::new("."));
-    for (path, change) in Changes::fetch(old, new)?.list(old, new)? {
+    for (path, change) in changes {
         let (sign, word, to) = match change {
             Change::Removed => ('-', "removed", None),
             Change::Added => ('+', "added", None),
-            Change::Modified => ('M', "modified", None),
             Change::Renamed(to) => ('R', "renamed", Some(to)),
+            _ => ('M', "modified", None),
         };
         let path = if path.as_os_str().is_empty() { here } else { &path };
         if as_json {
@@ -84,17 +68,15 @@ fn print(old: &Directory, new: &Directory, as_json: bool) -> Result<()> {
 }
 
 pub(super) fn diff(args: &DiffArgs) -> Result<()> {
-    let live = Directory::open(&Object::at(&args.path)?.path)?;
-    let other = args.other.as_ref().map(|name| open(&live, name)).transpose()?;
-    print(&open(&live, &args.name)?, other.as_ref().unwrap_or(&live), args.json)
+    let snapshot = Snapshot::open(&Object::at(&args.path)?.path, &args.name)?;
+    print(snapshot.changes(args.other.as_deref())?, args.json)
 }
 
 pub(super) fn restore(target: &Target, args: &RestoreArgs) -> Result<()> {
     let path = Object::at(&args.path)?.path.canonicalize()?;
-    let live = Directory::open(&path)?;
-    let wanted = open(&live, &args.name)?;
+    let wanted = Snapshot::open(&path, &args.name)?;
     if args.dry_run {
-        return print(&wanted, &live, args.json);
+        return print(wanted.changes(None)?, args.json);
     }
     if !args.yes {
         confirm(
@@ -108,16 +90,13 @@ pub(super) fn restore(target: &Target, args: &RestoreArgs) -> Result<()> {
     }
     let keep = |prefix: &str| {
         let mut name = snapshot::dated_name(prefix, SystemClock::default().wall());
-        while open(&live, &name).is_ok() {
+        while Snapshot::open(&path, &name).is_ok() {
             name.push('+');
         }
         super::create::take(target, &path, &name, false).map(|()| name)
     };
     let safety = keep("before-restore-")?;
-    let restored = tree::renames::undo(&wanted, &open(&live, &safety)?, &live).and_then(|has_moved| {
-        let kept = if has_moved { keep("during-restore-")? } else { safety.clone() };
-        tree::restore::restore(wanted, open(&live, &kept)?, live.enter(".".as_ref())?)
-    });
+    let restored = wanted.restore(&safety, || keep("during-restore-"), &Terminal::default());
     let objects = restored.with_context(|| {
         format!("the restore is incomplete, and can be repeated; snapshot {safety} has the previous state")
     })?;

@@ -4,8 +4,20 @@
 use super::Finding;
 use super::source::{Tree, directory};
 
-const BELOW_CLI: &[&str] =
-    &["types", "commit", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client", "s3"];
+const BELOW_CLI: &[&str] = &[
+    "types",
+    "commit",
+    "erasure",
+    "meta",
+    "env",
+    "protocol",
+    "master",
+    "chunkserver",
+    "client",
+    "s3",
+    "admin",
+    "tree",
+];
 const BELOW_SIM: &[&str] =
     &["types", "history", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client", "cli"];
 
@@ -22,6 +34,8 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("mooseng-chunkserver", &["types", "commit", "erasure", "env", "protocol"]),
     ("mooseng-client", &["types", "commit", "erasure", "env", "protocol"]),
     ("mooseng-s3", &["types", "env", "protocol", "client"]),
+    ("mooseng-admin", &["types", "env", "protocol"]),
+    ("mooseng-tree", &["types", "env", "protocol", "client", "admin"]),
     ("mooseng-cli", BELOW_CLI),
     ("testing/sim", BELOW_SIM),
     ("testing/scale", &["types", "env", "protocol"]),

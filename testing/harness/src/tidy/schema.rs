@@ -5,7 +5,7 @@ use super::Finding;
 use super::source::{Tree, has_word, is_test_file};
 
 /// Where the schema may be named: the protocol crate, and the files that speak to the wire.
-const RUNTIMES: [&str; 18] = [
+const RUNTIMES: [&str; 16] = [
     "mooseng-protocol/",
     "mooseng-master/src/server",
     // Requests are decoded and answered here; nothing below the service layer is exempt.
@@ -22,8 +22,6 @@ const RUNTIMES: [&str; 18] = [
     "mooseng-client/examples/lookups.rs",
     "mooseng-client/examples/probe.rs",
     "mooseng-s3/src/keys.rs",
-    "mooseng-admin/src/",
-    "mooseng-tree/src/",
     "mooseng-cli/src/",
     "mooseng-admin/src/",
     "mooseng-tree/src/",

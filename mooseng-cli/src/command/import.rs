@@ -1,0 +1,196 @@
+//! `mooseng import`: its options, its progress and its summary.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use clap::Args;
+use mooseng_tree::Observer as _;
+use mooseng_tree::import::{self, Omission, Options, Totals};
+use mooseng_types::{size, time};
+
+use super::mount::start::is_for_administrator;
+use crate::admin::{self, Cells};
+use crate::exit::Exit;
+use crate::interrupt::Terminal;
+use crate::output::{self, Progress, bytes};
+use crate::{Target, layout};
+
+/// The paths of an omission that the summary shows.
+const SHOWN_MAX: usize = 5;
+/// The interval of progress lines without a terminal.
+const LOG_EVERY: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Args)]
+pub(crate) struct ImportArgs {
+    /// The directory to copy
+    source: PathBuf,
+    /// The directory that becomes its copy, on a mount or from the file system root
+    destination: PathBuf,
+    /// Delete what the source lacks
+    #[arg(long)]
+    delete: bool,
+    /// Change nothing; report the space needed and what cannot be kept
+    #[arg(long)]
+    dry_run: bool,
+    /// Compare all contents and attributes after the copy; with --dry-run, instead of it
+    #[arg(long)]
+    verify: bool,
+    /// Read at most this much per second, such as 100MiB
+    #[arg(long, value_name = "SIZE", value_parser = |text: &str| size::parse(text.trim().trim_end_matches("/s")))]
+    bandwidth: Option<u64>,
+    /// Objects to copy at once
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: u16,
+    /// Ignore the goals, classes, trash times, quotas and shared data of MooseFS
+    #[arg(long)]
+    posix_only: bool,
+    /// How far the source's clock may be behind this machine's
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = time::parse)]
+    clock_skew: Duration,
+    /// Remember what was copied below this local directory [default: ~/.local/state/mooseng]
+    #[arg(long, value_name = "DIR")]
+    state: Option<PathBuf>,
+    /// Connect with this configuration file of a mount
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(crate) fn run(target: &Target, args: &ImportArgs) -> Result<ExitCode> {
+    let options = options(target, args)?;
+    let masters =
+        || admin::masters(target).map_err(|error| mooseng_admin::Error::Credentials(format!("{error:#}")));
+    let terminal = Terminal::default();
+    let totals = match import::run(&options, masters, &terminal, progress_display(&terminal)) {
+        Err(error) if error.is_interrupted() => {
+            return Err(Exit::Interrupted.error(anyhow!("interrupted; the same command resumes the import")));
+        }
+        result => result?,
+    };
+    if args.json {
+        output::json(&totals)?;
+    } else {
+        print(&totals, args);
+    }
+    ensure!(totals.failed == 0, "{} failures are listed above; the rest is done", totals.failed);
+    Ok(ExitCode::SUCCESS)
+}
+
+fn options(target: &Target, args: &ImportArgs) -> Result<Options> {
+    // A mistyped source is reported before any wait for the masters.
+    args.source.metadata().with_context(|| output::path(&args.source))?;
+    let local = std::path::absolute(&args.destination)?;
+    let mut options = Options::new(&args.source, args.destination.components().collect::<PathBuf>());
+    if admin::is_on_mount(&local) {
+        options.destination = locate(target, &local)
+            .context("cannot locate the mount; give the destination from the file system root")?;
+        options.mounted_destination = Some(local);
+    }
+    ensure!(
+        options.destination.is_absolute(),
+        "{} is not on a MooseNG mount: give a path on one, or from the file system root",
+        output::path(&args.destination)
+    );
+    options.delete = args.delete;
+    options.dry_run = args.dry_run;
+    options.verify = args.verify;
+    options.bytes_per_second = args.bandwidth;
+    options.jobs = args.jobs;
+    options.posix_only = args.posix_only;
+    options.clock_skew = args.clock_skew;
+    options.state.clone_from(&args.state);
+    options.client_config.clone_from(&args.config);
+    select_cluster(target, &mut options)?;
+    Ok(options)
+}
+
+/// Converts a path on a mount to one from the file system root.
+fn locate(target: &Target, local: &Path) -> Result<PathBuf> {
+    Ok(OsString::from_vec(admin::from_root(&Cells::open(target)?, local)?).into())
+}
+
+/// Points the client at the cluster that the command line names.
+fn select_cluster(target: &Target, options: &mut Options) -> Result<()> {
+    let mut set = |key: &str, value| options.client_settings.push((key.to_owned(), value));
+    if !target.master.is_empty() {
+        set("masters", target.master.join(","));
+    } else if let (Some(data), None) = (&target.data, &options.client_config) {
+        set("masters", admin::known_masters(target)?.join(","));
+        set("client_key_file", data.join(layout::CLIENT_KEY).display().to_string());
+        // This machine's configuration may be that of another cluster.
+        options.client_config = Some("/dev/null".into());
+    }
+    if let Some(file) = target.cert_file.as_ref().filter(|file| !is_for_administrator(file)) {
+        set("certificate_file", file.display().to_string());
+    }
+    Ok(())
+}
+
+/// Returns the function that shows the progress, and acknowledges a signal. Dropping it erases its line.
+fn progress_display(terminal: &Terminal) -> impl FnMut(import::Progress) {
+    let mut line = None;
+    let mut logged = Instant::now();
+    let mut has_acknowledged = false;
+    move |progress| {
+        let label = format!("{}, {} read", progress.phase, bytes(progress.read_bytes));
+        if Progress::is_shown() {
+            let line = line.get_or_insert_with(|| Progress::new(&label, "objects"));
+            line.set_label(&label);
+            line.update(progress.objects, progress.objects_expected);
+        } else if logged.elapsed() >= LOG_EVERY {
+            output::note(&format!("{label}: {} objects", progress.objects));
+            logged = Instant::now();
+        }
+        if terminal.should_stop() && !has_acknowledged {
+            output::note("finishing the calls in progress; a second signal ends the import at once");
+            has_acknowledged = true;
+        }
+    }
+}
+
+fn print(totals: &Totals, args: &ImportArgs) {
+    let Totals { objects, created, updated, deleted, extra, verified, .. } = totals;
+    for (what, Omission { count, paths, .. }) in &totals.not_kept {
+        output::line(&output::printable(&format!("not kept: {what}")));
+        paths.iter().take(SHOWN_MAX).for_each(|path| output::line(&format!("  {}", output::printable(path))));
+        if paths.len() > SHOWN_MAX {
+            output::line(&format!("  and {} more", count - SHOWN_MAX as u64));
+        }
+    }
+    let [read, written, shared, needed, available] = [
+        totals.read_bytes,
+        totals.written_bytes,
+        totals.shared_bytes,
+        totals.needed_bytes,
+        totals.available_bytes,
+    ]
+    .map(bytes);
+    if !args.dry_run {
+        output::line(&format!(
+            "{objects} objects: {created} created, {updated} updated, {deleted} deleted; {read} read, {written} written, {shared} shared"
+        ));
+    } else if !args.verify {
+        let disk = totals
+            .needed_disk_bytes
+            .map(|needed| format!(" ({} on disks)", bytes(needed)))
+            .unwrap_or_default();
+        output::line(&format!(
+            "{objects} objects: {created} to create, {updated} to update, {deleted} to delete"
+        ));
+        output::line(&format!(
+            "up to {needed} of data is needed{disk}; the destination has room for {available}"
+        ));
+    }
+    if args.verify {
+        output::line(&format!("{verified} of {objects} objects equal their source"));
+    }
+    if *extra > 0 {
+        output::line(&format!("{extra} entries are not in the source; --delete removes them"));
+    }
+}

@@ -1,0 +1,120 @@
+//! Copies a file or a tree out of a snapshot, which is a temporary one unless the source is in one.
+
+use std::ffi::OsStr;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use mooseng_admin::{escape, until_taken};
+use mooseng_client::{FileRequest, FileRequestError};
+use mooseng_env::{Entropy as _, SystemEntropy};
+use mooseng_protocol::pb;
+use mooseng_types::{InodeId, snapshot};
+use rustix::fs::RenameFlags;
+
+use crate::copy::Copier;
+use crate::directory::{Directory, Stage, is_in_snapshot, split};
+use crate::error::Error;
+use crate::observer::Observer;
+use crate::original::Style;
+
+/// Well below the ten minutes after which the masters remove a temporary snapshot.
+const RENEW_EVERY: Duration = Duration::from_secs(60);
+
+/// Makes a writable copy of a file, directory or snapshot that shares its data, and returns the number of its objects.
+///
+/// `destination` is a new name on the same mount and in the same cell. It appears when the copy is complete.
+pub fn clone_tree(source: &Path, destination: &Path, observer: &dyn Observer) -> Result<u64, Error> {
+    clone(source, destination, observer).map_err(Error)
+}
+
+fn clone(source: &Path, destination: &Path, observer: &dyn Observer) -> Result<u64> {
+    ensure!(destination.symlink_metadata().is_err(), "{} exists: give a new name", escape::path(destination));
+    let (parent, new_name) = split(destination)?;
+    with_frozen(source, &parent, observer, |from, name| {
+        let stage = Stage::new(&parent, observer)?;
+        let copier = Copier::new(&stage, Style::default())?;
+        copier.place((from, name), &stage, new_name, RenameFlags::NOREPLACE)?;
+        Ok(copier.objects.into_inner())
+    })
+}
+
+/// Calls `work` with an entry that shows `source` at one instant, and can be cloned into `parent`.
+pub(crate) fn with_frozen<T>(
+    source: &Path,
+    parent: &Directory,
+    observer: &dyn Observer,
+    work: impl FnOnce(&Directory, &OsStr) -> Result<T>,
+) -> Result<T> {
+    let stat = source.symlink_metadata().with_context(|| escape::path(source))?;
+    let place = |stat: &Metadata| (stat.dev(), InodeId::from_raw(stat.ino()).cell());
+    ensure!(
+        place(&stat) == place(&parent.stat(".".as_ref())?),
+        "a clone must be on the mount and in the cell of its source: use cp"
+    );
+    let (from, name) = if stat.is_dir() { (Directory::open(source)?, ".".as_ref()) } else { split(source)? };
+    let copy = |from: &Directory| work(from, name);
+    if is_in_snapshot(stat.ino()) {
+        return copy(&from);
+    }
+    from.flush_mount()?;
+    let token = SystemEntropy.next_u64();
+    let junctions = match FileRequest::HoldSnapshot(token).ask::<pb::CreateSnapshotReply>(&from.entry(".")) {
+        // Only a directory's owner may take its snapshot. The copier detects a change of a single file.
+        Err(FileRequestError::NotOwner | FileRequestError::Confined) if !stat.is_dir() => {
+            return copy(&from);
+        }
+        Err(FileRequestError::NotOwner) => {
+            bail!("it belongs to another user: clone one of its snapshots, or use cp")
+        }
+        reply => reply?.junctions,
+    };
+    if let Some(junction) = junctions.first().filter(|_| stat.is_dir()) {
+        bail!("its subdirectory {} is another cell: use cp", escape::raw_name(&junction.path));
+    }
+    Hold { directory: &from, token }.during(observer, copy)
+}
+
+/// A directory's temporary snapshot, which is removed when dropped.
+struct Hold<'a> {
+    directory: &'a Directory,
+    token: u64,
+}
+
+impl Hold<'_> {
+    fn renew(&self) -> Result<pb::CreateSnapshotReply> {
+        Ok(FileRequest::HoldSnapshot(self.token).apply(&self.directory.entry("."))?)
+    }
+
+    /// Takes the snapshot, and keeps it while `work` reads it.
+    fn during<T>(&self, observer: &dyn Observer, work: impl FnOnce(&Directory) -> Result<T>) -> Result<T> {
+        until_taken(|| self.renew(), |message| observer.notice(message))?;
+        let frozen = self
+            .directory
+            .enter(snapshot::DIRECTORY.as_ref())?
+            .enter(snapshot::temporary_name(self.token).as_ref())?;
+        thread::scope(|scope| {
+            let (_working, ended) = mpsc::sync_channel::<()>(0);
+            scope.spawn(move || {
+                while ended.recv_timeout(RENEW_EVERY) == Err(RecvTimeoutError::Timeout) {
+                    // If it expires, the copy fails.
+                    self.renew().ok();
+                }
+            });
+            work(&frozen)
+        })
+    }
+}
+
+impl Drop for Hold<'_> {
+    fn drop(&mut self) {
+        // Otherwise it expires.
+        FileRequest::ReleaseSnapshot(self.token)
+            .apply::<pb::CreateSnapshotReply>(&self.directory.entry("."))
+            .ok();
+    }
+}

@@ -1,0 +1,39 @@
+//! The error of the public functions.
+
+/// A failed operation. Its sources lead from the object to the cause.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct Error(pub(crate) anyhow::Error);
+
+impl Error {
+    /// Whether the [`crate::Observer`] has stopped the operation.
+    pub fn is_interrupted(&self) -> bool {
+        self.0.is::<Interrupted>()
+    }
+
+    /// Returns the cause if it has this type, such as [`std::io::Error`] or [`mooseng_admin::Error`].
+    pub fn downcast_ref<E: std::error::Error + Send + Sync + 'static>(&self) -> Option<&E> {
+        self.0.downcast_ref()
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("interrupted")]
+pub(crate) struct Interrupted;
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use anyhow::anyhow;
+
+    use super::*;
+
+    #[test]
+    fn cause_survives_context() {
+        let error = Error(anyhow!(io::Error::other("full")).context("copy a"));
+        assert!(error.downcast_ref::<io::Error>().is_some() && !error.is_interrupted());
+        assert_eq!(format!("{:#}", anyhow!(error)), "copy a: full");
+        assert!(Error(anyhow!(Interrupted).context("copy a")).is_interrupted());
+    }
+}

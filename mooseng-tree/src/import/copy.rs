@@ -1,0 +1,213 @@
+//! Creates and updates copies.
+
+use std::fs;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+
+use anyhow::{Context as _, Result, ensure};
+use mooseng_client::filesystem::{Allocation, File, FileKind, Metadata, OpenOptions};
+use mooseng_types::CellId;
+
+use super::attributes::{self, Selection};
+use super::content::{self, Difference};
+use super::destination::if_found;
+use super::item::{Item, stamp};
+use super::job::Job;
+use super::state::{Table, as_path};
+use super::visit::Visitor;
+use super::{prune, quotas, sharing};
+
+pub(super) struct Copy;
+
+impl Visitor for Copy {
+    const LABEL: &'static str = "importing";
+
+    fn leaf(&self, job: &Job<'_>, item: &mut Item<'_>) -> Result<()> {
+        // Before the claim, another thread may have linked or taken over either copy.
+        item.record = job.state.record(item.stat.ino())?;
+        if item.copy.is_some() {
+            item.copy = Some(item.fs()?.metadata(&item.name)?);
+        }
+        if item.stat.nlink() > 1 && link(job, item)? {
+            return Ok(());
+        }
+        // An unreadable source must not cost the old copy.
+        let attributes = Selection::of(job, item)?;
+        let source = item.stat.is_file().then(|| item.open()).transpose()?;
+        let (existed, mut has_changed) = (item.copy.is_some(), !item.looks_unchanged());
+        // A change in place must not reach the other names of an unrelated file.
+        if let Some(copy) = item.copy
+            && !(item.is_like(&copy)? && (copy.nlink == 1 || item.has_own_copy()))
+        {
+            clear(job, item)?;
+        }
+        if let Some(copy) = item.copy.filter(|_| !item.has_own_copy()) {
+            job.state.put(Table::Owners, &copy.inode.raw().to_be_bytes(), &item.stat.ino())?;
+        }
+        let copy = match source {
+            Some(source) => {
+                let file = open(item)?;
+                let filled = fill(job, item, &source, &file);
+                if filled.is_err() && item.copy.is_none() && job.check().is_ok() {
+                    item.fs()?.remove_file(&item.name)?;
+                }
+                has_changed |= filled?;
+                // While the file is open, its attributes travel with its content.
+                let copy = file.metadata()?;
+                attributes.apply(job, item, &copy)?;
+                file.close()?;
+                sharing::register(job, item)?;
+                copy
+            }
+            None => {
+                let copy = item.copy.map_or_else(|| create(item), Ok)?;
+                attributes.apply(job, item, &copy).map(|()| copy)?
+            }
+        };
+        count(job, existed, has_changed);
+        item.copy = Some(copy);
+        job.copied(item, copy.inode.raw())
+    }
+
+    fn directory(
+        &self,
+        job: &Job<'_>,
+        item: &mut Item<'_>,
+        descend: &dyn Fn(&Item<'_>) -> Result<()>,
+    ) -> Result<()> {
+        count(job, item.copy.is_some(), !item.looks_unchanged());
+        if item.copy.is_some_and(|copy| !copy.is_dir()) {
+            clear(job, item)?;
+        }
+        let copy = item.copy.map_or_else(|| create(item), Ok)?;
+        attributes::make_writable(item.fs()?, &item.name, &copy)?;
+        if !item.is_unchanged() {
+            set_class(job, item)?;
+        }
+        quotas::note(job, item)?;
+        item.copy = Some(copy);
+        descend(item)?;
+        let copy = item.fs()?.metadata(&item.name)?;
+        item.copy = Some(copy);
+        if item.is_unchanged() {
+            return Ok(());
+        }
+        Selection::of(job, item)?.apply(job, item, &copy)?;
+        job.copied(item, copy.inode.raw())
+    }
+}
+
+pub(super) fn count(job: &Job<'_>, existed: bool, has_changed: bool) {
+    job.report
+        .count(|totals| if existed { totals.updated += u64::from(has_changed) } else { totals.created += 1 });
+}
+
+/// Fails if replacing what has the item's name would delete other files.
+pub(super) fn check_replaceable(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
+    ensure!(
+        job.options.delete || !item.copy.is_some_and(|copy| copy.is_dir() && copy.size > 0),
+        "the destination has a directory of this name; --delete replaces it"
+    );
+    Ok(())
+}
+
+/// Removes what has the item's name at the destination.
+fn clear(job: &Job<'_>, item: &mut Item<'_>) -> Result<()> {
+    check_replaceable(job, item)?;
+    item.copy.take().map_or(Ok(()), |copy| prune::remove(item.fs()?, item.name.as_ref(), &copy))
+}
+
+/// Links the name to the copy of another, if there is one. Returns whether that copy is up to date.
+fn link(job: &Job<'_>, item: &mut Item<'_>) -> Result<bool> {
+    let Some(record) = item.record.clone() else { return Ok(false) };
+    let (first, has_stamp) = (as_path(&record.path), record.stamp == stamp(&item.stat));
+    // The source may have reused the inode number.
+    let is_same = || {
+        has_stamp
+            || job
+                .source_of(&record)
+                .is_some_and(|source| (source.dev(), source.ino()) == (item.stat.dev(), item.stat.ino()))
+    };
+    if !item.has_own_copy()
+        && is_same()
+        && let Some(copy) = job.destination.find(first).filter(|copy| copy.inode.raw() == record.inode)
+    {
+        if copy.inode.cell() != item.fs()?.metadata(".")?.inode.cell() {
+            job.report.omit("hard links between cells", Some(&item.shown()));
+            return Ok(false);
+        }
+        let existed = item.copy.is_some();
+        clear(job, item)?;
+        let linked = job.destination.tree()?.hard_link(first, item.path());
+        item.copy = if_found(item.fs()?.metadata(&item.name))?;
+        // The claim does not keep a directory above the first name from being replaced.
+        if !item.has_own_copy() && job.destination.find(first).is_none_or(|now| now.inode != copy.inode) {
+            return clear(job, item).map(|()| false);
+        }
+        linked.context("cannot link it to its other name")?;
+        count(job, existed, true);
+        job.prefer_name(item)?;
+    }
+    Ok(item.is_unchanged() || (item.has_own_copy() && has_stamp && record.pass == job.pass))
+}
+
+/// Creates anything but a regular file. Like that, it is private until it has its attributes.
+fn create(item: &Item<'_>) -> Result<Metadata> {
+    let fs = item.fs()?;
+    match item.kind() {
+        FileKind::Symlink => fs.symlink(fs::read_link(item.source())?, &item.name)?,
+        kind => fs.create_node(&item.name, kind, 0o700, item.stat.rdev().try_into()?)?,
+    }
+    Ok(fs.metadata(&item.name)?)
+}
+
+fn open(item: &Item<'_>) -> Result<File> {
+    let fs = item.fs()?;
+    item.copy.iter().try_for_each(|copy| attributes::make_writable(fs, &item.name, copy))?;
+    Ok(fs.open_with(
+        &item.name,
+        OpenOptions::new().read(true).write(true).create_new(item.copy.is_none()).mode(0o600),
+    )?)
+}
+
+/// Gives the copy its class. It has just been created if the item does not know it yet.
+fn set_class(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
+    let Some(class) = job.classes.name(&item.moosefs) else { return Ok(()) };
+    let present =
+        if item.copy.is_some() { Some(item.fs()?.class(&item.name)?) } else { item.level.class.clone() };
+    if present.as_ref() == Some(&class) {
+        return Ok(());
+    }
+    let create = |cells: &mooseng_admin::Cluster| {
+        let masters = cells.masters(CellId::ROOT);
+        // The masters judge the creation. This only reports a placement that they cannot fulfil.
+        job.classes.try_out(&masters, &class, &job.report).ok();
+        Ok(masters.derive_class(&class, |message| job.observer.notice(message))?)
+    };
+    job.classes.prepare(&class, || job.administer(create))?;
+    Ok(item.fs()?.set_class(&item.name, &class)?)
+}
+
+/// Gives a file its class and its content. Returns whether any block differed.
+fn fill(job: &Job<'_>, item: &Item<'_>, source: &fs::File, file: &File) -> Result<bool> {
+    let (size, has_changed) = (item.stat.len(), std::cell::Cell::new(false));
+    set_class(job, item)?;
+    if file.metadata()?.len() > size {
+        file.set_len(size)?;
+    }
+    let equal = sharing::share(job, item, file)?;
+    content::compare(job, item, (source, file), &equal, |offset, difference| {
+        has_changed.set(true);
+        match difference {
+            Difference::Data(data) => {
+                file.write_all_at(data, offset)?;
+                job.report.count(|totals| totals.written_bytes += data.len() as u64);
+            }
+            Difference::Zeros(length) => file.allocate(offset, length, Allocation::PunchHole)?,
+        }
+        Ok(())
+    })?;
+    if file.metadata()?.len() < size {
+        file.set_len(size)?;
+    }
+    Ok(has_changed.get())
+}

@@ -1,0 +1,138 @@
+//! The snapshots of MooseFS: clones with a mark, which merge into existing directories, and their removal.
+
+use std::ffi::OsStr;
+use std::fs::{self, Metadata};
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use anyhow::Result;
+use rustix::fs::RenameFlags;
+use rustix::io::Errno;
+
+use crate::clone::with_frozen;
+use crate::copy::Copier;
+use crate::directory::{Directory, Entry, Stage, remove_entry, split};
+use crate::error::Error;
+use crate::mark;
+use crate::observer::Observer;
+pub use crate::original::Style;
+
+/// Clones `source` to the canonical path `to`. Unless it `overwrites`, an existing file is an error.
+pub fn make(
+    source: &Path,
+    to: &Path,
+    style: Style,
+    overwrites: bool,
+    observer: &dyn Observer,
+) -> Result<(), Error> {
+    clone(source, to, style, overwrites, observer).map_err(Error)
+}
+
+/// Whether all objects in a tree are marked, and may be removed.
+pub fn is_removable(path: &Path) -> Result<bool, Error> {
+    sweep_tree(path, Sweep::Check).map_err(Error)
+}
+
+/// Removes the marked part of a tree, and returns whether that was all.
+pub fn remove(path: &Path) -> Result<bool, Error> {
+    sweep_tree(path, Sweep::Remove).map_err(Error)
+}
+
+fn require(is_met: bool, errno: Errno) -> Result<()> {
+    if is_met { Ok(()) } else { Err(io::Error::from(errno).into()) }
+}
+
+fn clone(source: &Path, to: &Path, style: Style, overwrites: bool, observer: &dyn Observer) -> Result<()> {
+    let original = source.symlink_metadata()?;
+    require(!to.symlink_metadata().is_ok_and(|stat| stat.ino() == original.ino()), Errno::INVAL)?;
+    require(!original.is_dir() || !to.starts_with(source.canonicalize()?), Errno::INVAL)?;
+    let before = to.symlink_metadata().ok().filter(Metadata::is_dir);
+    let (parent, name) = if before.is_some() { (Directory::open(to)?, ".".as_ref()) } else { split(to)? };
+    with_frozen(source, &parent, observer, |from, old_name| {
+        let (from, to) = ((from, old_name), (&parent, name));
+        check_merge(from, to, overwrites)?;
+        keeping_mark(&parent, before.is_some(), || {
+            let links = Stage::new(&parent, observer)?;
+            let flags = if overwrites { RenameFlags::empty() } else { RenameFlags::NOREPLACE };
+            merge(&Copier::new(&links, style)?, from, (&links, name), flags)
+        })
+    })
+}
+
+/// Fails if an existing object is in the way, before anything has changed.
+fn check_merge(from: Entry<'_>, to: Entry<'_>, overwrites: bool) -> Result<()> {
+    let Ok(present) = to.0.stat(to.1) else { return Ok(()) };
+    require(from.0.stat(from.1)?.file_type() == present.file_type(), Errno::PERM)?;
+    if !present.is_dir() {
+        return require(overwrites, Errno::EXIST);
+    }
+    let (from, to) = (from.0.enter(from.1)?, to.0.enter(to.1)?);
+    from.list()?.keys().try_for_each(|name| check_merge((&from, name), (&to, name), overwrites))
+}
+
+fn merge(
+    copier: &Copier<'_>,
+    from: Entry<'_>,
+    (stage, name): (&Stage<'_>, &OsStr),
+    flags: RenameFlags,
+) -> Result<()> {
+    if !stage.parent.stat(name).is_ok_and(|stat| stat.is_dir()) {
+        return copier.place(from, stage, name, flags);
+    }
+    let (from, to) = (from.0.enter(from.1)?, stage.parent.enter(name)?);
+    keeping_mark(&to, true, || {
+        let stage = Stage::new(&to, copier.observer)?;
+        from.list()?.keys().try_for_each(|name| merge(copier, (&from, name), (&stage, name), flags))
+    })
+}
+
+/// Changes a directory. If `applies`, it stays marked.
+fn keeping_mark(directory: &Directory, applies: bool, change: impl FnOnce() -> Result<()>) -> Result<()> {
+    let (path, before) = (directory.entry("."), directory.stat(".".as_ref())?);
+    let is_marked = applies && mark::is_set(&path, &before);
+    let changed = change();
+    if is_marked {
+        fs::File::open(path)?.set_modified(before.modified()?)?;
+    }
+    changed
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sweep {
+    Check,
+    Remove,
+}
+
+fn sweep_tree(path: &Path, action: Sweep) -> Result<bool> {
+    let (parent, name) = split(path)?;
+    sweep((&parent, name), &parent.stat(name)?, false, action)
+}
+
+/// Returns whether a whole tree is marked, and may remove the marked part. Symbolic links and special files
+/// cannot have a mark, and count as marked in a directory that is.
+fn sweep((parent, name): Entry<'_>, stat: &Metadata, is_in_marked: bool, action: Sweep) -> Result<bool> {
+    let removes = action == Sweep::Remove;
+    let path = parent.entry(name);
+    let is_marked = if stat.is_file() || stat.is_dir() { mark::is_set(&path, stat) } else { is_in_marked };
+    let mut is_whole = is_marked;
+    if stat.is_dir() && (is_marked || removes) {
+        let directory = parent.enter(name)?;
+        let entries = directory.list()?;
+        is_whole &= entries.is_empty()
+            || rustix::fs::access(directory.entry("."), rustix::fs::Access::WRITE_OK).is_ok();
+        keeping_mark(&directory, removes && is_whole, || {
+            for (name, stat) in &entries {
+                is_whole &= sweep((&directory, name), stat, is_marked, action)?;
+            }
+            Ok(())
+        })?;
+    }
+    if !is_whole || !removes {
+        return Ok(is_whole);
+    }
+    match remove_entry(&path, stat) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(false),
+        removed => Ok(removed.map(|()| true)?),
+    }
+}

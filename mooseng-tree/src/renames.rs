@@ -1,0 +1,73 @@
+//! Moves renamed directories back before a restore. A copy would lack their quotas, exports and snapshots.
+
+use std::ffi::OsStr;
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result};
+use mooseng_admin::escape;
+use rustix::fs::{CWD, RenameFlags};
+
+use crate::changes::{Change, Changes};
+use crate::directory::{Directory, temporary_name};
+use crate::observer::Observer;
+
+fn rename((from, name): (&Directory, &OsStr), (to, new_name): (&Directory, &OsStr)) -> Result<()> {
+    Ok(rustix::fs::renameat_with(CWD, from.entry(name), CWD, to.entry(new_name), RenameFlags::NOREPLACE)?)
+}
+
+/// Frees a name. The restore then removes its object, like any that was added.
+fn vacate(directory: &Directory, name: &OsStr) -> Result<()> {
+    directory.stat(name).map_or(Ok(()), |_| rename((directory, name), (directory, &temporary_name())))
+}
+
+/// Returns the directory and the name of a path below `root`, and `creates` the directories that are missing.
+fn resolve<'a>(root: &Directory, path: &'a Path, creates: bool) -> Result<(Directory, &'a OsStr)> {
+    let (mut names, mut at) = (path.iter(), root.enter(".".as_ref())?);
+    let last = names.next_back().context("the root has no name")?;
+    for name in names {
+        if creates && !at.stat(name).is_ok_and(|stat| stat.is_dir()) {
+            vacate(&at, name)?;
+            DirBuilder::new().mode(0o700).create(at.entry(name))?;
+        }
+        at = at.enter(name)?;
+    }
+    Ok((at, last))
+}
+
+/// Returns whether any directory had been renamed between the snapshots `wanted` and `kept`.
+pub(crate) fn undo(
+    wanted: &Directory,
+    kept: &Directory,
+    live: &Directory,
+    observer: &dyn Observer,
+) -> Result<bool> {
+    // Each one takes a descriptor.
+    mooseng_env::daemon::raise_open_files();
+    let (changes, mut moved) = (Changes::fetch(wanted, kept)?.list(wanted, kept)?, Vec::new());
+    for (path, change) in &changes {
+        if let Change::Renamed(now) = change
+            && wanted.stat(path.as_os_str())?.is_dir()
+        {
+            moved.push((path, resolve(live, now, false)?, temporary_name()));
+        }
+    }
+    // All step aside first, because they may have changed places. Parents then return before their children.
+    for (_, (parent, name), aside) in &moved {
+        rename((parent, name), (parent, aside)).with_context(|| parent.show(name))?;
+    }
+    for (path, (parent, name), aside) in &moved {
+        let returned = resolve(live, path, true).and_then(|(to, new_name)| {
+            vacate(&to, new_name).and_then(|()| rename((parent, aside), (&to, new_name)))
+        });
+        if let Err(error) = returned {
+            rename((parent, aside), (parent, name)).ok();
+            observer.notice(&format!(
+                "{} is restored as a copy, without any quota or export: {error}",
+                escape::path(path)
+            ));
+        }
+    }
+    Ok(!moved.is_empty())
+}

@@ -1,0 +1,87 @@
+//! The walk of clones and imports. It reads a directory in batches, whose entries the threads of a pool visit.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use anyhow::Result;
+use rayon::{ThreadPool, ThreadPoolBuilder};
+use rustix::fs::{Mode, OFlags, RawDir};
+use rustix::io::Errno;
+
+use crate::directory::Directory;
+
+/// The names of a directory that are in memory at once.
+const BATCH: usize = 512;
+/// The buffer for one `getdents(2)`, as large as that of glibc.
+const LISTING_BYTES: usize = 32 << 10;
+/// A waiting thread takes on other directories, so its stack outgrows the depth of the tree.
+const STACK_BYTES: usize = 256 << 20;
+
+/// Starts the threads of a walk.
+pub(crate) fn pool(threads: usize) -> Result<ThreadPool> {
+    // Each directory in progress takes up to three descriptors.
+    mooseng_env::daemon::raise_open_files();
+    Ok(ThreadPoolBuilder::new().num_threads(threads).stack_size(STACK_BYTES).build()?)
+}
+
+/// Passes all names in a directory to `visit`, and stops at its first error.
+pub(crate) fn batches(directory: &Directory, mut visit: impl FnMut(&[OsString]) -> Result<()>) -> Result<()> {
+    let mut buffer = Vec::with_capacity(LISTING_BYTES);
+    let mut listing = RawDir::new(open_source(&directory.entry("."))?, buffer.spare_capacity_mut());
+    let mut batch = Vec::new();
+    while let Some(entry) = listing.next() {
+        let entry = match entry {
+            Err(Errno::INTR) => continue,
+            // The directory has been removed.
+            Err(Errno::NOENT) => break,
+            entry => entry.map_err(io::Error::from)?,
+        };
+        let name = OsStr::from_bytes(entry.file_name().to_bytes());
+        if name != "." && name != ".." {
+            batch.push(name.to_owned());
+        }
+        if batch.len() == BATCH {
+            visit(&batch)?;
+            batch.clear();
+        }
+    }
+    if batch.is_empty() { Ok(()) } else { visit(&batch) }
+}
+
+/// Opens a source object without changing its access time, if the caller may.
+pub(crate) fn open_source(path: &Path) -> io::Result<File> {
+    // A user may have replaced it with a symbolic link or a pipe.
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let descriptor = match rustix::fs::open(path, flags | OFlags::NOATIME, Mode::empty()) {
+        Err(Errno::PERM) => rustix::fs::open(path, flags, Mode::empty())?,
+        opened => opened?,
+    };
+    Ok(descriptor.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn batches_are_bounded_and_have_each_name_once() {
+        let scratch = tempfile::tempdir().unwrap();
+        let names: Vec<OsString> = (0..=BATCH).map(|number| format!("{number:0100}").into()).collect();
+        for name in &names {
+            File::create(scratch.path().join(name)).unwrap();
+        }
+        let mut visited = Vec::new();
+        let record = |batch: &[OsString]| {
+            visited.push(batch.to_vec());
+            Ok(())
+        };
+        batches(&Directory::open(scratch.path()).unwrap(), record).unwrap();
+        assert_eq!(visited.iter().map(Vec::len).collect::<Vec<_>>(), [BATCH, 1]);
+        let mut found = visited.concat();
+        found.sort();
+        assert_eq!(found, names);
+    }
+}
