@@ -49,6 +49,16 @@ impl Cluster {
 
     /// Like `start`, with further arguments for `up`.
     pub(crate) fn start_with(options: &Options, flags: &[String]) -> Result<Cluster> {
+        let cluster = Cluster::start_unchecked(options, flags)?;
+        // The caller would test the local directory at the mount point.
+        if let Some(line) = cluster.output()?.lines().find(|line| line.starts_with("not mounted:")) {
+            bail!("the cluster is {line}");
+        }
+        Ok(cluster)
+    }
+
+    /// Like `start_with`, but accepts a cluster that could not use FUSE.
+    pub(crate) fn start_unchecked(options: &Options, flags: &[String]) -> Result<Cluster> {
         let (options, flags) = (options.clone(), flags.to_vec());
         let mut cluster = Cluster { options, flags, up: None, mount: None, restarted: BTreeMap::new() };
         cluster.launch()?;

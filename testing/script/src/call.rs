@@ -49,6 +49,7 @@ pub(crate) enum PathCall {
     SetTimes(u64, u64),
     Touch,
     SetFlags(u8),
+    SetClass(String),
     Xattr(String),
     XattrNames,
     /// The name, and the flags of `setxattr(2)`.

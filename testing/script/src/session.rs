@@ -119,6 +119,7 @@ impl Session {
             }
             PathCall::Touch => itself.touch(path)?,
             PathCall::SetFlags(flags) => fs.set_flags(path, InodeFlags::from_raw(flags))?,
+            PathCall::SetClass(class) => fs.set_class(path, &class)?,
             PathCall::Xattr(name) => return Ok(json!(itself.xattr(path, name)?)),
             PathCall::XattrNames => {
                 return Ok(itself.xattr_names(path)?.iter().map(|it| it.to_string_lossy()).collect());

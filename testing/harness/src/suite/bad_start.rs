@@ -1,5 +1,7 @@
 //! Checks that an impossible start fails quickly, with an exit code and a one-line reason, and harms nothing else.
 
+mod without_fuse;
+
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -17,6 +19,17 @@ const REFUSAL_LIMIT: Duration = Duration::from_secs(90);
 const LINE_CHARS_MAX: usize = 600;
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
+    let is_selected = context.step_filter(&["daemons", "without_fuse"])?;
+    if is_selected("daemons") {
+        daemons(context)?;
+    }
+    if is_selected("without_fuse") {
+        without_fuse::run(context)?;
+    }
+    Ok(Outcome::Passed)
+}
+
+fn daemons(context: &Context) -> Result<()> {
     let mut other = Cluster::start(&context.options_for(1))?;
     other.stop()?;
     let mut cluster = context.cluster()?;
@@ -39,7 +52,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
     busy_port(&cluster, &data)?;
     refused("unreachable masters (mount)", &mut cluster.daemon("mount", &data.join("mount/config.toml")))?;
     refused("no configuration at all", &mut cluster.daemon("master", &data.join("no-such-file.toml")))?;
-    Ok(Outcome::Passed)
+    Ok(())
 }
 
 /// Holds every port the master's configuration names, then starts it.

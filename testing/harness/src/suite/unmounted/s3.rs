@@ -1,0 +1,98 @@
+//! A minimal S3 client, with signatures of version 4.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use hmac::{Hmac, Mac as _};
+use sha2::{Digest as _, Sha256};
+
+use super::printed_address;
+use crate::cluster::Cluster;
+use crate::shell;
+use crate::suite::testbed::LIMIT;
+
+const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
+
+/// The gateway of `mooseng up`, and a key for the whole file system.
+pub(in crate::suite) struct S3 {
+    address: String,
+    access_key: String,
+    secret_key: String,
+}
+
+impl S3 {
+    /// Creates a key for a user, with the command that `up` suggests.
+    pub(in crate::suite) fn for_user(cluster: &Cluster, uid: u32) -> Result<Self> {
+        let id = uid.to_string();
+        let printed =
+            cluster.admin(&["s3", "key", "create", "--export", "/", "--user", &id, "--group", &id])?;
+        let value = |name: &str| {
+            printed.lines().find_map(|line| line.strip_prefix(name)).context("no key was printed")
+        };
+        Ok(Self {
+            address: printed_address(cluster, "S3 gateway")?,
+            access_key: value("AWS_ACCESS_KEY_ID=")?.into(),
+            secret_key: value("AWS_SECRET_ACCESS_KEY=")?.into(),
+        })
+    }
+
+    pub(in crate::suite) fn get(&self, target: &str) -> Result<Vec<u8>> {
+        self.request("GET", target, &[])
+    }
+
+    pub(in crate::suite) fn put(&self, target: &str, body: &[u8]) -> Result<()> {
+        self.request("PUT", target, body).map(drop)
+    }
+
+    /// Returns the body of a successful response. `target` must be canonical: escaped, and with a sorted query.
+    pub(super) fn request(&self, method: &str, target: &str, body: &[u8]) -> Result<Vec<u8>> {
+        let headers = self.signed_headers(method, target, body)?.replace('\n', "\r\n");
+        // A response to HTTP/1.0 is not chunked, and ends with the connection.
+        let head = format!("{method} {target} HTTP/1.0\r\n{headers}content-length:{}\r\n\r\n", body.len());
+        let mut stream = TcpStream::connect(&self.address).context("connect to the gateway")?;
+        stream.set_read_timeout(Some(LIMIT))?;
+        stream.set_write_timeout(Some(LIMIT))?;
+        stream.write_all(&[head.as_bytes(), body].concat())?;
+        let mut response = Vec::new();
+        stream.read_to_end(&mut response).with_context(|| format!("{method} {target}"))?;
+        ensure!(
+            response.starts_with(b"HTTP/1.0 2"),
+            "{method} {target}: {}",
+            String::from_utf8_lossy(&response)
+        );
+        let head_end =
+            response.windows(4).position(|bytes| bytes == b"\r\n\r\n").context("the headers do not end")?;
+        Ok(response.split_off(head_end + 4))
+    }
+
+    /// Returns the signed headers and the authorization, each with a newline.
+    fn signed_headers(&self, method: &str, target: &str, body: &[u8]) -> Result<String> {
+        let time = shell::stdout(Command::new("date").args(["-u", "+%Y%m%dT%H%M%SZ"]))?;
+        let time = time.trim();
+        let (day, _) = time.split_once('T').context("`date` printed no time")?;
+        let scope = format!("{day}/us-east-1/s3/aws4_request");
+
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let body_hash = hex(&Sha256::digest(body));
+        let headers = format!("host:{}\nx-amz-content-sha256:{body_hash}\nx-amz-date:{time}\n", self.address);
+        let canonical = [method, path, query, &headers, SIGNED_HEADERS, &body_hash].join("\n");
+        let to_sign = ["AWS4-HMAC-SHA256", time, &scope, &hex(&Sha256::digest(canonical))].join("\n");
+
+        let key = scope.split('/').try_fold(format!("AWS4{}", self.secret_key).into_bytes(), sign)?;
+        Ok(format!(
+            "{headers}authorization:AWS4-HMAC-SHA256 Credential={}/{scope}, SignedHeaders={SIGNED_HEADERS}, Signature={}\n",
+            self.access_key,
+            hex(&sign(key, &to_sign)?)
+        ))
+    }
+}
+
+fn sign(key: Vec<u8>, text: &str) -> Result<Vec<u8>> {
+    Ok(Hmac::<Sha256>::new_from_slice(&key)?.chain_update(text).finalize().into_bytes().to_vec())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    hex_simd::encode_to_string(bytes, hex_simd::AsciiCase::Lower)
+}
