@@ -13,7 +13,7 @@ pub fn transcode<To: prost::Message + Default>(from: &impl prost::Message) -> To
 
 #[cfg(test)]
 mod tests {
-    #![expect(dead_code, unreachable_pub, reason = "generated")]
+    #![expect(unreachable_pub, reason = "generated")]
 
     use crate::role::Role;
     use crate::rpc::Rpc;

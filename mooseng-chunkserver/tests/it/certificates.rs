@@ -267,7 +267,8 @@ fn certificate_replaces_the_key_only_with_the_right_role() {
     for (role, code) in [(Role::Chunkserver, 0), (Role::Client, 2)] {
         let path = dir.path().join("config.toml");
         std::fs::write(&path, mooseng_env::config::show(&cluster.config(dir.path(), role))).unwrap();
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_mooseng-chunkserver"));
+        let mut command =
+            std::process::Command::new(std::env::var("CARGO_BIN_EXE_mooseng-chunkserver").unwrap());
         let output = command.arg("--check-config").arg("--config").arg(path).output().unwrap();
         let errors = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(code), "{errors}");

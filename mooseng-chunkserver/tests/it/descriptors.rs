@@ -30,7 +30,10 @@ impl Program {
         fs::write(&config, write_config(dir.path(), "127.0.0.1:0")).unwrap();
         let mut command = Command::new("sh");
         command.args(["-c", &format!("ulimit -n {limit} && exec \"$0\" --config \"$1\"")]);
-        command.arg(env!("CARGO_BIN_EXE_mooseng-chunkserver")).arg(config).env("MOOSENG_LOG", "info");
+        command
+            .arg(std::env::var("CARGO_BIN_EXE_mooseng-chunkserver").unwrap())
+            .arg(config)
+            .env("MOOSENG_LOG", "info");
         let child = command.stderr(File::create(&log).unwrap()).spawn().unwrap();
         let mut program = Self { child, address: String::new(), limit, _dir: dir };
         program.address = eventually("the server to start", || {

@@ -19,7 +19,7 @@ pub(crate) fn write_config(dir: &Path, listen: &str) -> String {
 fn command(dir: &Path, config: &str) -> Command {
     let path = dir.join("config.toml");
     std::fs::write(&path, config).unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_mooseng-chunkserver"));
+    let mut command = Command::new(std::env::var("CARGO_BIN_EXE_mooseng-chunkserver").unwrap());
     command.arg("--config").arg(path).env("MOOSENG_LOG", "info");
     command
 }

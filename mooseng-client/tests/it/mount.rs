@@ -24,7 +24,7 @@ fn mount_serves_file_operations_needs_fuse() {
     let (config, key_file) = (dir.path().join("mount.toml"), dir.path().join("client.key"));
     Secret::take(&mut key().bytes().clone()).save(&key_file).unwrap();
     fs::write(&config, format!("client_key_file = {key_file:?}")).unwrap();
-    let mut daemon = Command::new(env!("CARGO_BIN_EXE_mooseng-mount"))
+    let mut daemon = Command::new(std::env::var("CARGO_BIN_EXE_mooseng-mount").unwrap())
         .arg("--config")
         .arg(&config)
         .args(["--masters", &world.master()])

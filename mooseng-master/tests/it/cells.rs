@@ -160,7 +160,7 @@ fn sole_daemon_that_reads_an_undecodable_row_exits_with_advice() {
     let paths = format!("data = {data:?}\nkey_file = {key:?}\nmetrics_listen = '127.0.0.1:0'");
     fs::write(&config, format!("{own}\n{paths}\ncluster_id = '{id}'\nlisten = '{address}'\n[[peers]]\n{own}\naddress = '{address}'")).unwrap();
     let mut daemon = Command::new("timeout");
-    daemon.args(["60", env!("CARGO_BIN_EXE_mooseng-master"), "--config"]).arg(config);
+    daemon.args(["60", &std::env::var("CARGO_BIN_EXE_mooseng-master").unwrap(), "--config"]).arg(config);
     let daemon = daemon.stderr(Stdio::piped()).spawn().unwrap();
     cluster.until("the store is marked", || {
         let lookup = pb::LookupRequest { parent: 1, name: "d".into(), ..Default::default() };

@@ -33,7 +33,7 @@ impl Master {
         std::fs::write(dir.path().join("config.toml"), config).unwrap();
         let child = Command::new("sh")
             .args(["-c", &format!("ulimit -n {DESCRIPTORS} && exec \"$0\" --config config.toml")])
-            .arg(env!("CARGO_BIN_EXE_mooseng-master"))
+            .arg(std::env::var("CARGO_BIN_EXE_mooseng-master").unwrap())
             .current_dir(dir.path())
             .stderr(Stdio::null())
             .spawn()

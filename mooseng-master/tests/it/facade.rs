@@ -40,7 +40,7 @@ impl Master {
         );
         let path = dir.path().join("config.toml");
         std::fs::write(&path, config).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_mooseng-master"))
+        let child = Command::new(std::env::var("CARGO_BIN_EXE_mooseng-master").unwrap())
             .arg("--config")
             .arg(&path)
             .stderr(Stdio::null())

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use mooseng_master::raft::{Message, SnapshotMeta};
-use mooseng_master::snapshot::{MemorySink, SnapshotReceiver, SnapshotError, SnapshotFrame, frames};
+use mooseng_master::snapshot::{MemorySink, SnapshotError, SnapshotFrame, SnapshotReceiver, frames};
 use mooseng_master::wire;
 use mooseng_meta::{
     Batch, Member, Membership, MemoryStore, MetaState, MetaStore, StoreView, applied_index_of, base_row,

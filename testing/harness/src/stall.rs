@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn client_logs_the_messages_that_are_counted() {
-        let runtime = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../mooseng-client/src/runtime");
+        let runtime = crate::root().unwrap().join("mooseng-client/src/runtime");
         for (timeout, file) in [
             (Timeout::Request, "master/attempts.rs"),
             (Timeout::Request, "chunkserver.rs"),

@@ -19,13 +19,18 @@ pub(super) struct Missing {
     /// Why this user cannot mount.
     fuse: Option<String>,
     programs: Vec<&'static Program>,
+    is_root: bool,
 }
 
 impl Missing {
     pub(super) fn find(jobs: &[&Job]) -> Missing {
         let mounts = jobs.iter().any(|job| requires_fuse(job) || job.name() == "unit");
         let fuse = mounts.then(try_to_mount).and_then(Result::err).map(|error| format!("{error:#}"));
-        Missing { fuse, programs: missing_programs(jobs, shell::has_program) }
+        Missing {
+            fuse,
+            programs: missing_programs(jobs, shell::has_program),
+            is_root: rustix::process::geteuid().is_root(),
+        }
     }
 
     /// Returns what to tell the user, if anything is missing.
@@ -53,7 +58,8 @@ impl Missing {
     /// Returns the words in the names of the crates' tests that cannot run.
     pub(super) fn test_markers(&self) -> Vec<&'static str> {
         let lacks_git = self.programs.iter().any(|program| program.name == "git");
-        let markers = [("needs_fuse", self.fuse.is_some()), ("needs_git", lacks_git)];
+        let markers =
+            [("needs_fuse", self.fuse.is_some()), ("needs_git", lacks_git), ("needs_root", !self.is_root)];
         markers.into_iter().filter_map(|(marker, is_missing)| is_missing.then_some(marker)).collect()
     }
 }
@@ -114,7 +120,7 @@ mod tests {
 
     #[test]
     fn real_cluster_runs_without_fuse() {
-        let missing = Missing { fuse: Some("no device".into()), programs: Vec::new() };
+        let missing = Missing { fuse: Some("no device".into()), programs: Vec::new(), is_root: true };
         let runs = ["smoke", UNMOUNTED, "unit"].map(|name| missing.obstacle(&job(name)).is_none());
         assert_eq!(runs, [false, true, true]);
         assert_eq!(missing.test_markers(), ["needs_fuse"]);

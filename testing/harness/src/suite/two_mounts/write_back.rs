@@ -54,16 +54,18 @@ fn is_complete(directory: &Path, name: &str, number: usize) -> Result<()> {
     Ok(())
 }
 
-/// Checks that a reader does not wait for the write-back delay.
+/// Checks that a reader does not wait for the write-back delay. Without the recall, every file of a length would wait, so
+/// the fastest of each length decides, and other load on the machine does not.
 fn open_recalls_content(here: &Path, there: &Path) -> Result<()> {
-    let started = Instant::now();
+    let mut fastest = LENGTHS.map(|_| Duration::MAX);
     for number in 0..FILES {
-        let name = format!("opened-{number}");
+        let (name, started) = (format!("opened-{number}"), Instant::now());
         fs::write(here.join(&name), content(number))?;
         is_complete(there, &name, number)?;
+        let time = &mut fastest[number % LENGTHS.len()];
+        *time = started.elapsed().min(*time);
     }
-    let each = started.elapsed() / FILES as u32;
-    ensure!(each < DELAY / 2, "a file that was closed is seen after {each:?}");
+    ensure!(fastest.iter().all(|time| *time < DELAY / 2), "closed files are seen only after {fastest:?}");
     Ok(())
 }
 
