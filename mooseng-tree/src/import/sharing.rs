@@ -2,6 +2,7 @@
 //!
 //! A chunk keeps its number when it is overwritten. Shared data is therefore compared, unless neither file has changed.
 
+use std::fs::Metadata;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 
@@ -12,6 +13,9 @@ use super::item::{Item, fingerprint, stamp};
 use super::job::Job;
 use super::moosefs::Chunk;
 use super::state::{Record, Table, as_path};
+
+/// The holders of a chunk whose sources have changed that a search examines.
+const CHANGED_HOLDERS_MAX: usize = 8;
 
 /// Where the copy of a source inode has a chunk.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -58,7 +62,10 @@ pub(super) fn register(job: &Job<'_>, item: &Item<'_>) -> Result<()> {
 }
 
 /// Finds a copy other than the inode `own` that has a chunk, and forgets the holders that have lapsed.
-fn find(job: &Job<'_>, chunk: &Chunk, own: u64) -> Result<Option<Offer>> {
+///
+/// A copy whose source has changed is the last choice, because another thread of this pass may be overwriting it.
+fn find(job: &Job<'_>, item: &Item<'_>, chunk: &Chunk, own: u64) -> Result<Option<Offer>> {
+    let mut changed = Vec::new();
     for row in job.state.scan::<Holder>(Table::Chunks, &key(chunk)) {
         let (key, holder) = row?;
         let exists = |record: &Record| {
@@ -67,16 +74,28 @@ fn find(job: &Job<'_>, chunk: &Chunk, own: u64) -> Result<Option<Offer>> {
         match job.state.record(holder.source)?.filter(|record| record.pass == holder.pass && exists(record)) {
             Some(record) if record.inode == own => {}
             Some(record) => {
-                return Ok(Some(Offer {
-                    record,
-                    from: holder.offset,
-                    range: chunk.offset..chunk.offset + chunk.length,
-                }));
+                let offer =
+                    Offer { record, from: holder.offset, range: chunk.offset..chunk.offset + chunk.length };
+                if unchanged_source(job, item, &offer.record).is_some() {
+                    return Ok(Some(offer));
+                }
+                changed.push(offer);
+                if changed.len() == CHANGED_HOLDERS_MAX {
+                    break;
+                }
             }
             None => job.state.remove(Table::Chunks, &key)?,
         }
     }
-    Ok(None)
+    Ok(changed.into_iter().next())
+}
+
+/// Returns the source of a copy, if it is as it was copied. It may have been renamed to `item`.
+fn unchanged_source(job: &Job<'_>, item: &Item<'_>, record: &Record) -> Option<Metadata> {
+    if record.stamp == stamp(&item.stat) {
+        return Some(item.stat.clone());
+    }
+    job.source_of(record).filter(|stat| stamp(stat) == record.stamp)
 }
 
 /// Returns the offers for the copy with the inode number `own`, by ascending range.
@@ -105,7 +124,7 @@ fn offers(job: &Job<'_>, item: &Item<'_>, own: u64) -> Result<Vec<Offer>> {
         {
             continue;
         }
-        let Some(next) = find(job, chunk, own)? else { continue };
+        let Some(next) = find(job, item, chunk, own)? else { continue };
         match offers.last_mut() {
             Some(last) if last.is_continued_by(&next) => last.range.end = next.range.end,
             _ => offers.push(next),
@@ -159,9 +178,7 @@ pub(super) fn share(job: &Job<'_>, item: &Item<'_>, copy: &File) -> Result<Vec<R
 /// Whether the donor and its source are as they were copied. Data of another owner is always compared: a user could
 /// swap a name while a tool looks up its chunks.
 fn is_proven(job: &Job<'_>, item: &Item<'_>, record: &Record, donor: &File) -> Result<bool> {
-    let source =
-        if record.stamp == stamp(&item.stat) { Some(item.stat.clone()) } else { job.source_of(record) };
-    let Some(source) = source.filter(|stat| stamp(stat) == record.stamp && stat.uid() == item.stat.uid())
+    let Some(source) = unchanged_source(job, item, record).filter(|stat| stat.uid() == item.stat.uid())
     else {
         return Ok(false);
     };

@@ -9,7 +9,7 @@ use crate::bench::moosefs;
 use crate::dist::MFS_TOOLS;
 use crate::shell;
 
-const STEPS: [&str; 3] = ["tools", "moosefs", "posix"];
+const STEPS: [&str; 4] = ["tools", "moosefs", "donors", "posix"];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {
     if !rustix::process::geteuid().is_root()
@@ -35,6 +35,7 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         python
             .env("OLD", &old)
             .env("NEW", cluster.mount_point())
+            .env("CHECKOUT", &context.root)
             .env("TOOLS", &tools)
             .env("CONFIG", cluster.config("mount"))
             .env("FILES", context.scale("150", "5000"));

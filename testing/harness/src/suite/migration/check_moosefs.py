@@ -34,8 +34,8 @@ sh(source, "mfssettrashtime 86400 .\n" + FILL + """
 report = imported(f"--dry-run {both}", written_bytes=0)
 assert not os.path.exists(copy) and "labelled" not in sh(NEW, "mooseng class list")
 assert all(word in " ".join(report["not_kept"]) for word in ("trash", "realsize", "noattrcache")), report
-headers = sum(map(int, sh(source, "find include -type f -printf '%s '").split()))
-assert 68 * MIB < report["needed_bytes"] - headers < 70 * MIB < report["needed_disk_bytes"], report
+sources = sum(map(int, sh(source, "find sources -type f -printf '%s '").split()))
+assert 68 * MIB < report["needed_bytes"] - sources < 70 * MIB < report["needed_disk_bytes"], report
 
 killed = subprocess.Popen(f"exec {IMPORT} --bandwidth 2MiB/s {both}", shell=True)
 try:

@@ -22,11 +22,11 @@ sh(copy, f"echo damage 1<>data/big; touch -r {source}/data/big data/big")
 assert "contents differ" in imported(f"--dry-run --verify {both}", 1, failed=1)["failures"][0]["error"]
 imported(both, written_bytes=65536, read_bytes=3000000)
 
-sh(source, """mv data moved; rm zero symlink; mkdir symlink; echo a >symlink/a; rm -r include; echo a >include
+sh(source, """mv data moved; rm zero symlink; mkdir symlink; echo a >symlink/a; rm -r sources; echo a >sources
     echo two >>linked; echo c >acl/new; setfacl -b acl/new acl/named; setfattr -x user.a moved
     fallocate -pl 1G sparse""")
 assert imported(both, 1, failed=1, extra=2, deleted=0)["written_bytes"] < 100
-sh(copy, "test -e zero -a -d include")
+sh(copy, "test -e zero -a -d sources")
 imported(f"--delete {both}", deleted=2)
 compare(source, copy)
 imported(f"--state {source}-lost {both}", created=0)

@@ -12,7 +12,8 @@ IMPORT = f"{TOOLS}/mooseng import --json --clock-skew 0s"
 MIB = 1 << 20
 # What every POSIX source has.
 FILL = r"""
-    (cd /usr; find include -type f | sort | head -n $FILES | tar cT -) | tar x
+    mkdir sources
+    (cd "$CHECKOUT"; find mooseng-*/src testing/*/src -type f | sort | head -n $FILES | tar cT -) | tar xC sources
     mkdir -p data/deep empty acl; echo one >linked; ln linked data/deep/linked; : >zero
     head -c 3000000 /dev/urandom >data/big; head -c 20000 /dev/urandom >data/small
     truncate -s 130M sparse; echo x | dd of=sparse bs=1M seek=128 conv=notrunc status=none
