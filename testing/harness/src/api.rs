@@ -13,12 +13,25 @@ use crate::suite::tools::SEMVER_CHECKS;
 use crate::{cargo, release, shell};
 
 /// The released libraries.
-const CRATES: [&str; 10] =
-    ["types", "history", "erasure", "meta", "env", "protocol", "master", "chunkserver", "client", "sim"];
+const CRATES: [&str; 11] = [
+    "types",
+    "history",
+    "erasure",
+    "meta",
+    "env",
+    "protocol",
+    "master",
+    "chunkserver",
+    "client",
+    "s3",
+    "sim",
+];
 /// What cargo-semver-checks passes when it runs rustdoc itself. It would build the dependencies for each crate anew.
 const RUSTDOCFLAGS: &str = "-Zunstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
 
 pub(crate) fn check(root: &Path) -> Result<()> {
+    let accepted = fs::read_to_string(root.join(exceptions::FILE))?;
+    exceptions::check_scope(&accepted)?;
     let target = root.join("target/api");
     let (released, current) = (baseline(root, &target)?, document(root, &target)?);
     let tool = SEMVER_CHECKS.install(root)?;
@@ -31,7 +44,7 @@ pub(crate) fn check(root: &Path) -> Result<()> {
     // An item is reported once for each of its paths.
     findings.sort();
     findings.dedup();
-    exceptions::apply(&fs::read_to_string(root.join(exceptions::FILE))?, &findings)
+    exceptions::apply(&accepted, &findings)
 }
 
 /// Returns the directory with the release's rustdoc JSON. Its format depends on the compiler.

@@ -351,6 +351,14 @@ impl Cluster {
         Ok(fs::read_to_string(self.harness_file("up.log"))?)
     }
 
+    /// Returns the host and port in the URL that `up` has printed for a service.
+    pub(crate) fn printed_address(&self, service: &str) -> Result<String> {
+        let output = self.output()?;
+        let rest =
+            output.lines().find_map(|line| line.trim().strip_prefix(service)?.strip_prefix(" http://"));
+        Ok(rest.with_context(|| format!("`up` names no {service}: {output}"))?.trim_end_matches('/').into())
+    }
+
     fn harness_file(&self, what: &str) -> PathBuf {
         harness_file(&self.options.data, what)
     }

@@ -4,7 +4,9 @@
 //! files below `stored` precede an orderly stop. Those below `logged` precede a `kill -9` of all daemons, so they exist only in
 //! the Raft logs and in dirty chunk copies. One master is killed earlier, and lacks the end of the log.
 
+mod backdated;
 pub(crate) mod regions;
+pub(crate) mod snapshots;
 
 use std::fmt::Write as _;
 use std::fs::{self, File, Permissions};
@@ -51,17 +53,19 @@ pub(crate) fn unpack(root: &Path, commit: &str, directory: &Path) -> Result<Stri
 pub(crate) fn write(root: &Path, commit: &str) -> Result<()> {
     let directory = tempfile::Builder::new().prefix("mooseng-fixture-").tempdir()?;
     let binary = release::binary(root, commit)?;
-    if commit == release::LATEST {
-        regions::write(&binary, directory.path())?;
-    } else {
-        write_site(commit, &binary, directory.path())?;
+    match commit {
+        release::WITH_REGIONS => regions::write(&binary, directory.path())?,
+        release::WITH_SNAPSHOTS => snapshots::write(&binary, directory.path())?,
+        _ => write_site(commit, &binary, directory.path())?,
     }
     let mut tar = Command::new("tar");
     tar.args(["--sparse", "--sort=name", "--exclude=data/log", "--exclude=data/run"]);
     // This file names the boot of this machine. Without it, a fixture opens everywhere as it would after a power cut.
     tar.args(["--exclude=disk/mount", "-czf"]);
-    let listings =
-        [LISTING, regions::MIRROR_LISTING].into_iter().filter(|it| directory.path().join(it).exists());
+    let listings = [LISTING, regions::MIRROR_LISTING]
+        .into_iter()
+        .chain(snapshots::FILES)
+        .filter(|it| directory.path().join(it).exists());
     shell::stdout(tar.arg(archive(root, commit)).args(listings).arg("data").current_dir(directory.path()))?;
     println!("wrote {}", archive(root, commit).display());
     Ok(())
@@ -76,24 +80,35 @@ fn write_site(commit: &str, binary: &Path, directory: &Path) -> Result<()> {
     }
     cluster.stop()?;
     cluster.launch()?;
-    populate(&options.mount.join("logged/by-all"))?;
-    let status = Status::query(cluster.mooseng(&[]))?;
-    cluster.kill(status.follower(0).context("there is no follower")?)?;
-    populate(&options.mount.join("logged/by-two"))?;
+    add_logged_files(&cluster)?;
     if commit != release::FIRST {
         add_trashed_file(&cluster, &options.mount)?;
     }
-    crash(&mut cluster, &options.mount, directory)
+    crash(&mut cluster, &options.mount, directory, |_| Ok(()))
 }
 
-/// Writes the listing of `mount` into `directory`, and kills all daemons.
-fn crash(cluster: &mut Cluster, mount: &Path, directory: &Path) -> Result<()> {
+/// Makes files before and after it kills a follower.
+fn add_logged_files(cluster: &Cluster) -> Result<()> {
+    populate(&cluster.mount_point().join("logged/by-all"))?;
+    let status = Status::query(cluster.mooseng(&[]))?;
+    cluster.kill(status.follower(0).context("there is no follower")?)?;
+    populate(&cluster.mount_point().join("logged/by-two"))
+}
+
+/// Writes the listing of `mount` into `directory`, and kills all daemons right after `last`, whose result is kept until then.
+fn crash<T>(
+    cluster: &mut Cluster,
+    mount: &Path,
+    directory: &Path,
+    last: impl FnOnce(&Cluster) -> Result<T>,
+) -> Result<()> {
     // It stays open, so its write lease is held when the daemons die.
     let mut open = File::create(mount.join("logged/open"))?;
     open.write_all(&pattern(100_000, 0))?;
     open.sync_all()?;
     File::open(mount.join("logged"))?.sync_all()?;
     fs::write(directory.join(LISTING), listing(mount)?)?;
+    let _kept = last(cluster)?;
     cluster.kill_all();
     Ok(())
 }

@@ -18,6 +18,7 @@ mod mounts;
 mod random;
 mod regions;
 mod release;
+mod s3;
 mod shell;
 mod skip;
 mod sources;

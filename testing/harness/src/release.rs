@@ -10,12 +10,16 @@ use crate::{cargo, shell};
 
 /// The commit of the first release. It has no format versions, and its wire protocol is refused.
 pub(crate) const FIRST: &str = "113c388";
+/// The first release with regions, at format version 19.
+pub(crate) const WITH_REGIONS: &str = "8815705";
+/// The first release with snapshots: 0.2.0, at format version 20.
+pub(crate) const WITH_SNAPSHOTS: &str = "973df6a1";
 /// The release whose API must keep working.
-pub(crate) const LATEST: &str = "8815705";
+pub(crate) const LATEST: &str = WITH_SNAPSHOTS;
 /// The releases from which a cluster is upgraded while it runs.
-pub(crate) const ROLLING: [&str; 2] = ["7debab5", LATEST];
+pub(crate) const ROLLING: [&str; 3] = ["7debab5", WITH_REGIONS, WITH_SNAPSHOTS];
 /// The releases that have a fixture.
-pub(crate) const ALL: [&str; 3] = [FIRST, ROLLING[0], LATEST];
+pub(crate) const ALL: [&str; 4] = [FIRST, ROLLING[0], WITH_REGIONS, WITH_SNAPSHOTS];
 const DIRECTORY: &str = "target/releases";
 
 /// The `mooseng` binary of a release: the one that `MOOSENG_BINARY_<commit>` names, or a debug build kept in `target/releases`.
@@ -49,6 +53,7 @@ fn build(root: &Path, commit: &str, binary: &Path) -> Result<()> {
     let source = source(root, commit)?;
     let target = source.path().join("target");
     let mut cargo = cargo::command(source.path(), &["build", "--locked", "--bin", "mooseng", "--target-dir"]);
+    cargo.envs([("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_INCREMENTAL", "0")]);
     shell::visible(cargo.arg(&target), cargo::BUILD_LIMIT)?;
     Ok(fs::rename(target.join("debug/mooseng"), binary)?)
 }

@@ -2,6 +2,7 @@
 //! version ([`crate::fixture`]).
 
 mod regions;
+mod snapshots;
 
 use std::fs;
 use std::path::Path;
@@ -31,13 +32,17 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         let data = context.options_for(number).data;
         let directory = data.parent().context("a data directory has a parent")?;
         let listing = fixture::unpack(&context.root, commit, directory)?;
-        let (checked, mut cluster) = if commit == release::LATEST {
+        let (checked, mut cluster) = if commit == release::WITH_REGIONS {
             let mut proxied = fixture::regions::start(&context.binary, directory)?;
             (regions::check(&mut proxied, directory, &listing), proxied.cluster)
         } else {
             let options = fixture::options(&context.binary, directory);
             let mut cluster = Cluster::start(&options)?;
-            (check(&mut cluster, &options.mount, commit, &listing), cluster)
+            let checked = match commit {
+                release::WITH_SNAPSHOTS => snapshots::check(&mut cluster, directory, &listing),
+                _ => check(&mut cluster, &options.mount, commit, &listing),
+            };
+            (checked, cluster)
         };
         checked.with_context(|| format!("data of {commit}\n{}", cluster.log_tails()))?;
         cluster.stop()?;
@@ -110,7 +115,10 @@ pub(super) fn raise_level(cluster: &Cluster) -> Result<()> {
 }
 
 fn expect_listing(mount: &Path, expected: &str) -> Result<()> {
-    let found = fixture::listing(mount)?;
+    expect_lines(&fixture::listing(mount)?, expected)
+}
+
+fn expect_lines(found: &str, expected: &str) -> Result<()> {
     if let Some((expected, found)) = expected.lines().zip(found.lines()).find(|(one, other)| one != other) {
         bail!("expected {expected}\n   found {found}");
     }

@@ -2,8 +2,6 @@
 //!
 //! It needs neither FUSE nor root, and no programs but coreutils.
 
-pub(super) mod s3;
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::time::Instant;
@@ -12,13 +10,13 @@ use anyhow::{Context as _, Result, ensure};
 use rustix::io::Errno;
 use serde_json::{Value, json};
 
-use self::s3::S3;
 use super::script::{self, Script};
 use super::testbed::LIMIT;
 use super::{Context, Outcome};
 use crate::chunks::Chunks;
 use crate::cluster::{Cluster, Options};
 use crate::random::Random;
+use crate::s3::{self, S3};
 use crate::status::Status;
 use crate::{metrics, mounts, wait};
 
@@ -131,7 +129,7 @@ fn files(pass: &mut Pass<'_>) -> Result<()> {
 fn listing(pass: &mut Pass<'_>) -> Result<()> {
     let expected = ["first-library", "first-s3"];
     let xml = String::from_utf8(pass.s3.get("/packed?list-type=2")?)?;
-    let keys = xml.split("<Key>").skip(1).filter_map(|rest| rest.split("</Key>").next());
+    let keys = s3::elements(&xml, "Key");
     ensure!(keys.eq(expected), "S3 lists {xml}");
     let library = pass.library()?;
     let mut entries: Vec<(String, u32)> = library.on_path("/packed", json!("read_dir"))?;
@@ -209,18 +207,11 @@ fn restart(pass: &mut Pass<'_>) -> Result<()> {
 
 /// Checks that the web view serves its page, and knows the chunkservers.
 pub(super) fn check_web_view(cluster: &Cluster) -> Result<()> {
-    let address = printed_address(cluster, "web view")?;
+    let address = cluster.printed_address("web view")?;
     let (status, page) = metrics::get(&address, "/")?;
     ensure!(status == 200 && page.contains("main.js"), "the web view answers {status}: {page}");
     wait::until(LIMIT, "the web view to show all chunkservers", || {
         let view: Value = serde_json::from_str(&metrics::get(&address, "/api/view")?.1)?;
         Ok(view["servers"].as_array().map(Vec::len) == Some(cluster.chunkservers() as usize))
     })
-}
-
-/// Returns the host and port in the URL that `up` has printed for a service.
-fn printed_address(cluster: &Cluster, service: &str) -> Result<String> {
-    let output = cluster.output()?;
-    let rest = output.lines().find_map(|line| line.trim().strip_prefix(service)?.strip_prefix(" http://"));
-    Ok(rest.with_context(|| format!("`up` names no {service}: {output}"))?.trim_end_matches('/').into())
 }

@@ -8,9 +8,9 @@ use anyhow::{Context as _, Result, ensure};
 
 use super::refused;
 use crate::cluster::{Cluster, Options};
+use crate::s3::S3;
 use crate::suite::Context;
 use crate::suite::unmounted::check_web_view;
-use crate::suite::unmounted::s3::S3;
 use crate::{shell, skip};
 
 const NOBODY: u32 = 65_534;

@@ -18,7 +18,7 @@ pub(super) fn check(regions: &mut Proxied, directory: &Path, listing: &str) -> R
     let (cell, home) = (Mirrored::at(regions, MIRRORED)?, regions.mount_point(HOME));
     cell.wait_until_used(regions, AWAY)?;
     expect_listing(&cell.directory(AWAY), &fs::read_to_string(directory.join(MIRROR_LISTING))?)?;
-    super::check(&mut regions.cluster, &home, release::LATEST, listing)?;
+    super::check(&mut regions.cluster, &home, release::WITH_REGIONS, listing)?;
 
     let content = fixture::pattern(30_000, 9);
     write_synced(&cell.directory(HOME).join("new"), &content)?;

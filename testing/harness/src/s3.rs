@@ -3,51 +3,70 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use hmac::{Hmac, Mac as _};
 use sha2::{Digest as _, Sha256};
 
-use super::printed_address;
 use crate::cluster::Cluster;
 use crate::shell;
-use crate::suite::testbed::LIMIT;
+use crate::tree::hex;
 
+const LIMIT: Duration = Duration::from_secs(120);
 const SIGNED_HEADERS: &str = "host;x-amz-content-sha256;x-amz-date";
 
 /// The gateway of `mooseng up`, and a key for the whole file system.
-pub(in crate::suite) struct S3 {
+pub(crate) struct S3 {
     address: String,
     access_key: String,
     secret_key: String,
+    days_behind: u32,
+}
+
+/// Creates a key for a user, with the command that `up` suggests. Returns the command's output.
+pub(crate) fn create_key(cluster: &Cluster, uid: u32) -> Result<String> {
+    shell::stdout(&mut cluster.mooseng(&["s3", "key", "create", "--export", "/", "--user", &uid.to_string()]))
+}
+
+/// Returns the text of each XML element with this name.
+pub(crate) fn elements<'a>(xml: &'a str, name: &'a str) -> impl Iterator<Item = &'a str> {
+    xml.split('<').filter_map(move |element| element.strip_prefix(name)?.strip_prefix('>'))
 }
 
 impl S3 {
-    /// Creates a key for a user, with the command that `up` suggests.
-    pub(in crate::suite) fn for_user(cluster: &Cluster, uid: u32) -> Result<Self> {
-        let id = uid.to_string();
-        let printed =
-            cluster.admin(&["s3", "key", "create", "--export", "/", "--user", &id, "--group", &id])?;
+    pub(crate) fn for_user(cluster: &Cluster, uid: u32) -> Result<Self> {
+        Self::with_key(cluster, &create_key(cluster, uid)?)
+    }
+
+    /// Signs for a gateway whose clock is behind.
+    pub(crate) fn backdated(self, days_behind: u32) -> Self {
+        Self { days_behind, ..self }
+    }
+
+    /// `printed` is the output of [`create_key`].
+    pub(crate) fn with_key(cluster: &Cluster, printed: &str) -> Result<Self> {
         let value = |name: &str| {
             printed.lines().find_map(|line| line.strip_prefix(name)).context("no key was printed")
         };
         Ok(Self {
-            address: printed_address(cluster, "S3 gateway")?,
+            address: cluster.printed_address("S3 gateway")?,
             access_key: value("AWS_ACCESS_KEY_ID=")?.into(),
             secret_key: value("AWS_SECRET_ACCESS_KEY=")?.into(),
+            days_behind: 0,
         })
     }
 
-    pub(in crate::suite) fn get(&self, target: &str) -> Result<Vec<u8>> {
+    pub(crate) fn get(&self, target: &str) -> Result<Vec<u8>> {
         self.request("GET", target, &[])
     }
 
-    pub(in crate::suite) fn put(&self, target: &str, body: &[u8]) -> Result<()> {
+    pub(crate) fn put(&self, target: &str, body: &[u8]) -> Result<()> {
         self.request("PUT", target, body).map(drop)
     }
 
     /// Returns the body of a successful response. `target` must be canonical: escaped, and with a sorted query.
-    pub(super) fn request(&self, method: &str, target: &str, body: &[u8]) -> Result<Vec<u8>> {
+    pub(crate) fn request(&self, method: &str, target: &str, body: &[u8]) -> Result<Vec<u8>> {
         let headers = self.signed_headers(method, target, body)?.replace('\n', "\r\n");
         // A response to HTTP/1.0 is not chunked, and ends with the connection.
         let head = format!("{method} {target} HTTP/1.0\r\n{headers}content-length:{}\r\n\r\n", body.len());
@@ -69,7 +88,8 @@ impl S3 {
 
     /// Returns the signed headers and the authorization, each with a newline.
     fn signed_headers(&self, method: &str, target: &str, body: &[u8]) -> Result<String> {
-        let time = shell::stdout(Command::new("date").args(["-u", "+%Y%m%dT%H%M%SZ"]))?;
+        let date = format!("--date={} days ago", self.days_behind);
+        let time = shell::stdout(Command::new("date").args(["-u", &date, "+%Y%m%dT%H%M%SZ"]))?;
         let time = time.trim();
         let (day, _) = time.split_once('T').context("`date` printed no time")?;
         let scope = format!("{day}/us-east-1/s3/aws4_request");
@@ -91,8 +111,4 @@ impl S3 {
 
 fn sign(key: Vec<u8>, text: &str) -> Result<Vec<u8>> {
     Ok(Hmac::<Sha256>::new_from_slice(&key)?.chain_update(text).finalize().into_bytes().to_vec())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    hex_simd::encode_to_string(bytes, hex_simd::AsciiCase::Lower)
 }
