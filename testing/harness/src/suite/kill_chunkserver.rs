@@ -1,13 +1,16 @@
 //! Kills one chunkserver during a long write and another during a long read. Neither caller may see an error or wait
 //! for a timeout.
 
+use std::fs::File;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 
-use super::stream::{self, StreamResult};
+use super::stream::{self, MIB, StreamResult};
+use super::testbed::write_synced;
 use super::{Context, Outcome};
 use crate::cluster::Cluster;
+use crate::random::Random;
 use crate::stall::Timeout;
 
 /// The limit for any call in a timed run. Calls usually take a fraction of a second.
@@ -35,7 +38,37 @@ pub(super) fn run(context: &Context) -> Result<Outcome> {
         stream::read(&second, mib, || cluster.kill("chunkserver-2")).with_context(|| cluster.log_tails())?;
     expect_no_stall(&cluster, "read", &back)?;
     expect_hash("the file read while a chunkserver died", &written, &back)?;
+    cluster.stop()?;
+    cluster.launch()?;
+    read_through_sockets(&mut cluster).with_context(|| cluster.log_tails())?;
     Ok(Outcome::Passed)
+}
+
+/// Kills the server that a reader uses. The reads above are short-circuited, and so hardly notice a server's death. These
+/// go backwards, because read-ahead would meet the dead connection in their place.
+fn read_through_sockets(cluster: &mut Cluster) -> Result<()> {
+    const PIECES: usize = 16;
+    let (path, content) =
+        (cluster.mount_point().join("read-remotely"), Random::seeded(3).bytes(PIECES * MIB));
+    write_synced(&path, &content)?;
+    cluster.remount_with("local_reads", "false")?;
+    let file = File::open(&path)?;
+    for (number, piece) in content.chunks(MIB).enumerate().rev() {
+        if number == PIECES / 2 {
+            cluster.kill(&most_read_server(cluster)?)?;
+        }
+        let read = stream::read_window(&file, (number * MIB) as u64, 4096)?;
+        ensure!(read == piece[..4096], "MiB {number} has other content");
+    }
+    Timeout::Request.expect_none(cluster.data()).context("the remote read")
+}
+
+fn most_read_server(cluster: &Cluster) -> Result<String> {
+    let mut reads = Vec::new();
+    for name in (1..=cluster.chunkservers()).map(|number| format!("chunkserver-{number}")) {
+        reads.extend(cluster.scrape(&name)?.requests().remove("ReadChunk").map(|count| (count, name)));
+    }
+    Ok(reads.into_iter().max().context("no server was read from")?.1)
 }
 
 fn expect_no_stall(cluster: &Cluster, what: &str, streamed: &StreamResult) -> Result<()> {
