@@ -24,6 +24,7 @@ const HISTORIES_PER_STEP: u64 = 25_000;
 /// A check's parameters.
 pub(super) struct Context<'a> {
     pub(super) root: &'a Path,
+    pub(super) cores: usize,
     pub(super) steps: &'a [String],
     pub(super) variables: Vec<(&'static str, String)>,
     /// Tests with these words in their names cannot run on this machine.
@@ -69,6 +70,9 @@ impl Context<'_> {
 /// The tests of all crates but the simulator. A step is a crate.
 fn unit(context: &Context<'_>) -> Result<Outcome> {
     let mut command = context.tests();
+    // The tests that start daemons mostly wait.
+    let threads = (2 * context.cores).to_string();
+    command.env("NEXTEST_TEST_THREADS", &threads).env("RUST_TEST_THREADS", &threads);
     if context.steps.is_empty() {
         command.args(["--workspace", "--exclude=mooseng-sim"]);
     }

@@ -17,6 +17,10 @@ use crate::{cargo, skip, wait};
 
 const PORTS_PER_LANE: u16 = 200;
 
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}
+
 pub(super) struct Runner<'a> {
     root: &'a Path,
     args: &'a TestArgs,
@@ -61,10 +65,9 @@ impl<'a> Runner<'a> {
             }
         }
         let binary = self.summary.time(format!("build for {}", stage.name), || self.build(&jobs))?;
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let jobs = jobs.into_iter().map(|job| (job.usage(), job)).collect();
         self.summary.time(stage.name.clone(), || {
-            lanes::run(jobs, cores, |job, lane| {
+            lanes::run(jobs, cores(), |job, lane| {
                 self.summary.record(job, || self.run_job(job, binary.as_deref(), lane));
             });
         });
@@ -94,6 +97,7 @@ impl<'a> Runner<'a> {
         let outcome = match job.work {
             Work::Check(check) => (check.run)(&checks::Context {
                 root: self.root,
+                cores: cores(),
                 steps: &job.steps,
                 variables: job.load.variables(self.args.seed),
                 markers: self.missing.test_markers(),
