@@ -186,11 +186,11 @@ fn failures(pass: &mut Pass<'_>) -> Result<()> {
     let library = pass.library()?;
     let leader =
         |cluster: &Cluster| Status::query(cluster.mooseng(&[]))?.leader.context("there is no leader");
-    let mut holdings = Vec::new();
+    let mut copies = Vec::new();
     for name in (1..=CHUNKSERVERS).map(|number| format!("chunkserver-{number}")) {
-        holdings.push((pass.cluster.scrape(&name)?.sum(metrics::COPIES)?, name));
+        copies.push((pass.cluster.scrape(&name)?.sum(metrics::COPIES)?, name));
     }
-    let (_, fullest) = holdings.iter().max().context("there is no chunkserver")?;
+    let (_, fullest) = copies.iter().max().context("there is no chunkserver")?;
     pass.cluster.kill(&leader(&pass.cluster)?)?;
     pass.cluster.kill(fullest)?;
     pass.write_all(&library, "second")?;
