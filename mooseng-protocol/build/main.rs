@@ -1,4 +1,5 @@
 //! Generates the modules `pb` and `schema` without an installed protoc, and lists the gRPC methods for `grpc/method.rs`.
+#![expect(clippy::print_stdout, reason = "a build script gives Cargo its instructions there")]
 
 mod growth;
 
