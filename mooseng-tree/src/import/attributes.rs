@@ -13,7 +13,7 @@ use mooseng_client::filesystem::{Acl, AclKind, InodeFlags, Metadata, XattrMode};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags};
 use rustix::process::{getegid, geteuid, getgroups};
 
-use super::item::Item;
+use super::item::{Item, repeats_mode};
 use super::job::Job;
 use crate::attributes::{
     Attributes, SET_ID, Target, Xattrs, if_permitted, if_present, read_xattrs, xattr_names,
@@ -67,11 +67,7 @@ impl Selection {
             if_present(xattr_names(&source))?.into_iter().flatten().partition(|name| is_portable(name));
         let mut xattrs = read_xattrs(&source, names)?;
         xattrs.extend(item.acls.clone());
-        // MooseFS stores an ACL that only repeats the mode.
-        xattrs.retain(|name, value| {
-            name != AclKind::Access.attribute()
-                || !Acl::parse(value).is_ok_and(|acl| acl.is_none_or(|acl| acl.is_minimal()))
-        });
+        xattrs.retain(|name, value| !repeats_mode(name, value));
         let mut kept = Attributes::new(&item.stat, item.stat.mode(), xattrs);
         if !geteuid().is_root() {
             kept.uid = kept.uid.filter(|uid| *uid == geteuid().as_raw());

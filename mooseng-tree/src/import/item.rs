@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result, ensure};
 use mooseng_client::FileSystem;
-use mooseng_client::filesystem::{FileKind, Metadata};
+use mooseng_client::filesystem::{Acl, AclKind, FileKind, Metadata};
 use rustix::fs::FileType;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -74,6 +74,17 @@ pub(super) fn fingerprint(copy: &Metadata) -> u64 {
     ])
 }
 
+/// Whether an attribute is an ACL that says no more than the mode. A MooseFS mount shows one for as long as it caches it.
+pub(super) fn repeats_mode(name: &[u8], value: &[u8]) -> bool {
+    name == AclKind::Access.attribute()
+        && Acl::parse(value).is_ok_and(|acl| acl.is_none_or(|acl| acl.is_minimal()))
+}
+
+fn acl_hash(acls: &Xattrs) -> u64 {
+    let effective = acls.iter().filter(|(name, value)| !repeats_mode(name, value));
+    effective.fold(0, |sum, (name, value)| sum ^ xxh3_64(&[&name[..], value].concat()))
+}
+
 impl Item<'_> {
     /// Returns its path below the source and the destination.
     pub(super) fn path(&self) -> PathBuf {
@@ -124,7 +135,7 @@ impl Item<'_> {
     }
 
     pub(super) fn acl_hash(&self) -> u64 {
-        self.acls.iter().fold(0, |sum, (name, value)| sum ^ xxh3_64(&[&name[..], value].concat()))
+        acl_hash(&self.acls)
     }
 
     /// Whether its name leads to the recorded copy.
@@ -156,5 +167,19 @@ impl Item<'_> {
             .chain(self.copy.map(|copy| Key::Copy(copy.inode.raw())))
             .chain(self.record.as_ref().map(|record| Key::Copy(record.inode)))
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn access_acl_that_repeats_the_mode_is_no_change() {
+        let entries = [0x01, 0x04, 0x20].map(|tag| [tag, 0, 4, 0, 0xff, 0xff, 0xff, 0xff]);
+        let minimal = [&[2, 0, 0, 0], entries.as_flattened()].concat();
+        let hash = |kind: AclKind| acl_hash(&[(kind.attribute().to_vec(), minimal.clone())].into());
+        assert_eq!(hash(AclKind::Access), acl_hash(&Xattrs::new()));
+        assert_ne!(hash(AclKind::Default), acl_hash(&Xattrs::new()));
     }
 }
