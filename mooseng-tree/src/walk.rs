@@ -6,10 +6,11 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use rayon::{ThreadPool, ThreadPoolBuilder};
 use rustix::fs::{Mode, OFlags, RawDir};
 use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
 
 use crate::directory::Directory;
 
@@ -19,12 +20,29 @@ const BATCH: usize = 512;
 const LISTING_BYTES: usize = 32 << 10;
 /// A waiting thread takes on other directories, so its stack outgrows the depth of the tree.
 const STACK_BYTES: usize = 256 << 20;
+/// A single thread waits for no other, so its stack follows the depth of the tree.
+const SINGLE_STACK_BYTES: usize = 32 << 20;
 
-/// Starts the threads of a walk.
+/// Starts the threads of a walk, or fewer if the process may not reserve their stacks.
 pub(crate) fn pool(threads: usize) -> Result<ThreadPool> {
     // Each directory in progress takes up to three descriptors.
     mooseng_env::daemon::raise_open_files();
-    Ok(ThreadPoolBuilder::new().num_threads(threads).stack_size(STACK_BYTES).build()?)
+    let start = |threads, stack| ThreadPoolBuilder::new().num_threads(threads).stack_size(stack).build();
+    let threads = threads.min(affordable_stacks());
+    if threads > 0
+        && let Ok(pool) = start(threads, STACK_BYTES)
+    {
+        return Ok(pool);
+    }
+    start(1, SINGLE_STACK_BYTES)
+        .context("cannot start a thread: check the limits on memory and processes in `ulimit -a`")
+}
+
+/// Returns how many stacks fit into a quarter of the memory that `ulimit` allows.
+fn affordable_stacks() -> usize {
+    let limit =
+        [Resource::As, Resource::Data].into_iter().filter_map(|resource| getrlimit(resource).current).min();
+    limit.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX) / 4 / STACK_BYTES
 }
 
 /// Passes all names in a directory to `visit`, and stops at its first error.

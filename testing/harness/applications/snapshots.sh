@@ -110,6 +110,18 @@ restore() {
     rm -r r
 }
 
+# Login nodes and batch jobs limit the address space.
+limited_memory() {
+    mkdir -p m/d
+    echo one >m/d/f
+    for kib in 900000 4194304; do
+        (ulimit -v $kib && mooseng clone m copy-of-m)
+        diff -r m copy-of-m
+        rm -r copy-of-m
+    done
+    rm -r m
+}
+
 schedule() {
     mkdir s
     mooseng snapshot schedule s --every 1s --last 2
