@@ -71,8 +71,13 @@ fn copy_profiles(root: &Path, source: &Path) -> Result<()> {
 }
 
 fn document(source: &Path, target: &Path) -> Result<PathBuf> {
+    let packages = CRATES.map(|name| format!("--package=mooseng-{name}"));
+    // Cargo would take a crate of the other tree for this one's, if their versions are equal.
+    shell::stdout(
+        cargo::command(source, &["clean", "--locked", "--target-dir"]).arg(target).args(&packages),
+    )?;
     let mut doc = cargo::command(source, &["doc", "--locked", "--no-deps", "--lib", "--target-dir"]);
-    doc.arg(target).args(CRATES.map(|name| format!("--package=mooseng-{name}")));
+    doc.arg(target).args(&packages);
     shell::visible(doc.env("RUSTC_BOOTSTRAP", "1").env("RUSTDOCFLAGS", RUSTDOCFLAGS), cargo::BUILD_LIMIT)?;
     Ok(target.join("doc"))
 }
