@@ -90,8 +90,16 @@ fn generate(
     // prost writes no file if all types are unchanged.
     fs::write(out.join(GENERATED), "")?;
     grown.compile_fds(current)?;
-    // A definition hides the import of the same name.
-    let mut code = format!("pub use {pb}::*;\n{}", fs::read_to_string(out.join(GENERATED))?);
+    let mut code = fs::read_to_string(out.join(GENERATED))?;
+    let frozen_code = fs::read_to_string(out.join("pb.rs"))?;
+    // prost puts the `oneof`s of a message into a module of the message's name.
+    let modules = frozen_code.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(" {"));
+    let is_shared = |module: &&str| {
+        growth.unchanged.iter().any(|name| name.eq_ignore_ascii_case(&module.replace('_', "")))
+    };
+    for name in growth.unchanged.iter().map(String::as_str).chain(modules.filter(is_shared)) {
+        code += &format!("pub use {pb}::{name};\n");
+    }
     for name in &growth.grown_messages {
         let frozen = format!("{pb}::{name}");
         code += &conversion(&frozen, name);
