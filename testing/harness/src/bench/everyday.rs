@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn source_reports_inline_share_and_detects_corruption() {
+    fn source_reports_inline_share_and_detects_corruption_needs_git() {
         let (origin, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         for (name, size) in [(".gitignore", 1), ("a", 4096), ("b", 4097), ("c", 1)] {
             fs::write(origin.path().join(name), vec![b'*'; size]).unwrap();

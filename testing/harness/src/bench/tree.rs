@@ -211,7 +211,7 @@ mod tests {
     use crate::bench::target::Plain;
 
     #[test]
-    fn tiny_run_records_every_figure() {
+    fn tiny_run_records_every_figure_needs_git() {
         let (scratch, directory) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let mut report = Report::new(Vec::new());
         let mut target = Plain::new(directory.path()).unwrap();
