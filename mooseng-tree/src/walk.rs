@@ -66,6 +66,8 @@ pub(crate) fn batches(directory: &Directory, mut visit: impl FnMut(&[OsString]) 
             batch.clear();
         }
     }
+    // The visit may descend far, and each level would keep this descriptor.
+    drop(listing);
     if batch.is_empty() { Ok(()) } else { visit(&batch) }
 }
 
@@ -83,6 +85,24 @@ pub(crate) fn open_source(path: &Path) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn last_batch_is_visited_with_the_listing_closed() {
+        let scratch = tempfile::tempdir().unwrap();
+        let path = scratch.path().canonicalize().unwrap();
+        File::create(path.join("file")).unwrap();
+        let descriptors = || {
+            let open = std::fs::read_dir("/proc/self/fd").unwrap().flatten();
+            open.filter(|entry| entry.path().read_link().is_ok_and(|target| target == path)).count()
+        };
+        let (directory, mut during) = (Directory::open(&path).unwrap(), None);
+        let count = |_: &[OsString]| {
+            during = Some(descriptors());
+            Ok(())
+        };
+        batches(&directory, count).unwrap();
+        assert_eq!(during, Some(descriptors()));
+    }
 
     #[test]
     fn batches_are_bounded_and_have_each_name_once() {
