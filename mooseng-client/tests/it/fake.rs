@@ -115,7 +115,9 @@ impl World {
     /// Creates a cluster with a root directory and this many chunkservers.
     pub(crate) fn new(servers: u32) -> Arc<Self> {
         let mut state = State { next: 100, ..State::default() };
-        let root = pb::Attr { inode: 1, kind: 4, mode: 0o755, nlink: 2, ..Default::default() };
+        // The kernel checks permissions on a mount, and the tests may run as any user.
+        let uid = rustix::process::geteuid().as_raw();
+        let root = pb::Attr { inode: 1, kind: 4, mode: 0o755, uid, nlink: 2, ..Default::default() };
         state.nodes.insert(1, Node { attr: root, ..Node::default() });
         let world = Arc::new(Self(Mutex::new(state)));
         for id in 1..=servers {
