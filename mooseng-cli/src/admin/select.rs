@@ -38,8 +38,18 @@ pub(super) fn select(kind: &str, nodes: &[(u64, &str)], word: &str) -> anyhow::R
     }
 }
 
+/// Returns the number that a name ends in, unless its last digits are random.
 fn trailing_number(name: &str) -> Option<u64> {
+    if has_random_suffix(name) {
+        return None;
+    }
     name[name.trim_end_matches(|letter: char| letter.is_ascii_digit()).len()..].parse().ok()
+}
+
+/// Whether a name has the form of a chunkserver's default name: the host's name and six hexadecimal digits.
+fn has_random_suffix(name: &str) -> bool {
+    name.rsplit_once('-')
+        .is_some_and(|(_, suffix)| suffix.len() == 6 && suffix.bytes().all(|digit| digit.is_ascii_hexdigit()))
 }
 
 #[cfg(test)]
@@ -58,6 +68,17 @@ mod tests {
         }
         for word in ["4", "cs", "id:9", ""] {
             assert!(select(word).unwrap_err().contains("unknown chunkserver"), "{word}");
+        }
+    }
+
+    #[test]
+    fn random_suffix_of_a_default_name_is_no_number() {
+        for other in ["store1-963ee1", "store2-000001", "store-a00001"] {
+            let nodes = [(1, "moose1-2c574c"), (2, other)];
+            assert_eq!(select("chunkserver", &nodes, "1").unwrap(), 1, "{other}");
+        }
+        for other in ["store1", "store-01", "rack-abcdef1"] {
+            assert!(select("chunkserver", &[(1, "moose1-2c574c"), (2, other)], "1").is_err(), "{other}");
         }
     }
 }
