@@ -245,10 +245,10 @@ fn check_balance(servers: &[Server], goal: &str, wanted: &[f64]) {
 
 /// Checks the shares when these writers take turns.
 fn check_balance_of(writers: &[Option<Place<'_>>], servers: &[Server], goal: &str, wanted: &[f64]) {
-    const PLACEMENTS: u64 = 100_000;
+    let placements = if std::env::var_os("MOOSENG_TEST_FULL").is_some() { 100_000 } else { 20_000 };
     let mut given = vec![0.0; servers.len()];
     let mut copies = 0.0;
-    for (seed, writer) in (0..PLACEMENTS).zip(writers.iter().cycle()) {
+    for (seed, writer) in (0..placements).zip(writers.iter().cycle()) {
         for server in ids(&choose_near(*writer, servers, goal, seed)) {
             given[server as usize] += 1.0;
             copies += 1.0;
