@@ -7,6 +7,7 @@ mod lanes;
 mod prerequisites;
 mod progress;
 mod runner;
+mod simulator;
 mod summary;
 mod tiers;
 

@@ -1,6 +1,5 @@
 //! The checks that need no cluster: the crates' tests, the simulator, and builds in other configurations.
 
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -8,23 +7,23 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
+use super::job::Load;
+use super::simulator;
 use crate::cargo::{self, BUILD_LIMIT};
 use crate::suite::Usage::{AllCores, Exclusive};
 use crate::suite::{Outcome, Usage};
 use crate::{api, fuzz, shell};
 
 /// Ends a hang, also with the large loads.
-const LIMIT: Duration = Duration::from_mins(120);
-/// How long `explore` simulates fresh seeds. The simulator's tests use fixed seeds, so they are deterministic.
-const EXPLORE_TIME: &str = "300s";
-/// Each step of `histories` has its own seeds.
-pub(super) const HISTORY_STEPS: RangeInclusive<u64> = 1..=4;
-const HISTORIES_PER_STEP: u64 = 25_000;
+pub(super) const LIMIT: Duration = Duration::from_mins(120);
+/// Cargo's default for tests. It shares its build with `dev`.
+pub(super) const TEST_PROFILE: &str = "test";
 
 /// A check's parameters.
 pub(super) struct Context<'a> {
     pub(super) root: &'a Path,
     pub(super) cores: usize,
+    pub(super) load: Load,
     pub(super) steps: &'a [String],
     pub(super) variables: Vec<(&'static str, String)>,
     /// Tests with these words in their names cannot run on this machine.
@@ -40,10 +39,10 @@ pub(super) struct Check {
 /// Those that compile are exclusive, because a compiler would starve a suite.
 pub(super) const CHECKS: &[Check] = &[
     Check { name: "unit", usage: AllCores, run: unit },
-    Check { name: "shapes", usage: AllCores, run: shapes },
-    Check { name: "simulator", usage: AllCores, run: simulator },
-    Check { name: "explore", usage: AllCores, run: explore },
-    Check { name: "histories", usage: AllCores, run: histories },
+    Check { name: "shapes", usage: AllCores, run: |context| simulator::shapes(context).map(passed) },
+    Check { name: "simulator", usage: AllCores, run: |context| simulator::tests(context).map(passed) },
+    Check { name: "explore", usage: AllCores, run: |context| simulator::explore(context).map(passed) },
+    Check { name: "histories", usage: AllCores, run: |context| simulator::histories(context).map(passed) },
     Check { name: "doc", usage: Exclusive, run: doc },
     Check { name: "rustdoc", usage: Exclusive, run: rustdoc },
     Check { name: "bare_client", usage: Exclusive, run: bare_client },
@@ -58,9 +57,12 @@ fn passed((): ()) -> Outcome {
 
 impl Context<'_> {
     /// Returns the command that runs the crates' tests. Both runners accept the same selections.
-    fn tests(&self) -> Command {
-        let runner: &[&str] =
-            if shell::has_program("cargo-nextest") { &["nextest", "run"] } else { &["test"] };
+    pub(super) fn tests(&self, profile: &str) -> Command {
+        let runner: &[&str] = if shell::has_program("cargo-nextest") {
+            &["nextest", "run", "--cargo-profile", profile]
+        } else {
+            &["test", "--profile", profile]
+        };
         let mut command = cargo::command(self.root, runner);
         command.args(["--tests", "--no-fail-fast"]).envs(self.variables.iter().cloned());
         command
@@ -69,7 +71,7 @@ impl Context<'_> {
 
 /// The tests of all crates but the simulator. A step is a crate.
 fn unit(context: &Context<'_>) -> Result<Outcome> {
-    let mut command = context.tests();
+    let mut command = context.tests(TEST_PROFILE);
     // The tests that start daemons mostly wait.
     let threads = (2 * context.cores).to_string();
     command.env("NEXTEST_TEST_THREADS", &threads).env("RUST_TEST_THREADS", &threads);
@@ -85,35 +87,6 @@ fn unit(context: &Context<'_>) -> Result<Outcome> {
         [] => Outcome::Passed,
         markers => Outcome::Skipped(format!("the tests named {}; the rest passed", markers.join(" or "))),
     })
-}
-
-/// One simulated run of each cluster shape.
-fn shapes(context: &Context<'_>) -> Result<Outcome> {
-    shell::visible(context.tests().args(["--package=mooseng-sim", "worlds::first_seed"]), LIMIT).map(passed)
-}
-
-/// All tests of the simulator, with its directed scenarios.
-fn simulator(context: &Context<'_>) -> Result<Outcome> {
-    shell::visible(context.tests().arg("--package=mooseng-sim"), LIMIT).map(passed)
-}
-
-/// Runs the simulator on fresh seeds. It prints the first seed and how to reproduce a failure.
-fn explore(context: &Context<'_>) -> Result<Outcome> {
-    let mut explore = Command::new(cargo::build_debug(context.root, "explore")?);
-    shell::visible(explore.args(["--for", EXPLORE_TIME, "--quiet"]), LIMIT).map(passed)
-}
-
-/// Runs random histories of shared directories. The simulator's tests run the first few hundred.
-fn histories(context: &Context<'_>) -> Result<Outcome> {
-    let parse = |step: &String| step.parse().ok().filter(|step| HISTORY_STEPS.contains(step));
-    let steps: Option<Vec<u64>> = context.steps.iter().map(parse).collect();
-    let steps = steps.with_context(|| format!("the steps are {HISTORY_STEPS:?}"))?;
-    let explore = cargo::build_debug(context.root, "explore")?;
-    for step in HISTORY_STEPS.filter(|step| steps.is_empty() || steps.contains(step)) {
-        let seeds = format!("{}..{}", (step - 1) * HISTORIES_PER_STEP, step * HISTORIES_PER_STEP);
-        shell::visible(Command::new(&explore).args(["--shared", "--seeds", &seeds, "--first"]), LIMIT)?;
-    }
-    Ok(Outcome::Passed)
 }
 
 /// The examples in the crates' documentation.

@@ -98,6 +98,7 @@ impl<'a> Runner<'a> {
             Work::Check(check) => (check.run)(&checks::Context {
                 root: self.root,
                 cores: cores(),
+                load: job.load,
                 steps: &job.steps,
                 variables: job.load.variables(self.args.seed),
                 markers: self.missing.test_markers(),

@@ -1,33 +1,36 @@
-//! The checks of each tier. A list begins with its longest checks, so that the lanes end together.
+//! The checks of each tier. A list begins with its longest checks, so that the lanes end together. `NAME:STEP,STEP` selects
+//! some steps of a check.
 
 use std::fmt;
 
 use anyhow::Result;
 
-use super::checks::HISTORY_STEPS;
 use super::job::{Job, Load};
+use super::simulator::HISTORY_STEPS;
 use crate::{release, stall};
 
 /// `cargo xtask test`. These need no root, no download and no git history.
 const QUICK: &str = "unit shapes smoke erasure_coding kill_all unmounted classes";
 
 /// What CI adds for every commit.
-const SAFETY: &str = "simulator two_mounts release_data failover power_cuts crate_builds";
+const SAFETY: &str = "simulator:seeds,scenarios two_mounts release_data failover power_cuts crate_builds";
 
 /// The first shards of the long tier: the other checks with small loads and fixed seeds. CI runs one of them.
-const ROTATION: [&str; 3] = [
-    "applications fsx bit_rot signals shard_loss killed_mounts copy_range regions cells outages heal health join \
-     sparse dead_mount input counts",
+const ROTATION: [&str; 5] = [
+    "applications fsx signals copy_range regions outages join sparse input",
     "s3 surviving_mount snapshots differential library acl backups membership pjdfstest mirrors procedures locks \
      small_files package usage prometheus cli soak",
     "restored upgrade full_disk full_masters grpc shared_dirs migration restart web handles tls exports bad_start \
-     kill_chunkserver doc rustdoc bare_client",
+     kill_chunkserver",
+    "bit_rot shard_loss killed_mounts cells heal health dead_mount counts",
+    "simulator:schedules,determinism doc rustdoc bare_client",
 ];
 
 /// The shards with large loads. Each should take about ten minutes on two cores.
 const LARGE: &[&str] = &[
     "unit shapes",
-    "simulator",
+    "simulator:seeds,determinism,schedules",
+    "simulator:scenarios",
     "applications",
     "two_mounts killed_mounts signals outages locks",
     "fsx copy_range smoke kill_all unmounted sparse handles",
@@ -66,7 +69,11 @@ impl fmt::Display for Stage {
 }
 
 fn jobs(names: &str, load: Load) -> Result<Vec<Job>> {
-    names.split_whitespace().map(|name| Job::new(name, load)).collect()
+    let job = |word: &str| match word.split_once(':') {
+        Some((name, steps)) => Ok(Job::new(name, load)?.with_steps(&steps.split(',').collect::<Vec<_>>())),
+        None => Job::new(word, load),
+    };
+    names.split_whitespace().map(job).collect()
 }
 
 pub(super) fn quick() -> Result<Stage> {
@@ -102,6 +109,7 @@ mod tests {
     use crate::suite::SUITES;
     use crate::suite::tools::PROGRAMS;
     use crate::test::job::Work;
+    use crate::test::simulator;
 
     fn long_tier() -> Vec<Job> {
         shards().unwrap().into_iter().flat_map(|shard| shard.jobs).collect()
@@ -135,6 +143,22 @@ mod tests {
         let left = Work::all().map(Work::name).filter(|name| reached.iter().all(|job| job.name() != *name));
         let longest = ["api", "explore", "fuzz", "histories", "regions_packets", "rolling_upgrade"];
         assert_eq!(left.collect::<BTreeSet<_>>(), longest.into());
+    }
+
+    #[test]
+    fn divided_check_has_each_step_once_with_each_load() {
+        let jobs = long_tier();
+        let divided = jobs.iter().filter(|job| !job.steps.is_empty()).map(Job::name);
+        // The steps of the other two come from their own lists.
+        assert_eq!(divided.collect::<BTreeSet<_>>(), ["histories", "rolling_upgrade", "simulator"].into());
+        let mut expected = simulator::steps();
+        expected.sort_unstable();
+        for load in [Load::Small, Load::Large] {
+            let parts = jobs.iter().filter(|job| job.name() == "simulator" && job.load == load);
+            let mut steps: Vec<_> = parts.flat_map(|job| &job.steps).collect();
+            steps.sort_unstable();
+            assert_eq!(steps, expected, "{load:?}");
+        }
     }
 
     #[test]

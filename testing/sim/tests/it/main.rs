@@ -3,6 +3,7 @@
 
 mod bugs;
 mod delegated_ops;
+mod determinism;
 mod leases;
 mod seeds;
 mod shared_dirs;

@@ -168,17 +168,3 @@ fn regression_seeds_pass() {
     let worlds: Vec<_> = kept.map(|(seed, shape)| (*seed, *shape, run(*seed, *shape, None))).collect();
     assert_no_violation(&worlds);
 }
-
-#[test]
-fn seed_determines_the_trace() {
-    let seeds = if is_full_run() { 5 } else { 2 };
-    for shape in Shape::ALL {
-        let traces: Vec<_> = (1..=seeds).map(|seed| run(seed, shape, None).trace).collect();
-        let again: Vec<_> = (1..=seeds).map(|seed| run(seed, shape, None).trace).collect();
-        assert_eq!(traces, again);
-        let mut different = traces.clone();
-        different.sort_unstable();
-        different.dedup();
-        assert_eq!(different.len(), traces.len(), "two seeds gave the same trace");
-    }
-}
