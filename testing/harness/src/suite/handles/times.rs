@@ -30,12 +30,12 @@ pub(super) fn run(cluster: &Cluster) -> Result<()> {
     ["listed", "read", "restored"].iter().try_for_each(|name| set_old(&top.join(name)))?;
     fs::read(top.join("read"))?;
     ensure!(atime(&top.join("read"))? == old, "a default mount updates access times");
-    // The ctime may advance once more at write-back.
     shell::stdout(cluster.mooseng(&["sync"]).arg(top))?;
-    let changed = ctime(&top.join("read"))?;
 
     let reader = ExtraMount::start(cluster, "relatime", "relatime = true")?;
     let there = |name: &str| reader.point().join(name);
+    // The ctime may advance once more at write-back, and the writer's kernel may still have the earlier one.
+    let changed = ctime(&there("read"))?;
     fs::read(there("restored"))?;
     set_old(&there("restored"))?;
     ensure!(fs::read_dir(there("listed"))?.count() == 0, "the directory has entries");
