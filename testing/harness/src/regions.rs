@@ -24,6 +24,8 @@ use crate::{shell, wait};
 pub(crate) const REGIONS: [&str; 3] = ["east", "west", "north"];
 pub(crate) const RTT: Duration = Duration::from_millis(100);
 const COMMAND_LIMIT: Duration = Duration::from_secs(90);
+/// Ends only a hang. With a large load, a busy machine needs minutes to carry the data between regions.
+const TRANSFER_LIMIT: Duration = Duration::from_secs(600);
 const STATE_LIMIT: Duration = Duration::from_secs(120);
 
 /// A region's number, counted from 1.
@@ -62,6 +64,12 @@ pub(crate) trait Stretched {
     /// Runs a command that must succeed.
     fn run(&self, region: &str, args: &[&str]) -> Result<String> {
         shell::stdout_within(self.mooseng(region).args(args), COMMAND_LIMIT)
+    }
+
+    /// Runs `mooseng sync --remote` on a directory of the mount in `region`.
+    fn sync_remote(&self, region: &str, directory: &Path) -> Result<()> {
+        let mut sync = self.mooseng(region);
+        shell::stdout_within(sync.args(["sync", "--remote"]).arg(directory), TRANSFER_LIMIT).map(drop)
     }
 
     /// Runs a command that must fail with a message that contains `reason`.

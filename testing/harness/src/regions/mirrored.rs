@@ -84,9 +84,8 @@ impl Mirrored {
 
     /// Runs `mooseng sync --remote` on the mount of the primary's region.
     pub(crate) fn sync_remote(&self, regions: &dyn Stretched, primary: &str) -> Result<()> {
-        let done = regions.run(primary, &["sync", "--remote", &self.directory(primary).to_string_lossy()]);
-        done.map(drop)
-            .with_context(|| regions.run(primary, &["mirror", "status", &self.path]).unwrap_or_default())
+        let done = regions.sync_remote(primary, &self.directory(primary));
+        done.with_context(|| regions.run(primary, &["mirror", "status", &self.path]).unwrap_or_default())
     }
 
     pub(crate) fn status(&self, regions: &dyn Stretched, region: &str) -> Result<MirrorStatus> {

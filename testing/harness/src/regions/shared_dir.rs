@@ -81,8 +81,8 @@ impl SharedDir {
 
     /// Runs `mooseng sync --remote` on the mount of a region.
     pub(crate) fn sync_remote(&self, regions: &Proxied, region: &str) -> Result<()> {
-        let done = regions.run(region, &["sync", "--remote", &self.directory(region).to_string_lossy()]);
-        done.map(drop).with_context(|| regions.run(region, &["cell", "list"]).unwrap_or_default())
+        let done = regions.sync_remote(region, &self.directory(region));
+        done.with_context(|| regions.run(region, &["cell", "list"]).unwrap_or_default())
     }
 
     pub(crate) fn status(&self, regions: &Proxied, region: &str) -> Result<MemberStatus> {
