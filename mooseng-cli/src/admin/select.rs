@@ -46,10 +46,13 @@ fn trailing_number(name: &str) -> Option<u64> {
     name[name.trim_end_matches(|letter: char| letter.is_ascii_digit()).len()..].parse().ok()
 }
 
-/// Whether a name has the form of a chunkserver's default name: the host's name and six hexadecimal digits.
+/// Whether a name ends in six hexadecimal digits, as a chunkserver's default name does. Decimal ones may be a number.
 fn has_random_suffix(name: &str) -> bool {
-    name.rsplit_once('-')
-        .is_some_and(|(_, suffix)| suffix.len() == 6 && suffix.bytes().all(|digit| digit.is_ascii_hexdigit()))
+    name.rsplit_once('-').is_some_and(|(_, suffix)| {
+        suffix.len() == 6
+            && suffix.bytes().all(|digit| digit.is_ascii_hexdigit())
+            && suffix.bytes().any(|digit| digit.is_ascii_lowercase())
+    })
 }
 
 #[cfg(test)]
@@ -73,11 +76,11 @@ mod tests {
 
     #[test]
     fn random_suffix_of_a_default_name_is_no_number() {
-        for other in ["store1-963ee1", "store2-000001", "store-a00001"] {
+        for other in ["store1-963ee1", "store-a00001"] {
             let nodes = [(1, "moose1-2c574c"), (2, other)];
             assert_eq!(select("chunkserver", &nodes, "1").unwrap(), 1, "{other}");
         }
-        for other in ["store1", "store-01", "rack-abcdef1"] {
+        for other in ["store1", "store-01", "store-000001", "rack-abcdef1"] {
             assert!(select("chunkserver", &[(1, "moose1-2c574c"), (2, other)], "1").is_err(), "{other}");
         }
     }
