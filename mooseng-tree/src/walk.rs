@@ -48,14 +48,16 @@ fn affordable_stacks() -> usize {
 /// Passes all names in a directory to `visit`, and stops at its first error.
 pub(crate) fn batches(directory: &Directory, mut visit: impl FnMut(&[OsString]) -> Result<()>) -> Result<()> {
     let mut buffer = Vec::with_capacity(LISTING_BYTES);
-    let mut listing = RawDir::new(open_source(&directory.entry("."))?, buffer.spare_capacity_mut());
+    let shown = || directory.show(OsStr::new("."));
+    let opened = open_source(&directory.entry(".")).with_context(shown)?;
+    let mut listing = RawDir::new(opened, buffer.spare_capacity_mut());
     let mut batch = Vec::new();
     while let Some(entry) = listing.next() {
         let entry = match entry {
             Err(Errno::INTR) => continue,
             // The directory has been removed.
             Err(Errno::NOENT) => break,
-            entry => entry.map_err(io::Error::from)?,
+            entry => entry.map_err(io::Error::from).with_context(shown)?,
         };
         let name = OsStr::from_bytes(entry.file_name().to_bytes());
         if name != "." && name != ".." {
@@ -102,6 +104,23 @@ mod tests {
         };
         batches(&directory, count).unwrap();
         assert_eq!(during, Some(descriptors()));
+    }
+
+    #[test]
+    fn unreadable_directory_is_named() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = Directory::open(scratch.path()).unwrap();
+        let set_mode = |mode| rustix::fs::chmod(scratch.path(), Mode::from_raw_mode(mode)).unwrap();
+        set_mode(0o300);
+        let list_without_privileges = || {
+            let mut capabilities = rustix::thread::capabilities(None).unwrap();
+            capabilities.effective = rustix::thread::CapabilitySet::empty();
+            rustix::thread::set_capabilities(None, capabilities).unwrap();
+            batches(&directory, |_| Ok(())).unwrap_err()
+        };
+        let error = std::thread::scope(|scope| scope.spawn(list_without_privileges).join().unwrap());
+        set_mode(0o700);
+        assert!(format!("{error:#}").contains(scratch.path().to_str().unwrap()), "{error:#}");
     }
 
     #[test]
