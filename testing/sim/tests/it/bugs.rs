@@ -225,3 +225,29 @@ fn every_bug_has_a_scenario() {
     let missing: Vec<_> = Bug::ALL.into_iter().filter(|bug| !COVERED.contains(bug)).collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
+
+#[test]
+fn punched_holes_survive_faults() {
+    assert_passes("power-cut-after-punch");
+    assert_passes("punch-under-other-lease");
+    assert_passes("punch-misses-a-copy");
+    assert_passes("writer-dies-in-a-hole");
+}
+
+#[test]
+fn shards_survive_a_destroyed_region() {
+    assert_passes("region-destroyed-with-shards");
+}
+
+#[test]
+fn every_scenario_has_a_test() {
+    let is_named = |word: &str| include_str!("bugs.rs").contains(&format!("{word:?}"));
+    // Some tests join a name from a family and a member.
+    let is_joined = |name: &str| match name.split_once('-') {
+        Some(("tail" | "mirror" | "shared", member)) => is_named(member),
+        _ => false,
+    };
+    let names = Scenario::all().map(Scenario::name);
+    let untested: Vec<_> = names.filter(|name| !is_named(name) && !is_joined(name)).collect();
+    assert_eq!(untested, [""; 0]);
+}
