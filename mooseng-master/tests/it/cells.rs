@@ -86,11 +86,12 @@ fn lagging_master_gets_snapshot_per_cell() {
         user.create("before");
     }
     cluster.stop(3);
+    // These sessions send no keep-alives, so this one may expire during the loop.
+    users[2].create("while it was away");
     // The log retains only a few KiB per group.
     for number in 0..400 {
         users[1].create(&format!("while it was away {number}"));
     }
-    users[2].create("while it was away");
     cluster.start(3);
     let store = cluster.data(3).join("cell-0001/store.current");
     cluster.until("the snapshot has taken its place", || fs::read_to_string(&store).is_ok());
