@@ -144,8 +144,9 @@ mod tests {
 
     #[test]
     fn lost_references_are_detected() {
-        // A run ends at its first violation, which may be the removal of the chunk's copies.
-        assert_violates(&["trees_match:", "deletion:"], |driver| {
+        // A run ends at its first violation, which may be the removal of the chunk's copies, or a master that stops
+        // at a file whose chunk has gone.
+        assert_violates(&["trees_match:", "deletion:", "a core panicked: metadata row f"], |driver| {
             run(driver, &["2"], |it| restart_with(it, Rows::lose_references))
         });
     }
