@@ -2,6 +2,7 @@
 //! operation may count several times.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use mooseng_env::{Clock, WarningLimit};
 use mooseng_protocol::pb;
@@ -51,7 +52,8 @@ impl RpcMetrics {
 
     /// Records that a request was answered or abandoned.
     pub(crate) fn leave(&self, mut trace: Trace, link: Link<'_>, outcome: Outcome) {
-        let now = self.clock.monotonic();
+        // Destructors abandon requests. If the program's clock has panicked, a second panic there would abort the process.
+        let now = if std::thread::panicking() { Duration::ZERO } else { self.clock.monotonic() };
         self.metrics.leave(trace.entered, outcome, now);
         trace.observe(link, Some(outcome), &self.warnings, now);
     }

@@ -91,6 +91,20 @@ fn panic_in_a_background_thread_ends_blocked_and_later_calls() {
 }
 
 #[test]
+fn panic_with_an_unanswered_acknowledgement_does_not_abort_the_program() {
+    let world = World::new(1);
+    let (client, clock) = breakable_client(&world);
+    world.fault("AcknowledgeForgetRequest", Fault::Hang);
+    until(|| {
+        world.push(&pb::Forget::default());
+        world.state().faults.is_empty()
+    });
+    clock.thread.set("session").unwrap();
+    until(|| client.statfs().is_err());
+    assert_failed(client.close(), "session");
+}
+
+#[test]
 fn data_is_not_acknowledged_after_its_job_has_panicked() {
     let (client, clock) = breakable_client(&World::new(1));
     let (_, file) = create(&client, "file");
