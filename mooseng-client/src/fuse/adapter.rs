@@ -194,7 +194,8 @@ impl Filesystem for Adapter {
             }
             let result = if is_write_back { result } else { fs.stale_if_gone(ids.thread, result) };
             call.finish(result, |reply, attr| {
-                reply.attr(&fs.timeouts(&attr, None, Duration::MAX).0, &fs.record_changed_attr(&attr));
+                let converted = fs.record_changed_attr(&attr, &change);
+                reply.attr(&fs.timeouts(&attr, None, Duration::MAX).0, &converted);
             });
         });
     }
@@ -449,6 +450,9 @@ impl Filesystem for Adapter {
                 // A kernel that caches writes knows the length better than we do.
                 let may_be_stale = lock_owner.is_none() && !fs.features.writes_back;
                 call.finish(read, |reply, data| {
+                    if may_be_stale && data.len() < size as usize {
+                        fs.kernel.record_end(fs.id(ino), offset + data.len() as u64);
+                    }
                     if may_be_stale
                         && short_read::is_stale_read_ahead(size.into(), data.len() as u64, page_size())
                     {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use mooseng_types::{Attributes, FileKind, InodeId};
 
 use super::FuseFs;
-use super::invalidate::GROWING;
+use super::invalidate::{GROWING, Reception};
 use crate::file::Pages;
 use crate::runtime::kernel_leases::KernelCache as _;
 use crate::{OpenFile, Result};
@@ -22,8 +22,8 @@ impl FuseFs {
     /// rely on them.
     pub(super) fn prepare_cache(&self, file: &OpenFile, attr: &Attributes, pages: Pages) -> bool {
         let (inode, now) = (attr.inode, self.now());
-        let has_grown = self.kernel.note_growth(attr, now).is_some()
-            || (pages != Pages::Right && self.kernel.has_shorter(attr));
+        let has_grown = self.kernel.note_growth(attr, now)
+            || (pages != Pages::Right && self.kernel.may_have_shorter(attr));
         // Check this before the kernel cache state: an invalidation that finishes in between is marked as doubted there.
         let is_noted = self.client.stale_pages.is_noted(inode);
         let is_trusted = self.kernel.opens(attr, pages, now) && !is_noted;
@@ -54,12 +54,18 @@ impl FuseFs {
 
     /// Raises the kernel's length before it gets these attributes. By itself it would raise the length first, and then drop
     /// all pages. If it discarded them, a program would get a length that it cannot map.
-    pub(super) fn prepare_length(&self, attr: &Attributes) {
+    pub(super) fn prepare_length(&self, attr: &Attributes, reception: Reception) {
         if attr.kind != FileKind::File || self.features.writes_back {
             return;
         }
         self.publish_writes(attr.inode, attr.size);
-        let Some(old_end) = self.kernel.note_growth(attr, self.now()) else { return };
+        if !self.kernel.has_seen(attr.inode) && self.client.inodes.opens().is_open(attr.inode) {
+            // The record of the file was evicted, or belonged to an earlier process.
+            self.kernel.record_attr(attr, self.now());
+            return self.kernel.record_end(attr.inode, 0);
+        }
+        self.kernel.note_growth(attr, self.now());
+        let Some(old_end) = self.kernel.end_to_raise(attr, reception) else { return };
         let follows = self.client.inodes.pages_follow(attr);
         if follows || self.client.inodes.opens().is_open(attr.inode) {
             self.kernel.invalidate_pages(attr.inode, if follows { old_end } else { 0 }..attr.size);

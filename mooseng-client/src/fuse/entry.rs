@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use fuser::{Errno, Generation, INodeNo, ReplyAttr, ReplyEntry, ReplyStatx, StatxAttr};
 use mooseng_types::permission::SEARCH;
-use mooseng_types::{Attributes, FileKind, FsError, InodeFlags, InodeId};
+use mooseng_types::{Attributes, FileKind, FsError, InodeFlags, InodeId, SetAttr};
 
 use super::FuseFs;
 use super::caller::{self, Ids};
 use super::calls::Call;
 use super::convert::{file_attr, file_name};
+use super::invalidate::Reception;
 use super::pinned::reply_cell_root;
 use super::stale::RetryPath;
 use crate::cache::KernelLease;
@@ -35,12 +36,22 @@ pub(super) fn statx_attr(attr: fuser::FileAttr) -> StatxAttr {
 impl FuseFs {
     /// Records and converts attributes sent to the kernel.
     pub(super) fn record_attr(&self, attr: &Attributes) -> fuser::FileAttr {
-        self.prepare_length(attr);
-        self.record_changed_attr(attr)
+        self.prepare_length(attr, Reception::MayDiscard);
+        self.record_prepared_attr(attr)
     }
 
-    /// Like `record_attr`, for the reply to a `SETATTR`. The kernel always applies that, and holds up write-back until then.
-    pub(super) fn record_changed_attr(&self, attr: &Attributes) -> fuser::FileAttr {
+    /// Like `record_attr`, for the reply to a `SETATTR`.
+    pub(super) fn record_changed_attr(&self, attr: &Attributes, change: &SetAttr) -> fuser::FileAttr {
+        // During a truncation the kernel holds up write-back, so dropping a dirty page would never end.
+        if change.size.is_none() {
+            self.prepare_length(attr, Reception::Applies);
+        }
+        let converted = self.record_prepared_attr(attr);
+        self.kernel.record_length(attr.inode, attr.size);
+        converted
+    }
+
+    fn record_prepared_attr(&self, attr: &Attributes) -> fuser::FileAttr {
         self.kernel.record_attr(attr, self.client.clock.monotonic());
         self.junctions.record_attr(attr);
         let atime = system_time(self.client.access_times.access_time(attr));

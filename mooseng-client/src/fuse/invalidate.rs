@@ -54,7 +54,9 @@ struct Shard {
 struct SentAttr {
     content_version: u64,
     size: u64,
-    /// An upper bound of the length that the kernel has.
+    /// A lower bound of the length that the kernel has. Attributes never raise it, because the kernel may discard them.
+    shortest: u64,
+    /// An upper bound of that length.
     longest: u64,
     /// The last two times at which another client had extended the file.
     grown_at: [Option<Duration>; 2],
@@ -65,6 +67,15 @@ struct SentAttr {
     is_sticky: bool,
     /// The object has changed, or may have, since.
     is_distrusted: bool,
+}
+
+/// What the kernel does with the attributes in a reply.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Reception {
+    /// It discards them if the object was invalidated or extended since the request.
+    MayDiscard,
+    /// It applies them in any case, as for `SETATTR`.
+    Applies,
 }
 
 /// The tracked state of the kernel's cache.
@@ -112,6 +123,7 @@ impl Kernel {
         let sent = SentAttr {
             content_version,
             size: attr.size,
+            shortest: shard.sent.get(&attr.inode).map_or(attr.size, |sent| sent.shortest.min(attr.size)),
             longest,
             grown_at: shard.sent.get(&attr.inode).map_or([None; 2], |sent| sent.grown_at),
             access: (attr.mode, attr.uid, attr.gid),
@@ -144,9 +156,10 @@ impl Kernel {
         self.shard(inode).lock().sent.get(&inode).is_none_or(|sent| sent.is_sticky)
     }
 
-    /// Whether the last attributes sent to the kernel showed a shorter file.
-    pub(super) fn has_shorter(&self, attr: &Attributes) -> bool {
-        self.shard(attr.inode).lock().sent.get(&attr.inode).is_some_and(|sent| sent.size < attr.size)
+    /// Whether the kernel may take the file for shorter than it is.
+    pub(super) fn may_have_shorter(&self, attr: &Attributes) -> bool {
+        let is_shorter = |sent: &SentAttr| sent.size.min(sent.shortest) < attr.size;
+        self.shard(attr.inode).lock().sent.get(&attr.inode).is_some_and(is_shorter)
     }
 
     /// Whether the kernel may take the file for longer than it is.
@@ -157,18 +170,32 @@ impl Kernel {
     /// Records that the kernel extends a file to this length. Returns whether the file may have been shorter.
     pub(super) fn record_length(&self, inode: InodeId, length: u64) -> bool {
         self.shard(inode).lock().sent.get_mut(&inode).is_none_or(|sent| {
-            sent.longest = sent.longest.max(length);
+            (sent.shortest, sent.longest) = (sent.shortest.max(length), sent.longest.max(length));
             sent.size < length
         })
     }
 
-    /// Records that another client has extended a file, if so. Returns the length that the kernel got last, unless the mode
-    /// or an owner has changed too: raising the length would make the kernel discard those.
-    pub(super) fn note_growth(&self, attr: &Attributes, now: Duration) -> Option<u64> {
+    /// Records that the kernel may take this for the end of the file, as it does after a short read.
+    pub(super) fn record_end(&self, inode: InodeId, end: u64) {
+        if let Some(sent) = self.shard(inode).lock().sent.get_mut(&inode) {
+            sent.shortest = sent.shortest.min(end);
+        }
+    }
+
+    /// Records that another client has extended a file, if so, and returns whether it has.
+    pub(super) fn note_growth(&self, attr: &Attributes, now: Duration) -> bool {
         let mut shard = self.shard(attr.inode).lock();
-        let sent = shard.sent.get_mut(&attr.inode).filter(|sent| sent.longest < attr.size)?;
-        sent.grown_at = [sent.grown_at[1], Some(now)];
-        (sent.access == (attr.mode, attr.uid, attr.gid)).then_some(sent.size)
+        let grown = shard.sent.get_mut(&attr.inode).filter(|sent| sent.size.max(sent.shortest) < attr.size);
+        grown.map(|sent| sent.grown_at = [sent.grown_at[1], Some(now)]).is_some()
+    }
+
+    /// Returns where the kernel's pages may end, if its length must be raised before it gets these attributes. A new mode
+    /// or owner goes first, because raising the length would make the kernel discard it.
+    pub(super) fn end_to_raise(&self, attr: &Attributes, reception: Reception) -> Option<u64> {
+        let shard = self.shard(attr.inode).lock();
+        let sent = shard.sent.get(&attr.inode).filter(|sent| sent.shortest < attr.size)?;
+        let is_harmless = reception == Reception::Applies || sent.access == (attr.mode, attr.uid, attr.gid);
+        is_harmless.then_some(sent.size.min(sent.shortest))
     }
 
     /// Whether another client keeps extending a file.
@@ -332,6 +359,27 @@ mod tests {
         kernel.record_attr(&short, SECOND);
         assert!(!kernel.opens(&short, Pages::Right, SECOND) && kernel.may_have_longer(&short));
         assert!(kernel.opens(&short, Pages::Right, 3 * SECOND) && !kernel.may_have_longer(&short));
+    }
+
+    #[test]
+    fn length_is_raised_whatever_it_has_been_before() {
+        let kernel = Kernel::new(Root(InodeId::ROOT), SECOND, Arc::new(mooseng_env::SystemClock::default()));
+        let (inode, end) =
+            (attr(0, 0).inode, |size| kernel.end_to_raise(&attr(9, size), Reception::MayDiscard));
+        kernel.record_attr(&attr(1, 900), SECOND);
+        kernel.record_attr(&attr(2, 10), SECOND);
+        assert_eq!((end(10), end(12)), (None, Some(10)), "after a truncation");
+        assert!(kernel.note_growth(&attr(3, 12), SECOND));
+        kernel.record_attr(&attr(3, 12), SECOND);
+        assert_eq!(end(12), Some(10), "the kernel may have discarded the reply");
+        assert!(!kernel.note_growth(&attr(3, 12), SECOND));
+        kernel.record_length(inode, 12);
+        assert_eq!(end(12), None);
+        kernel.record_end(inode, 4);
+        assert_eq!(end(6), Some(4), "after a short read");
+        let private = attr(9, 20).with(|it| it.mode ^= 0o4);
+        assert_eq!(kernel.end_to_raise(&private, Reception::MayDiscard), None);
+        assert_eq!(kernel.end_to_raise(&private, Reception::Applies), Some(4));
     }
 
     #[test]
