@@ -17,6 +17,7 @@ use s3s::{S3Request, S3Response, S3Result, TrailingHeaders, s3_error};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::error::{Result, if_found, require};
+use crate::hosts::Domains;
 use crate::keys::Keys;
 use crate::metrics::Metrics;
 use crate::sorted::Directories;
@@ -27,6 +28,7 @@ const LABELS_MAX: usize = 8192;
 
 pub(crate) struct Shared {
     pub(crate) keys: Keys,
+    pub(crate) domains: Domains,
     pub(crate) directories: Directories,
     pub(crate) metrics: Metrics,
     /// The attributes of files, by inode, change time and content version.
@@ -58,9 +60,10 @@ impl Drop for Waiting {
 }
 
 impl Shared {
-    pub(crate) fn new(keys: Keys) -> Self {
+    pub(crate) fn new(keys: Keys, domains: Domains) -> Self {
         Self {
             keys,
+            domains,
             directories: Directories::new(),
             metrics: Metrics::default(),
             labels: Cache::new(LABELS_MAX),
@@ -103,6 +106,7 @@ impl Shared {
             let (fs, uid) = (fs.with_export(&key.export, key.uid, key.gid)?, key.export.squash_uid(key.uid));
             let mut call =
                 Call { shared, fs, uid, uri, headers, trailers, reply: HeaderMap::new(), turn, client };
+            call.check_host()?;
             Ok(S3Response::with_headers(operation(&mut call, input)?, call.reply))
         };
         let result = tokio::task::spawn_blocking(move || cancellation.run(work))
@@ -136,6 +140,19 @@ impl Call {
     /// Fails if the client has given up. It may since have made later changes, which this call must not undo.
     pub(crate) fn check_awaited(&self) -> Result<()> {
         require!(self.client.strong_count() > 0, RequestTimeout);
+        Ok(())
+    }
+
+    /// Fails if the host may name a bucket, although the path was taken to name it.
+    fn check_host(&self) -> Result<()> {
+        let host = self.header("host").unwrap_or_default();
+        for bucket in self.shared.domains.possible_buckets(host) {
+            require!(
+                !if_found(self.fs.metadata(&bucket))?.is_some_and(|it| it.is_dir()),
+                InvalidRequest,
+                "The host may stand for the bucket {bucket}: add the gateway's own name to `domains` in its s3.toml."
+            );
+        }
         Ok(())
     }
 

@@ -7,6 +7,8 @@ use mooseng_client::FileSystem;
 use mooseng_env::config::{self, ConfigError};
 use serde::{Deserialize, Serialize};
 
+use crate::hosts::{self, Domains};
+
 /// The default port.
 pub const PORT: u16 = 9400;
 const METRICS_PORT: u16 = 9414;
@@ -20,6 +22,9 @@ pub struct Config {
     pub listen: String,
     /// The address that `mooseng status` shows, if it differs.
     pub advertise: String,
+    /// Further host names of the gateway. A request for `BUCKET.NAME` reaches that bucket.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<String>,
     /// The certificate chain for HTTPS. Without it the gateway serves HTTP.
     pub tls_certificate_file: Option<PathBuf>,
     /// Its private key, unless that is in the same file.
@@ -39,6 +44,7 @@ impl Default for Config {
         Self {
             listen: format!("127.0.0.1:{PORT}"),
             advertise: String::new(),
+            domains: Vec::new(),
             tls_certificate_file: None,
             tls_key_file: None,
             metrics_listen: format!("127.0.0.1:{METRICS_PORT}"),
@@ -63,6 +69,17 @@ impl Config {
                     config::address(key, value, port)?;
                 }
             }
+            let is_name = |text: &String| {
+                let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:".contains(&byte);
+                hosts::name_in(text).is_some_and(|name| !name.starts_with('.'))
+                    && text.trim().bytes().all(is_plain)
+            };
+            if !parsed.domains.iter().all(is_name) {
+                return Err(ConfigError::value(
+                    "domains",
+                    "must list host names, such as \"s3.example.com\"",
+                ));
+            }
             if parsed.upload_expiry_s == 0 {
                 return Err(ConfigError::value("upload_expiry_s", "must be at least 1"));
             }
@@ -78,6 +95,10 @@ impl Config {
     pub fn url(&self) -> String {
         let scheme = if self.tls_certificate_file.is_some() { "https" } else { "http" };
         format!("{scheme}://{}", if self.advertise.is_empty() { &self.listen } else { &self.advertise })
+    }
+
+    pub(crate) fn all_domains(&self) -> Domains {
+        Domains::new(self.domains.iter().chain([&self.advertise, &self.listen]))
     }
 
     pub(crate) fn upload_expiry(&self) -> Duration {

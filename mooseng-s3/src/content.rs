@@ -1,13 +1,13 @@
 //! Fills an unnamed file, and gives it its name.
 
-use std::io::{ErrorKind, Write};
+use std::io::{self, ErrorKind, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
 use hyper::StatusCode;
-use mooseng_client::filesystem::File;
+use mooseng_client::filesystem::{AclKind, File};
 use mooseng_types::CHUNK_SIZE;
 use s3s::crypto::{Checksum as _, Md5};
 use s3s::dto::StreamingBlob;
@@ -16,7 +16,7 @@ use s3s::{S3Error, StdError, s3_error};
 use crate::call::Call;
 use crate::checksum::Checksum;
 use crate::conditions;
-use crate::error::{Result, custom, require};
+use crate::error::{Result, custom, if_found, require};
 use crate::label::{Label, Object, XATTR};
 use crate::read::Opened;
 use crate::tree::{self, Place, retrying};
@@ -151,8 +151,33 @@ pub(crate) fn begin(call: &Call, place: &Place<'_>) -> Result<File> {
     retrying(|| expectation(call, place).and_then(|_| Ok(place.nearest()?.create_unnamed("/", 0o666)?)))
 }
 
+/// Gives a file the permissions of the one that it will replace, and its owner and group as far as the user may.
+fn inherit_access(place: &Place<'_>, file: &File) -> io::Result<()> {
+    let Some(fs) = place.parent()? else { return Ok(()) };
+    let Some(old) = if_found(fs.metadata(place.name))?.filter(|it| it.is_file()) else { return Ok(()) };
+    let new = file.metadata()?;
+    let gives = |uid, gid| match fs.set_owner(file, uid, gid) {
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
+        given => given.map(|()| true),
+    };
+    let mut mode = old.mode & 0o777;
+    if new.gid != old.gid && !gives(None, Some(old.gid))? {
+        // The writer's group gets nothing that all others lack.
+        mode &= 0o707 | mode << 3;
+    }
+    if new.uid != old.uid && !gives(Some(old.uid), None)? {
+        mode |= 0o600;
+    }
+    let has_acl = [old, new].iter().any(|it| it.flags().has(AclKind::Access.flag()));
+    if has_acl {
+        fs.set_acl(file, AclKind::Access, if_found(fs.acl(place.name, AclKind::Access))?.flatten().as_ref())?;
+    }
+    if has_acl || mode != new.mode { fs.set_mode(file, mode) } else { Ok(()) }
+}
+
 /// Makes the file durable, and then the object.
 pub(crate) fn publish(call: &Call, place: &Place<'_>, file: &File, label: Label) -> Result<Object> {
+    inherit_access(place, file)?;
     file.sync_complete()?;
     let stat = file.metadata()?;
     let published = retrying(|| {
@@ -164,7 +189,7 @@ pub(crate) fn publish(call: &Call, place: &Place<'_>, file: &File, label: Label)
                 if error.kind() == ErrorKind::IsADirectory && tree::prune(call, &parent, place.name) =>
             {
                 // An unused directory had the name. This error causes another attempt.
-                Err(std::io::Error::from(ErrorKind::AlreadyExists).into())
+                Err(io::Error::from(ErrorKind::AlreadyExists).into())
             }
             replaced => Ok(replaced?),
         }

@@ -42,6 +42,7 @@ impl Front {
         let mut config = S3Config::default();
         config.xml_max_body_size = XML_BYTES_MAX;
         service.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        service.set_host(shared.domains.clone());
         service.set_auth(shared.keys.clone());
         Self { service: service.build(), shared: Arc::clone(shared) }
     }

@@ -42,7 +42,7 @@ impl Gateway {
             .thread_name("s3")
             .max_blocking_threads(2 * OPERATIONS_MAX)
             .build()?;
-        let shared = Arc::new(Shared::new(Keys::start(config.clone())?));
+        let shared = Arc::new(Shared::new(Keys::start(config.clone())?, config.all_domains()));
         runtime.spawn(server::serve(
             runtime.block_on(async { server::adopt(listener) })?,
             tls,

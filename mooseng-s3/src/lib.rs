@@ -13,6 +13,7 @@ mod error;
 mod framing;
 mod front;
 mod gateway;
+mod hosts;
 mod keys;
 mod label;
 mod listing;

@@ -13,13 +13,14 @@ const EXPIRY_MAX_S: u64 = 7 * 86_400;
 const CLOCK_SKEW_S: u64 = 900;
 
 /// The beginnings of the names of options, and their values that ask for nothing.
-const UNSUPPORTED: [(&str, &[&str]); 12] = [
+const UNSUPPORTED: [(&str, &[&str]); 13] = [
     ("x-amz-acl", &["private", "bucket-owner-full-control"]),
     ("x-amz-bucket-object-lock-", &["false"]),
     ("x-amz-copy-source-server-side-encryption", &[]),
     ("x-amz-grant-", &[]),
     ("x-amz-if-match-", &[]),
     ("x-amz-object-lock-", &[]),
+    ("x-amz-rename-", &[]),
     ("x-amz-server-side-encryption", &[]),
     ("x-amz-storage-class", &["standard"]),
     ("x-amz-tagging", &["copy", "replace"]),
@@ -27,6 +28,10 @@ const UNSUPPORTED: [(&str, &[&str]); 12] = [
     ("x-amz-write-offset-bytes", &[]),
     ("versionid", &["null"]),
 ];
+
+/// The parameters that any operation may have, in lower case. A URL of signature version 2 repeats its signed headers.
+const COMMON: [&str; 6] =
+    ["awsaccesskeyid", "content-md5", "content-type", "expires", "signature", "versionid"];
 
 pub(crate) fn query(uri: &Uri) -> form_urlencoded::Parse<'_> {
     form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
@@ -53,6 +58,27 @@ pub(crate) fn check(head: &Parts, now: SystemTime) -> S3Result<()> {
     check_signature(head, now)?;
     head.headers.iter().try_for_each(|(name, value)| check_option(name.as_str(), value.as_bytes()))?;
     query(&head.uri).try_for_each(|(name, value)| check_option(&name.to_ascii_lowercase(), value.as_bytes()))
+}
+
+/// Refuses a request with a parameter that may select another operation. `s3s` takes any that it does not know for the
+/// plain operation on the same path.
+pub(crate) fn check_parameters(operation: &str, known: &[&str], method: &Method, uri: &Uri) -> S3Result<()> {
+    for (name, value) in query(uri) {
+        let is_understood = match name.to_ascii_lowercase().as_str() {
+            // Operations are selected by parameters without values, so a read may ignore all others.
+            _ if known.contains(&&*name) || (method.is_safe() && !value.is_empty()) => true,
+            "x-id" => value.eq_ignore_ascii_case(&operation.replace('_', "")),
+            name if name.starts_with("x-amz-") => !name.starts_with("x-amz-copy-source"),
+            name => COMMON.contains(&name) || name.starts_with("response-"),
+        };
+        require!(
+            is_understood,
+            NotImplemented,
+            "The gateway has no such operation with the parameter {}.",
+            name.escape_debug()
+        );
+    }
+    Ok(())
 }
 
 fn check_option(name: &str, value: &[u8]) -> S3Result<()> {
@@ -104,4 +130,24 @@ fn check_signature(head: &Parts, now: SystemTime) -> S3Result<()> {
         );
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parameter_of_another_operation_is_refused() {
+        let passes = |method, query: &str| {
+            let uri = format!("/bucket/key?{query}").parse().unwrap();
+            check_parameters("put_object", &["known"], &method, &uri).is_ok()
+        };
+        for query in ["", "known", "x-id=PutObject", "X-Amz-Expires=1&Signature=a", "versionId=null"] {
+            assert!(passes(Method::PUT, query), "{query}");
+        }
+        for query in ["renameObject", "uploadId=1", "x-id=CopyObject", "x-amz-copy-source=a/b", "KNOWN"] {
+            assert!(!passes(Method::PUT, query), "{query}");
+        }
+        assert!(passes(Method::GET, "cache=1") && !passes(Method::GET, "annotation&annotationName=a"));
+    }
 }

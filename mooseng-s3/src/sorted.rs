@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use mooseng_client::FileSystem;
 use mooseng_client::filesystem::{FileKind, Metadata};
+use mooseng_env::{Entropy as _, SystemEntropy};
 use mooseng_types::InodeId;
 use mooseng_types::permission::READ;
 use parking_lot::Mutex;
@@ -18,8 +19,8 @@ const SMALL_MAX: u64 = 2000;
 const MEDIUM_MAX: u64 = 20_000;
 const WINDOW_BYTES: usize = 56 << 20;
 const CACHE_BYTES: u64 = 64 << 20;
-const CURSORS_MAX: usize = 1024;
-const CURSOR_TERM: Duration = Duration::from_secs(60);
+/// A listing that pauses for longer sees all earlier changes again.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The lowest names from some point on that fit into a size. Pure.
 #[derive(Default)]
@@ -101,14 +102,11 @@ impl Weighter<InodeId, Known> for ByBytes {
     }
 }
 
-/// A bucket, a prefix, and the last key of a page.
-pub(crate) type Cursor = (InodeId, String, String);
-
 pub(crate) struct Directories {
     known: Mutex<Cache<InodeId, Known, ByBytes>>,
     reading: Mutex<()>,
-    /// When each unfinished listing began, and when it had its last page.
-    cursors: Mutex<Cache<Cursor, [Instant; 2]>>,
+    /// Tells this process's marks from those of others, and when it started.
+    origin: (u64, Instant),
 }
 
 impl Directories {
@@ -116,20 +114,23 @@ impl Directories {
         Self {
             known: Cache::with_weighter(256, CACHE_BYTES, ByBytes).into(),
             reading: Mutex::default(),
-            cursors: Cache::new(CURSORS_MAX).into(),
+            origin: (SystemEntropy.next_u64(), Instant::now()),
         }
     }
 
-    /// Returns when the listing began that a request continues.
-    pub(crate) fn resume(&self, cursor: &Cursor) -> Instant {
-        let found = self.cursors.lock().remove(cursor).filter(|(_, [_, last])| last.elapsed() < CURSOR_TERM);
-        found.map_or_else(Instant::now, |(_, [began, _])| began)
+    /// Returns the mark for a continuation token: this process, when the listing began, and the present time.
+    pub(crate) fn mark(&self, began: Instant) -> String {
+        let (process, start) = self.origin;
+        format!("{process:x}-{:x}-{:x}", (began - start).as_nanos(), start.elapsed().as_nanos())
     }
 
-    pub(crate) fn suspend(&self, cursor: Cursor, began: Instant) {
-        let mut cursors = self.cursors.lock();
-        let began = cursors.get(&cursor).map_or(began, |[other, _]| began.max(*other));
-        cursors.insert(cursor, [began, Instant::now()]);
+    /// Returns when a listing began, if this process has made the mark recently.
+    pub(crate) fn began(&self, mark: &str) -> Option<Instant> {
+        let mut numbers = mark.split('-').map(|text| u64::from_str_radix(text, 16).ok());
+        numbers.next()?.filter(|process| *process == self.origin.0)?;
+        let mut time = || self.origin.1.checked_add(Duration::from_nanos(numbers.next()??));
+        let (began, last) = (time()?, time()?);
+        (last.elapsed() < PAUSE_MAX).then_some(began)
     }
 
     /// Returns the names from `from` on, as they were at some time since `began`, or else now.
@@ -191,6 +192,15 @@ impl Directories {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_its_own_mark_continues_a_listing() {
+        let (one, other, began) = (Directories::new(), Directories::new(), Instant::now());
+        assert_eq!(
+            [&one.mark(began), &other.mark(began), ""].map(|it| one.began(it)),
+            [Some(began), None, None]
+        );
+    }
 
     #[test]
     fn small_windows_yield_every_name_once_and_in_order() {

@@ -65,8 +65,9 @@ impl Setup {
         files::create_dir(&self.gateway_file(""), 0o700, self.user)?;
         config.client = self.share_credentials()?;
         let host = config.advertise.rsplit_once(':').map_or("", |it| it.0.trim_matches(['[', ']']));
-        let (key, mut request) =
-            (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new([host.to_owned()])?);
+        let buckets = host.parse::<std::net::IpAddr>().is_err().then(|| format!("*.{host}"));
+        let names: Vec<String> = [host.to_owned()].into_iter().chain(buckets).collect();
+        let (key, mut request) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(names)?);
         // A client finds each of several trusted certificates by its name.
         request.distinguished_name.push(rcgen::DnType::CommonName, config.advertise.clone());
         let certificate = path.with_extension("crt");

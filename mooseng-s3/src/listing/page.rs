@@ -20,6 +20,8 @@ pub(super) struct Query<'a> {
     pub(super) delimiter: &'a str,
     pub(super) after: &'a str,
     pub(super) count: usize,
+    /// The page must show all changes before this time.
+    pub(super) began: Instant,
 }
 
 pub(super) struct Page {
@@ -38,14 +40,12 @@ impl Query<'_> {
     }
 
     pub(super) fn run(&self, call: &Call, bucket: &str) -> Result<Page> {
-        let (bucket, directories) = (call.bucket(bucket)?, &call.shared.directories);
-        let top = bucket.metadata("/")?.inode;
-        let began = directories.resume(&(top, self.prefix.into(), self.after.into()));
+        let bucket = call.bucket(bucket)?;
         let from = self
             .group(self.after)
             .map_or_else(|| above(self.after, 0), |group| above(group, BEYOND))
             .max(self.prefix.into());
-        let mut walk = Walk { call, query: self, began, from, entries: Vec::new() };
+        let mut walk = Walk { call, query: self, from, entries: Vec::new() };
         match &self.prefix[..self.prefix.rfind('/').map_or(0, |at| at + 1)] {
             "" => walk.directory(&bucket, "")?,
             base => Place::new(bucket, base).map_or(Ok(()), |place| walk.start_at(&place, base))?,
@@ -53,9 +53,6 @@ impl Query<'_> {
         let has_more = walk.is_full();
         walk.entries.truncate(self.count);
         let next = walk.entries.last().filter(|_| has_more).map(|(key, _)| key.clone());
-        if let Some(key) = &next {
-            directories.suspend((top, self.prefix.into(), key.clone()), began);
-        }
         Ok(Page { entries: walk.entries, next })
     }
 }
@@ -68,7 +65,6 @@ fn above(key: &str, last: u8) -> Vec<u8> {
 struct Walk<'a> {
     call: &'a Call,
     query: &'a Query<'a>,
-    began: Instant,
     /// No lower key is wanted any more.
     from: Vec<u8>,
     entries: Vec<(String, Option<Object>)>,
@@ -114,7 +110,7 @@ impl Walk<'_> {
     fn directory(&mut self, directory: &FileSystem, base: &str) -> Result<()> {
         let (call, prefix) = (self.call, self.query.prefix.strip_prefix(base).unwrap_or_default());
         let Some(first) = self.first_name(base) else { return Ok(()) };
-        let names = call.shared.directories.names(directory, first, Some(self.began))?;
+        let names = call.shared.directories.names(directory, first, Some(self.query.began))?;
         let mut names = names
             .take_while(|listed| listed.as_ref().ok().is_none_or(|name| name.starts_with(prefix)))
             .fuse();

@@ -7,7 +7,7 @@ use crate::conda::python;
 use crate::shell;
 
 /// The last one kills servers.
-const STEPS: [&str; 5] = ["objects", "access", "gateways", "conformance", "clients"];
+const STEPS: [&str; 6] = ["objects", "access", "requests", "gateways", "conformance", "clients"];
 const CLIENTS: [&str; 6] = ["python=3.12", "pip", "boto3=1.43", "awscli=2", "rclone", "restic"];
 
 pub(super) fn run(context: &Context) -> Result<Outcome> {

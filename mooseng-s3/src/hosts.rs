@@ -1,0 +1,68 @@
+//! Finds the bucket that a request names in its `Host` header. Pure.
+
+use std::net::IpAddr;
+
+use s3s::S3Result;
+use s3s::host::{S3Host, VirtualHost};
+
+/// The names under which clients know the gateway, in lower case.
+#[derive(Clone)]
+pub(crate) struct Domains(Vec<String>);
+
+/// Returns the name in a `Host` header or an address, in lower case. An IP address has none.
+pub(crate) fn name_in(host: &str) -> Option<String> {
+    let name = host.trim().split(':').next()?.trim_end_matches('.');
+    let is_name = !name.is_empty() && !name.starts_with('[') && name.parse::<IpAddr>().is_err();
+    is_name.then(|| name.to_ascii_lowercase())
+}
+
+impl Domains {
+    pub(crate) fn new<'a>(hosts: impl IntoIterator<Item = &'a String>) -> Self {
+        Self(hosts.into_iter().filter_map(|host| name_in(host)).collect())
+    }
+
+    /// Returns what precedes the longest domain in a name: a bucket, or nothing. `None` if it has no domain.
+    fn bucket_in<'a>(&self, name: &'a str) -> Option<&'a str> {
+        let before = |domain: &String| match name.strip_suffix(domain.as_str())? {
+            "" => Some(""),
+            labels => labels.strip_suffix('.'),
+        };
+        self.0.iter().filter_map(before).min_by_key(|bucket| bucket.len())
+    }
+
+    /// Returns the buckets that a host outside the domains may stand for.
+    pub(crate) fn possible_buckets(&self, host: &str) -> Vec<String> {
+        let name = name_in(host).filter(|name| self.bucket_in(name).is_none()).unwrap_or_default();
+        let leading = name.match_indices('.').map(|(at, _)| &name[..at]);
+        leading.filter(|labels| s3s::path::check_bucket_name(labels)).map(Into::into).collect()
+    }
+}
+
+impl S3Host for Domains {
+    fn parse_host_header<'a>(&'a self, host: &'a str) -> S3Result<VirtualHost<'a>> {
+        let name = name_in(host).unwrap_or_default();
+        Ok(match self.bucket_in(&name) {
+            None | Some("") => VirtualHost::new(host),
+            Some(bucket) => VirtualHost::new(host).with_bucket(bucket.to_owned()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn host_names_a_bucket_only_below_a_domain() {
+        let domains = Domains::new(&["S3.example:9400", "eu.s3.example", "[::1]:9400"].map(String::from));
+        let bucket = |host| domains.parse_host_header(host).unwrap().bucket().map(String::from);
+        for host in ["s3.example", "EU.s3.example.:443", "xs3.example", "localhost:9400", "[::1]"] {
+            assert_eq!(bucket(host), None, "{host}");
+        }
+        for host in ["my.logs.s3.example:9400", "My.Logs.eu.s3.example"] {
+            assert_eq!((bucket(host).unwrap(), domains.possible_buckets(host)), ("my.logs".into(), vec![]));
+        }
+        assert_eq!(domains.possible_buckets("logs.s3.other:9400"), ["logs", "logs.s3"]);
+        assert!(domains.possible_buckets("192.168.100.200:9400").is_empty());
+    }
+}
