@@ -10,6 +10,7 @@ mod item;
 mod job;
 mod moosefs;
 mod options;
+mod pairing;
 mod prune;
 mod quotas;
 mod report;
@@ -73,6 +74,7 @@ fn supervise(job: &Job<'_>, progress: &mut dyn FnMut(Progress)) -> Result<Totals
 
 fn work(job: &Job<'_>) -> Result<()> {
     job.check()?;
+    pairing::check(job)?;
     match (job.options.dry_run, job.options.verify) {
         (false, _) => copy(job)?,
         (true, false) => visit::run(job, &estimate::Estimate)?,

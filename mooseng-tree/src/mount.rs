@@ -1,5 +1,6 @@
 //! Recognizes the local paths that lead into a mount.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Component, Path, PathBuf};
 
 /// Whether an absolute path enters a mounted MooseNG.
@@ -18,6 +19,12 @@ pub fn split_at_mount(whole: &Path) -> Option<(PathBuf, PathBuf)> {
         let below = real.strip_prefix(&mount).ok()?.join(whole.strip_prefix(above).ok()?);
         Some((mount, below))
     })
+}
+
+/// Returns the highest directory above a path that is on the same device.
+pub(crate) fn mount_point(path: &Path) -> Option<PathBuf> {
+    let device = |path: &Path| path.metadata().ok().map(|stat| stat.dev());
+    path.ancestors().take_while(|ancestor| device(ancestor) == device(path)).last().map(Path::to_owned)
 }
 
 /// Removes `.`, `..` and trailing slashes from an absolute path.

@@ -33,6 +33,9 @@ pub(crate) struct ImportArgs {
     /// Delete what the source lacks
     #[arg(long)]
     delete: bool,
+    /// Accept a destination with other content, or another source than that of the earlier passes
+    #[arg(long)]
+    force: bool,
     /// Change nothing; report the space needed and what cannot be kept
     #[arg(long)]
     dry_run: bool,
@@ -98,6 +101,7 @@ fn options(target: &Target, args: &ImportArgs) -> Result<Options> {
         output::path(&args.destination)
     );
     options.delete = args.delete;
+    options.force = args.force;
     options.dry_run = args.dry_run;
     options.verify = args.verify;
     options.bytes_per_second = args.bandwidth;
@@ -191,6 +195,6 @@ fn print(totals: &Totals, args: &ImportArgs) {
         output::line(&format!("{verified} of {objects} objects equal their source"));
     }
     if *extra > 0 {
-        output::line(&format!("{extra} entries are not in the source; --delete removes them"));
+        output::line(&format!("{extra} entries are only in the destination; --dry-run --delete lists them"));
     }
 }

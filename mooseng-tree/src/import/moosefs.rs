@@ -65,9 +65,7 @@ pub(super) struct MooseFs(PathBuf);
 impl MooseFs {
     /// Whether a canonical path is on a MooseFS mount, whose root has a hidden file with a reserved inode number.
     pub(super) fn holds(path: &Path) -> bool {
-        let device = |path: &Path| path.metadata().ok().map(|stat| stat.dev());
-        let root = path.ancestors().take_while(|ancestor| device(ancestor) == device(path)).last();
-        root.is_some_and(|root| {
+        crate::mount::mount_point(path).is_some_and(|root| {
             root.join(".masterinfo").symlink_metadata().is_ok_and(|stat| stat.ino() >> 16 == 0x7fff)
         })
     }

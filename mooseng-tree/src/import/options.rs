@@ -15,6 +15,8 @@ pub struct Options {
     pub mounted_destination: Option<PathBuf>,
     /// Whether to delete what the source lacks.
     pub delete: bool,
+    /// Whether to accept a destination with other content, or another source than that of the earlier passes.
+    pub force: bool,
     /// Whether to change nothing, and only report the space needed and what cannot be kept.
     pub dry_run: bool,
     /// Whether to compare all contents and attributes after the copy; in a dry run, instead of it.
@@ -43,6 +45,7 @@ impl Options {
             destination: destination.into(),
             mounted_destination: None,
             delete: false,
+            force: false,
             dry_run: false,
             verify: false,
             bytes_per_second: None,

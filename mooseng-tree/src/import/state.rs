@@ -31,6 +31,8 @@ pub(super) enum Table {
     Owners = 6,
     /// Has a row while a pass may hold write leases.
     Running = 7,
+    /// Has one row, which identifies the source and the destination.
+    Pairing = 8,
 }
 
 /// The copy of a source inode.

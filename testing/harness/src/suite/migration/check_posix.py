@@ -32,6 +32,20 @@ compare(source, copy)
 imported(f"--state {source}-lost {both}", created=0)
 compare(source, copy)
 
+# A mount point that has lost its file system, and a directory that holds other work.
+sh(".", "mkdir disk")
+sh(".", "mount -t tmpfs none disk && touch disk/kept")
+try:
+    imported(f"{source}/../disk /disk")
+finally:
+    sh(".", "umount disk && touch disk/stray")
+assert "is mounted" in imported(f"--delete {source}/../disk /disk", 1)["error"]
+sh(NEW, "test -e disk/kept; mkdir used; touch used/work; chown 1234 used")
+assert "new directory" in imported(f"--delete {source}/../disk /used", 1)["error"]
+assert sh(NEW, "stat -c %u used; ls used") == "1234\nwork\n"
+imported(f"--force {source}/../disk /used", extra=1)
+imported(f"{source}/../disk /used", extra=1)
+
 # Directories of hard links rotate, as in a backup scheme. The names in `kept` stay.
 sh(source, """mkdir a b c kept; for d in a b c; do for i in {1..20}; do echo $d$i >$d/$i; done; cp -al $d kept/; done
     rm kept/c/1*; sleep 3""")

@@ -1,0 +1,103 @@
+//! Refuses a pass whose source or destination is probably not the intended one.
+
+use std::os::unix::fs::MetadataExt as _;
+
+use anyhow::{Result, bail};
+use mooseng_admin::escape;
+use prost::Message;
+
+use super::destination::if_found;
+use super::job::Job;
+use super::state::{Table, as_bytes, as_path};
+use crate::mount::mount_point;
+
+/// What identifies the two directories from one pass to the next. Device numbers change with each mount.
+#[derive(Clone, PartialEq, Message)]
+struct Pairing {
+    /// The type of the source's file system.
+    #[prost(string, tag = "1")]
+    file_system: String,
+    /// Where that is mounted.
+    #[prost(bytes = "vec", tag = "2")]
+    mount_point: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    source_inode: u64,
+    #[prost(uint64, tag = "4")]
+    destination_inode: u64,
+}
+
+/// Checks the directories against those of earlier passes, and records them. A dry run only warns.
+pub(super) fn check(job: &Job<'_>) -> Result<()> {
+    let Some(tree) = &job.destination.tree else { return Ok(()) };
+    let present = Pairing {
+        file_system: format!("{:x}", rustix::fs::statfs(&job.source)?.f_type),
+        mount_point: as_bytes(&mount_point(&job.source).unwrap_or_default()).into(),
+        source_inode: job.source.metadata()?.ino(),
+        destination_inode: tree.metadata(".")?.inode.raw(),
+    };
+    let earlier = job.state.get::<Pairing>(Table::Pairing, &[])?;
+    let doubt = match earlier {
+        _ if job.options.force || tree.metadata(".")?.size == 0 => None,
+        Some(earlier) if earlier.destination_inode == present.destination_inode => {
+            other_source(job, &earlier, &present)
+        }
+        None if has_older_state(job, &present)? => None,
+        _ => foreign_content(job)?,
+    };
+    match (doubt, job.options.dry_run) {
+        (Some(doubt), false) => bail!("{doubt}"),
+        (Some(doubt), true) => job.observer.notice(&doubt),
+        (None, false) => job.state.put(Table::Pairing, &[], &present).and_then(|()| job.state.sync())?,
+        (None, true) => {}
+    }
+    Ok(())
+}
+
+fn other_source(job: &Job<'_>, earlier: &Pairing, present: &Pairing) -> Option<String> {
+    let source = escape::path(&job.source);
+    if (&earlier.file_system, &earlier.mount_point) != (&present.file_system, &present.mount_point) {
+        let mount_point = escape::path(as_path(&earlier.mount_point));
+        return Some(format!(
+            "{source} is not on the file system of the earlier passes: check that {mount_point} is mounted, or use --force if the source has moved"
+        ));
+    }
+    (job.options.delete && earlier.source_inode != present.source_inode).then(|| {
+        format!("{source} is not the directory of the earlier passes: check what is mounted there, or use --force if it was replaced")
+    })
+}
+
+/// Whether a release that recorded no pairing has copied the same directories.
+fn has_older_state(job: &Job<'_>, present: &Pairing) -> Result<bool> {
+    let was_killed = !job.options.delete && job.state.get::<()>(Table::Running, &[])?.is_some();
+    Ok(was_killed
+        || job.state.record(present.source_inode)?.is_some_and(|it| it.inode == present.destination_inode))
+}
+
+/// Describes what shows that a populated destination is no copy of the source.
+fn foreign_content(job: &Job<'_>) -> Result<Option<String>> {
+    let (tree, mut sign) = (job.destination.tree()?, None);
+    for entry in tree.read_dir(".")? {
+        let name = entry?.file_name().to_owned();
+        if name == "lost+found" {
+            continue;
+        }
+        if if_found(job.source.join(&name).symlink_metadata())?.is_none() {
+            sign = Some(format!("has {}, which the source lacks", escape::path(name.as_ref())));
+            break;
+        }
+        sign = sign.or_else(|| other_owner(job));
+    }
+    Ok(sign.map(|sign| {
+        format!(
+            "{} {sign}, and would become a copy of the source, with its owner and mode: name a new directory inside it, or check that the source is mounted and use --force",
+            escape::path(&job.options.destination)
+        )
+    }))
+}
+
+/// Only root gives a copy the owner of its source.
+fn other_owner(job: &Job<'_>) -> Option<String> {
+    let (source, copy) = (job.source.metadata().ok()?, job.destination.find(".".as_ref())?);
+    (source.uid() != copy.uid && rustix::process::geteuid().is_root())
+        .then(|| "has files and another owner".into())
+}
