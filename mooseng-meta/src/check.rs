@@ -140,6 +140,9 @@ pub fn check(state: &MetaState) -> Vec<Violation> {
     check_trash(&mut findings);
     check_objects(&mut findings);
     chunks::check(&mut findings);
+    if let Some(chunk) = state.spared_chunk() {
+        findings.require(false, || format!("a command has removed {chunk}, which was still needed"));
+    }
     for (inode, tail) in state.tails() {
         let is_placed = state.chunk(tail.chunk).is_some_and(|row| row.inode == *inode);
         findings.require(is_placed, || {

@@ -15,6 +15,7 @@ pub(crate) mod conflict;
 mod content_tag;
 pub(crate) mod create;
 pub(crate) mod credit;
+pub(crate) mod deletion_guard;
 pub(crate) mod detached;
 pub(crate) mod event;
 pub(crate) mod export_table;
@@ -57,6 +58,7 @@ pub(crate) mod shared_map;
 mod sharing;
 pub(crate) mod snapshot;
 pub(crate) mod stage;
+pub(crate) mod successor;
 pub(crate) mod tail;
 pub(crate) mod timeline;
 pub(crate) mod trash;
@@ -74,6 +76,7 @@ use crate::tables::Tables;
 
 /// Stores what the commands of a log entry have only noted.
 pub(crate) fn end_entry(t: &mut Tables) {
+    deletion_guard::end_entry(t);
     usage::settle(t);
     snapshot::end_entry(t);
     t.rows.trees.covers.clear();

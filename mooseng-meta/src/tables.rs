@@ -83,6 +83,7 @@ pub(crate) struct Tables {
     pub(crate) journal: Journal,
     /// The chunks that the running command has changed; `None` for a new one. Kept only while commands are validated.
     pub(crate) prior_chunks: Option<BTreeMap<ChunkId, Option<PriorChunk>>>,
+    pub(crate) deletion_guard: crate::op::deletion_guard::DeletionGuard,
     /// Describes the entry that is being applied.
     pub(crate) context: EntryContext,
     /// [`MOVED_PATHS_MAX`](crate::shared::MOVED_PATHS_MAX), except in tests.
@@ -361,12 +362,14 @@ impl Tables {
         self.update_replica_index(chunk, None);
         self.drop_content_tag(chunk);
         self.forget_import(chunk);
+        self.drop_successor(chunk);
         self.rows.delete(&key::chunk(chunk));
         let dead = DeadChunk(
             row.layout.replicas(chunk).map(|(server, replica)| (server, replica.index())).collect(),
         );
         self.rows.put(&key::dead_chunk(chunk), dead.encode(self.format_version).into());
         self.counters.totals.chunks -= 1;
+        self.guard_deletion(chunk, row);
     }
 
     pub(crate) fn inline(&self, inode: InodeId) -> Option<Bytes> {

@@ -51,6 +51,8 @@ impl FormatVersion {
     pub const PACKED: Self = Self(19);
     /// Protection against restored, full and damaged masters, and against partial failures of other nodes.
     pub const RESILIENCE: Self = Self(20);
+    /// A shared chunk never changes again, and a restore can follow the merge of a patch.
+    pub const INTEGRITY: Self = Self(21);
 
     /// The format version with this number; for codecs.
     #[must_use]
@@ -86,7 +88,7 @@ pub struct FormatVersions {
 
 /// The format versions of this release.
 pub const SUPPORTED: FormatVersions =
-    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::RESILIENCE };
+    FormatVersions { lowest: FormatVersion::FIRST, highest: FormatVersion::INTEGRITY };
 
 impl FormatVersions {
     /// A range; `None` if it is empty or holds the format version 0.

@@ -29,6 +29,13 @@ pub(super) fn check(findings: &mut Findings<'_>, shared: &IdSet, owned: &mut IdS
     each(state, tree::COPIES, |key, value| {
         owned.insert(decode::<PendingCopy>(key, value).chunk.raw());
     });
+    each(state, tree::SUCCESSORS, |key, _| {
+        let patch = ChunkId::from_raw(tree::number(key));
+        let is_patch = state
+            .chunk(patch)
+            .is_some_and(|row| row.is_detached() || row.below.is_some() && !row.is_shared());
+        findings.require(is_patch, || format!("{patch} has a successor, but is no file's own patch"));
+    });
     check_images(findings);
 }
 

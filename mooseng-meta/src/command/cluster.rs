@@ -195,9 +195,8 @@ impl ClusterCommand {
             Self::Merge(command) => command.format_version(),
             Self::Stage(_) => FormatVersion::CELLS,
             Self::Security(_) => FormatVersion::SECURITY,
-            Self::Timeline(_) | Self::AdvanceUsage | Self::Quota(_) | Self::Tree(_) => {
-                FormatVersion::RESILIENCE
-            }
+            Self::Timeline(_) | Self::AdvanceUsage | Self::Quota(_) => FormatVersion::RESILIENCE,
+            Self::Tree(command) => command.format_version(),
             Self::ReserveChunks(_) => FormatVersion::PACKED,
             Self::ReserveInodes => FormatVersion::DELEGATED_OPS,
             Self::RefuseGrowth | Self::RestartSession { .. } => FormatVersion::RESILIENCE,

@@ -1,12 +1,12 @@
 //! Commands on the snapshots of trees, and on the private copies that writers need afterwards.
 
-use mooseng_types::{ChunkId, FsError, InodeId, ServerId, TimeNs};
+use mooseng_types::{ChunkId, FormatVersion, FsError, InodeId, ServerId, TimeNs};
 
 use super::pin::{extent, write_extent};
 use super::{ClusterCommand, Command, LeaseChanges, tag};
 use crate::codec::v1::row::tree::Fields as _;
 use crate::codec::{CodecError, Reader, Writer};
-use crate::op::{private_copy, tree_snapshot, tree_sweep};
+use crate::op::{private_copy, successor, tree_snapshot, tree_sweep};
 use crate::pin::ExtentId;
 use crate::reply::Reply;
 use crate::tables::Tables;
@@ -29,6 +29,10 @@ pub enum TreeCommand {
     BeginCopy(ExtentId, Vec<ServerId>),
     /// Gives that chunk to the file if it is complete, and otherwise discards it.
     EndCopy(ExtentId, ChunkId, bool),
+    /// Like `BeginCopy` for an idle patch, which these servers merge into its successor.
+    BeginMerge(ExtentId, Vec<ServerId>),
+    /// Replaces a restored patch by its successor, of which these servers have replicas.
+    FollowMerge(ChunkId, Vec<ServerId>),
 }
 
 impl From<TreeCommand> for Command {
@@ -38,6 +42,13 @@ impl From<TreeCommand> for Command {
 }
 
 impl TreeCommand {
+    pub(super) fn format_version(&self) -> FormatVersion {
+        match self {
+            Self::BeginMerge(..) | Self::FollowMerge(..) => FormatVersion::INTEGRITY,
+            _ => FormatVersion::RESILIENCE,
+        }
+    }
+
     pub(super) fn lease_changes(&self) -> LeaseChanges {
         if let Self::EndCopy(at, ..) = self { LeaseChanges::Of(at.0) } else { LeaseChanges::None }
     }
@@ -51,6 +62,8 @@ impl TreeCommand {
             Self::Schedule(root, schedule) => tree_snapshot::set_schedule(t, *root, schedule.as_ref()),
             Self::BeginCopy(at, servers) => private_copy::begin(t, *at, servers),
             Self::EndCopy(at, chunk, is_complete) => private_copy::end(t, *at, *chunk, *is_complete),
+            Self::BeginMerge(at, servers) => successor::begin_merge(t, *at, servers),
+            Self::FollowMerge(patch, servers) => successor::follow_merge(t, *patch, servers),
         }
     }
 
@@ -64,6 +77,8 @@ impl TreeCommand {
             Self::Schedule(..) => 4,
             Self::BeginCopy(..) => 5,
             Self::EndCopy(..) => 6,
+            Self::BeginMerge(..) => 7,
+            Self::FollowMerge(..) => 8,
         });
         match self {
             Self::Create(new) => new.write(w),
@@ -72,8 +87,12 @@ impl TreeCommand {
                 w.inode(*root);
                 w.option(schedule.as_ref(), |w, schedule| schedule.write(w));
             }
-            Self::BeginCopy(at, servers) => {
+            Self::BeginCopy(at, servers) | Self::BeginMerge(at, servers) => {
                 write_extent(w, *at);
+                w.list(servers, Writer::server);
+            }
+            Self::FollowMerge(patch, servers) => {
+                w.chunk(*patch);
                 w.list(servers, Writer::server);
             }
             Self::EndCopy(at, chunk, is_complete) => {
@@ -93,6 +112,8 @@ impl TreeCommand {
             4 => Self::Schedule(r.inode()?, r.option(Schedule::read)?),
             5 => Self::BeginCopy(extent(r)?, r.list(Reader::server)?),
             6 => Self::EndCopy(extent(r)?, r.chunk()?, r.bool()?),
+            7 => Self::BeginMerge(extent(r)?, r.list(Reader::server)?),
+            8 => Self::FollowMerge(r.chunk()?, r.list(Reader::server)?),
             _ => return Err(CodecError::Value("command")),
         })
     }

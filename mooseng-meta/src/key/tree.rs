@@ -7,6 +7,7 @@
 //! Vp count         `.snapshots`          Vt inode       schedule      Vz class    its images of inodes
 //! Vr chunk table inode index   reference to a shared chunk
 //! Vu inode index   pending private copy  Vm inode index patch whose base nothing else refers to
+//! Vn chunk         a patch's successor
 //! ```
 
 use mooseng_types::InodeId;
@@ -26,6 +27,7 @@ pub(crate) const SCHEDULES: &[u8] = b"Vt";
 pub(crate) const REFERENCES: &[u8] = b"Vr";
 pub(crate) const COPIES: &[u8] = b"Vu";
 pub(crate) const MERGEABLE: &[u8] = b"Vm";
+pub(crate) const SUCCESSORS: &[u8] = b"Vn";
 /// The back-references of `op::places`.
 pub(crate) const LINKS: &[u8] = b"El";
 

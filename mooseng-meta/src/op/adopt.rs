@@ -54,6 +54,7 @@ fn convert(t: &mut Tables, chunk: ChunkId, mut row: ChunkRow, found: &Adoption) 
     // A patch is encoded only after it has come to cover its underlying chunk.
     if let Some(below) = row.below.take() {
         t.kill_base(below.chunk, row.position());
+        t.drop_successor(chunk);
     }
     // Any version after that of the decoding may be a writer's.
     row.differs = !is_encoded && found.version > row.committed.next();
@@ -71,7 +72,7 @@ pub(super) fn note_writer(t: &mut Tables, session: SessionId) {
     }
 }
 
-fn note_changed(t: &mut Tables, inode: InodeId) {
+pub(super) fn note_changed(t: &mut Tables, inode: InodeId) {
     t.rows.put(&key::changed_file(inode), Number(t.timeline.restore.number).encode().into());
 }
 

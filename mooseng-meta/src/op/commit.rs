@@ -40,11 +40,12 @@ pub(crate) struct FileUpdate {
 
 /// Drops the underlying chunk once a patch covers every byte. Outside its ranges, a patch's copies may hold data left
 /// by a dead writer.
-fn drop_covered(t: &mut Tables, patch: &mut ChunkRow) {
+fn drop_covered(t: &mut Tables, chunk: ChunkId, patch: &mut ChunkRow) {
     let length = patch.valid_length;
     let is_covered = |below: &mut PatchBase| below.patched.gaps(&(0..length)).next().is_none();
     if let Some(below) = patch.below.take_if(is_covered) {
         t.kill_base(below.chunk, patch.position());
+        t.drop_successor(chunk);
     }
 }
 
@@ -90,7 +91,7 @@ pub(crate) fn commit(
         let Some(mut row) = t.chunk(committed.chunk) else { continue };
         row.holes = allocation::holes_after(t, &row, committed.blocks.as_ref(), size);
         row.commit(committed.version, size, &committed.written);
-        drop_covered(t, &mut row);
+        drop_covered(t, committed.chunk, &mut row);
         if committed.release {
             t.set_lease(committed.chunk, &mut row, None);
         }

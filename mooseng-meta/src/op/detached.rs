@@ -10,23 +10,29 @@ use crate::tables::Tables;
 /// The version under which a server creates a detached chunk.
 pub const DETACHED_VERSION: ChunkVersion = ChunkVersion::from_raw(1);
 
-impl Tables {
-    /// Allocates a detached chunk that `server` is to create. Repair ignores it until it is committed.
-    pub(crate) fn new_detached(&mut self, goal: DetachedGoal, server: ServerId) -> Result<ChunkId, FsError> {
-        let chunk = self.new_chunk()?;
-        let row = ChunkRow {
+impl ChunkRow {
+    /// Returns the row of a detached chunk that its servers have yet to create.
+    pub(super) fn detached(goal: DetachedGoal, layout: Layout) -> Self {
+        Self {
             inode: NO_FILE,
             index: goal.as_index(),
             committed: ChunkVersion::from_raw(0),
             granted: DETACHED_VERSION,
             lease: None,
-            layout: Layout::Copies(vec![server]),
+            layout,
             valid_length: 0,
             differs: false,
             below: None,
             holes: ByteRanges::new(),
-        };
-        self.put_chunk(chunk, &row);
+        }
+    }
+}
+
+impl Tables {
+    /// Allocates a detached chunk that `server` is to create. Repair ignores it until it is committed.
+    pub(crate) fn new_detached(&mut self, goal: DetachedGoal, server: ServerId) -> Result<ChunkId, FsError> {
+        let chunk = self.new_chunk()?;
+        self.put_chunk(chunk, &ChunkRow::detached(goal, Layout::Copies(vec![server])));
         Ok(chunk)
     }
 

@@ -2,7 +2,7 @@
 
 use mooseng_types::{ChunkId, FsError, PATCH_RANGES_MAX, ServerId};
 
-use super::detached::DETACHED_VERSION;
+use super::successor;
 use crate::chunk::ChunkRow;
 use crate::codec::v1::row::tree::Fields as _;
 use crate::detached::DetachedGoal;
@@ -31,7 +31,10 @@ impl Tables {
 
     /// Returns the patch that a pending copy will replace, unless it has changed.
     pub(crate) fn source_of(&self, at: ExtentId, copy: &PendingCopy) -> Option<(ChunkId, ChunkRow)> {
-        self.idle_patch(at).filter(|(chunk, row)| copy.source == (*chunk, row.granted, row.valid_length))
+        let (chunk, row) = self.idle_patch(at)?;
+        // A patch loses its successor when it is shared, because a backup could not tell which holder has got that.
+        let has_lost_successor = copy.is_successor(self) && self.last_merge(chunk).is_none();
+        (copy.source == (chunk, row.granted, row.valid_length) && !has_lost_successor).then_some((chunk, row))
     }
 }
 
@@ -47,12 +50,15 @@ pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Resul
         t.put_chunk(chunk, &ChunkRow { layout, ..new });
     }
     if let Some(earlier) = t.row::<PendingCopy>(&key::of_extent(key::COPIES, at)) {
-        t.kill_detached(earlier.chunk);
+        successor::discard(t, &earlier);
     }
     // Copying a large patch saves little, and leaves the writer with the slower kind of chunk.
     let is_large = row.own_bytes() * 2 > u64::from(row.valid_length)
         || row.below.as_ref().is_some_and(|below| below.patched.len() * 2 > PATCH_RANGES_MAX);
     let merges = is_large || !t.is_immutable(source, &row);
+    if !merges {
+        t.reserve_successor(chunk);
+    }
     let copy = PendingCopy { chunk, source: (source, row.granted, row.valid_length), merges };
     t.rows.put(&key::of_extent(key::COPIES, at), copy.to_row());
     Ok(Reply::Done)
@@ -62,28 +68,36 @@ pub(crate) fn begin(t: &mut Tables, at: ExtentId, servers: &[ServerId]) -> Resul
 pub(crate) fn end(t: &mut Tables, at: ExtentId, chunk: ChunkId, is_complete: bool) -> Result<Reply, FsError> {
     let key = key::of_extent(key::COPIES, at);
     let copy = t.row::<PendingCopy>(&key).filter(|it| it.chunk == chunk).ok_or(FsError::Stale)?;
-    let layout = t.chunk(chunk).ok_or(FsError::Stale)?.layout;
+    let ChunkRow { layout, granted, .. } = t.chunk(chunk).ok_or(FsError::Stale)?;
 
     t.rows.delete(&key);
     let Some((source, row)) = t.source_of(at, &copy).filter(|_| is_complete && t.must_allow(&layout).is_ok())
     else {
-        t.kill_detached(chunk);
+        successor::discard(t, &copy);
         return Ok(Reply::Done);
     };
     let (tag, birth) = (t.tag_to_keep(source, &row), t.birth(source));
     let below = row.below.clone().filter(|_| !copy.merges);
-    let new =
-        ChunkRow { committed: DETACHED_VERSION, granted: DETACHED_VERSION, layout, below, ..row.clone() };
-    t.preserve_extent(at);
-    t.note_layout(None, &new.layout);
-    t.store_chunk(chunk, &new);
-    t.place_chunk(chunk, at.0, at.1);
-    if let Some(base) = row.below.as_ref().filter(|_| copy.merges) {
-        t.kill_base(base.chunk, at);
-    }
-    t.kill_row(source, row);
+    let new = ChunkRow { committed: granted, granted, layout, below, ..row.clone() };
+    replace(t, (source, row), chunk, &new);
     // The bytes are the same, so mirrors need not fetch them again.
     tag.into_iter().for_each(|tag| t.set_content_tag(chunk, &new, tag));
     birth.into_iter().for_each(|birth| t.set_birth(chunk, birth));
     Ok(Reply::Done)
+}
+
+/// Puts a new chunk in the place of a patch. Unless it is a patch too, it also replaces the chunk underneath.
+pub(super) fn replace(t: &mut Tables, (patch, row): (ChunkId, ChunkRow), chunk: ChunkId, new: &ChunkRow) {
+    let at = row.position();
+    t.preserve_extent(at);
+    t.note_layout(None, &new.layout);
+    t.store_chunk(chunk, new);
+    t.place_chunk(chunk, at.0, at.1);
+    if let Some(base) = row.below.as_ref().filter(|_| new.below.is_none()) {
+        t.kill_base(base.chunk, at);
+    }
+    t.kill_row(patch, row);
+    if let Some(base) = new.below.as_ref().filter(|_| t.has_successors()) {
+        t.thaw(base.chunk);
+    }
 }

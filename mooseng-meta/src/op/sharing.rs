@@ -143,6 +143,7 @@ impl Tables {
             // A merge in progress would put the patch's bytes into it.
             self.reserve_version(chunk, &mut row);
         }
+        self.drop_successor(chunk);
         self.rows.put(&Holder::file(row.position()).key(chunk), self.reference_to(&row).to_row());
         self.store_chunk(chunk, &ChunkRow { inode: NO_FILE, index: SHARED, ..row });
     }
@@ -194,7 +195,8 @@ impl Tables {
         if self.references(chunk, 1).is_empty() { self.kill_row(chunk, row) } else { self.thaw(chunk) }
     }
 
-    /// Gives a shared chunk back to a file that is its only holder. Underneath a patch, it waits to be merged instead.
+    /// Handles a shared chunk that may have only a file left as its holder. Underneath a patch, it waits to be merged.
+    /// Before format version 21, it otherwise becomes the file's own again, although a backup may give it to others.
     pub(crate) fn thaw(&mut self, chunk: ChunkId) {
         let Some(row) = self.chunk(chunk).filter(ChunkRow::is_shared) else { return };
         let mut references = self.references(chunk, 2);
@@ -209,6 +211,9 @@ impl Tables {
         }
         if row.below.is_none() {
             self.rows.discard(&mergeable);
+        }
+        if self.has_successors() {
+            return;
         }
         self.rows.delete(&Holder::file(at).key(chunk));
         self.store_chunk(chunk, &reference.view(row, at));

@@ -73,6 +73,18 @@ impl MetaState {
         })
     }
 
+    /// Whether a chunk has a row or a holder. Its copies must then not be deleted.
+    #[must_use]
+    pub fn is_in_use(&self, chunk: ChunkId) -> bool {
+        self.tables.chunk(chunk).is_some() || !self.tables.references(chunk, 1).is_empty()
+    }
+
+    /// Returns the last chunk that a faulty command has removed while it was needed, and that was put back.
+    #[must_use]
+    pub fn spared_chunk(&self) -> Option<ChunkId> {
+        self.tables.deletion_guard.spared
+    }
+
     /// Whether the chunk was removed from its file and awaits deletion on the servers.
     #[must_use]
     pub fn is_dead(&self, chunk: ChunkId) -> bool {

@@ -1,8 +1,9 @@
 //! Queries on shared chunks and private copies.
 
 use std::cmp::Reverse;
+use std::ops::Range;
 
-use mooseng_types::{ChunkId, ClassState, Goal, InodeId, Strictness, TimeNs};
+use mooseng_types::{ChunkId, ChunkVersion, ClassState, Goal, InodeId, Strictness, TimeNs};
 
 use crate::chunk::ChunkRow;
 use crate::key::tree as key;
@@ -100,10 +101,41 @@ impl MetaState {
         let is_alone = |row: &ChunkRow| {
             row.below.as_ref().is_some_and(|it| self.tables.references(it.chunk, 2).len() == 1)
         };
-        self.is_idle(at.0, now)
-            && self
-                .idle_patch(at)
-                .is_some_and(|(chunk, row)| !self.is_immutable(chunk, &row) && is_alone(&row))
+        self.is_idle(at.0, now) && self.tables.mergeable_patch(at).is_some_and(|(_, row)| is_alone(&row))
+    }
+
+    /// For a restored patch, returns its successor, and the versions that show that a lost history has merged it.
+    #[must_use]
+    pub fn lost_merge(&self, patch: ChunkId, row: &ChunkRow) -> Option<(ChunkId, Range<ChunkVersion>)> {
+        self.tables.lost_merge(patch, row)
+    }
+
+    /// Returns the patch for which an id is reserved.
+    #[must_use]
+    pub fn predecessor(&self, chunk: ChunkId) -> Option<ChunkId> {
+        let patch = ChunkId::from_raw(chunk.raw().checked_sub(1)?);
+        self.tables.last_merge(patch).map(|_| patch)
+    }
+
+    /// Whether any chunk is shared, or is in a snapshot.
+    #[must_use]
+    pub fn has_shared_chunks(&self) -> bool {
+        !self.tree_snapshots().is_empty()
+            || !self.tables.rows.collect(key::REFERENCES, &[], 1, |_, _| ()).is_empty()
+    }
+
+    /// Returns the files that hold a shared chunk, also those in snapshots, from `limit` references after `cursor`. The
+    /// next cursor is empty at the end.
+    #[must_use]
+    pub fn holders_of(&self, chunk: ChunkId, cursor: &[u8], limit: usize) -> (Vec<InodeId>, Vec<u8>) {
+        let prefix = key::numbered(key::REFERENCES, chunk.raw());
+        let keys =
+            self.tables.rows.collect(&prefix, &[&prefix, cursor].concat(), limit, |key, _| key.to_vec());
+        let shown =
+            |holder: Holder| if holder.is_live_file() { Some(holder.at.0) } else { self.image_of(holder) };
+        let next =
+            keys.last().filter(|_| keys.len() == limit).map(|last| crate::key::after(&last[prefix.len()..]));
+        (keys.iter().filter_map(|key| shown(Holder::in_key(key))).collect(), next.unwrap_or_default())
     }
 
     /// Returns positions that may be worth merging.

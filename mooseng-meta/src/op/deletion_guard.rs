@@ -1,0 +1,47 @@
+//! The last check before a chunk is deleted, which is also active in release builds (docs/design/repair.md).
+//!
+//! A fault in a command must not become a loss of data on the chunkservers. The check costs three lookups for a chunk.
+
+use mooseng_types::ChunkId;
+
+use crate::chunk::ChunkRow;
+use crate::codec::v1::row::Number;
+use crate::key;
+use crate::tables::Tables;
+
+/// The chunks that an entry has removed, and those that it should not have.
+#[derive(Debug, Default)]
+pub(crate) struct DeletionGuard {
+    removed: Vec<(ChunkId, ChunkRow)>,
+    /// The last chunk that was put back since this process started.
+    pub(crate) spared: Option<ChunkId>,
+}
+
+impl Tables {
+    /// Records the removal of a chunk's row.
+    pub(crate) fn guard_deletion(&mut self, chunk: ChunkId, row: ChunkRow) {
+        if self.format_version >= mooseng_types::FormatVersion::INTEGRITY {
+            self.deletion_guard.removed.push((chunk, row));
+        }
+    }
+
+    /// Whether a holder refers to a chunk, or its file still has it, also underneath a patch.
+    fn is_needed(&self, chunk: ChunkId, row: &ChunkRow) -> bool {
+        let placed = self.row::<Number>(&key::file_chunk(row.inode, row.index)).map(|it| it.chunk());
+        let is_base = |patch| self.chunk(patch).and_then(|it| it.below).is_some_and(|it| it.chunk == chunk);
+        placed.is_some_and(|placed| placed == chunk || is_base(placed))
+            || !self.references(chunk, 1).is_empty()
+    }
+}
+
+/// Puts back the removed chunks that are still needed.
+pub(super) fn end_entry(t: &mut Tables) {
+    for (chunk, row) in std::mem::take(&mut t.deletion_guard.removed) {
+        if t.is_needed(chunk, &row) && t.chunk(chunk).is_none() {
+            t.rows.delete(&key::dead_chunk(chunk));
+            t.store_chunk(chunk, &row);
+            t.counters.totals.chunks += 1;
+            t.deletion_guard.spared = Some(chunk);
+        }
+    }
+}
