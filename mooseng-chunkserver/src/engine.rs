@@ -154,6 +154,10 @@ impl ChunkEngine {
                 command::measure(store, events, copy, opened);
                 None
             }
+            Command::Void(voiding) => {
+                store.voided_tokens.set(voiding);
+                None
+            }
             Command::Describe(shards) => {
                 command::describe_all(store, events, &shards);
                 None

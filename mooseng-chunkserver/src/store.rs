@@ -22,6 +22,7 @@ mod restore;
 mod salvage;
 pub mod sidecar;
 mod sorted;
+mod voided;
 
 #[cfg(test)]
 mod tests;
@@ -63,6 +64,8 @@ pub(crate) use quarantine::QuarantineEntry;
 use recovery::catalogue::Catalogue;
 pub(crate) use relocate::Relocation;
 use sorted::{WALK_STEP, paged};
+use voided::VoidedTokens;
+pub(crate) use voided::Voiding;
 
 /// The state of a copy as reported to the masters.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,6 +106,7 @@ pub(crate) struct Store {
     events: Arc<CopyEvents>,
     failure_reported: Mutex<Vec<bool>>,
     pub(crate) deliveries: DeliveryReceiver,
+    pub(crate) voided_tokens: VoidedTokens,
 }
 
 impl Store {
@@ -162,6 +166,7 @@ impl Store {
             events,
             failure_reported,
             deliveries: DeliveryReceiver::default(),
+            voided_tokens: VoidedTokens::default(),
         })
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod recalls;
 pub(crate) mod shortages;
 pub(crate) mod stalls;
 pub(crate) mod tree_cuts;
+pub(crate) mod voiding;
 
 pub(crate) use self::parked::{NO_SESSION, Parked, Waiting, blocking_lease, chunk_to_decode};
 pub(crate) use self::recalls::{Recalls, is_held};

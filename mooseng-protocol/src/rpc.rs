@@ -136,6 +136,7 @@ macro_rules! with_requests {
             0x0384 SettleChunk [Master] => Empty,
             0x0388 DescribeShards [Master] => Empty,
             0x0389 MeasureTail [Master] => Empty,
+            0x038a VoidTokens [Master] => Empty,
 
             0x0401 WriteChunkRequest [Client Chunkserver] => WriteChunkReply,
             0x0402 SyncChunkRequest [Client Chunkserver] => SyncChunkReply,

@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_protocol::rpc::Rpc as _;
 use mooseng_protocol::status::CallError;
-use mooseng_protocol::{convert, pb};
+use mooseng_protocol::{convert, pb, schema};
 use mooseng_types::{CellId, ChunkVersion, ReplicaId};
 use prost::Message as _;
 
 use crate::copy_events::{CopyEvent, CopyEvents};
 use crate::scrub::scrubber::Scrubbers;
-use crate::store::Store;
+use crate::store::{Store, Voiding};
 
 /// A decoded command.
 #[derive(Debug)]
@@ -25,6 +25,7 @@ pub(crate) enum Command {
     Measure(ReplicaId, u64),
     Reconcile(ReconcileTarget),
     Copy(ReplicaId, Box<pb::CopyChunk>),
+    Void(Voiding),
 }
 
 /// A copy that the leader wants quarantined.
@@ -53,6 +54,7 @@ impl Command {
             pb::MeasureTail::KIND => Self::decode_measure(body),
             pb::SettleChunk::KIND => Self::decode_reconcile(body),
             pb::CopyChunk::KIND => Self::decode_copy(body),
+            schema::VoidTokens::KIND => Self::decode_void(body),
             _ => return None,
         };
         decoded
@@ -73,6 +75,7 @@ impl Command {
             | Self::Measure(replica, _) => {
                 return is_kept(replica).then_some(self);
             }
+            Self::Void(voiding) => return is_obeyed(voiding.cell).then_some(self),
         }
         Some(self)
     }
@@ -109,6 +112,13 @@ impl Command {
     fn decode_measure(body: &Bytes) -> Result<Self, CallError> {
         let command = pb::MeasureTail::decode(body.clone()).map_err(malformed)?;
         Ok(Self::Measure(convert::replica(command.chunk, 0)?, command.opened))
+    }
+
+    fn decode_void(body: &Bytes) -> Result<Self, CallError> {
+        let schema::VoidTokens { cell, expiring_before_unix_s, since_unix_s } =
+            schema::VoidTokens::decode(body.clone()).map_err(malformed)?;
+        let cell = CellId::from_raw(cell.try_into().map_err(|_| convert::BadMessage { field: "cell" })?);
+        Ok(Self::Void(Voiding { cell, expiring_before_unix_s, since_unix_s }))
     }
 
     fn decode_reconcile(body: &Bytes) -> Result<Self, CallError> {

@@ -112,6 +112,7 @@ impl Dispatcher {
                 );
             }
             Some(Command::Copy(replica, command)) => self.fetcher.enqueue(replica, *command),
+            Some(Command::Void(voiding)) => self.service.store.voided_tokens.set(voiding),
             None => {}
         }
     }

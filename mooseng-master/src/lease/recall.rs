@@ -164,6 +164,13 @@ impl LeaseTable {
         waits.inherited = self.has_inherited(by, now).then_some(by);
     }
 
+    /// Returns the waits for the leases that an earlier leader has granted.
+    pub(crate) fn waits_for_inherited(&self, now: Duration) -> Waits {
+        let mut waits = Waits::default();
+        self.wait_for_inherited(&mut waits, None, now);
+        waits
+    }
+
     /// Returns the waits for a repeated reply. The first reply may still be waiting, and for which sessions is unknown.
     pub(crate) fn waits_for_retry(&self, by: Option<SessionId>, now: Duration) -> Waits {
         let mut waits = Waits::default();

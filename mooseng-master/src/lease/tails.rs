@@ -20,7 +20,20 @@ const STALLED_AFTER: Duration = Duration::from_secs(2);
 pub(crate) enum CopyStatus {
     Up,
     Away,
+    /// Its server runs without it, but has a failed disk, which may return.
+    Failed,
     Lost,
+}
+
+/// How a recovery is getting on.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Progress {
+    #[default]
+    Running,
+    /// No server answers, but one may at any moment.
+    Stalled,
+    /// Only failed disks may have the length. As for any chunk on them, its users get an error.
+    Unreadable,
 }
 
 /// How far the length of a copy counts. Only the most trusted copies are considered.
@@ -43,11 +56,11 @@ pub(crate) enum TailStep {
     Close(Option<u32>),
 }
 
-/// A request's wait for a recovery. It also ends when the recovery stalls.
+/// A request's wait for a recovery. It also ends when the recovery's progress changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct TailWait {
     tail: TailId,
-    was_stalled: bool,
+    progress: Progress,
 }
 
 /// A file, and the log entry that has opened its tail.
@@ -60,7 +73,9 @@ struct Recovery {
     ask_at: Duration,
     propose_at: Duration,
     lengths: BTreeMap<ServerId, (Trust, u32)>,
-    is_stalled: bool,
+    progress: Progress,
+    /// An administrator has accepted the committed length.
+    is_given_up: bool,
 }
 
 /// The running recoveries: at most one for each open tail.
@@ -74,7 +89,7 @@ pub(crate) struct Tails {
 impl Tails {
     fn recover(&mut self, state: &MetaState, inode: InodeId) -> Option<TailWait> {
         let tail = (inode, state.tails().get(&inode)?.opened);
-        Some(TailWait { tail, was_stalled: self.recoveries.entry(tail).or_default().is_stalled })
+        Some(TailWait { tail, progress: self.recoveries.entry(tail).or_default().progress })
     }
 
     /// Makes an access wait for the file's open tail, unless it comes from the holder of its write lease.
@@ -93,11 +108,28 @@ impl Tails {
 
     /// Whether the recovery of the file's tail waits for servers that do not answer.
     pub(crate) fn is_stalled(&self, inode: InodeId) -> bool {
-        self.recoveries.range((inode, 0)..=(inode, u64::MAX)).any(|(_, recovery)| recovery.is_stalled)
+        self.progress(inode) != Progress::Running
+    }
+
+    /// Whether the length of the file's tail can only be on failed disks.
+    pub(crate) fn is_unreadable(&self, inode: InodeId) -> bool {
+        self.progress(inode) == Progress::Unreadable
+    }
+
+    fn progress(&self, inode: InodeId) -> Progress {
+        self.recoveries
+            .range((inode, 0)..=(inode, u64::MAX))
+            .next_back()
+            .map_or(Progress::Running, |it| it.1.progress)
+    }
+
+    /// Lets a stalled recovery close the tail at the committed length.
+    pub(crate) fn give_up(&mut self, inode: InodeId) {
+        self.recoveries.range_mut((inode, 0)..=(inode, u64::MAX)).for_each(|it| it.1.is_given_up = true);
     }
 
     pub(super) fn has_ended(&self, wait: &TailWait) -> bool {
-        self.recoveries.get(&wait.tail).is_none_or(|recovery| recovery.is_stalled != wait.was_stalled)
+        self.recoveries.get(&wait.tail).is_none_or(|recovery| recovery.progress != wait.progress)
     }
 
     /// Ends the recoveries that a change of these chunks has made unnecessary, and begins those of ended leases.
@@ -131,6 +163,13 @@ impl Tails {
                 .lengths
                 .insert(server, (if length < row.valid_length { Trust::Short } else { trust }, length));
         }
+    }
+}
+
+impl Waits {
+    /// Whether they include a length that only failed disks may have.
+    pub(crate) fn has_unreadable_tail(&self) -> bool {
+        self.tails.iter().any(|wait| wait.progress == Progress::Unreadable)
     }
 }
 
@@ -173,8 +212,10 @@ impl LeaseTable {
 impl Recovery {
     fn poll(&mut self, chunk: ChunkId, copies: &[(ServerId, CopyStatus)], now: Duration) -> Vec<TailStep> {
         let waited = now.saturating_sub(*self.recalled_at.get_or_insert(now));
+        // A new copy may not be reported yet.
+        let may_answer = |status: &CopyStatus| matches!(status, CopyStatus::Up | CopyStatus::Failed);
         let silent =
-            copies.iter().filter(|(it, status)| *status == CopyStatus::Up && !self.lengths.contains_key(it));
+            copies.iter().filter(|(it, status)| may_answer(status) && !self.lengths.contains_key(it));
         let mut steps: Vec<TailStep> = silent.map(|(server, _)| TailStep::Measure(*server, chunk)).collect();
         let best = self.lengths.values().min().filter(|(trust, _)| *trust != Trust::Short);
         let is_spent = |(it, status): &(ServerId, CopyStatus)| {
@@ -182,8 +223,13 @@ impl Recovery {
         };
         let (is_known, shortest) = match best {
             Some((_, length)) => (steps.is_empty() || waited >= REPEAT_EVERY, Some(*length)),
-            None => (self.is_stalled && copies.iter().all(is_spent), None),
+            None => (
+                self.progress != Progress::Running && (self.is_given_up || copies.iter().all(is_spent)),
+                None,
+            ),
         };
+        let has_failed = copies.iter().all(|copy| copy.1 == CopyStatus::Failed || is_spent(copy))
+            && copies.iter().any(|copy| copy.1 == CopyStatus::Failed);
         let due = if is_known { &mut self.propose_at } else { &mut self.ask_at };
         if now < *due {
             return Vec::new();
@@ -192,7 +238,8 @@ impl Recovery {
         if is_known {
             return vec![TailStep::Close(shortest)];
         }
-        if waited >= STALLED_AFTER && !std::mem::replace(&mut self.is_stalled, true) {
+        let progress = if has_failed { Progress::Unreadable } else { Progress::Stalled };
+        if waited >= STALLED_AFTER && std::mem::replace(&mut self.progress, progress) == Progress::Running {
             steps.push(TailStep::Warn);
         }
         steps
@@ -201,7 +248,7 @@ impl Recovery {
 
 #[cfg(test)]
 mod tests {
-    use super::CopyStatus::{Away, Lost, Up};
+    use super::CopyStatus::{Away, Failed, Lost, Up};
     use super::*;
 
     const CHUNK: ChunkId = ChunkId::from_raw(1);
@@ -222,6 +269,19 @@ mod tests {
             recovery.lengths.insert(B, (trust, 5));
             assert_eq!(recovery.poll(CHUNK, &both, step * REPEAT_EVERY), [TailStep::Close(Some(length))]);
         }
+    }
+
+    #[test]
+    fn failed_disk_keeps_the_tail_open_until_it_is_given_up() {
+        let mut recovery = Recovery::default();
+        for (step, status, progress) in
+            [(0, Failed, Progress::Running), (1, Failed, Progress::Unreadable), (2, Away, Progress::Stalled)]
+        {
+            let steps = recovery.poll(CHUNK, &[(A, Lost), (B, status)], STALLED_AFTER * step);
+            assert_eq!((recovery.progress, steps.contains(&TailStep::Close(None))), (progress, false));
+        }
+        recovery.is_given_up = true;
+        assert_eq!(recovery.poll(CHUNK, &[(B, Failed)], 3 * STALLED_AFTER), [TailStep::Close(None)]);
     }
 
     #[test]

@@ -79,6 +79,8 @@ pub(crate) enum Step {
     },
     /// Point the row at the replicas of a lost history.
     Adopt(Adoption),
+    /// Replace a patch by the successor that a lost history has left on these servers.
+    FollowMerge(Vec<ServerId>),
     /// Have servers create shards of a chunk, or decode its shards into full copies.
     Build(Build),
     /// Replace the row's layout with this one.
@@ -402,6 +404,7 @@ impl Step {
             self,
             Self::Add { .. }
                 | Self::Adopt(_)
+                | Self::FollowMerge(_)
                 | Self::Remove { .. }
                 | Self::BeginReconcile { .. }
                 | Self::EndReconcile { .. }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mooseng_meta::timeline::Adoption;
 use mooseng_meta::{ChunkRow, Layout, Stripe};
-use mooseng_types::{ChunkId, ChunkVersion, Code, ServerId};
+use mooseng_types::{ChunkId, ChunkVersion, Code, FormatVersion, ServerId};
 
 use super::{Availability, Inspector, Step, Urgency};
 use crate::registry::Copy;
@@ -54,15 +54,52 @@ type Replica = (ServerId, u8, Copy);
 impl Inspector<'_> {
     /// Returns `None` if the servers have nothing that the row should adopt.
     pub(crate) fn search(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
+        if let Some(step) = self.follow_merge(chunk, row) {
+            return Some(Search::Next(step));
+        }
+        match self.search_versions(chunk, row)? {
+            Search::Next(Step::Adopt(found)) if self.never_changes(row) => {
+                Some(Search::Next(Step::Adopt(Adoption { is_changed: false, ..found })))
+            }
+            search => Some(search),
+        }
+    }
+
+    /// Whether every version of a chunk has the bytes of the backup.
+    fn never_changes(self, row: &ChunkRow) -> bool {
+        row.is_shared() && self.state.format_version() >= FormatVersion::INTEGRITY
+    }
+
+    /// Returns the replicas of a chunk on the servers that still count.
+    fn present(self, chunk: ChunkId) -> impl Iterator<Item = Replica> {
+        let is_present = move |it: &Replica| self.ledger.availabilities.of(it.0) != Availability::Gone;
+        self.registry.replicas(chunk).into_iter().filter(is_present)
+    }
+
+    /// Finds the successor of a patch, if a lost history has deleted the patch or the chunk underneath it.
+    fn follow_merge(self, patch: ChunkId, row: &ChunkRow) -> Option<Step> {
+        let (successor, versions) = self.state.lost_merge(patch, row)?;
+        let merged = self.present(successor).filter(|(.., copy)| versions.contains(&copy.version));
+        let servers: BTreeSet<ServerId> = merged.map(|(server, ..)| server).collect();
+        let exists = |chunk: ChunkId, row: &ChunkRow| {
+            let replicas: Vec<Replica> = self.present(chunk).collect();
+            has_committed_data(row, &replicas)
+                || replicas.iter().any(|(.., copy)| copy.version > row.committed)
+        };
+        let is_whole =
+            exists(patch, row) && self.state.base_of(row).is_some_and(|(base, row)| exists(base, &row));
+        (!servers.is_empty() && !is_whole).then(|| Step::FollowMerge(servers.into_iter().collect()))
+    }
+
+    /// Finds the replicas of a chunk that have lost versions.
+    fn search_versions(self, chunk: ChunkId, row: &ChunkRow) -> Option<Search> {
         let lost = self.state.lost_versions(chunk, row);
         if lost.is_empty() || row.lease.is_some() {
             return None;
         }
         let availability = |server| self.ledger.availabilities.of(server);
-        let (newer, others): (Vec<Replica>, Vec<Replica>) = (self.registry.replicas(chunk).into_iter())
-            .filter(|(server, _, copy)| {
-                copy.version >= row.committed && availability(*server) != Availability::Gone
-            })
+        let (newer, others): (Vec<Replica>, Vec<Replica>) = (self.present(chunk))
+            .filter(|(.., copy)| copy.version >= row.committed)
             .partition(|(.., copy)| lost.contains(&copy.version));
         newer.first()?;
 
@@ -75,7 +112,9 @@ impl Inspector<'_> {
         if newer.iter().any(|it| is_listed(&it)) {
             let version = newer.iter().filter(|it| it.1 == 0).map(|it| it.2.version).max()?;
             let has_newest = newer.iter().filter(is_listed).any(|it| it.2.version == version);
-            let is_done = has_newest && row.holes.is_empty() && self.state.is_changed_file(row.inode);
+            let is_noted =
+                row.holes.is_empty() && self.state.is_changed_file(self.state.position_of(chunk, row).0);
+            let is_done = has_newest && (is_noted || self.never_changes(row));
             return adopt_copies(&newer, version).filter(|_| !is_done).map(Search::Next);
         }
         if has_committed_data(row, &others) && !self.has_lost_patch(chunk, row) {

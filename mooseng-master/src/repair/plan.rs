@@ -58,6 +58,8 @@ pub(crate) enum Job {
     Describe { server: ServerId, index: u8 },
     /// Point the row at the replicas of a lost history.
     Adopt(Adoption),
+    /// Replace a patch by the successor that a lost history has left on these servers.
+    FollowMerge(Vec<ServerId>),
     /// Have a server verify its copy or shard.
     Verify { server: ServerId, index: u8 },
     /// Have a server quarantine its copy or shard.
@@ -152,7 +154,7 @@ fn is_transfer(tasks: &[(ServerId, Task)]) -> bool {
 fn is_held(ledger: &Ledger, step: &Step) -> bool {
     match step {
         Step::Quarantine { .. } => ledger.holds_deletions,
-        Step::Adopt(_) | Step::Describe { .. } => !ledger.has_reports,
+        Step::Adopt(_) | Step::FollowMerge(_) | Step::Describe { .. } => !ledger.has_reports,
         _ => false,
     }
 }
@@ -411,6 +413,7 @@ impl Jobs {
                 Some((vec![Job::MoveShard { index, server, version }], Vec::new()))
             }
             Step::Adopt(found) => Some((vec![Job::Adopt(found.clone())], Vec::new())),
+            Step::FollowMerge(servers) => Some((vec![Job::FollowMerge(servers.clone())], Vec::new())),
             Step::Describe { shards } => {
                 let describe = |&(server, index): &(ServerId, u8)| (server, Job::Describe { server, index });
                 all(shards.iter().map(describe).collect(), Work::Verification)

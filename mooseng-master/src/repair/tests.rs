@@ -107,7 +107,9 @@ impl Cluster {
 
     fn perform(&mut self, job: Job) {
         match job {
-            Job::Describe { .. } | Job::Adopt(_) => unreachable!("the model has no lost history"),
+            Job::Describe { .. } | Job::Adopt(_) | Job::FollowMerge(_) => {
+                unreachable!("the model has no lost history")
+            }
             Job::Add { server, version } => {
                 assert!(!self.row.contains(&server) && !self.leased && self.committed == version.raw());
                 self.row.push(server);

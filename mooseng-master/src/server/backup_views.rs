@@ -25,6 +25,9 @@ const REQUESTS_MAX: usize = 8;
 /// A view keeps replaced rows on the disk, so an idle one ends.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 
+/// A tail is closed within 6 s, unless its servers are down. A backup then goes on without its length.
+const TAILS_WAIT: Duration = Duration::from_secs(10);
+
 /// The views by backup and cell, each with the time of its last use.
 type Views = BTreeMap<(String, CellId), (Arc<Pages>, Duration)>;
 
@@ -32,8 +35,17 @@ type Views = BTreeMap<(String, CellId), (Arc<Pages>, Duration)>;
 pub(super) struct BackupViews {
     /// Shared with each thread that reads a page.
     views: Arc<Mutex<Views>>,
-    /// The requests for first pages, each with the entry that the store must contain.
-    waiting: Vec<(PageRequest, u64)>,
+    /// The requests for first pages.
+    waiting: Vec<(PageRequest, Awaited)>,
+}
+
+/// What a view must wait for, so that it has everything that was synced before its request.
+#[derive(Clone, Copy)]
+enum Awaited {
+    /// The lengths of the tails that were open at this entry, until this time.
+    Tails(u64, Duration),
+    /// This entry in the store.
+    Entry(u64),
 }
 
 pub(super) struct PageRequest {
@@ -65,15 +77,15 @@ impl Server {
         if self.backup_views.waiting.len() >= REQUESTS_MAX {
             return Err(busy());
         }
-        self.backup_views.waiting.push((request, index));
+        self.backup_views.waiting.push((request, Awaited::Tails(index, now.mono + TAILS_WAIT)));
         Ok(())
     }
 
     /// Opens the views whose stores have caught up, and ends those that must.
     pub(super) fn tend_backup_views(&mut self, now: Now) {
-        for (request, index) in std::mem::take(&mut self.backup_views.waiting) {
+        for (request, awaited) in std::mem::take(&mut self.backup_views.waiting) {
             let (token, header) = (request.token, request.header);
-            if let Err(error) = self.open_view(now, request, index) {
+            if let Err(error) = self.open_view(now, request, awaited) {
                 self.send(token, &reply_frame(header, Err(&error)));
             }
         }
@@ -87,12 +99,22 @@ impl Server {
         }
     }
 
-    fn open_view(&mut self, now: Now, request: PageRequest, index: u64) -> Result<(), CallError> {
+    fn open_view(&mut self, now: Now, request: PageRequest, awaited: Awaited) -> Result<(), CallError> {
         let cell = request.cell;
         let state = self.core.service.backup_source(&self.core.groups, cell, now.mono)?;
+        let index = match awaited {
+            Awaited::Tails(index, until)
+                if now.mono < until && state.tails().values().any(|it| it.opened <= index) =>
+            {
+                self.backup_views.waiting.push((request, awaited));
+                return Ok(());
+            }
+            Awaited::Tails(..) => state.applied_index(),
+            Awaited::Entry(index) => index,
+        };
         if self.core.groups.of(cell)?.durable_index() < index {
             self.core.flush(now.mono);
-            self.backup_views.waiting.push((request, index));
+            self.backup_views.waiting.push((request, Awaited::Entry(index)));
             return Ok(());
         }
         let servers = self.core.service.cluster.registry.iter().take(HEADER_SERVERS_MAX);

@@ -34,12 +34,19 @@ impl Service {
                     if super::snapshots::trees::may_remove(&command) {
                         touched.inodes.extend(cell.leases.in_removed_snapshots(group.state()));
                     }
-                    cell.invalidator(&mut self.out).invalidate_changed(
+                    let waits = cell.invalidator(&mut self.out).invalidate_changed(
                         &touched,
                         || Written::by(&command, &response),
                         session,
                         now.mono,
-                    )
+                    );
+                    cell.snapshots.note_unseen(
+                        (group.state(), &cell.leases),
+                        (&command, &response),
+                        &waits,
+                        now.mono,
+                    );
+                    waits
                 });
                 // Applications have long seen a delegated operation, and its client waits for this reply before it
                 // acknowledges any invalidation. Delaying the reply could deadlock two clients.

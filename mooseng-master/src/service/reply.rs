@@ -212,19 +212,22 @@ impl Replier<'_> {
         let below = row.as_ref().map(|row| locator.below(row)).transpose()?.flatten();
         let (registry, tokens) = (&self.cluster.registry, &self.cluster.tokens);
         let writer = self.cluster.location_of(conn).map_or("", |place| place.region);
+        let date = self.cell.snapshots.voider.date(super::tokens::unix_seconds(now));
         let (token, servers, part_tokens) = match code {
-            // This is a repeated reply for a chunk that no longer exists. It has no write token, so the sender makes a new
-            // request.
-            None if row.is_none() => (Bytes::new(), registry.in_order(&grant.servers), Vec::new()),
+            // This is a repeated reply for a lease that has ended, and the chunk may be shared by now. It has no write
+            // token, so the sender makes a new request.
+            None if row.as_ref().is_none_or(|row| row.lease != Some(session)) => {
+                (Bytes::new(), registry.in_order(&grant.servers), Vec::new())
+            }
             None => (
-                tokens.for_writing(now, session, state, &grant, ReplicaId::full_copy(grant.chunk)),
+                tokens.for_writing(date, session, state, &grant, ReplicaId::full_copy(grant.chunk)),
                 registry.chain(writer, grant.chunk, &grant.servers, now.mono),
                 Vec::new(),
             ),
             Some(code) => {
                 let parts = (1..=code.shards()).filter_map(|index| ReplicaId::new(grant.chunk, index));
                 let to_write =
-                    parts.map(|part| tokens.for_writing(now, session, state, &grant, part)).collect();
+                    parts.map(|part| tokens.for_writing(date, session, state, &grant, part)).collect();
                 let to_read = tokens.for_reading(now, session, grant.chunk, grant.base_version);
                 (to_read, registry.in_order(&grant.servers), to_write)
             }

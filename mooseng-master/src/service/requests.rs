@@ -67,12 +67,15 @@ impl Service {
                 let state = groups.get(cell)?.state();
                 let here = self.cells.state(cell);
                 let is_new = || request.is_none_or(|request| state.stored_reply(request.id).is_none());
-                if super::restore::chunks::must_wait(&self.cluster, &here.ledger, state, now, &command)
-                    || state
-                        .awaited_tail(&command)
-                        .is_some_and(|inode| here.leases.tails.is_stalled(inode) && is_new())
+                let tails = &here.leases.tails;
+                let stalled =
+                    state.awaited_tail(&command).filter(|inode| tails.is_stalled(*inode) && is_new());
+                if stalled.is_some()
+                    || super::restore::chunks::must_wait(&self.cluster, &here.ledger, state, now, &command)
                 {
-                    self.out.reply(conn, header, Err(&CallError::Refused(FsError::LeaseHeld)));
+                    let is_unreadable = stalled.is_some_and(|inode| tails.is_unreadable(inode));
+                    let error = if is_unreadable { FsError::Io } else { FsError::LeaseHeld };
+                    self.out.reply(conn, header, Err(&CallError::Refused(error)));
                     return None;
                 }
                 let waits = delegation_conflicts(&mut self.cell(cell).leases, state, &command, by, now);
@@ -104,6 +107,9 @@ impl Service {
     /// Dispatches a request again once other sessions have written back their changes.
     fn defer(&mut self, cell: CellId, envelope: Envelope<'_>, body: Bytes, waits: Waits) {
         let Envelope { from, conn, header, now, .. } = envelope;
+        if waits.has_unreadable_tail() {
+            return self.out.reply(conn, header, Err(&CallError::Refused(FsError::Io)));
+        }
         let request = WaitingRequest { conn, header, payload: (from.clone(), body), waits };
         self.cells.state(cell).invalidator(&mut self.out).defer_request(now.mono, request);
     }

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use mooseng_meta::snapshot::KEY_LIMIT_DEFAULT;
 use mooseng_meta::{
-    ClusterCommand, Command, LeaseChanges, LeaseConflict, PinCommand, Reply, SnapshotCommand, SnapshotId,
+    ClusterCommand, Command, ContentCommand, LeaseChanges, LeaseConflict, PinCommand, Reply, SnapshotCommand,
+    SnapshotId,
 };
 use mooseng_protocol::recall::Recalled;
 use mooseng_types::{CellId, FormatVersion, FsError};
@@ -21,7 +22,7 @@ use super::restore::Timelines;
 use super::write_leases::Parking;
 use super::write_leases::recall::Recaller;
 use crate::group::{Group, Now, Proposal, Ticket};
-use crate::lease::LeaseTable;
+use crate::lease::{LeaseTable, Waits};
 use crate::multiregion::importer::Search;
 use crate::repair::Ledger;
 use crate::write_lease::Parked;
@@ -29,6 +30,7 @@ use crate::write_lease::copies::{COPIES_MAX, Copier, Purpose};
 use crate::write_lease::cut::Cutter;
 use crate::write_lease::recalls::RECALLS_MAX;
 use crate::write_lease::stalls::Stalls;
+use crate::write_lease::voiding::Voider;
 
 /// The interval at which budgets are checked, and leftovers of ended snapshots are looked for.
 const REVIEW_EVERY: Duration = Duration::from_millis(250);
@@ -48,6 +50,9 @@ pub(crate) struct Abandonment {
 pub(crate) struct SnapshotWork {
     pub(super) cutter: Cutter,
     pub(super) copier: Copier,
+    pub(super) voider: Voider,
+    /// The new snapshots of trees whose absence some clients may still cache.
+    pub(super) unseen: BTreeMap<u64, Waits>,
     stalls: Stalls,
     /// When the schedules and the patches are examined next, and the last patch that was.
     trees_due: Duration,
@@ -112,6 +117,9 @@ impl SnapshotHandler<'_> {
         command: &Command,
         response: &Reply,
     ) {
+        if matches!((command, response), (Command::Content(ContentCommand::Share(_)), Reply::Attr(_))) {
+            self.work.voider.shared();
+        }
         if let Command::Cluster(ClusterCommand::Tree(command)) = command {
             self.tree_applied(group, now.mono, command, response);
             return self.poll_snapshots(timelines, group, now);

@@ -7,9 +7,7 @@ use mooseng_protocol::token::{ReservationToken, Token, TokenKey};
 use mooseng_types::{ChunkId, ChunkVersion, FormatVersion, ReplicaId, SessionId};
 
 use crate::group::Now;
-
-/// The lifetime of a chunk token, in seconds. Versions provide fencing; this only limits the value of a stolen token.
-const TOKEN_SECONDS: u64 = 24 * 3600;
+use crate::write_lease::voiding::TOKEN_SECONDS;
 
 /// Signs tokens.
 #[derive(Debug)]
@@ -54,10 +52,10 @@ impl Tokens {
         Bytes::copy_from_slice(&self.key.sign_with_origin(&token, origin))
     }
 
-    /// Returns a token for a session to write the granted full copy or shard.
+    /// Returns a token with this date for a session to write the granted full copy or shard.
     pub(super) fn for_writing(
         &self,
-        now: Now,
+        date_unix_s: u64,
         session: SessionId,
         state: &MetaState,
         grant: &WriteGrant,
@@ -72,7 +70,7 @@ impl Tokens {
             // Copies of an uncommitted chunk may be created, even by a later writer than its creator.
             create: grant.base_version.raw() == 0,
             session,
-            expiry_unix_s: expiry(now),
+            expiry_unix_s: date_unix_s + TOKEN_SECONDS,
         };
         debug_assert!(token.base_version <= token.version, "no copy could take part in {token:?}");
         let origin = if token.create { state.origin_of(grant.chunk) } else { 0 };
@@ -122,6 +120,10 @@ fn read_token(now: Now, session: SessionId, chunk: ChunkId, version: ChunkVersio
     }
 }
 
+pub(super) fn unix_seconds(now: Now) -> u64 {
+    u64::try_from(now.wall.timespec().0).unwrap_or(0)
+}
+
 fn expiry(now: Now) -> u64 {
-    u64::try_from(now.wall.timespec().0).unwrap_or(0) + TOKEN_SECONDS
+    unix_seconds(now) + TOKEN_SECONDS
 }

@@ -16,6 +16,17 @@ const DEAD_MAX: usize = 1024;
 pub(super) struct DeleteDeadChunks {
     from: u64,
     repeated: Duration,
+    /// The highest chunk that was reported as wrongly removed.
+    reported: Option<ChunkId>,
+}
+
+impl DeleteDeadChunks {
+    fn report(&mut self, chunk: ChunkId) {
+        if self.reported < Some(chunk) {
+            self.reported = Some(chunk);
+            tracing::error!(%chunk, "refused to delete a chunk that is in use; run `mooseng fsck`, and report this fault");
+        }
+    }
 }
 
 impl Worker for DeleteDeadChunks {
@@ -40,7 +51,12 @@ impl Worker for DeleteDeadChunks {
         self.from = if dead.len() < DEAD_MAX { 0 } else { dead.last().map_or(0, |dead| dead.0.raw() + 1) };
         let (mut deleted, mut deleted_replicas) = (Vec::new(), Vec::new());
         let mut server_commands: Vec<(ServerId, Vec<ReplicaId>)> = Vec::new();
+        round.state().spared_chunk().into_iter().for_each(|chunk| self.report(chunk));
         for (chunk, mut replicas) in dead {
+            if round.state().is_in_use(chunk) {
+                self.report(chunk);
+                continue;
+            }
             replicas.extend(dropped_replicas(round, chunk, &replicas));
             let mut left = 0;
             for &(id, replica) in &replicas {

@@ -9,6 +9,7 @@ use mooseng_env::{Clock as _, SystemClock};
 use mooseng_protocol::limits::MEASURED_MAX;
 use mooseng_protocol::pb::{self, RestoreList};
 use mooseng_protocol::principal::Role;
+use mooseng_protocol::schema::{RestoreReportReply, RestoreReportRequest};
 use mooseng_types::{CellId, time};
 use serde::Serialize;
 
@@ -162,8 +163,8 @@ fn region_among_several(map: &pb::CellMap, cell: CellId) -> Option<&str> {
     map.cells.iter().any(|it| it.junction == own.junction && it.cell != own.cell).then_some(&own.region)
 }
 
-fn page(masters: &Masters, list: RestoreList, after: u64) -> anyhow::Result<pb::RestoreReportReply> {
-    admin::call_leader(masters, &pb::RestoreReportRequest { list: list.into(), after })
+fn page(masters: &Masters, list: RestoreList, after: u64) -> anyhow::Result<RestoreReportReply> {
+    admin::call_leader(masters, &RestoreReportRequest { list: list.into(), after, ..Default::default() })
 }
 
 impl Summary {
@@ -180,9 +181,10 @@ impl Summary {
             (RestoreList::Changed, "changed", &mut self.changed_files),
         ];
         for (list, state, count) in lists {
-            let (mut next, mut batch) = (Some(0), Vec::new());
-            while let Some(after) = next {
-                let reply = page(masters, list, after)?;
+            let first = RestoreReportRequest { list: list.into(), ..Default::default() };
+            let (mut next, mut batch) = (Some(first), Vec::new());
+            while let Some(request) = next {
+                let reply = admin::call_leader(masters, &request)?;
                 // A leader that was elected meanwhile has not counted yet.
                 self.searching |= reply.is_searching;
                 for pb::RestoredFile { inode, may_repeat } in reply.files {
@@ -193,7 +195,8 @@ impl Summary {
                         batch.push(inode);
                     }
                 }
-                next = Some(reply.next).filter(|next| *next != 0);
+                let (after, after_holder) = (reply.next, reply.next_holder);
+                next = (after != 0).then_some(RestoreReportRequest { after, after_holder, ..request });
                 self.more_files |= next.take_if(|_| *count >= extent.counted).is_some();
                 if next.is_none() || batch.len() >= BATCH {
                     let (names, cell) = (admin::find_names(masters, batch.drain(..))?, masters.cell().raw());
@@ -256,6 +259,9 @@ impl Summary {
             format!("chunks of no file: {} ({size})", self.unknown_chunks),
             "not listed: new files, and changes of names, attributes and files of up to 4 KiB, which are undone".into(),
         ];
+        if self.missing_files + self.changed_files > 0 {
+            lines.push("any snapshot that has the same data as a listed file is affected too".into());
+        }
         if self.listed_files < self.missing_files + self.changed_files {
             lines.push("`mooseng cluster restore-report` lists all files".into());
         }

@@ -17,6 +17,10 @@ use crate::service::dispatch::{Action, rejected, require_version, respond};
 const REBUILDING: &str =
     "the masters are rebuilding it from the intact blocks of damaged replicas: run this again in a minute";
 
+/// The reply for a chunk whose open tail no server can measure.
+const UNKNOWN_LENGTH: &str = "only its copies know how much was appended to it: bring back a server or disk that has one, or use \
+     --force to give up the last appends and read the file's other chunks";
+
 /// Adds to a fetch order all other replicas that can stand in for damaged blocks of its sources.
 pub(crate) fn with_spare_sources(registry: &Registry, now: Now, mut command: pb::CopyChunk) -> pb::CopyChunk {
     let is_plain_copy = command.data_parts == 0;
@@ -53,6 +57,13 @@ pub(crate) fn accept(
     let Some(cell) = cells.led_mut(chunk.cell()) else {
         return Err(CallError::Unavailable { message: "this master has just become leader: retry".into() });
     };
+    let tail = group.state().tails().iter().find(|(_, tail)| tail.chunk == chunk);
+    if let Some((&inode, _)) = tail.filter(|(inode, _)| cell.leases.tails.is_stalled(**inode)) {
+        if !it.force || it.dry_run {
+            return rejected(UNKNOWN_LENGTH.into());
+        }
+        cell.leases.tails.give_up(inode);
+    }
     let inspector = Inspector { state: group.state(), registry, ledger: &cell.ledger, now: now.wall };
     let chunk_state = inspector.chunk_state(chunk);
     let name = |server| registry.get(server).map(|known| known.name.clone()).unwrap_or_default();

@@ -113,7 +113,16 @@ fn create(
     }
     let origin = if it.backups_kept > 0 { Origin::Backup(it.backups_kept) } else { Origin::Manual };
     let new = NewSnapshot { root, path: Bytes::copy_from_slice(&it.path), name, origin, token: it.token };
+    if let Some(wait) = await_clients(cell, state, now, &new) {
+        return Ok(wait);
+    }
     respond(&request(cell, state, now, new, it.dry_run)?)
+}
+
+/// Defers the news that a snapshot is taken until every client sees it.
+fn await_clients(cell: &CellState, state: &MetaState, now: Now, new: &NewSnapshot) -> Option<Action> {
+    let (number, _) = state.snapshot_named(new.root, &new.name)?;
+    Some(Action::Await(state.cell(), cell.snapshots.awaited(&cell.leases, number, now.mono)?))
 }
 
 fn request(
@@ -175,6 +184,9 @@ fn hold(
             || respond(&reply),
             |(number, _)| propose(state, TreeCommand::Remove(number), &reply),
         );
+    }
+    if let Some(wait) = await_clients(cell, state, now, &new) {
+        return Ok(wait);
     }
     let reply = request(cell, state, now, new, it.dry_run)?;
     match taken.filter(|(_, it)| group.steady_time(now).seconds_since(it.renewed) > TEMPORARY_S / 20) {

@@ -27,10 +27,9 @@ pub(in crate::service) fn poll(
         None => CopyStatus::Lost,
         Some(it) if !it.is_up(now) => CopyStatus::Away,
         Some(_) if is_current(server, chunk) => CopyStatus::Up,
-        Some(it) if it.has_reported(chunk.cell()) && !it.disks.iter().any(|disk| disk.failed) => {
-            CopyStatus::Lost
-        }
-        Some(_) => CopyStatus::Up,
+        Some(it) if !it.has_reported(chunk.cell()) => CopyStatus::Up,
+        Some(it) if it.disks.iter().any(|disk| disk.failed) => CopyStatus::Failed,
+        Some(_) => CopyStatus::Lost,
     };
     for ((inode, opened), step) in leases.poll_tails(group.state(), status, now) {
         match step {

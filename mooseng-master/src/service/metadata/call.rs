@@ -4,7 +4,7 @@ use mooseng_meta::MetaState;
 use mooseng_protocol::principal::Principal;
 use mooseng_protocol::rpc_metrics::RpcMetrics;
 use mooseng_protocol::status::CallError;
-use mooseng_types::{CellId, FormatVersion, SessionId};
+use mooseng_types::{CellId, FormatVersion, InodeId, SessionId};
 
 use super::changes::{self, inode};
 use crate::conn::ConnId;
@@ -49,6 +49,16 @@ impl<'a> Call<'a> {
             && session.cell() == cell
             && self.may_use(session).is_ok();
         Access::new(&mut self.cells.state(cell).leases, state, may.then_some(session), self.now)
+    }
+
+    /// Whether a session must get an object's true length. That of a tail whose servers do not answer matters only to those
+    /// that have the file open. All others get the committed one without a lease, so that they can list and remove it.
+    pub(in crate::service) fn needs_length(&self, session: u64, object: InodeId) -> bool {
+        self.cells.get(object.cell()).is_none_or(|cell| {
+            let open = || cell.sessions.open_files(changes::session(session));
+            !cell.leases.tails.is_stalled(object)
+                || open().is_some_and(|mut files| files.any(|it| it == object))
+        })
     }
 
     /// Whether this master has a state of the cell, and that has reached a format version.

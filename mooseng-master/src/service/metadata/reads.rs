@@ -42,7 +42,9 @@ impl Operation for pb::LookupRequest {
             }
             found => found?,
         };
-        let leased = access.object(&attr);
+        let needs_length = call.needs_length(self.session, attr.inode);
+        let mut access = call.access(state, self.session);
+        let leased = needs_length && access.object(&attr);
         if access.must_wait() {
             return Ok(access.wait());
         }
@@ -121,8 +123,9 @@ impl Operation for pb::GetAttrRequest {
             && (attr.kind == FileKind::File
                 || (state.session_exists(by)
                     && call.delegator(state.cell()).may_delegate(state, by, attr.inode, now.mono)));
+        let needs_length = call.needs_length(self.session, attr.inode);
         let mut access = call.access(state, self.session);
-        let rights = access.attributes(&attr, delegate);
+        let rights = if needs_length { access.attributes(&attr, delegate) } else { Rights::NONE };
         access.reply(&leased_attr_reply(attr, rights))
     }
 }

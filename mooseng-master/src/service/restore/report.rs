@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use mooseng_meta::{MetaState, ServerMode};
 use mooseng_protocol::pb;
+use mooseng_protocol::schema::{RestoreReportReply, RestoreReportRequest};
 use mooseng_protocol::status::CallError;
 use mooseng_types::{CHUNK_SIZE, ChunkId, InodeId};
 
@@ -11,11 +12,13 @@ use crate::group::Group;
 use crate::registry::Registry;
 use crate::repair::{Availability, Condition, Ledger};
 use crate::service::admin::health::led;
-use crate::service::dispatch::{Action, respond};
+use crate::service::dispatch::{Action, at_most, respond};
 use crate::service::overview::Overview;
 
 /// The entries of one page. Each may cost a few rows that are not cached.
 const PAGE_MAX: usize = 500;
+/// The length of a cursor among the holders of a chunk.
+const CURSOR_MAX: usize = 64;
 /// The chunks of no file that are sampled at most. The chunkservers open each of their copies.
 const SAMPLE_MAX: u64 = 2000;
 /// The chunks of no file that one page passes over.
@@ -26,15 +29,16 @@ pub(crate) fn page(
     view: Overview<'_>,
     group: &Group,
     now: Duration,
-    it: &pb::RestoreReportRequest,
+    it: &RestoreReportRequest,
 ) -> Result<Action, CallError> {
     let (ledger, registry, state) = (&led(view, group, now)?.ledger, &view.cluster.registry, group.state());
     if view.timelines.awaits_timeline(group, now) {
         return Err(super::just_started());
     }
+    at_most(it.after_holder.len(), CURSOR_MAX, "after_holder")?;
     let page = match it.list() {
-        pb::RestoreList::None => pb::RestoreReportReply::default(),
-        pb::RestoreList::Missing => missing(state, ledger, ChunkId::from_raw(it.after)),
+        pb::RestoreList::None => RestoreReportReply::default(),
+        pb::RestoreList::Missing => missing(state, ledger, ChunkId::from_raw(it.after), &it.after_holder),
         pb::RestoreList::Changed => changed(state, InodeId::from_raw(it.after)),
         pb::RestoreList::Unknown => unknown(registry, ledger, ChunkId::from_raw(it.after)),
     };
@@ -43,7 +47,7 @@ pub(crate) fn page(
         let is_excused = matches!(server.mode, ServerMode::Maintenance { .. });
         server.is_up(now) || (!is_excused && ledger.availabilities.of(id) != Availability::Gone)
     });
-    respond(&pb::RestoreReportReply {
+    respond(&RestoreReportReply {
         was_restored: state.was_restored(),
         is_searching: awaits_server
             || !ledger.has_reports
@@ -55,32 +59,43 @@ pub(crate) fn page(
     })
 }
 
-fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId) -> pb::RestoreReportReply {
-    let chunks: Vec<_> = ledger.by_condition(Condition::Missing, Some(after)).take(PAGE_MAX).collect();
-    let file = |chunk: &ChunkId| {
-        let row = state.chunk(*chunk)?;
+/// Lists the files of the missing chunks after `after`. With a `cursor`, it begins among the holders of that chunk.
+fn missing(state: &MetaState, ledger: &Ledger, after: ChunkId, cursor: &[u8]) -> RestoreReportReply {
+    let unfinished = (!cursor.is_empty()).then_some((after, cursor));
+    let later = ledger.by_condition(Condition::Missing, Some(after)).map(|chunk| (chunk, &[][..]));
+    let mut page = RestoreReportReply::default();
+    for (chunk, cursor) in unfinished.into_iter().chain(later) {
+        let Some(row) = state.chunk(chunk) else { continue };
         let may_repeat = row.is_shared()
-            || state.attributes(row.inode).ok()?.size > CHUNK_SIZE
+            || state.attributes(row.inode).is_ok_and(|file| file.size > CHUNK_SIZE)
             || row.below.is_some()
-            || state.patch_over(*chunk, &row).is_some()
+            || state.patch_over(chunk, &row).is_some()
             || state.is_changed_file(row.inode);
-        Some(pb::RestoredFile { inode: state.shown_position(*chunk, &row).0.raw(), may_repeat })
-    };
-    let next = chunks.get(PAGE_MAX - 1).map_or(0, |last| last.raw());
-    pb::RestoreReportReply { files: chunks.iter().filter_map(file).collect(), next, ..Default::default() }
+        let (files, next_holder) = if row.is_shared() {
+            state.holders_of(chunk, cursor, PAGE_MAX)
+        } else {
+            (vec![row.inode], Vec::new())
+        };
+        page.files.extend(files.into_iter().map(|inode| pb::RestoredFile { inode: inode.raw(), may_repeat }));
+        if page.files.len() >= PAGE_MAX || !next_holder.is_empty() {
+            (page.next, page.next_holder) = (chunk.raw(), next_holder.into());
+            break;
+        }
+    }
+    page
 }
 
-fn changed(state: &MetaState, after: InodeId) -> pb::RestoreReportReply {
+fn changed(state: &MetaState, after: InodeId) -> RestoreReportReply {
     let rows = state.changed_files(after, PAGE_MAX);
     let latest = rows.iter().filter(|(_, is_latest)| *is_latest);
-    pb::RestoreReportReply {
+    RestoreReportReply {
         files: latest.map(|(inode, _)| pb::RestoredFile { inode: inode.raw(), may_repeat: false }).collect(),
         next: rows.get(PAGE_MAX - 1).map_or(0, |(last, _)| last.raw()),
         ..Default::default()
     }
 }
 
-fn unknown(registry: &Registry, ledger: &Ledger, after: ChunkId) -> pb::RestoreReportReply {
+fn unknown(registry: &Registry, ledger: &Ledger, after: ChunkId) -> RestoreReportReply {
     let stride =
         usize::try_from(ledger.unknown().div_ceil(SAMPLE_MAX)).unwrap_or(usize::MAX).clamp(1, SKIPPED_MAX);
     let limit = PAGE_MAX.min(SKIPPED_MAX / stride);
@@ -93,7 +108,7 @@ fn unknown(registry: &Registry, ledger: &Ledger, after: ChunkId) -> pb::RestoreR
             Some(pb::SampledCopy { address: server.address.clone(), copy })
         })
     };
-    pb::RestoreReportReply {
+    RestoreReportReply {
         sampled_chunks: chunks.len() as u64,
         sample: chunks.iter().flat_map(copies).collect(),
         next: chunks.get(limit - 1).map_or(0, |last| last.raw()),

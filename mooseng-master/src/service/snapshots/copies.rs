@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use mooseng_meta::command::TreeCommand;
-use mooseng_meta::{
-    Command, ContentCommand, DETACHED_VERSION, DetachedGoal, ExtentId, MetaState, PinCommand,
-};
+use mooseng_meta::{Command, ContentCommand, DetachedGoal, ExtentId, MetaState, PinCommand};
 use mooseng_types::{ChunkId, ServerId};
 
 use super::{SnapshotHandler, pinned, propose};
@@ -28,12 +26,11 @@ const MERGES_MAX: usize = 8;
 /// Returns the servers that have not reported a new chunk.
 fn awaited(registry: &Registry, state: &MetaState, chunk: ChunkId, now: Duration) -> Vec<Awaited> {
     let row = state.chunk(chunk);
+    let version = row.as_ref().map(|row| row.granted);
     let replicas = row.iter().flat_map(|row| row.layout.replicas(chunk));
     replicas
         .filter(|(server, replica)| {
-            registry
-                .copy(*server, *replica)
-                .is_none_or(|copy| copy.version != DETACHED_VERSION || copy.in_doubt)
+            registry.copy(*server, *replica).is_none_or(|copy| Some(copy.version) != version || copy.in_doubt)
         })
         .map(|(server, _)| Awaited {
             server,
@@ -184,7 +181,7 @@ impl SnapshotHandler<'_> {
                 propose(group, PinCommand::BeginClone { extent, server, goal: DetachedGoal::OneCopy });
             }
             (CopyStep::Begin(failed), Purpose::Private) => {
-                self.begin_private_copy(group, now.mono, extent, &failed)
+                self.begin_private_copy(group, now, extent, &failed)
             }
             (CopyStep::Fill(chunk), _) => {
                 let sent = self.fill_copy(group.state(), now, purpose, extent, chunk);
@@ -231,8 +228,21 @@ impl SnapshotHandler<'_> {
         servers.get(chunk.raw().checked_rem(servers.len() as u64)? as usize).copied()
     }
 
-    fn begin_private_copy(&mut self, group: &mut Group, now: Duration, at: ExtentId, failed: &[ServerId]) {
+    fn begin_private_copy(
+        &mut self,
+        group: &mut Group,
+        Now { mono: now, wall }: Now,
+        at: ExtentId,
+        failed: &[ServerId],
+    ) {
         let state = group.state();
+        // A restore cannot follow any other copy than a merge, so only a writer may cause one.
+        let has_writer = self.parked.requests.iter().any(|it| (it.lease.inode, it.lease.index) == at);
+        let begin = match (state.is_worth_merging(at, wall), has_writer) {
+            (true, _) => TreeCommand::BeginMerge,
+            (false, true) => TreeCommand::BeginCopy,
+            (false, false) => return,
+        };
         // Only a waiting writer justifies fewer copies than the goal has, and only once all servers had time to connect.
         let may_degrade =
             state.needs_copy(at) && !(self.cluster.is_young(now) && self.cluster.registry.awaits(failed));
@@ -242,7 +252,7 @@ impl SnapshotHandler<'_> {
             choices.find(|choice| !choice.placed.is_empty() && (choice.missing.is_empty() || may_degrade))
         {
             choice.servers().into_iter().for_each(|server| self.cluster.registry.record_assignment(server));
-            propose(group, TreeCommand::BeginCopy(at, choice.servers()));
+            propose(group, begin(at, choice.servers()));
         }
     }
 
@@ -260,7 +270,7 @@ impl SnapshotHandler<'_> {
             let source = source.clone().preferring(&self.cluster.registry.get(server)?.address);
             let clone = CloneChunk {
                 chunk,
-                version: DETACHED_VERSION,
+                version: state.chunk(chunk)?.granted,
                 source,
                 awaited: purpose == Purpose::Clone || state.needs_copy(at),
                 import_rate: None,

@@ -6,12 +6,15 @@ use mooseng_meta::command::TreeCommand;
 use mooseng_meta::tree_snapshot::{NewSnapshot, Origin, dated_name};
 use mooseng_meta::{ClusterCommand, Command, LeaseConflict, MetaState, Reply};
 use mooseng_protocol::recall::Recalled;
+use mooseng_protocol::schema;
 use mooseng_types::{FileName, FormatVersion, FsError, InodeId};
 
-use super::{SnapshotHandler, propose};
+use super::{SnapshotHandler, SnapshotWork, propose};
 use crate::group::{Group, Now};
-use crate::lease::LeaseTable;
+use crate::lease::{LeaseTable, Waits};
+use crate::service::tokens::unix_seconds;
 use crate::write_lease::tree_cuts::Delegations;
+use crate::write_lease::voiding::TOKEN_SECONDS;
 
 /// The interval at which schedules and patches are examined.
 const REVIEW_EVERY: Duration = Duration::from_secs(1);
@@ -33,10 +36,56 @@ impl Delegations for LeaseTable {
     }
 }
 
+impl SnapshotWork {
+    /// Records what the creator of the newest snapshot has to wait for, if this command has taken one.
+    pub(in crate::service) fn note_unseen(
+        &mut self,
+        (state, leases): (&MetaState, &LeaseTable),
+        (command, response): (&Command, &Reply),
+        waits: &Waits,
+        now: Duration,
+    ) {
+        let creates = matches!(command, Command::Cluster(ClusterCommand::Tree(it)) if matches!(**it, TreeCommand::Create(_)));
+        if let Some(newest) =
+            state.tree_snapshots().keys().next_back().filter(|_| creates && *response == Reply::Done)
+        {
+            self.unseen.retain(|_, earlier| !leases.is_satisfied(earlier, now));
+            self.unseen.insert(*newest, waits.clone());
+        }
+    }
+
+    /// Returns the clients that may not see a snapshot yet. Those of an earlier leader may have missed any.
+    pub(in crate::service) fn awaited(
+        &self,
+        leases: &LeaseTable,
+        number: u64,
+        now: Duration,
+    ) -> Option<Waits> {
+        let waits = self.unseen.get(&number).cloned().unwrap_or_else(|| leases.waits_for_inherited(now));
+        Some(waits).filter(|waits| !leases.is_satisfied(waits, now))
+    }
+}
+
 impl SnapshotHandler<'_> {
+    /// Tells the chunkservers which write tokens are older than the last snapshot or clone.
+    fn void_tokens(&mut self, state: &MetaState, now: Now) {
+        let Some(since_unix_s) =
+            self.work.voider.poll(now.mono, unix_seconds(now), || state.has_shared_chunks())
+        else {
+            return;
+        };
+        let (cell, expiring_before_unix_s) = (state.cell().raw().into(), since_unix_s + TOKEN_SECONDS);
+        for conn in self.cluster.registry.iter().filter_map(|(_, server)| server.conn) {
+            self.recaller.out.push(conn, &schema::VoidTokens { cell, expiring_before_unix_s, since_unix_s });
+        }
+    }
+
     pub(super) fn poll_trees(&mut self, group: &mut Group, now: Now) {
         if group.state().format_version() < FormatVersion::RESILIENCE {
             return;
+        }
+        if group.state().format_version() >= FormatVersion::INTEGRITY {
+            self.void_tokens(group.state(), now);
         }
         // Both end in deletions, which wait until a restore is confirmed.
         if self.work.trees_due <= now.mono && !self.ledger.holds_deletions {
@@ -70,6 +119,9 @@ impl SnapshotHandler<'_> {
         if let TreeCommand::Create(new) = command
             && *response != Reply::Refused(FsError::LeaseHeld)
         {
+            if *response == Reply::Done {
+                self.work.voider.shared();
+            }
             self.parked.tree_cuts.end(new);
             self.release_writers(group, now);
         }

@@ -1,0 +1,61 @@
+//! The write tokens that the leaders have voided, because their chunks may have become shared
+//! (docs/formats/chunk-token.md).
+
+use std::collections::BTreeMap;
+
+use mooseng_protocol::token::Token;
+use mooseng_types::CellId;
+use parking_lot::RwLock;
+
+/// How far this server's view of the masters' time may lag.
+const LAG_S: u64 = 3;
+
+/// A leader's command.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Voiding {
+    pub(crate) cell: CellId,
+    pub(crate) expiring_before_unix_s: u64,
+    pub(crate) since_unix_s: u64,
+}
+
+/// The last command of each cell. Its leader repeats it, so it need not survive a restart.
+#[derive(Debug, Default)]
+pub(crate) struct VoidedTokens(RwLock<BTreeMap<CellId, Voiding>>);
+
+impl VoidedTokens {
+    pub(crate) fn set(&self, voiding: Voiding) {
+        self.0.write().insert(voiding.cell, voiding);
+    }
+
+    /// Whether a write token is void. A command from the future is ignored, so that a corrected clock stops no writer.
+    pub(crate) fn contains(&self, token: &Token, now_unix_s: u64) -> bool {
+        self.0.read().get(&token.part.chunk().cell()).is_some_and(|it| {
+            token.expiry_unix_s < it.expiring_before_unix_s
+                && it.since_unix_s <= now_unix_s.saturating_add(LAG_S)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mooseng_types::{ChunkId, ChunkVersion, ReplicaId, SessionId};
+
+    use super::*;
+
+    #[test]
+    fn only_earlier_tokens_of_the_cell_are_void() {
+        let (voided, version) = (VoidedTokens::default(), ChunkVersion::from_raw(1));
+        let is_void = |cell, expiry_unix_s, now_unix_s| {
+            let part = ReplicaId::full_copy(ChunkId::of_cell(CellId::from_raw(cell), 7).unwrap());
+            let (read, write, create, session) = (true, true, false, SessionId::from_raw(1));
+            let token =
+                Token { part, base_version: version, version, read, write, create, session, expiry_unix_s };
+            voided.contains(&token, now_unix_s)
+        };
+        assert!(!is_void(0, 999, 100));
+        voided.set(Voiding { cell: CellId::ROOT, expiring_before_unix_s: 1000, since_unix_s: 100 });
+        assert!(is_void(0, 999, 100));
+        assert!(!is_void(0, 1000, 100) && !is_void(1, 999, 100));
+        assert!(!is_void(0, 999, 50), "the masters' clock was set back");
+    }
+}
