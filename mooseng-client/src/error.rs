@@ -1,7 +1,7 @@
 //! Errors that the client reports to programs.
 
 use mooseng_protocol::convert::BadMessage;
-use mooseng_types::{ChunkCause, FsError};
+use mooseng_types::{ChunkCause, FsError, InodeId, snapshot};
 
 /// Why written data was permanently lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -132,6 +132,11 @@ impl ClientError {
     #[must_use]
     pub fn is(&self, error: FsError) -> bool {
         matches!(self, Self::Refused(mine) if *mine == error)
+    }
+
+    /// Turns the absence of an object in a snapshot into `ESTALE`: only the removal of the snapshot can cause it.
+    pub(crate) fn stale_in_snapshot(self, object: InodeId) -> Self {
+        if self.is(FsError::NotFound) && snapshot::is_in_range(object) { FsError::Stale.into() } else { self }
     }
 }
 

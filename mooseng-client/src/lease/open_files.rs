@@ -125,6 +125,11 @@ impl OpenFiles {
         (self.number(), reported)
     }
 
+    /// Marks a file as possibly changed.
+    pub(crate) fn mark_stale(&mut self, inode: InodeId) {
+        self.open.entry(inode).and_modify(|entry| entry.changes += 1);
+    }
+
     /// Marks all files as possibly changed after a gap in the read leases. Returns the open ones.
     pub fn mark_all_stale(&mut self) -> Vec<InodeId> {
         self.open

@@ -51,6 +51,20 @@ impl AttrReader {
         Ok(self.inodes.visible(reply.attr, requested_at.stamp))
     }
 
+    /// Like `fetch_attr` for an open file, but does not wait for chunkservers that may know a greater length. The file is
+    /// revalidated before its next read.
+    pub(crate) fn fetch_committed_attr(&self, inode: InodeId) -> Result<Attributes> {
+        let requested_at = self.meta_cache.stamp();
+        let attr = self.masters.get_attr_without_session(inode)?.attr;
+        self.inodes.opens().mark_stale(inode);
+        Ok(self.inodes.visible(attr, requested_at.stamp))
+    }
+
+    /// Fails with `ESTALE` if the snapshot that has this file was removed. Its chunks may have changed since then.
+    pub(crate) fn confirm_snapshot(&self, file: InodeId) -> Result<()> {
+        self.fetch_attr(file).map(drop).map_err(|error| error.stale_in_snapshot(file))
+    }
+
     /// Implements [`Client::getattr_cached`](crate::Client::getattr_cached).
     pub(crate) fn getattr_cached(&self, inode: InodeId) -> Result<(Attributes, Duration)> {
         self.follower_getattr(inode)?.map_or_else(|| self.getattr_current(inode), Ok)
@@ -101,8 +115,13 @@ impl AttrReader {
     ///
     /// Returns `false` if no master replied.
     pub(crate) fn revalidate(&self, inode: &Inode) -> bool {
+        matches!(self.try_revalidate(inode), Ok(()) | Err(ClientError::Refused(_)))
+    }
+
+    /// Like `revalidate`, with the reason for a failure.
+    pub(crate) fn try_revalidate(&self, inode: &Inode) -> Result<()> {
         let changes = self.inodes.opens().changes(inode.id);
-        let Some(changes) = changes else { return true };
+        let Some(changes) = changes else { return Ok(()) };
         let result = self.fetch_attr(inode.id);
         match &result {
             Ok(_) if self.meta_cache.is_leased(inode.id) => {
@@ -114,7 +133,7 @@ impl AttrReader {
             }
         }
         self.inodes.opens().gets_pages(inode.id);
-        matches!(result, Ok(_) | Err(ClientError::Refused(_)))
+        result.map(drop).map_err(|error| error.stale_in_snapshot(inode.id))
     }
 
     /// Brings a loaded file's attributes up to date, which needs no request under a read lease. Returns whether it did.

@@ -125,7 +125,11 @@ impl Directories {
         plus: bool,
     ) -> Result<FetchedPage> {
         let requested_at = self.meta_cache.stamp();
-        let page = self.masters.readdir(inode, cookie, entries_max, plus)?;
+        // The C library takes `ENOENT` for the end of the listing.
+        let page = self
+            .masters
+            .readdir(inode, cookie, entries_max, plus)
+            .map_err(|it| it.stale_in_snapshot(inode))?;
         Ok(FetchedPage { page, requested_at, origin: Origin::Leader(cookie) })
     }
 

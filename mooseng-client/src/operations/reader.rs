@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use mooseng_env::{Clock, Condvar};
 use mooseng_types::geometry::ChunkExtent;
+use mooseng_types::{FsError, snapshot};
 use smallvec::SmallVec;
 
 use super::attr_reader::AttrReader;
@@ -30,7 +31,7 @@ use crate::runtime::data_cache::{DataCache, FetchTime, Loading, PieceKey, Refusa
 use crate::runtime::master::MasterClient;
 use crate::runtime::meta_cache::SharedCache;
 use crate::runtime::workers::Workers;
-use crate::{Result, Unreadable};
+use crate::{ClientError, Result, Unreadable};
 
 /// Data for reads of holes and of ranges beyond the end of a copy.
 static ZEROS: [u8; PIECE_SIZE as usize] = [0; PIECE_SIZE as usize];
@@ -87,7 +88,12 @@ impl Reader {
     pub(crate) fn read(self: &Arc<Self>, file: &OpenFile, offset: u64, length: u64) -> Result<Bytes> {
         let inode = &file.inode;
         inode.was_read.store(true, Ordering::Relaxed);
-        self.attrs.revalidate(inode);
+        // Without a reply the cached state serves, but a removed snapshot or a lost length must not pass for the end.
+        if let Err(error @ ClientError::Refused(FsError::Stale | FsError::Io)) =
+            self.attrs.try_revalidate(inode)
+        {
+            return Err(error);
+        }
         // An interrupted revalidation must not count as a completed one.
         self.masters.check_wait()?;
         let (size, (key, cacheable), small) = {
@@ -269,7 +275,7 @@ impl Reader {
         };
         let mut read = RangeRead::new(range.offset, range.length, self.clock.monotonic(), time_limit);
         read.set_pool(Arc::clone(&self.chunks.buffers));
-        let mut reads = PendingReads::new(&self.chunks, timeout);
+        let (mut reads, mut may_be_newer) = (PendingReads::new(&self.chunks, timeout), false);
         self.chunks.begin(&mut read, &source);
         if mode == Mode::Ahead && self.chunks.hedging().is_unavailable(&source) {
             return Err(Unreadable::NoAnswer.into());
@@ -277,12 +283,18 @@ impl Reader {
         loop {
             let step = read.next(&mut self.chunks.hedging(), self.clock.monotonic())?;
             let result = match step {
-                RangeStep::Done(bytes) => return Ok(Some(bytes)),
+                RangeStep::Done(bytes) => {
+                    if (may_be_newer || reads.may_be_newer) && snapshot::is_in_range(inode.id) {
+                        self.attrs.confirm_snapshot(inode.id)?;
+                    }
+                    return Ok(Some(bytes));
+                }
                 RangeStep::Ask(request) => {
                     reads.request(&source, request).map(|result| (request.place, result))
                 }
                 RangeStep::Listen(wait) => reads.wait_for_reply(&source, wait),
                 RangeStep::Again(pause) => {
+                    may_be_newer |= reads.may_be_newer;
                     reads = PendingReads::new(&self.chunks, timeout);
                     let lost = read.lost();
                     inode.lock().file.unreadable(range.index, &source, lost, self.clock.monotonic());

@@ -14,11 +14,13 @@ use crate::fuse::{FuseFs, Router, Scope};
 use crate::ledger::{Handle, LockUse, Record, Risks};
 use crate::locks::Fate;
 use crate::runtime::parallel;
-use crate::{ClientError, Loss, Result};
+use crate::{ClientError, Loss, Result, interrupt};
 
 /// How long requests stay unread for the cells. Later ones occupy a thread each while they wait.
 const HEAD_START: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long an open file's length is awaited. The masters take 2 s to find that its servers do not answer.
+const LENGTH_WAIT: Duration = Duration::from_secs(3);
 /// How often, and at which interval, to look for the first read leases.
 const LEASE_CHECKS: (usize, Duration) = (100, Duration::from_millis(2));
 
@@ -93,7 +95,14 @@ impl Inheritance {
         });
         parallel::try_for_each(&files, |&inode| {
             client.inodes.load(inode);
-            match client.attrs.fetch_attr(inode) {
+            // A file whose length waits for chunkservers must not hold up the others.
+            let fetched = match interrupt::within(LENGTH_WAIT, || client.attrs.fetch_attr(inode)) {
+                Err(ClientError::Interrupted | ClientError::Refused(FsError::Io)) => {
+                    client.attrs.fetch_committed_attr(inode)
+                }
+                fetched => fetched,
+            };
+            match fetched {
                 Err(ClientError::Refused(FsError::NotFound | FsError::Stale | FsError::AccessDenied)) => {
                     gone.lock().insert(inode);
                 }

@@ -243,7 +243,9 @@ impl Transfer<'_> {
         // The lease is also taken for a piece that the client copies: the first to arrive decides on erasure coding.
         let Some(job) = ranges.executor.run(inode, begin)? else { return Ok(false) };
         // The file's locks may have been revoked during the wait; the client's write then fails.
-        let spans = spans.filter(|_| self.target.check_fence().is_ok());
+        // Only the client notices if a snapshot is removed and its chunk is written during the copy.
+        let spans = spans
+            .filter(|_| self.target.check_fence().is_ok() && !snapshot::is_in_range(self.source.inode.id));
         let outcome = spans.map(|spans| interrupt::masked(|| ranges.chunks.copy(&job.write, &spans)));
         segment.has_failed.fetch_or(outcome.is_some_and(|it| it != CopyOutcome::Copied), Ordering::Relaxed);
         let mut core = inode.lock();

@@ -40,6 +40,8 @@ pub(crate) struct PendingReads<'a> {
     /// A server that sends nothing for this long has failed the request.
     timeout: Duration,
     in_flight: Vec<Pending>,
+    /// Some data may be from a later version of the chunk than the one that was located.
+    pub(crate) may_be_newer: bool,
 }
 
 #[derive(Debug)]
@@ -109,7 +111,7 @@ impl Pending {
 impl<'a> PendingReads<'a> {
     /// Creates a read without requests.
     pub(crate) fn new(client: &'a ChunkClient, timeout: Duration) -> Self {
-        Self { client, timeout, in_flight: Vec::new() }
+        Self { client, timeout, in_flight: Vec::new(), may_be_newer: false }
     }
 
     /// Requests up to 1 MiB of a chunk from one of the source's servers. Returns a result only for a short-circuit read
@@ -117,6 +119,7 @@ impl<'a> PendingReads<'a> {
     pub(crate) fn request(&mut self, source: &Source, wanted: ReadRequest) -> Option<ReadReply> {
         let local = self.client.read_locally(source, wanted);
         if local.is_some() {
+            self.may_be_newer = true;
             return local;
         }
         self.send(source, wanted, false, true).err().map(ReadReply::Fault)
@@ -167,6 +170,7 @@ impl<'a> PendingReads<'a> {
             }
             Ok((reply, payload)) => {
                 pending.server.release(pending.stream);
+                self.may_be_newer |= reply.version != source.chunk.version.raw();
                 self.client.metrics.moved().received(payload.len());
                 let (begins, length) = (u64::from(reply.offset), u64::from(reply.copy_length));
                 let (chunk, range) = (source.chunk.chunk, (wanted.offset, wanted.length));

@@ -60,6 +60,12 @@ impl MasterClient {
         Ok(attr_reply(&reply)?)
     }
 
+    /// Gets attributes as a client that has no lease and no open file.
+    pub(crate) fn get_attr_without_session(&self, inode: InodeId) -> Result<AttrReply<Attributes>> {
+        let request = |_| pb::GetAttrRequest { inode: inode.raw(), session: 0, delegate: false };
+        Ok(attr_reply(&self.query_about(inode, "getattr", request)?)?)
+    }
+
     /// Gets the attributes of a file or directory and requests a delegation for it. Does not flush delegated operations
     /// first.
     pub(crate) fn get_attr_delegated(&self, object: InodeId) -> Result<AttrReply<Attributes>> {
