@@ -22,6 +22,8 @@ pub(crate) struct S3 {
     access_key: String,
     secret_key: String,
     days_behind: u32,
+    /// The time of all signatures, instead of that of each request.
+    time: Option<String>,
 }
 
 /// Creates a key for a user, with the command that `up` suggests. Returns the command's output.
@@ -44,6 +46,16 @@ impl S3 {
         Self { days_behind, ..self }
     }
 
+    /// Makes requests without starting a program, for the next 15 minutes.
+    pub(crate) fn with_present_time(self) -> Result<Self> {
+        Ok(Self { time: Some(self.now()?), ..self })
+    }
+
+    fn now(&self) -> Result<String> {
+        let date = format!("--date={} days ago", self.days_behind);
+        shell::stdout(Command::new("date").args(["-u", &date, "+%Y%m%dT%H%M%SZ"]))
+    }
+
     /// `printed` is the output of [`create_key`].
     pub(crate) fn with_key(cluster: &Cluster, printed: &str) -> Result<Self> {
         let value = |name: &str| {
@@ -54,6 +66,7 @@ impl S3 {
             access_key: value("AWS_ACCESS_KEY_ID=")?.into(),
             secret_key: value("AWS_SECRET_ACCESS_KEY=")?.into(),
             days_behind: 0,
+            time: None,
         })
     }
 
@@ -88,8 +101,7 @@ impl S3 {
 
     /// Returns the signed headers and the authorization, each with a newline.
     fn signed_headers(&self, method: &str, target: &str, body: &[u8]) -> Result<String> {
-        let date = format!("--date={} days ago", self.days_behind);
-        let time = shell::stdout(Command::new("date").args(["-u", &date, "+%Y%m%dT%H%M%SZ"]))?;
+        let time = self.time.clone().map_or_else(|| self.now(), Ok)?;
         let time = time.trim();
         let (day, _) = time.split_once('T').context("`date` printed no time")?;
         let scope = format!("{day}/us-east-1/s3/aws4_request");

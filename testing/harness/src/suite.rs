@@ -37,6 +37,7 @@ mod manual;
 mod membership;
 mod migration;
 mod mirrors;
+mod model;
 mod outages;
 mod package;
 mod pjdfstest;
@@ -201,6 +202,7 @@ const fn suite(
 pub(crate) const SUITES: &[Suite] = &[
     suite("rolling_upgrade", Busy, |_| minutes(55), rolling_upgrade::run),
     suite("applications", Busy, |context| minutes(context.scale(15, 60)), applications::run),
+    suite("model", Busy, |context| minutes(5 + 4 * model::rounds(context)), model::run),
     suite("two_mounts", Busy, |context| minutes(6 + 3 * two_mounts::rounds(context)), two_mounts::run),
     suite("fsx", Busy, |_| minutes(20), fsx::run),
     suite("bit_rot", Busy, |_| minutes(12), bit_rot::run),

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 
-use self::fault::{Case, Fault, Part};
-use self::site::Site;
+pub(super) use self::fault::{Case, Fault, Part, repeating};
+pub(super) use self::site::Site;
 use self::workload::Workload;
 use super::loop_disk::LoopDisk;
 use super::steps::in_parallel;

@@ -29,8 +29,13 @@ use anyhow::{Result, bail, ensure};
 
 use self::ext4::Ext4;
 use self::facts::Field;
-use self::program::{Call, PathCall, Program, Step};
-pub(super) use self::syscall::Handle;
+pub(super) use self::kernel::Kernel;
+pub(super) use self::library::{Library, Opened};
+pub(super) use self::process::become_user;
+pub(super) use self::program::{Bits, FileCall, PathCall};
+use self::program::{Call, Program, Step};
+pub(super) use self::syscall::{Handle, unshare_working_directory};
+pub(super) use self::system::System;
 use self::trial::{Comparison, Coverage, Failure, ThroughLibrary, Trial};
 use super::script::{self, Script};
 use super::{Context, Outcome, erasure_coding};

@@ -34,7 +34,7 @@ pub(super) enum Whence {
     Hole,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct SparseFile {
     size: u64,
     /// The blocks that may be allocated, by index.

@@ -1,9 +1,6 @@
 //! System calls without a safe wrapper: a checked `close(2)`, shared mappings, and threads with private descriptor
 //! tables.
-#![expect(
-    unsafe_code,
-    reason = "five system calls without a safe wrapper, each used as its manual page has it"
-)]
+#![expect(unsafe_code, reason = "system calls without a safe wrapper, each used as its manual page has it")]
 
 use std::fs::File;
 use std::io;
@@ -47,6 +44,31 @@ impl Mapping {
         let to = self.start.cast::<u8>().wrapping_add(at);
         // SAFETY: `at + count` is within the mapping, which lives as long as `self`; the source is a slice elsewhere.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), to, count) };
+    }
+
+    /// Like `store`, but fails where that would raise SIGBUS.
+    pub(super) fn try_store(&mut self, at: usize, bytes: &[u8]) -> io::Result<()> {
+        let local = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
+        let mapped = self.range(at, bytes.len())?;
+        // SAFETY: the kernel only reads `bytes`, and writes within the mapping.
+        let count =
+            unsafe { libc::process_vm_readv(std::process::id().cast_signed(), &mapped, 1, &local, 1, 0) };
+        is_whole(count, bytes.len())
+    }
+
+    /// Returns mapped bytes. It fails where a load would raise SIGBUS.
+    pub(super) fn try_load(&self, at: usize, length: usize) -> io::Result<Vec<u8>> {
+        let (mut bytes, mapped) = (vec![0_u8; length], self.range(at, length)?);
+        let local = libc::iovec { iov_base: bytes.as_mut_ptr().cast(), iov_len: length };
+        // SAFETY: the kernel reads within the mapping, and writes within `bytes`.
+        let count =
+            unsafe { libc::process_vm_writev(std::process::id().cast_signed(), &mapped, 1, &local, 1, 0) };
+        is_whole(count, length).map(|()| bytes)
+    }
+
+    fn range(&self, at: usize, length: usize) -> io::Result<libc::iovec> {
+        let range = libc::iovec { iov_base: self.start.wrapping_byte_add(at), iov_len: length };
+        if at + length <= self.length { Ok(range) } else { Err(io::ErrorKind::InvalidInput.into()) }
     }
 
     /// `msync(2)`: returns when the stored data is in the file.
@@ -107,6 +129,10 @@ pub(super) fn enter_own_network() -> io::Result<()> {
 pub(super) fn unshare_pids() -> io::Result<()> {
     // SAFETY: the call touches no memory.
     check(unsafe { libc::unshare(libc::CLONE_NEWPID) })
+}
+
+fn is_whole(count: isize, length: usize) -> io::Result<()> {
+    if count == length.cast_signed() { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::EFAULT)) }
 }
 
 fn check(result: libc::c_int) -> io::Result<()> {

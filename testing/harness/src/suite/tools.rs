@@ -50,7 +50,12 @@ pub(crate) const PROGRAMS: &[Program] = &[
     program("mfschunkserver", "moosefs-chunkserver", &["migration"], &[]),
     program("mfsmaster", "moosefs-master", &["migration"], &[]),
     program("mfsmount", "moosefs-client", &["migration"], &[]),
-    program("mkfs.ext4", "e2fsprogs", &["applications", "differential", "power_cuts"], &["small_files"]),
+    program(
+        "mkfs.ext4",
+        "e2fsprogs",
+        &["applications", "differential", "model", "power_cuts"],
+        &["small_files"],
+    ),
     program(
         "mount",
         "mount",

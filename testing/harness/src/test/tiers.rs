@@ -22,7 +22,7 @@ const ROTATION: [&str; 5] = [
      small_files package usage prometheus cli soak",
     "restored upgrade full_disk full_masters grpc shared_dirs migration restart web handles tls exports bad_start \
      kill_chunkserver",
-    "bit_rot shard_loss killed_mounts cells heal health dead_mount counts",
+    "model bit_rot shard_loss killed_mounts cells heal health dead_mount counts",
     "simulator:schedules,determinism doc rustdoc bare_client",
 ];
 
@@ -47,6 +47,7 @@ const LARGE: &[&str] = &[
     "explore",
     "api",
     "fuzz",
+    "model",
 ];
 
 /// Jobs that share the lanes: a tier or a shard.

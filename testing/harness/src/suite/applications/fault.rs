@@ -21,7 +21,7 @@ const DAMAGE_STRIDE: usize = 256 << 10;
 const DAMAGE_OFFSET: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
+pub(in crate::suite) enum Fault {
     Frozen,
     Slow,
     /// Another program takes all free space, and whatever is freed.
@@ -33,7 +33,7 @@ pub(super) enum Fault {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(in crate::suite) enum Part {
     Server,
     /// One of a chunkserver's two disks.
     Disk,
@@ -42,7 +42,7 @@ pub(super) enum Part {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Case(pub(super) Fault, pub(super) Part);
+pub(in crate::suite) struct Case(pub(in crate::suite) Fault, pub(in crate::suite) Part);
 
 impl Case {
     pub(super) fn all() -> impl Iterator<Item = Self> {
@@ -51,7 +51,7 @@ impl Case {
         faults.into_iter().flat_map(move |fault| parts.map(|part| Self(fault, part)))
     }
 
-    pub(super) fn name(self) -> String {
+    pub(in crate::suite) fn name(self) -> String {
         format!("{:?}-{:?}", self.0, self.1).to_lowercase()
     }
 
@@ -71,7 +71,11 @@ impl Case {
     }
 
     /// Keeps the fault up until `health` has named it, and `progress` has returned before and after that.
-    pub(super) fn inject(self, site: &mut Site, progress: &mut dyn FnMut() -> Result<()>) -> Result<()> {
+    pub(in crate::suite) fn inject(
+        self,
+        site: &mut Site,
+        progress: &mut dyn FnMut() -> Result<()>,
+    ) -> Result<()> {
         let Self(fault, part) = self;
         site.lead_from(if part == Part::Leader { MASTER } else { "master-1" })?;
         let mut observe = |site: &Site| {
@@ -196,7 +200,10 @@ fn head(path: &Path) -> Option<Vec<u8>> {
 }
 
 /// Repeats `act` in another thread until `meanwhile` returns.
-fn repeating(act: impl Fn() -> Result<()> + Sync, meanwhile: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(in crate::suite) fn repeating(
+    act: impl Fn() -> Result<()> + Sync,
+    meanwhile: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {

@@ -15,14 +15,14 @@ use crate::{shell, wait};
 pub(super) const SERVER: &str = "chunkserver-1";
 pub(super) const MASTER: &str = "master-3";
 
-pub(super) struct Site {
-    pub(super) cluster: Cluster,
+pub(in crate::suite) struct Site {
+    pub(in crate::suite) cluster: Cluster,
     pub(super) server_disks: [LoopDisk; 2],
     pub(super) master_disk: LoopDisk,
 }
 
 impl Site {
-    pub(super) fn start(options: &Options) -> Result<Self> {
+    pub(in crate::suite) fn start(options: &Options) -> Result<Self> {
         let disk = |name: &str| LoopDisk::create(&options.data, name);
         let server_disks = [disk(&format!("{SERVER}/disk"))?, disk(&format!("{SERVER}/second"))?];
         // Placement follows free space, so larger disks on the other servers would take nearly all chunks.
@@ -50,12 +50,12 @@ impl Site {
         })
     }
 
-    pub(super) fn wait_healthy(&self) -> Result<()> {
+    pub(in crate::suite) fn wait_healthy(&self) -> Result<()> {
         self.wait_for_findings("a healthy cluster", <[Value]>::is_empty)
     }
 
     /// Waits until `health` reports this condition for a node.
-    pub(super) fn wait_named(&self, node: &str, id: &str) -> Result<()> {
+    pub(in crate::suite) fn wait_named(&self, node: &str, id: &str) -> Result<()> {
         let names_it = |finding: &Value| finding["id"] == id && finding.to_string().contains(node);
         self.wait_for_findings(&format!("{id} of {node}"), |findings| findings.iter().any(names_it))
     }

@@ -17,7 +17,7 @@ use crate::suite::sparse_file::{self, Whence, pattern};
 /// More than any extended attribute or list of them that a program sets.
 const XATTR_BYTES_MAX: usize = 1024;
 
-pub(super) struct Kernel;
+pub(in crate::suite) struct Kernel;
 
 impl System for Kernel {
     type File = File;

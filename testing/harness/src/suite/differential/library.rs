@@ -37,13 +37,13 @@ fn writes(flags: OFlags) -> bool {
     flags.intersects(OFlags::WRONLY | OFlags::RDWR)
 }
 
-pub(super) struct Library<'a> {
+pub(in crate::suite) struct Library<'a> {
     script: &'a Script,
     umask: Cell<Bits>,
 }
 
 /// An open file, or without a number a directory, which the library names by its path.
-pub(super) struct Opened<'a> {
+pub(in crate::suite) struct Opened<'a> {
     script: &'a Script,
     path: String,
     number: Option<u64>,
@@ -70,11 +70,11 @@ impl Drop for Opened<'_> {
 }
 
 impl<'a> Library<'a> {
-    pub(super) fn new(script: &'a Script) -> Self {
+    pub(in crate::suite) fn new(script: &'a Script) -> Self {
         Self { script, umask: Cell::new(Bits(0)) }
     }
 
-    pub(super) fn become_user(&self, user: u32) -> Result<(), Errno> {
+    pub(in crate::suite) fn become_user(&self, user: u32) -> Result<(), Errno> {
         self.script.act_as(user, groups_of(user), self.umask.get().0)
     }
 }

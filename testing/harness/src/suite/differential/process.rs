@@ -107,7 +107,7 @@ fn enter(directory: &Path) -> Result<(), Errno> {
 }
 
 /// Changes the effective ids of this thread. Its real user stays root, which lets it change them again.
-fn become_user(user: u32) -> Result<(), Errno> {
+pub(in crate::suite) fn become_user(user: u32) -> Result<(), Errno> {
     set_thread_res_uid(None, Uid::ROOT, None)?;
     set_thread_groups(&groups_of(user).iter().copied().map(Gid::from_raw).collect::<Vec<_>>())?;
     set_thread_res_gid(None, Gid::from_raw(user), None)?;

@@ -35,7 +35,7 @@ pub(super) fn groups_of(user: u32) -> &'static [u32] {
 
 /// Permission bits, shown in octal.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Bits(pub(super) u32);
+pub(in crate::suite) struct Bits(pub(in crate::suite) u32);
 
 impl fmt::Debug for Bits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -45,7 +45,7 @@ impl fmt::Debug for Bits {
 
 /// A POSIX ACL with at most one named user and one named group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Acl {
+pub(in crate::suite) struct Acl {
     /// The entries of the owner, the owning group and others.
     pub(super) base: Bits,
     pub(super) user: Option<(u32, u16)>,
@@ -87,7 +87,7 @@ pub(super) enum LockType {
 
 /// The arguments of a record lock. A length of 0 extends it to infinity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct RecordLock {
+pub(in crate::suite) struct RecordLock {
     pub(super) owner: LockOwner,
     pub(super) kind: LockType,
     pub(super) start: i64,
@@ -96,7 +96,7 @@ pub(super) struct RecordLock {
 
 /// A call that names a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum PathCall {
+pub(in crate::suite) enum PathCall {
     /// Creates a file, writes it at once and closes it, which erasure-codes it directly in such a class.
     Fill {
         length: u64,
@@ -154,7 +154,7 @@ pub(super) enum PathCall {
 
 /// A call on an open file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum FileCall {
+pub(in crate::suite) enum FileCall {
     Read {
         offset: u64,
         length: u64,

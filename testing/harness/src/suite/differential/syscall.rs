@@ -89,7 +89,7 @@ pub(super) fn truncate(path: &str, size: u64) -> Result<(), Errno> {
 }
 
 /// Gives this thread a working directory and a umask of its own.
-pub(super) fn unshare_working_directory() -> Result<(), Errno> {
+pub(in crate::suite) fn unshare_working_directory() -> Result<(), Errno> {
     // SAFETY: the call touches no memory.
     check(unsafe { libc::unshare(libc::CLONE_FS) }).map(drop)
 }

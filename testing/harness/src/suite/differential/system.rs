@@ -10,7 +10,7 @@ use crate::suite::sparse_file::Whence;
 
 /// An object's attributes. Times are in nanoseconds.
 #[derive(Clone, Copy, Debug, Deserialize)]
-pub(super) struct Stat {
+pub(in crate::suite) struct Stat {
     pub(super) inode: u64,
     pub(super) mode: u32,
     pub(super) uid: u32,
@@ -34,13 +34,13 @@ impl Stat {
 }
 
 /// A path, whose last symbolic link is not followed, or an open file.
-pub(super) enum At<'a, F> {
+pub(in crate::suite) enum At<'a, F> {
     Path(&'a str),
     Open(&'a F),
 }
 
 /// The calls of one process. Each behaves as the system call of that name.
-pub(super) trait System {
+pub(in crate::suite) trait System {
     type File;
 
     /// Makes a call that returns nothing.

@@ -1,0 +1,81 @@
+//! Drives a real cluster through mounts, the library and S3 against one model (docs/design/model-test.md).
+//!
+//! Each seed enables a random subset of the calls, features and faults, and runs on a cluster of its own.
+
+mod access;
+mod calls;
+mod driver;
+mod endings;
+mod features;
+mod listings;
+mod logs;
+mod run;
+mod stage;
+mod state;
+mod swarm;
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::time::Instant;
+
+use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
+
+use self::driver::Record;
+use self::swarm::{Coverage, Swarm};
+use super::loop_disk::LoopDisk;
+use super::steps::in_parallel;
+use super::{Context, Outcome, script};
+use crate::cluster::{self, Options};
+use crate::{mounts, wait};
+
+pub(super) fn rounds(context: &Context) -> u32 {
+    context.rounds.unwrap_or(context.scale(3, 20))
+}
+
+pub(super) fn run(context: &Context) -> Result<Outcome> {
+    if !LoopDisk::is_supported() {
+        return Ok(Outcome::Skipped("needs root, loop devices and mkfs.ext4".into()));
+    }
+    fs::set_permissions(&context.scratch, Permissions::from_mode(0o755))?;
+    let (first, library) = (context.seed(), script::program(context)?);
+    let seeds = Mutex::new((0..rounds(context)).map(|round| first.wrapping_add(round.into())));
+    let (coverage, failed) = (Mutex::new(Coverage::default()), Mutex::new(Vec::new()));
+    let lane = |number: u16| {
+        let options = Options { chunkservers: 4, ..context.options_for(number) };
+        while let Some(seed) = { seeds.lock().next() } {
+            wait::check_interrupt()?;
+            let (swarm, started, mut record) = (Swarm::draw(seed), Instant::now(), Record::default());
+            if let Err(error) = stage::run(&options, &library, &swarm, &mut record) {
+                record.note_finding(&format!("{error:#}"));
+            }
+            wait::check_interrupt()?;
+            println!("model: seed {seed}: {swarm}: {record} in {} s", started.elapsed().as_secs());
+            coverage.lock().add(&record.exercised);
+            if !record.findings.is_empty() {
+                println!("{}", record.findings.join("\n"));
+                failed.lock().push(seed);
+            }
+            clear(&options, seed, &record)?;
+        }
+        Ok(())
+    };
+    in_parallel(0..context.scale(1, 2), lane).into_iter().collect::<Result<()>>()?;
+    println!("model: {}", coverage.lock());
+    ensure!(failed.lock().is_empty(), "repeat with --rounds 1 --seed N, for N in {:?}", failed.lock());
+    Ok(Outcome::Passed)
+}
+
+/// Frees a cluster's directory for the next seed. It keeps the logs and the history of one that has failed.
+fn clear(options: &Options, seed: u64, record: &Record) -> Result<()> {
+    let directory = options.data.parent().context("no directory")?;
+    super::loop_disk::thaw_below(directory);
+    cluster::sweep(&options.data, &options.mount);
+    mounts::unmount_below(directory);
+    if !record.findings.is_empty() {
+        let kept = directory.with_file_name(format!("seed-{seed}"));
+        fs::rename(options.data.join("log"), &kept)?;
+        fs::write(kept.join("history.log"), record.history.join("\n"))?;
+    }
+    Ok(fs::remove_dir_all(directory)?)
+}

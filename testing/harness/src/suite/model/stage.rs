@@ -1,0 +1,247 @@
+//! The cluster of a seed, and the faults that strike it between the model's steps.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use rustix::process::Signal;
+
+use super::access::TOP;
+use super::driver::{Driver, Record, STEP_LIMIT};
+use super::run::{Setup, USERS, Weather};
+use super::swarm::{Element, Swarm};
+use crate::cluster::{Cluster, Options};
+use crate::extra_mount::ExtraMount;
+use crate::random::Random;
+use crate::regions::{self, AWAY, HOME, Mirrored, Proxied, Stretched as _};
+use crate::s3::S3;
+use crate::suite::applications::{Case, Fault, Part, Site, repeating};
+use crate::suite::script::Script;
+use crate::suite::steps::EVERY_SECOND;
+use crate::{shell, wait};
+
+/// The steps before and after the faults, and twice during each.
+const CALM_STEPS: usize = 70;
+const FAULT_STEPS: usize = 15;
+/// A slow mount alternates between these times of standing still and of running. Its leases outlast that.
+const STUTTER: [Duration; 2] = [Duration::from_millis(250), Duration::from_millis(40)];
+/// The two mounts with their settings. A mount on another machine cannot read the servers' files.
+const MOUNTS: [(&str, &str); 2] = [("mount-a", ""), ("mount-b", "local_reads = false")];
+const RTT: Duration = Duration::from_millis(4);
+
+pub(super) fn run(options: &Options, library: &Path, swarm: &Swarm, record: &mut Record) -> Result<()> {
+    if swarm.has(Element::Mirror) {
+        return run_with_mirror(options, swarm, record);
+    }
+    let mut site = Site::start(options)?;
+    let mount = |(name, settings)| ExtraMount::start(&site.cluster, name, settings);
+    let mounts = [mount(MOUNTS[0])?, mount(MOUNTS[1])?];
+    let mut setup = setup(options, swarm, &mounts, site.cluster.mount_point().into());
+    for user in USERS.into_iter().filter(|_| swarm.has(Element::S3)) {
+        setup.gateways.push(S3::for_user(&site.cluster, user)?.with_present_time()?);
+    }
+    let script =
+        swarm.has(Element::Library).then(|| Script::start(library, &site.cluster, "")).transpose()?;
+    let driver = Driver::start(setup, script, record)?;
+    let mut stage =
+        Stage { swarm, random: Random::seeded(swarm.seed.rotate_left(32)), driver, site: &mut site, mounts };
+    let result = stage.play();
+    drop(stage);
+    site.cluster.kill_all();
+    result
+}
+
+fn setup(options: &Options, swarm: &Swarm, mounts: &[ExtraMount; 2], auditor: PathBuf) -> Setup {
+    Setup {
+        swarm: swarm.clone(),
+        binary: options.binary.clone(),
+        data: options.data.clone(),
+        mounts: [mounts[0].point().into(), mounts[1].point().into(), auditor],
+        supervisors: [mounts[0].pid(), mounts[1].pid()],
+        gateways: Vec::new(),
+    }
+}
+
+/// Runs steps during a fault.
+fn endure(driver: &mut Driver<'_>, element: Element, weather: Weather) -> Result<()> {
+    driver.record.exercised.insert(element);
+    set_weather(driver, weather).and_then(|()| driver.steps(FAULT_STEPS))
+}
+
+fn set_weather(driver: &mut Driver<'_>, weather: Weather) -> Result<()> {
+    driver.perform(move |run| {
+        run.end_drain()?;
+        run.weather = weather;
+        Ok(())
+    })
+}
+
+/// The tree is a cell, whose mirror's region is lost or cut off for a while.
+fn run_with_mirror(options: &Options, swarm: &Swarm, record: &mut Record) -> Result<()> {
+    let mut regions = Proxied::start(options, RTT)?;
+    Mirrored::create(&regions, TOP)?.add_mirror(&regions, &EVERY_SECOND)?;
+    let mount = |(name, settings)| regions.mount(HOME, name, settings);
+    let mounts = [mount(MOUNTS[0])?, mount(MOUNTS[1])?];
+    let mut driver = Driver::start(setup(options, swarm, &mounts, regions.mount_point(AWAY)), None, record)?;
+    driver.steps(CALM_STEPS)?;
+    let faults =
+        [(Element::Killed, regions::Fault::Kill(AWAY)), (Element::Frozen, regions::Fault::Isolate(AWAY))];
+    for (element, fault) in faults.into_iter().filter(|(element, _)| swarm.has(*element)) {
+        driver.record.note_step(&format!("fault: {fault:?}"));
+        regions.begin(fault)?;
+        endure(&mut driver, element, Weather::Failover)?;
+        regions.end(fault)?;
+        regions.wait_protected()?;
+        wait::until(STEP_LIMIT, "the mirror's mount", || {
+            Ok(crate::mounts::is_mounted(&regions.mount_point(AWAY)))
+        })?;
+        Mirrored::at(&regions, TOP)?.wait_until_used(&regions, AWAY)?;
+        set_weather(&mut driver, Weather::Calm)?;
+    }
+    driver.steps(CALM_STEPS)?;
+    driver.perform(|run| {
+        run.close_all().and_then(|()| run.audit())?;
+        run.remove_everything().and_then(|()| run.await_space())
+    })?;
+    drop(mounts);
+    regions.cluster.kill_all();
+    Ok(())
+}
+
+struct Stage<'a> {
+    swarm: &'a Swarm,
+    random: Random,
+    driver: Driver<'a>,
+    site: &'a mut Site,
+    mounts: [ExtraMount; 2],
+}
+
+impl Stage<'_> {
+    fn play(&mut self) -> Result<()> {
+        self.driver.steps(CALM_STEPS)?;
+        if self.swarm.has(Element::SlowMount) {
+            self.slow_mount()?;
+        }
+        let faults = [
+            (Element::Killed, Fault::Restarted),
+            (Element::Frozen, Fault::Frozen),
+            (Element::Full, Fault::Full),
+        ];
+        for (element, fault) in faults.into_iter().filter(|(element, _)| self.swarm.has(*element)) {
+            self.strike(element, fault)?;
+        }
+        self.driver.steps(CALM_STEPS)?;
+        set_weather(&mut self.driver, Weather::Calm)?;
+        if self.swarm.has(Element::Restore) {
+            return self.lose_masters();
+        }
+        if self.swarm.has(Element::Loss) {
+            return self.lose_disks();
+        }
+        self.driver.perform(|run| run.close_all())?;
+        self.site.wait_healthy().context("redundancy does not return")?;
+        self.driver.perform(|run| {
+            run.audit().and_then(|_| run.remove_everything()).and_then(|()| run.await_space())
+        })?;
+        wait::until(STEP_LIMIT, "the servers to delete", || Ok(chunk_files(&self.site.cluster) == 0))
+            .context("space does not return")
+    }
+
+    fn slow_mount(&mut self) -> Result<()> {
+        let number = self.random.index(2);
+        self.driver.record.note_step(&format!("fault: Mount({number}) is slow"));
+        let pid = self.mounts[number].pid();
+        let stutter = || {
+            shell::signal(pid, Signal::STOP);
+            let slept = wait::sleep(STUTTER[0]);
+            shell::signal(pid, Signal::CONT);
+            slept.and_then(|()| wait::sleep(STUTTER[1]))
+        };
+        repeating(stutter, || endure(&mut self.driver, Element::SlowMount, Weather::Degraded))?;
+        set_weather(&mut self.driver, Weather::Calm)
+    }
+
+    /// Keeps a fault up until `health` has named it, and then waits until that has no finding.
+    fn strike(&mut self, element: Element, fault: Fault) -> Result<()> {
+        let parts = [Part::Server, Part::Server, Part::Leader, Part::Follower, Part::Disk];
+        // `health` notices a frozen disk only under load.
+        let part = parts[self.random.index(parts.len() - usize::from(fault == Fault::Frozen))];
+        let (case, driver) = (Case(fault, part), &mut self.driver);
+        driver.record.note_step(&format!("fault: {}", case.name()));
+        // Every case begins by choosing the leader.
+        set_weather(driver, Weather::Failover)?;
+        case.inject(self.site, &mut || endure(driver, element, Weather::Failover))?;
+        driver.record.note_step("the fault has ended");
+        driver.steps(FAULT_STEPS)?;
+        driver.perform(|run| run.close_all())?;
+        self.site.wait_healthy().context("redundancy does not return")?;
+        set_weather(driver, Weather::Calm)
+    }
+
+    /// Takes a backup, goes on for a while, and then restores it.
+    fn lose_masters(&mut self) -> Result<()> {
+        self.driver.record.exercised.insert(Element::Restore);
+        let steps = 5 + self.random.index(25);
+        self.driver.perform(|run| run.back_up())?;
+        for _ in 0..2 {
+            self.driver.steps(steps / 2)?;
+            self.driver.perform(|run| run.close_all().and_then(|()| run.pause(8)))?;
+        }
+        self.driver.record.note_step("fault: all masters are lost");
+        let cluster = &mut self.site.cluster;
+        self.mounts.iter().for_each(|mount| mount.signal(Signal::KILL));
+        (1..=3).try_for_each(|number| cluster.kill(&format!("master-{number}")))?;
+        let (file, config) = (cluster.data().with_extension("backup"), cluster.config("master-1"));
+        cluster.admin(&[
+            "backup",
+            "restore",
+            &file.to_string_lossy(),
+            "--config",
+            &config.to_string_lossy(),
+            "--replace",
+        ])?;
+        cluster.restart("master-1")?;
+        self.driver.perform(|run| run.check_restore().and_then(|()| run.remove_everything()))?;
+        self.site.cluster.admin_eventually(&["fsck"])
+    }
+
+    /// The mounts' machine crashes, and some servers come back with empty disks.
+    fn lose_disks(&mut self) -> Result<()> {
+        self.driver.record.exercised.insert(Element::Loss);
+        self.site.wait_healthy().context("redundancy does not return")?;
+        let count = [1, 2, 3, 3][self.random.index(4)];
+        // These steps leave the files as the crash finds them.
+        self.driver.steps(FAULT_STEPS)?;
+        self.driver.perform(|run| run.end_drain().and_then(|()| run.sync_mounts()))?;
+        self.driver.record.note_step(&format!("fault: both mounts and {count} disks are lost"));
+        let (cluster, servers) =
+            (&mut self.site.cluster, (2..2 + count).map(|number| format!("chunkserver-{number}")));
+        let pids = servers.clone().map(|server| cluster.pid(&server)).collect::<Result<Vec<_>>>()?;
+        pids.iter().for_each(|pid| shell::signal(*pid, Signal::STOP));
+        self.mounts.iter().for_each(|mount| mount.signal(Signal::KILL));
+        for server in servers {
+            cluster.kill(&server)?;
+            for entry in fs::read_dir(cluster.data().join(&server).join("disk"))? {
+                let path = entry?.path();
+                if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }?;
+            }
+            cluster.restart(&server)?;
+        }
+        self.site.wait_named("chunkserver-2", "DISK_FAILED")?;
+        self.driver.perform(move |run| run.check_loss(count).and_then(|()| run.remove_everything()))
+    }
+}
+
+/// Counts the files of chunks on all servers, except those in a quarantine.
+fn chunk_files(cluster: &Cluster) -> usize {
+    let mut paths: Vec<PathBuf> =
+        (1..=cluster.chunkservers()).map(|it| cluster.data().join(format!("chunkserver-{it}"))).collect();
+    let mut count = 0;
+    while let Some(path) = paths.pop() {
+        count += usize::from(path.extension().is_some_and(|it| it == "data"));
+        let entries = fs::read_dir(&path).into_iter().flatten().flatten().map(|entry| entry.path());
+        paths.extend(entries.filter(|it| !it.ends_with("quarantine")));
+    }
+    count
+}

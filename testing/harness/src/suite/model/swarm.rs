@@ -1,0 +1,183 @@
+//! What a seed enables, and which pairs of those things have run together.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use crate::random::Random;
+
+/// A call, a feature or a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Element {
+    // Ways to the cluster, beside two mounts.
+    Library,
+    S3,
+    Users,
+    /// Files stay open between the steps.
+    Holding,
+    /// Some writers close without a sync.
+    Closing,
+    // The calls. Every seed creates and reads files.
+    Inline,
+    Packed,
+    Large,
+    Overwrite,
+    Append,
+    Follow,
+    Truncate,
+    Holes,
+    Mapping,
+    Locks,
+    Links,
+    Remove,
+    Cp,
+    Listing,
+    // The features.
+    Encoding,
+    Snapshots,
+    Clones,
+    Quota,
+    Trash,
+    Mirror,
+    Drain,
+    Balance,
+    Upgrade,
+    // The faults.
+    Killed,
+    Frozen,
+    Full,
+    KilledMount,
+    SlowMount,
+    /// The run ends with the loss of all masters.
+    Restore,
+    /// The run ends with the loss of disks and mounts.
+    Loss,
+}
+
+use Element as E;
+
+/// Each element, with the percentage of seeds that enable it and its weight among the steps.
+const ELEMENTS: [(Element, u64, usize); 35] = [
+    (E::Library, 50, 0),
+    (E::S3, 50, 3),
+    (E::Users, 40, 2),
+    (E::Holding, 70, 0),
+    (E::Closing, 50, 0),
+    (E::Inline, 50, 1),
+    (E::Packed, 50, 1),
+    (E::Large, 80, 2),
+    (E::Overwrite, 70, 4),
+    (E::Append, 70, 5),
+    (E::Follow, 40, 1),
+    (E::Truncate, 60, 2),
+    (E::Holes, 40, 2),
+    (E::Mapping, 50, 3),
+    (E::Locks, 40, 2),
+    (E::Links, 50, 2),
+    (E::Remove, 70, 2),
+    (E::Cp, 60, 3),
+    (E::Listing, 40, 4),
+    (E::Encoding, 50, 1),
+    (E::Snapshots, 60, 2),
+    (E::Clones, 50, 2),
+    (E::Quota, 30, 1),
+    (E::Trash, 30, 1),
+    (E::Mirror, 15, 1),
+    (E::Drain, 30, 1),
+    (E::Balance, 30, 1),
+    (E::Upgrade, 30, 1),
+    (E::Killed, 35, 0),
+    (E::Frozen, 30, 0),
+    (E::Full, 25, 0),
+    (E::KilledMount, 30, 1),
+    (E::SlowMount, 35, 0),
+    (E::Restore, 50, 0),
+    (E::Loss, 40, 0),
+];
+/// A cluster with regions has no gateway, no disks of its own, and only two servers for a cell.
+const NOT_WITH_MIRROR: [Element; 9] =
+    [E::Library, E::S3, E::Encoding, E::Drain, E::Balance, E::Full, E::Restore, E::Loss, E::SlowMount];
+
+#[derive(Clone, Debug)]
+pub(super) struct Swarm {
+    pub(super) seed: u64,
+    enabled: BTreeSet<Element>,
+}
+
+impl Swarm {
+    pub(super) fn draw(seed: u64) -> Self {
+        let mut random = Random::seeded(seed);
+        let drawn = ELEMENTS.iter().filter(|(_, percent, _)| random.below(100) < *percent);
+        let mut enabled: BTreeSet<Element> = drawn.map(|(element, ..)| *element).collect();
+        if enabled.contains(&E::Mirror) {
+            enabled.retain(|element| !NOT_WITH_MIRROR.contains(element));
+        }
+        if enabled.contains(&E::Restore) {
+            enabled.remove(&E::Loss);
+        }
+        if !crate::suite::surviving_mount::can_resend() {
+            enabled.retain(|element| ![E::Upgrade, E::KilledMount].contains(element));
+        }
+        if ![E::Inline, E::Packed].iter().any(|size| enabled.contains(size)) {
+            enabled.insert(E::Large);
+        }
+        Self { seed, enabled }
+    }
+
+    pub(super) fn has(&self, element: Element) -> bool {
+        self.enabled.contains(&element)
+    }
+
+    /// Returns the enabled steps, each as often as its weight says.
+    pub(super) fn steps(&self) -> Vec<Element> {
+        let enabled = ELEMENTS.iter().filter(|(element, ..)| self.has(*element));
+        enabled.flat_map(|(element, _, weight)| std::iter::repeat_n(*element, *weight)).collect()
+    }
+}
+
+impl fmt::Display for Swarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.enabled.iter().map(|element| format!("{element:?}")).collect::<Vec<_>>().join(" "))
+    }
+}
+
+/// The pairs of elements that have taken effect in one run.
+#[derive(Default)]
+pub(super) struct Coverage(BTreeSet<(Element, Element)>);
+
+fn pairs(elements: &BTreeSet<Element>) -> impl Iterator<Item = (Element, Element)> {
+    elements.iter().flat_map(|one| elements.range(one..).skip(1).map(|other| (*one, *other)))
+}
+
+impl Coverage {
+    pub(super) fn add(&mut self, exercised: &BTreeSet<Element>) {
+        self.0.extend(pairs(exercised));
+    }
+}
+
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let all: BTreeSet<Element> = ELEMENTS.iter().map(|(element, ..)| *element).collect();
+        write!(f, "exercised {} of {} pairs", self.0.len(), pairs(&all).count())?;
+        for one in &all {
+            let missed: Vec<_> =
+                pairs(&all).filter(|it| it.0 == *one && !self.0.contains(it)).map(|it| it.1).collect();
+            if !missed.is_empty() {
+                write!(f, "\n  not {one:?} with {missed:?}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seeds_enable_every_element_and_omit_it() {
+        for (element, ..) in ELEMENTS.into_iter().filter(|it| ![E::Upgrade, E::KilledMount].contains(&it.0)) {
+            let count = (0..100).filter(|seed| Swarm::draw(*seed).has(element)).count();
+            assert!((1..100).contains(&count), "{element:?}");
+        }
+    }
+}
